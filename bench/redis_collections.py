@@ -17,7 +17,7 @@ import tempfile
 import time
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).parent / "../node/gateway/compatibility"))
+sys.path.append(str(Path(__file__).parent / "../clients/gateway/compatibility"))
 from validation import Connection
 
 SMALL = 100

@@ -4,7 +4,7 @@
 . "$(dirname "$0")/lib.sh"
 . "$REPOSITORY/testnet/deploy/bench-load.sh"
 type podman runc docker-compose >/dev/null || skip "podman, runc or docker-compose is missing"
-ldd bin/atolld 2>&1 | grep -q '=>' && skip "the executables are not static; see node/deploy/build"
+ldd bin/atolld 2>&1 | grep -q '=>' && skip "the executables are not static; see cli/server/deploy/build"
 
 host h 10.0.0.1
 cat >storage.conf <<END
@@ -31,7 +31,7 @@ export DOCKER_HOST=unix://$T/podman.sock DOCKER_CONFIG=$T/docker OWNER=65534
 engine() { nsenter "--net=/run/netns/$P-h" "$@"; }
 trap 'status=$?; engine podman rm -af -t 0 >/dev/null 2>&1; (exit $status); clean_up' EXIT
 
-ATOLL_STATIC=$T/bin ATOLL_CONTAINER_TOOL=podman engine "$REPOSITORY/node/deploy/build" atoll:0.1.0 \
+ATOLL_STATIC=$T/bin ATOLL_CONTAINER_TOOL=podman engine "$REPOSITORY/cli/server/deploy/build" atoll:0.1.0 \
     >out 2>&1 || fail "cannot build the image: $(tail -3 out)"
 engine podman system service --time 0 "$DOCKER_HOST" >podman.log 2>&1 &
 disown
@@ -39,7 +39,7 @@ within 20 test -S podman.sock || skip "podman did not start"
 
 atoll cluster init prod --join 127.0.0.1:7400 --partitions 16 >out 2>&1 || fail "$(cat out)"
 chown -R "$OWNER" prod
-cp "$REPOSITORY/node/deploy/compose.yaml" prod/
+cp "$REPOSITORY/cli/server/deploy/compose.yaml" prod/
 compose() { docker-compose --project-directory prod "$@"; }
 # Podman needs systemd to schedule health checks, so the test runs them.
 is_healthy() { engine podman healthcheck run "atoll-$1-1"; }

@@ -33,10 +33,10 @@ openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=a
 {
     k create secret generic atoll-node --from-file prod/node &&
         k create secret tls atoll-gateway-tls --cert tls.crt --key tls.key &&
-        k apply --validate=strict --warnings-as-errors -f "$REPOSITORY/node/deploy/kubernetes.yaml"
+        k apply --validate=strict --warnings-as-errors -f "$REPOSITORY/cli/server/deploy/kubernetes.yaml"
 } >out 2>&1 || fail "$(cat out)"
 within 60 k apply --validate=strict --warnings-as-errors \
-    -f "$REPOSITORY/node/deploy/kubernetes-operator-pod.yaml" || fail "$(cat out)"
+    -f "$REPOSITORY/cli/server/deploy/kubernetes-operator-pod.yaml" || fail "$(cat out)"
 within 60 k get pod atoll-0 atoll-1 atoll-2 || fail "$(k get events)"
 budget_covers_pods() { [ "$(k get pdb atoll -o 'jsonpath={.status.expectedPods}')" = 3 ]; }
 within 30 budget_covers_pods || fail "the disruption budget does not select the three pods"
@@ -67,7 +67,7 @@ start_pod() {
             then $pod | getpath($entry.valueFrom.fieldRef.fieldPath | split("."))
             else $entry.value | gsub("\\$\\((?<name>\\w+)\\)"; $known[.name]) end)
         | to_entries[] | "\(.key)=\(.value)"' pod.json)
-    read -ra image_variables < <(sed -n 's/^ENV //p' "$REPOSITORY/node/deploy/Containerfile")
+    read -ra image_variables < <(sed -n 's/^ENV //p' "$REPOSITORY/cli/server/deploy/Containerfile")
     mkdir -p "$root"/{proc,usr/local/bin}
     cp bin/atolld "$root/usr/local/bin/"
     ldd bin/atolld | grep -o '/[^ ]*' | xargs -r cp --parents -t "$root"

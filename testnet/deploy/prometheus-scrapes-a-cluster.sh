@@ -4,7 +4,7 @@
 # may be pending in a healthy cluster, and the alerts must notice each way of losing metrics.
 source "$(dirname "$0")/lib.sh"
 hash prometheus curl jq openssl || skip "the test needs prometheus, curl, jq and openssl"
-files=$REPOSITORY/node/deploy/monitoring
+files=$REPOSITORY/cli/server/deploy/monitoring
 
 host monitor 10.0.0.9
 echo "127.0.0.1 localhost" >hosts

@@ -1,4 +1,4 @@
-//! The systemd units in a cluster directory. Their sources are in `node/deploy/systemd`.
+//! The systemd units in a cluster directory. Their sources are in `cli/server/deploy/systemd`.
 
 use std::path::Path;
 
@@ -8,8 +8,8 @@ use crate::files::{self, FileError, PUBLIC};
 pub(crate) const UNITS_DIR: &str = "systemd";
 
 const UNITS: [(&str, &str); 2] = [
-    ("atolld.service", include_str!("../../deploy/systemd/atolld.service")),
-    ("atoll-gateway.service", include_str!("../../deploy/systemd/atoll-gateway.service")),
+    ("atolld.service", include_str!("../../../cli/server/deploy/systemd/atolld.service")),
+    ("atoll-gateway.service", include_str!("../../../cli/server/deploy/systemd/atoll-gateway.service")),
 ];
 
 /// Writes the units of a node and of a separate gateway into a cluster directory.
