@@ -1,7 +1,7 @@
 //! `atoll cluster`: credentials, membership, access control and backups of a cluster.
 //!
 //! The credentials are stored in a cluster directory that `init` creates (see
-//! [`atoll_pki::cluster`]). Certificates are issued and renewed from that directory, and the
+//! [`crate::pki::cluster`]). Certificates are issued and renewed from that directory, and the
 //! operator copies them to the hosts. Membership changes while the cluster runs: `invite` and
 //! `join` add nodes, the commands in [`crate::change::change_request`] move data and remove nodes,
 //! and `recover` handles the loss of the Raft quorum. `backup` and [`restore`] handle the loss of
@@ -15,11 +15,6 @@ use std::{
 };
 
 use atoll_client::NodeId;
-use atoll_pki::{
-    ClusterDir, ClusterError, ClusterSpec, ValidityDays,
-    cluster::{CLIENT, OPERATOR},
-    credentials::PROFILE,
-};
 use atoll_ring::{
     Address, Datacenter, Member, MemberState, Partitions, ReplicaCounts, TopologyChange,
 };
@@ -32,6 +27,11 @@ use crate::{
     exit::{CliError, CliResult},
     expiry::CertificateExpiry,
     output::{self, OutputFormat, cells, object},
+    pki::{
+        ClusterDir, ClusterError, ClusterSpec, ValidityDays,
+        cluster::{CLIENT, OPERATOR},
+        credentials::PROFILE,
+    },
     ring::with_datacenters,
 };
 

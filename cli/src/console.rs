@@ -7,7 +7,6 @@ use std::{
 };
 
 use atoll_gateway::tokens;
-use atoll_pki::state_dir::{GATEWAY_URL_FILE, StateDir};
 use atoll_wire::Right;
 use clap::Args as ClapArgs;
 
@@ -15,6 +14,7 @@ use crate::{
     exit::CliResult,
     failure::read_error,
     output::{self, OutputFormat, object},
+    pki::state_dir::{GATEWAY_URL_FILE, StateDir},
     request::{connect_as, profile},
 };
 

@@ -11,8 +11,10 @@ use std::{
     sync::Arc,
 };
 
-use atoll_client::{BulkClient, ReadRepairMode};
-use atoll_export::{ExportEntry, ExportHeader, ExportLine, ExportParser};
+use atoll_client::{
+    BulkClient, ReadRepairMode,
+    export::{ExportEntry, ExportHeader, ExportLine, ExportParser},
+};
 use atoll_output::key::{page_text, parse_page};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
@@ -275,7 +277,7 @@ impl ExportOutput {
         let name = path.display();
         let failed = |error: io::Error| CliError::refused(format!("cannot open {name}: {error}"));
         let mut options = OpenOptions::new();
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, atoll_pki::files::SECRET);
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, crate::pki::files::SECRET);
         let mut file =
             options.read(resumes).write(true).create(true).open(&path).map_err(failed)?;
         let metadata = file.metadata().map_err(failed)?;
@@ -315,7 +317,7 @@ impl ExportOutput {
                 return Ok(());
             }
             self.file.sync_all()?;
-            let directory = self.path.as_deref().map(atoll_pki::files::parent_dir);
+            let directory = self.path.as_deref().map(crate::pki::files::parent_dir);
             directory.map_or(Ok(()), |directory| File::open(directory)?.sync_all())
         };
         sync().map_err(|error| self.write_error(&error))

@@ -10,7 +10,6 @@ use atoll_output::{
     feed::{self, parse_cursor, parse_part},
     key::page_text,
 };
-use atoll_pki::files;
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use indicatif::ProgressBar;
@@ -21,6 +20,7 @@ use crate::{
     name::ByteName,
     output::{self, OutputFormat},
     pipeline::unblocked,
+    pki::files,
     reading,
     receipt::{self, RequestClass},
     request::connect,

@@ -12,10 +12,14 @@ use std::{
     sync::Arc,
 };
 
-use atoll_client::{BulkClient, Client, ReadRepairMode, RequestError, Row, bucket::Layout};
-use atoll_export::{ExportEntry, ExportHeader, ExportLine, ExportParser};
+use atoll_client::{
+    BulkClient, Client, ReadRepairMode, RequestError, Row,
+    bucket::Layout,
+    export::{ExportEntry, ExportHeader, ExportLine, ExportParser},
+};
 use clap::Args as ClapArgs;
 use futures_util::FutureExt as _;
+use saved_position::{InputPosition, PositionFile};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -28,7 +32,6 @@ use crate::{
     stdio,
     transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress},
 };
-use saved_position::{InputPosition, PositionFile};
 
 /// Load an export into a bucket.
 ///

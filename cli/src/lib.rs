@@ -41,6 +41,7 @@ mod many;
 mod only_if;
 pub mod output;
 mod pipeline;
+pub mod pki;
 pub mod program;
 mod put;
 mod range;

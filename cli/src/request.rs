@@ -12,7 +12,6 @@ use atoll_client::{
     QuorumRequest,
 };
 use atoll_output::options::{parse_flag, parse_max_staleness, parse_operation};
-use atoll_pki::{FileError, state_dir::StateDirError};
 use atoll_ring::Quorum;
 use clap::{
     Args,
@@ -23,6 +22,7 @@ use crate::{
     exit::{CliError, CliResult, Exit},
     expiry::CertificateExpiry,
     output::{self, OutputFormat},
+    pki::{FileError, state_dir::StateDirError},
     receipt::OutputOptions,
 };
 
@@ -219,7 +219,7 @@ impl From<FileError> for CliError {
 
 /// Loads the profile of the selected cluster, and applies the variables that override it.
 pub fn profile(cluster: Option<&str>) -> CliResult<Profile> {
-    let path = atoll_pki::state_dir::resolve(cluster)?;
+    let path = crate::pki::state_dir::resolve(cluster)?;
     let mut profile = Profile::load(&path).map_err(CliError::refused)?;
     let variable = |name| env::var(name).ok().filter(|text| !text.is_empty());
     if let Some(name) = variable("ATOLL_DATACENTER") {

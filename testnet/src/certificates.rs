@@ -10,7 +10,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_pki::credentials::{CA, CA_KEY, NODE_CERTIFICATE, NODE_KEY};
+use atoll_cli::pki::credentials::{CA, CA_KEY, NODE_CERTIFICATE, NODE_KEY};
 use atoll_ring::NodeId;
 use atoll_transport::{
     Authority, AuthorityError, Identity, IdentityError, renewal::RELOAD_INTERVAL,

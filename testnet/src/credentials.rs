@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use atoll_pki::{
+use atoll_cli::pki::{
     FileError,
     credentials::{self, CA, CA_KEY, CLUSTER_SECRET, NodeCredentials, VIEW},
     files,
@@ -29,7 +29,7 @@ pub enum TestnetCredentialsError {
     Authority(#[from] AuthorityError),
     /// The credentials of a node or of the user cannot be written.
     #[error(transparent)]
-    Pki(#[from] atoll_pki::WriteCredentialsError),
+    Pki(#[from] atoll_cli::pki::WriteCredentialsError),
     /// The settings do not form a valid view.
     #[error(transparent)]
     View(#[from] ViewError),

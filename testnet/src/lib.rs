@@ -22,7 +22,7 @@
 //! Progress is reported as [`TestnetEvent`]s, which the caller prints. This crate never reads or
 //! edits the stored data of a node directly.
 
-use atoll_pki::{files, state_dir};
+use atoll_cli::pki::{files, state_dir};
 
 pub mod certificates;
 mod claim;
@@ -57,7 +57,7 @@ mod up;
 pub mod usage;
 mod wan;
 
-pub use atoll_pki::FileError;
+pub use atoll_cli::pki::FileError;
 pub use claim::ClaimError;
 pub use convergence::{ConvergenceError, ConvergenceWaiter, FinalState};
 pub use credentials::TestnetCredentialsError;

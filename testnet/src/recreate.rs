@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use atoll_pki::credentials as pki_credentials;
+use atoll_cli::pki::credentials as pki_credentials;
 use atoll_ring::{Address, Datacenter, Member, NodeId, View};
 
 use crate::{

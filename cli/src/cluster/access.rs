@@ -13,7 +13,6 @@ use std::{
 };
 
 use atoll_client::{Client, NodeId, Options, Profile, RequestError};
-use atoll_pki::{ClusterDir, cluster::OPERATOR, credentials::PROFILE};
 use atoll_transport::{IssuedCertificate, issued::REGISTER, removal_record::parent_dir};
 use atoll_wire::{
     AccessChange, AccessControl, BucketChangeReply, BucketPattern, CertificateSelector, Grant,
@@ -31,6 +30,7 @@ use crate::{
     expiry::CertificateExpiry,
     failure::read_error,
     output::{self, OutputFormat, cells, object},
+    pki::{ClusterDir, cluster::OPERATOR, credentials::PROFILE},
     request::{connect_as, profile},
 };
 

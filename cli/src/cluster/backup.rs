@@ -322,9 +322,9 @@ fn default_dir(taken: &str) -> PathBuf {
 
 /// Returns the name of the selected cluster if it is a testnet.
 fn testnet_name(cluster: Option<&str>) -> Option<String> {
-    let profile = atoll_pki::state_dir::resolve(cluster).ok()?;
+    let profile = crate::pki::state_dir::resolve(cluster).ok()?;
     let dir = profile.parent()?;
-    let is_testnet = dir.join(atoll_pki::state_dir::SPEC_FILE).is_file();
+    let is_testnet = dir.join(crate::pki::state_dir::SPEC_FILE).is_file();
     is_testnet.then(|| dir.file_name()?.to_str().map(str::to_owned)).flatten()
 }
 

@@ -12,7 +12,6 @@ use std::{
 
 use atoll_client::NodeId;
 use atoll_node::backup::{restore_access, set::BackupSet};
-use atoll_pki::{ClusterDir, ValidityDays};
 use atoll_ring::Address;
 use clap::{Args, ValueHint};
 
@@ -20,6 +19,7 @@ use super::removals;
 use crate::{
     exit::{CliError, CliResult},
     output::{self, OutputFormat, cells, object},
+    pki::{ClusterDir, ValidityDays},
 };
 
 /// The arguments of `atoll cluster credentials`.

@@ -9,14 +9,15 @@ use std::{
 };
 
 use atoll_client::{Client, ConnectCause, ConnectError, Profile};
-use atoll_pki::{ClusterDir, credentials};
 use atoll_ring::{Address, MemberState};
 
 use super::access::fetch_access;
 use crate::{
     change::NODE_TIMEOUT,
     exit::{CliError, CliResult, Exit},
-    output, request,
+    output,
+    pki::{ClusterDir, credentials},
+    request,
 };
 
 /// The result of connecting with a new certificate.

@@ -2,17 +2,17 @@
 
 use std::num::NonZeroU32;
 
-use atoll_pki::{
-    ClusterDir, SharedSpec, ValidityDays,
-    cluster::{CLIENT, OPERATOR},
-    credentials::{PROFILE, SHARED_NODE_DIR},
-};
 use atoll_ring::{Partitions, REPLICAS_MAX, ReplicaCounts};
 
 use super::{InitArgs, absolute, expires_in};
 use crate::{
     exit::{CliError, CliResult},
     output::{self, OutputFormat, object},
+    pki::{
+        ClusterDir, SharedSpec, ValidityDays,
+        cluster::{CLIENT, OPERATOR},
+        credentials::{PROFILE, SHARED_NODE_DIR},
+    },
 };
 
 /// Runs the command.

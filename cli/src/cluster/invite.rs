@@ -7,7 +7,6 @@ use std::{
 };
 
 use atoll_client::NodeId;
-use atoll_pki::{ClusterDir, ValidityDays, cluster::OPERATOR, credentials::PROFILE};
 use atoll_ring::MembershipCommand;
 use clap::{Args, ValueHint};
 
@@ -15,6 +14,7 @@ use crate::{
     change::{self, propose, wait_for_view},
     exit::{CliError, CliResult},
     output::{self, OutputFormat, object},
+    pki::{ClusterDir, ValidityDays, cluster::OPERATOR, credentials::PROFILE},
 };
 
 /// The arguments of `atoll cluster invite`.
@@ -139,7 +139,7 @@ fn resolve_dir_and_profile(
             Ok((credentials, text(&profile)))
         }
         (None, cluster) => {
-            let profile = atoll_pki::state_dir::resolve(cluster).map_err(CliError::refused)?;
+            let profile = crate::pki::state_dir::resolve(cluster).map_err(CliError::refused)?;
             // DIR/users/NAME/profile.toml; in a testnet DIR/profile.toml
             let credentials = [1, 3]
                 .into_iter()

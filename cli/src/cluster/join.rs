@@ -13,7 +13,6 @@ use std::{
 };
 
 use atoll_client::{Client, ConnectCause, ConnectError, NodeId, ProposeError, View};
-use atoll_pki::{ExternalCertificate, JoinFile, JoinFileError};
 use atoll_ring::{Address, Datacenter, MemberState, MembershipCommand, Rejected, TopologyChange};
 use clap::{Args, ValueHint};
 use tokio::time::{Instant, sleep};
@@ -28,6 +27,7 @@ use crate::{
     },
     exit::{CliError, CliResult, Exit},
     output::{self, OutputFormat, object},
+    pki::{ExternalCertificate, JoinFile, JoinFileError},
     request::{SEEDS_HINT, cannot_connect, with_env_seeds},
 };
 

@@ -8,7 +8,6 @@ use std::{
 };
 
 use atoll_client::Profile;
-use atoll_pki::cluster::OPERATOR;
 use atoll_ring::ClusterId;
 use atoll_transport::{
     Identity,
@@ -17,7 +16,7 @@ use atoll_transport::{
 };
 use atoll_wire::{AccessControl, Role};
 
-use crate::output;
+use crate::{output, pki::cluster::OPERATOR};
 
 /// Returns the cluster directory that contains a user's or a node's file, if any.
 pub fn cluster_dir(file: &Path) -> Option<PathBuf> {

@@ -5,7 +5,6 @@ use std::{
     time::SystemTime,
 };
 
-use atoll_pki::{ClusterDir, RenewedCertificate, ValidityDays, credentials::SHARED_NODE_DIR};
 use atoll_transport::{IssuedCertificate, authority::NODE_ISSUER, renewal::RELOAD_INTERVAL};
 use atoll_wire::{AccessControl, Role};
 use clap::{Args, ValueHint};
@@ -19,6 +18,7 @@ use crate::{
     exit::{CliError, CliResult},
     expiry::CertificateExpiry,
     output::{self, OutputFormat, cells, object},
+    pki::{ClusterDir, RenewedCertificate, ValidityDays, credentials::SHARED_NODE_DIR},
 };
 
 /// The arguments of `atoll cluster renew`.

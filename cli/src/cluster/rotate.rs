@@ -1,7 +1,7 @@
 //! `atoll cluster renew --rotate-ca`: replaces the CA of a running cluster.
 //!
-//! [`atoll_pki::rotation`] changes the files. This module refuses a step until every node and every
-//! connected client has loaded the previous one.
+//! [`crate::pki::rotation`] changes the files. This module refuses a step until every node and
+//! every connected client has loaded the previous one.
 
 use std::{
     collections::BTreeSet,
@@ -11,7 +11,6 @@ use std::{
 };
 
 use atoll_client::{Client, NodeId, NodeStatus};
-use atoll_pki::{ClusterDir, RenewedCertificate, ValidityDays, rotation::RotationState};
 use atoll_transport::renewal::RELOAD_INTERVAL;
 use atoll_wire::{CaId, Role};
 use clap::ValueEnum;
@@ -22,6 +21,7 @@ use crate::{
     change::statuses,
     exit::{CliError, CliResult},
     output::{self, OutputFormat, object},
+    pki::{ClusterDir, RenewedCertificate, ValidityDays, rotation::RotationState},
 };
 
 /// The time for which a step waits until files that were just copied are loaded.

@@ -9,10 +9,13 @@ use std::{
     time::{Duration, Instant},
 };
 
-use atoll_pki::{files, state_dir::StateDir};
 use serde::{Deserialize, Serialize};
 
-use crate::{output, pipeline::unblocked};
+use crate::{
+    output,
+    pipeline::unblocked,
+    pki::{files, state_dir::StateDir},
+};
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 

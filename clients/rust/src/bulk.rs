@@ -11,21 +11,21 @@ mod sets;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use atoll_antientropy::{Digest, FieldChange, Increment, Kind, Operation};
-use atoll_export::ExportEntry;
 use atoll_wire::{
     BucketId, Reply, Request, WriteEffect, WriteRequest, bucket::Definition, limits::MANY_MAX,
 };
+use backoff::{Backoff, is_overload};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all, stream};
+use plan::ReplacementPlan;
 
 use crate::{
     Client, KeyChange, KeysPage, Options, ReadReply, RequestError, Ttl, WriteReply,
     buckets::ResolvedBucket,
+    export::ExportEntry,
     many::{BatchedRequest, Failover, KeyOutcome, MAX_CONCURRENT_STRONG_WRITES, write_outcome},
     retries::combine_attempts,
 };
-use backoff::{Backoff, is_overload};
-use plan::ReplacementPlan;
 
 /// The size of the first batch, and of any batch under overload. Only large values make it smaller.
 const BATCH_KEYS_MIN: usize = 16;

@@ -27,6 +27,7 @@ mod discovery;
 mod distance;
 mod embedded;
 mod error;
+pub mod export;
 mod feed;
 mod history;
 mod idempotency;
@@ -60,7 +61,6 @@ pub use atoll_antientropy::{
     Actor, CausalContext, ContextToken, Dot, FieldChange, Increment, Kind, MapField, Operation,
     ReadValue, Sibling,
 };
-pub use atoll_export::{ExportEntry, ExportSibling, ExportValue};
 pub use atoll_paxos::{ChangeCondition, LockNumber};
 pub use atoll_ring::{
     Consistency, ConsistencyLevel, Datacenter, EventualReason, LossTolerance, NodeId,
@@ -72,11 +72,7 @@ pub use atoll_wire::{
     HopLatencyReport, LatencyEstimate, LatencySummary, MoveReport, MovesReport, NodeHopLatencies,
     NodeStatus, PartitionRepair, PeerStatus, PlacedLevel, ReadRepairMode, Receipt, ReplicaHealth,
     ReplicaInfo, ReplicaOutcome, ReplicaReport, ResidualReport, RowKind, SparseHistogram,
-    Staleness, Trace, TraceEvent, TraceStep, WriteEffect,
-};
-
-pub use atoll_wire::{
-    bucket,
+    Staleness, Trace, TraceEvent, TraceStep, WriteEffect, bucket,
     range::{Interval, RangeContent},
     row_key,
 };
@@ -84,6 +80,7 @@ pub use bulk::BulkClient;
 pub use connect::Client;
 pub use datacenter::DistantDatacenter;
 pub use error::{ConnectCause, ConnectError, RequestError};
+pub use export::{ExportEntry, ExportSibling, ExportValue};
 pub use feed::{Change, ChangesPage, Filter, Follower};
 pub use keys::KeysPage;
 pub use lock::{Lock, LockError, LockHolder, LockRequest, LockStatus};

@@ -11,12 +11,14 @@
 use atoll_antientropy::{
     ContextToken, FieldChange, Increment, Kind, MapField, Operation, ReadValue,
 };
-use atoll_export::{ExportEntry, ExportSibling, ExportValue};
 use atoll_wire::limits::VALUE_BYTES_MAX;
 use bytes::Bytes;
 
 use super::content_id;
-use crate::RequestError;
+use crate::{
+    RequestError,
+    export::{ExportEntry, ExportSibling, ExportValue},
+};
 
 /// The number of elements and fields in one update of a map, below the limit of the decoder.
 const UPDATE_ITEMS_MAX: usize = 8000;

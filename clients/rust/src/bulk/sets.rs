@@ -3,12 +3,14 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use atoll_antientropy::{Kind, Operation, ReadValue};
-use atoll_export::{ExportEntry, ExportValue};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::{BulkClient, backoff::Backoff, plan::difference};
-use crate::{Options, ReadReply, RequestError, Ttl, WriteReply};
+use crate::{
+    Options, ReadReply, RequestError, Ttl, WriteReply,
+    export::{ExportEntry, ExportValue},
+};
 
 /// The number of sets in a batch. Each can take about 10 MB.
 const BATCH_SETS: usize = 8;

@@ -3,10 +3,10 @@
 use atoll_antientropy::{
     Actor, CausalContext, ClusterSecret, CrdtState, DotEvent, HybridTimestamp, WriteStamp,
 };
-use atoll_export::{ExportLine, ExportParser};
 use atoll_wire::limits::OPERATION_TAIL_BYTES_MAX;
 
 use super::*;
+use crate::export::{ExportLine, ExportParser};
 
 fn entry(kind: Kind, value: &str) -> ExportEntry {
     let mut parser = ExportParser::default();

@@ -14,7 +14,7 @@ use std::time::Duration;
 use atoll_transport::{Authority, AuthorityError, authority::bundle_ids};
 use atoll_wire::CaId;
 
-use crate::{
+use crate::pki::{
     ClusterDir, ClusterError, RenewedCertificate,
     credentials::{CA, CA_KEY, USER_CERTIFICATE},
     files::{self, PUBLIC, SECRET},

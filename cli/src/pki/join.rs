@@ -35,7 +35,7 @@ use atoll_transport::{
 use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
-use crate::{
+use crate::pki::{
     ClusterDir, ClusterError, ValidityDays,
     cluster::ensure_empty_dir,
     credentials::{self, CA, CLUSTER_SECRET, NODE, NODE_CERTIFICATE, NODE_KEY, VIEW},

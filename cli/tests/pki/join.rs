@@ -1,4 +1,4 @@
-//! Tests of `node/pki/src/join.rs`.
+//! Tests of `cli/src/pki/join.rs`.
 
 use std::{
     fs,
@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use atoll_pki::{
+use atoll_cli::pki::{
     ClusterDir, ClusterError, ClusterSpec, JoinFile, JoinFileError, ValidityDays,
     credentials::{CLUSTER_SECRET, NODE_KEY},
     files::{self, PUBLIC, SECRET},

@@ -1,8 +1,8 @@
-//! Tests of `node/pki/src/state_dir.rs`.
+//! Tests of `cli/src/pki/state_dir.rs`.
 
 use std::fs;
 
-use atoll_pki::state_dir::{SPEC_FILE, StateDir, StateDirError};
+use atoll_cli::pki::state_dir::{SPEC_FILE, StateDir, StateDirError};
 
 fn state_dir_with(names: &[&str]) -> (tempfile::TempDir, StateDir) {
     let dir = tempfile::tempdir().unwrap();

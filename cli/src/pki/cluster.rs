@@ -34,10 +34,9 @@ use atoll_ring::{
     Address, ClusterId, Member, NodeId, Partitions, PlacementWarning, ReplicaCounts, View,
 };
 use atoll_transport::{Authority, AuthorityError, IssuedCertificate, issued::REGISTER, volume};
-use atoll_wire::CertificateSelector;
-use atoll_wire::Role;
+use atoll_wire::{CertificateSelector, Role};
 
-use crate::{
+use crate::pki::{
     ClusterError, SharedSpec,
     credentials::{
         self, CA, CA_KEY, CLUSTER_SECRET, ISSUER_CERTIFICATE, ISSUER_KEY, NODE_CERTIFICATE,
@@ -300,7 +299,7 @@ impl ClusterDir {
         Ok(IssuedCertificate::read(&self.certificate_path(name)).map_err(AuthorityError::from)?)
     }
 
-    pub(crate) fn certificate_path(&self, name: &str) -> PathBuf {
+    pub(super) fn certificate_path(&self, name: &str) -> PathBuf {
         match name.parse() {
             Ok(node) => self.node_dir(node).join(NODE_CERTIFICATE),
             Err(_) if name == SHARED_NODE_DIR => self.dir.join(name).join(ISSUER_CERTIFICATE),
@@ -368,7 +367,7 @@ impl ClusterDir {
     }
 
     /// A node issuer always gets a new key, so that revoking the previous one has an effect.
-    pub(crate) fn renew_one(
+    pub(super) fn renew_one(
         &self,
         authority: &Authority,
         name: &str,
@@ -389,11 +388,11 @@ impl ClusterDir {
         Ok(RenewedCertificate { name: name.to_owned(), node, certificate, key, expires })
     }
 
-    pub(crate) fn file(&self, name: &str) -> PathBuf {
+    pub(super) fn file(&self, name: &str) -> PathBuf {
         self.dir.join(name)
     }
 
-    pub(crate) fn authority(&self) -> Result<Authority, ClusterError> {
+    pub(super) fn authority(&self) -> Result<Authority, ClusterError> {
         let key = self.authority_key();
         if !key.exists() {
             return Err(ClusterError::NoKey { path: key });
@@ -543,7 +542,7 @@ fn check_user_name(name: &str) -> Result<(), ClusterError> {
 }
 
 /// Creates the directory if needed, and fails unless it is empty.
-pub(crate) fn ensure_empty_dir(dir: &Path) -> Result<(), ClusterError> {
+pub(super) fn ensure_empty_dir(dir: &Path) -> Result<(), ClusterError> {
     if !entries(dir)?.is_empty() || dir.is_file() {
         return Err(ClusterError::NotEmpty { dir: dir.to_owned() });
     }

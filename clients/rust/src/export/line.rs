@@ -4,7 +4,7 @@ use atoll_antientropy::{DEPTH_MAX, Kind};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{
+use crate::export::{
     ExportEntry, ExportSibling, ExportValue,
     scalars::{JsonBytes, JsonInteger},
 };
@@ -129,7 +129,7 @@ impl ExportLine {
     }
 
     /// Parses the first line of an export.
-    pub(crate) fn parse_header(line: &[u8]) -> Result<ExportHeader, String> {
+    pub(super) fn parse_header(line: &[u8]) -> Result<ExportHeader, String> {
         let fields: HeaderFields = serde_json::from_slice(line)
             .map_err(|error| format!("expected the header of an export: {}", describe(&error)))?;
         match fields.schema == SCHEMA {
@@ -139,7 +139,7 @@ impl ExportLine {
     }
 
     /// Parses any line after the first.
-    pub(crate) fn parse_body(line: &[u8]) -> Result<ExportLine, String> {
+    pub(super) fn parse_body(line: &[u8]) -> Result<ExportLine, String> {
         let mut fields: LineFields =
             serde_json::from_slice(line).map_err(|error| describe(&error))?;
         match (&fields.key, fields.end, &mut fields.checkpoint) {

@@ -14,7 +14,7 @@ use std::{fmt::Write as _, path::Path, time::Duration};
 use atoll_ring::{Address, Partitions, ReplicaCounts};
 use atoll_transport::Authority;
 
-use crate::{
+use crate::pki::{
     ValidityDays, WriteCredentialsError,
     credentials::{self, NODE},
     files::{self, PUBLIC},
@@ -37,7 +37,7 @@ pub struct SharedSpec {
 
 impl SharedSpec {
     /// Creates the directory that is copied to every host.
-    pub(crate) fn write_node_dir(
+    pub(super) fn write_node_dir(
         &self,
         dir: &Path,
         authority: &Authority,

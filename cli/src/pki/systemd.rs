@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
-use crate::files::{self, FileError, PUBLIC};
+use crate::pki::files::{self, FileError, PUBLIC};
 
 /// The subdirectory of a cluster directory that holds the units.
-pub(crate) const UNITS_DIR: &str = "systemd";
+pub(super) const UNITS_DIR: &str = "systemd";
 
 const UNITS: [(&str, &str); 2] = [
-    ("atolld.service", include_str!("../../../cli/server/deploy/systemd/atolld.service")),
-    ("atoll-gateway.service", include_str!("../../../cli/server/deploy/systemd/atoll-gateway.service")),
+    ("atolld.service", include_str!("../../server/deploy/systemd/atolld.service")),
+    ("atoll-gateway.service", include_str!("../../server/deploy/systemd/atoll-gateway.service")),
 ];
 
 /// Writes the units of a node and of a separate gateway into a cluster directory.
-pub(crate) fn write_units(cluster_dir: &Path) -> Result<(), FileError> {
+pub(super) fn write_units(cluster_dir: &Path) -> Result<(), FileError> {
     let dir = cluster_dir.join(UNITS_DIR);
     files::create_private_dir(&dir)?;
     UNITS.iter().try_for_each(|(name, text)| files::write(&dir.join(name), text, PUBLIC))

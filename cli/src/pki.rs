@@ -16,7 +16,7 @@
 //! have their own layout. [`files`] writes files atomically and keeps secrets private.
 //! [`rotation`] replaces the authority.
 //!
-//! This crate never contacts a node. Nodes reload renewed certificates on their own; see
+//! This module never contacts a node. Nodes reload renewed certificates on their own; see
 //! [`atoll_transport::renewal`].
 
 #![expect(clippy::disallowed_methods, reason = "certificates use the local clock")]

@@ -8,7 +8,7 @@ use atoll_transport::{Authority, AuthorityError};
 use atoll_wire::Role;
 use data_encoding::HEXLOWER;
 
-use crate::files::{self, FileError, PUBLIC, SECRET};
+use crate::pki::files::{self, FileError, PUBLIC, SECRET};
 
 /// An error from writing credentials.
 #[derive(Debug, thiserror::Error)]
@@ -117,7 +117,7 @@ impl NodeCredentials<'_> {
         Ok(files::write(&dir.join(NODE), &self.settings(), PUBLIC)?)
     }
 
-    pub(crate) fn settings(&self) -> String {
+    pub(super) fn settings(&self) -> String {
         let NodeCredentials { node, address, shared_dir, view_dir, written_by } = self;
         let addresses = match address.name() {
             None => format!("listen = \"{address}\""),

@@ -2,7 +2,7 @@
 
 use atoll_antientropy::Kind;
 
-use crate::ExportLine;
+use crate::export::ExportLine;
 
 /// The state of parsing one export from its first line.
 #[derive(Debug, Default)]

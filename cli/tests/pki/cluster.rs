@@ -1,4 +1,4 @@
-//! Tests of `node/pki/src/cluster.rs`.
+//! Tests of `cli/src/pki/cluster.rs`.
 
 use std::{
     fs,
@@ -7,12 +7,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_client::Profile;
-use atoll_pki::{
+use atoll_cli::pki::{
     ClusterDir, ClusterError, ClusterSpec, ValidityDays,
     cluster::{CLIENT, OPERATOR},
     credentials::{self, CA, CA_KEY, CLUSTER_SECRET, NODE_CERTIFICATE, USER_KEY, VIEW},
 };
+use atoll_client::Profile;
 use atoll_ring::{Member, MemberState, NodeId, Partitions};
 use atoll_transport::Identity;
 use atoll_wire::Role;

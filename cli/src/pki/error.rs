@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use atoll_ring::{Address, NodeId, ViewError};
 use atoll_transport::AuthorityError;
 
-use crate::{FileError, ValidityDays, WriteCredentialsError};
+use crate::pki::{FileError, ValidityDays, WriteCredentialsError};
 
 /// An error from an operation on a cluster directory. Nothing was changed, except with
 /// [`ClusterError::File`] and [`ClusterError::Authority`], where the certificates before the failed

@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::files::{self, FileError};
+use crate::pki::files::{self, FileError};
 
 /// The directory that lists all testnets of this user.
 #[derive(Clone, Debug)]

@@ -1,8 +1,8 @@
-//! Tests of `node/pki/src/files.rs`.
+//! Tests of `cli/src/pki/files.rs`.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
-use atoll_pki::files::{SECRET, create_private_dir, parent_dir, read, remove, write};
+use atoll_cli::pki::files::{SECRET, create_private_dir, parent_dir, read, remove, write};
 
 /// This holds even if the file existed with wider permissions.
 #[test]

@@ -10,7 +10,7 @@ use serde::{
 };
 
 /// A byte string: a JSON string if it is printable UTF-8, otherwise `{"base64":"…"}`.
-pub(crate) struct JsonBytes(pub Bytes);
+pub(super) struct JsonBytes(pub Bytes);
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -63,7 +63,7 @@ impl<'de> Deserialize<'de> for JsonBytes {
 
 /// An integer. Beyond ±(2^53 - 1) it is written as a string, because tools such as jq round larger
 /// numbers. Both forms are accepted.
-pub(crate) struct JsonInteger(pub i128);
+pub(super) struct JsonInteger(pub i128);
 
 impl Serialize for JsonInteger {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {

@@ -1,4 +1,4 @@
-//! The export format: the keys of one bucket as JSON Lines. This crate performs no I/O.
+//! The export format: the keys of one bucket as JSON Lines. This module performs no I/O.
 //!
 //! ```text
 //! {"schema":"atoll.export/v1","bucket":"carts","bucket_id":"…","kind":"register","taken_ms":1000}
