@@ -29,7 +29,6 @@
 //! - `page`: renders a report as one HTML file.
 //! - `compare`: tests whether two or more reports differ significantly.
 //! - [`mod@format`] and [`parse`]: number formatting, and parsers for load settings.
-//! - `torture`: a recorded mixed workload for fault injection tests; not a benchmark.
 
 #![deny(missing_docs)]
 
@@ -45,7 +44,6 @@ mod report;
 mod staleness;
 mod summary;
 mod sweep;
-mod torture;
 
 pub use compare::{
     diff::{DIFF_SCHEMA, Diff, Finding, MetricComparison, P_VALUE_MAX, Unit},
@@ -106,12 +104,15 @@ pub use staleness::{
     visibility::{BUCKETS_PER_DECADE, FreshAfter, Visibility},
 };
 pub use summary::{ReportSummary, SummaryBlock, SummaryTable};
-pub use sweep::table::{
-    MayFail, SWEEP_SCHEMA, SweepLevels, SweepReport, SweepRow, SweepSkipped, SweepStaleness,
-    SweepStep, SweepWork,
+pub use sweep::{
+    SweepSettings,
+    overload::OverloadStep,
+    sweep,
+    table::{
+        MayFail, SWEEP_SCHEMA, SweepLevels, SweepReport, SweepRow, SweepSkipped, SweepStaleness,
+        SweepStep, SweepWork,
+    },
 };
-pub use sweep::{SweepSettings, overload::OverloadStep, sweep};
-pub use torture::{FaultNote, TortureLoad, TortureReport, TortureSettings};
 
 /// The parts of the load generator that `atoll-peers` uses to run the same load on other stores.
 pub mod generator {

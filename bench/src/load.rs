@@ -25,7 +25,6 @@ pub(crate) mod open;
 pub(crate) mod operation;
 pub(crate) mod probe;
 pub(crate) mod progress;
-pub(crate) mod record;
 mod scans;
 pub(crate) mod settings;
 pub(crate) mod shared;
@@ -46,6 +45,7 @@ use atoll_client::{
     bucket::{BucketSpec, Properties},
 };
 use atoll_ring::{QuorumError, Replication};
+use atoll_workload::record::{self, HistoryWriter};
 use futures_util::future::LocalBoxFuture;
 use rand::{SeedableRng as _, rngs::SmallRng};
 use tokio::{
@@ -62,7 +62,6 @@ use self::{
     operation::OperationGenerator,
     probe::Prober,
     progress::LoadProgress,
-    record::HistoryWriter,
     settings::{LoadPace, RunSettings, SettingsError},
     shared::{LoadState, RunTarget},
     sites::{SiteQuorums, Sites},

@@ -6,9 +6,10 @@
 
 use std::{cell::RefCell, future::pending, time::Duration};
 
+use atoll_workload::record::HistoryWriter;
 use tokio::time::{Instant, sleep_until};
 
-use crate::{FaultBand, SettingsError, load::record::HistoryWriter};
+use crate::{FaultBand, SettingsError};
 
 /// A fault to inject during a run.
 #[derive(Clone, Debug, PartialEq, Eq)]

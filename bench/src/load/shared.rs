@@ -6,6 +6,7 @@ use atoll_check::{Levels, Op, RegisterOperation};
 use atoll_client::{
     Client, ConsistencyLevel, GetReply, NodeId, Options, QuorumRequest, RequestError,
 };
+use atoll_workload::record::HistoryWriter;
 use bytes::Bytes;
 use rand::{Rng as _, RngCore as _, rngs::SmallRng};
 use tokio::time::Instant;
@@ -17,7 +18,6 @@ use crate::{
         contexts::WriterContext,
         keys::KeyNames,
         measure::LoadStats,
-        record::HistoryWriter,
         sites::{SiteQuorums, Sites},
     },
     staleness::session::{self, SessionHistory},

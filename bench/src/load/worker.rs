@@ -17,6 +17,7 @@ use atoll_client::{
     CausalContext, ChangeCondition, ContextToken, ErrorCode, GetReply, NodeId, Options,
     RequestError, WriteEffect, WriteReply,
 };
+use atoll_workload::record;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
@@ -32,7 +33,6 @@ use crate::{
         keys::KeyNames,
         measure::ReadCheck,
         operation::{LoadAction, LoadOperation, OperationGenerator},
-        record,
         shared::LoadState,
         window::{MeasurementWindow, ScheduledStart},
     },

@@ -100,12 +100,6 @@ impl AckHistory {
         replaced.drain(..replaced.len().saturating_sub(self.window));
     }
 
-    /// Stops tracking a key that may have been deleted. Once its tombstone is collected, no context
-    /// covers its writes.
-    pub(crate) fn forget(&mut self, key: u32) {
-        self.keys[key as usize] = KeyAcks::default();
-    }
-
     /// Overwrites `snapshot` with the writes that a read starting now must cover, reusing its
     /// buffer.
     pub fn snapshot(&self, key: u32, snapshot: &mut AckSnapshot) {

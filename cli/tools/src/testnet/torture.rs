@@ -1,31 +1,33 @@
 //! `atoll testnet torture`: runs a mixed workload under random faults and checks the history.
 //!
-//! Combines the workload from `atoll-bench`, the faults from `atoll-testnet` and the checker from
-//! `atoll-check`. The phases are: start a testnet, run the workload and the fault plan, heal, wait
-//! for convergence, check, and stop the testnet. Ctrl-C ends the workload early; a second Ctrl-C
-//! aborts the run.
+//! Combines the workload from `atoll-workload`, the faults from `atoll-testnet` and the checker
+//! from `atoll-check`. The phases are: start a testnet, run the workload and the fault plan, heal,
+//! wait for convergence, check, and stop the testnet. Ctrl-C ends the workload early; a second
+//! Ctrl-C aborts the run.
 
 use std::{
     collections::BTreeMap,
     fs,
+    io::ErrorKind,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use atoll_bench::{FaultNote, TortureLoad, TortureReport, TortureSettings};
 use atoll_client::{Client, NodeId, Profile};
 use atoll_testnet::{
     DatacenterSizes, Launcher, RoundTripTimes, SpecOverrides, StateDir, Testnet,
     torture::{FaultEvent, FaultKind, FaultRunner, TorturePlan, UnexpectedExit},
 };
+use atoll_workload::{FaultNote, TortureLoad, TortureReport, TortureSettings, WorkloadError};
 use clap::Args;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{check, launcher, messages::print_event, up::Interrupt};
 use crate::{
-    bench,
     exit::{CliError, CliResult, Exit},
     output::OutputFormat,
+    receipt::{self, RequestClass},
+    request::cannot_connect,
 };
 
 mod report;
@@ -345,7 +347,7 @@ impl TortureEnvironment {
                 false => 1,
             },
         };
-        let load = TortureLoad::prepare(&load, profile).await.map_err(bench::to_cli_error)?;
+        let load = TortureLoad::prepare(&load, profile).await.map_err(to_cli_error)?;
         let nodes = self.testnet.nodes();
         let nodes_in = |name| {
             nodes.iter().filter(|node| node.datacenter == name).map(|node| node.id).collect()
@@ -363,7 +365,7 @@ impl TortureEnvironment {
         let (stop, stopped) = oneshot::channel();
         let load = async {
             let until = async { drop(stopped.await) };
-            load.run(note_receiver, Box::pin(until)).await.map_err(bench::to_cli_error)
+            load.run(note_receiver, Box::pin(until)).await.map_err(to_cli_error)
         };
         let faults = self.inject_and_heal(&plan, args.length, interrupts, notes, stop);
         let (load, run_result) = tokio::try_join!(load, faults)?;
@@ -456,6 +458,22 @@ impl TortureEnvironment {
             eprintln!("remove them: atoll testnet down {name} --remove");
         }
         Ok(())
+    }
+}
+
+fn to_cli_error(error: WorkloadError) -> CliError {
+    let message = error.to_string();
+    match error {
+        WorkloadError::Connect(error) => cannot_connect(&error, None),
+        WorkloadError::Bucket { error, .. } => {
+            CliError::new(receipt::failure(RequestClass::Write, &error).exit, message)
+        }
+        WorkloadError::History { error, .. } if error.kind() == ErrorKind::StorageFull => {
+            CliError::new(Exit::Other, message).hint(
+                "use a disk with more free space; the history takes about 300 bytes per operation",
+            )
+        }
+        WorkloadError::History { .. } => CliError::refused(message),
     }
 }
 

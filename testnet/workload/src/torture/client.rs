@@ -26,10 +26,7 @@ use super::{
     keys::{BUCKETS, TortureKey},
     strong,
 };
-use crate::{
-    AckSnapshot,
-    load::{contexts::reply_context, record},
-};
+use crate::record;
 
 /// Runs one client after another until the load ends. Every second client uses a session.
 pub(super) async fn run_clients(shared: Rc<TortureState>, index: u32, mut rng: SmallRng) {
@@ -128,15 +125,20 @@ impl<'a> TortureClient<'a> {
             Options { repair: Some(repair), max_staleness, ..self.options(key, quorum, rng) };
         let mut levels = record::read_levels(&self.quorum(key, &options), max_staleness);
         levels.blocking = is_blocking;
-        let mut required_writes = AckSnapshot::default();
-        self.shared.acked(key, |acked, index| acked.snapshot(index, &mut required_writes));
+        let required = self.shared.acked.borrow().get(&key.name).cloned().unwrap_or_default();
         let (record, name) = (&self.shared.history_writer, key.name.as_bytes());
         let op = record.begin(self.number, name, RegisterOperation::Get, None, levels);
         let response = self.send_read(key, &options).await.and_then(ReadReply::into_values);
         record.end_read(op, &response);
         let reply = response?;
-        if let Some(covered) = reply_context(&reply) {
-            self.shared.record_verdict(required_writes.check(&covered));
+        let covered =
+            reply.context.as_ref().and_then(|token| token.peek().ok()).unwrap_or_default();
+        if !required.is_empty() {
+            let mut report = self.shared.report.borrow_mut();
+            match required.iter().all(|dot| covered.contains(dot)) {
+                true => report.fresh += 1,
+                false => report.stale += 1,
+            }
         }
         if let Some(token) = reply.context {
             self.remember(key, op, token);
@@ -174,14 +176,16 @@ impl<'a> TortureClient<'a> {
         let response = self.send_change(key, &operation, context, &options).await;
         record.end_write(op, &response, &quorum);
         if op_kind == RegisterOperation::Delete {
-            self.shared.acked(key, |acked, index| acked.forget(index));
+            self.shared.acked.borrow_mut().remove(&key.name);
             self.remember(key, op, response?.context);
             return Ok(());
         }
         let WriteReply { context, dot, .. } = response?;
-        let now = self.shared.started_at.elapsed();
         let covered = context.peek().unwrap_or_default();
-        self.shared.acked(key, |acked, index| acked.ack(index, dot, &covered, now));
+        let mut acked = self.shared.acked.borrow_mut();
+        let current = acked.entry(key.name.clone()).or_default();
+        current.retain(|older| !covered.contains(older));
+        current.push(dot);
         self.remember(key, op, context);
         Ok(())
     }
@@ -376,7 +380,9 @@ impl<'a> TortureClient<'a> {
     /// Returns a value that identifies the operation that wrote it.
     fn value(&self, rng: &mut SmallRng, op: Op) -> Bytes {
         let bytes = choose(rng, &[8, 32, 200, 200, 1000, VALUE_BYTES_MAX]);
-        ValueCodec::encode(op, &self.shared.value_pool.value(bytes, rng)).into()
+        let mut padding = vec![0; bytes];
+        rng.fill(&mut padding[..]);
+        ValueCodec::encode(op, &padding).into()
     }
 }
 

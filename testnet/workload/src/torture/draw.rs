@@ -45,7 +45,7 @@ pub(super) fn datacenter_quorum(rng: &mut SmallRng, in_session: bool) -> QuorumR
 /// Gives some reads a staleness bound, and makes their request strict.
 pub(super) fn staleness_bound(rng: &mut SmallRng, request: &mut QuorumRequest) -> Option<Duration> {
     rng.random_bool(0.25).then(|| {
-        *request = crate::load::sites::strict(request);
+        *request = QuorumRequest { pr: None, pw: None, sloppy: Some(false), ..*request };
         Duration::from_millis(choose(rng, &[20, 200, 200, 1000]))
     })
 }

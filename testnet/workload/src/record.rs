@@ -31,7 +31,7 @@ use atoll_ring::Quorum;
 use tokio::{sync::oneshot, time::Instant};
 
 /// Records the requests and responses of all workers.
-pub(crate) struct HistoryWriter {
+pub struct HistoryWriter {
     sender: RefCell<Option<SyncSender<HistoryEvent>>>,
     thread: Cell<Option<JoinHandle<io::Result<()>>>>,
     started_at: Instant,
@@ -82,6 +82,7 @@ impl HistoryWriter {
         op
     }
 
+    /// Records the result of a register read.
     pub fn end_read(&self, op: Op, response: &Result<GetReply, RequestError>) {
         let reply = match response {
             Ok(read) => RegisterReply::Found {
@@ -261,7 +262,7 @@ impl HistoryWriter {
 }
 
 /// Returns the first error in writing the history. Never completes if there is none.
-pub(crate) async fn wait_for_error(error_channel: oneshot::Receiver<io::Error>) -> io::Error {
+pub async fn wait_for_error(error_channel: oneshot::Receiver<io::Error>) -> io::Error {
     match error_channel.await {
         Ok(error) => error,
         Err(_) => pending().await, // the history was written completely
@@ -269,12 +270,12 @@ pub(crate) async fn wait_for_error(error_channel: oneshot::Receiver<io::Error>) 
 }
 
 /// Returns the history's quorum levels for reads and for writes.
-pub(crate) fn levels(quorum: &Quorum) -> (Levels, Levels) {
+pub fn levels(quorum: &Quorum) -> (Levels, Levels) {
     (Levels::for_read(quorum), Levels::for_write(quorum))
 }
 
 /// Returns the history's quorum levels for a read that may have a staleness bound.
-pub(crate) fn read_levels(quorum: &Quorum, max_staleness: Option<Duration>) -> Levels {
+pub fn read_levels(quorum: &Quorum, max_staleness: Option<Duration>) -> Levels {
     let max_staleness_ms = max_staleness.and_then(|bound| bound.as_millis().try_into().ok());
     Levels { max_staleness_ms, ..Levels::for_read(quorum) }
 }

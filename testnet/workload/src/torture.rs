@@ -28,25 +28,45 @@ use std::{
     time::Duration,
 };
 
+use atoll_antientropy::Dot;
 use atoll_check::Op;
-use atoll_client::{Client, ContextToken, NodeId, Profile};
+use atoll_client::{
+    Client, ConnectError, ContextToken, NodeId, Options, Profile, RequestError, bucket::BucketSpec,
+};
 use futures_util::future::LocalBoxFuture;
 use rand::{SeedableRng as _, rngs::SmallRng};
 use tokio::{
     sync::{mpsc::UnboundedReceiver, oneshot},
     task::{JoinSet, LocalSet},
-    time::{Instant, timeout},
+    time::timeout,
 };
 
-use self::keys::{BUCKETS, REGISTERS, TortureKey};
-use crate::{
-    AckHistory, BenchError, ReadVerdict,
-    load::{
-        self,
-        record::{self, HistoryWriter},
-        shared::ValuePool,
+use self::keys::BUCKETS;
+use crate::record::{self, HistoryWriter};
+
+/// An error that ends a workload or prevents it from starting.
+#[derive(Debug, thiserror::Error)]
+pub enum WorkloadError {
+    /// The cluster cannot be reached.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// A bucket cannot be created.
+    #[error("cannot create the bucket {name}: {error}")]
+    Bucket {
+        /// The name of the bucket.
+        name: &'static str,
+        /// The cause.
+        error: RequestError,
     },
-};
+    /// The history file cannot be created or completed.
+    #[error("cannot write the history {}: {error}", file.display())]
+    History {
+        /// The path of the file.
+        file: PathBuf,
+        /// The cause.
+        error: std::io::Error,
+    },
+}
 
 /// The settings of a torture workload.
 #[derive(Clone, Debug)]
@@ -98,54 +118,58 @@ struct TortureState {
     history_writer: HistoryWriter,
     /// A random ID that appears in the key names.
     run_id: u32,
-    value_pool: ValuePool,
     sessions: Cell<u32>,
     is_finished: Cell<bool>,
     /// Recent context tokens by key, for use by other clients.
     issued_tokens: RefCell<BTreeMap<String, VecDeque<(Op, ContextToken)>>>,
-    /// The acknowledged register writes, by generation.
-    acked: RefCell<BTreeMap<u64, AckHistory>>,
+    /// The acknowledged register writes, by key, that no later one has superseded.
+    acked: RefCell<BTreeMap<String, Vec<Dot>>>,
     report: RefCell<TortureReport>,
-    started_at: Instant,
 }
 
 impl TortureLoad {
     /// Connects, and creates the buckets and the history file.
     ///
     /// # Errors
-    /// See [`BenchError`].
+    /// See [`WorkloadError`].
     pub async fn prepare(
         run: &TortureSettings,
         profile: &Profile,
-    ) -> Result<TortureLoad, BenchError> {
-        let mut clients = load::connect(CONNECTIONS, profile).await?;
+    ) -> Result<TortureLoad, WorkloadError> {
+        let mut clients = connect(profile).await?;
         let view = clients[0].view();
         for name in view.serving_datacenters().iter().filter_map(|id| view.datacenter_name(id)) {
             if name != clients[0].datacenter() {
                 let profile = Profile { datacenter: Some(name), ..profile.clone() };
-                clients.extend(load::connect(CONNECTIONS, &profile).await?);
+                clients.extend(connect(&profile).await?);
             }
         }
-        for bucket in BUCKETS {
-            load::create_bucket(&clients[0], bucket, Default::default()).await?;
+        for (name, kind, n) in BUCKETS {
+            let spec = BucketSpec {
+                name: name.into(),
+                kind,
+                n,
+                datacenters: Vec::new(),
+                layout: Default::default(),
+                properties: Default::default(),
+            };
+            let created = clients[0].create_bucket_as_stored(spec, &Options::default()).await;
+            created.map_err(|error| WorkloadError::Bucket { name, error })?;
         }
-        let failed = |error| BenchError::History { file: run.history.clone(), error };
+        let failed = |error| WorkloadError::History { file: run.history.clone(), error };
         let (history_writer, write_error) = HistoryWriter::create(&run.history).map_err(failed)?;
         history_writer.format(atoll_check::history::FORMAT);
-        let mut rng = SmallRng::seed_from_u64(run.seed);
         let shared = TortureState {
             run: run.clone(),
             members: view.members().iter().map(|member| member.id).collect(),
             clients,
             history_writer,
             run_id: rand::random(),
-            value_pool: ValuePool::new(VALUE_BYTES_MAX, &mut rng),
             sessions: Cell::new(0),
             is_finished: Cell::new(false),
             issued_tokens: RefCell::default(),
             acked: RefCell::default(),
             report: RefCell::default(),
-            started_at: Instant::now(),
         };
         Ok(TortureLoad { shared: Rc::new(shared), write_error })
     }
@@ -159,7 +183,7 @@ impl TortureLoad {
         self,
         notes: UnboundedReceiver<FaultNote>,
         stop: LocalBoxFuture<'_, ()>,
-    ) -> LocalBoxFuture<'_, Result<TortureReport, BenchError>> {
+    ) -> LocalBoxFuture<'_, Result<TortureReport, WorkloadError>> {
         Box::pin(self.run_until(notes, stop)) // compiled here, with this crate's optimization
     }
 
@@ -167,9 +191,9 @@ impl TortureLoad {
         self,
         mut notes: UnboundedReceiver<FaultNote>,
         stop: impl Future<Output = ()>,
-    ) -> Result<TortureReport, BenchError> {
+    ) -> Result<TortureReport, WorkloadError> {
         let TortureLoad { shared, write_error } = self;
-        let failed = |error| BenchError::History { file: shared.run.history.clone(), error };
+        let failed = |error| WorkloadError::History { file: shared.run.history.clone(), error };
         let note = |FaultNote { kind, description }| shared.history_writer.fault(kind, description);
         let load = async {
             let mut rng = SmallRng::seed_from_u64(shared.run.seed.wrapping_add(1));
@@ -234,21 +258,14 @@ impl TortureState {
             tokens.pop_front();
         }
     }
+}
 
-    /// Calls `action` with the acknowledged writes of the key's generation.
-    fn acked<T>(&self, key: &TortureKey, action: impl FnOnce(&mut AckHistory, u32) -> T) -> T {
-        let mut acked = self.acked.borrow_mut();
-        action(acked.entry(key.generation).or_insert_with(|| AckHistory::new(REGISTERS)), key.index)
+async fn connect(profile: &Profile) -> Result<Vec<Arc<Client>>, ConnectError> {
+    let mut clients = Vec::new();
+    for _ in 0..CONNECTIONS {
+        clients.push(Arc::new(Client::connect(profile).await?));
     }
-
-    fn record_verdict(&self, verdict: ReadVerdict) {
-        let mut report = self.report.borrow_mut();
-        match verdict {
-            ReadVerdict::Unwritten => {}
-            ReadVerdict::Fresh => report.fresh += 1,
-            ReadVerdict::Stale(_) => report.stale += 1,
-        }
-    }
+    Ok(clients)
 }
 
 /// QUIC connections to each node that the clients of a datacenter share.
