@@ -24,7 +24,6 @@
 //! - `hops`: fetches those message latencies from the nodes.
 //! - `report`: the JSON report of a run.
 //! - `sweep`: runs one workload under many settings, each up to its saturation point.
-//! - [`large_data`]: the data, requests and report of the workload that grows one node.
 //! - `summary`: the text and tables of a report, for the terminal and the HTML page.
 //! - `page`: renders a report as one HTML file.
 //! - `compare`: tests whether two or more reports differ significantly.
@@ -35,7 +34,6 @@
 mod compare;
 pub mod format;
 mod hops;
-pub mod large_data;
 mod load;
 mod model;
 mod page;

@@ -7,7 +7,6 @@
 //! - `time_line`: results over time, with the injected faults.
 //! - `sweep`: latency against freshness for each setting of a sweep.
 //! - `staleness`: latency against measured staleness, for each setting or pair of datacenters.
-//! - `sizing`: the stand-alone chart of the `large-data` workload.
 //! - `figure`: a chart with its title, legend, wide and narrow drawings, and data table.
 //! - `axis`, `drawing` and `html`: rendering helpers.
 //! - `figure.css` styles the charts, and `style.css` the rest.
@@ -22,7 +21,6 @@ mod figure;
 mod fresh;
 mod html;
 mod percentiles;
-pub(crate) mod sizing;
 mod staleness;
 mod sweep;
 mod time_line;

@@ -52,10 +52,7 @@ pub enum Workload {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WorkloadParseError {
     /// The name is unknown.
-    #[error(
-        "unknown workload {0:?}; expected a to f (YCSB), counter, set, mget, \
-         transfers or large-data"
-    )]
+    #[error("unknown workload {0:?}; expected a to f (YCSB), counter, set, mget or transfers")]
     Unknown(String),
 }
 

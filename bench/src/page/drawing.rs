@@ -109,16 +109,6 @@ impl SvgDrawing {
         writeln!(self.body, "{element}").expect("writing to a string cannot fail");
     }
 
-    /// Returns a stand-alone SVG document with this style sheet.
-    pub fn svg_file(&self, style: &str, name: &str) -> String {
-        let SvgDrawing { width, height, body } = self;
-        format!(
-            "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width} {height}\" \
-             role=\"img\" aria-label=\"{}\">\n<style>\n{style}\n</style>\n{body}</svg>\n",
-            Escaped(name)
-        )
-    }
-
     /// Returns the `<svg>` element. `name` is its accessible label.
     pub fn svg(&self, class: &str, name: &str) -> String {
         let SvgDrawing { width, height, body } = self;

@@ -17,7 +17,6 @@ use crate::{
 };
 
 mod diff;
-mod large_data;
 pub mod model;
 mod print;
 mod report_file;

@@ -14,7 +14,6 @@ use clap::{Args, ValueEnum};
 
 use super::{
     interrupt,
-    large_data::{self, LargeDataArgs},
     print,
     report_file::ReportFile,
     to_cli_error,
@@ -89,8 +88,6 @@ pub struct BenchRunArgs {
     /// Write the report as a self-contained HTML page
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
-    #[command(flatten)]
-    large_data: LargeDataArgs,
 }
 
 /// Options for probes: reads issued at fixed delays after writes.
@@ -159,7 +156,6 @@ Examples:
   atoll bench run --for 60s -o json > run.json           machine-readable output
   atoll bench run --for 60s --save a.json --html a.html  save the report and an HTML page
   atoll bench run --for 60s --history run.jsonl          record a history for `atoll testnet check`
-  atoll bench run --workload large-data --dir /var/tmp/large --small-keys 20M --for 1h
 
 Without --rate the load is a closed loop: each of the --concurrency workers sends its next operation
 when the previous one completes. If the cluster stalls, so does the load, and the latencies
@@ -176,10 +172,6 @@ YCSB's scrambled Zipfian, whose most popular key gets 3.8 %; latest favors the n
 Other workloads: counter increments counters, set adds to sets of 100 elements, and mget reads 100 keys
 per request. transfers moves money between accounts (account/0000000 and so on, 100 each) in
 transactions, and checks the total in snapshots and at the end. These do not measure staleness.
-
-large-data ignores the selected cluster. It loads one node of its own for at most --for (default
-90s) per data set. At each checkpoint it kills the node, verifies a sample of the keys, and measures
-memory, disk, start-up time and latency. It exits with 11 if a key was lost.
 
 Reads use a random coordinator. A read is stale if its context does not cover a write that was
 acknowledged before the read began. The keys (`bench:0000000000` and so on) are written to the
@@ -210,12 +202,6 @@ pub async fn run(
     cluster: Option<&str>,
     format: OutputFormat,
 ) -> Result<(), CliError> {
-    if args.workload.is_large_data() {
-        return large_data::run(args.large_data, args.length, format).await;
-    }
-    if args.large_data.dir.is_some() {
-        return Err(CliError::refused("--dir requires --workload large-data"));
-    }
     let (timed_faults, save, html) = (args.faults.clone(), args.save.clone(), args.html.clone());
     let settings = args.into_settings()?;
     settings.check().map_err(|error| CliError::new(Exit::Refused, error.to_string()))?;

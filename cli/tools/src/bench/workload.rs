@@ -14,9 +14,9 @@ use crate::exit::CliError;
 /// The requests to send, and the keys and values to use.
 #[derive(Debug, Args)]
 pub struct WorkloadArgs {
-    /// A named workload: a to f (YCSB), counter, set, mget, transfers or large-data
-    #[arg(long, value_name = "NAME", value_parser = parse_workload)]
-    workload: Option<WorkloadName>,
+    /// A named workload: a to f (YCSB), counter, set, mget or transfers
+    #[arg(long, value_name = "NAME")]
+    workload: Option<Workload>,
     /// Share of reads, the rest are updates: 0 only writes, 1 only reads [default: 0.5]
     #[arg(long, value_name = "SHARE", conflicts_with = "workload")]
     read_ratio: Option<f64>,
@@ -59,26 +59,7 @@ pub struct WorkloadArgs {
     connections: u32,
 }
 
-#[derive(Clone, Copy, Debug)]
-enum WorkloadName {
-    /// A load on an existing cluster.
-    Load(Workload),
-    LargeData,
-}
-
-fn parse_workload(name: &str) -> Result<WorkloadName, String> {
-    match name {
-        "large-data" => Ok(WorkloadName::LargeData),
-        _ => name.parse().map(WorkloadName::Load).map_err(|error| error.to_string()),
-    }
-}
-
 impl WorkloadArgs {
-    /// Returns true for the workload that starts its own node.
-    pub fn is_large_data(&self) -> bool {
-        matches!(self.workload, Some(WorkloadName::LargeData))
-    }
-
     /// Applies the named workload to `base`, and then the other options.
     pub fn apply(self, base: RunSettings) -> Result<RunSettings, CliError> {
         let WorkloadArgs { bucket, mut from, read_from, timeout, seed, connections, .. } = self;
@@ -90,14 +71,8 @@ impl WorkloadArgs {
             datacenter => from.extend(datacenter),
         }
         run.from = from;
-        match self.workload {
-            Some(WorkloadName::Load(workload)) => workload.apply(&mut run),
-            Some(WorkloadName::LargeData) => {
-                return Err(CliError::refused(
-                    "the large-data workload requires `atoll bench run`",
-                ));
-            }
-            None => {}
+        if let Some(workload) = self.workload {
+            workload.apply(&mut run);
         }
         if let Some(count) = self.accounts_per_transfer {
             let Requests::Transfers { accounts } = &mut run.requests else {
