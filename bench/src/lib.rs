@@ -18,7 +18,7 @@
 //!   and `operation` choose the requests, `worker` and `open` implement the two loops, `probe`
 //!   measures freshness, `faults` injects faults, `sites` assigns sessions to datacenters, and
 //!   `measure` collects the results.
-//! - `staleness`: checks reads for staleness and for session guarantees. Performs no I/O.
+//! - `staleness`: checks reads for staleness. Performs no I/O.
 //! - `model`: predicts latency and freshness for N, R and W from message latencies. Performs no
 //!   I/O.
 //! - `hops`: fetches those message latencies from the nodes.
@@ -67,23 +67,21 @@ pub use load::{
     workload::{Workload, WorkloadParseError},
 };
 pub use model::{
-    ClauseSetting, LatencyModel, ModelPrediction, ModelTrial, QuorumSetting, ReadStrategy,
+    ClauseSetting, LatencyModel, ModelPrediction, ModelTrial, ReadStrategy,
     WarsLatencies,
     advice::{QuorumCandidate, TuningOption, TuningTarget, TuningTargets, candidates, relaxations},
     curve::Curve,
     default_hedge_delay,
     live::{MeasuredLatencies, ModelAckLevel, ModelPlacement, ModelReader, NothingMeasured},
-    predict, predict_clauses,
-    published::{LatencySet, Mixture, PublishedLatencies},
+    predict,
 };
 pub use page::{page, sweep_page};
 pub use report::{
-    BenchReport, ClusterSummary, Latency, LoadGenerator, Operations, Preload, SCHEMA, Sessions,
+    BenchReport, ClusterSummary, Latency, LoadGenerator, Operations, Preload, SCHEMA,
     Siblings, Staleness,
     configuration::Configuration,
     conflicts::Conflicts,
     datacenters::{BoundedReads, DatacenterPair, DatacenterResults, WanTraffic},
-    durability_check::DurabilityCheckResult,
     fresh::{
         ConfidenceInterval, FreshFrom, PredictedFreshness, Prediction, ProbeDelayStats,
         ProbeSample, Probes,
@@ -98,7 +96,6 @@ pub use report::{
 };
 pub use staleness::{
     history::{AckHistory, AckSnapshot, ReadVerdict},
-    session::Violations,
     visibility::{BUCKETS_PER_DECADE, FreshAfter, Visibility},
 };
 pub use summary::{ReportSummary, SummaryBlock, SummaryTable};

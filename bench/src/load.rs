@@ -15,7 +15,6 @@ pub(crate) mod compound;
 pub(crate) mod contexts;
 pub(crate) mod convergence;
 pub(crate) mod distribution;
-pub(crate) mod durability_check;
 pub(crate) mod faults;
 #[cfg(test)]
 pub(crate) mod fixtures;
@@ -46,7 +45,7 @@ use atoll_client::{
 };
 use atoll_ring::{QuorumError, Replication};
 use atoll_workload::record::{self, HistoryWriter};
-use futures_util::future::LocalBoxFuture;
+use futures_util::future::{LocalBoxFuture, try_join_all};
 use rand::{SeedableRng as _, rngs::SmallRng};
 use tokio::{
     sync::oneshot,
@@ -140,7 +139,7 @@ async fn connect_and_run(
 ) -> Result<BenchReport, BenchError> {
     run.check()?;
     let faults = BenchFaultPlan { plan: faults, injector };
-    faults.check(run.length, run.durability_check)?;
+    faults.check(run.length)?;
     tokio::pin!(stop);
     let sites = tokio::select! { biased;
         () = &mut stop => return Err(BenchError::Interrupted),
@@ -216,8 +215,8 @@ pub enum BenchError {
         /// The error of the last attempt.
         error: RequestError,
     },
-    /// The accounts could not be read after a run of transfers.
-    #[error("cannot read the accounts after the run: {0}")]
+    /// The keys could not be read after a run of transfers or a recorded run in a strong bucket.
+    #[error("cannot read the keys after the run: {0}")]
     Verify(RequestError),
     /// The bucket of the run cannot be found. Nothing was written.
     #[error(transparent)]
@@ -410,13 +409,13 @@ async fn run_phases(
     for (band, agreement) in faults.iter_mut().zip(convergence.results().await) {
         band.agreement = agreement;
     }
-    let durability = match run.durability_check && !interrupted {
-        true => tokio::select! { biased;
-            () = &mut stop => None,
-            result = durability_check::run(&load) => Some(result),
-        },
-        false => None,
-    };
+    if bucket.is_strong && history_writer.is_some() && !interrupted {
+        let read_back = |session| LoadWorker::new(load.clone()).read_back(session);
+        tokio::select! { biased;
+            () = &mut stop => return Err(BenchError::Interrupted),
+            read = try_join_all((0..run.sessions()).map(read_back)) => read.map_err(BenchError::Verify)?,
+        };
+    }
     let transfers = match run.requests {
         Requests::Transfers { .. } if !interrupted => tokio::select! { biased;
             () = &mut stop => return Err(BenchError::Interrupted),
@@ -455,7 +454,6 @@ async fn run_phases(
         stats,
         probes: prober.map(|prober| prober.results()),
         hop_samples: samples.unwrap_or_default(),
-        durability_check: durability,
         transfers,
     })
 }

@@ -27,7 +27,6 @@ pub(crate) mod advice;
 pub(crate) mod curve;
 pub(crate) mod live;
 mod one_way_latency;
-pub(crate) mod published;
 
 use atoll_ring::{
     DatacenterId, NodeId, OwnerList, PartitionOwners, Quorum, QuorumRequirements, REPLICAS_MAX,
@@ -74,17 +73,6 @@ pub struct WarsLatencies {
     pub read: f64,
     /// S: from then until the coordinator has the response.
     pub response: f64,
-}
-
-/// The quorums to simulate.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub struct QuorumSetting {
-    /// The number of responses that a read waits for.
-    pub r: u8,
-    /// Acknowledgements that a write waits for.
-    pub w: u8,
-    /// The replicas that a read queries.
-    pub strategy: ReadStrategy,
 }
 
 /// The clauses and the staleness bound to simulate.
@@ -150,33 +138,7 @@ pub struct ModelPrediction {
 
 /// Simulates each setting `trials` times. All settings use the same samples, so their differences
 /// are not due to noise.
-///
-/// # Panics
-/// Panics if r or w is zero or exceeds the number of replicas. [`atoll_ring::Quorum`] excludes
-/// both.
 pub fn predict(
-    model: &impl LatencyModel,
-    settings: &[QuorumSetting],
-    trials: u64,
-    rng: &mut impl Rng,
-) -> Vec<ModelPrediction> {
-    let replicas = model.replicas();
-    for QuorumSetting { r, w, strategy: _ } in settings {
-        let possible = 1..=replicas;
-        assert!(possible.contains(&usize::from(*r)) && possible.contains(&usize::from(*w)));
-    }
-    let clause = |acks| vec![ModelClause { datacenter: None, acks }];
-    let expand = |&QuorumSetting { r, w, strategy }: &QuorumSetting| ClauseSetting {
-        read: clause(r),
-        write: clause(w),
-        bound_ms: None,
-        strategy,
-    };
-    predict_clauses(model, &settings.iter().map(expand).collect::<Vec<_>>(), trials, rng)
-}
-
-/// Like [`predict`], for settings with datacenter levels or a staleness bound.
-pub fn predict_clauses(
     model: &impl LatencyModel,
     settings: &[ClauseSetting],
     trials: u64,

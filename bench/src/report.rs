@@ -6,7 +6,6 @@
 pub(crate) mod configuration;
 pub(crate) mod conflicts;
 pub(crate) mod datacenters;
-pub(crate) mod durability_check;
 mod failed;
 pub(crate) mod fresh;
 pub(crate) mod latencies;
@@ -29,7 +28,6 @@ use self::{
     configuration::Configuration,
     conflicts::Conflicts,
     datacenters::{BoundedReads, DatacenterResults},
-    durability_check::DurabilityCheckResult,
     fresh::{Prediction, Probes},
     latencies::Latencies,
     machine::MachineInfo,
@@ -38,17 +36,16 @@ use self::{
     time_line::{FaultBand, TimelineRow},
 };
 use crate::{
-    FreshAfter, HopSamples, LoadPace, Requests, RunSettings, Transfers, Violations,
+    FreshAfter, HopSamples, LoadPace, Requests, RunSettings, Transfers,
     load::{
         bucket::BenchBucket,
         measure::{LoadStats, OperationStats},
         time_line::TimelineRecorder,
     },
-    staleness::session,
 };
 
 /// The schema name and version of a report.
-pub const SCHEMA: &str = "atoll.bench/v1";
+pub const SCHEMA: &str = "atoll.bench/v2";
 
 /// The results of a run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -110,8 +107,6 @@ pub struct BenchReport {
     /// The results of reads with a staleness bound. Omitted without a bound.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bounded: Option<BoundedReads>,
-    /// Violations of session guarantees.
-    pub sessions: Sessions,
     /// Values that were written concurrently.
     pub siblings: Siblings,
     /// Contention statistics. Omitted if the bucket is not strong.
@@ -122,8 +117,6 @@ pub struct BenchReport {
     pub transfers: Option<Transfers>,
     /// Reads at fixed delays after a write. `None` if probing was disabled.
     pub probes: Option<Probes>,
-    /// The check for lost writes after the run. `None` if it was not performed.
-    pub durability_check: Option<DurabilityCheckResult>,
     /// The model's prediction. `None` if no latency data was available.
     pub prediction: Option<Prediction>,
     /// The results per second.
@@ -238,23 +231,6 @@ pub struct Staleness {
     pub unchecked: u64,
 }
 
-/// Checks of session guarantees. The cluster provides none of them by default.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Sessions {
-    /// The number of sessions.
-    pub count: u32,
-    /// The number of keys that each session tracks, separately for reads and for writes.
-    pub keys_remembered: usize,
-    /// Checks that a read covers the session's last acknowledged write of the key.
-    pub read_your_writes: Violations,
-    /// Checks that a read covers the values that the session read before.
-    pub monotonic_reads: Violations,
-    /// Checks that a write supersedes the session's previous write instead of becoming its sibling.
-    pub monotonic_writes: Violations,
-    /// Checks that a write supersedes the values that the session has read.
-    pub writes_follow_reads: Violations,
-}
-
 /// Values that were written concurrently and not yet replaced.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Siblings {
@@ -305,7 +281,6 @@ pub(crate) struct RunMeasurements {
     pub probes: Option<Probes>,
     /// The hop latencies that the nodes measured during the run.
     pub hop_samples: HopSamples,
-    pub durability_check: Option<DurabilityCheckResult>,
     pub transfers: Option<Transfers>,
 }
 
@@ -364,21 +339,12 @@ impl BenchReport {
             datacenters: (!run.from.is_empty())
                 .then(|| DatacenterResults::new(&stats.sites, sites, &measurements.nodes)),
             bounded: run.max_staleness.map(|bound| BoundedReads::new(bound, &stats.bounded)),
-            sessions: Sessions {
-                count: run.sessions(),
-                keys_remembered: session::keys_max(run.sessions()),
-                read_your_writes: stats.read_your_writes,
-                monotonic_reads: stats.monotonic_reads,
-                monotonic_writes: stats.monotonic_writes,
-                writes_follow_reads: stats.writes_follow_reads,
-            },
             siblings: Siblings::new(&stats.siblings),
             conflicts: (measurements.bucket.is_strong && run.requests == Requests::GetPut)
                 .then_some(stats.conflicts),
             transfers: measurements.transfers,
             probes: measurements.probes,
             prediction: None, // added by the caller, which has the view
-            durability_check: measurements.durability_check,
             time_line: time_line.into_rows(measurements.elapsed),
             faults: measurements.faults,
             nodes: NodesUsage::between(nodes_before, nodes_after, ops_per_s),

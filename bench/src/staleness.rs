@@ -3,5 +3,4 @@
 
 pub(crate) mod history;
 pub(crate) mod missed;
-pub(crate) mod session;
 pub(crate) mod visibility;

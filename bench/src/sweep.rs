@@ -189,15 +189,13 @@ impl SweepSettings {
         for rate in rates {
             let mut open = work.clone();
             let mut outstanding_max = OUTSTANDING_MAX_DEFAULT;
-            let is_get_put = work.requests == Requests::GetPut;
             if self.overload {
                 // Allow every request to time out without any arrival being skipped.
                 let capacity = f64::from(rate) * (work.timeout.as_secs_f64() * 2.0 + 1.0);
                 outstanding_max = (capacity as u32).min(OUTSTANDING_MAX);
                 // The worst case: many small clients, none of which sees enough errors to throttle.
                 open.bypass_throttle = Some(rate) == highest;
-                open.durability_check = is_get_put;
-            } else if is_get_put {
+            } else if work.requests == Requests::GetPut {
                 let after = PROBED_MS.iter().copied().map(Duration::from_millis);
                 let after = after.filter(|after| *after < work.length).collect();
                 open.probing = Some(Probing { after, rate: Some(PROBES_PER_S), alone: false });

@@ -106,7 +106,6 @@ impl RunSettings {
                     (self.max_staleness.is_some(), STRONG_STALENESS_ERROR),
                     (self.quorum != QuorumRequest::default(), STRONG_QUORUM_ERROR),
                     (self.probing.is_some(), STRONG_PROBES_ERROR),
-                    (self.history.is_some(), STRONG_HISTORY_ERROR),
                 ];
                 match unsupported.into_iter().find(|(is_chosen, _)| *is_chosen) {
                     Some((_, reason)) => Err(SettingsError::Strong { reason }),
@@ -127,8 +126,6 @@ const STRONG_QUORUM_ERROR: &str = "all reads and writes use a majority, so n, r,
 const STRONG_STALENESS_ERROR: &str = "its reads are never stale; remove --max-staleness";
 const STRONG_PROBES_ERROR: &str = "every read returns all acknowledged writes, so there is nothing \
                                    to probe; remove the probe options";
-const STRONG_HISTORY_ERROR: &str =
-    "benchmark histories cannot record revisions yet; remove --history";
 
 /// Returns true if a conditional write failed because the key changed after it was read.
 pub(crate) fn is_conflict(error: &RequestError) -> bool {
@@ -162,7 +159,7 @@ mod tests {
 
     /// Unsupported settings are rejected with a reason, and all writers can share one key.
     #[test]
-    fn strong_bucket_rejects_quorum_probe_and_history_settings() {
+    fn strong_bucket_rejects_quorum_and_probe_settings() {
         let one_key = RunSettings { keys: 1, bucket: Some("b".into()), ..RunSettings::default() };
         one_key.check().unwrap();
         assert!(for_bucket(Kind::Strong, &one_key).unwrap().shared_keys);
@@ -181,8 +178,7 @@ mod tests {
             refused(RunSettings { quorum, ..one_key.clone() }, "no meaning");
         }
         let probing = Probing { after: vec![Duration::ZERO], ..Probing::default() };
-        refused(RunSettings { probing: Some(probing), ..one_key.clone() }, "nothing to probe");
-        refused(RunSettings { history: Some("h".into()), ..one_key }, "revisions");
+        refused(RunSettings { probing: Some(probing), ..one_key }, "nothing to probe");
     }
 
     /// In other buckets each writer needs its own key, and unset quorums take the bucket's

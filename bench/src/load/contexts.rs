@@ -6,7 +6,6 @@
 //! context that covers them; otherwise the next put would become their sibling. If the read is
 //! stale and does not cover the writer's last acknowledged put, the old context is passed instead.
 //! That may create siblings, but loses no acknowledged write.
-
 //!
 //! A strong key has no contexts. Its revisions are totally ordered, so they are modeled as the dots
 //! of a single actor, where each revision covers all earlier ones. That is sufficient for the
@@ -14,7 +13,7 @@
 
 use atoll_check::Op;
 use atoll_client::{
-    Actor, CausalContext, ContextToken, Dot, GetReply, Receipt, SiblingValue, WriteEffect,
+    Actor, CausalContext, ContextToken, Dot, GetReply, Receipt, WriteEffect,
     WriteReply,
 };
 
@@ -49,13 +48,6 @@ pub(crate) fn reply_context(reply: &GetReply) -> Option<CausalContext> {
         Some(token) => token.peek().ok(),
         None => reply.values.is_empty().then(CausalContext::new), // the key was never written
     }
-}
-
-/// Returns the dots of the values that a read returned.
-pub(crate) fn returned_dots(reply: &GetReply) -> Vec<Dot> {
-    let revision = revision(&reply.receipt);
-    let dot = |value: &SiblingValue| revision.map_or_else(|| value.dot.clone(), revision_dot);
-    reply.values.iter().map(dot).collect()
 }
 
 /// Returns the dot and the context of an acknowledged write. The context is empty if it cannot be
@@ -98,11 +90,6 @@ impl PutTicket {
     /// and only a read yields a context that covers both.
     pub fn as_sibling(self) -> PutTicket {
         PutTicket { replaces_own: false, ..self }
-    }
-
-    /// Returns true if no other put of the key was in flight when this one started.
-    pub fn started_alone(self) -> bool {
-        self.started_alone
     }
 }
 

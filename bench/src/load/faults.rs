@@ -39,16 +39,8 @@ pub(crate) struct BenchFaultPlan<'a, Injector> {
 }
 
 impl<Injector: AsyncFnMut(usize, FaultEdge) -> Result<(), String>> BenchFaultPlan<'_, Injector> {
-    /// Rejects faults that do not fit within the run. With a durability check, which reads from all
-    /// owners, also rejects faults without an end.
-    pub fn check(&self, length: Duration, durability_check: bool) -> Result<(), SettingsError> {
-        if let Some(endless) =
-            self.plan.iter().find(|fault| durability_check && fault.duration.is_none())
-        {
-            return Err(SettingsError::FaultDuringDurabilityCheck {
-                description: endless.description.clone(),
-            });
-        }
+    /// Rejects faults that do not fit within the run.
+    pub fn check(&self, length: Duration) -> Result<(), SettingsError> {
         for fault in self.plan {
             let until = fault.at + fault.duration.unwrap_or_default();
             if fault.at >= length || until > length {
@@ -184,7 +176,7 @@ mod tests {
         {
             let plan = [fault(at, duration, "kill n1")];
             let faults = BenchFaultPlan { plan: &plan, injector: async |_, _| Ok(()) };
-            assert_eq!(faults.check(Duration::from_secs(10), false).is_ok(), fits, "{plan:?}");
+            assert_eq!(faults.check(Duration::from_secs(10)).is_ok(), fits, "{plan:?}");
         }
     }
 }

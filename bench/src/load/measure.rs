@@ -13,7 +13,6 @@ use crate::{
     },
     staleness::{
         missed::{Miss, MissedWrites},
-        session::{SessionCheck, Violations},
         visibility::Visibility,
     },
 };
@@ -54,11 +53,6 @@ pub(crate) struct LoadStats {
     pub behind: BTreeMap<u32, u64>,
     /// Checked reads by the time since the latest acknowledgment.
     pub visibility: Visibility,
-    /// Violations of session guarantees.
-    pub read_your_writes: Violations,
-    pub monotonic_reads: Violations,
-    pub monotonic_writes: Violations,
-    pub writes_follow_reads: Violations,
     /// The writes that stale reads missed.
     pub missed: MissedWrites,
     /// Reads by the node that coordinated them.
@@ -81,8 +75,6 @@ pub(crate) struct ReadCheck {
     /// For a bounded read: the age of the oldest missed write that the bound covers, or zero.
     /// `None` if the bound covers no write of the key.
     pub bounded: Option<Duration>,
-    /// The result against the session's own history.
-    pub session_check: SessionCheck,
 }
 
 /// The latencies of successful operations and the error types of failed ones.
@@ -117,10 +109,6 @@ impl LoadStats {
             fresh: 0,
             behind: BTreeMap::new(),
             visibility: Visibility::new(),
-            read_your_writes: Violations::default(),
-            monotonic_reads: Violations::default(),
-            monotonic_writes: Violations::default(),
-            writes_follow_reads: Violations::default(),
             missed: MissedWrites::new(),
             coordinators: BTreeMap::new(),
             sites: SiteStats::default(),
@@ -163,8 +151,6 @@ impl LoadStats {
         if let Some(age) = check.since_newest_ack {
             self.visibility.add(age, check.verdict == ReadVerdict::Fresh);
         }
-        self.read_your_writes.add(check.session_check.own_write);
-        self.monotonic_reads.add(check.session_check.earlier_reads);
         self.missed.add(check.key, check.missed);
     }
 

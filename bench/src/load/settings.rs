@@ -71,9 +71,6 @@ pub struct RunSettings {
     pub history: Option<PathBuf>,
     /// Freshness probes, in addition to the load or instead of it. Default none.
     pub probing: Option<Probing>,
-    /// Whether to check for lost writes at the end, by reading a sample of keys from all owners.
-    /// Default no.
-    pub durability_check: bool,
     /// Whether to disable client-side throttling under overload. Default no.
     pub bypass_throttle: bool,
 }
@@ -171,7 +168,6 @@ impl Default for RunSettings {
             read_coordinator: ReadCoordinator::default(),
             history: None,
             probing: None,
-            durability_check: false,
             bypass_throttle: false,
         }
     }
@@ -262,11 +258,10 @@ impl RunSettings {
 
     /// Rejects settings that the kind of requests does not support.
     fn check_requests(&self) -> Result<(), SettingsError> {
-        let checks_versions =
-            self.history.is_some() || self.probing.is_some() || self.durability_check;
+        let checks_versions = self.history.is_some() || self.probing.is_some();
         Err(SettingsError::Workload(match self.requests {
             Requests::GetPut => return Ok(()),
-            _ if checks_versions => "does not support --history, --verify or probes",
+            _ if checks_versions => "does not support --history or probes",
             _ if self.max_staleness.is_some() => "does not support --max-staleness",
             Requests::Scans if self.rmw_ratio > 0.0 => "does not support read-modify-writes",
             Requests::Transfers { .. } if !self.read_from.is_empty() => {
@@ -374,15 +369,6 @@ pub enum SettingsError {
         until: Duration,
         /// The duration of the run.
         length: Duration,
-    },
-    /// A fault has no end, but the durability check needs all owners to respond.
-    #[error(
-        "{description} has no end, but the durability check reads from all nodes; give it a \
-         duration, as in `at 5s {description} for 10s`"
-    )]
-    FaultDuringDurabilityCheck {
-        /// The fault.
-        description: String,
     },
     /// The request timeout is zero or too long.
     #[error("timeout must be greater than zero and at most {max_ms} ms")]

@@ -2,10 +2,14 @@
 
 use std::{cell::RefCell, rc::Rc};
 
-use atoll_check::{Levels, Op, RegisterOperation};
-use atoll_client::{
-    Client, ConsistencyLevel, GetReply, NodeId, Options, QuorumRequest, RequestError,
+use atoll_check::{
+    Levels, Op, RegisterOperation, ValueCodec,
+    history::strong::{StrongOperation, StrongPrecondition, StrongResult},
 };
+use atoll_client::{
+    Client, ConsistencyLevel, GetReply, NodeId, Options, QuorumRequest, RequestError, WriteReply,
+};
+use atoll_ring::Quorum;
 use atoll_workload::record::HistoryWriter;
 use bytes::Bytes;
 use rand::{Rng as _, RngCore as _, rngs::SmallRng};
@@ -15,12 +19,11 @@ use crate::{
     AckHistory, KeyChooser, RunSettings, Transfers,
     load::{
         bucket::BenchBucket,
-        contexts::WriterContext,
+        contexts::{SourcedContext, WriterContext, revision},
         keys::KeyNames,
         measure::LoadStats,
         sites::{SiteQuorums, Sites},
     },
-    staleness::session::{self, SessionHistory},
 };
 
 /// The bucket of a run and the places from which it is accessed.
@@ -46,8 +49,6 @@ pub(crate) struct LoadState {
     pub quorums: Vec<SiteQuorums>,
     /// By reading and writing site: whether the staleness bound covers the writes.
     pub covered: Vec<Vec<bool>>,
-    /// The sessions, by number.
-    pub sessions: RefCell<Vec<SessionHistory>>,
     /// The origin of acknowledgment and read times.
     pub started_at: Instant,
     /// The writer's context for each key. Unused when keys are shared.
@@ -69,11 +70,9 @@ impl LoadState {
         rng: &mut SmallRng,
     ) -> LoadState {
         let value_pool = ValuePool::new(run.largest_value_bytes(), rng);
-        let keys_remembered = session::keys_max(run.sessions());
         let covered = |reader: &SiteQuorums| -> Vec<bool> {
             quorums.iter().map(|writer| reader.covers(writer)).collect()
         };
-        let sessions = (0..run.sessions()).map(|_| SessionHistory::new(keys_remembered));
         LoadState {
             keys: RefCell::new(KeyChooser::new(run.keys, run.sessions(), run.distribution)),
             history: RefCell::new(AckHistory::new(run.keys)),
@@ -82,7 +81,6 @@ impl LoadState {
             covered: quorums.iter().map(covered).collect(),
             sites,
             quorums,
-            sessions: RefCell::new(sessions.collect()),
             started_at: Instant::now(),
             contexts: RefCell::new(vec![WriterContext::default(); run.keys as usize]),
             value_pool,
@@ -180,19 +178,52 @@ impl LoadState {
         session: u32,
         name: &[u8],
         op_kind: RegisterOperation,
-        context_from: Option<Op>,
+        context: Option<&SourcedContext>,
         levels: impl FnOnce() -> Levels,
     ) -> Op {
-        let begin =
-            |writer: &HistoryWriter| writer.begin(session, name, op_kind, context_from, levels());
-        self.history_writer.as_deref().map_or(0, begin)
+        let Some(writer) = &self.history_writer else { return 0 };
+        let name = String::from_utf8_lossy(name);
+        let key = match &self.run.bucket {
+            Some(bucket) => format!("{bucket}/{name}"),
+            None => name.into_owned(),
+        };
+        if !self.bucket.is_strong {
+            let context_from = context.map(|context| context.from);
+            return writer.begin(session, key.as_bytes(), op_kind, context_from, levels());
+        }
+        let operation = match (op_kind, context.and_then(|context| context.revision)) {
+            (RegisterOperation::Get, _) => StrongOperation::Get,
+            (_, None) => StrongOperation::Put(StrongPrecondition::Always),
+            (_, Some(revision)) => StrongOperation::Put(StrongPrecondition::Revision(revision)),
+        };
+        writer.begin_strong(session, &key, operation)
     }
 
-    /// Calls `write` to record a response, if a history is recorded.
-    pub fn record_response(&self, write: impl FnOnce(&HistoryWriter)) {
-        if let Some(writer) = &self.history_writer {
-            write(writer);
+    /// Records the response to a get, if a history is recorded.
+    pub fn end_get(&self, op: Op, response: &Result<GetReply, RequestError>) {
+        let Some(writer) = &self.history_writer else { return };
+        if !self.bucket.is_strong {
+            return writer.end_read(op, response);
         }
+        let found = |reply: &GetReply| StrongResult::Found {
+            revision: revision(&reply.receipt).unwrap_or_default(),
+            value: reply.values.first().map(|value| ValueCodec::decode(&value.bytes).cast_signed()),
+        };
+        writer.end_strong(op, &response.as_ref().map(found).map_err(Clone::clone));
+    }
+
+    /// Records the response to a put, if a history is recorded.
+    pub fn end_put(&self, op: Op, response: &Result<WriteReply, RequestError>, quorum: &Quorum) {
+        let Some(writer) = &self.history_writer else { return };
+        if !self.bucket.is_strong {
+            return writer.end_write(op, response, quorum);
+        }
+        let done = |reply: &WriteReply| {
+            let commit = reply.receipt.consensus.as_ref().expect("the key is strong");
+            let before = commit.previous_revision.expect("a write has a previous revision");
+            StrongResult::Done { revision: commit.revision, before, sum: None }
+        };
+        writer.end_strong(op, &response.as_ref().map(done).map_err(Clone::clone));
     }
 }
 

@@ -27,7 +27,7 @@ use crate::{
         bucket::is_conflict,
         compound::ReadModifyWriteOp,
         contexts::{
-            PutTicket, SourcedContext, reply_context, returned_dots, revision,
+            PutTicket, SourcedContext, reply_context, revision,
             write_dot_and_context,
         },
         keys::KeyNames,
@@ -36,10 +36,7 @@ use crate::{
         shared::LoadState,
         window::{MeasurementWindow, ScheduledStart},
     },
-    staleness::{
-        history::WriteOrigin,
-        session::{RequiredDots, SessionCheck},
-    },
+    staleness::history::WriteOrigin,
 };
 
 /// A worker and its reusable buffers.
@@ -47,7 +44,6 @@ pub(crate) struct LoadWorker {
     pub load: Rc<LoadState>,
     pub name: KeyNames,
     required_writes: AckSnapshot,
-    expected: RequiredDots,
     pub options: Options,
     pub read_options: Options,
     context_read_options: Options,
@@ -60,7 +56,6 @@ impl LoadWorker {
         LoadWorker {
             name: load.names(),
             required_writes: AckSnapshot::default(),
-            expected: RequiredDots::default(),
             options: Options { bypass_throttle, ..load.options(&load.run.quorum) },
             read_options: Options { bypass_throttle, ..load.read_options() },
             context_read_options: Options { bypass_throttle, ..load.context_read_options(0) },
@@ -122,6 +117,20 @@ impl LoadWorker {
         Ok(())
     }
 
+    /// Reads a session's share of all keys once. A history has no final state for strong keys, so
+    /// only a read can show that the last write of a key was lost.
+    ///
+    /// # Errors
+    /// Returns the error of the first read that failed.
+    pub async fn read_back(mut self, session: u32) -> Result<(), RequestError> {
+        self.read_options.timeout = self.read_options.timeout.max(Some(PRELOAD_TIMEOUT));
+        let keys = self.load.keys.borrow().allocated();
+        for key in (session..keys).step_by(self.load.run.sessions() as usize) {
+            self.get(session, key, None).await.1?;
+        }
+        Ok(())
+    }
+
     /// Performs one operation. If `measured_at` is set, records it in the statistics at that offset
     /// into the measurement.
     ///
@@ -172,7 +181,6 @@ impl LoadWorker {
         measured_at: Option<Duration>,
     ) -> Result<Option<SourcedContext>, RequestError> {
         self.load.history.borrow().snapshot(key, &mut self.required_writes);
-        self.load.sessions.borrow()[session as usize].snapshot(key, &mut self.expected);
         let started_at = Instant::now();
         let (op, response) = self.get(session, key, via).await;
         let elapsed = started_at.elapsed();
@@ -213,8 +221,7 @@ impl LoadWorker {
         })
     }
 
-    /// Checks a read for staleness and session guarantees, and records it in its session. Returns
-    /// `None` if it has no context.
+    /// Checks a read for staleness. Returns `None` if it has no context.
     fn check_read(
         &self,
         session: u32,
@@ -223,8 +230,6 @@ impl LoadWorker {
         reply: &GetReply,
     ) -> Option<ReadCheck> {
         let context = reply_context(reply)?;
-        let values = returned_dots(reply);
-        self.load.sessions.borrow_mut()[session as usize].read(key, &context, values.into_iter());
         let (verdict, sent) =
             (self.required_writes.check(&context), started_at - self.load.started_at);
         let covered = &self.load.covered[self.load.sites.reader(session)];
@@ -239,7 +244,6 @@ impl LoadWorker {
                 ReadVerdict::Stale(_) => self.required_writes.missed(&context, sent),
                 ReadVerdict::Fresh | ReadVerdict::Unwritten => Vec::new(),
             },
-            session_check: self.expected.check(&context),
         })
     }
 
@@ -251,23 +255,15 @@ impl LoadWorker {
         measured_at: Option<Duration>,
     ) -> Result<(), RequestError> {
         let LoadWrite { session, key, value, replaces, ticket } = write;
-        self.load.sessions.borrow()[session as usize].snapshot(key, &mut self.expected);
         let response = self.put(session, key, value, replaces).await;
-        let session_check = match &response {
-            Ok(put) => Some(self.record_ack(session, key, ticket, put)),
-            Err(failed) => {
-                self.load.contexts.borrow_mut()[key as usize].failed(&failed.effect());
-                None
-            }
-        };
+        match &response {
+            Ok(put) => self.record_ack(session, key, ticket, put),
+            Err(failed) => self.load.contexts.borrow_mut()[key as usize].failed(&failed.effect()),
+        }
         if let Some(started_at) = measured_at {
             let mut stats = self.load.stats.borrow_mut();
             match &response {
                 Ok(put) => {
-                    if let Some(session_check) = session_check.filter(|_| ticket.started_alone()) {
-                        stats.monotonic_writes.add(session_check.own_write);
-                        stats.writes_follow_reads.add(session_check.earlier_reads);
-                    }
                     let latency = scheduled.latency(put.elapsed);
                     stats.writes.succeeded(latency, put.elapsed);
                     stats.time_line.at(started_at).writes.succeeded(latency);
@@ -313,7 +309,7 @@ impl LoadWorker {
             }
             (response, _) => response,
         };
-        self.load.record_response(|writer| writer.end_read(op, &response));
+        self.load.end_get(op, &response);
         (op, response)
     }
 
@@ -332,10 +328,9 @@ impl LoadWorker {
             WriteContext::Read(context) => (context, false),
         };
         let (client, name) = (self.load.client(session), self.name.get(key));
-        let context_from = context.as_ref().map(|context| context.from);
         let quorum = &self.load.writer_quorums(session).write;
         let levels = || record::levels(quorum).1;
-        let op = self.load.begin(session, name, RegisterOperation::Put, context_from, levels);
+        let op = self.load.begin(session, name, RegisterOperation::Put, context.as_ref(), levels);
         if self.load.history_writer.is_some() {
             value = ValueCodec::encode(op, &value).into();
         }
@@ -344,7 +339,7 @@ impl LoadWorker {
         let context = context.map(|context| context.token);
         let started_at = Instant::now();
         let response = client.put(name, value, context.as_ref(), &self.options).await;
-        self.load.record_response(|writer| writer.end_write(op, &response, quorum));
+        self.load.end_put(op, &response, quorum);
         match response {
             Ok(reply) => {
                 Ok(AcknowledgedPut { op, reply, elapsed: started_at.elapsed(), read_first })
@@ -353,18 +348,16 @@ impl LoadWorker {
         }
     }
 
-    /// Records an acknowledged write. Returns whether it supersedes what its session had written
-    /// and read.
+    /// Records an acknowledged write.
     fn record_ack(
         &self,
         session: u32,
         key: u32,
         ticket: PutTicket,
         put: &AcknowledgedPut,
-    ) -> SessionCheck {
+    ) {
         let reply = &put.reply;
         let (dot, covered) = write_dot_and_context(reply); // an undecodable token covers nothing
-        self.load.sessions.borrow_mut()[session as usize].acked(key, dot.clone());
         let now = self.load.started_at.elapsed();
         let origin = WriteOrigin {
             site: u8::try_from(self.load.sites.writer(session)).expect("there are few sites"),
@@ -374,7 +367,6 @@ impl LoadWorker {
         let mut contexts = self.load.contexts.borrow_mut();
         let token = SourcedContext { token: reply.context.clone(), from: put.op, revision: None };
         contexts[key as usize].acknowledged(ticket, token);
-        self.expected.check(&covered)
     }
 
     /// Returns the context for the next put of a key, and whether a read was needed. See
@@ -398,7 +390,7 @@ impl LoadWorker {
         let from = self.load.begin(session, name, RegisterOperation::Get, None, levels);
         self.context_read_options.quorum = quorums.context_request;
         let response = client.get(name, &self.context_read_options).await;
-        self.load.record_response(|writer| writer.end_read(from, &response));
+        self.load.end_get(from, &response);
         let read = |reply: GetReply| {
             reply.context.map(|token| SourcedContext { token, from, revision: None })
         };

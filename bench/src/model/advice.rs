@@ -14,7 +14,7 @@ use rand::Rng;
 
 use super::{
     ClauseSetting, LatencyModel, ModelPrediction, ReadStrategy, default_hedge_delay,
-    predict_clauses,
+    predict,
 };
 use crate::load::sites::overlaps;
 
@@ -111,7 +111,7 @@ pub fn candidates(
         ClauseSetting::new(model, &option.read, &option.write, bound_ms, strategy)
     };
     let settings: Vec<ClauseSetting> = options.iter().map(setting).collect();
-    let predictions = predict_clauses(model, &settings, TRIALS, rng);
+    let predictions = predict(model, &settings, TRIALS, rng);
     let candidate = |(option, prediction): (&TuningOption, &ModelPrediction)| {
         let mut candidate = QuorumCandidate {
             option: *option,

@@ -368,9 +368,7 @@ mod tests {
     use rand::{SeedableRng as _, rngs::SmallRng};
 
     use super::*;
-    use crate::{
-        ClauseSetting, QuorumSetting, ReadStrategy, load::fixtures, predict, predict_clauses,
-    };
+    use crate::{ClauseSetting, ReadStrategy, load::fixtures, predict};
 
     fn view(nodes: u32) -> View {
         fixtures::view(&vec!["dc1"; nodes as usize])
@@ -415,7 +413,11 @@ mod tests {
                 reader,
             )
             .expect("samples exist");
-            let setting = QuorumSetting { r, w, strategy: ReadStrategy::Fewest };
+            let [read_level, write_level] = [r, w].map(|acks| Some(ConsistencyLevel::Count(acks)));
+            let request = QuorumRequest { r: read_level, w: write_level, ..Default::default() };
+            let quorum = Quorum::new(&request, 3).unwrap();
+            let setting =
+                ClauseSetting::new(&measured, &quorum, &quorum, None, ReadStrategy::Fewest);
             let mut rng = SmallRng::seed_from_u64(1);
             let prediction = &predict(&measured, &[setting], 20_000, &mut rng)[0];
             let is_close = |actual: f64, exact: f64| (actual - exact).abs() < 0.015;
@@ -457,7 +459,7 @@ mod tests {
         let model = MeasuredLatencies::new(&view, placement, &reports, vec![], acks, through);
         let model = model.expect("samples exist");
         // Returns whether reads are fresh at once, whether they are local, and whether writes are.
-        let predict = |r, w, bound_ms| {
+        let outcome = |r, w, bound_ms| {
             let quorum = |name: &str| {
                 let (r, w, datacenter) = (Some(r), Some(w), name.parse().ok());
                 let request = QuorumRequest { r, w, datacenter, ..QuorumRequest::default() };
@@ -465,15 +467,15 @@ mod tests {
             };
             let (read, write, strategy) = (quorum("us"), quorum("eu"), ReadStrategy::Fewest);
             let setting = ClauseSetting::new(&model, &read, &write, bound_ms, strategy);
-            let it = &predict_clauses(&model, &[setting], 500, &mut SmallRng::seed_from_u64(1))[0];
+            let it = &predict(&model, &[setting], 500, &mut SmallRng::seed_from_u64(1))[0];
             [it.fresh.share_up_to(0.0), it.read.share_up_to(9.0), it.write.share_up_to(9.0)]
         };
-        assert_eq!(predict(LocalQuorum, LocalQuorum, None), [0.0, 1.0, 1.0]);
-        assert_eq!(predict(EachQuorum, LocalQuorum, None), [1.0, 0.0, 1.0]);
-        assert_eq!(predict(LocalQuorum, EachQuorum, None), [1.0, 1.0, 0.0]);
-        assert_eq!(predict(Majority, Majority, None), [1.0, 0.0, 0.0]);
-        assert_eq!(predict(EachQuorum, LocalQuorum, Some(200.0)), [0.0, 1.0, 1.0]);
-        assert_eq!(predict(EachQuorum, LocalQuorum, Some(40.0)), [1.0, 0.0, 1.0]);
+        assert_eq!(outcome(LocalQuorum, LocalQuorum, None), [0.0, 1.0, 1.0]);
+        assert_eq!(outcome(EachQuorum, LocalQuorum, None), [1.0, 0.0, 1.0]);
+        assert_eq!(outcome(LocalQuorum, EachQuorum, None), [1.0, 1.0, 0.0]);
+        assert_eq!(outcome(Majority, Majority, None), [1.0, 0.0, 0.0]);
+        assert_eq!(outcome(EachQuorum, LocalQuorum, Some(200.0)), [0.0, 1.0, 1.0]);
+        assert_eq!(outcome(EachQuorum, LocalQuorum, Some(40.0)), [1.0, 0.0, 1.0]);
     }
 
     /// Without samples there is no model, unless there is only one replica.

@@ -66,15 +66,7 @@ impl BenchReport {
             (stall_s >= REPORT_AFTER.as_secs_f64())
                 .then(|| stall_message(label, stall_s, self.seconds))
         };
-        let check_durability = || {
-            let result = self.durability_check.filter(|result| result.settled_s.is_none())?;
-            let (lost, resurrected, unread) = (result.lost, result.resurrected, result.unread);
-            Some(format!(
-                "durability check failed: {lost} acknowledged writes were lost, {resurrected} \
-                 overwritten values were resurrected, and {unread} keys could not be read"
-            ))
-        };
-        kinds.into_iter().find_map(check_kind).or_else(check_durability)
+        kinds.into_iter().find_map(check_kind)
     }
 }
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     ClauseSetting, ModelAckLevel, ModelPlacement, ModelPrediction, ModelReader, ReadCoordinator,
-    ReadStrategy, default_hedge_delay, hops::HopSamples, predict_clauses,
+    ReadStrategy, default_hedge_delay, hops::HopSamples, predict,
 };
 
 /// The number of simulated write-read pairs. The error of a predicted fraction is then about 0.1
@@ -38,7 +38,7 @@ impl Prediction {
         let mut rng = SmallRng::seed_from_u64(run.seed);
         let strategy = ReadStrategy::Hedged(default_hedge_delay(&model, &mut rng));
         let setting = ClauseSetting::new(&model, &read, &write, run.max_staleness_ms, strategy);
-        let predicted = predict_clauses(&model, &[setting], TRIALS, &mut rng).pop()?;
+        let predicted = predict(&model, &[setting], TRIALS, &mut rng).pop()?;
         let source = format!("measured by {} nodes", hop_samples.nodes());
         Some(Prediction::from_model(&predicted, source, probes))
     }

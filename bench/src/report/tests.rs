@@ -24,10 +24,6 @@ fn report_json_matches_the_golden_file() {
     stats.coordinators.extend([(1, 60), (3, 40)]);
     (stats.fresh, stats.unwritten, stats.unchecked) = (86, 9, 1);
     (0..90).for_each(|n| stats.visibility.add(Duration::from_millis(n * 2), n >= 4));
-    stats.read_your_writes = Violations { checked: 20, violated: 1 };
-    stats.monotonic_reads = Violations { checked: 30, violated: 2 };
-    stats.monotonic_writes = Violations { checked: 15, violated: 0 };
-    stats.writes_follow_reads = Violations { checked: 25, violated: 1 };
     let dot = DotEvent::single(Actor::new(1, 0), 7).dot();
     stats.missed.add(5, vec![Miss { dot, since_ack: Duration::from_millis(4) }]);
     stats.siblings.extend([(1, 85), (2, 3), (4, 2)]);
@@ -157,7 +153,6 @@ fn report(run: &RunSettings, cpu: Option<f64>, stats: LoadStats) -> BenchReport 
         overflowed: 0,
         keys_inserted: 0,
         stats,
-        durability_check: None,
         transfers: None,
         probes: Some(Probes {
             writes: 30,

@@ -108,32 +108,6 @@ impl AckHistory {
         snapshot.acked.extend(replaced.iter().chain(current).cloned());
     }
 
-    /// Returns the keys that have an acknowledged write.
-    pub(crate) fn written(&self) -> Vec<u32> {
-        (0..)
-            .zip(&self.keys)
-            .filter(|(_, acked)| !acked.current.is_empty())
-            .map(|(key, _)| key)
-            .collect()
-    }
-
-    /// Checks a key's writes against the joined context and values of all its owners.
-    pub(crate) fn durability(
-        &self,
-        key: u32,
-        context: &CausalContext,
-        values: &[Dot],
-    ) -> KeyDurability {
-        let KeyAcks { current, replaced } = &self.keys[key as usize];
-        let lost = current.iter().filter(|ack| !context.contains(&ack.dot)).count();
-        let resurrected = replaced.iter().filter(|ack| values.contains(&ack.dot)).count();
-        match (lost as u64, resurrected as u64) {
-            (0, 0) => KeyDurability::Intact,
-            (0, resurrected) => KeyDurability::Resurrected(resurrected),
-            (lost, _) => KeyDurability::Lost(lost), // a loss also explains resurrected values
-        }
-    }
-
     /// Returns the number of replaced writes tracked per key.
     pub fn window(&self) -> usize {
         self.window
@@ -149,17 +123,6 @@ impl AckHistory {
 /// Returns the number of replaced writes to track per key.
 fn window(keys: usize) -> usize {
     (DOTS_MAX / keys.max(1)).clamp(WINDOW_MIN, WINDOW_MAX)
-}
-
-/// The result of the durability check for one key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum KeyDurability {
-    /// All current writes are present, and no replaced write is returned.
-    Intact,
-    /// The number of writes that no owner has.
-    Lost(u64),
-    /// The number of replaced writes that are returned.
-    Resurrected(u64),
 }
 
 /// The tracked acknowledged writes of one key at the start of a read.
@@ -421,30 +384,6 @@ mod tests {
         let mut snapshot = AckSnapshot::default();
         history.snapshot(0, &mut snapshot);
         assert_eq!(snapshot.acked.len(), SIBLINGS_MAX + WINDOW_MAX);
-    }
-
-    /// a2 replaced a1, and b1 is its sibling. Each case gives the joined context and values of all
-    /// owners.
-    #[test]
-    fn lost_and_resurrected_writes_are_distinguished() {
-        let mut history = AckHistory::new(2);
-        for (new, observed) in [("a1", &["a1"][..]), ("a2", &["a1", "a2"]), ("b1", &["b1"])] {
-            history.ack(1, event(new).dot(), &context(observed), Duration::ZERO);
-        }
-        assert_eq!(history.written(), [1]);
-        let check = |observed: &[&str], values: &[&str], expected: KeyDurability| {
-            let values: Vec<Dot> = values.iter().map(|name| event(name).dot()).collect();
-            assert_eq!(
-                history.durability(1, &context(observed), &values),
-                expected,
-                "{observed:?} {values:?}"
-            );
-        };
-        check(&["a1", "a2", "b1"], &["a2", "b1"], KeyDurability::Intact);
-        check(&["a1", "a2", "b1", "c7"], &["c7"], KeyDurability::Intact);
-        check(&["a1", "a2", "b1"], &["a1", "a2", "b1"], KeyDurability::Resurrected(1));
-        check(&["a1", "b1"], &["a1", "b1"], KeyDurability::Lost(1));
-        check(&[], &[], KeyDurability::Lost(2));
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{BenchReport, DurabilityCheckResult, Latency, report::round};
+use crate::{BenchReport, Latency, report::round};
 
 /// One rate of an overload sweep. All rates are per second of wall-clock time.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -32,8 +32,6 @@ pub struct OverloadStep {
     pub node_cores: Option<f64>,
     /// The resident memory of all nodes; `None` if a node did not respond.
     pub resident_bytes: Option<u64>,
-    /// The result of reading a sample of the keys from all owners after this step.
-    pub read_back: Option<DurabilityCheckResult>,
 }
 
 impl OverloadStep {
@@ -59,7 +57,6 @@ impl OverloadStep {
             writes_ms: report.writes.service_ms,
             node_cores: nodes.and_then(|nodes| nodes.iter().map(|node| node.cpu_cores).sum()),
             resident_bytes: nodes.map(|nodes| nodes.iter().map(|node| node.resident_bytes).sum()),
-            read_back: report.durability_check,
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::{
 
 /// The schema name and version. Within one version, fields may be added but are never removed or
 /// redefined.
-pub const SWEEP_SCHEMA: &str = "atoll.bench-sweep/v1";
+pub const SWEEP_SCHEMA: &str = "atoll.bench-sweep/v2";
 
 /// The results of a sweep.
 #[derive(Clone, Debug, Serialize, Deserialize)]

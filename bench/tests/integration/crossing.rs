@@ -6,8 +6,10 @@
 //! early, so the published values are 5 to 13 % too low. A comparison with the published table must
 //! reproduce this bias.
 
-use atoll_bench::{Curve, LatencySet};
+use atoll_bench::Curve;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+
+use crate::paper_latencies::LatencySet;
 
 /// Trials at each step.
 const TRIALS: f64 = 50_000.0;

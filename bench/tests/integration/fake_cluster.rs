@@ -341,7 +341,8 @@ impl FakeClusterNode {
     /// Reads a strong key.
     fn read_strong(&self, get: &GetRequest) -> Reply {
         let strong_keys = self.strong_keys.lock().unwrap();
-        let (revision, value) = strong_keys.get(&get.key).cloned().unzip();
+        let stored = strong_keys.get(&get.key).filter(|_| self.fault != FakeFault::EmptyReads);
+        let (revision, value) = stored.cloned().unzip();
         let revision = revision.unwrap_or(0);
         Reply::Found(ReadResponse {
             context: seal(b"", &CausalContext::new()),
@@ -354,7 +355,7 @@ impl FakeClusterNode {
     fn strong_receipt(&self, revision: u64, round_trips: u8) -> Receipt {
         let ballot = Default::default();
         let commit =
-            ConsensusResult { revision, previous_revision: None, sum: None, ballot, round_trips };
+            ConsensusResult { revision, previous_revision: revision.checked_sub(1), sum: None, ballot, round_trips };
         Receipt { consensus: Some(Box::new(commit)), ..self.receipt() }
     }
 

@@ -10,6 +10,7 @@ mod model;
 mod model_advice;
 mod model_curve;
 mod page;
+mod paper_latencies;
 mod parse;
 mod probes;
 mod published;

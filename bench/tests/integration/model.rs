@@ -1,7 +1,16 @@
 //! Tests of `bench/src/model.rs`.
 
-use atoll_bench::{LatencyModel, ModelTrial, QuorumSetting, ReadStrategy, WarsLatencies, predict};
+use atoll_bench::{LatencyModel, ModelTrial, ClauseSetting, ReadStrategy, WarsLatencies, predict};
+use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use rand::{Rng, SeedableRng as _, rngs::SmallRng};
+
+/// Returns the setting in which a read waits for `r` replicas of the model, and a write for `w`.
+pub fn setting(model: &impl LatencyModel, r: u8, w: u8, strategy: ReadStrategy) -> ClauseSetting {
+    let [r, w] = [r, w].map(|acks| Some(ConsistencyLevel::Count(acks)));
+    let request = QuorumRequest { r, w, ..QuorumRequest::default() };
+    let quorum = Quorum::new(&request, model.replicas().try_into().unwrap()).unwrap();
+    ClauseSetting::new(model, &quorum, &quorum, None, strategy)
+}
 
 /// Constant latencies, so that the results can be calculated by hand.
 struct FixedLatencies(Vec<[f64; 4]>, f64);
@@ -25,9 +34,9 @@ fn fixed_latencies_give_the_hand_calculated_results() {
     let hops = vec![[8.0, 1.0, 5.0, 5.0], [2.0, 2.0, 1.0, 1.0], [40.0, 1.0, 4.0, 4.0]];
     let check = |r, w, strategy, client, [fresh, read, write]: [f64; 3]| {
         let model = FixedLatencies(hops.clone(), client);
-        let setting = QuorumSetting { r, w, strategy };
+        let setting = setting(&model, r, w, strategy);
         let mut rng = SmallRng::seed_from_u64(1);
-        let expected = &predict(&model, &[setting], 10, &mut rng)[0];
+        let expected = &predict(&model, std::slice::from_ref(&setting), 10, &mut rng)[0];
         let near = |actual: f64, exact: f64| (actual - exact).abs() <= exact * 0.005;
         assert!(near(expected.fresh.quantile(0.5), fresh), "{setting:?} {:?}", expected.fresh);
         assert!(near(expected.read.quantile(0.5), read), "{setting:?} {:?}", expected.read);
@@ -45,7 +54,7 @@ fn fixed_latencies_give_the_hand_calculated_results() {
     check(2, 3, ReadStrategy::All, 1.0, [0.0, 9.0, 42.0]);
     check(3, 2, ReadStrategy::All, 0.0, [0.0, 10.0, 9.0]);
     let late = FixedLatencies(vec![[30.0, 0.0, 1.0, 1.0], [1.0, 1.0, 9.0, 9.0]], 3.0);
-    let setting = QuorumSetting { r: 1, w: 1, strategy: ReadStrategy::Fewest };
+    let setting = setting(&late, 1, 1, ReadStrategy::Fewest);
     let expected = &predict(&late, &[setting], 1, &mut SmallRng::seed_from_u64(1))[0];
     // 30 for the write to arrive, minus 1 for the read to arrive, 2 for the commit and 3 for the
     // client's round trip.

@@ -1,11 +1,13 @@
 //! Tests of `bench/src/model/advice.rs`.
 
 use atoll_bench::{
-    LatencySet, PublishedLatencies, QuorumCandidate, TuningOption, TuningTarget, TuningTargets,
+    QuorumCandidate, TuningOption, TuningTarget, TuningTargets,
     candidates, relaxations,
 };
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use rand::{SeedableRng as _, rngs::SmallRng};
+
+use crate::paper_latencies::{LatencySet, PublishedLatencies};
 
 fn option(r: u8, w: u8) -> TuningOption {
     let may_fail = (3 - r).min(3 - w).min(w - 1);

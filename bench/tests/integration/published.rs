@@ -13,15 +13,13 @@
 
 use std::{fmt::Write as _, thread};
 
-use atoll_bench::{
-    LatencySet, Mixture, ModelPrediction, PublishedLatencies, QuorumSetting, ReadStrategy, predict,
-};
+use atoll_bench::{ModelPrediction, ReadStrategy, predict};
 use rand::{
     Rng as _, SeedableRng as _,
     rngs::{SmallRng, StdRng},
 };
 
-use crate::crossing::{first_crossing, step_ms};
+use crate::{crossing::{first_crossing, step_ms}, model::setting, paper_latencies::{LatencySet, Mixture, PublishedLatencies}};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/wars.tsv");
 const REFERENCE_TRIALS: u64 = 50_000_000;
@@ -143,15 +141,10 @@ fn rows(set: LatencySet) -> impl Iterator<Item = PaperRow> {
 }
 
 fn one_pass(set: LatencySet, trials: u64, seed: u64) -> Vec<ModelPrediction> {
-    let settings: Vec<QuorumSetting> = rows(set)
-        .map(|row| QuorumSetting { r: row.r, w: row.w, strategy: ReadStrategy::All })
-        .collect();
-    predict(
-        &PublishedLatencies { set, n: 3 },
-        &settings,
-        trials,
-        &mut SmallRng::seed_from_u64(seed),
-    )
+    let model = PublishedLatencies { set, n: 3 };
+    let settings: Vec<_> =
+        rows(set).map(|row| setting(&model, row.r, row.w, ReadStrategy::All)).collect();
+    predict(&model, &settings, trials, &mut SmallRng::seed_from_u64(seed))
 }
 
 fn metrics(expected: &ModelPrediction) -> WarsMetrics {

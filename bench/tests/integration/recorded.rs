@@ -8,7 +8,7 @@ use atoll_bench::{
 use atoll_check::{CheckResult, Checker, HistoryEvent, Property, RegisterOperation, read_history};
 use atoll_client::QuorumRequest;
 
-use crate::fake_cluster::{FakeCluster, FakeFault};
+use crate::fake_cluster::{FakeCluster, FakeFault, STRONG_BUCKET};
 
 fn tiny() -> RunSettings {
     let strict = QuorumRequest { sloppy: Some(false), ..QuorumRequest::default() };
@@ -103,6 +103,19 @@ fn writes_with_unknown_outcome_cause_no_violations() {
     let (_, _, verdict) = recorded(FakeFault::LostWriteAcks, settings);
     assert!(verdict.is_clean(), "{:#?}", verdict.violations);
     assert!(verdict.stats.unknown + verdict.stats.unanswered > 0, "{:?}", verdict.stats);
+}
+
+/// The load has no reads, so only the reads after the run can show that its writes are gone.
+#[test]
+fn lost_writes_in_a_strong_bucket_cause_violations() {
+    let violated = |fault| {
+        let (bucket, quorum) = (Some(STRONG_BUCKET.into()), QuorumRequest::default());
+        let (_, _, verdict) =
+            recorded(fault, RunSettings { bucket, quorum, read_ratio: 0.0, ..tiny() });
+        verdict.violation_counts.into_keys().collect::<Vec<Property>>()
+    };
+    assert_eq!(violated(FakeFault::None), []);
+    assert_eq!(violated(FakeFault::EmptyReads), [Property::Linearizable]);
 }
 
 /// The run fails before anything is written to the cluster.

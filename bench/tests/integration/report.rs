@@ -1,7 +1,7 @@
 //! Reading saved reports, and the statistics that are derived from them.
 
 use atoll_bench::{
-    BenchReport, DurabilityCheckResult, IntervalOperations, OverloadStep, ScheduleStats,
+    BenchReport, IntervalOperations, OverloadStep, ScheduleStats,
     TimelineSpan, Transfers,
 };
 
@@ -30,12 +30,12 @@ fn invalid_report_gives_a_specific_error() {
         assert!(error.contains(expected), "{text:.40}: {error}");
     };
     check(
-        &GOLDEN.replace("bench/v1", "bench/v2"),
-        "unsupported schema atoll.bench/v2; expected atoll.bench/v1",
+        &GOLDEN.replace("bench/v2", "bench/v1"),
+        "unsupported schema atoll.bench/v1; expected atoll.bench/v2",
     );
     check(r#"{"schema": "atoll.get/v1"}"#, "unsupported schema atoll.get/v1");
-    check(r#"{"schema": "atoll.bench-sweep/v1"}"#, "malformed benchmark report: missing field");
-    check(r#"{"schema": "atoll.bench/v1"}"#, "malformed benchmark report: missing field");
+    check(r#"{"schema": "atoll.bench-sweep/v2"}"#, "malformed benchmark report: missing field");
+    check(r#"{"schema": "atoll.bench/v2"}"#, "malformed benchmark report: missing field");
     check(r#"{"name": 7}"#, "not a benchmark report");
     check("[1, 2]", "not a benchmark report");
     check(&GOLDEN[..GOLDEN.len() / 2], "invalid JSON: EOF");
@@ -46,7 +46,7 @@ fn invalid_report_gives_a_specific_error() {
 /// Modifies the report of a successful 20 s run and returns its `failed_part`.
 fn failure_after(modify: impl FnOnce(&mut BenchReport)) -> Option<String> {
     let mut report = SyntheticRun::default().report();
-    (report.stalled_since_s, report.durability_check) = (None, None);
+    report.stalled_since_s = None;
     modify(&mut report);
     report.failed_part()
 }
@@ -86,16 +86,6 @@ fn only_complete_failures_invalidate_a_run() {
         report.time_line.iter_mut().for_each(|it| it.reads = IntervalOperations::default());
     });
     assert_eq!(no_reads, None, "the workload has no reads");
-    let lost = failure_after(|report| {
-        report.durability_check = Some(DurabilityCheckResult {
-            keys: 9,
-            lost: 2,
-            resurrected: 0,
-            unread: 0,
-            settled_s: None,
-        });
-    });
-    assert!(lost.is_some_and(|lost| lost.contains("2 acknowledged writes")));
 }
 
 /// For any span length, every operation is counted exactly once. The last span covers the

@@ -9,7 +9,7 @@ use std::{
 
 use atoll_bench::{
     Arrivals, BenchError, BenchReport, Distribution, FreshAfter, LoadPace, OpenLoop,
-    ReadCoordinator, RunSettings, ScheduledFault as ClusterFault, Sessions, Staleness, TimelineRow,
+    ReadCoordinator, RunSettings, ScheduledFault as ClusterFault, Staleness, TimelineRow,
     Workload, run, run_with_faults,
 };
 use atoll_client::ConnectError;
@@ -73,16 +73,9 @@ fn correct_cluster_gets_a_clean_report() {
         let by_age = &report.staleness.by_time_since_ack;
         assert_eq!(by_age.iter().map(|bucket| bucket.reads).sum::<u64>(), report.staleness.checked);
         assert!(by_age.iter().all(|bucket| bucket.fresh == bucket.reads), "{by_age:?}");
-        let sessions = &report.sessions;
-        assert_eq!(sessions.read_your_writes.violated + sessions.monotonic_reads.violated, 0);
-        assert_eq!(sessions.monotonic_writes.violated + sessions.writes_follow_reads.violated, 0);
         assert_eq!(report.staleness.writes_missed, 0);
         let with_values: u64 = report.siblings.reads_by_values.values().sum();
         assert_eq!(with_values + report.reads_missing, report.reads.count);
-        if settings.preload {
-            assert_eq!(sessions.read_your_writes.checked > 0, settings.read_ratio > 0.0);
-            assert_eq!(sessions.monotonic_reads.checked > 0, settings.read_ratio > 0.0);
-        }
         assert_eq!(report.context_reads > 0, settings.shared_keys || !settings.preload);
         assert_eq!(report.time_line.len(), 1, "less than a second");
         let TimelineRow { reads, writes, checked, stale, .. } = &report.time_line[0];
@@ -152,43 +145,6 @@ fn stuck_node_causes_stale_reads() {
     assert_eq!(report.reads_missing, 0);
 }
 
-/// Some but not all reads violate read your writes and monotonic reads, because two of the three
-/// nodes are correct.
-#[test]
-fn stuck_node_causes_session_violations() {
-    let report =
-        report_after_ops(FakeFault::OneIsStuck, RunSettings { read_ratio: 0.8, ..tiny() }, 1500);
-    let Sessions { count, keys_remembered, read_your_writes, monotonic_reads, .. } =
-        report.sessions;
-    assert_eq!((count, keys_remembered), (8, 1024));
-    for violations in [read_your_writes, monotonic_reads] {
-        assert!(
-            0 < violations.violated && violations.violated < violations.checked,
-            "{violations:?}"
-        );
-    }
-    assert!(
-        read_your_writes.checked < monotonic_reads.checked,
-        "each session writes only five of the forty keys"
-    );
-}
-
-/// A writer that reads first, from the stuck node, does not supersede its earlier writes and reads.
-/// A writer that passes the context of its last put is not affected.
-#[test]
-fn writes_after_stale_reads_violate_session_guarantees() {
-    let written = |shared_keys| {
-        let settings = RunSettings { shared_keys, ..tiny() };
-        let Sessions { monotonic_writes, writes_follow_reads, .. } =
-            report_after_ops(FakeFault::OneIsStuck, settings, 4000).sessions;
-        assert!(monotonic_writes.checked > 0 && writes_follow_reads.checked > 0);
-        [monotonic_writes.violated, writes_follow_reads.violated]
-    };
-    let [own, follows_reads] = written(true);
-    assert!(own > 0 && follows_reads > 0, "{own} {follows_reads}");
-    assert_eq!(written(false), [0, 0]);
-}
-
 /// One of three nodes lags, so there are stale reads, and all of them are in the buckets below the
 /// lag.
 #[test]
@@ -219,9 +175,6 @@ fn nodes_that_return_nothing_make_every_read_missing_and_stale() {
     assert_eq!(report.reads_missing, report.reads.count);
     assert_eq!(report.staleness.share, Some(1.0));
     assert!(report.staleness.by_time_since_ack.iter().all(|bucket| bucket.fresh == 0));
-    let own = report.sessions.read_your_writes;
-    assert_eq!((own.checked > 0, own.violated), (true, own.checked));
-    assert_eq!(report.sessions.monotonic_reads.checked, 0, "no value was ever returned");
 }
 
 /// Every scheduled arrival is counted exactly once, and the same seed gives the same arrivals.
@@ -238,7 +191,6 @@ fn open_loop_sends_every_scheduled_arrival() {
         assert_eq!((schedule.skipped, reads.failed, writes.failed), (0, 0, 0));
         assert_eq!(reads.count + writes.count, schedule.arrivals);
         assert!(reads.service_ms.is_some() && writes.service_ms.is_some());
-        assert_eq!(report.sessions.count, 64);
         schedule.arrivals
     };
     let uniform = report(FakeFault::None, &open(Arrivals::Uniform, 640));
@@ -256,27 +208,15 @@ fn open_loop_sends_every_scheduled_arrival() {
     let crowded = report(FakeFault::None, &crowded);
     sums(&crowded);
     assert!(crowded.staleness.checked > 0);
-    let Sessions { read_your_writes, monotonic_reads, .. } = crowded.sessions;
     assert_eq!(crowded.staleness.stale, 0);
-    assert_eq!(read_your_writes.violated + monotonic_reads.violated, 0);
-    let Sessions { monotonic_writes, writes_follow_reads, .. } = crowded.sessions;
-    assert_eq!(monotonic_writes.violated + writes_follow_reads.violated, 0);
 }
 
 #[test]
-fn open_loop_detects_stale_reads_and_session_violations() {
+fn open_loop_detects_stale_reads() {
     let pace = OpenLoop { rate: 2000, arrivals: Arrivals::Poisson, outstanding_max: 10_000 };
     let settings = RunSettings { pace: LoadPace::Open(pace), keys: 64, read_ratio: 0.8, ..tiny() };
-    // enough to exercise each guarantee often
-    let report = report_after_ops(FakeFault::OneIsStuck, settings, 7500);
+    let report = report_after_ops(FakeFault::OneIsStuck, settings, 1500);
     assert!(report.staleness.stale > 0);
-    let Sessions { read_your_writes, monotonic_reads, .. } = report.sessions;
-    for violations in [read_your_writes, monotonic_reads] {
-        assert!(
-            0 < violations.violated && violations.violated < violations.checked,
-            "{violations:?}"
-        );
-    }
 }
 
 /// A node that does not report its status is listed and excluded.
@@ -313,15 +253,6 @@ fn writes_with_unknown_outcome_count_as_failed() {
         assert!(report.context_reads > 0);
         assert_eq!(nodes.siblings_max.load(Ordering::Relaxed), 1);
     });
-}
-
-#[test]
-fn durability_check_passes_on_a_correct_cluster() {
-    let result = report(FakeFault::None, &RunSettings { durability_check: true, ..tiny() })
-        .durability_check
-        .unwrap();
-    assert_eq!((result.keys, result.lost, result.resurrected, result.unread), (40, 0, 0, 0));
-    assert!(result.settled_s.is_some());
 }
 
 #[test]

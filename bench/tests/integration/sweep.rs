@@ -57,7 +57,7 @@ fn each_setting_has_its_row() {
     assert!(report.rows.iter().any(|row| row.on_front));
     let document = serde_json::to_string(&report).unwrap();
     let read: SweepReport = serde_json::from_str(&document).unwrap();
-    assert_eq!((read.schema.as_str(), read.rows), ("atoll.bench-sweep/v1", report.rows));
+    assert_eq!((read.schema.as_str(), read.rows), ("atoll.bench-sweep/v2", report.rows));
 }
 
 /// A sweep interrupted during the second setting reports the first. One interrupted at the start
@@ -78,7 +78,7 @@ fn interrupted_sweep_reports_the_finished_settings() {
 }
 
 #[test]
-fn overload_sweep_measures_every_rate_and_reads_keys_back() {
+fn overload_sweep_measures_every_rate() {
     let rates = vec![200, 400, 200];
     let settings = SweepSettings { overload: true, rates: rates.clone(), ..tiny(&[]) };
     let report = run_sweep(&settings, pending(), drop).unwrap();
@@ -86,7 +86,5 @@ fn overload_sweep_measures_every_rate_and_reads_keys_back() {
     assert_eq!(row.overload.iter().map(|step| step.arriving_per_s).collect::<Vec<_>>(), rates);
     for step in &row.overload {
         assert!(step.goodput_per_s > 0.0 && step.goodput_per_s <= step.sent_per_s, "{step:?}");
-        let read_back = step.read_back.expect("every step is verified");
-        assert_eq!((read_back.keys, read_back.lost), (64, 0));
     }
 }

@@ -60,6 +60,21 @@ fn history_under_kills_passes_and_a_tampered_one_fails() {
     );
 }
 
+/// Regression test: the history omitted the bucket, so the final state was read from the default
+/// bucket and every write was reported as lost.
+#[test]
+fn history_of_a_named_bucket_is_checked_in_that_bucket() {
+    let testnet = ProcessTestnet::up(3, 23_560);
+    for kind in ["register", "strong"] {
+        testnet.ok(&["bucket", "create", kind, "--kind", kind]);
+        let history = testnet.dir().join(kind).display().to_string();
+        let load = "bench run --ops 300 --warmup 0s --keys 8 -c 4 --timeout 20s --workload f";
+        let load: Vec<&str> = load.split(' ').collect();
+        testnet.ok(&[&load[..], &["--bucket", kind, "--history", &history]].concat());
+        assert_eq!(run_checker(&testnet, &[&history], 0)["clean"], true, "{kind}");
+    }
+}
+
 #[test]
 fn checker_reports_invalid_histories_and_unreachable_nodes() {
     let testnet = ProcessTestnet::up(2, 23_600);

@@ -70,14 +70,15 @@ async fn delay_and_cuts_apply_to_nodes_and_clients() {
 fn measure_and_tune(testnet: &ProcessTestnet) {
     let load =
         "bench run --for 1500ms --warmup 0s --keys 4 -c 4 --timeout 20s --from eu --read-from us";
-    let local = json(testnet, &format!("{load} --verify"));
+    let history = testnet.dir().join("run.jsonl").display().to_string();
+    let local = json(testnet, &format!("{load} --history {history}"));
     assert_eq!(local["configuration"]["write_level"], "local-quorum");
     let results = &local["datacenters"];
     assert_eq!(results["local_reads"], results["reads"], "{results}");
     let pair = &results["pairs"][0];
     assert_eq!((&pair["from"], &pair["read_from"]), (&"eu".into(), &"us".into()), "{results}");
     assert!(results["wan"]["bytes"].as_u64() > Some(0), "{results}");
-    assert_eq!(local["durability_check"]["lost"], 0);
+    assert_eq!(json(testnet, &format!("testnet check {history}"))["clean"], true);
 
     // This bound is shorter than the delay, so no local read could meet it.
     let bounded = &json(testnet, &format!("{load} --max-staleness 10ms"))["bounded"];

@@ -20,6 +20,12 @@ fn tune_recommends_and_applies_quorums_and_bench_checks_prediction() {
     let advice = run_json(&testnet, &[&["tune", "--apply", "carts"], &lenient[..]].concat(), 0);
     // With w = 1 an acknowledged write is lost with its node; r = 1 is the cheapest read.
     assert_eq!((&advice["best"]["r"], &advice["best"]["w"]), (&1.into(), &2.into()), "{advice}");
+    let fresh = |r: u64, w: u64| {
+        let rows = advice["settings"].as_array().expect("rows");
+        let row = rows.iter().find(|row| row["r"] == r && row["w"] == w).expect("all settings");
+        row["fresh_after_ms"].as_f64().expect("a time")
+    };
+    assert_eq!((fresh(2, 2), fresh(1, 3), fresh(3, 1)), (0.0, 0.0, 0.0), "{advice}");
     assert_eq!(advice["settings"].as_array().map(Vec::len), Some(9), "{advice}");
     assert_eq!(
         (&advice["applied"], &advice["reporting_nodes"]),
@@ -57,15 +63,6 @@ fn tune_recommends_and_applies_quorums_and_bench_checks_prediction() {
     assert_eq!(times(expected), [0, 5000], "{expected}");
     assert_eq!(times(&report["probes"]), [0, 5000], "{report}");
     assert!(expected["rms_error_points"].is_number(), "{expected}");
-
-    let live = run_json(&testnet, &["bench", "model", "--live"], 0);
-    let fresh = |r: u64, w: u64| {
-        let rows = live["rows"].as_array().expect("rows");
-        let row = rows.iter().find(|row| row["r"] == r && row["w"] == w).expect("all settings");
-        row["fresh_at_once"].as_f64().expect("a share")
-    };
-    assert_eq!((fresh(2, 2), fresh(1, 3), fresh(3, 1)), (1.0, 1.0, 1.0), "{live}");
-    assert!(fresh(1, 1) <= fresh(1, 2), "{live}");
 }
 
 fn run_json(testnet: &ProcessTestnet, arguments: &[&str], code: i32) -> Value {

@@ -17,7 +17,6 @@ use crate::{
 };
 
 mod diff;
-pub mod model;
 mod print;
 mod report_file;
 mod run;
@@ -37,9 +36,6 @@ pub enum BenchCommand {
     /// Run a workload at increasing rates, to choose n, r and w or to test overload
     #[command(after_help = sweep::HELP)]
     Sweep(Box<sweep::SweepArgs>),
-    /// Predict staleness and latency from message delays
-    #[command(after_help = model::HELP)]
-    Model(model::ModelArgs),
 }
 
 /// Runs a `bench` subcommand.
@@ -52,7 +48,6 @@ pub async fn run(
         BenchCommand::Run(args) => run::run(*args, cluster, format).boxed_local().await,
         BenchCommand::Show(args) => show::show(&args, format),
         BenchCommand::Sweep(args) => sweep::sweep(*args, cluster, format).boxed_local().await,
-        BenchCommand::Model(args) => model::model(&args, cluster, format).boxed_local().await,
     }
 }
 

@@ -23,7 +23,6 @@ use serde::{Serialize, Serializer};
 use tokio::task::spawn_blocking;
 
 use crate::{
-    bench::model::{ms, no_measurements_error, percent},
     exit::{CliError, CliResult, Exit},
     failure::read_error,
     output::{self, OutputFormat},
@@ -282,7 +281,10 @@ async fn advise(args: &TuneArgs, client: &Arc<Client>) -> CliResult<TuneReport> 
     };
     let latencies = measurements
         .latency_model(&view, placement, ack_level, ModelReader::Owner)
-        .map_err(no_measurements_error)?;
+        .map_err(|error| {
+            CliError::new(Exit::Other, error.to_string())
+                .hint("generate some load, e.g. with `atoll bench run --for 5s`, then retry")
+        })?;
     let targets = args.targets();
     // Search on a blocking thread so that the connections stay alive for `--apply`.
     let search = spawn_blocking(move || {
@@ -519,6 +521,20 @@ impl RelaxedTarget {
         };
         RelaxedTarget { relax, setting: TunedSetting::new(candidate) }
     }
+}
+
+/// Formats milliseconds with three significant digits, the precision of the model.
+fn ms(time: f64) -> String {
+    match time {
+        0.0 => "0".into(),
+        time if time < 10.0 => format!("{time:.2}"),
+        time if time < 100.0 => format!("{time:.1}"),
+        time => format!("{time:.0}"),
+    }
+}
+
+fn percent(share: f64) -> String {
+    format!("{:.2}", share * 100.0)
 }
 
 /// Parses a percentage, `99.9%` or `99.9`, into a fraction.

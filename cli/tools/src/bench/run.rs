@@ -77,9 +77,6 @@ pub struct BenchRunArgs {
     /// Record all requests and responses in a new file, for `atoll testnet check FILE`
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
-    /// After the run, read a sample of keys from all their owners to detect lost writes
-    #[arg(long, conflicts_with = "probe_only")]
-    verify: bool,
     #[command(flatten)]
     probes: ProbeArgs,
     /// Save the report as JSON in a new file, for `atoll bench show`
@@ -191,10 +188,9 @@ relative to the start of the measurement. All faults are undone afterwards, even
 interrupted.
 
 Exit codes: 0 success, 1 no operation succeeded, 2 invalid arguments, 4 cannot connect, 5 partial
-failure (all reads or all writes failed, throughout or at the end; acknowledged writes were missing;
-or a fault could not be injected), 11 money or a transfer was lost or duplicated, or a read was
-staler than its bound, 130 interrupted. With the last three, the results collected so far are
-printed.";
+failure (all reads or all writes failed, throughout or at the end, or a fault could not be
+injected), 11 money or a transfer was lost or duplicated, or a read was staler than its bound, 130
+interrupted. With the last three, the results collected so far are printed.";
 
 /// Runs the workload and prints the report.
 pub async fn run(
@@ -304,7 +300,6 @@ impl BenchRunArgs {
             },
             history: self.history,
             probing: self.probes.probing(),
-            durability_check: self.verify,
             ..RunSettings::default()
         };
         self.workload.apply(settings)
@@ -429,7 +424,7 @@ mod tests {
             ("--keys 15", "a multiple of ten keys"),
             ("--accounts-per-transfer 11", "2 to 10 accounts"),
             ("--no-preload", "does not support --no-preload"),
-            ("--probe", "does not support --history, --verify or probes"),
+            ("--probe", "does not support --history or probes"),
         ] {
             let arguments =
                 ["run", "--workload", "transfers"].into_iter().chain(options.split(' '));

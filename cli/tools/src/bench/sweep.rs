@@ -70,9 +70,8 @@ and three staleness bounds. On a testnet the workers are spread over all datacen
 or --read-from is given. The page plots the latency of each setting against its measured staleness.
 
 --overload runs 0.5, 1, 2, 4 and again 0.5 times the closed-loop throughput, or --rates in the given
-order; R and W default to a majority. Client-side throttling is off at the highest rate. After each
-rate, up to 1000 keys are read back from all owners, and a lost write fails the sweep. Do not use it
-on a cluster that serves other clients.
+order; R and W default to a majority. Client-side throttling is off at the highest rate. Do not
+use it on a cluster that serves other clients.
 
 Exit codes: 0 success, 1 no setting could be measured, 2 invalid arguments, 4 cannot connect, 5 some
 settings failed, 130 interrupted. With the last two, the results collected so far are printed.";

@@ -6,9 +6,8 @@
 
 use std::fmt;
 
+use atoll_bench::{LatencyModel, ModelTrial, WarsLatencies};
 use rand::Rng;
-
-use super::{LatencyModel, ModelTrial, WarsLatencies};
 
 /// One of the published sets of latencies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +79,7 @@ impl LatencySet {
         }
     }
 
-    /// Returns the name used in settings.
+    /// Returns the name in the golden file.
     pub fn as_str(self) -> &'static str {
         match self {
             LatencySet::LnkdSsd => "lnkd-ssd",
