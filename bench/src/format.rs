@@ -56,17 +56,3 @@ pub fn time(micros: u64) -> String {
         _ => format!("{} s", digits(micros as f64 / 1e6)),
     }
 }
-
-/// Draws a sparkline with one block per value, scaled to the maximum, and a space for `None`.
-///
-/// The scale starts at zero, so that a small change looks small: `▇▇▇▂▇▇`.
-pub fn sparkline(values: &[Option<f64>]) -> String {
-    const BLOCKS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-    let highest = values.iter().flatten().copied().fold(0.0, f64::max);
-    let block = |value: &Option<f64>| match *value {
-        None => ' ',
-        Some(value) if value <= 0.0 => BLOCKS[0],
-        Some(value) => BLOCKS[((value / highest * 8.0).ceil() as usize).clamp(1, 8) - 1],
-    };
-    values.iter().map(block).collect()
-}

@@ -24,9 +24,9 @@
 //! - `hops`: fetches those message latencies from the nodes.
 //! - `report`: the JSON report of a run.
 //! - `sweep`: runs one workload under many settings, each up to its saturation point.
-//! - `summary`: the text and tables of a report, for the terminal and the HTML page.
+//! - `summary`: the warnings and tables of a report, for the terminal and the HTML page.
 //! - `page`: renders a report as one HTML file.
-//! - `compare`: tests whether two or more reports differ significantly.
+//! - `compare`: the difference between two reports.
 //! - [`mod@format`] and [`parse`]: number formatting, and parsers for load settings.
 
 #![deny(missing_docs)]
@@ -44,9 +44,8 @@ mod summary;
 mod sweep;
 
 pub use compare::{
-    diff::{DIFF_SCHEMA, Diff, Finding, MetricComparison, P_VALUE_MAX, Unit},
+    Diff, MetricComparison, Unit,
     limit::{Limit, LimitAmount},
-    trend::{Trend, TrendRun},
 };
 pub use hops::HopSamples;
 pub use load::{
@@ -67,8 +66,7 @@ pub use load::{
     workload::{Workload, WorkloadParseError},
 };
 pub use model::{
-    ClauseSetting, LatencyModel, ModelPrediction, ModelTrial, ReadStrategy,
-    WarsLatencies,
+    ClauseSetting, LatencyModel, ModelPrediction, ModelTrial, ReadStrategy, WarsLatencies,
     advice::{QuorumCandidate, TuningOption, TuningTarget, TuningTargets, candidates, relaxations},
     curve::Curve,
     default_hedge_delay,
@@ -77,8 +75,8 @@ pub use model::{
 };
 pub use page::{page, sweep_page};
 pub use report::{
-    BenchReport, ClusterSummary, Latency, LoadGenerator, Operations, Preload, SCHEMA,
-    Siblings, Staleness,
+    BenchReport, ClusterSummary, Latency, LoadGenerator, Operations, Preload, SCHEMA, Siblings,
+    Staleness,
     configuration::Configuration,
     conflicts::Conflicts,
     datacenters::{BoundedReads, DatacenterPair, DatacenterResults, WanTraffic},
@@ -98,7 +96,7 @@ pub use staleness::{
     history::{AckHistory, AckSnapshot, ReadVerdict},
     visibility::{BUCKETS_PER_DECADE, FreshAfter, Visibility},
 };
-pub use summary::{ReportSummary, SummaryBlock, SummaryTable};
+pub use summary::{ReportSummary, SummaryTable};
 pub use sweep::{
     SweepSettings,
     overload::OverloadStep,

@@ -2,12 +2,9 @@
 //!
 //! - This file renders the [`ReportSummary`] and adds the charts.
 //! - `fresh`: P(fresh | t), measured and predicted.
-//! - `percentiles`: latency by percentile.
-//! - `behind`: the number of versions that stale reads missed.
 //! - `time_line`: results over time, with the injected faults.
 //! - `sweep`: latency against freshness for each setting of a sweep.
-//! - `staleness`: latency against measured staleness, for each setting or pair of datacenters.
-//! - `figure`: a chart with its title, legend, wide and narrow drawings, and data table.
+//! - `figure`: a chart with its title, legend, and wide and narrow drawings.
 //! - `axis`, `drawing` and `html`: rendering helpers.
 //! - `figure.css` styles the charts, and `style.css` the rest.
 //!
@@ -15,13 +12,10 @@
 //! attachment. Rendering is deterministic: the same report always gives the same bytes.
 
 mod axis;
-mod behind;
 mod drawing;
 mod figure;
 mod fresh;
 mod html;
-mod percentiles;
-mod staleness;
 mod sweep;
 mod time_line;
 
@@ -29,20 +23,13 @@ use self::{
     figure::PageFigure,
     html::{Escaped, Html},
 };
-use crate::{BenchReport, ReportSummary, SummaryBlock, SweepReport};
+use crate::{BenchReport, ReportSummary, SweepReport};
 
 const STYLE: &str = concat!(include_str!("page/figure.css"), include_str!("page/style.css"));
 
 /// Renders a run as an HTML page. Its size is bounded, however long the run was.
 pub fn page(report: &BenchReport) -> String {
-    let behind = behind::figure(report);
-    let charts = [
-        staleness::run_figure(report),
-        fresh::figure(report),
-        percentiles::figure(report, behind.is_some()),
-        behind,
-        time_line::figure(report),
-    ];
+    let charts = [fresh::figure(report), time_line::figure(report)];
     let footer = format!("atoll {} · {}", report.version, report.schema);
     render(&ReportSummary::from_run(report), &charts, report.command.as_deref(), &footer)
 }
@@ -50,9 +37,7 @@ pub fn page(report: &BenchReport) -> String {
 /// Renders a sweep as an HTML page.
 pub fn sweep_page(report: &SweepReport) -> String {
     let footer = format!("atoll {} · {}", report.version, report.schema);
-    let [reads, writes] = staleness::sweep_figures(report);
-    let charts = [sweep::figure(report), reads, writes];
-    render(&ReportSummary::from_sweep(report), &charts, None, &footer)
+    render(&ReportSummary::from_sweep(report), &[sweep::figure(report)], None, &footer)
 }
 
 fn render(
@@ -61,38 +46,31 @@ fn render(
     command: Option<&str>,
     footer: &str,
 ) -> String {
-    let ReportSummary { headline, key_metrics, settings, warnings, sections } = summary;
-    let (headline, subject) = (Escaped(headline), Escaped(&settings[0]));
+    let ReportSummary { settings, warnings, tables, details } = summary;
+    let subject = Escaped(&settings[0]);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
-         <title>{headline}: atoll bench</title>\n<style>\n{STYLE}</style></head>\n<body>\n\
-         <header><p class=\"kicker\">atoll bench <span>{subject}</span></p><h1>{headline}</h1>\n<dl>"
+         <title>atoll bench: {subject}</title>\n<style>\n{STYLE}</style></head>\n<body>\n\
+         <header><p class=\"kicker\">atoll bench</p><h1>{subject}</h1>\n"
     );
-    for (label, value) in key_metrics {
-        page += &format!("<div><dt>{label}</dt><dd>{}</dd></div>", Escaped(value));
-    }
-    page += "</dl>\n";
+    page.extend(settings[1..].iter().map(|line| format!("<p>{}</p>\n", Escaped(line))));
     if !warnings.is_empty() {
         page += "<ul class=\"marks\">";
         page.extend(warnings.iter().map(|warning| format!("<li>{}</li>", Escaped(warning))));
         page += "</ul>\n";
     }
     page += "</header>\n<main>\n";
+    // The charts follow the main table.
+    let mut tables = tables.iter().map(|table| Html(table).to_string());
+    page.extend(tables.next());
     page.extend(charts.iter().flatten().map(PageFigure::to_string));
-    let settings = ("Settings", settings.iter().cloned().map(SummaryBlock::Text).collect());
-    for (title, blocks) in sections.iter().chain([&settings]) {
-        if blocks.iter().all(|block| matches!(block, SummaryBlock::TextChart(_))) {
-            continue; // The page has a figure instead.
-        }
-        page += &format!("<section><h2>{title}</h2>");
-        page.extend(blocks.iter().filter_map(|block| match block {
-            SummaryBlock::Text(text) => Some(format!("<p>{}</p>\n", Escaped(text))),
-            SummaryBlock::Table(table) | SummaryBlock::Details(table) => {
-                Some(Html(table).to_string())
-            }
-            SummaryBlock::TextChart(_) => None,
-        }));
+    page.extend(tables);
+    if !details.is_empty() {
+        page += "<section><h2>Other results</h2>\n";
+        let line =
+            |(label, value): &(&str, String)| format!("<p>{label}: {}</p>\n", Escaped(value));
+        page.extend(details.iter().map(line));
         page += "</section>\n";
     }
     if let Some(command) = command.map(Escaped) {

@@ -13,8 +13,7 @@
 
 use atoll_check::Op;
 use atoll_client::{
-    Actor, CausalContext, ContextToken, Dot, GetReply, Receipt, WriteEffect,
-    WriteReply,
+    Actor, CausalContext, ContextToken, Dot, GetReply, Receipt, WriteEffect, WriteReply,
 };
 
 /// A context token and the operation that returned it (0 if no history is recorded).

@@ -26,10 +26,7 @@ use crate::{
     load::{
         bucket::is_conflict,
         compound::ReadModifyWriteOp,
-        contexts::{
-            PutTicket, SourcedContext, reply_context, revision,
-            write_dot_and_context,
-        },
+        contexts::{PutTicket, SourcedContext, reply_context, revision, write_dot_and_context},
         keys::KeyNames,
         measure::ReadCheck,
         operation::{LoadAction, LoadOperation, OperationGenerator},
@@ -349,13 +346,7 @@ impl LoadWorker {
     }
 
     /// Records an acknowledged write.
-    fn record_ack(
-        &self,
-        session: u32,
-        key: u32,
-        ticket: PutTicket,
-        put: &AcknowledgedPut,
-    ) {
+    fn record_ack(&self, session: u32, key: u32, ticket: PutTicket, put: &AcknowledgedPut) {
         let reply = &put.reply;
         let (dot, covered) = write_dot_and_context(reply); // an undecodable token covers nothing
         let now = self.load.started_at.elapsed();

@@ -13,8 +13,7 @@ use atoll_ring::{ConsistencyLevel, Quorum};
 use rand::Rng;
 
 use super::{
-    ClauseSetting, LatencyModel, ModelPrediction, ReadStrategy, default_hedge_delay,
-    predict,
+    ClauseSetting, LatencyModel, ModelPrediction, ReadStrategy, default_hedge_delay, predict,
 };
 use crate::load::sites::overlaps;
 

@@ -1,4 +1,4 @@
-//! A chart with its title, legend, caption and data table.
+//! A chart with its title, legend and caption.
 //!
 //! A scaled-down drawing is unreadable on a phone, so each chart is drawn for wide and narrow
 //! screens and the style sheet shows one. The legend's checkboxes hide a series, also through CSS
@@ -9,9 +9,8 @@ use std::fmt::{self, Display, Formatter};
 use super::{
     axis::Axis,
     drawing::{MarkerShape, SvgDrawing, TextAnchor},
-    html::{Escaped, Html},
+    html::Escaped,
 };
-use crate::SummaryTable;
 
 /// A data series. Its CSS class sets the color and line style, and its shape marks the points.
 #[derive(Clone, Copy, Debug)]
@@ -29,8 +28,6 @@ pub const WRITES: Series = Series { class: "writes", name: "writes", shape: Mark
 pub enum ChartLayout {
     /// The full width of a wide screen.
     Wide,
-    /// Half of a wide screen, next to another chart.
-    Half,
     /// A phone screen.
     Narrow,
 }
@@ -38,22 +35,18 @@ pub enum ChartLayout {
 /// A chart and its accompanying text.
 pub struct PageFigure {
     /// The title.
-    pub title: String,
+    pub title: &'static str,
     /// An explanation of how to read the chart.
     pub caption: String,
     pub series: Vec<Series>,
     /// The drawings for wide and narrow screens.
     pub drawings: [SvgDrawing; 2],
-    /// Whether it shares its row with another one.
-    pub is_half: bool,
-    pub table: SummaryTable,
 }
 
 impl ChartLayout {
     pub fn width(self) -> f64 {
         match self {
             ChartLayout::Wide => 1040.0,
-            ChartLayout::Half => 508.0,
             ChartLayout::Narrow => 358.0,
         }
     }
@@ -62,7 +55,6 @@ impl ChartLayout {
     pub fn labels(self) -> usize {
         match self {
             ChartLayout::Wide => 12,
-            ChartLayout::Half => 6,
             ChartLayout::Narrow => 4,
         }
     }
@@ -111,9 +103,8 @@ pub fn axis_break(drawing: &mut SvgDrawing, (x, y): (f64, f64)) {
 
 impl Display for PageFigure {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        let PageFigure { title, caption, series, drawings: [wide, narrow], is_half, table } = self;
-        let class = if *is_half { " class=\"half\"" } else { "" };
-        writeln!(out, "<figure{class}><h2>{}</h2>", Escaped(title))?;
+        let PageFigure { title, caption, series, drawings: [wide, narrow] } = self;
+        writeln!(out, "<figure><h2>{}</h2>", Escaped(title))?;
         if series.len() > 1 {
             out.write_str("<div class=\"legend\">")?;
             for Series { class, name, shape } in series {
@@ -131,7 +122,6 @@ impl Display for PageFigure {
         }
         out.write_str(&wide.svg("wide", title))?;
         out.write_str(&narrow.svg("narrow", title))?;
-        writeln!(out, "<figcaption>{}</figcaption>", Escaped(caption))?;
-        writeln!(out, "<details><summary>Data</summary>{}</details></figure>", Html(table))
+        writeln!(out, "<figcaption>{}</figcaption></figure>", Escaped(caption))
     }
 }

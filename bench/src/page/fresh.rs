@@ -13,7 +13,7 @@ use super::{
     figure::{ChartLayout, PageFigure, Series, axis_break, horizontal_grid, vertical_grid},
 };
 use crate::{
-    BenchReport, FreshAfter, ProbeDelayStats, SummaryTable,
+    BenchReport, FreshAfter, ProbeDelayStats,
     format::{fresh_percent, grouped, percent, time},
 };
 
@@ -35,29 +35,22 @@ pub fn figure(report: &BenchReport) -> Option<PageFigure> {
         .copied()
         .filter(|point| point.reads > 0)
         .collect();
-    let load_reads: Vec<ProbeDelayStats> =
-        FreshAfter::merge_pairs(&report.staleness.by_time_since_ack)
-            .iter()
-            .filter(|bucket| bucket.reads >= READS_MIN)
-            .map(bucket)
-            .collect();
+    let mut load_reads = FreshAfter::points(&report.staleness.by_time_since_ack);
+    load_reads.retain(|point| point.reads >= READS_MIN);
     let predicted: Vec<(f64, f64)> = (report.prediction.iter().flat_map(|point| &point.after))
         .map(|point| (point.t_us as f64, point.fresh))
         .collect();
-    let measured = if probed.is_empty() { &load_reads } else { &probed };
-    if measured.is_empty() {
+    if probed.is_empty() && load_reads.is_empty() {
         return None;
     }
     let chart = FreshnessChart { probed: &probed, load_reads: &load_reads, predicted: &predicted };
     let series =
         [(PROBED, probed.len()), (LOAD_READS, load_reads.len()), (PREDICTED, predicted.len())];
     Some(PageFigure {
-        title: "Probability of a fresh read, by time since the write was acknowledged".into(),
+        title: "Probability of a fresh read, by time since the write was acknowledged",
         caption: caption(report),
         series: series.into_iter().filter(|(_, points)| *points > 0).map(|(it, _)| it).collect(),
         drawings: [ChartLayout::Wide, ChartLayout::Narrow].map(|layout| chart.draw(layout)),
-        is_half: false,
-        table: table(measured, &predicted),
     })
 }
 
@@ -74,33 +67,6 @@ fn caption(report: &BenchReport) -> String {
         }
     }
     text
-}
-
-fn table(measured: &[ProbeDelayStats], predicted: &[(f64, f64)]) -> SummaryTable {
-    let row = |samples: &ProbeDelayStats| {
-        let interval = samples.confidence_interval;
-        let expected = predicted.iter().find(|(t_us, _)| *t_us == samples.t_us as f64);
-        [
-            time(samples.t_us),
-            grouped(samples.reads),
-            grouped(samples.reads - samples.fresh),
-            fresh_percent(samples.reads, samples.fresh),
-            format!("{} to {}", percent(interval.low), percent(interval.high)),
-            expected.map_or("-".to_owned(), |(_, fresh)| percent(*fresh)),
-        ]
-    };
-    SummaryTable::new(
-        ["delay after ack", "reads", "stale", "fresh %", "95 % interval", "predicted %"],
-        measured.iter().map(row).collect(),
-    )
-}
-
-/// Converts a bucket to a point at its geometric midpoint. The first and last buckets use their
-/// lower bound.
-fn bucket(bucket: &FreshAfter) -> ProbeDelayStats {
-    let FreshAfter { t_from_us, t_to_us, reads, fresh } = *bucket;
-    let t_us = (t_from_us as f64 * t_to_us.unwrap_or(t_from_us) as f64).sqrt() as u64;
-    ProbeDelayStats::new(t_us, t_us, reads, fresh)
 }
 
 /// Returns the position on the time axis: the actual delay, or 0 if the scheduled delay was 0.
@@ -230,7 +196,7 @@ impl FreshnessChart<'_> {
         drawing.area("unknown", &edge, &top);
         drawing.path("ceiling", &edge);
         // Label the region at the left, where the curve is low.
-        if let Some((x, _)) = edge.first().filter(|_| area.right > ChartLayout::Half.width()) {
+        if let Some((x, _)) = edge.first().filter(|_| area.right > ChartLayout::Narrow.width()) {
             let at = (x + 8.0, area.top + 14.0);
             drawing.text("note", at, TextAnchor::Start, "too few reads to measure above this line");
         }

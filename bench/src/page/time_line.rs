@@ -10,8 +10,8 @@ use super::{
     figure::{ChartLayout, PageFigure, READS, WRITES, horizontal_grid},
 };
 use crate::{
-    BenchReport, SummaryTable, TimelineSpan,
-    format::{grouped, grouped_rate, milliseconds, percent, time},
+    BenchReport, TimelineSpan,
+    format::{grouped, time},
 };
 
 /// One panel of the chart.
@@ -85,12 +85,10 @@ pub fn figure(report: &BenchReport) -> Option<PageFigure> {
         caption += &format!(" {letter}: {fault}.");
     }
     Some(PageFigure {
-        title: "Results over time".into(),
+        title: "Results over time",
         caption,
         series: vec![READS, WRITES],
         drawings: [ChartLayout::Wide, ChartLayout::Narrow].map(|layout| draw(report, layout)),
-        is_half: false,
-        table: table(report),
     })
 }
 
@@ -100,25 +98,6 @@ fn letters() -> impl Iterator<Item = char> {
 
 fn spans_max(layout: ChartLayout) -> usize {
     if layout == ChartLayout::Narrow { 100 } else { 300 }
-}
-
-fn table(report: &BenchReport) -> SummaryTable {
-    let p99 = |ms: Option<f64>| ms.map_or("-".to_owned(), milliseconds);
-    let row = |span: &TimelineSpan| {
-        [
-            format!("{} s", span.from_s),
-            grouped_rate(span.ops_per_s()),
-            p99(span.reads.quantile_ms(0.99)),
-            p99(span.writes.quantile_ms(0.99)),
-            span.stale_share().map_or("-".to_owned(), percent),
-            grouped(span.failed()),
-        ]
-    };
-    let spans = report.spans_at_most(60);
-    SummaryTable::new(
-        ["from", "ops/s", "reads p99 ms", "writes p99 ms", "stale %", "failed"],
-        spans.iter().map(row).collect(),
-    )
 }
 
 fn draw(report: &BenchReport, layout: ChartLayout) -> SvgDrawing {

@@ -8,7 +8,10 @@ use super::{
     BenchReport, Operations,
     time_line::{IntervalOperations, TimelineRow},
 };
-use crate::{format::grouped, load::stall_detector::REPORT_AFTER};
+use crate::{
+    format::{grouped, percent},
+    load::stall_detector::REPORT_AFTER,
+};
 
 /// Selects the reads or the writes of a timeline row.
 type SelectOperations = fn(&TimelineRow) -> &IntervalOperations;
@@ -16,34 +19,77 @@ type SelectOperations = fn(&TimelineRow) -> &IntervalOperations;
 impl BenchReport {
     /// Returns warnings that affect how the results should be interpreted.
     pub fn warnings(&self) -> Vec<String> {
-        let ended = self.ended_early.as_ref();
-        let ended =
-            ended.map(|reason| format!("ended early, after {:.1} s: {reason}", self.seconds));
-        let stall = self.stalled_since_s.map(|since| {
-            format!(
+        let (seconds, mut warnings) = (self.seconds, Vec::new());
+        if self.interrupted {
+            let planned = self.configuration.length_s;
+            warnings.push(format!("interrupted after {seconds:.0} of {planned:.0} s"));
+        }
+        if let Some(reason) = &self.ended_early {
+            warnings.push(format!("ended early, after {seconds:.1} s: {reason}"));
+        }
+        if let Some(since) = self.stalled_since_s {
+            warnings.push(format!(
                 "no operation succeeded after {since:.1} s; all rates are averaged over the entire \
                  run, including the stall"
-            )
-        });
-        let schedule_warnings = self.schedule.iter().flat_map(|schedule| schedule.warnings.clone());
-        let slow = [("reads", &self.reads), ("writes", &self.writes)];
-        let slow = slow.into_iter().filter(|(_, operations)| operations.beyond_scale > 0).map(
-            |(label, operations)| {
-                format!(
-                    "{} {label} took longer than two minutes and are recorded as two minutes",
-                    grouped(operations.beyond_scale)
-                )
-            },
-        );
-        let unreported = self.nodes.unreachable.iter().map(|(node, reason)| {
+            ));
+        }
+        if let Some(share) = self.failed_share().filter(|share| *share > 0.0) {
+            warnings.push(format!(
+                "{} operations failed ({} %) and are excluded from the latencies",
+                grouped(self.reads.failed + self.writes.failed),
+                percent(share)
+            ));
+        }
+        warnings.extend(self.schedule.iter().flat_map(|schedule| schedule.warnings.clone()));
+        warnings.extend(self.load_generator.warning.clone());
+        warnings.extend(self.bounded.and_then(|bounded| bounded.violation()));
+        warnings.extend(self.nodes.unreachable.iter().map(|(node, reason)| {
             format!(
                 "{node} did not report its resource usage and is excluded from the node \
                  statistics: {reason}"
             )
-        });
-        let generator = self.load_generator.warning.clone();
-        let first = ended.into_iter().chain(stall).chain(schedule_warnings).chain(slow);
-        first.chain(unreported).chain(generator).collect()
+        }));
+        let (staleness, probes) = (&self.staleness, self.probes.as_ref());
+        let counts = [
+            (
+                self.reads.beyond_scale + self.writes.beyond_scale,
+                "operations took longer than two minutes and are recorded as two minutes",
+            ),
+            (staleness.unchecked, "reads could not be checked for staleness"),
+            (probes.map_or(0, |probes| probes.failed), "probes failed"),
+            (probes.map_or(0, |probes| probes.skipped), "probes were skipped"),
+        ];
+        let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+        warnings.extend(counts.map(|(count, text)| format!("{} {text}", grouped(count))));
+        let conditions = [
+            (probes.is_some_and(|probes| probes.writes == 0), "no probe completed"),
+            (
+                staleness.unwritten > 0 && staleness.checked == 0,
+                "staleness was not measured: no read was of a key that this run had written",
+            ),
+            (
+                !staleness.exact,
+                "there may be more stale reads, because too many writes were concurrent to track",
+            ),
+            (
+                staleness.behind_at_least,
+                "stale reads may have missed more writes than are tracked per key",
+            ),
+            (
+                self.bounded.is_some_and(|bounded| bounded.checked == 0),
+                "the staleness bound was not checked: it covers none of the writes of this run",
+            ),
+        ];
+        let applying = conditions.into_iter().filter(|(applies, _)| *applies);
+        warnings.extend(applying.map(|(_, text)| text.to_owned()));
+        warnings
+    }
+
+    /// Returns the fraction of operations that failed, or `None` if there were no operations.
+    pub(crate) fn failed_share(&self) -> Option<f64> {
+        let failed = self.reads.failed + self.writes.failed;
+        let all = failed + self.reads.count + self.writes.count;
+        (all > 0).then(|| failed as f64 / all as f64)
     }
 
     /// Describes the most severe complete failure in the run, if there was one.

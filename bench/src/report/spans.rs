@@ -1,8 +1,7 @@
 //! Downsamples the timeline by merging adjacent rows.
 //!
 //! Histograms are merged instead of percentiles, so the p99 of a minute is the p99 of all its
-//! operations. The terminal uses about 60 spans, a chart about 300, and a comparison about 10 (see
-//! [`compare`](crate::compare)).
+//! operations. A chart uses up to 300 spans.
 
 use super::{
     BenchReport,

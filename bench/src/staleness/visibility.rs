@@ -25,6 +25,8 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::ProbeDelayStats;
+
 /// Checked reads by the time since the latest acknowledgment of their key.
 #[derive(Clone, Debug)]
 pub struct Visibility {
@@ -105,8 +107,18 @@ impl Visibility {
 }
 
 impl FreshAfter {
-    /// Merges adjacent buckets into four per decade, for display.
-    pub fn merge_pairs(buckets: &[FreshAfter]) -> Vec<FreshAfter> {
+    /// Returns four points per decade, for display. Each is at the geometric midpoint of its
+    /// buckets, except that the first and last buckets use their lower bound.
+    pub(crate) fn points(buckets: &[FreshAfter]) -> Vec<ProbeDelayStats> {
+        let point = |FreshAfter { t_from_us, t_to_us, reads, fresh }| {
+            let t_us = (t_from_us as f64 * t_to_us.unwrap_or(t_from_us) as f64).sqrt() as u64;
+            ProbeDelayStats::new(t_us, t_us, reads, fresh)
+        };
+        FreshAfter::merge_pairs(buckets).into_iter().map(point).collect()
+    }
+
+    /// Merges adjacent buckets into four per decade.
+    fn merge_pairs(buckets: &[FreshAfter]) -> Vec<FreshAfter> {
         let edges: Vec<u64> = Visibility::new().bounds.into_iter().step_by(2).collect();
         let mut wide: Vec<FreshAfter> = Vec::new();
         for FreshAfter { t_from_us, t_to_us: _, reads, fresh } in buckets.iter().copied() {

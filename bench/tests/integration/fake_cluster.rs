@@ -354,8 +354,13 @@ impl FakeClusterNode {
 
     fn strong_receipt(&self, revision: u64, round_trips: u8) -> Receipt {
         let ballot = Default::default();
-        let commit =
-            ConsensusResult { revision, previous_revision: revision.checked_sub(1), sum: None, ballot, round_trips };
+        let commit = ConsensusResult {
+            revision,
+            previous_revision: revision.checked_sub(1),
+            sum: None,
+            ballot,
+            round_trips,
+        };
         Receipt { consensus: Some(Box::new(commit)), ..self.receipt() }
     }
 

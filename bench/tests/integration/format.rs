@@ -1,8 +1,6 @@
 //! Tests of `bench/src/format.rs`.
 
-use atoll_bench::format::{
-    fresh_percent, grouped, grouped_rate, milliseconds, percent, sparkline, time,
-};
+use atoll_bench::format::{fresh_percent, grouped, grouped_rate, milliseconds, percent, time};
 
 #[test]
 fn numbers_are_formatted_with_suitable_precision() {
@@ -17,18 +15,4 @@ fn numbers_are_formatted_with_suitable_precision() {
     let shares = [(4, 1), (10, 10), (1_000_000, 999_999), (100_000_000, 99_999_999)];
     let formatted = shares.map(|(reads, fresh)| fresh_percent(reads, fresh));
     assert_eq!(formatted, ["25.00", "100.00", "99.9999", "99.9999"]);
-}
-
-/// All-zero values give a flat line, and unknown values a gap.
-#[test]
-fn a_sparkline_begins_at_zero() {
-    let check = |values: &[f64], expected| {
-        let values: Vec<_> =
-            values.iter().map(|value| value.is_finite().then_some(*value)).collect();
-        assert_eq!(sparkline(&values), expected);
-    };
-    check(&[100.0, 99.0, 50.0, 1.0, 0.0], "██▄▁▁");
-    check(&[0.0, 0.0], "▁▁");
-    check(&[8.0, f64::NAN, 4.0], "█ ▄");
-    check(&[], "");
 }

@@ -1,6 +1,6 @@
 //! Tests of `bench/src/model.rs`.
 
-use atoll_bench::{LatencyModel, ModelTrial, ClauseSetting, ReadStrategy, WarsLatencies, predict};
+use atoll_bench::{ClauseSetting, LatencyModel, ModelTrial, ReadStrategy, WarsLatencies, predict};
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use rand::{Rng, SeedableRng as _, rngs::SmallRng};
 

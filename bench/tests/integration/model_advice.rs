@@ -1,8 +1,7 @@
 //! Tests of `bench/src/model/advice.rs`.
 
 use atoll_bench::{
-    QuorumCandidate, TuningOption, TuningTarget, TuningTargets,
-    candidates, relaxations,
+    QuorumCandidate, TuningOption, TuningTarget, TuningTargets, candidates, relaxations,
 };
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use rand::{SeedableRng as _, rngs::SmallRng};

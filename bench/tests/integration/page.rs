@@ -36,7 +36,7 @@ fn every_page_is_small_and_well_formed() {
         for wrong in ["NaN", "inf ", "<script", "http", "url("] {
             assert!(!page.contains(wrong), "{name}: {wrong}");
         }
-        for tag in ["figure", "table", "svg", "details", "section", "div", "p", "g"] {
+        for tag in ["figure", "table", "svg", "section", "div", "p", "g"] {
             let [open, close] = [format!("<{tag}"), format!("</{tag}>")];
             let opened =
                 page.split(&open).skip(1).filter(|it| !it.starts_with(char::is_alphabetic));
@@ -48,12 +48,13 @@ fn every_page_is_small_and_well_formed() {
 #[test]
 fn conflicts_are_shown_only_for_strong_buckets() {
     let mut report = SyntheticRun::default().report();
-    assert!(!page(&report).contains("Conflicts"));
+    assert!(!page(&report).contains("conflict"));
     let conflicts = Conflicts { conditions_not_met: 0, writes_retried: 7, reads_prolonged: 1234 };
     report.conflicts = Some(conflicts);
     (report.configuration.strong, report.configuration.bucket) = (true, Some("orders".into()));
     let page = page(&report);
-    for expected in ["Conflicts", "1,234 of ", "orders", "strong: "] {
+    for expected in ["writes retried after a conflict: 7", "conflict: 1,234", "orders", "strong: "]
+    {
         assert!(page.contains(expected), "{expected}");
     }
     let again = BenchReport::read(serde_json::to_string(&report).expect("plain data").as_bytes());
@@ -76,23 +77,33 @@ fn report_text_cannot_inject_html() {
     assert!(!page(&report).contains("<img"));
 }
 
+/// Each probe is (t in µs, reads, fresh). One row combines the delays after the last stale read.
 #[test]
-fn headline_summarizes_staleness() {
-    let check = |checked: u64, stale: u64, expected: &str| {
-        let mut report = SyntheticRun::default().report();
-        (report.staleness.checked, report.staleness.stale) = (checked, stale);
-        assert_eq!(ReportSummary::from_run(&report).headline, expected);
+fn probe_summary_claims_only_what_was_measured() {
+    let check = |probes: &[(u64, u64, u64)], delays: &[&str], three_nines: &str| {
+        let mut report = SyntheticRun { seconds: 2, ..SyntheticRun::default() }.report();
+        let after =
+            probes.iter().map(|&(t, reads, fresh)| ProbeDelayStats::new(t, t, reads, fresh));
+        report.probes.as_mut().unwrap().after = after.collect();
+        let ReportSummary { tables, details, .. } = ReportSummary::from_run(&report);
+        assert_eq!(tables[1].rows.iter().map(|row| row[0].as_str()).collect::<Vec<_>>(), delays);
+        assert!(
+            details.contains(&("99.9 % of the probes fresh", three_nines.into())),
+            "{details:?}"
+        );
     };
-    check(120_000, 0, "None of 120,000 reads was stale");
-    check(120_000, 13, "1 read in 9,231 was stale");
-    check(100, 50, "1 read in 2 was stale");
-    check(100, 81, "81.00 % of the reads were stale");
-    let mut report = SyntheticRun::default().report();
-    (report.reads.count, report.writes.count, report.staleness.checked) = (0, 0, 0);
-    report.probes.as_mut().unwrap().after = vec![ProbeDelayStats::new(0, 9, 100, 90)];
-    assert_eq!(ReportSummary::from_run(&report).headline, "1 read in 10 was stale");
-    report.probes = None;
-    assert_eq!(ReportSummary::from_run(&report).headline, "No operation succeeded");
+    check(&[(0, 100, 100), (1000, 200, 200)], &["0 or more"], "after 0, based on only 300 reads");
+    let many = [(0, 100, 60), (1000, 2000, 2000), (5000, 2000, 2000)];
+    check(&many, &["0", "1.0 ms or more"], "after 1.0 ms");
+    check(&[(0, 100, 60), (1000, 100, 90)], &["0", "1.0 ms"], "at none of the delays");
+}
+
+#[test]
+fn main_table_has_the_latency_and_the_staleness_of_reads() {
+    let golden = BenchReport::read(include_str!("../../golden/report.json").as_bytes()).unwrap();
+    let table = &ReportSummary::from_run(&golden).tables[0];
+    assert_eq!(table.rows[0].join("|"), "reads|50.0|100|3|50.0|90.0|99.0|100|100|4.44");
+    assert_eq!(table.rows[1].join("|"), "  stale by||4||4.00|4.00|4.00|4.00|4.00|");
 }
 
 #[test]
@@ -103,6 +114,8 @@ fn summary_lists_all_warnings() {
         (Some("the cluster stopped responding".into()), Some(12.0));
     report.configuration.length_s = 60.0;
     report.load_generator.warning = Some("generator saturated".into());
+    (report.staleness.exact, report.staleness.behind_at_least) = (false, true);
+    report.probes.as_mut().unwrap().skipped = 3;
     let warnings = ReportSummary::from_run(&report).warnings.join("\n");
     for expected in [
         "interrupted after 20 of 60 s",
@@ -110,6 +123,11 @@ fn summary_lists_all_warnings() {
         "no operation succeeded after 12.0 s",
         "operations failed",
         "generator saturated",
+        "there may be more stale reads",
+        "more writes than are tracked",
+        "1 reads could not be checked",
+        "3 probes were skipped",
+        "n2 did not report",
     ] {
         assert!(warnings.contains(expected), "{warnings}");
     }
@@ -183,15 +201,9 @@ fn each_setting_has_a_marker_and_a_row() {
     }
     assert!(page.len() < PAGE_BYTES_MAX, "{} bytes", page.len());
     for row in &report.rows {
-        // The name appears in the tooltips of both drawings and in the table. The labels omit n,
-        // because it is the same for all rows.
-        let name = format!("n={} r={} w={}", row.n, row.r, row.w);
-        assert!(page.matches(&name).count() >= 3, "{name}");
-        assert!(
-            page.contains(&format!("<td>3</td><td>{}</td><td>{}</td>", row.r, row.w)),
-            "{name}"
-        );
-        assert_eq!(page.matches(&format!(">r={} w={}<", row.r, row.w)).count(), 2);
+        // The name is a label in both drawings, and a cell of the table.
+        let name = format!(">n={} r={} w={}<", row.n, row.r, row.w);
+        assert_eq!(page.matches(&name).count(), 3, "{name}");
     }
     assert!(page.contains("r &gt; n &lt;3&gt;") && !page.contains("NaN"));
 }
@@ -199,11 +211,11 @@ fn each_setting_has_a_marker_and_a_row() {
 #[test]
 fn empty_sweep_has_no_chart() {
     let page = sweep_page(&SweepReport { rows: Vec::new(), ..sweep() });
-    assert!(page.contains("No setting was measured") && !page.contains("<svg"));
+    assert!(page.contains("skipped n=3 r=4 w=1") && !page.contains("<svg"));
 }
 
 #[test]
-fn levels_and_bounds_are_plotted_against_their_staleness() {
+fn levels_and_bounds_are_shown_with_their_guarantee_and_staleness() {
     let mut report = sweep();
     let settings = [
         ("local-one", "local-one", None, "eventual", 31.0, [0.2, 1.1]),
@@ -233,14 +245,12 @@ fn levels_and_bounds_are_plotted_against_their_staleness() {
     if let Some(dir) = std::env::var_os("ATOLL_PAGES") {
         std::fs::write(std::path::Path::new(&dir).join("levels.html"), &page).unwrap();
     }
-    for expected in [
-        "Read latency against measured staleness",
-        "Write latency against measured staleness",
-        "max-staleness=200ms w=local-quorum: p50 0.20 ms, p99 1.20 ms, stale by up to 31.5 ms",
-        "r=local-quorum w=each-quorum: p50 63.0 ms, p99 66.0 ms, stale by up to 0.00 ms",
-    ] {
-        assert!(page.contains(expected), "{expected}");
-    }
-    // Two charts, each in two layouts.
-    assert_eq!(page.matches("stale by up to").count(), 4 * settings.len());
+    assert_eq!(page.matches("% immediately fresh").count(), 2 * settings.len());
+    let table = &ReportSummary::from_sweep(&report).tables[0];
+    let cell =
+        |heading| &table.rows[5][table.headings.iter().position(|it| *it == heading).unwrap()];
+    assert_eq!(
+        ["setting", "guarantee", "stale by: max ms"].map(cell),
+        ["max-staleness=200ms w=local-quorum", "bounded", "31.5"]
+    );
 }

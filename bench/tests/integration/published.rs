@@ -19,7 +19,11 @@ use rand::{
     rngs::{SmallRng, StdRng},
 };
 
-use crate::{crossing::{first_crossing, step_ms}, model::setting, paper_latencies::{LatencySet, Mixture, PublishedLatencies}};
+use crate::{
+    crossing::{first_crossing, step_ms},
+    model::setting,
+    paper_latencies::{LatencySet, Mixture, PublishedLatencies},
+};
 
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/golden/wars.tsv");
 const REFERENCE_TRIALS: u64 = 50_000_000;

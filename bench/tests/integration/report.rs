@@ -1,8 +1,7 @@
 //! Reading saved reports, and the statistics that are derived from them.
 
 use atoll_bench::{
-    BenchReport, IntervalOperations, OverloadStep, ScheduleStats,
-    TimelineSpan, Transfers,
+    BenchReport, IntervalOperations, OverloadStep, ScheduleStats, TimelineSpan, Transfers,
 };
 
 use crate::example::SyntheticRun;

@@ -9,8 +9,8 @@ use std::{
 
 use atoll_bench::{
     Arrivals, BenchError, BenchReport, Distribution, FreshAfter, LoadPace, OpenLoop,
-    ReadCoordinator, RunSettings, ScheduledFault as ClusterFault, Staleness, TimelineRow,
-    Workload, run, run_with_faults,
+    ReadCoordinator, RunSettings, ScheduledFault as ClusterFault, Staleness, TimelineRow, Workload,
+    run, run_with_faults,
 };
 use atoll_client::ConnectError;
 

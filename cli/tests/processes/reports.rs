@@ -1,4 +1,4 @@
-//! Tests of `atoll bench show` and `diff`, which process saved reports without a cluster.
+//! Tests of `atoll bench show`, which processes saved reports without a cluster.
 
 use std::{fs, path::Path, process::Command};
 
@@ -62,13 +62,21 @@ fn saved_sweep_is_shown_but_cannot_be_compared_with_a_run() {
     assert!(code == 2 && output.contains("is a sweep report"), "{output}");
 }
 
-/// Scripts parse the plain format, so it must be stable.
 #[test]
-fn plain_report_matches_the_golden_file() {
+fn plain_report_has_the_fields_of_the_document_without_the_histograms() {
     let dir = tempfile::tempdir().unwrap();
     save_reports(dir.path());
     let (_, output, _) = bench(dir.path(), &["show", "a.json", "-o", "plain"]);
-    assert_eq!(output, include_str!("../../../bench/golden/report.tsv"));
+    for line in [
+        "ops_per_s\t50.5",
+        "configuration.load\tclosed",
+        "reads.latency_ms.p99\t99.007",
+        "reads.service_ms\tn/a",
+        "probes.after.1.t_us\t1000",
+    ] {
+        assert!(output.lines().any(|it| it == line), "{line}: {output}");
+    }
+    assert!(!output.contains("latencies_us") && !output.contains("time_line"), "{output}");
 }
 
 #[test]
@@ -111,18 +119,13 @@ fn exceeded_fail_if_limit_exits_9() {
 }
 
 #[test]
-fn diff_of_three_reports_lists_each_run_and_its_settings() {
+fn comparison_shows_the_change_and_the_differing_settings_of_two_reports() {
     let dir = tempfile::tempdir().unwrap();
     save_reports(dir.path());
-    let diff = |more: &[&str]| bench(dir.path(), &[&["show", "a.json", "b.json"], more].concat());
-    let (code, output, _) = diff(&["c.json", "-o", "json"]);
-    assert_eq!(code, 0);
-    let trend: Value = serde_json::from_str(&output).expect("a document");
-    let runs = trend["runs"].as_array().expect("a list");
-    let settings: Value = runs.iter().map(|run| run["settings"].clone()).collect();
-    assert_eq!(settings, json!([[], [], ["r: 1"]]));
-    assert!(diff(&["c.json"]).1.contains("r: 1"));
-    let (code, _, output) = diff(&["later.json"]);
-    assert!(code == 2 && output.contains("later.json"), "{output}");
-    assert_eq!(diff(&["c.json", "--fail-if", "ops<-3%"]).0, 2);
+    let (code, output, _) = bench(dir.path(), &["show", "a.json", "c.json"]);
+    assert!(code == 0 && output.contains("-50.0 %") && output.contains("r: 2, 1"), "{output}");
+    let (_, output, _) = bench(dir.path(), &["show", "a.json", "c.json", "-o", "plain"]);
+    assert!(output.starts_with("ops\t50.5\t25.25\n"), "{output}");
+    let (code, _, output) = bench(dir.path(), &["show", "a.json", "b.json", "c.json"]);
+    assert!(code == 2 && output.contains("at most two"), "{output}");
 }

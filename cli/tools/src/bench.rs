@@ -16,7 +16,6 @@ use crate::{
     request::cannot_connect,
 };
 
-mod diff;
 mod print;
 mod report_file;
 mod run;
@@ -30,7 +29,7 @@ pub enum BenchCommand {
     /// Run a read/write workload against the cluster
     #[command(after_help = run::HELP)]
     Run(Box<run::BenchRunArgs>),
-    /// Print a saved report, render it as a chart, or compare several
+    /// Print a saved report, render it as a chart, or compare two
     #[command(after_help = show::HELP)]
     Show(show::BenchShowArgs),
     /// Run a workload at increasing rates, to choose n, r and w or to test overload

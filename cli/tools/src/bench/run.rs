@@ -12,13 +12,7 @@ use atoll_bench::{
 use atoll_output::options::parse_max_staleness;
 use clap::{Args, ValueEnum};
 
-use super::{
-    interrupt,
-    print,
-    report_file::ReportFile,
-    to_cli_error,
-    workload::WorkloadArgs,
-};
+use super::{interrupt, print, report_file::ReportFile, to_cli_error, workload::WorkloadArgs};
 use crate::{
     exit::{CliError, Exit},
     output::OutputFormat,

@@ -67,7 +67,7 @@ Invalid combinations, such as R > N, are skipped and listed.
 
 With several datacenters, the default settings are local-one, local-quorum, each-quorum and quorum,
 and three staleness bounds. On a testnet the workers are spread over all datacenters unless --from
-or --read-from is given. The page plots the latency of each setting against its measured staleness.
+or --read-from is given. The table then adds the guarantee and the measured staleness.
 
 --overload runs 0.5, 1, 2, 4 and again 0.5 times the closed-loop throughput, or --rates in the given
 order; R and W default to a majority. Client-side throttling is off at the highest rate. Do not

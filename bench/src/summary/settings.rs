@@ -1,0 +1,128 @@
+//! Describes the cluster and the load of a run.
+
+use atoll_ring::Datacenter;
+
+use crate::{
+    Arrivals, BenchReport, Configuration, Distribution, MachineInfo, Workload, format::grouped,
+    load::typed::MULTI_GET_KEYS, report::round,
+};
+
+/// Returns the lines above the results.
+pub(super) fn describe(report: &BenchReport) -> Vec<String> {
+    let run = &report.configuration;
+    let mut lines =
+        vec![format!("{} nodes   {}   {}", report.cluster.nodes, quorum(run), workload(run))];
+    lines.extend(locations(&run.from, &run.read_from));
+    lines.push(load_type(run));
+    lines.push(format!(
+        "{:.1} s after {} s of warm-up, seed {}; {}",
+        report.seconds,
+        run.warmup_s,
+        run.seed,
+        machine(&report.machine)
+    ));
+    lines
+}
+
+/// Describes where the sessions write and read. Returns `None` with one datacenter.
+pub(super) fn locations(from: &[Datacenter], read_from: &[Datacenter]) -> Option<String> {
+    let list =
+        |names: &[Datacenter]| names.iter().map(Datacenter::as_str).collect::<Vec<_>>().join(", ");
+    (!from.is_empty()).then(|| match read_from {
+        [] => format!("clients in {}", list(from)),
+        readers => format!("writes from {}, reads from {}", list(from), list(readers)),
+    })
+}
+
+/// Describes the operations, keys and values. Probes use their own keys.
+fn workload(run: &Configuration) -> String {
+    let largest = run.value_bytes_max.map(|bytes| format!(" to {}", grouped(bytes as u64)));
+    let bytes = match run.workload {
+        Some(Workload::Counter | Workload::Set | Workload::Transfers) => String::new(),
+        _ => {
+            format!(" of {}{} bytes", grouped(run.value_bytes as u64), largest.unwrap_or_default())
+        }
+    };
+    if run.load == "probes" {
+        return format!("values{bytes}");
+    }
+    let bucket = run.bucket.as_ref().map_or(String::new(), |name| format!(" in `{name}`"));
+    let popularity = match (run.keys, run.distribution) {
+        (1, _) => return format!("{}   1 key{bytes}{bucket}", mix(run)),
+        (_, Distribution::Hotspot { ops_percent, keys_percent }) => {
+            format!("hotspot:{ops_percent}/{keys_percent}")
+        }
+        (_, distribution) => format!("{distribution:?}").to_lowercase(),
+    };
+    format!("{}   {} keys{bytes}{bucket}, {popularity}", mix(run), grouped(run.keys.into()))
+}
+
+/// Describes the load type and what its latencies include.
+fn load_type(run: &Configuration) -> String {
+    match (run.rate, run.concurrency) {
+        (Some(rate), _) => format!(
+            "open loop, {} operations per second {}: latency is measured from the scheduled send \
+             time",
+            grouped(rate.into()),
+            match run.arrivals {
+                Some(Arrivals::Uniform) => "at even intervals",
+                Some(Arrivals::Poisson) | None => "with Poisson arrivals",
+            },
+        ),
+        (None, Some(concurrency)) => format!(
+            "closed loop, concurrency {}: latency excludes waiting to be sent; use --rate N to \
+             include it",
+            grouped(concurrency.into()),
+        ),
+        (None, None) => "probes only: a write, then a read at a fixed delay after its ack".into(),
+    }
+}
+
+/// Describes the operation mix, with its YCSB name if it has one.
+fn mix(run: &Configuration) -> String {
+    let update_ratio = 1.0 - run.read_ratio - run.insert_ratio - run.rmw_ratio;
+    let parts = [
+        (run.read_ratio, if run.workload == Some(Workload::E) { "scans" } else { "reads" }),
+        (update_ratio, "updates"),
+        (run.insert_ratio, "inserts"),
+        (run.rmw_ratio, "read-modify-writes"),
+    ];
+    let parts = parts.into_iter().filter(|(share, _)| *share > 0.000_01);
+    let parts = parts.map(|(share, label)| format!("{} % {label}", round(share * 100.0, 2)));
+    let parts = parts.collect::<Vec<_>>().join(", ");
+    match run.workload {
+        Some(Workload::Counter) => "counter increments".into(),
+        Some(Workload::Set) => "set additions".into(),
+        Some(Workload::Mget) => format!("reads of {MULTI_GET_KEYS} keys per request"),
+        Some(Workload::Transfers) => "transfers (writes) and snapshots (reads)".into(),
+        Some(workload) => format!("ycsb-{}: {parts}", format!("{workload:?}").to_lowercase()),
+        None => parts,
+    }
+}
+
+/// Formats the quorum settings: "n=3 r=1 w=1 dw=1 strict". A strong bucket always uses a majority.
+fn quorum(run: &Configuration) -> String {
+    if run.strong {
+        return format!("strong: majority of {} out of {} owners", run.w, run.n);
+    }
+    let owners = match run.sloppy && run.pw + run.max_staleness_ms.map_or(run.pr, |_| 0) > 0 {
+        true => format!(" pr={} pw={}", run.pr, run.pw),
+        false => String::new(), // a strict quorum consists of owners
+    };
+    let sloppy = if run.sloppy { "sloppy" } else { "strict" };
+    let bound = run.max_staleness_ms.map_or(String::new(), |ms| format!(" max-staleness={ms}ms"));
+    let r = run.read_level.clone().unwrap_or_else(|| run.r.to_string());
+    let w = run.write_level.clone().unwrap_or_else(|| run.w.to_string());
+    format!("n={} r={r} w={w}{owners} dw={} {sloppy}{bound}", run.n, run.dw)
+}
+
+/// Describes the cores, CPU, memory and operating system, where known.
+fn machine(machine: &MachineInfo) -> String {
+    let parts = [
+        machine.cores.map(|cores| format!("{cores} cores")),
+        machine.processor.clone(),
+        machine.memory_bytes.map(|bytes| format!("{:.0} GiB", bytes as f64 / f64::from(1 << 30))),
+        Some(format!("{} {}", machine.os, machine.arch)),
+    ];
+    parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
