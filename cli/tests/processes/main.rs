@@ -51,7 +51,7 @@ mod shell;
 mod simulated_wan;
 mod start;
 mod testnet;
+mod testnet_status;
 mod torture;
 mod transactions;
 mod tune;
-mod watch;

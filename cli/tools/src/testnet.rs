@@ -32,7 +32,6 @@ mod status;
 pub mod timed_faults;
 mod torture;
 mod up;
-mod watch;
 
 use messages::print_event;
 use selection::NodeSelectionArgs;
@@ -59,7 +58,6 @@ Examples:
   eval \"$(atoll testnet env)\"                export paths and addresses for scripts
   atoll testnet status --all                 list all testnets
   atoll testnet status --watch               show node and link status every second
-  atoll testnet watch                        interactive dashboard with fault injection
   atoll testnet check run.jsonl              check a history from `bench run --history`
   atoll testnet scenario --tour              guided demonstration of failure handling
   atoll testnet torture --for 10m            random faults under load, then check the history
@@ -80,8 +78,6 @@ pub enum TestnetCommand {
     Decommission(grow::DecommissionArgs),
     /// Show the state and connectivity of each node; exits with 5 if degraded
     Status(status::TestnetStatusArgs),
-    /// Show an interactive dashboard of the ring, links and load, with keys to inject faults
-    Watch(watch::TestnetWatchArgs),
     /// Print the logs of nodes
     Logs(logs::LogsArgs),
     /// Crash nodes with SIGKILL
@@ -228,7 +224,6 @@ pub async fn run(
             grow::decommission(&state_dir, args, format).boxed_local().await
         }
         TestnetCommand::Status(args) => status::run(args, &state_dir, format).boxed_local().await,
-        TestnetCommand::Watch(args) => watch::run(args, &state_dir, format).boxed_local().await,
         TestnetCommand::Logs(args) => logs::run(&state_dir, args, format).boxed_local().await,
         TestnetCommand::Kill(args) => {
             begin_outage(Outage::Kill, &state_dir, args, format).boxed_local().await

@@ -32,7 +32,7 @@ NET         links to other running nodes: ok, slow (20 ms or more above --rtt) o
 
 Exits with 0 if all nodes are up and none is cut off, recovering or read-only; otherwise with 5.
 This command shows local processes. See `atoll status` for details of each node, and
-`atoll testnet watch` for a live dashboard.")]
+`atoll console` for a live view of the ring.")]
 pub struct TestnetStatusArgs {
     /// Refresh every second until Ctrl-C
     #[arg(long)]
@@ -175,7 +175,7 @@ fn row(snapshot: &TestnetSnapshot, report: &NodeReport) -> Vec<ColoredCell> {
     row
 }
 
-/// The color class of a status value, shared by the table and the `watch` dashboard.
+/// The color class of a status value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StatusColor {
     /// Healthy.
