@@ -13,7 +13,6 @@
 //! - [`grow`]: adds and removes nodes of a running testnet.
 //! - [`faults`]: injects faults through the nodes' fault lists. [`torture`] injects and heals
 //!   random faults from a seed.
-//! - [`scenario`]: parses and evaluates scenario files, which the CLI runs.
 //! - [`recreate()`]: creates a testnet for the cluster in a backup.
 //!
 //! [`ConvergenceWaiter`] works on any cluster: it collects the final state of all replicas for the
@@ -44,7 +43,6 @@ pub mod ports;
 mod probe;
 pub mod process;
 mod recreate;
-pub mod scenario;
 pub mod select;
 mod smoke_check;
 pub mod spec;

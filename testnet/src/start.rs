@@ -40,7 +40,7 @@ use crate::{
 pub struct Launcher {
     /// The server, called as `SERVER run --config FILE [--first-start] [ARGUMENTS]`.
     pub server: PathBuf,
-    /// The `atoll` executable, which runs the gateway and the commands of a scenario.
+    /// The `atoll` executable, which runs the gateway.
     pub program: PathBuf,
     /// Extra arguments for each node, for this start only. `--allow-faults` is added automatically
     /// if the testnet allows faults.

@@ -256,25 +256,6 @@ impl StateDir {
         Ok(files::read(&self.dir.join("current"))?.map(|text| text.trim().to_owned()))
     }
 
-    /// Makes `before` the current testnet again when `leaving` is removed, unless another testnet
-    /// was started in the meantime.
-    ///
-    /// # Errors
-    /// [`StateDirError::File`].
-    pub fn restore_current(
-        &self,
-        leaving: &str,
-        before: Option<&str>,
-    ) -> Result<(), StateDirError> {
-        match (self.current()?, before) {
-            (Some(current), Some(before)) if current == leaving => self.set_current(before),
-            (Some(current), None) if current == leaving => {
-                Ok(files::remove(&self.dir.join("current"))?)
-            }
-            (Some(_) | None, _) => Ok(()),
-        }
-    }
-
     /// Makes this testnet the default.
     ///
     /// # Errors

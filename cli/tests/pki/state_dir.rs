@@ -36,21 +36,6 @@ fn default_is_most_recently_started_testnet() {
     assert!(matches!(state_dir.resolve(None), Err(StateDirError::NoCurrent { .. })));
 }
 
-#[test]
-fn previous_default_is_restored_unless_another_was_started() {
-    let (_dir, state_dir) = state_dir_with(&["dev", "two", "temp"]);
-    for (current, before, after) in [
-        ("temp", Some("dev"), Some("dev")),
-        ("temp", None, None),
-        ("two", Some("dev"), Some("two")),
-        ("two", None, Some("two")),
-    ] {
-        state_dir.set_current(current).unwrap();
-        state_dir.restore_current("temp", before).unwrap();
-        assert_eq!(state_dir.current().unwrap().as_deref(), after);
-    }
-}
-
 /// No other testnet is selected in its place.
 #[test]
 fn testnet_on_unmounted_disk_is_reported_as_missing() {

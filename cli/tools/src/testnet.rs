@@ -2,8 +2,7 @@
 //!
 //! This module defines and dispatches the subcommands; `atoll_testnet` does the work. [`selection`]
 //! resolves node selectors, [`damage`] corrupts data files, [`mod@env`] prints shell variables,
-//! [`scenario`] runs failure scenarios, [`show`] prints tables and [`messages`] formats progress
-//! events.
+//! [`show`] prints tables and [`messages`] formats progress events.
 
 use std::path::PathBuf;
 
@@ -25,7 +24,6 @@ mod grow;
 mod logs;
 mod messages;
 pub mod restore;
-mod scenario;
 mod selection;
 mod show;
 mod status;
@@ -59,7 +57,6 @@ Examples:
   atoll testnet status --all                 list all testnets
   atoll testnet status --watch               show node and link status every second
   atoll testnet check run.jsonl              check a history from `bench run --history`
-  atoll testnet scenario --tour              guided demonstration of failure handling
   atoll testnet torture --for 10m            random faults under load, then check the history
   atoll testnet down                         stop all nodes and keep their data
   atoll testnet up --name two --zones 3      a second testnet with three zones
@@ -100,8 +97,6 @@ pub enum TestnetCommand {
     Heal(fault::HealArgs),
     /// Check a recorded history for lost writes and consistency violations
     Check(check::CheckArgs),
-    /// Run a failure scenario on real nodes, or list the scenarios
-    Scenario(scenario::ScenarioArgs),
     /// Inject random faults under load, then check the history
     Torture(torture::TortureArgs),
 }
@@ -248,9 +243,6 @@ pub async fn run(
         }
         TestnetCommand::Heal(args) => fault::heal(&state_dir, &args, format).boxed_local().await,
         TestnetCommand::Check(args) => check::run(args, cluster, format).boxed_local().await,
-        TestnetCommand::Scenario(args) => {
-            scenario::run(&state_dir, args, format).boxed_local().await
-        }
         TestnetCommand::Torture(args) => torture::run(&state_dir, args, format).boxed_local().await,
     }
 }
