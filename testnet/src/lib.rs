@@ -13,6 +13,7 @@
 //! - [`grow`]: adds and removes nodes of a running testnet.
 //! - [`faults`]: injects faults through the nodes' fault lists. [`torture`] injects and heals
 //!   random faults from a seed.
+//! - [`commands`]: the `atoll testnet` commands.
 //! - [`recreate()`]: creates a testnet for the cluster in a backup.
 //!
 //! [`ConvergenceWaiter`] works on any cluster: it collects the final state of all replicas for the
@@ -21,10 +22,14 @@
 //! Progress is reported as [`TestnetEvent`]s, which the caller prints. This crate never reads or
 //! edits the stored data of a node directly.
 
+#[macro_use]
+extern crate atoll_cli; // `print!` and its relatives, which do not panic on a closed stream
+
 use atoll_cli::pki::{files, state_dir};
 
 pub mod certificates;
 mod claim;
+pub mod commands;
 mod convergence;
 mod credentials;
 mod down;

@@ -21,6 +21,7 @@ mod report_file;
 mod run;
 mod show;
 mod sweep;
+mod timed_faults;
 mod workload;
 
 /// Measure throughput, latency and stale reads.

@@ -9,9 +9,10 @@ extern crate atoll_cli; // `print!` and its relatives, which do not panic on a c
 use std::process::ExitCode;
 
 use atoll_cli::{
-    Cli, change, cluster::restore::RestoreArgs, exit, failure, name, output, program, receipt,
-    request, ring, shell, stdio,
+    Cli, cluster::restore::RestoreArgs, exit, failure, output, program, receipt, request, shell,
+    stdio,
 };
+use atoll_testnet::commands::{self as testnet, TestnetCommand};
 use clap::{Args as _, Subcommand};
 use futures_util::FutureExt as _;
 
@@ -20,11 +21,9 @@ mod bench;
 mod examples;
 #[cfg(test)]
 mod reference;
-mod testnet;
 mod tune;
 
 use bench::BenchCommand;
-use testnet::TestnetCommand;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

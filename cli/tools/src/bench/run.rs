@@ -9,15 +9,16 @@ use atoll_bench::{
     Arrivals, LoadPace, OUTSTANDING_MAX_DEFAULT, OpenLoop, Probing, ReadCoordinator, RunSettings,
     Transfers, parse::count, run_with_faults,
 };
+use atoll_cli::interrupt::Interrupt;
 use atoll_output::options::parse_max_staleness;
 use clap::{Args, ValueEnum};
 
 use super::{interrupt, print, report_file::ReportFile, to_cli_error, workload::WorkloadArgs};
 use crate::{
+    bench::timed_faults::{RunFaults, TimedFault},
     exit::{CliError, Exit},
     output::OutputFormat,
     request::QuorumFlags,
-    testnet::timed_faults::{Interrupt, RunFaults, TimedFault},
 };
 
 /// Arguments of `bench run`.

@@ -1,21 +1,21 @@
 //! `atoll testnet fault` and `atoll testnet heal`: injects, lists and removes faults.
 //!
-//! The grammar is defined in `atoll_testnet::faults`. [`injection`] applies a fault to a testnet,
+//! The grammar is defined in `crate::faults`. [`injection`] applies a fault to a testnet,
 //! and [`table`] prints the results.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use atoll_testnet::{
-    StateDir, Testnet, certificates,
-    faults::{self, GRAMMAR, NodeFaultList},
+use atoll_cli::{
+    exit::{CliError, CliResult},
+    output::OutputFormat,
 };
 use atoll_wire::FaultList;
 use clap::{Args, Subcommand};
 
 use super::{TestnetNameArg, lock, messages::print_event};
 use crate::{
-    exit::{CliError, CliResult},
-    output::OutputFormat,
+    StateDir, Testnet, certificates,
+    faults::{self, GRAMMAR, NodeFaultList},
 };
 
 mod injection;

@@ -13,15 +13,15 @@ use atoll_check::{
     CheckResult, Checker, HistoryEvent, HistoryLineError, ViolationContext, read_history,
     write_event,
 };
-use atoll_client::{Client, Profile};
-use atoll_testnet::{ConvergenceError, ConvergenceWaiter, FinalState};
-use clap::Args;
-
-use crate::{
+use atoll_cli::{
     exit::{CliError, CliResult, Exit},
     output::OutputFormat,
     request::{connect_as, profile},
 };
+use atoll_client::{Client, Profile};
+use clap::Args;
+
+use crate::{ConvergenceError, ConvergenceWaiter, FinalState};
 
 pub mod verdict;
 

@@ -1,23 +1,23 @@
 //! The node selection arguments shared by testnet commands.
 //!
-//! [`atoll_testnet::select`] defines the selectors. This module parses them, looks up the owners of
+//! [`crate::select`] defines the selectors. This module parses them, looks up the owners of
 //! keys and prints the selected nodes, so that scripts can see the result of a random selection.
 
 use std::collections::BTreeMap;
 
-use atoll_client::{NodeId, Profile};
-use atoll_testnet::{
-    NodeSelection, RandomSample, SelectError, Selector, Selectors, StateDir, Testnet, TestnetNode,
-};
-use clap::Args;
-
-use super::TestnetNameArg;
-use crate::{
+use atoll_cli::{
     exit::{CliError, CliResult},
     name::ByteName,
     output::{self, OutputFormat, object},
     request::connect_as,
     ring,
+};
+use atoll_client::{NodeId, Profile};
+use clap::Args;
+
+use super::TestnetNameArg;
+use crate::{
+    NodeSelection, RandomSample, SelectError, Selector, Selectors, StateDir, Testnet, TestnetNode,
 };
 
 /// Selects nodes of a testnet.

@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
-use atoll_client::{NodeId, NodeStatus};
-use atoll_testnet::{
-    NodeConnectivity, NodeProblem, NodeReport, STATUS_TIMEOUT, StateDir, Testnet, TestnetMonitor,
-    TestnetNodeState, TestnetSnapshot,
+use atoll_cli::{
+    exit::{CliError, CliResult, Exit},
+    output::{self, ColoredCell, OutputFormat, object, unless_empty},
+    stdio,
 };
+use atoll_client::{NodeId, NodeStatus};
 use clap::Args;
 use comfy_table::Color;
 use serde::Serialize;
@@ -16,9 +17,8 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::TestnetNameArg;
 use crate::{
-    exit::{CliError, CliResult, Exit},
-    output::{self, ColoredCell, OutputFormat, object, unless_empty},
-    stdio,
+    NodeConnectivity, NodeProblem, NodeReport, STATUS_TIMEOUT, StateDir, Testnet, TestnetMonitor,
+    TestnetNodeState, TestnetSnapshot,
 };
 
 /// Arguments of `testnet status`.

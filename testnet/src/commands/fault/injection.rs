@@ -6,25 +6,25 @@
 
 use std::future::pending;
 
-use atoll_testnet::{
-    FaultError, Outage, RandomSample, Testnet, TestnetEvent, TestnetNode, TestnetNodeState,
-    certificates,
-    faults::{self, FaultTiming, LinkEffect, TestnetFault, TestnetFaultEffect, links},
-    start, stop,
+use atoll_cli::{
+    exit::{CliError, CliResult},
+    output::OutputFormat,
 };
 use atoll_wire::{FaultList, faults::FaultWindow};
 use clap::Args;
 
 use super::{now_ms, table};
 use crate::{
-    exit::{CliError, CliResult},
-    output::OutputFormat,
-    testnet::{
+    FaultError, Outage, RandomSample, Testnet, TestnetEvent, TestnetNode, TestnetNodeState,
+    certificates,
+    commands::{
         damage, launcher, lock,
         messages::print_event,
         selection::{self, SelectedNodes},
         show,
     },
+    faults::{self, FaultTiming, LinkEffect, TestnetFault, TestnetFaultEffect, links},
+    start, stop,
 };
 
 /// A fault as it is given on the command line.
@@ -100,7 +100,7 @@ impl Injection {
             }
             // Wide-area latencies slow down the start of a cluster, so they are added after it.
             TestnetFaultEffect::Link(LinkEffect::Wan3) => {
-                let reports = atoll_testnet::status(testnet).await?;
+                let reports = crate::status(testnet).await?;
                 if let Some(report) =
                     reports.iter().find(|report| report.state != TestnetNodeState::Ready)
                 {

@@ -9,17 +9,13 @@ use std::{future::pending, str::FromStr, time::Duration};
 use atoll_bench::{FaultEdge, ScheduledFault};
 use atoll_testnet::{
     Outage, ProcessCondition, StateDir, Testnet, TestnetNode,
+    commands::{FaultSpec, Injection, launcher, lock},
     faults::{self, NodeFaultList, TestnetFaultEffect},
     start,
 };
 use atoll_wire::FaultList;
 use clap::Parser;
 
-pub use super::up::Interrupt;
-use super::{
-    fault::{FaultSpec, Injection},
-    launcher, lock,
-};
 use crate::exit::CliResult;
 
 /// The value of one `--fault` option.

@@ -2,15 +2,15 @@
 //!
 //! [`atoll_node::testing::damage`] modifies the files. A node detects the damage after it starts.
 
-use atoll_client::NodeId;
-use atoll_node::testing::damage::{self, DamageError};
-
-use super::selection::SelectedNodes;
-use crate::{
+use atoll_cli::{
     exit::{CliError, CliResult, Exit},
     name::RowName,
     output::{self, OutputFormat, cells, object},
 };
+use atoll_client::NodeId;
+use atoll_node::testing::damage::{self, DamageError};
+
+use super::selection::SelectedNodes;
 
 /// Flips one byte in `count` records of each node. Prints them if a format is given.
 pub fn corrupt(

@@ -1,12 +1,12 @@
 //! Prints the list of testnets and the result of a wipe.
 
-use atoll_testnet::{ProcessCondition, StateDir, Testnet};
-
-use super::selection::SelectedNodes;
-use crate::{
+use atoll_cli::{
     exit::{CliError, CliResult},
     output::{self, OutputFormat, cells, object},
 };
+
+use super::selection::SelectedNodes;
+use crate::{ProcessCondition, StateDir, Testnet};
 
 /// Runs `atoll testnet status --all`.
 pub fn list(state_dir: &StateDir, format: OutputFormat) -> CliResult<()> {

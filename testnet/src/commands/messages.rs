@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use atoll_testnet::TestnetEvent;
+use crate::TestnetEvent;
 
 /// Prints an event to stderr. Stdout is reserved for the command's result.
 pub fn print_event(event: TestnetEvent) {

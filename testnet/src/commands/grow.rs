@@ -5,19 +5,22 @@
 
 use std::sync::Arc;
 
+use atoll_cli::{
+    change::{self, CommitOptions, NODE_TIMEOUT, StalePlanPolicy, change_request},
+    exit::{CliError, CliResult, Exit},
+    output::{self, OutputFormat, object},
+    request::connect_as,
+};
 use atoll_client::{Client, NodeId, Profile};
 use atoll_ring::{Datacenter, MemberState, RebalancePlan, TopologyChange};
-use atoll_testnet::failure::{credentials_error, start_error};
-use atoll_testnet::{AddError, Launcher, ProcessCondition, StateDir, Testnet, grow};
 use atolld::FaultArgs;
 use clap::Args;
 
 use super::{TestnetNameArg, launcher, messages::print_event, up::Interrupt};
 use crate::{
-    change::{self, CommitOptions, NODE_TIMEOUT, StalePlanPolicy, change_request},
-    exit::{CliError, CliResult, Exit},
-    output::{self, OutputFormat, object},
-    request::connect_as,
+    AddError, Launcher, ProcessCondition, StateDir, Testnet,
+    failure::{credentials_error, start_error},
+    grow,
 };
 
 /// Arguments of `testnet add`.

@@ -13,21 +13,21 @@ use std::{
     time::Duration,
 };
 
-use atoll_client::{Client, NodeId, Profile};
-use atoll_testnet::{
-    DatacenterSizes, Launcher, RoundTripTimes, SpecOverrides, StateDir, Testnet,
-    torture::{FaultEvent, FaultKind, FaultRunner, TorturePlan, UnexpectedExit},
+use atoll_cli::{
+    exit::{CliError, CliResult, Exit},
+    output::OutputFormat,
+    receipt::{self, RequestClass},
+    request::cannot_connect,
 };
+use atoll_client::{Client, NodeId, Profile};
 use atoll_workload::{FaultNote, TortureLoad, TortureReport, TortureSettings, WorkloadError};
 use clap::Args;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::{check, launcher, messages::print_event, up::Interrupt};
 use crate::{
-    exit::{CliError, CliResult, Exit},
-    output::OutputFormat,
-    receipt::{self, RequestClass},
-    request::cannot_connect,
+    DatacenterSizes, Launcher, RoundTripTimes, SpecOverrides, StateDir, Testnet,
+    torture::{FaultEvent, FaultKind, FaultRunner, TorturePlan, UnexpectedExit},
 };
 
 mod report;
@@ -247,8 +247,7 @@ impl TortureEnvironment {
             ..SpecOverrides::default()
         };
         let up =
-            atoll_testnet::up(state_dir, &launcher, &overrides, interrupt.wait(), &mut print_event)
-                .await;
+            crate::up(state_dir, &launcher, &overrides, interrupt.wait(), &mut print_event).await;
         let testnet = match up {
             Ok(up) => up.testnet,
             Err(error) => {
@@ -256,8 +255,7 @@ impl TortureEnvironment {
                 if let (true, Ok(testnet)) =
                     (is_dedicated, Testnet::open(state_dir, overrides.name.as_deref()))
                 {
-                    atoll_testnet::down(state_dir, &launcher, &testnet, true, &mut print_event)
-                        .await?;
+                    crate::down(state_dir, &launcher, &testnet, true, &mut print_event).await?;
                 }
                 return Err(error.into());
             }
@@ -431,8 +429,8 @@ impl TortureEnvironment {
 
     /// Counts the data loss messages in each node's log.
     async fn losses(&self) -> CliResult<BTreeMap<NodeId, usize>> {
-        let reports = atoll_testnet::status(&self.testnet).await?;
-        let count = |report: &atoll_testnet::NodeReport| {
+        let reports = crate::status(&self.testnet).await?;
+        let count = |report: &crate::NodeReport| {
             let log = std::fs::read(report.node.log()).unwrap_or_default();
             let losses =
                 String::from_utf8_lossy(&log).matches(atoll_node::DATA_LOSS_MESSAGE).count();
@@ -447,8 +445,7 @@ impl TortureEnvironment {
             return Ok(());
         }
         let mut ignore_event = |_| {};
-        atoll_testnet::down(state_dir, &self.launcher, &self.testnet, remove, &mut ignore_event)
-            .await?;
+        crate::down(state_dir, &self.launcher, &self.testnet, remove, &mut ignore_event).await?;
         if let Some(current) = &self.previous_current {
             state_dir.set_current(current)?;
         }

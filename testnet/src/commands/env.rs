@@ -5,14 +5,14 @@
 
 use std::path::Path;
 
-use atoll_testnet::{ProcessCondition, StateDir, Testnet, TestnetGateway, TestnetNode};
-use clap::Args;
-
-use super::TestnetNameArg;
-use crate::{
+use atoll_cli::{
     exit::CliResult,
     output::{self, OutputFormat, object},
 };
+use clap::Args;
+
+use super::TestnetNameArg;
+use crate::{ProcessCondition, StateDir, Testnet, TestnetGateway, TestnetNode};
 
 /// Arguments of `testnet env`.
 #[derive(Args, Debug)]

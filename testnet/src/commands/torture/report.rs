@@ -3,15 +3,17 @@
 use std::collections::BTreeMap;
 
 use atoll_check::{CheckResult, Property, ViolationContext};
+use atoll_cli::{
+    exit::Exit,
+    output::{self, OutputFormat, object},
+};
 use atoll_client::NodeId;
-use atoll_testnet::FinalState;
 use serde::Serialize;
 
 use super::{TortureEnvironment, TortureRun};
 use crate::{
-    exit::Exit,
-    output::{self, OutputFormat, object},
-    testnet::check::verdict::{CheckReport, row, window_document},
+    FinalState,
+    commands::check::verdict::{CheckReport, row, window_document},
 };
 
 /// The complete results of a torture run.

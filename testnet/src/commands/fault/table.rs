@@ -2,18 +2,18 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use atoll_cli::output::{self, OutputFormat};
 use atoll_client::NodeId;
-use atoll_testnet::{
+use atoll_wire::faults::{FaultWindow, LinkFault};
+use serde::Serialize;
+
+use crate::{
     NodeFault, Testnet,
     faults::{
         FaultDelivery, NodeFaultList,
         links::{LinkPlan, has_expired},
     },
 };
-use atoll_wire::faults::{FaultWindow, LinkFault};
-use serde::Serialize;
-
-use crate::output::{self, OutputFormat};
 
 #[derive(Serialize)]
 struct FaultListOutput {

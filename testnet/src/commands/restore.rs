@@ -1,24 +1,24 @@
 //! `atoll cluster restore` without `--config`: restores a whole testnet from a backup.
 
-use atoll_cli::cluster::{
-    restore::{
-        RestoreArgs, check, check_data, mark_restoring, print_result, refused, restore,
-        set_aside_existing_data, verify,
+use atoll_cli::{
+    cluster::{
+        restore::{
+            RestoreArgs, check, check_data, mark_restoring, print_result, refused, restore,
+            set_aside_existing_data, verify,
+        },
+        restore_access::AccessSinceBackup,
     },
-    restore_access::AccessSinceBackup,
+    exit::{CliError, CliResult},
+    output::OutputFormat,
 };
 use atoll_client::NodeId;
 use atoll_node::{
     NodeConfig,
     backup::{restore::RestoreScope, set::BackupSet, verify::FileSelection},
 };
-use atoll_testnet::{ProcessCondition, StateDir, Testnet, TestnetNode};
 
 use super::launcher;
-use crate::{
-    exit::{CliError, CliResult},
-    output::OutputFormat,
-};
+use crate::{ProcessCondition, StateDir, Testnet, TestnetNode};
 
 /// Restores all nodes of a testnet, and creates the testnet first if it does not exist.
 pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
@@ -39,7 +39,7 @@ pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
         check_testnet(&testnet, set)?;
         (testnet, lock)
     } else {
-        atoll_testnet::recreate(&state_dir, name, set.view()).await?
+        crate::recreate(&state_dir, name, set.view()).await?
     };
     let checked = check_nodes(&testnet, set, args.set_aside).and_then(|configs| {
         let later_changes = AccessSinceBackup::collect(set, &configs, &args.access)?;
@@ -51,7 +51,7 @@ pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
         Err(failed) => {
             // Remove the new testnet, which would otherwise start without data.
             drop(lock);
-            atoll_testnet::down(&state_dir, &launcher()?, &testnet, true, &mut |_| {}).await?;
+            crate::down(&state_dir, &launcher()?, &testnet, true, &mut |_| {}).await?;
             return Err(failed);
         }
     };

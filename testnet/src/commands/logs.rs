@@ -3,17 +3,17 @@
 //! Existing lines of several nodes are always sorted by time. `--merged` keeps that order while
 //! following, and prints the time first.
 
-use atoll_testnet::{
-    Selectors, StateDir,
-    logs::{LogLine, LogMerger, LogReader},
+use atoll_cli::{
+    exit::CliResult,
+    output::{self, OutputFormat, object, unless_empty},
+    stdio,
 };
 use clap::Args;
 
 use super::{TestnetNameArg, selection};
 use crate::{
-    exit::CliResult,
-    output::{self, OutputFormat, object, unless_empty},
-    stdio,
+    Selectors, StateDir,
+    logs::{LogLine, LogMerger, LogReader},
 };
 
 /// Arguments of `testnet logs`.

@@ -4,10 +4,12 @@
 use std::{env, path::PathBuf, time::Duration};
 
 pub use atoll_cli::interrupt::Interrupt;
-use atoll_client::NodeId;
-use atoll_testnet::{
-    SmokeCheck, SpecOverrides, StateDir, Testnet, TestnetGateway, TestnetSnapshot, UpResult,
+use atoll_cli::{
+    exit::CliResult,
+    output::{self, OutputFormat, object},
+    receipt,
 };
+use atoll_client::NodeId;
 use serde::Serialize;
 
 use super::{
@@ -16,9 +18,7 @@ use super::{
     status,
 };
 use crate::{
-    exit::CliResult,
-    output::{self, OutputFormat, object},
-    receipt,
+    SmokeCheck, SpecOverrides, StateDir, Testnet, TestnetGateway, TestnetSnapshot, UpResult,
 };
 
 /// Runs the command.
@@ -41,8 +41,7 @@ pub async fn run(state_dir: &StateDir, args: UpArgs, format: OutputFormat) -> Cl
     // Register both handlers up front so that no Ctrl-C is missed between the phases.
     let (during_start, during_wait) = (Interrupt::install()?, Interrupt::install()?);
     let up =
-        atoll_testnet::up(state_dir, &launcher, &overrides, during_start.wait(), &mut print_event)
-            .await?;
+        crate::up(state_dir, &launcher, &overrides, during_start.wait(), &mut print_event).await?;
     let gateway = TestnetGateway::for_testnet(&up.testnet);
     let opened = gateway.start(&up.testnet, &launcher).await;
     if let Err(error) = &opened {
@@ -51,7 +50,7 @@ pub async fn run(state_dir: &StateDir, args: UpArgs, format: OutputFormat) -> Cl
         ));
     }
     let url = opened.is_ok().then(|| gateway.url());
-    let snapshot = atoll_testnet::snapshot(&up.testnet).await?;
+    let snapshot = crate::snapshot(&up.testnet).await?;
     match format {
         OutputFormat::Json => output::json(&object! {
             schema: "atoll.testnet-up/v1",
@@ -93,7 +92,7 @@ async fn run_in_foreground(
         () = removed => return Ok(()),
     }
     eprintln!();
-    Ok(atoll_testnet::down(state_dir, &launcher()?, testnet, true, &mut print_event).await?)
+    Ok(crate::down(state_dir, &launcher()?, testnet, true, &mut print_event).await?)
 }
 
 fn headline(up: &UpResult, snapshot: &TestnetSnapshot) {

@@ -1,20 +1,20 @@
 //! `atoll testnet`: manages clusters on the local machine.
 //!
-//! This module defines and dispatches the subcommands; `atoll_testnet` does the work. [`selection`]
-//! resolves node selectors, [`damage`] corrupts data files, [`mod@env`] prints shell variables,
-//! [`show`] prints tables and [`messages`] formats progress events.
+//! This module defines and dispatches the subcommands; the rest of the crate does the work.
+//! `selection` resolves node selectors, `damage` corrupts data files, `env` prints shell variables,
+//! `show` prints tables and `messages` formats progress events.
 
 use std::path::PathBuf;
 
-use atoll_testnet::{Launcher, Outage, StateDir, Testnet, TestnetLock, start, stop};
+use atoll_cli::{
+    exit::{CliError, CliResult, Exit},
+    output::OutputFormat,
+};
 use atolld::FaultArgs;
 use clap::{Args, Subcommand};
 use futures_util::FutureExt as _;
 
-use crate::{
-    exit::{CliError, CliResult, Exit},
-    output::OutputFormat,
-};
+use crate::{Launcher, Outage, StateDir, Testnet, TestnetLock, start, stop};
 
 mod check;
 mod damage;
@@ -27,13 +27,13 @@ pub mod restore;
 mod selection;
 mod show;
 mod status;
-pub mod timed_faults;
 mod torture;
 mod up;
 
+pub use fault::{FaultSpec, Injection};
 use messages::print_event;
 use selection::NodeSelectionArgs;
-pub use up::Interrupt;
+use up::Interrupt;
 
 /// Manage local test clusters.
 #[derive(Debug, Subcommand)]
@@ -91,6 +91,7 @@ pub enum TestnetCommand {
     Resume(NodeSelectionArgs),
     /// Print paths and addresses as shell variables: eval "$(atoll testnet env)"
     Env(env::EnvArgs),
+    /// Inject and list faults of the network, disks, clocks, processes and certificates
     #[command(subcommand)]
     Fault(fault::FaultCommand),
     /// Remove all network faults; with --all, also disk, clock and certificate faults
@@ -123,12 +124,12 @@ pub struct UpArgs {
 
     /// Datacenters and their numbers of nodes, e.g. eu=3,us=3; implies --allow-faults
     #[arg(long, value_name = "NAME=NODES,...")]
-    datacenters: Option<atoll_testnet::DatacenterSizes>,
+    datacenters: Option<crate::DatacenterSizes>,
 
     /// Round-trip time between datacenters, for nodes and clients: 60ms, or per pair, as in
     /// 60ms,eu:ap=150ms [default: no delay]
     #[arg(long, value_name = "TIME")]
-    rtt: Option<atoll_testnet::RoundTripTimes>,
+    rtt: Option<crate::RoundTripTimes>,
 
     /// Number of zones per datacenter; the replicas of a key are spread across them [default: 1]
     #[arg(long, value_name = "N")]
@@ -262,7 +263,7 @@ async fn down(state_dir: &StateDir, args: DownArgs) -> CliResult<()> {
         }
         let testnet = Testnet::open(state_dir, Some(&name))?;
         eprintln!("testnet {name}");
-        atoll_testnet::down(state_dir, &launcher, &testnet, args.remove, &mut print_event).await?;
+        crate::down(state_dir, &launcher, &testnet, args.remove, &mut print_event).await?;
         if testnet.exists() {
             eprintln!("  its data is kept in {}", testnet.dir().display());
         }
@@ -322,7 +323,7 @@ impl TestnetNameArg {
 }
 
 /// Acquires the lock that serializes starting and stopping the nodes of a testnet.
-async fn lock(testnet: &Testnet) -> CliResult<TestnetLock> {
+pub async fn lock(testnet: &Testnet) -> CliResult<TestnetLock> {
     Ok(testnet.lock(launcher()?.lock_timeout()).await?)
 }
 

@@ -3,10 +3,10 @@
 use std::path::Path;
 
 use atoll_check::{CheckResult, ViolationContext};
-use atoll_testnet::FinalState;
+use atoll_cli::output::{self, OutputFormat, object};
 use serde::Serialize;
 
-use crate::output::{self, OutputFormat, object};
+use crate::FinalState;
 
 /// The result of checking a history.
 pub struct CheckReport<'a> {
