@@ -40,7 +40,6 @@ use crate::{
     coordinate::Coordinator,
     repair::AntiEntropy,
     replica::{LocalReplica, fence},
-    request::activity::Activity,
     tasks::Tasks,
 };
 
@@ -59,9 +58,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Number of times per GC period that a node checks for expired values and tombstones.
 const PASSES_PER_PERIOD: u32 = 4;
 
-/// Pause between pages while the commit queue is full.
-const FULL_QUEUE_PAUSE: Duration = Duration::from_millis(10);
-
 /// Number of GC periods without progress after which `status` reports the cause. An occasional
 /// blocked round is normal.
 const PERIODS_UNTIL_REPORTED: u32 = 3;
@@ -76,7 +72,6 @@ pub(crate) struct GarbageCollector {
     repair: Arc<AntiEntropy>,
     clock: Arc<dyn Clock>,
     tasks: Arc<Tasks>,
-    activity: Arc<Activity>,
     /// See [`NodeParts::gc_period`](crate::NodeParts::gc_period).
     pub(crate) period: Option<Duration>,
     state: Mutex<GcState>,
@@ -115,7 +110,6 @@ impl GarbageCollector {
         replica: Arc<LocalReplica>,
         coordinator: Arc<Coordinator>,
         repair: Arc<AntiEntropy>,
-        activity: Arc<Activity>,
         period: Option<Duration>,
     ) -> Self {
         let cluster = replica.cluster.clone();
@@ -128,7 +122,6 @@ impl GarbageCollector {
             repair,
             clock,
             tasks,
-            activity,
             period,
             state,
             reports: Mutex::default(),
@@ -184,14 +177,6 @@ impl GarbageCollector {
 fn raise_watermarks(collector: &GarbageCollector, watermarks: ShardWatermarks) {
     collector.state.lock().raised.extend(watermarks.keys().map(|shard| shard.partition));
     collector.replica.watermarks.raise(watermarks);
-}
-
-/// Lets other tasks run between two pages of a scan, and waits while the commit queue is full.
-async fn yield_to_clients(collector: &GarbageCollector) {
-    tokio::task::yield_now().await;
-    while collector.replica.disk.is_full() {
-        tokio::time::sleep(FULL_QUEUE_PAUSE).await;
-    }
 }
 
 /// Returns the GC leader: the member with the lowest node ID among those that are up. Rounds are

@@ -25,7 +25,7 @@
 //!   backup, coordinate     snapshots and restore; quorum reads and writes
 //!   membership, strong     the Raft log and startup checks; the Paxos proposer
 //!   replica                the local data, its indexes, and the Paxos acceptor
-//!   cluster, testing       the view, peer state and transport; fault injection
+//!   cluster, flow, testing the view, peer state and transport; flow control; fault injection
 //!   listen, request, storage, tasks
 //!   audit, clock, config, mutation, fast_paths, threads
 //! ```
@@ -41,6 +41,7 @@ mod cluster;
 pub mod config;
 mod coordinate;
 pub mod fast_paths;
+mod flow;
 mod gc;
 mod listen;
 pub mod membership;
@@ -65,16 +66,17 @@ pub use config::{
 };
 pub use coordinate::READ_REPAIRS_MAX;
 pub use listen::advertised as advertised_address;
-pub use membership::startup::DATA_LOSS_MESSAGE;
-pub use membership::{FixedMembers, LogStatus, MembershipLog, MembershipProposeError};
+pub use membership::{
+    FixedMembers, LogStatus, MembershipLog, MembershipProposeError, startup::DATA_LOSS_MESSAGE,
+};
 pub use node::{LocalNode, Node, NodeMonitor, NodeParts, NodeState, metric_descriptions};
-pub use replica::feed::notifications::FEED_WAITERS_MAX;
-pub use replica::lifecycle::DiskHistory;
-pub use request::load_shedding::IN_FLIGHT_LIMIT_MIN;
-pub use request::trace::TRACES_MAX;
-pub use run::bootstrap::{ClusterConflict, known_node};
-pub use run::recovery::{QuorumRecovery, RecoveryError};
-pub use run::{NodeRunError, run};
-pub use testing::faults::ActiveFaults;
-pub use testing::faulty_store::StoreFaults;
+pub use replica::{feed::notifications::FEED_WAITERS_MAX, lifecycle::DiskHistory};
+pub use request::{load_shedding::IN_FLIGHT_LIMIT_MIN, trace::TRACES_MAX};
+pub use run::{
+    NodeRunError,
+    bootstrap::{ClusterConflict, known_node},
+    recovery::{QuorumRecovery, RecoveryError},
+    run,
+};
+pub use testing::{faults::ActiveFaults, faulty_store::StoreFaults};
 pub use threads::is_in_direct_call;

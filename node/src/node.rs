@@ -29,6 +29,7 @@ use crate::{
     cluster::{Cluster, access_barrier::AccessBarrier, probe_schedule},
     config::{HintLimits, UnverifiedStart},
     coordinate::Coordinator,
+    flow::Pacer,
     gc::{
         self, GarbageCollector,
         catch_up::{self, CompareMode},
@@ -44,7 +45,7 @@ use crate::{
         trees::TreeName,
     },
     request::{
-        activity::Activity, fair_share::FairShares, hedge::HedgePolicy, load_shedding::LoadShedder,
+        fair_share::FairShares, hedge::HedgePolicy, load_shedding::LoadShedder,
         outcomes::RequestOutcomes, stats::RequestStats, trace::Traces,
     },
     staleness::{VoteCollector, poller},
@@ -128,7 +129,6 @@ pub struct Node {
     request_stats: Arc<RequestStats>,
     history: parking_lot::Mutex<history::History>,
     request_outcomes: Arc<RequestOutcomes>,
-    activity: Arc<Activity>,
     load_shedder: Arc<LoadShedder>,
     fair_shares: crate::threads::PerThread<Arc<FairShares>>,
     /// True if scopes take locks, so that an embedded gateway may run requests on its threads.
@@ -175,7 +175,7 @@ impl Node {
         let traces = Arc::new(Traces::new(id, clock.clone()));
         let request_stats = Arc::new(RequestStats::default());
         let hedge = Arc::new(HedgePolicy::default());
-        let activity = Arc::new(Activity::new(clock.now()));
+        let load_shedder = Arc::new(LoadShedder::new(&*clock));
 
         // Each subsystem is built from the ones before it.
         let access_barrier = AccessBarrier::new(transport, view.bucket_n());
@@ -202,10 +202,10 @@ impl Node {
             lifecycle,
             disk.clone(),
             traces.clone(),
+            Pacer::new(load_shedder.clone()),
             parts.hint_limits,
             parts.recovery_delay,
         )?);
-        let load_shedder = Arc::new(LoadShedder::new(&*clock));
         replica.buckets.attach(access_barrier.clone());
         if replica.lifecycle.knew_of_loss() && !cluster.others().is_empty() {
             replica.buckets.distrust_access();
@@ -226,21 +226,14 @@ impl Node {
             hedge,
         ));
         let backups = Arc::new(Backups::new(replica.clone()));
-        let repair = Arc::new(AntiEntropy::new(replica.clone(), strong.clone(), activity.clone()));
+        let repair = Arc::new(AntiEntropy::new(replica.clone(), strong.clone()));
         let collector = Arc::new(GarbageCollector::new(
             replica.clone(),
             coordinator.clone(),
             repair.clone(),
-            activity.clone(),
             parts.gc_period,
         ));
-        let rebalance = Arc::new(Rebalance::new(
-            replica.clone(),
-            collector.clone(),
-            log.clone(),
-            activity.clone(),
-            load_shedder.clone(),
-        ));
+        let rebalance = Arc::new(Rebalance::new(replica.clone(), collector.clone(), log.clone()));
         let votes =
             Arc::new(VoteCollector::new(replica.clone(), repair.clone(), collector.clone()));
         let node = Arc::new_cyclic(|node: &Weak<Node>| Node {
@@ -262,7 +255,6 @@ impl Node {
             traces,
             request_stats,
             request_outcomes: Arc::default(),
-            activity,
             load_shedder,
             fair_shares: Default::default(),
             uses_locks: crate::threads::uses_locks(),
@@ -357,7 +349,7 @@ impl Node {
         self.tasks.spawn(repair::ranges::repair(self.replica.clone()));
         self.tasks.spawn(rebalance::copy::copy_loop(self.rebalance.clone()));
         self.tasks.spawn(rebalance::clean::cleanup_loop(self.rebalance.clone()));
-        let purge = buckets::purge::purge_loop(self.replica.clone(), self.activity.clone());
+        let purge = buckets::purge::purge_loop(self.replica.clone());
         let feeds = feed::maintenance::maintain(self.replica.clone());
         self.tasks.spawn(async {
             futures_util::future::join(purge, feeds).await;

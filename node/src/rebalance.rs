@@ -15,8 +15,8 @@
 //! After a crash, the Merkle trees show which rows are already present. An owner that has lost its
 //! data uses the same streaming to refill its partitions ([`rebuild`]).
 //!
-//! This module tracks the progress of moves. [`window`] bounds the data in flight, and [`pacing`]
-//! the share of the node's time.
+//! This module tracks the progress of moves. [`crate::flow`] bounds the data in flight and the
+//! share of the node's time.
 
 use std::{
     collections::BTreeMap,
@@ -33,11 +33,11 @@ use tokio::sync::Semaphore;
 use crate::{
     clock::Clock,
     cluster::Cluster,
+    flow::Window,
     gc::GarbageCollector,
     membership::MembershipLog,
     mutation::{self, Mutation},
     replica::LocalReplica,
-    request::{activity::Activity, load_shedding::LoadShedder},
     storage::rows,
     testing::faulty_store::{MoveStep, StoreFaults},
 };
@@ -49,13 +49,11 @@ mod diff;
 mod distance;
 pub(crate) mod job;
 mod join;
-mod pacing;
 mod pages;
 mod pinned;
 pub(crate) mod rebalancer;
 pub(crate) mod rebuild;
 mod send;
-mod window;
 
 pub(crate) use cover::covers;
 pub(crate) use send::send_page;
@@ -83,8 +81,8 @@ pub(crate) struct Rebalance {
     /// The membership log, through which the leader starts and finishes moves.
     log: Arc<dyn MembershipLog>,
     clock: Arc<dyn Clock>,
-    pacer: pacing::Pacer,
-    window: window::TransferWindow,
+    /// The window that all copies and rebuilds share.
+    window: Window,
     state: Mutex<RebalanceState>,
     partition_permits: Semaphore,
     stream_permits: Semaphore,
@@ -160,14 +158,11 @@ impl Rebalance {
         replica: Arc<LocalReplica>,
         collector: Arc<GarbageCollector>,
         log: Arc<dyn MembershipLog>,
-        activity: Arc<Activity>,
-        load_shedder: Arc<LoadShedder>,
     ) -> Self {
         Rebalance {
             cluster: replica.cluster.clone(),
             clock: replica.clock.clone(),
-            pacer: pacing::Pacer::new(replica.clock.clone(), activity, load_shedder),
-            window: window::TransferWindow::new(),
+            window: Window::for_pages(),
             replica,
             collector,
             log,
@@ -272,9 +267,4 @@ impl MoveSessionProgress {
 /// Returns a scan position that is not below any data row of a bucket in a partition.
 fn end_of_bucket(partition: Partition, bucket: BucketId) -> Bytes {
     rows::data(partition, bucket, &[0xff; RECORD_KEY_BYTES_MAX])
-}
-
-/// Returns true if the node has served clients recently.
-pub(crate) fn is_busy(rebalance: &Rebalance) -> bool {
-    rebalance.pacer.is_busy()
 }

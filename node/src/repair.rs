@@ -4,8 +4,8 @@
 //! the roots that two nodes share, so replicas that are in sync incur no extra cost. When the sums
 //! differ, one of the two starts an [`exchange`]. It descends to the differing keys, waits for
 //! in-flight writes to arrive, and repairs the remaining keys in both directions ([`reconcile`]).
-//! The other node responds ([`responder`]). [`window`] limits the resources of an exchange, and
-//! [`wan`] orders the exchanges between datacenters.
+//! The other node responds ([`responder`]). [`crate::flow`] limits the resources of an exchange,
+//! and [`wan`] orders the exchanges between datacenters.
 //!
 //! Corrupt records are handled separately: [`quarantine`] fetches each such key from all owners.
 //!
@@ -29,15 +29,14 @@ use tokio::{
 };
 
 use crate::{
-    clock::Clock,
+    clock::{Clock, sleep_until},
     cluster::Cluster,
+    flow::Backoff,
     replica::{LocalReplica, strong::unrecovered_partitions, trees::TreeName},
-    request::activity::Activity,
     storage::guard::RowRange,
     strong::StrongCoordinator,
 };
 
-mod congestion;
 mod descent;
 pub(crate) mod dump;
 pub(crate) mod exchange;
@@ -48,7 +47,6 @@ mod reconcile;
 pub(crate) mod responder;
 pub(crate) mod scrub;
 mod wan;
-mod window;
 
 /// Maximum number of exchanges that a node leads concurrently. Each waits about a second, and every
 /// partition should be compared with every other owner within 12 s, so a node with more than eight
@@ -73,6 +71,9 @@ const PASSIVE_SIDE_DELAY: Duration = Duration::from_secs(9);
 /// cheaply.
 const HINT_DELIVERY_GRACE: Duration = Duration::from_secs(8);
 
+/// Maximum number of times that the window of an exchange is halved.
+const WINDOW_HALVINGS_MAX: u8 = 4;
+
 /// The state of anti-entropy and scrubbing, and the handles that all repair tasks use.
 pub(crate) struct AntiEntropy {
     cluster: Arc<Cluster>,
@@ -81,7 +82,6 @@ pub(crate) struct AntiEntropy {
     strong: Arc<StrongCoordinator>,
     /// The time source.
     clock: Arc<dyn Clock>,
-    activity: Arc<Activity>,
     pub(crate) scrubbed: scrub::ScrubProgress,
     started: Instant,
     state: Mutex<RepairState>,
@@ -123,10 +123,9 @@ struct PeerRepairState {
     /// For a peer in another datacenter, the start of its current outage and the end of its last.
     down_since: Option<Instant>,
     reconnected_at: Option<Instant>,
-    /// The number of times that the window is halved.
+    /// The number of times that the window of the next exchange is halved.
     window_halvings: u8,
-    not_before: Option<Instant>,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl PeerRepairState {
@@ -154,25 +153,13 @@ enum ExchangeOutcome {
     Failed,
 }
 
-/// The start time of the next exchange.
-enum NextExchange {
-    Now,
-    At(Instant),
-    /// Not before the state changes.
-    OnChange,
-}
-
 /// Returns the partition's bit in [`RootsDigest::recovering_mask`].
 fn bit(partition: Partition) -> u64 {
     1 << (partition.0 % 64)
 }
 
 impl AntiEntropy {
-    pub(crate) fn new(
-        replica: Arc<LocalReplica>,
-        strong: Arc<StrongCoordinator>,
-        activity: Arc<Activity>,
-    ) -> Self {
+    pub(crate) fn new(replica: Arc<LocalReplica>, strong: Arc<StrongCoordinator>) -> Self {
         let peers = replica
             .trees
             .peers()
@@ -185,7 +172,6 @@ impl AntiEntropy {
             started: replica.clock.now(),
             replica,
             strong,
-            activity,
             scrubbed: scrub::ScrubProgress::default(),
             state: Mutex::new(RepairState { peers, ..RepairState::default() }),
             changed: Notify::new(),
@@ -275,7 +261,7 @@ impl AntiEntropy {
             peer_state.differs_since.get_or_insert(now);
         } else {
             peer_state.differs_since = None;
-            peer_state.pause = Duration::ZERO;
+            peer_state.backoff.reset();
             if local.is_verified && remote.is_verified {
                 peer_state.all_in_sync_at = Some(now);
             }
@@ -346,42 +332,38 @@ impl AntiEntropy {
     async fn wait_until_scheduled(&self, peer: NodeId) {
         loop {
             let changed = self.changed.notified();
-            tokio::pin!(changed);
-            changed.as_mut().enable(); // Register before checking so that no change is missed.
-            if self.cluster.view().member(peer).is_none() {
+            let next = self.next_exchange(peer);
+            let is_due = next.is_some_and(|at| at <= self.clock.now());
+            if is_due || self.cluster.view().member(peer).is_none() {
                 return;
             }
-            match self.next_exchange(peer) {
-                NextExchange::Now => return,
-                NextExchange::At(at) => {
-                    tokio::select! { biased;
-                        () = changed => {}
-                        () = tokio::time::sleep_until(at) => {}
-                    }
-                }
-                NextExchange::OnChange => changed.await,
+            tokio::select! { biased;
+                () = changed => {}
+                () = sleep_until(next) => {}
             }
         }
     }
 
-    fn next_exchange(&self, peer: NodeId) -> NextExchange {
+    /// Returns the start time of the next exchange, or `None` if the state must change first.
+    fn next_exchange(&self, peer: NodeId) -> Option<Instant> {
         if self.paused.load(Ordering::Relaxed) || !self.cluster.failure_detector.is_up(peer) {
-            return NextExchange::OnChange; // Its next ping triggers another check.
+            return None; // Its next ping triggers another check.
         }
         let is_locally_unverified = self.replica.unverified.covers_any_partition();
         let is_required = self.is_exchange_required(peer);
         if is_required && (self.awaits_local_recovery(peer) || self.awaits_hints(peer)) {
-            return NextExchange::OnChange;
+            return None;
         }
         let now = self.clock.now();
         let state = self.state.lock();
-        let Some(peer_state) = state.peers.get(&peer) else { return NextExchange::OnChange };
+        let peer_state = state.peers.get(&peer)?;
         if peer_state.is_requested {
-            return NextExchange::Now;
+            return Some(now);
         }
         let scheduled_at = if is_required {
             now
-        } else if let Some(since) = peer_state.differs_since {
+        } else {
+            let since = peer_state.differs_since?;
             let is_initiator = match (is_locally_unverified, peer_state.unverified) {
                 (true, false) => true,
                 (false, true) => false,
@@ -396,14 +378,8 @@ impl AntiEntropy {
                     self.oldest(peer_state, peer).unwrap_or(in_sync_at) + PASSIVE_SIDE_DELAY
                 }
             }
-        } else {
-            return NextExchange::OnChange;
         };
-        match peer_state.not_before.map_or(scheduled_at, |not_before| scheduled_at.max(not_before))
-        {
-            at if at <= now => NextExchange::Now,
-            at => NextExchange::At(at),
-        }
+        peer_state.backoff.retry_at.max(Some(scheduled_at))
     }
 
     /// Returns the earliest last-in-sync time of all trees shared with the peer, or `None` if one
@@ -426,18 +402,28 @@ impl AntiEntropy {
         let shortest = if is_recovering { RECOVERY_PAUSE_MIN } else { PAUSE_MIN };
         let mut state = self.state.lock();
         let Some(peer_state) = state.peers.get_mut(&peer) else { return };
-        peer_state.pause = match outcome {
-            ExchangeOutcome::More => Duration::ZERO,
+        match outcome {
+            ExchangeOutcome::More => peer_state.backoff = Backoff::default(),
             ExchangeOutcome::Done | ExchangeOutcome::Failed => {
-                (peer_state.pause * 2).clamp(shortest, PAUSE_MAX)
+                peer_state.backoff.postpone(now, shortest, PAUSE_MAX);
             }
-        };
-        peer_state.not_before = Some(now + peer_state.pause);
+        }
         peer_state.is_forced &= outcome != ExchangeOutcome::Done;
         if outcome != ExchangeOutcome::More
             && !std::mem::replace(&mut peer_state.has_exchanged, true)
         {
             self.changed.notify_waiters(); // Exchanges with other datacenters may wait for this.
+        }
+    }
+
+    /// Doubles the window of the next exchange after a successful repair. Halves it after a failed
+    /// one, because a slow link may not carry a full window within the request timeout.
+    fn adapt_window(&self, peer: NodeId, has_succeeded: bool) {
+        if let Some(peer_state) = self.state.lock().peers.get_mut(&peer) {
+            peer_state.window_halvings = match has_succeeded {
+                true => peer_state.window_halvings.saturating_sub(1),
+                false => (peer_state.window_halvings + 1).min(WINDOW_HALVINGS_MAX),
+            };
         }
     }
 

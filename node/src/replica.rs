@@ -54,38 +54,39 @@ use std::{
 
 use atoll_antientropy::{CrdtState, Kind, WatermarkedState};
 use atoll_ring::{Epoch, NodeId, Partition};
-use atoll_wire::{BucketId, Envelope, ErrorCode, Failure, FetchReply, Role};
+use atoll_wire::{
+    BucketId, Envelope, ErrorCode, Failure, FetchReply, Role, limits::RECORD_KEY_BYTES_MAX,
+};
+use buckets::BucketCatalog;
 use bytes::Bytes;
+use failures::disk_timeout;
+pub(crate) use failures::{corrupt, hints_full, overloaded, storage_failure, verifying};
+use fetch_handler::fetch;
+pub(crate) use fetch_handler::handle_fetch;
+use hints::Hints;
+pub(crate) use joins::{join, remove, restore, store};
+use lifecycle::Lifecycle;
+pub(crate) use local_copy::{
+    KeyState, LocalCopy, PriorCopy, joined_hints, key_recovery_status, key_state, read, read_prior,
+};
+use orphans::OrphanedRows;
 use parking_lot::{Mutex, MutexGuard};
+use quarantine::Quarantine;
+use replicate_handler::{AcceptedWrite, accept_write};
+pub(crate) use replicate_handler::{ack_trace_event, replicate};
+use strong::{steps::PaxosCounters, watches::Watches};
 use tokio::time::Instant;
+use trees::MerkleTrees;
+use watermarks::WatermarkStore;
 
 use crate::{
     clock::Clock,
     cluster::Cluster,
     config::HintLimits,
+    flow::Pacer,
     request::trace::Traces,
     storage::{StoreError, commit::CommitQueue, disk_space::DiskSpace, rows},
 };
-
-use buckets::BucketCatalog;
-use failures::disk_timeout;
-use fetch_handler::fetch;
-use hints::Hints;
-use lifecycle::Lifecycle;
-use orphans::OrphanedRows;
-use quarantine::Quarantine;
-use replicate_handler::{AcceptedWrite, accept_write};
-use strong::{steps::PaxosCounters, watches::Watches};
-use trees::MerkleTrees;
-use watermarks::WatermarkStore;
-
-pub(crate) use failures::{corrupt, hints_full, overloaded, storage_failure, verifying};
-pub(crate) use fetch_handler::handle_fetch;
-pub(crate) use joins::{join, remove, restore, store};
-pub(crate) use local_copy::{
-    KeyState, LocalCopy, PriorCopy, joined_hints, key_recovery_status, key_state, read, read_prior,
-};
-pub(crate) use replicate_handler::{ack_trace_event, replicate};
 
 /// The data that this node stores, and the indexes that must change together with it.
 pub(crate) struct LocalReplica {
@@ -93,6 +94,7 @@ pub(crate) struct LocalReplica {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) disk: Arc<CommitQueue>,
     pub(crate) traces: Arc<Traces>,
+    pub(crate) pacer: Pacer,
     pub(crate) lifecycle: Arc<Lifecycle>,
     pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) buckets: Arc<BucketCatalog>,
@@ -119,6 +121,7 @@ impl LocalReplica {
         lifecycle: Arc<Lifecycle>,
         disk: Arc<CommitQueue>,
         traces: Arc<Traces>,
+        pacer: Pacer,
         hint_limits: HintLimits,
         recovery_delay: Duration,
     ) -> Result<Self, StoreError> {
@@ -144,6 +147,7 @@ impl LocalReplica {
             clock,
             disk,
             traces,
+            pacer,
             lifecycle,
             buckets,
         })
@@ -266,6 +270,14 @@ pub(crate) fn row_of(cluster: &Cluster, bucket: BucketId, key: &[u8]) -> (Partit
     let token = bucket.token(key);
     let partition = cluster.view().partition(token);
     (partition, rows::data(partition, bucket, key))
+}
+
+/// Returns true if a row key that a peer has sent names a valid key of the partition.
+pub(crate) fn is_valid_row(cluster: &Cluster, partition: Partition, row: &Bytes) -> bool {
+    rows::bucket_and_key(row).is_some_and(|(bucket, key)| {
+        (1..=RECORD_KEY_BYTES_MAX).contains(&key.len())
+            && row_of(cluster, bucket, &key) == (partition, row.clone())
+    })
 }
 
 /// Checks that a request is still valid after a wait, during which the deadline may have passed or

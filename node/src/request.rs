@@ -7,7 +7,6 @@ use std::time::Duration;
 use atoll_wire::{BucketId, Envelope, Failure, Reply, limits::TIMEOUT_MS_MAX};
 use tokio::time::Instant;
 
-pub(crate) mod activity;
 pub(crate) mod fair_share;
 pub(crate) mod hedge;
 pub(crate) mod load_shedding;

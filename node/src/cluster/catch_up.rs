@@ -84,8 +84,6 @@ pub(crate) fn update(cluster: &Cluster, known_epoch: Epoch) -> ViewUpdate {
 pub(crate) async fn wait_for_epoch(cluster: &Cluster, epoch: Epoch, deadline: Instant) -> bool {
     loop {
         let changed = cluster.catch_up.changed.notified();
-        tokio::pin!(changed);
-        changed.as_mut().enable(); // Register before checking, so that no change is missed.
         if cluster.view().epoch() >= epoch {
             return true;
         }

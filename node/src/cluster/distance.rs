@@ -68,9 +68,9 @@ impl Cluster {
         view.datacenter_of(node).filter(|other| Some(*other) != view.datacenter_of(self.id))
     }
 
-    /// Returns the smoothed round-trip time of the pings to a peer, or zero if it is unknown.
-    pub(crate) fn ping_time(&self, node: NodeId) -> Duration {
-        Duration::from_micros(self.failure_detector.rank(node).1.into())
+    /// Returns true if a member is in another datacenter.
+    pub(crate) fn is_remote(&self, node: NodeId) -> bool {
+        self.remote_datacenter(node).is_some()
     }
 
     /// Returns the time that the network may need for a request of this size and its reply. An
@@ -78,7 +78,7 @@ impl Cluster {
     /// larger requests, so their estimate need not grow further.
     pub(crate) fn transfer_time(&self, node: NodeId, bytes: usize) -> Duration {
         let windows = bytes.min(CHANNEL_FRAME_BYTES_MAX) / INITIAL_WINDOW_BYTES + 1;
-        self.ping_time(node) * (windows.ilog2() + 1)
+        self.failure_detector.round_trip(node) * (windows.ilog2() + 1)
     }
 
     /// Chooses the owner that relays a partition's writes: a responsive one if possible, and never

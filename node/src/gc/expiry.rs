@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::Instant;
 
-use super::{GarbageCollector, PASSES_PER_PERIOD, yield_to_clients};
+use super::{GarbageCollector, PASSES_PER_PERIOD};
 use crate::{
     coordinate::write,
     mutation::{self, Mutation},
@@ -146,8 +146,7 @@ impl Expirer<'_> {
                 *count = count.saturating_add(1);
             }
         }
-        yield_to_clients(collector).await;
-        Ok(())
+        collector.replica.disk.wait_for_room().await
     }
 }
 

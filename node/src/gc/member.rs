@@ -266,10 +266,10 @@ async fn compare_with_all(
     let view = collector.cluster.view();
     // Whatever the owners in this datacenter have need not cross the WAN.
     let mut peers = collector.cluster.others();
-    peers.sort_by_key(|peer| collector.repair.is_remote(*peer));
+    peers.sort_by_key(|peer| collector.cluster.is_remote(*peer));
     peers.retain(|peer| {
-        let is_ignored =
-            mutation::is_on(Mutation::CollectWithinDatacenter) && collector.repair.is_remote(*peer);
+        let is_ignored = mutation::is_on(Mutation::CollectWithinDatacenter)
+            && collector.cluster.is_remote(*peer);
         !is_ignored && !mutation::is_on(Mutation::SkipComparison)
     });
     for peer in peers {

@@ -10,7 +10,7 @@ use atoll_ring::Partition;
 use atoll_wire::AckLevel;
 use bytes::Bytes;
 
-use super::{GarbageCollector, yield_to_clients};
+use super::GarbageCollector;
 use crate::{
     replica::{self, lifetimes, value_index},
     storage::{
@@ -54,12 +54,12 @@ async fn rebuild_requested(collector: &GarbageCollector) -> Result<(), StoreErro
 }
 
 async fn rebuild(collector: &GarbageCollector, partition: Partition) -> Result<(), StoreError> {
-    let (replica, mut after) = (&collector.replica, None);
-    loop {
-        let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), after);
-        let page = replica.disk.read_page(RowScan { rows_max: PAGE_ROWS, ..scan }).await?;
+    let replica = &collector.replica;
+    let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), None);
+    let mut pages = replica.disk.pages(RowScan { rows_max: PAGE_ROWS, ..scan });
+    while let Some(page) = pages.next().await? {
         let mut indexed: Vec<Bytes> = Vec::new();
-        for (digest_row, value) in &page.rows {
+        for (digest_row, value) in &page {
             let row = rows::data_of_digest(digest_row);
             if lifetime_rows::entry(&row, RecordSummary::read(value).lifetime).is_some() {
                 indexed.push(row);
@@ -69,12 +69,8 @@ async fn rebuild(collector: &GarbageCollector, partition: Partition) -> Result<(
         for row in &indexed {
             Scope::Partition(partition).run(|| lifetimes::rewrite_entry(replica, row))?;
         }
-        yield_to_clients(collector).await;
-        after = page.next;
-        if after.is_none() {
-            return Ok(());
-        }
     }
+    Ok(())
 }
 
 async fn rebuild_values(
@@ -84,10 +80,9 @@ async fn rebuild_values(
     let replica = &collector.replica;
     for bucket in replica.buckets.indexed() {
         let scan = RowScan::new(Keyspace::Data, &rows::data(partition, bucket, b""), None);
-        let mut scan = RowScan { rows_max: PAGE_ROWS, ..scan };
-        loop {
-            let page = replica.disk.read_page(scan.clone()).await?;
-            for (row, _) in &page.rows {
+        let mut pages = replica.disk.pages(RowScan { rows_max: PAGE_ROWS, ..scan });
+        while let Some(page) = pages.next().await? {
+            for (row, _) in &page {
                 let rewrite = || {
                     let record = replica::read(replica, row)?;
                     record.inspect(|it| value_index::rewrite_entries(replica, row, &it.state));
@@ -96,11 +91,6 @@ async fn rebuild_values(
                 replica.disk.in_partition(row, rewrite).await?;
             }
             replica.disk.all_queued(AckLevel::Written).done().await?;
-            yield_to_clients(collector).await;
-            scan.after = page.next;
-            if scan.after.is_none() {
-                break;
-            }
         }
     }
     Ok(())

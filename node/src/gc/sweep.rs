@@ -17,7 +17,7 @@ use atoll_wire::{BucketId, Shard, ShardWatermarks};
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{GarbageCollector, PASSES_PER_PERIOD, yield_to_clients};
+use super::{GarbageCollector, PASSES_PER_PERIOD};
 use crate::{
     mutation::{self, Mutation},
     replica::{
@@ -103,7 +103,7 @@ impl GcSweeper<'_> {
             }
             // The engine frees space while it writes, and writes may have stopped.
             let collected = collector.replica.collected_count();
-            if collected > reclaimed_at && !collector.activity.is_busy(collector.clock.now()) {
+            if collected > reclaimed_at && !collector.replica.pacer.is_busy() {
                 collector.replica.disk.reclaim();
                 reclaimed_at = collected;
             }
@@ -140,12 +140,12 @@ impl GcSweeper<'_> {
     ) -> Result<(), StoreError> {
         let (collector, replica) = (self.collector, &self.collector.replica);
         let prefix = lifetime_rows::tombstones(partition, &bucket.0);
-        let (mut after, mut has_remaining, mut postponed) = (None, false, 0u32);
+        let scan = RowScan::new(Keyspace::Lifetimes, &prefix, None);
+        let mut pages = replica.disk.pages(RowScan { rows_max: PAGE_ROWS, ..scan });
+        let (mut has_remaining, mut postponed) = (false, 0u32);
         replica.lifetimes.begin_tombstone_scan(partition, bucket);
-        loop {
-            let scan = RowScan::new(Keyspace::Lifetimes, &prefix, after);
-            let page = replica.disk.read_page(RowScan { rows_max: PAGE_ROWS, ..scan }).await?;
-            let entries = page.rows.iter().filter_map(|(entry, _)| lifetime_rows::decode(entry));
+        while let Some(page) = pages.next().await? {
+            let entries = page.iter().filter_map(|(entry, _)| lifetime_rows::decode(entry));
             let data_rows: Vec<Bytes> = entries.map(|(row, _)| row).collect();
             replica.disk.prefetch(data_rows.clone()).await;
             let past_ms = collector.cluster.time.majority_past_ms();
@@ -154,11 +154,6 @@ impl GcSweeper<'_> {
                     .run(|| collect(replica, row, past_ms, required, &mut self.promises))?;
                 has_remaining |= outcome != SweepOutcome::Done;
                 postponed = postponed.saturating_add((outcome == SweepOutcome::Postponed).into());
-            }
-            yield_to_clients(collector).await;
-            after = page.next;
-            if after.is_none() {
-                break;
             }
         }
         if has_remaining {

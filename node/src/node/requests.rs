@@ -223,7 +223,7 @@ impl Node {
             && !allowed_while_starting
             && !matches!(request, Request::Backup(_) | Request::Residual(_))
         {
-            self.activity.record_request(now);
+            self.replica.pacer.record_request(now);
         }
         match request {
             // Client requests, subject to admission control.

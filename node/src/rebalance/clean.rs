@@ -67,9 +67,7 @@ pub(crate) async fn cleanup_loop(rebalance: Arc<Rebalance>) {
     let mut clean = CleanPartitions::new();
     let mut pause = SURVEY_INTERVAL;
     loop {
-        let changed = rebalance.cluster.catch_up.changed.notified();
-        tokio::pin!(changed);
-        changed.as_mut().enable(); // Register before scanning so that no change is missed.
+        let mut changed = pin!(rebalance.cluster.catch_up.changed.notified());
         // Repairing corruption can reveal rows or quarantined keys in a seemingly clean partition.
         let key_quarantined = pin!(rebalance.replica.quarantine.added.notified());
         let ranges_changed = pin!(rebalance.replica.disk.guard().changed.notified());
@@ -250,7 +248,7 @@ async fn hand_off_partition(
         if !may_have_orphans(&rebalance.replica, partition) {
             return Ok(true);
         }
-        let work = rebalance.pacer.begin().await;
+        let work = rebalance.replica.pacer.begin().await;
         let (page, next) = scan_orphans(&rebalance.replica, partition, after).await?;
         let (mut strong, mut by_replication) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for (row, digest) in page {
@@ -321,7 +319,7 @@ async fn hand_off_page(
     for (orphan, flag) in page.into_iter().zip(coverage.flags) {
         if flag == 1 { &mut covered } else { &mut missing }.push(orphan);
     }
-    let work = rebalance.pacer.begin().await;
+    let work = rebalance.replica.pacer.begin().await;
     delete_orphans(&rebalance.replica, partition, &covered).await?;
     work.end().await;
     let sent: Vec<Result<bool, StoreError>> = stream::iter(missing)
@@ -415,7 +413,7 @@ fn handoff_target(
         .filter(|owner| !rebalance.cluster.failure_detector.is_down(*owner))
         .collect();
     up.sort_by_key(|owner| {
-        let is_remote = !distance::is_local(&rebalance.cluster, *owner);
+        let is_remote = rebalance.cluster.is_remote(*owner);
         (Some(*owner) != successor, is_remote, rebalance.cluster.failure_detector.rank(*owner))
     });
     up.first().copied()

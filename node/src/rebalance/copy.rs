@@ -19,7 +19,6 @@ use std::{
 };
 
 use atoll_ring::{NodeId, Partition};
-use atoll_transport::BoxFuture;
 use atoll_wire::CopyRequest;
 use bytes::Bytes;
 use futures_util::{
@@ -35,6 +34,7 @@ use super::{
     pages::{RangeCopy, copy_part, fetch_page, stream_records},
 };
 use crate::{
+    flow::Backoff,
     gc::catch_up::{self, CompareMode},
     mutation::{self, Mutation},
     replica::{LocalReplica, strong::moves},
@@ -74,11 +74,9 @@ struct RemainingCopy {
 /// Starts and cancels copies as the view changes. Never returns.
 pub(crate) async fn copy_loop(rebalance: Arc<Rebalance>) {
     let mut copies: BTreeMap<Partition, (CopyJob, AbortHandle)> = BTreeMap::new();
-    let mut running: FuturesUnordered<BoxFuture<()>> = FuturesUnordered::new();
+    let mut running = FuturesUnordered::new();
     loop {
         let changed = rebalance.cluster.catch_up.changed.notified();
-        tokio::pin!(changed);
-        changed.as_mut().enable(); // Register before reading the view so that no change is missed.
         let view = rebalance.cluster.view();
         rebalance.follow(&view, rebalance.cluster.id);
         let strong = moves::replications(&rebalance.replica);
@@ -99,14 +97,12 @@ pub(crate) async fn copy_loop(rebalance: Arc<Rebalance>) {
         });
         for (partition, job) in required {
             let (work, handle) = abortable(copy(rebalance.clone(), job.clone()));
-            running.push(Box::pin(async move {
-                let _ = work.await;
-            }));
+            running.push(work);
             copies.insert(partition, (job, handle));
         }
         tokio::select! { biased;
             () = changed => {}
-            Some(()) = running.next() => {}
+            Some(_) = running.next() => {}
         }
     }
 }
@@ -118,11 +114,10 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
         return;
     }
     rebalance.hold(partition, MoveStep::Copy).await;
-    let corrupt_before = local_corrupt_rows(&rebalance.replica, partition);
+    let mut known_corrupt = local_corrupt_rows(&rebalance.replica, partition);
     let sources = ordered_sources(&rebalance.cluster, &job);
     let mut all: Vec<(NodeId, RemainingCopy)> =
         sources.into_iter().map(|source| (source, RemainingCopy::default())).collect();
-    let mut known_corrupt = corrupt_before;
     loop {
         for (source, remaining) in &mut all {
             if !copy_with_retry(&rebalance, &job, *source, remaining).await {
@@ -175,7 +170,8 @@ async fn copy_with_retry(
     source: NodeId,
     remaining: &mut RemainingCopy,
 ) -> bool {
-    let mut pause = RETRY_DELAY;
+    let delay_max = if job.seed == Some(source) { SEED_RETRY_DELAY_MAX } else { RETRY_DELAY_MAX };
+    let mut backoff = Backoff::default();
     loop {
         let peer_up = rebalance.cluster.failure_detector.peer_up.notified();
         let outcome = {
@@ -193,12 +189,7 @@ async fn copy_with_retry(
         if waits_for.is_none() {
             return true;
         }
-        tokio::select! { biased;
-            () = peer_up => {}
-            () = tokio::time::sleep(pause) => {}
-        }
-        let is_seed = job.seed == Some(source);
-        pause = (pause * 2).min(if is_seed { SEED_RETRY_DELAY_MAX } else { RETRY_DELAY_MAX });
+        let _ = tokio::time::timeout(backoff.next_delay(RETRY_DELAY, delay_max), peer_up).await;
     }
 }
 
@@ -235,27 +226,21 @@ async fn copy_from(
         remaining.corrupt_tokens.extend(remote_corrupt_tokens(replica, job, source).await?);
         remaining.parts = Some(ranges.into_iter().map(RangeCopy::new).collect());
     }
-    let parts = remaining.parts.take().expect("the ranges were computed above");
-    let copied: Vec<(RangeCopy, Result<(), CopyInterruption>)> = stream::iter(parts)
-        .map(|part| copy_part(rebalance, job, source, part))
-        .buffer_unordered(CONCURRENT_RANGES_MAX)
-        .collect()
-        .await;
-    let (mut parts, outcomes): (Vec<RangeCopy>, Vec<Result<(), CopyInterruption>>) =
-        copied.into_iter().unzip();
-    remaining
-        .corrupt_tokens
-        .extend(parts.iter_mut().flat_map(|part| std::mem::take(&mut part.corrupt_tokens)));
+    let parts = remaining.parts.as_mut().expect("the ranges were computed above");
+    let copies: Vec<_> = parts.iter_mut().map(|it| copy_part(rebalance, job, source, it)).collect();
+    let outcomes: Vec<_> =
+        stream::iter(copies).buffer_unordered(CONCURRENT_RANGES_MAX).collect().await;
+    for part in &mut *parts {
+        remaining.corrupt_tokens.extend(part.corrupt_tokens.drain(..));
+    }
     parts.retain(|part| !part.ended);
-    remaining.parts = Some(parts);
     outcomes.into_iter().collect::<Result<(), CopyInterruption>>()?;
     if remaining.corrupt_tokens.is_empty() {
         return adopt_watermarks(rebalance, job, source).await;
     }
     // Retry the corrupt rows later, when they may have been repaired.
     let corrupt_tokens = std::mem::take(&mut remaining.corrupt_tokens);
-    remaining.parts =
-        Some(corrupt_tokens.into_iter().map(|token| RangeCopy::new((token, token))).collect());
+    parts.extend(corrupt_tokens.into_iter().map(|token| RangeCopy::new((token, token))));
     Err(CopyInterruption::WaitFor(source))
 }
 

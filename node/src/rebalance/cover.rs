@@ -71,7 +71,7 @@ async fn compare(
 ) -> Result<(Vec<u8>, BTreeSet<BucketId>), StoreError> {
     let mut flags = Vec::with_capacity(rows.len());
     let mut buckets = BTreeSet::new();
-    let (mut bytes, mut work) = (0, rebalance.pacer.begin().await);
+    let (mut bytes, mut work) = (0, rebalance.replica.pacer.begin().await);
     let replica = &rebalance.replica;
     let is_owned = |row: &Bytes| {
         rows::partition_of_data(row) == Some(partition)
@@ -95,7 +95,7 @@ async fn compare(
         }
         if bytes >= SLICE_BYTES {
             work.end().await;
-            (bytes, work) = (0, rebalance.pacer.begin().await);
+            (bytes, work) = (0, rebalance.replica.pacer.begin().await);
         }
     }
     work.end().await;

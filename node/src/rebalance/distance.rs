@@ -11,32 +11,20 @@ use crate::cluster::Cluster;
 /// The round-trip time from which a peer counts as distant.
 const DISTANT: Duration = Duration::from_millis(20);
 
-/// Returns the smoothed round-trip time of pings, which is zero before the first.
-fn round_trip_time(cluster: &Cluster, peer: NodeId) -> Duration {
-    Duration::from_micros(cluster.failure_detector.health(peer).1.into())
-}
-
 /// Returns true if some member is in another datacenter or otherwise distant. Round trips then
 /// dominate the time for a small partition, so more partitions must be in progress.
 pub(super) fn has_distant_members(cluster: &Cluster) -> bool {
-    cluster.view().has_several_datacenters()
-        || cluster.others().into_iter().any(|peer| round_trip_time(cluster, peer) >= DISTANT)
-}
-
-/// Returns true if the peer is in this node's datacenter.
-pub(super) fn is_local(cluster: &Cluster, peer: NodeId) -> bool {
-    let view = cluster.view();
-    view.datacenter_of(peer) == view.datacenter_of(cluster.id)
+    let is_distant = |peer| cluster.failure_detector.round_trip(peer) >= DISTANT;
+    cluster.view().has_several_datacenters() || cluster.others().into_iter().any(is_distant)
 }
 
 /// Returns true if `first` is clearly nearer to this node than `second`.
 pub(super) fn is_nearer(cluster: &Cluster, first: NodeId, second: NodeId) -> bool {
-    match (is_local(cluster, first), is_local(cluster, second)) {
-        (true, false) => true,
-        (false, true) => false,
-        (true, true) | (false, false) => {
-            round_trip_time(cluster, first) + DISTANT <= round_trip_time(cluster, second) / 2
-        }
+    let round_trip = |peer| cluster.failure_detector.round_trip(peer);
+    match (cluster.is_remote(first), cluster.is_remote(second)) {
+        (false, true) => true,
+        (true, false) => false,
+        (true, true) | (false, false) => round_trip(first) + DISTANT <= round_trip(second) / 2,
     }
 }
 
@@ -48,8 +36,8 @@ pub(super) fn ordered_sources(cluster: &Cluster, job: &CopyJob) -> Vec<NodeId> {
     let distance = |source: &NodeId| {
         let datacenter = view.datacenter_of(*source);
         let peers = job.sources.iter().filter(|peer| view.datacenter_of(**peer) == datacenter);
-        let nearest = peers.map(|peer| round_trip_time(cluster, *peer)).min();
-        (!is_local(cluster, *source), nearest, datacenter)
+        let nearest = peers.map(|peer| cluster.failure_detector.round_trip(*peer)).min();
+        (cluster.is_remote(*source), nearest, datacenter)
     };
     let mut sources = job.sources.clone();
     sources.sort_by_cached_key(distance);

@@ -1,12 +1,12 @@
 //! Joins a copied page into the local replica, writing all its rows in one batch.
 
 use atoll_antientropy::{CrdtState, Kind, WatermarkedState};
-use atoll_wire::{AckLevel, DumpedRow, limits::RECORD_KEY_BYTES_MAX};
+use atoll_ring::NodeId;
+use atoll_wire::{AckLevel, DumpedRow};
 use bytes::Bytes;
 
-use super::job::CopyJob;
+use super::{copy::CopyInterruption, job::CopyJob};
 use crate::{
-    cluster::Cluster,
     mutation::{self, Mutation},
     replica::{
         self, LocalReplica,
@@ -16,18 +16,8 @@ use crate::{
         strong::{StrongState, moves, owner},
         watermarks::KeyWatermark,
     },
-    storage::{Keyspace, RowWrite, commit::CommitTicket, record::StoredRecord, rows},
+    storage::{Keyspace, RowWrite, commit::CommitTicket, record::StoredRecord},
 };
-
-/// The reason that rows were not joined.
-pub(super) enum JoinPageError {
-    /// The copy is no longer needed.
-    Cancelled,
-    /// The disk is full, storage failed, or a GC watermark is awaited.
-    RetryLater,
-    /// The rows do not belong to this partition or contain invalid states.
-    InvalidRows,
-}
 
 /// Joins rows of a page in one step of the partition's scope, so a late page from a finished
 /// session has no effect. The ticket completes when the rows are visible to store reads.
@@ -37,12 +27,19 @@ pub(super) enum JoinPageError {
 pub(super) fn join(
     replica: &LocalReplica,
     job: &CopyJob,
+    source: NodeId,
     page: &[DumpedRow],
-) -> Result<CommitTicket, JoinPageError> {
+) -> Result<CommitTicket, CopyInterruption> {
     if !job.is_required(replica) {
-        return Err(JoinPageError::Cancelled);
+        return Err(CopyInterruption::Cancelled);
     }
-    replica.check_writable().map_err(|_| JoinPageError::RetryLater)?;
+    // The disk is full, storage failed, or a GC watermark is awaited.
+    let retry_later = || CopyInterruption::WaitFor(replica.cluster.id);
+    let invalid_rows = || {
+        tracing::warn!(%source, partition = %job.partition, "the source sent invalid rows");
+        CopyInterruption::WaitFor(source)
+    };
+    replica.check_writable().map_err(|_| retry_later())?;
     let usable = page.iter().filter(|dumped| !(dumped.unverified && job.is_rebuild()));
     let states = usable.filter_map(|dumped| Some((&dumped.row, dumped.state.as_ref()?)));
     let mut incoming = Vec::with_capacity(page.len());
@@ -51,18 +48,17 @@ pub(super) fn join(
         if replica.buckets.is_dropped(bucket) {
             continue; // The source does not know of the drop yet.
         }
-        if !belongs_to_job(&replica.cluster, job, row)
+        if !replica::is_valid_row(&replica.cluster, job.partition, row)
             || !fence::stores_bucket(replica, job.partition, bucket)
         {
-            return Err(JoinPageError::InvalidRows);
+            return Err(invalid_rows());
         }
-        incoming
-            .push((row, replica.decode_state(bucket, state).ok_or(JoinPageError::InvalidRows)?));
+        incoming.push((row, replica.decode_state(bucket, state).ok_or_else(invalid_rows)?));
     }
     // A second state of a key would not see the first, which is not queued yet.
     incoming.sort_by_key(|(row, _)| *row);
     if incoming.windows(2).any(|pair| pair[0].0 == pair[1].0) {
-        return Err(JoinPageError::InvalidRows);
+        return Err(invalid_rows());
     }
     let (mut writes, mut is_complete) = (Vec::with_capacity(3 * incoming.len()), true);
     for (row, incoming) in incoming {
@@ -77,7 +73,7 @@ pub(super) fn join(
     }
     // Write even if incomplete: the trees were already updated.
     let written = replica.disk.write(writes, AckLevel::Written);
-    if is_complete { Ok(written) } else { Err(JoinPageError::RetryLater) }
+    if is_complete { Ok(written) } else { Err(retry_later()) }
 }
 
 /// Joins one state. Returns the writes that remain to be queued, or `None` if it must be retried.
@@ -120,14 +116,4 @@ fn join_row(
         }
     };
     Some(record_writes(replica, row, note.as_ref(), before, &state, None).writes)
-}
-
-/// Returns true if `row` is a valid row key in the job's partition.
-fn belongs_to_job(cluster: &Cluster, job: &CopyJob, row: &Bytes) -> bool {
-    let Some((bucket, key)) = rows::bucket_and_key(row) else { return false };
-    let token = bucket.token(&key);
-    !key.is_empty()
-        && key.len() <= RECORD_KEY_BYTES_MAX
-        && cluster.view().partition(token) == job.partition
-        && rows::data(job.partition, bucket, &key) == *row
 }

@@ -1,8 +1,8 @@
 //! The receiving side of streaming: requests pages of rows from a source and joins them.
 //!
-//! The pages of one range are sequential, and many ranges share the [window](super::window). The
-//! first page of a range is small, so that the window has room for many small partitions, and each
-//! further page is twice as large.
+//! The pages of one range are sequential, and many ranges share the [window](crate::flow::Window).
+//! The first page of a range is small, so that the window has room for many small partitions, and
+//! each further page is twice as large.
 //!
 //! A stream of all records may resume from a stored position:
 //!
@@ -16,14 +16,7 @@ use atoll_ring::NodeId;
 use atoll_wire::{AckLevel, Channel, CopyRequest, DumpedRow, Reply, Request};
 use bytes::Bytes;
 
-use super::{
-    Rebalance,
-    copy::CopyInterruption,
-    diff::TokenInterval,
-    job::CopyJob,
-    join::{JoinPageError, join},
-    window::PageSize,
-};
+use super::{Rebalance, copy::CopyInterruption, diff::TokenInterval, job::CopyJob, join::join};
 use crate::{
     cluster::Cluster,
     replica::{
@@ -40,13 +33,10 @@ const FIRST_PAGE_BYTES: u32 = 64 << 10;
 
 /// Maximum page size while the sender or the receiver is serving clients. Encoding and encrypting a
 /// page cannot be paced.
-pub(super) const PAGE_BYTES_BUSY: u32 = 256 << 10;
+const PAGE_BYTES_BUSY: u32 = 256 << 10;
 
 /// Timeout for a source's response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
-
-/// Delay while the local commit queue is full.
-const DISK_PAUSE: Duration = Duration::from_millis(10);
 
 /// A token range and the progress of copying it.
 pub(super) struct RangeCopy {
@@ -116,14 +106,17 @@ pub(super) async fn copy_part(
     rebalance: &Rebalance,
     job: &CopyJob,
     source: NodeId,
-    mut part: RangeCopy,
-) -> (RangeCopy, Result<(), CopyInterruption>) {
+    part: &mut RangeCopy,
+) -> Result<(), CopyInterruption> {
     while !part.ended {
-        if let Err(stop) = copy_page(rebalance, job, source, &mut part).await {
-            return (part, Err(stop));
-        }
+        copy_page(rebalance, job, source, part).await?;
     }
-    (part, Ok(()))
+    Ok(())
+}
+
+/// Returns the largest page that this node requests or sends at present.
+pub(super) fn page_bytes_max(replica: &LocalReplica) -> u32 {
+    if replica.pacer.is_busy() { PAGE_BYTES_BUSY } else { CopyRequest::PAGE_BYTES_MAX }
 }
 
 /// Copies the next page of a token range. Returns its number of keys and bytes.
@@ -133,21 +126,20 @@ async fn copy_page(
     source: NodeId,
     part: &mut RangeCopy,
 ) -> Result<(u64, u64), CopyInterruption> {
-    let size = match (part.expects_large_row, rebalance.pacer.is_busy()) {
-        (true, _) => PageSize::Full,
-        (false, true) => PageSize::UpTo(part.page_bytes.min(PAGE_BYTES_BUSY)),
-        (false, false) => PageSize::UpTo(part.page_bytes),
+    let (replica, full) = (&rebalance.replica, CopyRequest::PAGE_BYTES_MAX as usize);
+    let sizes = match part.expects_large_row {
+        true => full..=full, // Only the largest size admits a single larger row.
+        false => 0..=part.page_bytes.min(page_bytes_max(replica)) as usize,
     };
-    let permit = rebalance.window.reserve(size).await;
+    let permit = rebalance.window.reserve(0, sizes).await;
     if !job.is_rebuild() {
         rebalance.hold(job.partition, MoveStep::Page).await;
     }
-    let (replica, requested_at) = (&rebalance.replica, rebalance.clock.now());
-    let fetched =
-        fetch_page(replica, job, source, part.tokens, &part.after, permit.bytes_max).await;
-    permit.record_response(rebalance.clock.now() - requested_at, fetched.is_ok());
+    let bytes_max = permit.bytes as u32;
+    let fetched = fetch_page(replica, job, source, part.tokens, &part.after, bytes_max).await;
+    permit.record_response(fetched.is_ok());
     let (page, more) = fetched?;
-    join_page(rebalance, job, source, &page).await?;
+    join_page(replica, job, source, &page).await?;
     let unreliable = page.iter().filter(|dumped| dumped.unverified || dumped.state.is_none());
     part.corrupt_tokens
         .extend(unreliable.filter_map(|dumped| Some(rows::token_of_data(&dumped.row)?.0)));
@@ -172,44 +164,33 @@ fn bytes_of(row: &DumpedRow) -> usize {
 
 /// Joins a page in slices and waits until it is stored, so that the disk provides backpressure.
 async fn join_page(
-    rebalance: &Rebalance,
+    replica: &LocalReplica,
     job: &CopyJob,
     source: NodeId,
     page: &[DumpedRow],
 ) -> Result<(), CopyInterruption> {
-    if page.iter().any(|dumped| rebalance.replica.buckets.is_unknown(bucket_of_row(&dumped.row))) {
-        gossip::pull(&rebalance.replica, source, rebalance.clock.now() + CALL_TIMEOUT).await;
+    if page.iter().any(|dumped| replica.buckets.is_unknown(bucket_of_row(&dumped.row))) {
+        gossip::pull(replica, source, replica.clock.now() + CALL_TIMEOUT).await;
     }
+    let storage_failed = |_| CopyInterruption::WaitFor(replica.cluster.id);
     let mut ticket = None;
     let mut rest = page;
     while !rest.is_empty() {
-        while rebalance.replica.disk.is_full() {
-            tokio::time::sleep(DISK_PAUSE).await;
-        }
-        let work = rebalance.pacer.begin().await;
-        let (mut bytes, bytes_max) = (0, rebalance.pacer.slice_bytes());
+        replica.disk.wait_for_room().await.map_err(storage_failed)?;
+        let work = replica.pacer.begin().await;
+        let (mut bytes, bytes_max) = (0, replica.pacer.slice_bytes());
         let fits = |dumped: &&DumpedRow| {
             bytes += bytes_of(dumped);
             bytes <= bytes_max
         };
         let (slice, later) = rest.split_at(rest.iter().take_while(fits).count().max(1));
         rest = later;
-        rebalance.replica.disk.prefetch(slice.iter().map(|dumped| dumped.row.clone())).await;
-        let joined = Scope::Partition(job.partition).run(|| join(&rebalance.replica, job, slice));
-        ticket = Some(joined.map_err(|refused| match refused {
-            JoinPageError::Cancelled => CopyInterruption::Cancelled,
-            JoinPageError::RetryLater => CopyInterruption::WaitFor(rebalance.cluster.id),
-            JoinPageError::InvalidRows => {
-                tracing::warn!(%source, partition = %job.partition, "the source sent invalid rows");
-                CopyInterruption::WaitFor(source)
-            }
-        })?);
+        replica.disk.prefetch(slice.iter().map(|dumped| dumped.row.clone())).await;
+        ticket = Some(Scope::Partition(job.partition).run(|| join(replica, job, source, slice))?);
         work.end().await;
     }
     match ticket {
-        Some(ticket) => {
-            ticket.done().await.map_err(|_| CopyInterruption::WaitFor(rebalance.cluster.id))
-        }
+        Some(ticket) => ticket.done().await.map_err(storage_failed),
         None => Ok(()),
     }
 }

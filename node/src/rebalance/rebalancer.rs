@@ -24,6 +24,7 @@ use tokio::time::Instant;
 
 use crate::{
     cluster::Cluster,
+    flow::Backoff,
     membership::MembershipProposeError,
     rebalance::{self, Rebalance, distance, job},
 };
@@ -57,41 +58,31 @@ const VOTER_REPLACEMENT_DELAY: Duration = Duration::from_secs(30);
 const VOTER_RETRY_DELAY: Duration = Duration::from_secs(5);
 const VOTER_RETRY_DELAY_MAX: Duration = Duration::from_secs(120);
 
-/// Exponential backoff for changing to a particular voter set.
+/// The backoff for changing to a particular voter set.
 #[derive(Default)]
-struct VoterChangeBackoff {
+struct VoterChange {
     target: Vec<NodeId>,
-    failed: u32,
-    not_before: Option<Instant>,
+    backoff: Backoff,
 }
 
-impl VoterChangeBackoff {
+impl VoterChange {
     /// Returns true if this voter set may be tried now. A different set resets the backoff.
     fn may_try(&mut self, target: &[NodeId], now: Instant) -> bool {
         if self.target != target {
-            *self = VoterChangeBackoff { target: target.to_vec(), ..VoterChangeBackoff::default() };
+            *self = VoterChange { target: target.to_vec(), backoff: Backoff::default() };
         }
-        self.not_before.is_none_or(|at| now >= at)
-    }
-
-    /// Records a failed attempt and returns the delay before the next one.
-    fn record_failure(&mut self, now: Instant) -> Duration {
-        let pause =
-            VOTER_RETRY_DELAY.saturating_mul(1 << self.failed.min(16)).min(VOTER_RETRY_DELAY_MAX);
-        self.failed += 1;
-        self.not_before = Some(now + pause);
-        pause
+        self.backoff.is_due(now)
     }
 }
 
 /// Runs rebalancer rounds while this node is the leader. Never returns.
 pub(crate) async fn leader_loop(rebalance: Arc<Rebalance>) {
     let mut down_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
-    let mut backoff = VoterChangeBackoff::default();
+    let mut change = VoterChange::default();
     loop {
         let view = rebalance.cluster.view();
         let moves = !view.moves().is_empty() || !view.scheduled_moves().is_empty();
-        let pause = match (moves, rebalance::is_busy(&rebalance)) {
+        let pause = match (moves, rebalance.replica.pacer.is_busy()) {
             (true, true) => ROUND_INTERVAL_BUSY,
             (true, false) => ROUND_INTERVAL,
             (false, _) => ROUND_INTERVAL_IDLE,
@@ -101,8 +92,9 @@ pub(crate) async fn leader_loop(rebalance: Arc<Rebalance>) {
         if !rebalance.log.status().is_leader {
             continue;
         }
-        for step in [finish, begin, retire] {
-            match step(rebalance.clone()).await {
+        for outcome in [finish(&rebalance).await, begin(&rebalance).await, retire(&rebalance).await]
+        {
+            match outcome {
                 // The view changed concurrently; the next round sees it.
                 Ok(()) | Err(MembershipProposeError::Rejected(_)) => {}
                 Err(reason) => tracing::debug!(%reason, "cannot change the ring"),
@@ -114,12 +106,13 @@ pub(crate) async fn leader_loop(rebalance: Arc<Rebalance>) {
         };
         let target = voters(&rebalance.cluster.view(), is_eligible);
         if target == rebalance.cluster.view().voters() {
-            backoff = VoterChangeBackoff::default();
+            change = VoterChange::default();
             rebalance.set_voter_change_blocker(String::new());
-        } else if backoff.may_try(&target, now)
+        } else if change.may_try(&target, now)
             && let Err(reason) = rebalance.log.set_voters(target.clone()).await
         {
-            let pause = backoff.record_failure(rebalance.clock.now());
+            let now = rebalance.clock.now();
+            let pause = change.backoff.postpone(now, VOTER_RETRY_DELAY, VOTER_RETRY_DELAY_MAX);
             tracing::info!(%reason, ?pause, "cannot change the voters; will retry");
             let names = target.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
             rebalance.set_voter_change_blocker(format!(
@@ -157,100 +150,85 @@ async fn propose(
     Ok(())
 }
 
-type RebalanceStep =
-    std::pin::Pin<Box<dyn Future<Output = Result<(), MembershipProposeError>> + Send>>;
-
 /// Starts the moves that are ready.
-fn begin(rebalance: Arc<Rebalance>) -> RebalanceStep {
-    Box::pin(async move {
-        let is_distant = distance::has_distant_members(&rebalance.cluster);
-        let limits = if is_distant { LIMITS_DISTANT } else { LIMITS };
-        let (partitions, skipped) = next_moves(&rebalance.cluster.view(), limits, |member| {
-            is_up(&rebalance.cluster, member)
-        });
-        if let Some((partition, missing)) = skipped.first() {
-            tracing::debug!(%partition, %missing, count = skipped.len(), "moves are waiting for a node");
-        }
-        for partitions in partitions.chunks(PARTITIONS_PER_COMMAND) {
-            propose(&rebalance, MembershipCommand::Begin { partitions: partitions.to_vec() })
-                .await?;
-        }
-        Ok(())
-    })
+async fn begin(rebalance: &Rebalance) -> Result<(), MembershipProposeError> {
+    let is_distant = distance::has_distant_members(&rebalance.cluster);
+    let limits = if is_distant { LIMITS_DISTANT } else { LIMITS };
+    let (partitions, skipped) =
+        next_moves(&rebalance.cluster.view(), limits, |member| is_up(&rebalance.cluster, member));
+    if let Some((partition, missing)) = skipped.first() {
+        tracing::debug!(%partition, %missing, count = skipped.len(), "moves are waiting for a node");
+    }
+    for partitions in partitions.chunks(PARTITIONS_PER_COMMAND) {
+        propose(rebalance, MembershipCommand::Begin { partitions: partitions.to_vec() }).await?;
+    }
+    Ok(())
 }
 
 /// Finishes the moves that all joining owners report as copied.
-fn finish(rebalance: Arc<Rebalance>) -> RebalanceStep {
-    Box::pin(async move {
-        let view = rebalance.cluster.view();
-        if view.moves().is_empty() {
-            return Ok(());
+async fn finish(rebalance: &Rebalance) -> Result<(), MembershipProposeError> {
+    let view = rebalance.cluster.view();
+    if view.moves().is_empty() {
+        return Ok(());
+    }
+    let mut waiting: BTreeMap<(NodeId, Partition), Epoch> = BTreeMap::new();
+    for partition in view.moves().keys() {
+        for (_, node) in job::required_copies(&view, *partition) {
+            waiting.insert((node, *partition), view.last_changed(*partition));
         }
-        let mut waiting: BTreeMap<(NodeId, Partition), Epoch> = BTreeMap::new();
-        for partition in view.moves().keys() {
-            for (_, node) in job::required_copies(&view, *partition) {
-                waiting.insert((node, *partition), view.last_changed(*partition));
-            }
-        }
-        let mut joining_nodes: Vec<NodeId> = waiting.keys().map(|(node, _)| *node).collect();
-        joining_nodes.dedup();
-        let reports =
-            join_all(joining_nodes.iter().map(|node| fetch_report(&rebalance, *node))).await;
-        for (node, report) in joining_nodes.into_iter().zip(reports) {
-            for progress in report.as_ref().and_then(MovesReport::decode_moves).unwrap_or_default()
+    }
+    let mut joining_nodes: Vec<NodeId> = waiting.keys().map(|(node, _)| *node).collect();
+    joining_nodes.dedup();
+    let reports = join_all(joining_nodes.iter().map(|node| fetch_report(rebalance, *node))).await;
+    for (node, report) in joining_nodes.into_iter().zip(reports) {
+        for progress in report.as_ref().and_then(MovesReport::decode_moves).unwrap_or_default() {
+            let key = (node, Partition(progress.partition));
+            if progress.done
+                && progress.is_joining
+                && waiting.get(&key) == Some(&Epoch(progress.session))
             {
-                let key = (node, Partition(progress.partition));
-                if progress.done
-                    && progress.is_joining
-                    && waiting.get(&key) == Some(&Epoch(progress.session))
-                {
-                    waiting.remove(&key);
-                }
+                waiting.remove(&key);
             }
         }
-        let is_done =
-            |partition: &Partition| !waiting.keys().any(|(_, pending)| pending == partition);
-        let mut done: Vec<(Partition, Epoch)> = view
-            .moves()
-            .keys()
-            .filter(|partition| is_done(partition))
-            .map(|partition| (*partition, view.last_changed(*partition)))
-            .collect();
-        super::pinned::retain_safe_moves(&rebalance, &view, &mut done).await;
-        for done in done.chunks(PARTITIONS_PER_COMMAND) {
-            propose(&rebalance, MembershipCommand::Finish { partitions: done.to_vec() }).await?;
-        }
-        Ok(())
-    })
+    }
+    let is_done = |partition: &Partition| !waiting.keys().any(|(_, pending)| pending == partition);
+    let mut done: Vec<(Partition, Epoch)> = view
+        .moves()
+        .keys()
+        .filter(|partition| is_done(partition))
+        .map(|partition| (*partition, view.last_changed(*partition)))
+        .collect();
+    super::pinned::retain_safe_moves(rebalance, &view, &mut done).await;
+    for done in done.chunks(PARTITIONS_PER_COMMAND) {
+        propose(rebalance, MembershipCommand::Finish { partitions: done.to_vec() }).await?;
+    }
+    Ok(())
 }
 
 /// Retires members that no longer own anything. A member that leaves gracefully must first hand off
 /// its hints and orphaned rows.
-fn retire(rebalance: Arc<Rebalance>) -> RebalanceStep {
-    Box::pin(async move {
-        let view = rebalance.cluster.view();
-        for member in view.members() {
-            let is_dead = match member.state {
-                MemberState::Active | MemberState::Joining => continue,
-                MemberState::Leaving => false,
-                MemberState::Dead => true,
-            };
-            let owns = |partition: &Partition| view.owners(*partition).contains(member.id);
-            let is_owner = view.partitions().all().any(|partition| owns(&partition));
-            if is_owner || !view.scheduled_moves().is_empty() || view.voters().contains(&member.id)
-            {
-                continue; // A voter must first be replaced by the voter selection.
-            }
-            let is_empty = is_dead
-                || fetch_report(&rebalance, member.id)
-                    .await
-                    .is_some_and(|report| report.orphans == 0 && report.hints == 0);
-            if is_empty {
-                propose(&rebalance, MembershipCommand::Retire { node: member.id }).await?;
-            }
+async fn retire(rebalance: &Rebalance) -> Result<(), MembershipProposeError> {
+    let view = rebalance.cluster.view();
+    for member in view.members() {
+        let is_dead = match member.state {
+            MemberState::Active | MemberState::Joining => continue,
+            MemberState::Leaving => false,
+            MemberState::Dead => true,
+        };
+        let owns = |partition: &Partition| view.owners(*partition).contains(member.id);
+        let is_owner = view.partitions().all().any(|partition| owns(&partition));
+        if is_owner || !view.scheduled_moves().is_empty() || view.voters().contains(&member.id) {
+            continue; // A voter must first be replaced by the voter selection.
         }
-        Ok(())
-    })
+        let is_empty = is_dead
+            || fetch_report(rebalance, member.id)
+                .await
+                .is_some_and(|report| report.orphans == 0 && report.hints == 0);
+        if is_empty {
+            propose(rebalance, MembershipCommand::Retire { node: member.id }).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns a member's move report, provided that its view is at least as new as this node's was
@@ -282,16 +260,14 @@ async fn fetch_report(rebalance: &Rebalance, member: NodeId) -> Option<MovesRepo
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn failed_voter_change_backs_off_until_the_voter_set_changes() {
-        let (mut backoff, start) = (VoterChangeBackoff::default(), Instant::now());
+    #[test]
+    fn failed_voter_change_backs_off_until_the_voter_set_changes() {
+        let (mut change, start) = (VoterChange::default(), Instant::now());
         let (first_voters, other_voters) = ([1, 2, 3].map(NodeId), [1, 2, 4].map(NodeId));
-        assert!(backoff.may_try(&first_voters, start));
-        let pauses: Vec<u64> = (0..7).map(|_| backoff.record_failure(start).as_secs()).collect();
-        assert_eq!(pauses, [5, 10, 20, 40, 80, 120, 120]);
-        assert!(!backoff.may_try(&first_voters, start + Duration::from_secs(119)));
-        assert!(backoff.may_try(&first_voters, start + Duration::from_secs(120)));
-        assert!(backoff.may_try(&other_voters, start));
-        assert_eq!(backoff.record_failure(start), VOTER_RETRY_DELAY);
+        assert!(change.may_try(&first_voters, start));
+        change.backoff.postpone(start, VOTER_RETRY_DELAY, VOTER_RETRY_DELAY_MAX);
+        assert!(!change.may_try(&first_voters, start + VOTER_RETRY_DELAY / 2));
+        assert!(change.may_try(&first_voters, start + VOTER_RETRY_DELAY));
+        assert!(change.may_try(&other_voters, start));
     }
 }

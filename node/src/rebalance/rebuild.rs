@@ -20,7 +20,7 @@ use super::{
     CONCURRENT_PARTITIONS_MAX, Rebalance,
     copy::CopyInterruption,
     diff::{differing_ranges, is_most_of_partition},
-    distance::{is_local, is_nearer},
+    distance::is_nearer,
     job::CopyJob,
     pages::stream_records,
 };
@@ -64,7 +64,7 @@ async fn rebuild(
             && !cluster.failure_detector.is_down(*owner)
             && is_nearer(cluster, *owner, peer)
     });
-    nearer.sort_by_cached_key(|owner| !is_local(cluster, *owner));
+    nearer.sort_by_cached_key(|owner| cluster.is_remote(*owner));
     for source in nearer {
         // Whatever a nearer owner fails to send comes from `peer`.
         let _ = stream_from(rebalance, repair, partition, source).await;

@@ -18,7 +18,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use super::{Rebalance, end_of_bucket, job::CopyJob, pacing::Pacer, pages::PAGE_BYTES_BUSY};
+use super::{Rebalance, end_of_bucket, job::CopyJob, pages::page_bytes_max};
 use crate::{
     mutation::{self, Mutation},
     replica::{
@@ -64,7 +64,7 @@ async fn try_send_page(
     let _permit = rebalance.send_permits.acquire().await;
     may_send(rebalance, peer, request)?; // The state may have changed while waiting for the permit.
     let damage_count = replica.disk.guard().damage_count();
-    let page = CopyPage::build(rebalance, peer, request).await;
+    let page = CopyPage::build(replica, peer, request).await;
     let page = page.map_err(|error| replica::storage_failure(&error))?;
     may_send(rebalance, peer, request)?;
     if replica.disk.guard().damage_count() != damage_count {
@@ -177,7 +177,6 @@ fn is_barred_from_strong_copy(
 /// A page under construction.
 struct CopyPage<'a> {
     replica: &'a LocalReplica,
-    pacer: &'a Pacer,
     peer: NodeId,
     request: &'a CopyRequest,
     partition: Partition,
@@ -195,17 +194,15 @@ struct CopyPage<'a> {
 impl<'a> CopyPage<'a> {
     /// Builds the next page of the requested rows.
     async fn build(
-        rebalance: &'a Rebalance,
+        replica: &'a LocalReplica,
         peer: NodeId,
         request: &'a CopyRequest,
     ) -> Result<CopyPage<'a>, StoreError> {
-        let (replica, pacer) = (&*rebalance.replica, &rebalance.pacer);
         let (view, partition) = (replica.cluster.view(), Partition(request.partition));
         let job = CopyJob::for_partition(&view, peer, partition, &moves::replications(replica));
-        let limit = if pacer.is_busy() { PAGE_BYTES_BUSY } else { CopyRequest::PAGE_BYTES_MAX };
+        let limit = page_bytes_max(replica);
         let mut page = CopyPage {
             replica,
-            pacer,
             peer,
             request,
             partition,
@@ -232,13 +229,13 @@ impl<'a> CopyPage<'a> {
 
     /// Adds the readable records in key order.
     async fn add_all_records(&mut self) -> Result<(), StoreError> {
-        let prefix = self.partition.0.to_be_bytes();
+        let (prefix, pacer) = (self.partition.0.to_be_bytes(), &self.replica.pacer);
         let mut after = Some(self.request.after.clone()).filter(|after| !after.is_empty());
         let mut last_bucket: Option<(BucketId, bool)> = None;
         loop {
-            let work = self.pacer.begin().await;
+            let work = pacer.begin().await;
             let room = self.bytes_max.saturating_sub(self.bytes).max(1);
-            let slice = if self.pacer.is_busy() { self.pacer.slice_bytes() } else { room };
+            let slice = if pacer.is_busy() { pacer.slice_bytes() } else { room };
             let (rows_max, bytes_max) = (DUMP_ROWS_MAX, room.min(slice));
             let scan =
                 RowScan { rows_max, bytes_max, ..RowScan::new(Keyspace::Data, &prefix, after) };
@@ -315,7 +312,7 @@ impl<'a> CopyPage<'a> {
         while !rest.is_empty() && !self.full {
             let (batch, later) = rest.split_at(self.batch_rows().min(rest.len()));
             rest = later;
-            let work = self.pacer.begin().await;
+            let work = self.replica.pacer.begin().await;
             self.add_batch(batch).await?;
             work.end().await;
         }

@@ -14,10 +14,8 @@ use atoll_antientropy::merkle::{
     CellBatch, CellId, DifferingCells, HashWidth, LeafFingerprints as Fingerprints,
     UnmatchedKeys as Keys,
 };
-use atoll_ring::Partition;
 use atoll_wire::{
-    BucketId, CompareRequest, EntriesRequest, Reply, Request,
-    limits::{COMPARE_TAIL_BYTES_MAX, RECORD_KEY_BYTES_MAX},
+    BucketId, CompareRequest, EntriesRequest, Reply, Request, limits::COMPARE_TAIL_BYTES_MAX,
 };
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
@@ -27,6 +25,7 @@ use super::exchange::{
     CALL_TIMEOUT, CELLS_PER_CALL, ExchangeError, MerkleExchange, failed, invalid_response,
 };
 use crate::{
+    replica,
     replica::{
         buckets::{bucket_of_row, gossip},
         trees::{LEVEL_MAX, TreeName},
@@ -41,6 +40,11 @@ const KEYS_PER_CALL: usize = 8192;
 /// The number of differing cells that an exchange follows, and of keys after which it starts no
 /// further request. Each key takes about 100 bytes of memory plus its length.
 const CANDIDATES_MAX: usize = 1 << 15;
+
+/// The trees that are descended concurrently, and the leaf cells whose keys are compared
+/// concurrently, per unit of the window's [scale](crate::flow::Window::scale).
+const DESCENTS_PER_SCALE: usize = 16;
+const LEAVES_PER_SCALE: usize = 256;
 
 /// The differences found in one tree.
 #[derive(Default)]
@@ -76,6 +80,14 @@ impl DescentBudget {
 }
 
 impl MerkleExchange<'_> {
+    fn descents_max(&self) -> usize {
+        DESCENTS_PER_SCALE * self.window.scale()
+    }
+
+    fn leaves_max(&self) -> usize {
+        LEAVES_PER_SCALE * self.window.scale().max(4)
+    }
+
     /// Descends into the given trees, each with the peer's depth, and returns their differing keys.
     pub(super) async fn differing_keys(
         &self,
@@ -84,12 +96,12 @@ impl MerkleExchange<'_> {
         let budget = &DescentBudget {
             cells: CANDIDATES_MAX.into(),
             keys: 0.into(),
-            leaves: Semaphore::new(self.window.leaves),
+            leaves: Semaphore::new(self.leaves_max()),
         };
         let descend = |(tree, depth): (TreeName, u8)| async move {
             Ok((tree, self.descend(tree, depth, budget).await?))
         };
-        stream::iter(trees).map(descend).buffer_unordered(self.window.descents).try_collect().await
+        stream::iter(trees).map(descend).buffer_unordered(self.descents_max()).try_collect().await
     }
 
     /// Returns the differing keys of one tree, as far as the budget allows.
@@ -109,7 +121,7 @@ impl MerkleExchange<'_> {
         while level < depth {
             let calls =
                 paths.chunks(CELLS_PER_CALL).map(|it| self.differing_cells(tree, level, it, width));
-            let calls = stream::iter(calls.collect::<Vec<_>>()).buffered(self.window.descents);
+            let calls = stream::iter(calls.collect::<Vec<_>>()).buffered(self.descents_max());
             let mut next: Vec<u32> = calls.try_concat().await?;
             if next.is_empty() && width == HashWidth::Short {
                 // Either the short hashes collide or the difference has disappeared.
@@ -172,7 +184,7 @@ impl MerkleExchange<'_> {
         let calls = paths.chunks(LEAVES_PER_CALL);
         let calls = calls.map(|chunk| self.compare_leaves(tree, level, chunk, width, budget));
         let mut parts = stream::iter(calls.collect::<Vec<_>>())
-            .buffer_unordered(self.window.leaves / LEAVES_PER_CALL);
+            .buffer_unordered(self.leaves_max() / LEAVES_PER_CALL);
         let mut diff = TreeDiff { rows: Vec::new(), complete: true };
         while let Some(part) = parts.try_next().await? {
             diff.rows.extend(part.rows);
@@ -225,7 +237,11 @@ impl MerkleExchange<'_> {
             let mut rows: Vec<Bytes> =
                 unmatched.missing.iter().map(|index| sent[*index as usize].clone()).collect();
             for (bucket, key) in unmatched.keys {
-                rows.push(self.row(tree.partition, BucketId(bucket), &key)?);
+                let row = rows::data(tree.partition, BucketId(bucket), &key);
+                if !replica::is_valid_row(&self.repair.cluster, tree.partition, &row) {
+                    return Err(invalid_response());
+                }
+                rows.push(row);
             }
             diff.complete &= self.learn_buckets(&rows).await;
             rows.retain(|row| self.needs_repair(tree, row));
@@ -271,20 +287,5 @@ impl MerkleExchange<'_> {
         let bucket = bucket_of_row(row);
         let is_in_tree = self.repair.replica.trees.contains(tree, bucket);
         is_in_tree && !self.repair.replica.buckets.is_dropped(bucket)
-    }
-
-    /// Validates a key reported by the peer and returns its row key.
-    fn row(
-        &self,
-        partition: Partition,
-        bucket: BucketId,
-        key: &Bytes,
-    ) -> Result<Bytes, ExchangeError> {
-        let token = bucket.token(key);
-        let fits = !key.is_empty() && key.len() <= RECORD_KEY_BYTES_MAX;
-        if !fits || self.repair.cluster.view().partition(token) != partition {
-            return Err(invalid_response());
-        }
-        Ok(rows::data(partition, bucket, key))
     }
 }

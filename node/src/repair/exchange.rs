@@ -24,12 +24,8 @@ use atoll_wire::{BucketId, Channel, CompareRootsRequest, Reply, Request};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::{
-    AntiEntropy, ExchangeOutcome,
-    descent::TreeDiff,
-    window::{self, RepairWindow},
-};
-use crate::{cluster::Cluster, replica::trees::TreeName, threads};
+use super::{AntiEntropy, ExchangeOutcome, descent::TreeDiff};
+use crate::{cluster::Cluster, flow::Window, replica::trees::TreeName, threads};
 
 /// Timeout for one request to the peer.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -72,7 +68,7 @@ pub(crate) async fn compare_with<F: Future<Output = BTreeSet<Partition>>>(
         let is_urgent = !exchange.recovering.is_empty() && exchange.unverified.is_empty();
         let result = match is_urgent {
             true => exchange.run().await,
-            false => window::throttled(&repair, exchange.run()).await,
+            false => repair.replica.pacer.throttle(exchange.run()).await,
         };
         let outcome = match result {
             Ok(outcome) => outcome,
@@ -118,7 +114,7 @@ pub(super) struct MerkleExchange<'a> {
     /// True if the exchange runs for garbage collection ([`compare_fully`]).
     pub(super) for_gc: bool,
     pub(super) width: HashWidth,
-    pub(super) window: RepairWindow,
+    pub(super) window: Window,
     /// Trees that were equal or have been repaired.
     equal: BTreeSet<TreeName>,
 
@@ -130,7 +126,8 @@ impl<'a> MerkleExchange<'a> {
     fn new(repair: &'a Arc<AntiEntropy>, peer: NodeId, unverified: BTreeSet<Partition>) -> Self {
         // Use full-width hashes if a missed key would be treated as verified.
         let width = if unverified.is_empty() { HashWidth::Short } else { HashWidth::Full };
-        let (equal, window) = (BTreeSet::new(), repair.window(peer));
+        let halvings = repair.state.lock().peers.get(&peer).map_or(0, |it| it.window_halvings);
+        let window = Window::for_repair(repair.cluster.failure_detector.round_trip(peer), halvings);
         let has_promises = repair.cluster.starts.is_acknowledged_by(peer);
         let (recovering, epoch) = (BTreeSet::new(), repair.cluster.view().epoch());
         MerkleExchange {
@@ -142,7 +139,7 @@ impl<'a> MerkleExchange<'a> {
             for_gc: false,
             width,
             window,
-            equal,
+            equal: BTreeSet::new(),
             has_promises,
         }
     }

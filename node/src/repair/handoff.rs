@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use crate::{
     clock::sleep_until,
     cluster::Cluster,
+    flow::{Backoff, Window},
     mutation::{self, Mutation},
     repair::AntiEntropy,
     replica::{self, LocalCopy, LocalReplica, buckets::bucket_of_row, fence},
@@ -27,9 +28,6 @@ use crate::{
 };
 
 mod datacenter;
-mod pace;
-
-use pace::Pace;
 
 /// Delay after a pass that postponed hints, unless a peer comes up first.
 const POSTPONED_DELAY: Duration = Duration::from_secs(10);
@@ -46,6 +44,9 @@ const REJECTED_MAX: usize = 1024;
 
 /// Maximum retry delay for rejected hints. The delay doubles with each rejection.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
+
+/// The timeout for delivering one hint on an idle link.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Starts the delivery of the hints for datacenters and for former members.
 pub(crate) fn start(repair: &Arc<AntiEntropy>) {
@@ -66,112 +67,68 @@ pub(super) fn has_hints_for(replica: &LocalReplica, peer: NodeId) -> bool {
 /// Delivers the hints for an owner or a datacenter whenever it is up, or redirects them to the
 /// other owners if it is down for too long. Returns only if storage fails.
 pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
+    let (replica, detector) = (&*repair.replica, &repair.cluster.failure_detector);
+    let (hints, downtime_max) = (&replica.hints, replica.hints.limits.downtime_max);
     let (mut down_since, mut postponed_since): (Option<Instant>, Option<Instant>) = (None, None);
-    let mut rejected = RejectedHints::default();
+    // Hints that the owner rejected, e.g. because it has a different view. They back off without
+    // delaying other hints.
+    let (mut rejected, mut backoff) = (BTreeSet::new(), Backoff::default());
     loop {
-        let added = repair.replica.hints.added.notified();
-        let peer_up = repair.cluster.failure_detector.peer_up.notified();
-        tokio::pin!(added, peer_up);
-        added.as_mut().enable();
-        peer_up.as_mut().enable(); // Register before checking so that no change is missed.
-        let now = repair.clock.now();
-        rejected.clear_if_expired(now);
-        if let Some(datacenter) = hinted_datacenter(target) {
-            repair.cluster.record_backlog(datacenter, repair.replica.hints.count(target) > 0);
+        let (added, peer_up) = (hints.added.notified(), detector.peer_up.notified());
+        let now = replica.clock.now();
+        if backoff.retry_at.take_if(|at| *at <= now).is_some() {
+            rejected.clear();
         }
-        let members = datacenter::members_of(&repair.cluster, target);
-        let up = members.iter().any(|member| repair.cluster.failure_detector.is_up(*member));
-        let is_overdue = |since| now >= since + repair.replica.hints.limits.downtime_max;
-        let redirect_at = match up {
-            true => {
-                down_since = None;
-                None
-            }
-            false => {
-                Some(*down_since.get_or_insert(now) + repair.replica.hints.limits.downtime_max)
-            }
+        if let Some(datacenter) = hinted_datacenter(target) {
+            replica.cluster.record_backlog(datacenter, hints.count(target) > 0);
+        }
+        let members = datacenter::members_of(&replica.cluster, target);
+        let is_up = members.iter().any(|member| detector.is_up(*member));
+        down_since = (!is_up).then(|| down_since.unwrap_or(now));
+        let is_overdue = |since: Option<Instant>| since.is_some_and(|at| now >= at + downtime_max);
+        let to = match members.is_empty() || is_overdue(down_since) || is_overdue(postponed_since) {
+            true => HintDestination::AnyOtherOwner,
+            false => HintDestination::Target,
         };
-        let to = match redirect_at {
-            _ if members.is_empty() || postponed_since.is_some_and(is_overdue) => {
-                HintDestination::AnyOtherOwner
-            }
-            None => HintDestination::Target,
-            Some(until) if now >= until => HintDestination::AnyOtherOwner,
-            Some(_) => HintDestination::Undecided,
-        };
-        let has_new_hints = repair.replica.hints.count(target) > rejected.rows.len() as u64;
-        if to == HintDestination::Undecided || !has_new_hints {
-            let wake_at =
-                if to == HintDestination::Undecided { redirect_at } else { rejected.retry_at };
+        let redirect_at = down_since.filter(|_| to == HintDestination::Target);
+        let redirect_at = redirect_at.map(|since| since + downtime_max);
+        if redirect_at.is_some() || hints.count(target) <= rejected.len() as u64 {
             tokio::select! { biased;
-                () = peer_up => rejected = RejectedHints::default(),
+                () = peer_up => (rejected, backoff) = Default::default(),
                 () = added => {}
-                () = sleep_until(wake_at) => {}
+                () = sleep_until(redirect_at.or(backoff.retry_at)) => {}
             }
             continue;
         }
-        let rejected_before = rejected.rows.len();
-        let round_trip = members.iter().map(|member| repair.cluster.ping_time(*member)).max();
-        let pace = Pace::new(round_trip.unwrap_or_default(), now);
-        let pass = deliver_all(&repair, target, to, pace, &mut rejected.rows);
+        let rejected_before = rejected.len();
+        let round_trip = members.iter().map(|member| detector.round_trip(*member)).max();
+        let window = Window::for_hints(round_trip.unwrap_or_default());
+        let pass = deliver_all(replica, target, to, &window, &mut rejected);
         let Ok(pass) = Scope::Background.wrap(pass).await else {
             return; // Storage failed; the node is stopping.
         };
         postponed_since = pass.has_postponed.then(|| postponed_since.unwrap_or(now));
         let (count, name) = (pass.delivered, describe_hint_target(target));
         match to {
-            HintDestination::AnyOtherOwner if count > 0 => {
+            _ if count == 0 => {}
+            HintDestination::AnyOtherOwner => {
                 tracing::info!(target = %name, count, "owner has been down too long; hints delivered to other owners");
             }
-            HintDestination::Target if count > 0 => {
-                tracing::info!(target = %name, count, "hints delivered")
-            }
-            HintDestination::Target
-            | HintDestination::AnyOtherOwner
-            | HintDestination::Undecided => {}
+            HintDestination::Target => tracing::info!(target = %name, count, "hints delivered"),
         }
-        rejected.start_backoff(repair.clock.now());
-        let made_no_progress = pass.delivered == 0 && rejected.rows.len() == rejected_before;
+        if rejected.is_empty() {
+            backoff = Backoff::default();
+        } else if backoff.retry_at.is_none() {
+            backoff.postpone(replica.clock.now(), RETRY_DELAY, RETRY_DELAY_MAX);
+        }
+        let made_no_progress = pass.delivered == 0 && rejected.len() == rejected_before;
         let delay = match pass.complete {
             false => RETRY_DELAY,
             true if pass.has_postponed => POSTPONED_DELAY,
             true if made_no_progress => CHANGED_HINT_DELAY,
             true => continue,
         };
-        tokio::select! { biased;
-            () = peer_up => {}
-            () = tokio::time::sleep(delay) => {}
-        }
-    }
-}
-
-/// Hints that the owner rejected, e.g. because it has a different view. They back off without
-/// delaying other hints.
-#[derive(Default)]
-struct RejectedHints {
-    rows: BTreeSet<Bytes>,
-    retry_at: Option<Instant>,
-    /// The previous retry delay.
-    pause: Duration,
-}
-
-impl RejectedHints {
-    /// Schedules a retry after twice the previous delay, if any hint was rejected.
-    fn start_backoff(&mut self, now: Instant) {
-        if self.rows.is_empty() {
-            *self = RejectedHints::default();
-        } else if self.retry_at.is_none() {
-            self.pause = (self.pause * 2).clamp(RETRY_DELAY, RETRY_DELAY_MAX);
-            self.retry_at = Some(now + self.pause);
-        }
-    }
-
-    /// Makes all rejected hints eligible again once the delay has elapsed.
-    fn clear_if_expired(&mut self, now: Instant) {
-        if self.retry_at.is_some_and(|at| now >= at) {
-            self.rows.clear();
-            self.retry_at = None;
-        }
+        let _ = tokio::time::timeout(delay, peer_up).await;
     }
 }
 
@@ -182,8 +139,6 @@ enum HintDestination {
     Target,
     /// The first other owner of the key that fsyncs the hint.
     AnyOtherOwner,
-    /// No recipient yet: the owner is down, but not for long enough to redirect.
-    Undecided,
 }
 
 /// The result of one pass over an owner's hints.
@@ -197,53 +152,47 @@ struct HandoffPass {
 /// Makes one pass over an owner's hints, skipping rejected ones. Stops when a recipient is
 /// unreachable.
 async fn deliver_all(
-    repair: &AntiEntropy,
+    replica: &LocalReplica,
     target: NodeId,
     to: HintDestination,
-    mut pace: Pace,
+    window: &Window,
     rejected: &mut BTreeSet<Bytes>,
 ) -> Result<HandoffPass, StoreError> {
-    let (disk, hints) = (&repair.replica.disk, &repair.replica.hints);
-    let mut scan = Some(RowScan::new(Keyspace::Hints, &rows::hints_for(target), None));
+    let (disk, hints) = (&replica.disk, &replica.hints);
+    let mut pages = disk.pages(RowScan::new(Keyspace::Hints, &rows::hints_for(target), None));
     let mut waiting: VecDeque<(Bytes, Bytes)> = VecDeque::new();
     let mut in_flight = FuturesUnordered::new();
     let mut pass = HandoffPass { delivered: 0, complete: true, has_postponed: false };
     loop {
-        let mut resume_at = None;
-        while pass.complete && (scan.is_some() || !waiting.is_empty()) {
-            if waiting.is_empty() {
-                let Some(current) = scan.take() else { break };
-                let page = disk.read_page(current.clone()).await?;
-                scan = page.next.map(|next| RowScan { after: Some(next), ..current });
-                waiting =
-                    page.rows.into_iter().filter(|(row, _)| !rejected.contains(row)).collect();
+        while pass.complete
+            && waiting.is_empty()
+            && let Some(page) = pages.next().await?
+        {
+            waiting = page.into_iter().filter(|(row, _)| !rejected.contains(row)).collect();
+        }
+        let bytes = waiting.front().map_or(0, |(_, value)| value.len());
+        let (row, value, outcome) = tokio::select! { biased;
+            permit = window.reserve(1, bytes..=bytes), if pass.complete && !waiting.is_empty() => {
+                let (row, value) = waiting.pop_front().expect("a hint is waiting");
+                if mutation::is_on(Mutation::DropHintEarly) {
+                    let remove = || hints.remove_delivered(target, &row, &value);
+                    disk.in_partition(&rows::data_of_hint(&row), remove).await?;
+                }
+                let timeout = DELIVERY_TIMEOUT + permit.transfer_time();
+                in_flight.push(async move {
+                    let outcome = deliver_one(replica, target, to, &row, &value, timeout).await;
+                    let is_stored = matches!(outcome, Delivery::Done);
+                    if is_stored {
+                        window.record_latency(permit.admitted_at.elapsed());
+                    }
+                    permit.record_response(is_stored);
+                    (row, value, outcome)
+                });
                 continue;
             }
-            let bytes = waiting.front().map_or(0, |(_, value)| value.len());
-            if !pace.has_room(bytes) {
-                break;
-            }
-            let started_at = repair.clock.now();
-            let Ok(timeout) = pace.start(bytes, started_at).map_err(|at| resume_at = Some(at))
-            else {
-                break;
-            };
-            let Some((row, value)) = waiting.pop_front() else { break };
-            if mutation::is_on(Mutation::DropHintEarly) {
-                let remove = || hints.remove_delivered(target, &row, &value);
-                disk.in_partition(&rows::data_of_hint(&row), remove).await?;
-            }
-            in_flight.push(async move {
-                let outcome = deliver_one(&repair.replica, target, to, &row, &value, timeout).await;
-                (row, value, outcome, repair.clock.now() - started_at)
-            });
-        }
-        let (row, value, outcome, latency) = tokio::select! { biased;
             Some(delivery) = in_flight.next() => delivery,
-            () = sleep_until(resume_at), if resume_at.is_some() => continue,
             else => return Ok(pass),
         };
-        pace.finish(value.len(), matches!(outcome, Delivery::Done).then_some(latency));
         match outcome {
             Delivery::Done | Delivery::Obsolete => {
                 let remove = || hints.remove_delivered(target, &row, &value);
@@ -252,7 +201,7 @@ async fn deliver_all(
             }
             Delivery::Corrupt => {
                 tracing::warn!(%target, "dropping a corrupt hint");
-                repair.replica.count_corrupt();
+                replica.count_corrupt();
                 disk.in_partition(&rows::data_of_hint(&row), || hints.discard(&row, &value))
                     .await?;
             }
@@ -310,7 +259,6 @@ async fn deliver_one(
     let partition = replica.cluster.view().partition(bucket.token(&key));
     let hint = Hint { bucket, key, data_row, state };
     match (to, hinted_datacenter(target)) {
-        (HintDestination::Undecided, _) => Delivery::Unreachable,
         (HintDestination::Target, Some(id)) => datacenter::send(replica, id, &hint, timeout).await,
         (HintDestination::Target, None)
             if fence::node_stores_bucket(replica, target, partition, bucket) =>
@@ -335,7 +283,7 @@ async fn send_to_others(
     let view = replica.cluster.view();
     let owners = view.owners(view.partition(hint.bucket.token(&hint.key)));
     let mut owners = owners.of(replica.buckets.replication(hint.bucket)).all();
-    owners.sort_by_key(|owner| replica.cluster.remote_datacenter(*owner).is_some());
+    owners.sort_by_key(|owner| replica.cluster.is_remote(*owner));
     for owner in owners.into_iter().filter(|owner| *owner != target) {
         if owner == replica.cluster.id {
             let Some(state) = replica.decode_state(hint.bucket, &hint.state) else { continue };

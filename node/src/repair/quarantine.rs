@@ -33,6 +33,7 @@ use tokio::time::Instant;
 
 use crate::{
     clock::sleep_until,
+    flow::Backoff,
     replica::{self, LocalReplica},
     storage::{StoreError, rows, summary::RecordSummary},
 };
@@ -63,8 +64,7 @@ struct QuarantinedKey {
     corruption_id: u64,
     /// The time at which this task first saw the corruption.
     since: Instant,
-    retry_at: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 /// The outcome of fetching a key from the other owners.
@@ -85,29 +85,25 @@ pub(crate) async fn recovery_loop(replica: Arc<LocalReplica>) {
     loop {
         let added = replica.quarantine.added.notified();
         let peer_up = replica.cluster.failure_detector.peer_up.notified();
-        tokio::pin!(added, peer_up);
-        added.as_mut().enable();
-        peer_up.as_mut().enable(); // Register before checking so that no change is missed.
         let now = replica.clock.now();
         for (row, key) in &mut pending {
             if replica.quarantine.is_accepted(row) {
-                key.retry_at = key.retry_at.min(now + key.pause.min(RETRY_DELAY));
+                key.backoff.hasten(now + RETRY_DELAY);
             }
         }
         update_pending(&mut pending, replica.quarantine.keys(), now);
         let ready: Vec<Bytes> = pending
             .iter()
-            .filter(|(_, key)| key.retry_at <= now)
+            .filter(|(_, key)| key.backoff.is_due(now))
             .map(|(row, _)| row.clone())
             .collect();
         if ready.is_empty() {
-            let next = pending.values().map(|key| key.retry_at).min();
+            let next = pending.values().filter_map(|key| key.backoff.retry_at).min();
             tokio::select! { biased;
                 () = added => {}
-                () = peer_up => pending.values_mut().for_each(|key| {
-                    key.retry_at = key.retry_at.min(now + RETRY_DELAY);
-                    key.pause = RETRY_DELAY;
-                }),
+                () = peer_up => {
+                    pending.values_mut().for_each(|key| key.backoff.hasten(now + RETRY_DELAY));
+                }
                 () = sleep_until(next) => {}
             }
             continue;
@@ -128,12 +124,8 @@ fn update_pending(
     let unverified: BTreeMap<Bytes, u64> = unverified.into_iter().collect();
     pending.retain(|row, key| unverified.get(row) == Some(&key.corruption_id));
     for (row, corruption_id) in unverified {
-        pending.entry(row).or_insert(QuarantinedKey {
-            corruption_id,
-            since: now,
-            retry_at: now,
-            pause: RETRY_DELAY,
-        });
+        let backoff = Backoff::default();
+        pending.entry(row).or_insert(QuarantinedKey { corruption_id, since: now, backoff });
     }
 }
 
@@ -167,14 +159,13 @@ async fn compare_all(
                 replica.quarantine.release(&row, key.corruption_id).await?;
                 tracing::warn!(row = %row.escape_ascii(), "data loss accepted for a corrupt key");
             }
-            OwnerComparison::Complete => key.retry_at = release_at,
+            OwnerComparison::Complete => key.backoff.retry_at = Some(release_at),
             OwnerComparison::AllUnverified | OwnerComparison::Incomplete => {
-                if compared == OwnerComparison::AllUnverified && key.pause == RETRY_DELAY {
+                let delay = key.backoff.postpone(replica.clock.now(), RETRY_DELAY, RETRY_DELAY_MAX);
+                if compared == OwnerComparison::AllUnverified && delay == RETRY_DELAY {
                     let row = row.escape_ascii();
                     tracing::error!(%row, "every replica of a key is corrupt or unverified");
                 }
-                key.retry_at = replica.clock.now() + key.pause;
-                key.pause = (key.pause * 2).min(RETRY_DELAY_MAX);
             }
         }
     }

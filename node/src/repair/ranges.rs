@@ -35,6 +35,7 @@ use tokio::time::Instant;
 use super::quarantine::{self, FETCH_TIMEOUT, OwnerComparison, RETRY_DELAY, RETRY_DELAY_MAX};
 use crate::{
     clock::sleep_until,
+    flow::Backoff,
     replica::{
         self, LocalReplica,
         buckets::{bucket_of_row, gossip},
@@ -146,9 +147,7 @@ async fn verify_range(
                     };
                     replica.disk.in_partition(row, verify).await?;
                 }
-                if replica.disk.is_full() {
-                    replica.disk.synced().done().await?;
-                }
+                replica.disk.wait_for_room().await?;
             }
             after = page.next.filter(|next| space == Keyspace::Digests || *next < range.rows.last);
             if after.is_none() {
@@ -163,17 +162,11 @@ async fn verify_range(
     replica.disk.guard().replace(range.id, Vec::new())
 }
 
-/// The retry schedule of a range's remote step.
-struct Retry {
-    at: Instant,
-    pause: Duration,
-}
-
 /// Runs the remote step for every range. Returns when the storage fails.
 pub(crate) async fn repair(replica: Arc<LocalReplica>) {
     let guard = replica.disk.guard();
     let mut found_at: BTreeMap<u64, Instant> = BTreeMap::new();
-    let mut retries: BTreeMap<u64, Retry> = BTreeMap::new();
+    let mut retries: BTreeMap<u64, Backoff> = BTreeMap::new();
     loop {
         let changed = guard.changed.notified();
         let peer_up = replica.cluster.failure_detector.peer_up.notified();
@@ -189,13 +182,12 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
                 continue;
             }
             let started_at = replica.clock.now();
-            let retry =
-                retries.entry(range.id).or_insert(Retry { at: started_at, pause: RETRY_DELAY });
+            let retry = retries.entry(range.id).or_default();
             let is_accepted = replica.quarantine.is_range_accepted(partition, range);
             if is_accepted {
-                *retry = Retry { at: retry.at.min(started_at + RETRY_DELAY), pause: RETRY_DELAY };
+                retry.hasten(started_at + RETRY_DELAY);
             }
-            if retry.at > started_at {
+            if !retry.is_due(started_at) {
                 continue;
             }
             let final_from = found_at[&range.origin] + replica.unverified.recovery_delay;
@@ -206,21 +198,18 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
                 Ok(is_complete) => is_complete,
                 Err(error) => return replica.disk.fail_permanently(error),
             };
-            let next_retry = replica.clock.now() + retry.pause;
-            retry.at = match (is_final || is_accepted, is_complete) {
-                (true, _) => next_retry,
-                (false, true) => final_from,
-                (false, false) => next_retry.min(final_from),
+            retry.postpone(replica.clock.now(), RETRY_DELAY, RETRY_DELAY_MAX);
+            retry.retry_at = match (is_final || is_accepted, is_complete) {
+                (true, _) => retry.retry_at,
+                (false, true) => Some(final_from),
+                (false, false) => retry.retry_at.min(Some(final_from)),
             };
-            retry.pause = (retry.pause * 2).min(RETRY_DELAY_MAX);
         }
         let now = replica.clock.now();
-        let next = retries.values().map(|retry| retry.at.max(now + RETRY_DELAY)).min();
+        let next = retries.values().filter_map(|it| it.retry_at.max(Some(now + RETRY_DELAY))).min();
         tokio::select! { biased;
             () = changed => {}
-            () = peer_up => retries.values_mut().for_each(|retry| {
-                *retry = Retry { at: retry.at.min(now + RETRY_DELAY), pause: RETRY_DELAY };
-            }),
+            () = peer_up => retries.values_mut().for_each(|retry| retry.hasten(now + RETRY_DELAY)),
             () = sleep_until(next) => {}
         }
     }

@@ -5,15 +5,11 @@
 //! repair a key twice, or to repair it during a write.
 //!
 //! Keys are repaired in groups whose requests share messages ([`crate::cluster::batch`]), and as
-//! many groups are in flight as the [window](super::window) and the peer's
-//! [load](super::congestion) allow. The size of a state is unknown in advance, so each key reserves
-//! a number of bytes that follows the sizes seen so far. A larger state is not transferred, and its
-//! key is repeated with a sufficient reservation.
+//! many groups are in flight as the [window](crate::flow::Window) allows. The size of a state is
+//! unknown in advance, so each key reserves a number of bytes that follows the sizes seen so far. A
+//! larger state is not transferred, and its key is repeated with a sufficient reservation.
 
-use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use atoll_antientropy::{CrdtState, GcWatermark, Kind, WatermarkedState};
 use atoll_paxos::Ballot;
@@ -27,14 +23,13 @@ use futures_util::{
     future::try_join_all,
     stream::{FuturesUnordered, StreamExt as _},
 };
-use parking_lot::Mutex;
 
 use super::{
-    congestion::CongestionWindow,
     descent::TreeDiff,
     exchange::{ExchangeError, MerkleExchange, failed},
 };
 use crate::{
+    flow::Permit,
     replica::{
         self, record_writes::index_writes, strong::owner, trees::TreeName, watermarks::KeyWatermark,
     },
@@ -49,9 +44,6 @@ const RESERVATION_BYTES_MIN: usize = 1 << 10;
 
 /// The minimum number of groups into which the window is divided, so that their phases overlap.
 const GROUPS_MIN: usize = 4;
-
-/// Delay while the local commit queue is full.
-const DISK_PAUSE: Duration = Duration::from_millis(100);
 
 /// The outcome of repairing one key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -91,14 +83,14 @@ struct PendingKeys {
 
 impl PendingKeys {
     /// Removes the next group: up to [`BATCH_MAX`] keys that reserve at most `bytes_max` together,
-    /// or a single key that reserves at most `single_max`.
-    fn take_group(&mut self, bytes_max: usize, single_max: usize) -> Vec<DifferingKey> {
+    /// or a single larger key.
+    fn take_group(&mut self, bytes_max: usize) -> Vec<DifferingKey> {
         let (mut group, mut bytes) = (Vec::new(), 0);
         while group.len() < BATCH_MAX {
             let reserved_bytes =
                 self.large.front().map_or(self.estimated_bytes, |key| key.reserved_bytes);
             bytes += reserved_bytes;
-            if bytes > if group.is_empty() { single_max } else { bytes_max } {
+            if bytes > bytes_max && !group.is_empty() {
                 break;
             }
             let new = |(tree, row)| DifferingKey { tree, row, reserved_bytes };
@@ -169,34 +161,22 @@ impl MerkleExchange<'_> {
             large: VecDeque::new(),
             estimated_bytes: RESERVATION_BYTES_INITIAL,
         };
-        let group_bytes = self.window.bytes / GROUPS_MIN;
-        let limits = GROUPS_MIN * BATCH_MAX..=self.window.groups.max(GROUPS_MIN) * BATCH_MAX;
-        let round_trip = self.repair.cluster.ping_time(self.peer);
-        // A key takes two round trips, so growth from the minimum would dominate a short repair.
-        let initial = (limits.end() / 4).max(*limits.start());
-        let congestion = Mutex::new(CongestionWindow::new(limits, round_trip).starting_at(initial));
-        let (mut in_flight, mut reserved, mut repaired) = (FuturesUnordered::new(), 0, 0);
+        let (mut next, mut in_flight, mut repaired) = (Vec::new(), FuturesUnordered::new(), 0);
         loop {
-            while in_flight.is_empty() && self.repair.replica.disk.is_full() {
-                tokio::time::sleep(DISK_PAUSE).await;
+            if next.is_empty() {
+                next = pending.take_group(self.window.bytes_limit() / GROUPS_MIN);
             }
-            let groups_max = congestion.lock().size() / BATCH_MAX;
-            while in_flight.is_empty()
-                || (in_flight.len() < groups_max && !self.repair.replica.disk.is_full())
-            {
-                let free = self.window.bytes.saturating_sub(reserved);
-                let single_max = if in_flight.is_empty() { usize::MAX } else { free };
-                let group = pending.take_group(group_bytes.min(free), single_max);
-                if group.is_empty() {
-                    break;
+            let bytes = next.iter().map(|key| key.reserved_bytes).sum();
+            let group = tokio::select! { biased;
+                permit = self.window.reserve(next.len(), bytes..=bytes), if !next.is_empty() => {
+                    in_flight.push(self.repair_group(std::mem::take(&mut next), permit));
+                    continue;
                 }
-                reserved += group.iter().map(|key| key.reserved_bytes).sum::<usize>();
-                in_flight.push(self.repair_group(group, &congestion));
-            }
-            let Some(group) = in_flight.next().await.transpose()? else { break };
+                Some(group) = in_flight.next() => group?,
+                else => break,
+            };
             pending.observe(&group);
             for (key, outcome, bytes) in group {
-                reserved -= key.reserved_bytes;
                 self.count_bytes(key.tree.partition, bytes);
                 if let KeyRepairOutcome::TooLarge(size) = outcome {
                     // The state may grow in the meantime.
@@ -243,17 +223,19 @@ impl MerkleExchange<'_> {
     async fn repair_group(
         &self,
         keys: Vec<DifferingKey>,
-        congestion: &Mutex<CongestionWindow>,
+        permit: Permit<'_>,
     ) -> Result<Vec<RepairedKey>, ExchangeError> {
         let rows: Vec<Bytes> = keys.iter().map(|key| key.row.clone()).collect();
+        self.repair.replica.disk.wait_for_room().await.map_err(failed)?;
         self.repair.replica.disk.prefetch(rows).await;
         let repair = |key: DifferingKey| async move {
             let (partition, row) = (key.tree.partition, key.row.clone());
-            let (outcome, bytes) =
-                self.repair_key(partition, row, key.reserved_bytes, congestion).await?;
+            let (outcome, bytes) = self.repair_key(partition, row, key.reserved_bytes).await?;
             Ok((key, outcome, bytes))
         };
-        try_join_all(keys.into_iter().map(repair)).await
+        let repaired = try_join_all(keys.into_iter().map(repair)).await;
+        permit.record_response(repaired.is_ok());
+        repaired
     }
 
     /// Repairs one key: joins the peer's state into the local copy and sends the result back if the
@@ -264,7 +246,6 @@ impl MerkleExchange<'_> {
         partition: Partition,
         row: Bytes,
         bytes_max: usize,
-        congestion: &Mutex<CongestionWindow>,
     ) -> Result<(KeyRepairOutcome, usize), ExchangeError> {
         let (bucket, key) = rows::bucket_and_key(&row).expect("an exchange finds only data rows");
         let Some(kind) = self.repair.replica.kind_of(bucket) else {
@@ -282,7 +263,7 @@ impl MerkleExchange<'_> {
         };
         let sent_at = self.repair.clock.now();
         let reply = self.call_for_bucket(bucket, Request::Fetch(fetch)).await?;
-        congestion.lock().on_reply(self.repair.clock.now() - sent_at, true);
+        self.window.record_latency(sent_at.elapsed());
         let (remote, fetched) = match reply {
             Reply::Fetched(fetched) if fetched.digest_matches => {
                 return Ok((KeyRepairOutcome::WasInFlight, 0));

@@ -69,16 +69,12 @@ fn is_recent(at: Option<Instant>, duration: Duration, now: Instant) -> bool {
 }
 
 impl AntiEntropy {
-    /// Returns true if the peer is in another datacenter.
-    pub(crate) fn is_remote(&self, peer: NodeId) -> bool {
-        self.cluster.remote_datacenter(peer).is_some()
-    }
-
     /// Returns true if the peer is in another datacenter, and the writes that either side missed
     /// during a recent outage are still being transferred. A full comparison with the peer would
     /// transfer them again. This ends at most five minutes after the outage.
     pub(crate) fn is_catching_up(&self, peer: NodeId) -> bool {
-        let (is_remote, now, state) = (self.is_remote(peer), self.clock.now(), self.state.lock());
+        let (is_remote, now, state) =
+            (self.cluster.is_remote(peer), self.clock.now(), self.state.lock());
         let reconnected_at = state.peers.get(&peer).and_then(|it| it.reconnected_at);
         let limit = if state.backlog.is_spreading(now) { DEFERRAL_MAX } else { SPREAD_DELAY };
         is_remote && is_recent(reconnected_at, limit, now)
@@ -90,7 +86,7 @@ impl AntiEntropy {
             return (false, false);
         }
         let is_receiving = |peer: NodeId| {
-            self.is_remote(peer)
+            self.cluster.is_remote(peer)
                 && handoff::has_hints_for(&self.replica, peer)
                 && self.cluster.failure_detector.is_up(peer)
         };
@@ -109,14 +105,15 @@ impl AntiEntropy {
 
     /// Records that a peer responds or is down, in order to detect the end of an outage.
     pub(super) fn record_liveness(&self, peer: NodeId, is_up: bool) {
-        let (is_remote, now) = (self.is_remote(peer), self.clock.now());
+        let (is_remote, now) = (self.cluster.is_remote(peer), self.clock.now());
         let mut state = self.state.lock();
         let Some(peer_state) = state.peers.get_mut(&peer).filter(|_| is_remote) else { return };
         if !is_up {
             peer_state.down_since.get_or_insert(now);
         } else if peer_state.down_since.take().is_some_and(|since| now >= since + OUTAGE_MIN) {
             peer_state.reconnected_at = Some(now);
-            (peer_state.pause, peer_state.window_halvings) = (Duration::ZERO, 0);
+            peer_state.window_halvings = 0;
+            peer_state.backoff.reset();
         }
     }
 
@@ -175,7 +172,9 @@ impl AntiEntropy {
     /// Returns true if recovery from a peer in another datacenter should wait, because this node
     /// has yet to fetch what a reachable owner in its own datacenter has.
     pub(super) fn awaits_local_recovery(&self, peer: NodeId) -> bool {
-        if !self.is_remote(peer) || !is_recent(Some(self.started), DEFERRAL_MAX, self.clock.now()) {
+        if !self.cluster.is_remote(peer)
+            || !is_recent(Some(self.started), DEFERRAL_MAX, self.clock.now())
+        {
             return false;
         }
         let pending: Vec<NodeId> = {
@@ -183,7 +182,7 @@ impl AntiEntropy {
             state.peers.iter().filter(|(_, it)| !it.has_exchanged).map(|(id, _)| *id).collect()
         };
         pending.into_iter().any(|other| {
-            !self.is_remote(other)
+            !self.cluster.is_remote(other)
                 && self.cluster.failure_detector.is_up(other)
                 && self.is_exchange_required(other)
         })

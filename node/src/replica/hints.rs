@@ -94,14 +94,10 @@ impl Hints {
     pub(crate) async fn recount(&self) -> Result<(), StoreError> {
         let changes = self.changes.load(Ordering::Relaxed);
         threads::wait_for_steps(); // Every change counted so far is queued.
-        let (mut usage, mut scan) = (BTreeMap::new(), RowScan::new(Keyspace::Hints, b"", None));
-        loop {
-            let page = self.disk.read_page(scan.clone()).await?;
-            add_usage(&mut usage, &page.rows)?;
-            scan.after = page.next;
-            if scan.after.is_none() {
-                break;
-            }
+        let mut usage = BTreeMap::new();
+        let mut pages = self.disk.pages(RowScan::new(Keyspace::Hints, b"", None));
+        while let Some(page) = pages.next().await? {
+            add_usage(&mut usage, &page)?;
         }
         {
             let mut current = self.usage.lock();

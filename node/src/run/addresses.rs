@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 use super::NodeRunError;
 use crate::{
     config::{NodeConfig, UnverifiedStart},
+    flow::Backoff,
     listen,
     membership::duplicate,
     node::Node,
@@ -127,14 +128,13 @@ async fn announce(node: &Node, quic: &Quic, config: &NodeConfig, mut address: Ad
 
 /// Dials the `join` addresses while a member is unreachable. The hellos exchange the addresses.
 async fn search(node: &Node, quic: &Quic, config: &NodeConfig) {
-    let mut pause = SEARCH_PAUSE_MIN;
+    let mut backoff = Backoff::default();
     while !config.join.is_empty() {
-        sleep(pause).await;
+        sleep(backoff.next_delay(SEARCH_PAUSE_MIN, SEARCH_PAUSE_MAX)).await;
         if !node.has_unreachable_peer() {
-            pause = SEARCH_PAUSE_MIN;
+            backoff.reset();
             continue;
         }
-        pause = (pause * 2).min(SEARCH_PAUSE_MAX);
         // A name may stand for several nodes, and this node may be one of them.
         let mut sockets = Vec::new();
         let mut lookups = stream::iter(config.join.clone())

@@ -27,6 +27,7 @@ use tokio::time::Instant;
 
 use super::{VoteCollector, fetch, is_verified};
 use crate::{
+    flow::Backoff,
     gc::catch_up::{self, CompareMode},
     mutation::{self, Mutation},
     repair::exchange,
@@ -129,8 +130,7 @@ struct Poller {
     comparison: FuturesUnordered<BoxFuture<BTreeSet<Partition>>>,
     /// The result of a comparison, and the number of the first poll that can confirm it.
     unconfirmed: Option<(BTreeSet<Partition>, u64)>,
-    next_gap_search: Instant,
-    gap_pause: Duration,
+    gap_search: Backoff,
 }
 
 impl Poller {
@@ -142,8 +142,7 @@ impl Poller {
         let clock = &collector.replica.clock;
         let last_poll_at = freshness.poll_interval(clock.uptime()).is_none().then(|| clock.now());
         Poller {
-            next_gap_search: collector.replica.clock.now(),
-            gap_pause: GAP_PAUSE_MIN,
+            gap_search: Backoff::default(),
             collector,
             peer,
             freshness,
@@ -298,11 +297,11 @@ impl Poller {
         let (replica, peer) = (&self.collector.replica, self.peer);
         let (now, view) = (replica.clock.now(), replica.cluster.view());
         let is_busy = !self.comparison.is_empty() || self.unconfirmed.is_some();
-        let Some(cursor) = self.cursor.as_ref().filter(|_| !is_busy && now >= self.next_gap_search)
+        let Some(cursor) = self.cursor.as_ref().filter(|_| !is_busy && self.gap_search.is_due(now))
         else {
             return;
         };
-        self.next_gap_search = now + GAP_PAUSE_MIN;
+        self.gap_search.retry_at = Some(now + GAP_PAUSE_MIN);
         if self.collector.repair.is_catching_up(peer) {
             return; // Each pair of owners would send the missed writes over the WAN again.
         }
@@ -313,7 +312,7 @@ impl Poller {
         partitions.retain(|partition| votes.has_gap(*partition, view.last_changed(*partition)));
         drop(votes);
         if partitions.is_empty() {
-            self.gap_pause = GAP_PAUSE_MIN;
+            self.gap_search.reset();
         }
         partitions.retain(|partition| {
             // A comparison would repeat the work of a move or of a recovery.
@@ -337,8 +336,8 @@ impl Poller {
     }
 
     fn on_compared(&mut self, compared: BTreeSet<Partition>) {
-        self.next_gap_search = self.collector.replica.clock.now() + self.gap_pause;
-        self.gap_pause = (self.gap_pause * 2).min(GAP_PAUSE_MAX);
+        let now = self.collector.replica.clock.now();
+        self.gap_search.postpone(now, GAP_PAUSE_MIN, GAP_PAUSE_MAX);
         if mutation::is_on(Mutation::SkipGapConfirmation) {
             return self.freshness.votes.lock().end_comparison(&compared);
         }

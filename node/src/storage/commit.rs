@@ -49,7 +49,7 @@ use crate::{
 };
 
 mod io_pool;
-mod pages;
+pub(crate) mod pages;
 mod pause;
 mod queued;
 mod sender;

@@ -38,6 +38,7 @@ use super::{
 };
 use crate::{
     cluster::{Cluster, restart_fence::FenceMark},
+    flow::Backoff,
     mutation::{self, Mutation},
     replica::{
         LocalReplica, fence,
@@ -195,7 +196,7 @@ impl<'a> ProposerRound<'a> {
     }
 
     async fn run(mut self) {
-        let mut backoff = INITIAL_BACKOFF;
+        let mut backoff = Backoff::default();
         loop {
             let outcome = self.attempt().await;
             let now = self.strong.clock.now();
@@ -220,15 +221,14 @@ impl<'a> ProposerRound<'a> {
             let route = KeyRoute::new(&self.strong.replica, *bucket, key.clone());
             let round_trip =
                 route.map_or(Duration::ZERO, |route| super::majority_round_trip(cluster, &route));
-            backoff = backoff.max(round_trip);
+            let (min, max) = (INITIAL_BACKOFF.max(round_trip), MAX_BACKOFF.max(2 * round_trip));
             // Vary the delay by node ID so that competing proposers do not retry at the same time.
-            let delay = backoff * (2 + self.strong.cluster.id.0 % 3) / 2;
+            let delay = backoff.next_delay(min, max) * (2 + self.strong.cluster.id.0 % 3) / 2;
             self.fail_expired(now + delay);
             if self.batch.is_empty() {
                 return;
             }
             tokio::time::sleep(delay).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF.max(2 * round_trip));
         }
     }
 

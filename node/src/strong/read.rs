@@ -27,6 +27,7 @@ use super::{
 };
 use crate::{
     cluster::restart_fence::FenceMark,
+    flow::Backoff,
     mutation::{self, Mutation},
     replica::{
         LocalReplica, fence,
@@ -43,8 +44,9 @@ const MAX_PLAIN_READ_ATTEMPTS: u32 = 2;
 /// example because a running transaction has locked it, the read returns it.
 const MAX_EXPIRY_ROUNDS: u32 = 2;
 
-/// The base delay before another attempt.
-const RETRY_BACKOFF: Duration = Duration::from_millis(2);
+/// The initial and maximum delay before another attempt.
+const RETRY_DELAY: Duration = Duration::from_millis(4);
+const RETRY_DELAY_MAX: Duration = Duration::from_millis(128);
 
 /// Reads a strong key.
 pub(crate) async fn get(
@@ -108,7 +110,7 @@ async fn read_newest(
     ctx: RequestContext,
     started_at: Instant,
 ) -> Result<(MajorityRead<'_>, StrongState), Failure> {
-    let mut round_trips = 0;
+    let (mut round_trips, mut backoff) = (0, Backoff::default());
     for attempt in 1.. {
         let route = KeyRoute::new(&strong.replica, ctx.bucket, key.clone())?;
         let mut read = MajorityRead::start(strong, route, ctx, started_at, attempt);
@@ -125,11 +127,11 @@ async fn read_newest(
         if attempt >= MAX_PLAIN_READ_ATTEMPTS || read.saw_obsolete {
             force_new_round(strong, &read.route, ctx).await;
         }
-        let backoff = RETRY_BACKOFF * (1 << attempt.min(6));
-        if strong.clock.now() + backoff >= ctx.deadline {
+        let delay = backoff.next_delay(RETRY_DELAY, RETRY_DELAY_MAX);
+        if strong.clock.now() + delay >= ctx.deadline {
             break;
         }
-        tokio::time::sleep(backoff).await;
+        tokio::time::sleep(delay).await;
     }
     let detail = "read timed out: the key kept changing, or an unfinished write to it could not be \
                   completed";

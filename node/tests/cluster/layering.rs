@@ -14,7 +14,7 @@ use std::{
 const LAYERS: &[&[&str]] = &[
     &["audit", "clock", "config", "mutation", "fast_paths", "threads"],
     &["listen", "request", "storage", "tasks"],
-    &["cluster", "testing"],
+    &["cluster", "flow", "testing"],
     &["replica"],
     &["membership", "strong"],
     &["backup", "coordinate"],

@@ -23,6 +23,7 @@ use crate::{
         self, Coordinator,
         get::{ReadOptions, read_state},
     },
+    flow::Backoff,
     mutation::{self, Mutation},
     replica::{self, route::KeyRoute, strong::StrongState},
     request::RequestContext,
@@ -39,7 +40,7 @@ pub(super) async fn read(
     row: &ChangedRow,
     ctx: RequestContext,
 ) -> Result<FeedRow, Failure> {
-    let mut backoff = BACKOFF_MIN;
+    let mut backoff = Backoff::default();
     loop {
         let route = KeyRoute::new(&coordinator.replica, ctx.bucket, row.key.clone())?;
         let read = RowRead { coordinator, route, ctx };
@@ -60,11 +61,11 @@ pub(super) async fn read(
         } else {
             return read.describe(&current.state);
         };
-        if coordinator.clock.now() + backoff >= ctx.deadline {
+        let delay = backoff.next_delay(BACKOFF_MIN, BACKOFF_MAX);
+        if coordinator.clock.now() + delay >= ctx.deadline {
             return Err(unavailable(cause));
         }
-        sleep(backoff).await;
-        backoff = BACKOFF_MAX.min(2 * backoff);
+        sleep(delay).await;
     }
 }
 

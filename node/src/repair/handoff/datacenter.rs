@@ -29,8 +29,6 @@ pub(super) async fn deliver_to_datacenters(repair: Arc<AntiEntropy>) {
     let (cluster, mut started) = (&repair.cluster, BTreeSet::new());
     loop {
         let changed = cluster.catch_up.changed.notified();
-        tokio::pin!(changed);
-        changed.as_mut().enable(); // Register before checking, so that no change is missed.
         let view = cluster.view();
         let all = view.datacenters().iter().map(|entry| entry.id);
         let remote = all.filter(|id| Some(*id) != view.datacenter_of(cluster.id));

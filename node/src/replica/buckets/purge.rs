@@ -6,14 +6,13 @@
 //! one seek per partition. A metadata row records that the pass is complete. It is valid until the
 //! store is found to be corrupt, because discarding corrupt data may expose older rows.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 use atoll_wire::{AckLevel, BucketId};
 
 use super::{CatalogState, bucket_of_row};
 use crate::{
     replica::{self, LocalReplica, value_index},
-    request::activity::Activity,
     storage::{Keyspace, RowScan, StoreError, meta, rows},
     threads::Scope,
 };
@@ -21,23 +20,18 @@ use crate::{
 /// Rows removed in one step.
 const PAGE_ROWS: usize = 256;
 
-/// Pause after each full page while the node is serving clients.
-const THROTTLE_PAUSE: Duration = Duration::from_millis(5);
-
 /// Purges dropped buckets as the drops become known. Returns only if storage fails.
-pub(crate) async fn purge_loop(replica: Arc<LocalReplica>, activity: Arc<Activity>) {
+pub(crate) async fn purge_loop(replica: Arc<LocalReplica>) {
     loop {
         let dropped = replica.buckets.dropped.notified();
-        tokio::pin!(dropped);
-        dropped.as_mut().enable(); // Register before checking so that no drop is missed.
-        if purge(&replica, &activity).await.is_err() {
+        if replica.pacer.throttle(purge(&replica)).await.is_err() {
             return; // Storage failed; the node is stopping.
         }
         dropped.await;
     }
 }
 
-async fn purge(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreError> {
+async fn purge(replica: &LocalReplica) -> Result<(), StoreError> {
     let damage_count = replica.disk.guard().damage_count();
     let buckets = unpurged_buckets(replica, damage_count).await?;
     if buckets.is_empty() {
@@ -45,10 +39,10 @@ async fn purge(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreE
     }
     let mut removed = 0;
     for bucket in &buckets {
-        removed += purge_records(replica, activity, *bucket).await?;
+        removed += purge_records(replica, *bucket).await?;
         replica::feed::maintenance::purge(replica, *bucket).await?;
         if bucket.is_indexed() {
-            purge_value_index(replica, activity, *bucket).await?;
+            purge_value_index(replica, *bucket).await?;
         }
     }
     for (row, corruption_id) in replica.quarantine.keys() {
@@ -56,7 +50,7 @@ async fn purge(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreE
             replica.quarantine.release(&row, corruption_id).await?;
         }
     }
-    removed += purge_hints(replica, activity, &buckets).await?;
+    removed += purge_hints(replica, &buckets).await?;
     let marker = |bucket: &BucketId| meta::write_number(rows::purged(*bucket), damage_count);
     replica.disk.write(buckets.iter().map(marker).collect(), AckLevel::Durable).done().await?;
     if removed > 0 {
@@ -93,54 +87,37 @@ async fn unpurged_buckets(
 }
 
 /// Removes a bucket's records and returns their number.
-async fn purge_records(
-    replica: &LocalReplica,
-    activity: &Activity,
-    bucket: BucketId,
-) -> Result<u64, StoreError> {
+async fn purge_records(replica: &LocalReplica, bucket: BucketId) -> Result<u64, StoreError> {
     let mut removed = 0;
     for partition in replica.cluster.view().partitions().all() {
         let scan = RowScan::new(Keyspace::Data, &rows::data(partition, bucket, b""), None);
-        let mut scan = RowScan { rows_max: PAGE_ROWS, heads_only: true, ..scan };
-        loop {
-            let page = replica.disk.read_page(scan.clone()).await?;
-            let names: Vec<_> = page.rows.into_iter().map(|(row, _)| row).collect();
+        let scan = RowScan { rows_max: PAGE_ROWS, heads_only: true, ..scan };
+        let mut pages = replica.disk.pages(scan);
+        while let Some(page) = pages.next().await? {
+            let names: Vec<_> = page.into_iter().map(|(row, _)| row).collect();
             if !names.is_empty() {
                 replica.disk.prefetch_digests(names.iter().cloned()).await;
                 Scope::Partition(partition)
                     .run(|| names.iter().try_for_each(|row| replica::remove(replica, row)))?;
                 removed += names.len() as u64;
-                throttle(replica, activity).await?;
-            }
-            scan.after = page.next;
-            if scan.after.is_none() {
-                break;
+                // Client writes would otherwise wait behind many pages of removals.
+                replica.disk.all_queued(AckLevel::Written).done().await?;
             }
         }
     }
     Ok(removed)
 }
 
-async fn purge_value_index(
-    replica: &LocalReplica,
-    activity: &Activity,
-    bucket: BucketId,
-) -> Result<(), StoreError> {
+async fn purge_value_index(replica: &LocalReplica, bucket: BucketId) -> Result<(), StoreError> {
     for partition in replica.cluster.view().partitions().all() {
-        let (prefix, mut after) = (rows::data(partition, bucket, b""), Some(bytes::Bytes::new()));
-        while after.is_some() {
-            let page =
-                replica.disk.read_page(RowScan::new(Keyspace::ValueIndex, &prefix, after)).await?;
-            if !page.rows.is_empty() {
-                let removals =
-                    page.rows.into_iter().map(|(row, _)| value_index::removal(row)).collect();
-                drop(
-                    Scope::Partition(partition)
-                        .run(|| replica.disk.write(removals, AckLevel::Written)),
-                );
-                throttle(replica, activity).await?;
+        let prefix = rows::data(partition, bucket, b"");
+        let mut pages = replica.disk.pages(RowScan::new(Keyspace::ValueIndex, &prefix, None));
+        while let Some(page) = pages.next().await? {
+            if !page.is_empty() {
+                let removals = page.into_iter().map(|(row, _)| value_index::removal(row)).collect();
+                let write = || replica.disk.write(removals, AckLevel::Written);
+                Scope::Partition(partition).run(write).done().await?;
             }
-            after = page.next;
         }
     }
     Ok(())
@@ -149,14 +126,12 @@ async fn purge_value_index(
 /// Removes the hints of the buckets and returns their number.
 async fn purge_hints(
     replica: &LocalReplica,
-    activity: &Activity,
     buckets: &BTreeSet<BucketId>,
 ) -> Result<u64, StoreError> {
-    let (mut removed, mut after) = (0, None);
-    loop {
-        let scan = RowScan { rows_max: PAGE_ROWS, ..RowScan::new(Keyspace::Hints, b"", after) };
-        let page = replica.disk.read_page(scan).await?;
-        for (row, value) in page.rows {
+    let scan = RowScan { rows_max: PAGE_ROWS, ..RowScan::new(Keyspace::Hints, b"", None) };
+    let (mut pages, mut removed) = (replica.disk.pages(scan), 0);
+    while let Some(page) = pages.next().await? {
+        for (row, value) in page {
             if let Some(partition) = rows::partition_of_hint(&row)
                 && buckets.contains(&bucket_of_row(&rows::data_of_hint(&row)))
             {
@@ -164,18 +139,7 @@ async fn purge_hints(
                 removed += 1;
             }
         }
-        after = page.next;
-        if after.is_none() {
-            return Ok(removed);
-        }
-        throttle(replica, activity).await?;
+        replica.disk.all_queued(AckLevel::Written).done().await?;
     }
-}
-
-async fn throttle(replica: &LocalReplica, activity: &Activity) -> Result<(), StoreError> {
-    if activity.is_busy(replica.clock.now()) {
-        tokio::time::sleep(THROTTLE_PAUSE).await;
-    }
-    // Without this wait, the removals would fill the queue and client writes would be rejected.
-    replica.disk.all_queued(AckLevel::Written).done().await
+    Ok(removed)
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_wire::{AckLevel, BucketId, feed::RETENTION_MS_DEFAULT};
+use atoll_wire::{BucketId, feed::RETENTION_MS_DEFAULT};
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -15,6 +15,7 @@ use crate::{
     replica::{LocalReplica, buckets::bucket_of_row},
     storage::{
         Keyspace, RowScan, StoreError,
+        commit::pages::PagedScan,
         feed_rows::{self, FeedRowKind},
         rows,
     },
@@ -77,8 +78,8 @@ async fn run_once(
 
 /// Removes the stale entries and adds the missing ones.
 async fn repair(replica: &LocalReplica) -> Result<(), StoreError> {
-    let mut index = PagedScan::new(Keyspace::Feed, b"");
-    while let Some(page) = index.next(replica).await? {
+    let mut index = pages(replica, Keyspace::Feed, b"");
+    while let Some(page) = index.next().await? {
         for (index_row, value) in page {
             let Some(row) = feed_rows::data_row(&index_row, &value) else { continue };
             let step = || match FeedRowKind::of(&index_row) {
@@ -88,8 +89,8 @@ async fn repair(replica: &LocalReplica) -> Result<(), StoreError> {
             replica.disk.in_partition(&row, step).await?;
         }
     }
-    let mut digests = PagedScan::new(Keyspace::Digests, b"");
-    while let Some(page) = digests.next(replica).await? {
+    let mut digests = pages(replica, Keyspace::Digests, b"");
+    while let Some(page) = digests.next().await? {
         for (digest_row, _) in page {
             let row = rows::data_of_digest(&digest_row);
             if bucket_of_row(&row).has_feed() {
@@ -117,8 +118,8 @@ pub(crate) async fn purge(replica: &LocalReplica, bucket: BucketId) -> Result<()
     if !bucket.has_feed() {
         return Ok(());
     }
-    let mut scan = PagedScan::new(Keyspace::Feed, &bucket.0);
-    while let Some(page) = scan.next(replica).await? {
+    let mut scan = pages(replica, Keyspace::Feed, &bucket.0);
+    while let Some(page) = scan.next().await? {
         queue(replica, page.into_iter().map(|(row, _)| feed_rows::write(row, None)).collect());
     }
     let mut state = replica.feed.state.lock();
@@ -129,32 +130,11 @@ pub(crate) async fn purge(replica: &LocalReplica, bucket: BucketId) -> Result<()
     Ok(())
 }
 
-/// A background scan of all rows with a prefix.
-pub(super) struct PagedScan(Option<RowScan>);
-
-impl PagedScan {
-    pub(super) fn new(space: Keyspace, prefix: &[u8]) -> Self {
-        PagedScan(Some(RowScan { rows_max: PAGE_ROWS, ..RowScan::new(space, prefix, None) }))
-    }
-
-    /// Returns the next page, or `None` after the last one.
-    pub(super) async fn next(
-        &mut self,
-        replica: &LocalReplica,
-    ) -> Result<Option<Vec<(Bytes, Bytes)>>, StoreError> {
-        let Some(scan) = self.0.take() else { return Ok(None) };
-        throttle(replica).await?;
-        let page = replica.disk.read_page(scan.clone()).await?;
-        self.0 = page.next.map(|next| RowScan { after: Some(next), ..scan });
-        Ok(Some(page.rows))
-    }
-}
-
-/// Lets other tasks run, and leaves room for the writes of clients in the commit queue.
-pub(super) async fn throttle(replica: &LocalReplica) -> Result<(), StoreError> {
-    tokio::task::yield_now().await;
-    match replica.disk.is_half_full() {
-        true => replica.disk.all_queued(AckLevel::Written).done().await,
-        false => Ok(()),
-    }
+/// Starts a scan of all rows with a prefix.
+pub(super) fn pages<'a>(
+    replica: &'a LocalReplica,
+    space: Keyspace,
+    prefix: &[u8],
+) -> PagedScan<'a> {
+    replica.disk.pages(RowScan { rows_max: PAGE_ROWS, ..RowScan::new(space, prefix, None) })
 }

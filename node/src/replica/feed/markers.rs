@@ -15,7 +15,7 @@ use futures_util::{
 
 use super::{
     entries::{IndexedRecord, queue, stored_digest},
-    maintenance::{PagedScan, throttle},
+    maintenance::pages,
 };
 use crate::{
     mutation::{self, Mutation},
@@ -138,7 +138,7 @@ async fn copy(
             let row = rows::data(partition?, bucket, &key);
             replica.disk.in_partition(&row, || add(replica, bucket, &row)).await.ok()?;
         }
-        throttle(replica).await.ok()?;
+        replica.disk.wait_for_room().await.ok()?;
         let Some(next) = page.next else { return Some(page.wiped_ms) };
         after = next;
     }
@@ -165,8 +165,8 @@ pub(super) async fn drop_expired(
     cutoff_ms: u64,
 ) -> Result<(), StoreError> {
     let time_of = |value: &[u8]| value.try_into().map_or(super::UNKNOWN_TIME, u64::from_be_bytes);
-    let mut scan = PagedScan::new(Keyspace::Feed, &FeedRowKind::Marker.row(bucket, b""));
-    while let Some(mut page) = scan.next(replica).await? {
+    let mut scan = pages(replica, Keyspace::Feed, &FeedRowKind::Marker.row(bucket, b""));
+    while let Some(mut page) = scan.next().await? {
         let now_ms = replica.feed.latest_now_ms();
         page.retain(|(_, value)| !(cutoff_ms..=now_ms).contains(&time_of(value)));
         let times = page.iter().map(|(_, value)| time_of(value));

@@ -102,10 +102,10 @@ pub(crate) async fn clear_regained_partitions(
         |partition: &Partition| strong.iter().any(|replication| is_new(*partition, *replication));
     let regained: Vec<Partition> = next.partitions().all().filter(is_regained).collect();
     for partition in regained {
-        let mut scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), None);
-        loop {
-            let page = replica.disk.read_page(scan.clone()).await?;
-            for (digest_row, _) in page.rows {
+        let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), None);
+        let mut pages = replica.disk.pages(scan);
+        while let Some(page) = pages.next().await? {
+            for (digest_row, _) in page {
                 let row = rows::data_of_digest(&digest_row);
                 let bucket = bucket_of_row(&row);
                 let replication = replica.buckets.replication(bucket);
@@ -118,13 +118,6 @@ pub(crate) async fn clear_regained_partitions(
                         replica.disk.in_partition(&row, || replica::remove(replica, &row)).await?
                     }
                 }
-            }
-            if replica.disk.is_full() {
-                replica.disk.synced().done().await?;
-            }
-            scan.after = page.next;
-            if scan.after.is_none() {
-                break;
             }
         }
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use atoll_wire::range::Intervals;
+use atoll_wire::{AckLevel, range::Intervals};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -16,7 +16,39 @@ use crate::storage::{
 const PREFETCH_JOBS_MAX: usize = 16;
 const PREFETCH_ROWS_MIN: usize = 4;
 
+/// A background scan that reads one page after another.
+pub(crate) struct PagedScan<'a> {
+    disk: &'a CommitQueue,
+    remaining: Option<RowScan>,
+}
+
+impl PagedScan<'_> {
+    /// Returns the rows of the next page, or `None` after the last one. It first waits for
+    /// [room](CommitQueue::wait_for_room) for the writes that the page may cause.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<(Bytes, Bytes)>>, StoreError> {
+        let Some(scan) = self.remaining.take() else { return Ok(None) };
+        self.disk.wait_for_room().await?;
+        let page = self.disk.read_page(scan.clone()).await?;
+        self.remaining = page.next.map(|next| RowScan { after: Some(next), ..scan });
+        Ok(Some(page.rows))
+    }
+}
+
 impl CommitQueue {
+    /// Starts a background scan. The limits of `scan` apply to each page.
+    pub(crate) fn pages(&self, scan: RowScan) -> PagedScan<'_> {
+        PagedScan { disk: self, remaining: Some(scan) }
+    }
+
+    /// Waits for the queued writes if they fill half of the queue. Background work calls this
+    /// before it writes, so that the other half remains for clients.
+    pub(crate) async fn wait_for_room(&self) -> Result<(), StoreError> {
+        match self.is_half_full() {
+            true => self.all_queued(AckLevel::Written).done().await,
+            false => Ok(()),
+        }
+    }
+
     /// Reads one page of a scan without holding a lock. The page includes every write that was
     /// queued before the call, and may be stale by the time that it is returned. Queued rows may
     /// make it exceed the limits of the scan.

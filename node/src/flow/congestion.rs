@@ -26,16 +26,10 @@ pub(super) struct CongestionWindow {
 }
 
 impl CongestionWindow {
-    /// Creates a window at the lower of its limits, for a link with the given ping time.
-    pub(super) fn new(limits: RangeInclusive<usize>, round_trip: Duration) -> Self {
-        let units = limits.start() * UNITS_PER_REQUEST;
-        let latency_min = Duration::MAX;
+    /// Creates a window of `size` requests within its limits, for a link with the given ping time.
+    pub(super) fn new(size: usize, limits: RangeInclusive<usize>, round_trip: Duration) -> Self {
+        let (units, latency_min) = (size * UNITS_PER_REQUEST, Duration::MAX);
         CongestionWindow { units, limits, round_trip, latency_min, is_slow_start: true }
-    }
-
-    /// Starts with a larger window of `size` requests, which must be within the limits.
-    pub(super) fn starting_at(self, size: usize) -> Self {
-        CongestionWindow { units: size * UNITS_PER_REQUEST, ..self }
     }
 
     /// Returns the number of requests that may be in flight.
@@ -72,7 +66,7 @@ mod tests {
     /// delay in ten seconds.
     fn simulate(senders: usize, capacity: u32, fsync: Duration) -> (u32, Duration) {
         let mut windows: Vec<_> =
-            (0..senders).map(|_| (CongestionWindow::new(16..=2000, ROUND_TRIP), 0)).collect();
+            (0..senders).map(|_| (CongestionWindow::new(16, 16..=2000, ROUND_TRIP), 0)).collect();
         let (mut replies, mut idle_at) = (BinaryHeap::new(), Duration::ZERO);
         let (mut now, mut completed, mut longest) = (Duration::ZERO, 0, Duration::ZERO);
         while now < Duration::from_secs(10) {
