@@ -232,8 +232,7 @@ pub fn rejected(reason: &Rejected) -> CliError {
             error.hint("create a new plan: atoll cluster … --dry-run > FILE")
         }
         Rejected::TooFewLeft { .. } => error.hint(
-            "add a node with `atoll cluster invite --out FILE` and, on the new host, `atoll \
-             cluster join FILE`; or run `atoll cluster replace OLD --with NEW`",
+            "add a node (see `atoll cluster credentials --help`), or run `atoll cluster replace OLD --with NEW`",
         ),
         Rejected::WeightZero { node } => error
             .hint(format!("atoll cluster alter {node} --weight 1, or atoll cluster leave {node}")),
@@ -321,7 +320,7 @@ fn check_started(
     }
     let message = format!("{node} is not responding, so partitions cannot be moved to it");
     Err(CliError::unchanged(message)
-        .hint("start it on its host first: atolld run --config DIR/node.toml --first-start"))
+        .hint("start it on its host first: atolld run --config DIR/node.toml"))
 }
 
 /// Returns true if the node responded or another node can reach it.

@@ -2,9 +2,9 @@
 //!
 //! The credentials are stored in a cluster directory that `init` creates (see
 //! [`crate::pki::cluster`]). Certificates are issued and renewed from that directory, and the
-//! operator copies them to the hosts. Membership changes while the cluster runs: `invite` and
-//! `join` add nodes, the commands in [`crate::change::change_request`] move data and remove nodes,
-//! and `recover` handles the loss of the Raft quorum. `backup` and [`restore`] handle the loss of
+//! operator copies them to the hosts. Membership changes while the cluster runs: new hosts add
+//! themselves, the commands in [`crate::change::change_request`] move data and remove nodes, and
+//! `recover` handles the loss of the Raft quorum. `backup` and [`restore`] handle the loss of
 //! disks.
 
 #![expect(clippy::disallowed_methods, reason = "certificates and local files use the local clock")]
@@ -40,8 +40,6 @@ mod backup;
 mod credentials;
 mod current_seeds;
 mod init_shared;
-mod invite;
-mod join;
 mod ok_to_stop;
 mod readdress;
 mod recover;
@@ -58,6 +56,8 @@ mod rotate;
 Configuration and certificates (no running node required):
   atoll cluster init prod --node 10.0.0.1:7400 --node 10.0.0.2:7400 --node 10.0.0.3:7400
   atoll cluster client-cert prod --name alice
+  atoll cluster credentials prod --add 10.0.0.4:7400
+                                             a new node; it joins when it is started
   atoll cluster renew prod n2                then copy prod/n2/node.pem to n2's host
   atoll cluster renew prod --all
   atoll cluster users prod                   list certificates and their expiry dates
@@ -68,9 +68,7 @@ Access control:
   atoll cluster revoke alice                 revoke all of alice's certificates
 
 Membership (each change shows its plan and prompts for confirmation):
-  atoll cluster invite prod --out n4.join    on the host with the CA key; copy the file to n4's host
-  atoll cluster join n4.join --listen 10.0.0.4:7400 --dir /etc/atoll/n4
-                                             on n4's host: register the node and add it to the ring
+  atoll cluster join n4                      give a node started with --join-ring false its share
   atoll cluster leave n2                     move its data to the other nodes and remove it
   atoll cluster leave --dead n2              remove a node that is permanently lost
   atoll cluster replace n2 --with n4         move all of n2's partitions to the registered node n4
@@ -129,22 +127,34 @@ Users who are not operators see only their own grants.")]
     },
     /// Revoke certificates and close their connections
     Revoke(access::RevokeArgs),
-    /// Invite a new node and write its join file
-    Invite(invite::InviteArgs),
-    /// Add a node to the cluster, using a join file from `invite`
-    Join(join::JoinArgs),
+    /// Move a share of the data to a registered node
+    #[command(after_help = "\
+Examples:
+  atolld run --config /etc/atoll/n4/node.toml --join-ring false     on the new host
+  atoll cluster join n4 --dry-run
+  atoll cluster join n4 --wait
+
+A new node normally takes its share by itself. This command is for a node that was started with
+--join-ring false, so that the plan can be reviewed first.")]
+    Join {
+        /// Registered node, e.g. n4
+        node: NodeId,
+        /// The options of the change.
+        #[command(flatten)]
+        options: ChangeOptions,
+    },
     /// Remove a node after moving its data to the others
     Leave(LeaveArgs),
     /// Replace a node with a newly registered one
     #[command(after_help = "\
 Examples:
-  atoll cluster join n6.join --listen 10.0.0.6:7400 --dir /etc/atoll/n6 --later     on the new host
+  atolld run --config /etc/atoll/n6/node.toml --join-ring false     on the new host
   atoll cluster replace n2 --with n6
-  atoll cluster replace n2 --with n6 --dead                                         if n2 is lost")]
+  atoll cluster replace n2 --with n6 --dead                         if n2 is lost")]
     Replace {
         /// Node to remove, e.g. n2
         old: NodeId,
-        /// Replacement node, registered with `atoll cluster join FILE --later`
+        /// Replacement node, started with `atolld run --join-ring false`
         #[arg(long = "with", value_name = "NEW")]
         new: NodeId,
         /// The old node is permanently lost; do not wait for it to hand off its data
@@ -176,7 +186,7 @@ majority of the voters must be reachable. The addresses of a testnet cannot be c
     Backup(backup::BackupArgs),
     /// Restore a bucket, a node, a cluster or a testnet from a backup
     Restore(restore::RestoreArgs),
-    /// Reissue credentials for restoring a cluster at new addresses
+    /// Issue the credentials of a new node, or of a cluster to restore at new addresses
     Credentials(credentials::CredentialsArgs),
     /// Recover from the permanent loss of the Raft quorum
     Recover(recover::RecoverArgs),
@@ -198,7 +208,7 @@ certificate.
 
 Give each node the DNS name or IP address, and the UDP port, at which the other nodes reach it.
 Unnamed nodes are named n1, n2, ... by position. The number of partitions cannot be changed later.
-Nodes can be added and removed (see `atoll cluster invite`, `join`, `leave` and `alter`).")]
+Nodes can be added and removed (see `atoll cluster credentials`, `leave` and `alter`).")]
 pub struct InitArgs {
     /// Cluster directory to create; must be empty or not exist
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
@@ -297,6 +307,22 @@ struct NodeArg {
     weight: u32,
 }
 
+impl NodeArg {
+    /// Converts the argument into a member, with defaults for a missing ID or datacenter.
+    fn into_member(self, id: NodeId, datacenter: Datacenter) -> Member {
+        Member {
+            id: self.id.unwrap_or(id),
+            incarnation: 0,
+            address: self.address,
+            client_address: None,
+            datacenter: self.datacenter.unwrap_or(datacenter),
+            zone: self.zone,
+            weight: self.weight,
+            state: MemberState::Active,
+        }
+    }
+}
+
 impl std::str::FromStr for NodeArg {
     type Err = String;
 
@@ -335,15 +361,12 @@ impl std::str::FromStr for NodeArg {
 impl ClusterSubcommand {
     /// Returns true if the command connects to a cluster, so that `--cluster` applies.
     pub fn connects(&self) -> bool {
-        if let ClusterSubcommand::Restore(args) = self {
-            return args.one_bucket.bucket.is_some();
+        match self {
+            ClusterSubcommand::Restore(args) => args.one_bucket.bucket.is_some(),
+            ClusterSubcommand::Credentials(args) => args.adds_node(),
+            ClusterSubcommand::Init(_) | ClusterSubcommand::Renew(_) => false,
+            _ => true,
         }
-        !matches!(
-            self,
-            ClusterSubcommand::Init(_)
-                | ClusterSubcommand::Renew(_)
-                | ClusterSubcommand::Credentials(_)
-        )
     }
 }
 
@@ -373,8 +396,9 @@ pub async fn run(
         ClusterSubcommand::Revoke(args) => {
             access::revoke(args, cluster, format).boxed_local().await
         }
-        ClusterSubcommand::Invite(args) => invite::run(args, cluster, format).boxed_local().await,
-        ClusterSubcommand::Join(args) => join::run(args, cluster, format).boxed_local().await,
+        ClusterSubcommand::Join { node, options } => {
+            options.apply(TopologyChange::Join { node }, cluster, format).boxed_local().await
+        }
         ClusterSubcommand::Leave(args) => {
             args.options.apply(args.topology_change(), cluster, format).boxed_local().await
         }
@@ -400,7 +424,9 @@ pub async fn run(
         }
         ClusterSubcommand::Backup(args) => backup::run(args, cluster, format).boxed_local().await,
         ClusterSubcommand::Restore(args) => restore::run(args, cluster, format).boxed_local().await,
-        ClusterSubcommand::Credentials(args) => credentials::run(args, format),
+        ClusterSubcommand::Credentials(args) => {
+            credentials::run(args, cluster, format).boxed_local().await
+        }
         ClusterSubcommand::Recover(args) => {
             recover::run(&args, cluster, format).boxed_local().await
         }
@@ -528,19 +554,8 @@ async fn client_cert(
 
 /// Converts the `--node` arguments into members. Unnamed nodes are numbered by position.
 fn members(nodes: Vec<NodeArg>) -> Vec<Member> {
-    (1..)
-        .zip(nodes)
-        .map(|(position, node)| Member {
-            id: node.id.unwrap_or(NodeId(position)),
-            incarnation: 0,
-            address: node.address,
-            client_address: None,
-            datacenter: node.datacenter.unwrap_or_default(),
-            zone: node.zone,
-            weight: node.weight,
-            state: MemberState::Active,
-        })
-        .collect()
+    let numbered = (1..).map(NodeId).zip(nodes);
+    numbered.map(|(id, node)| node.into_member(id, Datacenter::default())).collect()
 }
 
 /// Makes a path absolute, so that it can be used from any working directory.

@@ -11,10 +11,9 @@
 //! ```
 //!
 //! [`ClusterDir`] is a directory with all of these files for a multi-host cluster. It is created
-//! once and then used to issue and renew certificates. [`join`] defines the single file that a new
-//! node needs. [`credentials`] writes the individual files and is also used for testnets, which
-//! have their own layout. [`files`] writes files atomically and keeps secrets private.
-//! [`rotation`] replaces the authority.
+//! once and then used to issue and renew certificates. [`credentials`] writes the individual files
+//! and is also used for testnets, which have their own layout. [`files`] writes files atomically
+//! and keeps secrets private. [`rotation`] replaces the authority.
 //!
 //! This module never contacts a node. Nodes reload renewed certificates on their own; see
 //! [`atoll_transport::renewal`].
@@ -25,7 +24,6 @@ pub mod cluster;
 pub mod credentials;
 mod error;
 pub mod files;
-pub mod join;
 pub mod rotation;
 mod shared;
 pub mod state_dir;
@@ -35,5 +33,4 @@ pub use cluster::{ClusterDir, ClusterSpec, RenewedCertificate, ValidityDays};
 pub use credentials::WriteCredentialsError;
 pub use error::ClusterError;
 pub use files::FileError;
-pub use join::{ExternalCertificate, JoinFile, JoinFileError, NewNode};
 pub use shared::SharedSpec;

@@ -119,10 +119,6 @@ fn summary(status: &ClusterStatus) -> String {
     );
     lines.extend(view.voter_warning().map(|warning| warning.to_string()));
     lines.extend(status.removal_wait.iter().map(|it| format!("{it}, or run `atoll ring cancel`")));
-    let invited = status.invited();
-    if !invited.is_empty() {
-        lines.push(format!("invited, not registered: {}", invited.join(", ")));
-    }
     lines.extend(status.trust_lines());
     lines.extend(cancelled_change_warning(view));
     lines.join("\n")

@@ -249,6 +249,9 @@ struct NodeConfigFile {
     /// The share of the data with which the node joins, relative to the other nodes. Change it
     /// later with `atoll cluster alter`. Default: `1`.
     weight: Option<u32>,
+    /// Whether a new member takes its share of the data as soon as it has registered. With `false`,
+    /// it owns nothing until `atoll cluster join` or `atoll cluster replace`. Default: `true`.
+    join_ring: Option<bool>,
     /// The number of replicas of each key in each datacenter of a new cluster, or a count for each,
     /// such as `eu=3,us=2`. Default: 3, or all founders in a datacenter if they are fewer.
     replicas: Option<ReplicaCounts>,
@@ -257,8 +260,8 @@ struct NodeConfigFile {
     partitions: Option<u32>,
     /// The data directory.
     data: Option<PathBuf>,
-    /// The JSON file with the initial cluster view, from `atoll cluster init --node` or
-    /// `atoll cluster join`. A host that has one neither founds nor joins a cluster by itself.
+    /// The JSON file with the initial cluster view, from `atoll cluster init --node`. A host that
+    /// has one neither founds nor joins a cluster by itself.
     view: Option<PathBuf>,
     /// The directory that contains the files of `secret`, `ca`, `certificate` and `key` under their
     /// default names. It may be read-only. Its node.toml, if any, is the default of `--config`.

@@ -34,6 +34,8 @@ pub mod raft;
 pub mod seeded;
 pub(crate) mod startup;
 
+pub use bootstrap::registration_request;
+
 /// One node's interface to the log of membership changes. A real cluster uses a Raft group. The
 /// simulator uses a seeded fake that injects the loss of leaders and majorities.
 pub trait MembershipLog: Send + Sync {
@@ -242,8 +244,7 @@ const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// Returns true if a node may send this command and it concerns the calling node.
 fn is_about_caller(caller: &Caller, command: &MembershipCommand) -> bool {
     let subject = match command {
-        MembershipCommand::Register { node, .. }
-        | MembershipCommand::Incarnation { node, .. }
+        MembershipCommand::Incarnation { node, .. }
         | MembershipCommand::Announce { node, .. }
         | MembershipCommand::Change { change: TopologyChange::Join { node }, .. } => *node,
         _ => return false,

@@ -116,8 +116,8 @@ pub enum NodeRunError {
     /// The node was removed from the ring.
     #[error(
         "{node} was removed from the ring in epoch {epoch} and cannot rejoin under this ID. Its \
-         data is on the other nodes. To reuse this host, join as a new node with an empty \
-         directory: with --join, or with atoll cluster invite, then atoll cluster join"
+         data is on the other nodes. To reuse this host, start it as a new node with an \
+         empty directory and --join"
     )]
     Removed {
         /// The node.
@@ -298,7 +298,7 @@ async fn serve(
     let addressing = tokio::spawn(Scope::Background.wrap(maintenance));
     let mut bootstrapping = tokio::task::JoinSet::new();
     if config.view.is_none() {
-        let task = bootstrap::member::run(node.clone(), quic.clone(), config.data.clone());
+        let task = bootstrap::member::run(node.clone(), quic.clone(), config.clone());
         bootstrapping.spawn(Scope::Background.wrap(task));
     }
     let mut superseded = None;

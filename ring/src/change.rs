@@ -4,8 +4,8 @@
 //! result depends only on the initial view and the entries, so all nodes compute the same views.
 //!
 //! ```text
-//!   a member   invited ─▶ Joining ─▶ Active ─▶ Leaving ─▶ removed (final)
-//!                                       └────▶ Dead ─────▶ removed (final)
+//!   a member   Joining ─▶ Active ─▶ Leaving ─▶ removed (final)
+//!                            └────▶ Dead ─────▶ removed (final)
 //!   a partition   old owners ─▶ wanted ─▶ joint ─▶ new owners
 //!                      ◀──────── cancel ───┘
 //! ```
@@ -13,16 +13,13 @@
 //! A topology change lists all its moves at once ([`MembershipCommand::Change`]). They are
 //! scheduled (`wanted`) until they begin. See [`PartitionMove`] for the stages of a partition.
 
-use std::collections::BTreeMap;
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use serde::{Deserialize, Serialize};
 
-use crate::placement::MEMBERS_MAX;
-use crate::{Address, document::REMOVED_MAX};
 use crate::{
-    Datacenter, Epoch, Invitation, Member, MemberState, NodeId, Partition, PartitionMove,
-    Preference, Rejected, RemovedMember, View, copies, targets,
+    Address, Datacenter, Epoch, Member, MemberState, NodeId, Partition, PartitionMove, Preference,
+    Rejected, RemovedMember, View, copies, document::REMOVED_MAX, placement::MEMBERS_MAX, targets,
 };
 
 mod datacenters;
@@ -35,8 +32,8 @@ pub use topology::{ReplicaCounts, TopologyChange};
 pub struct MembershipEntry {
     /// The epoch of the resulting view: one more than that of the view it is applied to.
     pub epoch: Epoch,
-    /// The proposal time in milliseconds since the Unix epoch, by the proposer's clock. Used for
-    /// display and to expire invitations.
+    /// The proposal time in milliseconds since the Unix epoch, by the proposer's clock. Used only
+    /// for display.
     pub at_ms: u64,
     /// The command to apply.
     pub command: MembershipCommand,
@@ -45,21 +42,9 @@ pub struct MembershipEntry {
 /// A command of the membership state machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MembershipCommand {
-    /// Allows one node to register under this ID until the invitation expires. The ID is not reused
-    /// after expiry, because the join file contains a certificate for it.
-    Invite {
-        /// A random value chosen by the inviter and presented by the joining node.
-        invitation: [u8; 16],
-        /// The ID reserved for the node.
-        node: NodeId,
-        /// The expiry time in milliseconds since the Unix epoch.
-        expires_ms: u64,
-    },
-    /// Adds an invited node as a member that owns no partitions yet.
+    /// Adds a node as a member that owns no partitions yet.
     Register {
-        /// The invitation, which this command consumes.
-        invitation: [u8; 16],
-        /// The ID reserved by the invitation.
+        /// The ID of the node, which must never have been used.
         node: NodeId,
         /// The address at which peers reach the node.
         address: Address,
@@ -138,15 +123,13 @@ pub enum MembershipCommand {
 }
 
 impl fmt::Display for MembershipCommand {
-    /// Describes the command, omitting the invitation secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = |count: usize, singular: &str, plural: &str| match count {
             1 => format!("1 partition {singular}"),
             _ => format!("{count} partitions {plural}"),
         };
         match self {
-            MembershipCommand::Invite { node, .. } => write!(f, "{node} invited"),
-            MembershipCommand::Register { node, address, datacenter, zone, weight, .. } => {
+            MembershipCommand::Register { node, address, datacenter, zone, weight } => {
                 write!(f, "{node} registered at {address}, ")?;
                 if *datacenter != Datacenter::default() {
                     write!(f, "datacenter {datacenter}, ")?;
@@ -183,9 +166,6 @@ impl fmt::Display for MembershipCommand {
     }
 }
 
-/// The maximum number of open invitations.
-pub const INVITATIONS_MAX: usize = 64;
-
 /// The maximum number of Raft voters.
 pub const VOTERS_MAX: usize = 5;
 
@@ -206,7 +186,7 @@ impl View {
 
     /// Applies a log entry to this view. On error the view may be partially modified.
     pub(crate) fn advance(&mut self, entry: &MembershipEntry) -> Result<(), Rejected> {
-        let MembershipEntry { epoch, at_ms, command } = entry;
+        let MembershipEntry { epoch, command, .. } = entry;
         let base = self.epoch;
         if epoch.0.checked_sub(1) != Some(base.0) {
             let planned_for = Epoch(epoch.0.saturating_sub(1));
@@ -214,11 +194,7 @@ impl View {
         }
         self.epoch = *epoch;
         match command {
-            MembershipCommand::Invite { invitation, node, expires_ms } => {
-                self.invite(*invitation, *node, *at_ms, *expires_ms)?;
-            }
-            MembershipCommand::Register { invitation, node, address, datacenter, zone, weight } => {
-                self.consume_invitation(*invitation, *node, *at_ms)?;
+            MembershipCommand::Register { node, address, datacenter, zone, weight } => {
                 self.register(*node, address, *datacenter, zone, *weight)?;
             }
             MembershipCommand::Change { base: planned_for, change, moves } => {
@@ -276,55 +252,18 @@ impl View {
         index.map(|index| &mut self.members[index]).map_err(|_| Rejected::NoMember { node })
     }
 
-    fn invite(
-        &mut self,
-        invitation: [u8; 16],
-        node: NodeId,
-        at_ms: u64,
-        expires_ms: u64,
-    ) -> Result<(), Rejected> {
-        // A registration needs an invitation for its ID, so this check also covers members.
-        if node.is_reserved() {
-            return Err(Rejected::IdReserved { node });
-        }
-        let epoch = self.epoch;
-        for expired in self.invitations.extract_if(.., |pending| pending.expires_ms < at_ms) {
-            self.removed.push(RemovedMember { id: expired.node, incarnation: 0, epoch });
-        }
-        let is_invited = self.invitations.iter().any(|pending| pending.node == node);
-        if is_invited || self.is_id_used(node) {
-            return Err(Rejected::IdTaken { node });
-        }
-        if self.invitations.len() >= INVITATIONS_MAX {
-            return Err(Rejected::TooManyInvitations);
-        }
-        let ids = self.removed.len() + self.members.len() + self.invitations.len();
-        if self.members.len() >= MEMBERS_MAX || ids >= REMOVED_MAX {
-            return Err(Rejected::TooManyMembers);
-        }
-        self.invitations.push(Invitation { id: invitation, node, expires_ms });
-        Ok(())
+    /// Returns true if the ID belongs or belonged to a member. IDs are never reused.
+    #[must_use]
+    pub fn is_id_used(&self, node: NodeId) -> bool {
+        self.member(node).is_some() || self.removal_epoch(node).is_some()
     }
 
-    fn is_id_used(&self, node: NodeId) -> bool {
-        self.member(node).is_some()
-            || self.removed.iter().any(|removed_node| removed_node.id == node)
-    }
-
-    /// Removes an invitation, and fails if it is unknown or has expired.
-    fn consume_invitation(
-        &mut self,
-        invitation: [u8; 16],
-        node: NodeId,
-        at_ms: u64,
-    ) -> Result<(), Rejected> {
-        let is_match = |pending: &Invitation| pending.id == invitation && pending.node == node;
-        let index = self.invitations.iter().position(is_match).ok_or(Rejected::NoInvitation)?;
-        let Invitation { expires_ms, .. } = self.invitations.remove(index);
-        if expires_ms < at_ms {
-            return Err(Rejected::InvitationExpired { ago_s: (at_ms - expires_ms) / 1000 });
-        }
-        Ok(())
+    /// Returns the ID after the highest one that was ever used, unless that is reserved.
+    #[must_use]
+    pub fn next_id(&self) -> Option<NodeId> {
+        let members = self.members.iter().map(|member| member.id);
+        let highest = members.chain(self.removed.iter().map(|node| node.id)).max()?;
+        (highest < NodeId::MAX).then(|| NodeId(highest.0 + 1))
     }
 
     fn register(
@@ -335,13 +274,17 @@ impl View {
         zone: &str,
         weight: u32,
     ) -> Result<(), Rejected> {
+        if id.is_reserved() {
+            return Err(Rejected::IdReserved { node: id });
+        }
         if self.is_id_used(id) {
             return Err(Rejected::IdTaken { node: id });
         }
         if weight == 0 {
             return Err(Rejected::WeightZero { node: id });
         }
-        if self.members.len() >= MEMBERS_MAX {
+        let ids = self.removed.len() + self.members.len();
+        if self.members.len() >= MEMBERS_MAX || ids >= REMOVED_MAX {
             return Err(Rejected::TooManyMembers);
         }
         check_zone(zone)?;
@@ -365,7 +308,7 @@ impl View {
     ) -> Result<(), Rejected> {
         let member = self.member_mut(node)?;
         if member.state == MemberState::Dead {
-            let advice = "it can only rejoin as a new node (`atoll cluster invite`)".into();
+            let advice = "it can only rejoin as a new node (`atolld run --join`)".into();
             return Err(Rejected::WrongState { node, state: member.state, advice });
         }
         (member.address, member.client_address) = (address.clone(), client_address.cloned());
@@ -653,7 +596,7 @@ impl View {
     fn start_incarnation(&mut self, node: NodeId, requested: u32) -> Result<(), Rejected> {
         let member = self.member_mut(node)?;
         if member.state == MemberState::Dead {
-            let advice = "it can only rejoin as a new node (`atoll cluster invite`)".into();
+            let advice = "it can only rejoin as a new node (`atolld run --join`)".into();
             return Err(Rejected::WrongState { node, state: member.state, advice });
         }
         let current = member.incarnation;

@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::change::{INVITATIONS_MAX, VOTERS_MAX};
-use crate::placement::{MEMBERS_MAX, PlacementError, REPLICAS_MAX};
-use crate::token::PARTITIONS_MAX;
-use crate::view::Presence;
 use crate::{
-    ClusterId, DATACENTERS_MAX, Datacenter, DatacenterEntry, Epoch, Invitation, Member,
-    MemberState, NodeId, Partition, PartitionMove, Partitions, Preference, RemovedMember, View,
-    bounded,
+    ClusterId, DATACENTERS_MAX, Datacenter, DatacenterEntry, Epoch, Member, MemberState, NodeId,
+    Partition, PartitionMove, Partitions, Preference, RemovedMember, View, bounded,
+    change::VOTERS_MAX,
+    placement::{MEMBERS_MAX, PlacementError, REPLICAS_MAX},
+    token::PARTITIONS_MAX,
+    view::Presence,
 };
 
 /// The reason why a view is invalid. From [`View::create`], it indicates invalid operator input.
@@ -134,7 +133,7 @@ pub enum ViewError {
         /// The partition.
         partition: Partition,
     },
-    /// An ID occurs more than once among the members, removed members and invitations.
+    /// An ID occurs more than once among the members and removed members.
     #[error("node ID {id} is assigned twice")]
     IdTwice {
         /// The duplicate ID.
@@ -172,8 +171,6 @@ pub(crate) struct ViewDocument {
     pub(crate) members: Vec<Member>,
     #[serde(deserialize_with = "bounded::list::<_, _, REMOVED_MAX>")]
     pub(crate) removed: Vec<RemovedMember>,
-    #[serde(deserialize_with = "bounded::list::<_, _, INVITATIONS_MAX>")]
-    pub(crate) invitations: Vec<Invitation>,
     #[serde(deserialize_with = "bounded::list::<_, _, VOTERS_MAX>")]
     pub(crate) voters: Vec<NodeId>,
     #[serde(deserialize_with = "bounded::table::<_, ENTRIES_MAX>")]
@@ -204,7 +201,6 @@ impl TryFrom<ViewDocument> for View {
             bucket_n,
             members,
             removed,
-            invitations,
             voters,
             owners,
             last_changed,
@@ -221,7 +217,6 @@ impl TryFrom<ViewDocument> for View {
             bucket_n,
             members,
             removed,
-            invitations,
             voters,
             owners,
             last_changed,
@@ -247,7 +242,6 @@ impl View {
             bucket_n: self.bucket_n,
             members: self.members.clone(),
             removed: self.removed.clone(),
-            invitations: self.invitations.clone(),
             voters: self.voters.clone(),
             owners: self.owners.clone(),
             last_changed: self.last_changed.clone(),
@@ -310,8 +304,7 @@ impl View {
     fn check_ids(&self) -> Result<(), ViewError> {
         let members = self.members.iter().map(|member| member.id);
         let removed = self.removed.iter().map(|removed_node| removed_node.id);
-        let invited = self.invitations.iter().map(|pending| pending.node);
-        let mut ids: Vec<NodeId> = members.chain(removed).chain(invited).collect();
+        let mut ids: Vec<NodeId> = members.chain(removed).collect();
         ids.sort_unstable();
         if let Some(&id) = ids.last().filter(|id| id.is_reserved()) {
             return Err(ViewError::IdReserved { id });

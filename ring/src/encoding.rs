@@ -6,14 +6,18 @@
 //!
 //! Decoding has the same length limits and validation as the JSON form.
 
-use serde::de::{Deserialize, Deserializer, Error as _, Visitor};
-use serde::{Serialize, Serializer};
+use serde::{
+    Serialize, Serializer,
+    de::{Deserialize, Deserializer, Error as _, Visitor},
+};
 
-use crate::View;
-use crate::document::{ViewDocument, ViewError};
+use crate::{
+    View,
+    document::{ViewDocument, ViewError},
+};
 
 /// The first byte of an encoded view.
-const FORMAT: u8 = 3;
+const FORMAT: u8 = 4;
 
 impl View {
     /// Returns the canonical binary form of the view.

@@ -40,8 +40,7 @@ mod voters;
 pub use address::{Address, AddressError};
 pub use bounded::list as bounded_list;
 pub use change::{
-    INVITATIONS_MAX, MembershipCommand, MembershipEntry, ReplicaCounts, TopologyChange, VOTERS_MAX,
-    ZONE_BYTES_MAX,
+    MembershipCommand, MembershipEntry, ReplicaCounts, TopologyChange, VOTERS_MAX, ZONE_BYTES_MAX,
 };
 pub use datacenter::{
     DATACENTER_BYTES_MAX, DATACENTERS_MAX, Datacenter, DatacenterEntry, DatacenterError,
@@ -67,5 +66,5 @@ pub use tolerance::{
     Consistency, EventualReason, LossTolerance, Tolerance, clause_time, quorum_time,
 };
 pub use update::{ViewUpdate, ViewUpdateError};
-pub use view::{Invitation, PartitionMove, RemovedMember, View};
+pub use view::{PartitionMove, RemovedMember, View};
 pub use voters::voters;

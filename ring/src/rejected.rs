@@ -2,10 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::change::{INVITATIONS_MAX, ZONE_BYTES_MAX};
-use crate::placement::{MEMBERS_MAX, REPLICAS_MAX};
-use crate::{Address, document::REMOVED_MAX};
-use crate::{DATACENTERS_MAX, Datacenter, Epoch, MemberState, NodeId, Partition, Replicas};
+use crate::{
+    Address, DATACENTERS_MAX, Datacenter, Epoch, MemberState, NodeId, Partition, Replicas,
+    change::ZONE_BYTES_MAX,
+    document::REMOVED_MAX,
+    placement::{MEMBERS_MAX, REPLICAS_MAX},
+};
 
 /// The reason why a membership command was rejected. The view is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -37,10 +39,7 @@ pub enum Rejected {
         node: NodeId,
     },
     /// The ID is or was assigned to another node.
-    #[error(
-        "node ID {node} has already been assigned and cannot be reused: get a new one with `atoll \
-         cluster invite`"
-    )]
+    #[error("node ID {node} has already been assigned and cannot be reused: choose a new one")]
     IdTaken {
         /// The ID.
         node: NodeId,
@@ -48,7 +47,7 @@ pub enum Rejected {
     /// The member has been removed.
     #[error(
         "{node} was removed in epoch {epoch} and cannot rejoin under this ID: join as a new node \
-         (`atoll cluster invite`)"
+         (`atolld run --join`)"
     )]
     WasRemoved {
         /// The removed node.
@@ -56,30 +55,12 @@ pub enum Rejected {
         /// The epoch of its removal.
         epoch: Epoch,
     },
-    /// The invitation is unknown.
-    #[error(
-        "this join file was already used, has expired, or belongs to another cluster: create a new \
-         one with `atoll cluster invite`"
-    )]
-    NoInvitation,
-    /// The invitation has expired.
-    #[error("this join file expired {ago_s} s ago: create a new one with `atoll cluster invite`")]
-    InvitationExpired {
-        /// The number of seconds since it expired.
-        ago_s: u64,
-    },
     /// The limit on current members or on IDs ever assigned has been reached.
     #[error(
         "cannot add a member: a cluster is limited to {MEMBERS_MAX} members at a time and \
          {REMOVED_MAX} node IDs in total"
     )]
     TooManyMembers,
-    /// Too many invitations.
-    #[error(
-        "the limit of {INVITATIONS_MAX} unused join files has been reached: use one or wait until \
-         one expires"
-    )]
-    TooManyInvitations,
     /// Another member already uses the address.
     #[error("address {address} is already used by {node}: choose another address")]
     AddressTaken {
@@ -99,8 +80,8 @@ pub enum Rejected {
     },
     /// The change would leave fewer nodes than replicas.
     #[error(
-        "{left} nodes would be left for {replicas} replicas: add a node first (`atoll cluster \
-         invite`), or replace this one (`atoll cluster replace`)"
+        "{left} nodes would be left for {replicas} replicas: add a node first (`atolld run \
+         --join`), or replace this one (`atoll cluster replace`)"
     )]
     TooFewLeft {
         /// The number of nodes that would remain.
@@ -219,7 +200,7 @@ pub enum Rejected {
     /// A datacenter has fewer active nodes than the requested replicas.
     #[error(
         "cannot use {replicas} replicas in datacenter {name}, which has {active} active nodes: \
-         add nodes first (`atoll cluster join`)"
+         add nodes first (`atolld run --join`)"
     )]
     DatacenterTooSmall {
         /// The datacenter.

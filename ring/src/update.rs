@@ -90,8 +90,7 @@ impl MembershipEntry {
             MembershipCommand::Change { moves, .. } => moves.len(),
             MembershipCommand::Begin { partitions } => partitions.len(),
             MembershipCommand::Finish { partitions } => partitions.len(),
-            MembershipCommand::Invite { .. }
-            | MembershipCommand::Register { .. }
+            MembershipCommand::Register { .. }
             | MembershipCommand::Cancel
             | MembershipCommand::Retire { .. }
             | MembershipCommand::Incarnation { .. }

@@ -9,13 +9,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::document::ViewError;
-use crate::placement::{MEMBERS_MAX, PlacementError, PlacementWarning};
-use crate::voters;
-use crate::{Address, bounded};
 use crate::{
-    ClusterId, DATACENTERS_MAX, DatacenterEntry, DatacenterId, Epoch, Member, MemberState, NodeId,
-    Partition, PartitionOwners, Partitions, Preference, Replicas, Token,
+    Address, ClusterId, DATACENTERS_MAX, DatacenterEntry, DatacenterId, Epoch, Member, MemberState,
+    NodeId, Partition, PartitionOwners, Partitions, Preference, Replicas, Token, bounded,
+    document::ViewError,
+    placement::{MEMBERS_MAX, PlacementError, PlacementWarning},
+    voters,
 };
 
 mod datacenters;
@@ -34,7 +33,6 @@ pub struct View {
     /// Sorted by ID.
     pub(crate) members: Vec<Member>,
     pub(crate) removed: Vec<RemovedMember>,
-    pub(crate) invitations: Vec<Invitation>,
     pub(crate) voters: Vec<NodeId>,
     /// The ordered owners of each partition.
     pub(crate) owners: Vec<Vec<NodeId>>,
@@ -102,7 +100,6 @@ impl View {
             preference: Preference::new(partitions, members.iter().map(|member| member.id)),
             members,
             removed: Vec::new(),
-            invitations: Vec::new(),
             last_changed: vec![epoch; partitions.count() as usize],
             owners: Vec::new(),
             moves: BTreeMap::new(),
@@ -172,12 +169,6 @@ impl View {
             .iter()
             .find(|removed_node| removed_node.id == id)
             .map(|removed_node| removed_node.epoch)
-    }
-
-    /// Returns the open invitations.
-    #[must_use]
-    pub fn invitations(&self) -> &[Invitation] {
-        &self.invitations
     }
 
     /// Returns the voters of the membership log in ascending order.
@@ -291,17 +282,6 @@ pub struct RemovedMember {
     pub incarnation: u32,
     /// The epoch of its removal.
     pub epoch: Epoch,
-}
-
-/// Permission for one node to register.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Invitation {
-    /// The random value that the joining node presents.
-    pub id: [u8; 16],
-    /// The ID reserved for the node.
-    pub node: NodeId,
-    /// The expiry time in milliseconds since the Unix epoch.
-    pub expires_ms: u64,
 }
 
 /// An active move: the `joint` stage of `old → joint → new`, with two owner sets.

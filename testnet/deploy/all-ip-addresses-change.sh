@@ -8,11 +8,8 @@ for i in 1 2 3 4; do host "h$i" "10.0.0.$i"; done
 init 10.0.0.{1,2,3}:7400
 for i in 1 2 3; do start "$i" --first-start; done
 expect_cluster first
-within 20 on client atoll cluster invite c --out n4.join || fail "invite: $(cat out)"
-on h4 atoll cluster join n4.join --listen 10.0.0.4:7400 --dir n4 --later >out 2>&1 ||
-    fail "register: $(cat out)"
-rm -r c/n4 && mv n4 c/
-start 4 --first-start
+within 20 on client atoll cluster credentials c --add 10.0.0.4:7400 || fail "add: $(cat out)"
+start 4 --join-ring false
 within 40 ask cluster join n4 --yes --wait || fail "join: $(cat out)"
 
 stop 1 2 3 4

@@ -1,7 +1,7 @@
 #!/bin/bash
 # A cluster runs without any CA key. Its certificates are chains from another CA, with keys in all
 # three formats, mounted as Kubernetes and Compose mount them. One node signs its own certificate
-# with an external node issuer, and one joins by invitation.
+# with an external node issuer, and one joins later with its own certificate.
 . "$(dirname "$0")/lib.sh"
 . "$REPOSITORY/testnet/deploy/openssl.sh"
 for i in 1 2 3; do host "h$i" "10.0.0.$i"; done
@@ -37,17 +37,16 @@ mount_secret() {
 }
 mount_secret v1
 ln -s ..data/tls.pem ..data/tls.key secret/
-on h1 atoll cluster invite c --external --node n3 --out n3.join >invite.log 2>&1 ||
-    fail "cannot invite"
-join=(on h3 atoll cluster join n3.join --listen 10.0.0.3:7400 --dir n3 --later)
-"${join[@]}" --certificate c/n1/node.pem --key c/n1/node.key >join.log 2>&1
-grep -q n3.node.atoll join.log || fail "the certificate of another node was accepted"
-"${join[@]}" --certificate secret/tls.pem --key secret/tls.key >join.log 2>&1 || fail "cannot join"
-node h3 n3 --first-start
+join=(atolld run --join 10.0.0.1:7400 --listen 10.0.0.3:7400 --data n3 --ca root.pem
+    --secret c/cluster.secret)
+on h3 timeout 20 "${join[@]}" --node n3 --certificate c/n1/node.pem --key c/n1/node.key >join.log 2>&1
+grep -q 'node.pem.*n3' join.log || fail "the certificate of another node was accepted"
+spawn h3 n3.log "${join[@]}" --certificate secret/tls.pem --key secret/tls.key
+within 30 grep "joined the ring" n3.log || fail "n3 does not join"
 within 30 on h1 atoll status || fail "n3 is not healthy: $(cat out)"
 
 mount_secret v2
 rm -r secret/v1
 within 20 grep "certificate renewed" n3.log || fail "n3 does not reload the swapped secret"
 within 20 on h1 atoll get a --via n3 || fail "n3 does not serve: $(cat out)"
-pass "chains, three key formats, an external issuer, an invitation and a swapped secret"
+pass "chains, three key formats, an external issuer, a new node and a swapped secret"

@@ -49,7 +49,7 @@ check_commands
 use 10.0.0.4:7402 10.0.0.1-10.0.0.3
 check_commands
 check cluster backup backup
-check cluster invite c --out n4.join
+check cluster credentials c --add 10.0.0.5:7400
 
 use 10.0.0.4:7400 10.0.0.1-10.0.0.3
 start_load

@@ -3,7 +3,7 @@
 //! The context token secret, the initial view and the CA are created once, so copies of a node's
 //! directory or of a profile remain valid. Certificates, configurations and the profile are
 //! rewritten at each `up`, so they do not expire in a long-lived testnet. A node that was added
-//! later starts from the view that first included it, which is stored in its own directory.
+//! later has no initial view and registers through the others.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use atoll_cli::pki::{
     credentials::{self, CA, CA_KEY, CLUSTER_SECRET, NodeCredentials, VIEW},
     files,
 };
-use atoll_ring::{View, ViewError};
+use atoll_ring::ViewError;
 use atoll_transport::{Authority, AuthorityError, IssuedCertificate, issued::REGISTER};
 use atoll_wire::Role;
 
@@ -85,17 +85,29 @@ pub(crate) fn can_sign(testnet: &Testnet) -> bool {
     testnet.dir().join(CA_KEY).is_file()
 }
 
-/// Writes the credentials of a node that was added after `up`, and the view that includes it.
+/// Writes the credentials of a node that was added after `up`.
 pub(crate) fn issue_added(
     testnet: &Testnet,
     node: &TestnetNode,
-    view: &View,
 ) -> Result<(), TestnetCredentialsError> {
     let dir = testnet.dir();
-    let authority = Authority::open(&dir.join(CA), &dir.join(CA_KEY))?;
-    files::create_private_dir(node.dir())?;
-    credentials::write_view(node.dir(), view)?;
-    issue_node(testnet, node, &authority)
+    issue_node(testnet, node, &Authority::open(&dir.join(CA), &dir.join(CA_KEY))?)
+}
+
+/// Returns the settings with which a node finds its cluster.
+fn membership_settings(testnet: &Testnet, node: &TestnetNode) -> String {
+    let changes = testnet.membership_changes();
+    if !changes.was_added(node.id) {
+        return credentials::view_setting("../");
+    }
+    if node.dir().join(VIEW).exists() {
+        return credentials::view_setting(""); // The testnet was restored from a backup.
+    }
+    let (own, others): (Vec<_>, Vec<_>) =
+        changes.all_members(testnet.spec()).into_iter().partition(|member| member.id == node.id);
+    let others = others.into_iter().filter(|member| !changes.gone.contains(&member.id));
+    // `atoll testnet add` commits the plan, so that it can show it.
+    credentials::join_settings(&own[0], others.map(|member| member.address)) + "\njoin_ring = false"
 }
 
 fn issue_node(
@@ -108,7 +120,7 @@ fn issue_node(
         node: node.id,
         address: &node.address.into(),
         shared_dir: "../",
-        view_dir: if testnet.membership_changes().was_added(node.id) { "" } else { "../" },
+        membership: &membership_settings(testnet, node),
         written_by: "`atoll testnet up`, which overwrites it",
     };
     Ok(credentials.write(node.dir(), authority, VALIDITY)?)
@@ -136,7 +148,7 @@ mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _};
 
     use atoll_client::Profile;
-    use atoll_ring::ClusterId;
+    use atoll_ring::{ClusterId, View};
     use data_encoding::HEXLOWER;
 
     use super::*;

@@ -7,11 +7,10 @@
 //! The ring can also change through `atoll cluster leave`, which is unaware of testnets.
 //! `sync_removed_nodes` detects such changes.
 
-use std::{collections::BTreeSet, net::Ipv4Addr, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use atoll_client::{Client, ProposeError, View};
-use atoll_ring::{Address, Datacenter, MemberState, MembershipCommand, NodeId};
-use tokio::time::Instant;
+use atoll_client::{Client, View};
+use atoll_ring::{Datacenter, Member, MemberState, NodeId};
 
 use crate::{
     NODES_MAX, NoPorts,
@@ -28,16 +27,12 @@ use crate::{
     up::{UpError, ports_of_other_testnets},
 };
 
-/// An error from adding a node. Nothing was changed unless the error states that the node is
-/// registered.
+/// An error from adding a node. Nothing was changed, except with [`AddError::Start`].
 #[derive(Debug, thiserror::Error)]
 pub enum AddError {
     /// The testnet cannot be opened or locked.
     #[error(transparent)]
     Open(#[from] TestnetOpenError),
-    /// The cluster rejected the registration.
-    #[error("{0}")]
-    Propose(#[from] ProposeError),
     /// The private key of the testnet's certificate authority is missing.
     #[error("cannot sign a certificate for the new node: the testnet's CA key is missing")]
     NoAuthority,
@@ -56,14 +51,8 @@ pub enum AddError {
     /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
-    /// No member returned a view that includes the registration.
-    #[error("{node} was registered, but does not appear in any member's view yet")]
-    NotVisible {
-        /// The node.
-        node: NodeId,
-    },
-    /// The node is registered, but its process did not become ready.
-    #[error("{node} was registered but did not start: {source}")]
+    /// The node's process did not become ready. It may have registered.
+    #[error("{node} did not start: {source}")]
     Start {
         /// The node.
         node: NodeId,
@@ -81,8 +70,8 @@ pub struct NodeLocation {
     pub zone: Option<String>,
 }
 
-/// Registers a new node, writes its credentials, starts it and waits until it is ready. The node
-/// owns no partitions yet. Resumes an earlier `add` that was interrupted after the registration.
+/// Writes the credentials of a new node, starts it and waits until it has registered and is ready.
+/// The node owns no partitions yet. Resumes an earlier `add` that was interrupted.
 ///
 /// # Errors
 /// See [`AddError`].
@@ -102,7 +91,7 @@ pub async fn add(
     }
     let view = client.refresh(REFRESH_TIMEOUT).await;
     let interrupted_add = testnet.membership_changes().adding.clone();
-    let resumed = interrupted_add.filter(|added| is_registered(&view, added, &location));
+    let resumed = interrupted_add.filter(|added| can_resume(&view, added, &location));
     let (added, _reservation) = match resumed {
         Some(added) => (added, None),
         None => {
@@ -112,35 +101,25 @@ pub async fn add(
         }
     };
     let node = added.node;
-    let view = match is_registered(&view, &added, &NodeLocation::default()) {
-        true => view,
-        false => register(client, &added).await?,
-    };
     testnet.record_added(added)?;
     let new = testnet.select(&[node])?.remove(0);
-    credentials::issue_added(testnet, &new, &view)?;
+    credentials::issue_added(testnet, &new)?;
     credentials::write_seeds(testnet)?;
-    on_event(TestnetEvent::Registered { node, address: new.address, zone: new.zone.clone() });
     start::start(testnet, launcher, vec![new.clone()], interrupted, on_event)
         .await
         .map_err(|source| AddError::Start { node, source: Box::new(source) })?;
+    on_event(TestnetEvent::Registered { node, address: new.address, zone: new.zone.clone() });
     testnet.end_adding()?;
     Ok(new)
 }
 
-/// Returns true if the node is registered but has not joined, as after an interrupted `add`. The
-/// given parts of `location` must match.
-fn is_registered(view: &View, added: &AddedNode, location: &NodeLocation) -> bool {
-    view.member(added.node).is_some_and(|member| {
-        member.state == MemberState::Joining
-            && member.address == address(added)
-            && location.datacenter.is_none_or(|datacenter| datacenter == member.datacenter)
-            && location.zone.as_ref().is_none_or(|zone| *zone == member.zone)
-    })
-}
-
-fn address(added: &AddedNode) -> Address {
-    (Ipv4Addr::LOCALHOST, added.port).into()
+/// Returns true if the node has not joined the ring, as after an interrupted `add`. The given parts
+/// of `location` must match.
+fn can_resume(view: &View, added: &AddedNode, location: &NodeLocation) -> bool {
+    let is_joining = |member: &Member| member.state == MemberState::Joining;
+    (!view.is_id_used(added.node) || view.member(added.node).is_some_and(is_joining))
+        && location.datacenter.is_none_or(|datacenter| datacenter == added.datacenter)
+        && location.zone.as_ref().is_none_or(|zone| *zone == added.zone)
 }
 
 /// Stops a node that has left the ring and removes it from the testnet. Keeps its directory.
@@ -218,12 +197,8 @@ fn allocate_node(
     view: &View,
     location: NodeLocation,
 ) -> Result<(AddedNode, PortReservation), AddError> {
-    let members = view.members().iter().map(|member| member.id);
-    let removed = view.removed().iter().map(|gone| gone.id);
-    let invited = view.invitations().iter().map(|invitation| invitation.node);
-    let testnet_nodes = testnet.all_nodes().into_iter().map(|node| node.id);
-    let highest = members.chain(removed).chain(invited).chain(testnet_nodes).max();
-    let node = NodeId(highest.map_or(0, |node| node.0) + 1);
+    let after_own = testnet.all_nodes().into_iter().map(|node| NodeId(node.id.0 + 1));
+    let node = after_own.chain(view.next_id()).max().expect("a testnet has nodes");
     if node.0 > NODES_MAX {
         return Err(AddError::TooMany);
     }
@@ -261,41 +236,7 @@ fn emptiest_zone(view: &View, datacenter: Datacenter) -> String {
     zones.into_iter().min().map_or_else(|| "z1".into(), |(_, zone)| zone.to_owned())
 }
 
-/// Invites the node and immediately registers it, which an operator may do on its behalf.
-async fn register(client: &Arc<Client>, added: &AddedNode) -> Result<Arc<View>, AddError> {
-    let AddedNode { node, datacenter, zone, .. } = added.clone();
-    let invitation = rand::random();
-    let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let expires = now.unwrap_or_default() + INVITATION_TTL;
-    let expires_ms = u64::try_from(expires.as_millis()).unwrap_or(u64::MAX);
-    client
-        .propose(&MembershipCommand::Invite { invitation, node, expires_ms }, PROPOSE_TIMEOUT)
-        .await?;
-    let address = address(added);
-    let register =
-        MembershipCommand::Register { invitation, node, address, datacenter, zone, weight: 1 };
-    let epoch = client.propose(&register, PROPOSE_TIMEOUT).await?;
-    let deadline = Instant::now() + VIEW_TIMEOUT;
-    loop {
-        let latest = client.wait_for_epoch(epoch, VIEW_TIMEOUT).await;
-        if let Some(view) = latest.filter(|view| view.member(node).is_some()) {
-            return Ok(view);
-        }
-        if Instant::now() >= deadline {
-            return Err(AddError::NotVisible { node });
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
-
 /// Time allowed for a removed node to learn of its removal and exit.
 const SELF_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The invitation is used immediately, so it can be short-lived.
-const INVITATION_TTL: Duration = Duration::from_secs(60);
-
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(12);
-
-const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);

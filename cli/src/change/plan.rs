@@ -239,16 +239,11 @@ mod tests {
         let partitions = Partitions::new(64).unwrap();
         let (view, _) = View::create(ClusterId([7; 16]), partitions, 3, members).unwrap();
         let entry_at = |epoch, command| MembershipEntry { epoch: Epoch(epoch), at_ms: 0, command };
-        let invitation = [1; 16];
         let node = NodeId(4);
-        let view = view
-            .apply(&entry_at(2, MembershipCommand::Invite { invitation, node, expires_ms: 9 }))
-            .unwrap();
         let Member { address, zone, weight, .. } = member(4);
         view.apply(&entry_at(
-            3,
+            2,
             MembershipCommand::Register {
-                invitation,
                 node,
                 address,
                 datacenter: Default::default(),

@@ -1,67 +1,103 @@
-//! `atoll cluster credentials`: writes the node directories for restoring a backup at new
-//! addresses.
+//! `atoll cluster credentials`: writes the directory of a new node, or the node directories for
+//! restoring a backup at new addresses.
 //!
 //! Certificates contain no addresses, but configuration files and views do, and they must match on
-//! all nodes. The command therefore writes all of them in one place, from which they are copied to
-//! the hosts.
+//! all nodes. For a restore, the command therefore writes all of them in one place, from which they
+//! are copied to the hosts.
 
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use atoll_client::NodeId;
 use atoll_node::backup::{restore_access, set::BackupSet};
-use atoll_ring::Address;
+use atoll_ring::{Address, Epoch, Member, MembershipCommand, MembershipEntry};
 use clap::{Args, ValueHint};
 
-use super::removals;
+use super::{NodeArg, access::connect_for_dir, removals};
 use crate::{
-    exit::{CliError, CliResult},
+    change::{NODE_TIMEOUT, rejected},
+    exit::{CliError, CliResult, Exit},
     output::{self, OutputFormat, cells, object},
-    pki::{ClusterDir, ValidityDays},
+    pki::{ClusterDir, ValidityDays, files::parent_dir},
 };
 
 /// The arguments of `atoll cluster credentials`.
 #[derive(Args)]
 #[command(after_help = "\
-Example:
+Adding a node with its own certificate:
+  atoll cluster credentials prod --add 10.0.0.4:7400,zone=b
+  scp -pr prod/n4 10.0.0.4:/etc/atoll/                 then, on that host:
+  atolld run --config /etc/atoll/n4/node.toml
+
+The node registers and takes its share of the data when it starts. Hosts that share one credentials
+directory need no new certificate. Node IDs are never reused.
+
+Restoring a cluster at new addresses:
   atoll cluster credentials prod --backup /backups/monday --out prod-new \\
       --node n1=10.1.0.1:7400 --node n2=10.1.0.2:7400 --node n3=10.1.0.3:7400
   scp -pr prod-new/n1 /backups/monday 10.1.0.1:        then, on that host:
   atoll cluster restore monday --config n1/node.toml --whole-cluster
 
-Run this command on the host with the CA key. Nodes that are not listed keep their addresses. Keep
-the new directory, which replaces the old one. Existing user certificates remain valid, but profiles
-need the new addresses (see prod-new/users/client/profile.toml).")]
+Nodes that are not listed keep their addresses. Keep the new directory, which replaces the old one.
+Existing user certificates remain valid, but profiles need the new addresses (see
+prod-new/users/client/profile.toml).
+
+Run this command on the host with the CA key.")]
 pub struct CredentialsArgs {
     /// Cluster directory that contains the CA key
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     dir: PathBuf,
 
+    /// Write the directory of a new node to DIR/NAME; an unnamed node gets the next unused ID
+    #[arg(
+        long,
+        value_name = "[NAME=]HOST:PORT[,dc=NAME][,zone=ZONE][,weight=N]",
+        conflicts_with_all = ["backup", "nodes", "out"]
+    )]
+    add: Option<NodeArg>,
+
     /// Backup directory, from which the members are read
-    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
-    backup: PathBuf,
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, required_unless_present = "add")]
+    backup: Option<PathBuf>,
 
     /// New address of a node; repeat for each node
-    #[arg(long = "node", value_name = "NODE=HOST:PORT", value_parser = parse_node_address, required = true)]
+    #[arg(long = "node", value_name = "NODE=HOST:PORT", value_parser = parse_node_address, required_unless_present = "add")]
     nodes: Vec<(NodeId, Address)>,
 
     /// Cluster directory to create; must be empty or not exist
-    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
-    out: PathBuf,
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, required_unless_present = "add")]
+    out: Option<PathBuf>,
 
     /// Validity of the new certificates in days
     #[arg(long, value_name = "DAYS", default_value_t = 365)]
     days: u32,
 }
 
+impl CredentialsArgs {
+    /// Returns true if the command adds a node, for which it connects to the cluster.
+    pub fn adds_node(&self) -> bool {
+        self.add.is_some()
+    }
+}
+
 /// Runs the command.
-pub fn run(args: CredentialsArgs, format: OutputFormat) -> CliResult<()> {
+pub async fn run(
+    args: CredentialsArgs,
+    profile: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
     let refused = |message: String| CliError::refused(format!("{message}\n  nothing was written"));
     let validity = ValidityDays::days(args.days)?;
     let cluster = ClusterDir::open(&args.dir)?;
-    let set = BackupSet::open(&args.backup)?;
+    let (backup, out) = match (args.add, args.backup, args.out) {
+        (Some(node), ..) => return add_node(&cluster, node, validity, profile, format).await,
+        (None, Some(backup), Some(out)) => (backup, out),
+        (None, ..) => unreachable!("the parser requires --add, or --backup and --out"),
+    };
+    let set = BackupSet::open(&backup)?;
     let (backup_cluster, cluster_id) = (set.manifest().cluster, cluster.id());
     if !cluster_id.matches(backup_cluster) {
         let message = format!(
@@ -86,17 +122,59 @@ pub fn run(args: CredentialsArgs, format: OutputFormat) -> CliResult<()> {
     let mut removed = removals::load_near(&cluster.authority_key(), cluster_id);
     removed.join(&restore_access::in_backup(&set));
     removals::save_in(&args.dir, cluster_id, &removed);
-    let cluster = cluster.copy_with_view(&args.out, view, validity)?;
+    let cluster = cluster.copy_with_view(&out, view, validity)?;
     let nodes = cluster.members().iter().map(|member| cluster.node_dir(member.id));
-    for dir in nodes.chain([args.out.clone()]) {
+    for dir in nodes.chain([out.clone()]) {
         removals::save_in(&dir, cluster_id, &removed);
     }
-    print_result(&args.out, &cluster, format);
+    let footer = "\nCopy each directory to its host and run: atoll cluster restore BACKUP --config \
+                  node.toml --whole-cluster";
+    print_result(&out, &cluster, cluster.members(), footer, format);
     Ok(())
 }
 
-fn print_result(dir: &Path, cluster: &ClusterDir, format: OutputFormat) {
-    let members = cluster.members();
+/// Writes the directory of a new node, after checking that the cluster would register it.
+async fn add_node(
+    cluster: &ClusterDir,
+    node: NodeArg,
+    validity: ValidityDays,
+    profile: Option<&str>,
+    format: OutputFormat,
+) -> CliResult<()> {
+    let client = connect_for_dir(cluster, profile).await.map(Arc::new).ok_or_else(|| {
+        let message = "cannot reach the cluster of this directory; nothing was written";
+        CliError::new(Exit::CannotConnect, message).hint("pass a working profile with --cluster")
+    })?;
+    let view = client.refresh(NODE_TIMEOUT).await;
+    client.close().await;
+    let datacenter = node.datacenter.map_or_else(|| view.default_datacenter(), Ok);
+    let datacenter = datacenter.map_err(|reason| rejected(&reason))?;
+    let member = node.into_member(cluster.next_node(&view)?, datacenter);
+    let Member { id: node, address, zone, weight, .. } = member.clone();
+    let command = MembershipCommand::Register { node, address, datacenter, zone, weight };
+    let entry = MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command };
+    view.apply(&entry).map_err(CliError::unchanged)?;
+    let existing = view.member_datacenters();
+    if view.datacenter_id(datacenter).is_none_or(|id| !existing.contains(id)) {
+        let existing = view.datacenter_names(existing);
+        output::warn(format!("{datacenter} is a new datacenter; the others are: {existing}"));
+    }
+    let dir = cluster.issue_node(&member, &view, validity)?;
+    let footer = format!(
+        "\nCopy the directory to its host and run: atolld run --config {node}/node.toml\nOnly the \
+         node's user may read it."
+    );
+    print_result(parent_dir(&dir), cluster, &[member], &footer, format);
+    Ok(())
+}
+
+fn print_result(
+    dir: &Path,
+    cluster: &ClusterDir,
+    members: &[Member],
+    footer: &str,
+    format: OutputFormat,
+) {
     let nodes = members.iter().map(|member| {
         object! {
             node: member.id.to_string(),
@@ -114,8 +192,6 @@ fn print_result(dir: &Path, cluster: &ClusterDir, format: OutputFormat) {
         .iter()
         .map(|member| cells![member.id, member.address, cluster.node_dir(member.id).display()]);
     let headings = ["NODE", "ADDRESS", "DIRECTORY"];
-    let footer = "\nCopy each directory to its host and run: atoll cluster restore BACKUP --config \
-                  node.toml --whole-cluster";
     output::table(format, &document, &headings, rows, footer);
 }
 

@@ -230,7 +230,7 @@ async fn check_peers(
         let message =
             format!("{node} was removed from the ring in epoch {since}, after the backup");
         return Err(refused(message)
-            .hint("add this host as a new node: atoll cluster invite, then atoll cluster join"));
+            .hint("add this host as a new node; see `atoll cluster credentials --help`"));
     }
     if is_reachable(node, &statuses) {
         let message = format!("{node} is still running, on this host or another one");

@@ -19,8 +19,9 @@
 //! replaces the view and the directories of the nodes.
 //!
 //! The directory is created once ([`ClusterDir::create`]) and never overwritten. It is then used to
-//! issue certificates ([`ClusterDir::issue_user`]) and renew them ([`ClusterDir::renew`]). It does
-//! not track the copies on the hosts, so the administrator must copy renewed certificates there.
+//! issue certificates ([`ClusterDir::issue_user`], [`ClusterDir::issue_node`]) and renew them
+//! ([`ClusterDir::renew`]). It does not track the copies on the hosts, so the administrator must
+//! copy renewed certificates there.
 
 use std::{
     collections::BTreeSet,
@@ -177,9 +178,7 @@ impl ClusterDir {
         validity: ValidityDays,
     ) -> Result<ClusterDir, ClusterError> {
         check_members(view.members())?;
-        let path = self.file(CLUSTER_SECRET);
-        let missing = || ClusterError::Corrupt { path: path.clone(), reason: "missing".into() };
-        let secret = files::read(&path)?.ok_or_else(missing)?;
+        let secret = self.secret()?;
         let authority = self.authority()?;
         ensure_empty_dir(dir)?;
         let cluster = ClusterDir::with_view(dir, view);
@@ -344,6 +343,37 @@ impl ClusterDir {
         Ok(dir)
     }
 
+    /// Returns the next node ID that is unused according to the view and this directory. An ID with
+    /// a certificate counts as used even if its node never joined.
+    ///
+    /// # Errors
+    /// Fails if the directory cannot be read.
+    pub fn next_node(&self, view: &View) -> Result<NodeId, ClusterError> {
+        let highest = self.names()?.iter().filter_map(|name| name.parse::<NodeId>().ok()).max();
+        let after_issued = highest.map(|node| NodeId(node.0.saturating_add(1)));
+        Ok(after_issued.max(view.next_id()).unwrap_or(NodeId::MAX))
+    }
+
+    /// Creates the directory of a node that will join the cluster whose current view is `view`, and
+    /// returns its path.
+    ///
+    /// # Errors
+    /// See [`ClusterError`].
+    pub fn issue_node(
+        &self,
+        node: &Member,
+        view: &View,
+        validity: ValidityDays,
+    ) -> Result<PathBuf, ClusterError> {
+        if view.is_id_used(node.id) || self.names()?.contains(&node.id.to_string()) {
+            return Err(ClusterError::NodeIdUsed { node: node.id });
+        }
+        check_members(std::slice::from_ref(node))?;
+        let addresses = view.members().iter().map(|member| member.address.clone());
+        let membership = credentials::join_settings(node, addresses);
+        self.write_node(node, &membership, &self.authority()?, &self.secret()?, validity)
+    }
+
     /// Renews the named certificates in place. All names are validated before the first is signed.
     ///
     /// # Errors
@@ -437,19 +467,9 @@ impl ClusterDir {
         authority.write_certificate(&dir.join(CA))?;
         credentials::write_secret(dir, secret)?;
         for member in self.members() {
-            let dir = self.node_dir(member.id);
-            files::create_private_dir(&dir)?;
-            authority.write_certificate(&dir.join(CA))?;
-            credentials::write_secret(&dir, secret)?;
+            let membership = credentials::view_setting("");
+            let dir = self.write_node(member, &membership, authority, secret, validity)?;
             self.view.iter().try_for_each(|view| credentials::write_view(&dir, view))?;
-            let credentials = NodeCredentials {
-                node: member.id,
-                address: &member.address,
-                shared_dir: "",
-                view_dir: "",
-                written_by: "`atoll cluster init`",
-            };
-            credentials.write(&dir, authority, validity.duration())?;
         }
         files::create_private_dir(&dir.join(USERS))?;
         let seeds = shared.map_or_else(|| self.initial_seeds(), |spec| spec.join.clone());
@@ -467,6 +487,30 @@ impl ClusterDir {
             spec.write_node_dir(&dir, authority, secret, validity.duration())?;
         }
         Ok(self.view.iter().try_for_each(|view| credentials::write_view(dir, view))?)
+    }
+
+    /// Writes the directory of a node, and returns its path.
+    fn write_node(
+        &self,
+        member: &Member,
+        membership: &str,
+        authority: &Authority,
+        secret: &str,
+        validity: ValidityDays,
+    ) -> Result<PathBuf, ClusterError> {
+        let (node, address, dir) = (member.id, &member.address, self.node_dir(member.id));
+        files::create_private_dir(&dir)?;
+        authority.write_certificate(&dir.join(CA))?;
+        credentials::write_secret(&dir, secret)?;
+        let written_by = "`atoll cluster`";
+        let settings = NodeCredentials { node, address, shared_dir: "", membership, written_by };
+        settings.write(&dir, authority, validity.duration())?;
+        Ok(dir)
+    }
+
+    fn secret(&self) -> Result<String, ClusterError> {
+        let path = self.file(CLUSTER_SECRET);
+        files::read(&path)?.ok_or(ClusterError::Corrupt { path, reason: "missing".into() })
     }
 
     fn initial_seeds(&self) -> Vec<Address> {
@@ -542,7 +586,7 @@ fn check_user_name(name: &str) -> Result<(), ClusterError> {
 }
 
 /// Creates the directory if needed, and fails unless it is empty.
-pub(super) fn ensure_empty_dir(dir: &Path) -> Result<(), ClusterError> {
+fn ensure_empty_dir(dir: &Path) -> Result<(), ClusterError> {
     if !entries(dir)?.is_empty() || dir.is_file() {
         return Err(ClusterError::NotEmpty { dir: dir.to_owned() });
     }

@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use atoll_client::Profile;
-use atoll_ring::{Address, ClusterId, NodeId, View};
+use atoll_ring::{Address, ClusterId, Member, NodeId, View};
 use atoll_transport::{Authority, AuthorityError};
 use atoll_wire::Role;
 use data_encoding::HEXLOWER;
@@ -85,6 +85,20 @@ pub fn write_node_issuer(
     Ok(())
 }
 
+/// Returns the setting of a node that starts from the view in `dir`, which is empty or ends with
+/// `/`.
+pub fn view_setting(dir: &str) -> String {
+    format!("view = \"{dir}{VIEW}\"")
+}
+
+/// Returns the settings with which a new node registers through the members at `addresses`.
+pub fn join_settings(node: &Member, addresses: impl Iterator<Item = Address>) -> String {
+    let Member { datacenter, zone, weight, .. } = node;
+    let join: Vec<String> = addresses.map(|address| address.to_string()).collect();
+    let zone = toml::Value::from(zone.as_str());
+    format!("join = {join:?}\ndatacenter = \"{datacenter}\"\nzone = {zone}\nweight = {weight}")
+}
+
 /// The contents of a node's configuration file.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeCredentials<'a> {
@@ -95,8 +109,8 @@ pub struct NodeCredentials<'a> {
     /// The directory of the authority certificate and the secret, relative to the node's directory.
     /// It is empty or ends with `/`.
     pub shared_dir: &'a str,
-    /// The directory of the initial view, in the same format.
-    pub view_dir: &'a str,
+    /// The settings with which the node finds its cluster: [`view_setting`] or [`join_settings`].
+    pub membership: &'a str,
     /// The command that wrote the file, for its header comment.
     pub written_by: &'a str,
 }
@@ -117,8 +131,8 @@ impl NodeCredentials<'_> {
         Ok(files::write(&dir.join(NODE), &self.settings(), PUBLIC)?)
     }
 
-    pub(super) fn settings(&self) -> String {
-        let NodeCredentials { node, address, shared_dir, view_dir, written_by } = self;
+    fn settings(&self) -> String {
+        let NodeCredentials { node, address, shared_dir, membership, written_by } = self;
         let addresses = match address.name() {
             None => format!("listen = \"{address}\""),
             Some(_) => format!("listen = \"[::]:{}\"\nadvertise = \"{address}\"", address.port()),
@@ -130,7 +144,7 @@ format = 1
 node = \"{node}\"
 {addresses}
 data = \"data\"
-view = \"{view_dir}{VIEW}\"
+{membership}
 secret = \"{shared_dir}{CLUSTER_SECRET}\"
 ca = \"{shared_dir}{CA}\"
 certificate = \"{NODE_CERTIFICATE}\"

@@ -128,12 +128,6 @@ pub enum ClusterError {
         /// The requested ID.
         node: NodeId,
     },
-    /// The output file already exists.
-    #[error("{} already exists; nothing was written", path.display())]
-    FileExists {
-        /// The file.
-        path: PathBuf,
-    },
     /// A file operation failed.
     #[error(transparent)]
     File(#[from] FileError),
@@ -172,8 +166,7 @@ impl ClusterError {
                 "choose another --name or --out, or renew the certificate: atoll cluster renew DIR \
                  {name}"
             )),
-            ClusterError::NodeIdUsed { .. } => Some("omit --node to use the next free ID".into()),
-            ClusterError::FileExists { .. } => Some("choose another --out".into()),
+            ClusterError::NodeIdUsed { .. } => Some("omit the name to use the next free ID".into()),
             ClusterError::Corrupt { .. }
             | ClusterError::RotationOrder { .. }
             | ClusterError::PreviousKey { .. }

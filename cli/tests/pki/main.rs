@@ -4,6 +4,5 @@
 
 mod cluster;
 mod files;
-mod join;
 mod rotation;
 mod state_dir;

@@ -1,4 +1,4 @@
-//! Attacks on a running cluster by a removed node, an invited node that never joined, a user
+//! Attacks on a running cluster by a removed node, a certified node that never joined, a user
 //! without grants, and a member that sends malformed requests.
 //!
 //! Each attacker sends every kind of request, followed by many random ones. None may read or change
@@ -296,7 +296,7 @@ async fn unauthorized_peers_cannot_read_change_or_crash_anything() {
         let base_path = pki.join(name);
         (base_path.with_extension("pem"), base_path.with_extension("key"))
     };
-    let (certificate, key) = files("invited");
+    let (certificate, key) = files("stranger");
     authority.issue_node(NodeId(77), day, &certificate, &key).expect("writable");
     let (certificate, key) = files("eve");
     let client = [Role::Client];
@@ -308,8 +308,8 @@ async fn unauthorized_peers_cannot_read_change_or_crash_anything() {
     let outsiders = [
         node("removed", Some(4)),
         node("removed", None),
-        node("invited", Some(77)),
-        node("invited", None),
+        node("stranger", Some(77)),
+        node("stranger", None),
         Attacker::new("eve", &pki.join("eve"), Role::Client, None),
     ];
     let before = observable_state(&testnet);

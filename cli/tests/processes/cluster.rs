@@ -132,14 +132,22 @@ fn profiles_keep_working_after_all_initial_nodes_are_replaced() {
     site.ok(&["put", "k", "kept", "--timeout", TIMEOUT, "--cluster", &operator]);
 
     let prod = site.path_text("prod");
-    for (host, address) in [("host2", &late), ("host3", &second)] {
-        let (file, dir) = (site.path_text(&format!("{host}.join")), site.path_text(host));
-        site.ok(&["cluster", "invite", &prod, "--out", &file]);
-        site.ok(&["cluster", "join", &file, "--listen", address, "--dir", &dir, "--later"]);
+    for (node, address) in [("n2", &late), ("n3", &second)] {
+        let added = site.ok(&["cluster", "credentials", &prod, "--add", address, "-o", "plain"]);
+        assert!(added.starts_with(&format!("{node}\t{address}\t")), "{added}");
     }
-    let _second = site.run_node("host3");
+    // n2 registers and stops; n3 takes its share by itself
+    let late_host = site.run_node_with("prod/n2", &["--join-ring", "false"]);
+    until("n2 is ready", || {
+        fs::read_to_string(&late_host.log).is_ok_and(|log| log.contains(" ready"))
+    });
+    drop(late_host);
+    let _second = site.run_node_again("prod/n3");
     until("n3 joins", || {
-        site.run(&["cluster", "join", "n3", "--yes", "--wait", "--cluster", &operator]).code == 0
+        let status = site.run(&["status", "--cluster", &operator, "-o", "json"]).stdout;
+        let status: Value = serde_json::from_str(&status).expect("JSON");
+        let moves = site.run(&["ring", "moves", "--cluster", &operator, "-o", "plain"]);
+        status["nodes"][2]["membership"] == "active" && moves.code == 0 && moves.stdout.is_empty()
     });
     site.ok(&["cluster", "leave", "n1", "--yes", "--wait", "--cluster", &operator]);
     until("n1 ends", || host.process.try_wait().expect("the child process is valid").is_some());
@@ -165,7 +173,7 @@ fn profiles_keep_working_after_all_initial_nodes_are_replaced() {
     assert_eq!(site.ok(&get_args), "kept");
 
     // n2 registered before n3 and knows only n1, so n3 must contact it first
-    let _late = site.run_node("host2");
+    let _late = site.run_node_with("prod/n2", &["--join-ring", "false"]);
     until("n2 joins", || {
         site.run(&["cluster", "join", "n2", "--yes", "--wait", "--cluster", &operator]).code == 0
     });

@@ -63,7 +63,7 @@ fn keys_survive_adding_and_decommissioning_nodes() {
 fn interrupted_testnet_add_is_resumed() {
     let testnet = ProcessTestnet::up_with_partitions(3, 26_900, 64);
     let failed = testnet.run(&["testnet", "add", "--allow-faults", "--fail-sync", "1"]);
-    assert!(failed.stderr.contains("n4 was registered and owns no partitions"), "{failed:?}");
+    assert!(failed.stderr.contains("n4 owns no partitions"), "{failed:?}");
     assert_eq!(cluster_status(&testnet)["nodes"][3]["membership"], "joining");
     let added = testnet.ok(&["testnet", "add", "-o", "plain"]);
     assert!(added.starts_with("n4\t"), "{added}");
@@ -115,22 +115,17 @@ fn testnet_starts_after_nodes_were_removed_with_cluster_leave() {
 /// Each rejected command must exit with 2, report the reason and the next step, and leave the epoch
 /// unchanged.
 #[test]
-fn invalid_invitations_plans_and_membership_changes_are_rejected() {
+fn invalid_nodes_plans_and_membership_changes_are_rejected() {
     let testnet = ProcessTestnet::up_with_partitions(3, 26_500, 64);
     let dir = testnet.dir();
     let path_for =
         |name: &str| dir.parent().expect("a parent directory").join(name).display().to_string();
-    let (dir, file, host) = (dir.display().to_string(), path_for("n4.join"), path_for("n4"));
-    let invitation: Value = serde_json::from_str(
-        &testnet.ok(&["cluster", "invite", &dir, "--out", &file, "-o", "json"]),
-    )
-    .expect("JSON");
-    assert_eq!(invitation["node"], "n4");
+    let dir_text = dir.display().to_string();
     let address = free_address(26_550);
     let status = cluster_status(&testnet);
     let n1_address = status["nodes"][0]["address"].as_str().expect("an address");
 
-    // Epochs only grow, so one comparison covers a series of commands. It waits for the absent n4.
+    // Epochs only grow, so one comparison covers a series of commands.
     let epoch = || cluster_status(&testnet)["epoch"].as_u64().expect("a number");
     let assert_refused = |arguments: &[&str], fragments: &[&str]| {
         let output = testnet.run(arguments);
@@ -139,62 +134,28 @@ fn invalid_invitations_plans_and_membership_changes_are_rejected() {
             assert!(output.stderr.contains(fragment), "no {fragment:?} in {:?}", output.stderr);
         }
     };
-    let join = |file: &str, listen: &str, dir: &str| -> Vec<String> {
-        ["cluster", "join", file, "--listen", listen, "--dir", dir, "--later"]
-            .map(str::to_owned)
-            .into()
+    let assert_add_refused = |node: &str, fragments: &[&str]| {
+        assert_refused(&["cluster", "credentials", &dir_text, "--add", node], fragments);
     };
-    let assert_join_refused = |file: &str, listen: &str, fragments: &[&str]| {
-        let arguments = join(file, listen, &path_for("nowhere"));
-        assert_refused(&arguments.iter().map(String::as_str).collect::<Vec<_>>(), fragments);
-        assert!(!std::path::Path::new(&path_for("nowhere")).exists());
-    };
-    let invite_hint = "atoll cluster invite";
 
-    // an address in use, a weight of 0, and a previously used ID
+    // an address in use, a weight of 0, and IDs of a member and of an earlier certificate
     let before = epoch();
-    assert_join_refused(&file, n1_address, &["already used by n1", "another"]);
-    let mut without_weight = join(&file, &address, &path_for("nowhere"));
-    without_weight.extend(["--weight".into(), "0".into()]);
-    assert_refused(
-        &without_weight.iter().map(String::as_str).collect::<Vec<_>>(),
-        &["weight 0", "--weight 1"],
-    );
-    assert_refused(
-        &["cluster", "invite", &dir, "--node", "n1", "--out", &path_for("no")],
-        &["cannot be reused"],
-    );
-    assert_refused(
-        &["cluster", "invite", &dir, "--node", "n4", "--out", &path_for("no")],
-        &["cannot be reused"],
-    );
-    assert_refused(&["cluster", "invite", &dir, "--out", &file], &["already exists", "--out"]);
-    assert_eq!(epoch(), before);
-
-    // an invitation registers only one address, and repeating the command changes nothing
-    let registered = join(&file, &address, &host);
-    testnet.ok(&registered.iter().map(String::as_str).collect::<Vec<_>>());
-    let before = epoch();
-    testnet.ok(&registered.iter().map(String::as_str).collect::<Vec<_>>());
-    assert_join_refused(&file, &free_address(26_560), &["was already used", invite_hint]);
-    assert_eq!(epoch(), before);
-    // an expired invitation
-    let late = path_for("late.join");
-    testnet.ok(&["cluster", "invite", &dir, "--out", &late, "--valid", "1s"]);
-    let (started, before) = (Instant::now(), epoch());
-    while started.elapsed() < Duration::from_millis(1100) {
-        std::thread::sleep(Duration::from_millis(100));
-    }
-    assert_join_refused(&late, &free_address(26_560), &["expired", invite_hint]);
+    assert_add_refused(n1_address, &["already used by n1", "another"]);
+    assert_add_refused(&format!("{address},weight=0"), &["weight 0"]);
+    assert_add_refused(&format!("n1={address}"), &["cannot be reused"]);
+    assert!(!dir.join("n4").exists());
+    let added = testnet.ok(&["cluster", "credentials", &dir_text, "--add", &address, "-o", "json"]);
+    assert_eq!(serde_json::from_str::<Value>(&added).expect("JSON")["nodes"][0]["node"], "n4");
+    assert_add_refused(&format!("n4={address}"), &["cannot be reused"]);
     // nothing moves to a node that was not started
-    assert_refused(&["cluster", "join", "n4", "--yes"], &["n4 is not responding", "atolld run"]);
+    assert_refused(&["cluster", "join", "n4", "--yes"], &["n4 is not a member"]);
 
     // members
     assert_refused(
         &["cluster", "alter", "n1", "--weight", "0"],
         &["weight 0", "atoll cluster leave n1"],
     );
-    assert_refused(&["cluster", "leave", "n1", "--yes"], &["2 nodes would be left", invite_hint]);
+    assert_refused(&["cluster", "leave", "n1", "--yes"], &["2 nodes would be left", "--join"]);
     assert_refused(
         &["cluster", "leave", "--dead", "n1", "--yes"],
         &["n1 is responding", "atoll cluster leave n1"],
@@ -217,16 +178,6 @@ fn invalid_invitations_plans_and_membership_changes_are_rejected() {
     testnet.ok(&["ring", "commit", &plan, "--yes"]);
     let before = epoch();
     assert_refused(&["ring", "commit", &plan, "--yes"], &["planned for epoch", "--dry-run"]);
-
-    // a join file of another cluster
-    let other = ProcessTestnet::up_with_partitions(1, 26_600, 64);
-    let foreign = path_for("foreign.join");
-    let other_dir = other.dir().display().to_string();
-    other.ok(&["cluster", "invite", &other_dir, "--out", &foreign]);
-    let text = std::fs::read_to_string(&foreign).expect("a file");
-    let seeds = text.lines().find(|line| line.starts_with("seeds")).expect("seeds");
-    crate::testnet::edit(foreign.as_ref(), seeds, &format!("seeds = [\"{n1_address}\"]"));
-    assert_join_refused(&foreign, &free_address(26_560), &["another cluster", invite_hint]);
     assert_eq!(epoch(), before);
 }
 

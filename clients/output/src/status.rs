@@ -177,11 +177,6 @@ impl ClusterStatus {
         availability::partitions_below_quorum(&self.view, &links, quorum, via)
     }
 
-    /// Returns the nodes that were invited and have not registered yet.
-    pub fn invited(&self) -> Vec<String> {
-        self.view.invitations().iter().map(|open| open.node.to_string()).collect()
-    }
-
     /// Builds the `atoll.status/v1` document. `warning` concerns the caller's own certificate.
     pub fn document(&self, warning: Option<&str>) -> impl Serialize {
         object! {
@@ -204,7 +199,6 @@ impl ClusterStatus {
             waiting: self.moves.waiting.len(),
             // partitions that a cancelled change has left with the wrong owners
             left_over: self.view.misplaced_count(),
-            invited: self.invited(),
             removed: self.view.removed().len(),
             nodes: self.nodes.iter().map(MemberReport::document).collect::<Vec<_>>(),
             // reason why topology changes are blocked; absent if they are not, or for non-operators

@@ -302,9 +302,6 @@ fn outcome_from_view(view: &View, command: &MembershipCommand) -> CommandOutcome
                 false => CommandOutcome::Undecided,
             };
         }
-        MembershipCommand::Invite { invitation, .. } => {
-            view.invitations().iter().any(|pending| pending.id == *invitation)
-        }
         MembershipCommand::Register { node, address, .. }
         | MembershipCommand::Readdress { node, address } => {
             view.member(*node).is_some_and(|member| member.address == *address)
@@ -446,17 +443,13 @@ mod tests {
             outcome_from_entries(std::slice::from_ref(&others), &ours),
             CommandOutcome::Refused(_)
         ));
-        let invite = |number| MembershipCommand::Invite {
-            invitation: [number; 16],
-            node: NodeId(4),
-            expires_ms: 1,
-        };
+        let retire = |number| MembershipCommand::Retire { node: NodeId(number) };
         assert_eq!(
-            outcome_from_entries(&[others.clone(), entry(7, invite(1))], &invite(1)),
+            outcome_from_entries(&[others.clone(), entry(7, retire(1))], &retire(1)),
             CommandOutcome::Applied(Epoch(7))
         );
         assert_eq!(
-            outcome_from_entries(&[others, entry(7, invite(2))], &invite(1)),
+            outcome_from_entries(&[others, entry(7, retire(2))], &retire(1)),
             CommandOutcome::Undecided
         );
     }

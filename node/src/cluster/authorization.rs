@@ -8,7 +8,6 @@
 //! |---|---|
 //! | member | all; requests for voters or owners have further checks in their handlers |
 //! | removed | the view, from which it learns of its removal |
-//! | invited, not expired | the view and its own registration |
 //! | unknown | none; if it has a newer epoch, it waits until a member has supplied that view |
 //!
 //! **Trusted sources of views.** Only members are trusted, because an unknown node could forge a
@@ -18,7 +17,7 @@
 
 use std::time::Duration;
 
-use atoll_ring::{Epoch, Invitation, NodeId, View};
+use atoll_ring::{Epoch, NodeId, View};
 use atoll_transport::Caller;
 use atoll_wire::{Envelope, ErrorCode, Failure, Request, Role};
 use parking_lot::Mutex;
@@ -35,25 +34,15 @@ const ISOLATED_AFTER: Duration = Duration::from_secs(5);
 enum SenderStatus {
     Member,
     Removed(Epoch),
-    Invited,
     Unknown,
 }
 
 impl SenderStatus {
-    fn from_view(view: &View, node: NodeId, wall_ms: impl Fn() -> u64) -> Self {
+    fn from_view(view: &View, node: NodeId) -> Self {
         if view.member(node).is_some() {
             return SenderStatus::Member;
         }
-        if let Some(since) = view.removal_epoch(node) {
-            return SenderStatus::Removed(since);
-        }
-        let is_open =
-            |invitation: &Invitation| invitation.node == node && invitation.expires_ms >= wall_ms();
-        if view.invitations().iter().any(is_open) {
-            SenderStatus::Invited
-        } else {
-            SenderStatus::Unknown
-        }
+        view.removal_epoch(node).map_or(SenderStatus::Unknown, SenderStatus::Removed)
     }
 }
 
@@ -87,26 +76,22 @@ pub(crate) fn authorize(
         );
     };
     let view = cluster.view();
-    match (SenderStatus::from_view(&view, peer, || cluster.time.estimate_ms()), request) {
+    match (SenderStatus::from_view(&view, peer), request) {
         (SenderStatus::Member, _) => AuthorizationDecision::Allowed,
-        (_, Request::Hello(_))
-        | (SenderStatus::Removed(_) | SenderStatus::Invited, Request::View(_))
-        | (SenderStatus::Invited, Request::Propose(_))
-            if host.is_none() =>
-        {
+        (_, Request::Hello(_)) | (SenderStatus::Removed(_), Request::View(_)) if host.is_none() => {
             AuthorizationDecision::Allowed
         }
         (SenderStatus::Removed(since), _) => {
             let detail = format!("{peer} was removed from the ring in epoch {since}");
             refused(ErrorCode::Removed, detail)
         }
-        (SenderStatus::Invited | SenderStatus::Unknown, _) if envelope.epoch > view.epoch() => {
+        (SenderStatus::Unknown, _) if envelope.epoch > view.epoch() => {
             AuthorizationDecision::AfterCatchUp
         }
-        (SenderStatus::Invited | SenderStatus::Unknown, _) => {
+        (SenderStatus::Unknown, _) => {
             let detail = format!(
-                "{peer} is not a member of the ring and has no valid invitation; an operator can \
-                 create one: atoll cluster invite"
+                "{peer} is not a member of the ring; to add it, start it with an empty data \
+                 directory and --join"
             );
             refused(ErrorCode::NotPermitted, detail)
         }

@@ -18,6 +18,8 @@ pub struct BootstrapSettings {
     pub zone: String,
     /// The node's share of the data relative to the other nodes. At least 1.
     pub weight: u32,
+    /// True if a new member takes its share of the data without waiting for an operator.
+    pub join_ring: bool,
     /// The replica counts of a new cluster. `None` means 3 in each datacenter, or all its founders
     /// if they are fewer.
     pub replicas: Option<ReplicaCounts>,
@@ -62,6 +64,7 @@ impl BootstrapSettings {
             datacenter: file.datacenter,
             zone,
             weight,
+            join_ring: file.join_ring.unwrap_or(true),
             replicas,
             partitions,
         })

@@ -29,9 +29,6 @@ mod model;
 /// The first byte of these messages.
 const VERSION: u8 = 3;
 
-/// The time for which the ID of an interrupted registration stays reserved for its host.
-const RESERVATION_MS: u64 = 7 * 86_400_000;
-
 /// A random number that stands for one candidate's offer to found a cluster. A candidate promises
 /// at most one proposal per ticket. A restart without a promise, a wipe or a withdrawal replaces
 /// it.
@@ -223,12 +220,26 @@ pub(crate) async fn answer(
     }
 }
 
-/// Invites and registers a host. The invitation is derived from the address, so a repeated request
-/// continues an interrupted one under the same ID.
+/// Returns the request with which a host that has the certificate of `node` asks the leader for its
+/// registration. The simulator, which has no sockets, sends it on behalf of its new machines.
+#[must_use]
+pub fn registration_request(
+    node: NodeId,
+    address: Address,
+    datacenter: Datacenter,
+    zone: String,
+) -> Request {
+    let (node, datacenter) = (Some(node), Some(datacenter));
+    let host = Host { ticket: 0, node, address, client_address: None, datacenter, zone, weight: 1 };
+    Inquiry::Register(host).to_request()
+}
+
+/// Registers a host. A repeated request cannot add a second member, because the log accepts each
+/// address only once.
 ///
-/// The certificate replaces the operator's invitation: it is either one for an ID that was never
-/// used, or that of a candidate, which only a node issuer signs. The certificate of a current or
-/// former member therefore cannot add a node.
+/// The certificate is the host's permission: it is either one for an ID that was never used, or
+/// that of a candidate, which only a node issuer signs. The certificate of a current or former
+/// member therefore cannot add a node.
 async fn register(membership: &Membership, caller: &Caller, host: Host) -> Result<NodeId, String> {
     let Host { node: fixed, address, datacenter, zone, weight, .. } = host;
     if fixed != caller.node || (fixed.is_none() && caller.holder.name != CANDIDATE) {
@@ -240,32 +251,9 @@ async fn register(membership: &Membership, caller: &Caller, host: Host) -> Resul
     }
     let datacenter = datacenter.map_or_else(|| view.default_datacenter(), Ok);
     let datacenter = datacenter.map_err(|error| error.to_string())?;
-    let hash = blake3::hash(format!("{address} {fixed:?}").as_bytes());
-    let invitation: [u8; 16] = *hash.as_bytes().first_chunk().expect("a hash has 32 bytes");
-    let now_ms = membership.cluster.time.estimate_ms();
-    let reserved = (view.invitations().iter())
-        .find(|pending| pending.id == invitation && pending.expires_ms > now_ms);
-    let node = match reserved {
-        Some(pending) => pending.node,
-        None => {
-            let node = fixed.or_else(|| next_id(&view)).ok_or("all node IDs are used")?;
-            let expires_ms = now_ms.saturating_add(RESERVATION_MS);
-            let invite = MembershipCommand::Invite { invitation, node, expires_ms };
-            membership.log.propose(invite).await.map_err(|error| error.to_string())?;
-            node
-        }
-    };
-    let command =
-        MembershipCommand::Register { invitation, node, address, datacenter, zone, weight };
+    let node = fixed.or_else(|| view.next_id()).ok_or("all node IDs are used")?;
+    let command = MembershipCommand::Register { node, address, datacenter, zone, weight };
     membership.log.propose(command).await.map_err(|error| error.to_string())?;
     membership.cluster.failure_detector.request_pings();
     Ok(node)
-}
-
-fn next_id(view: &View) -> Option<NodeId> {
-    let members = view.members().iter().map(|member| member.id);
-    let removed = view.removed().iter().map(|node| node.id);
-    let invited = view.invitations().iter().map(|invitation| invitation.node);
-    let highest = members.chain(removed).chain(invited).max()?;
-    (highest < NodeId::MAX).then(|| NodeId(highest.0 + 1))
 }

@@ -51,10 +51,9 @@ mod runtime;
 mod storage;
 mod voters;
 
+use network::{RaftRpc, VoterClientFactory};
 pub use recover::{RecoverError, recover};
 pub(crate) use recover::{SingleVoterLog, single_voter_log};
-
-use network::{RaftRpc, VoterClientFactory};
 use storage::{DurableLog, LogStore, ViewStateMachine};
 
 /// The leader's heartbeat interval, which is also the timeout for a response. A voter does not
@@ -125,7 +124,7 @@ pub(super) enum LogPayload {
     InitialView(Vec<u8>),
     /// A change of the ring.
     Change {
-        /// The proposal time, used for display and for the expiry of invitations.
+        /// The proposal time, used for display.
         at_ms: u64,
         /// The change to apply.
         command: MembershipCommand,

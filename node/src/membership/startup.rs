@@ -298,7 +298,7 @@ fn duplicate_process_error(node: NodeId, peer: NodeId) -> StoreError {
     StoreError(format!(
         "another process is running as {node}: {peer} just reached it. One of the two uses a copy \
          of the other's data directory. Stop the duplicate and restart the other. An additional \
-         node needs its own ID: use `atoll cluster invite`"
+         node needs its own ID and an empty data directory"
     ))
 }
 

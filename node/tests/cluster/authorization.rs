@@ -1,16 +1,11 @@
-//! Authorization of node certificates that do not belong to a member: removed, invited and unknown
-//! nodes.
+//! Authorization of node certificates that do not belong to a member: removed and unknown nodes.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
 };
 
 use atoll_antientropy::{Actor, COUNTER_MAX, CrdtState, DotEvent};
-use atoll_node::Clock as _;
 use atoll_ring::{ClusterId, Epoch, MembershipCommand, NodeId};
 use atoll_transport::{Caller, CertificateHolder, Handler, HandlerReply};
 use atoll_wire::{
@@ -23,17 +18,15 @@ use crate::cluster::{DEFAULT, TestCluster, blind, values, w};
 
 const KEY: &str = "k";
 const REMOVED: NodeId = NodeId(71);
-const INVITED: NodeId = NodeId(72);
 const UNKNOWN_NODE: NodeId = NodeId(73);
 
-/// Creates one expired invitation and one valid one.
-async fn invite(cluster: &TestCluster, via: NodeId) {
-    #[expect(clippy::disallowed_methods, reason = "the clocks of this test are correct")]
-    let wall_ms = cluster.clock(via).wall_ms();
-    for (node, expires_ms) in [(REMOVED, 1), (INVITED, wall_ms + 60_000)] {
-        let invitation = [u8::try_from(node.0).expect("small"); 16];
-        let command = MembershipCommand::Invite { invitation, node, expires_ms };
-        cluster.log.handle_for(via).propose(command).await.expect("a new id");
+/// Registers the node [`REMOVED`] and removes it again.
+async fn add_and_remove(cluster: &TestCluster, via: NodeId) {
+    let (node, address) = (REMOVED, ([127, 0, 1, 71], 1).into());
+    let (datacenter, zone) = (Default::default(), "z1".into());
+    let register = MembershipCommand::Register { node, address, datacenter, zone, weight: 1 };
+    for command in [register, MembershipCommand::Retire { node }] {
+        cluster.log.handle_for(via).propose(command).await.expect("the command is valid");
     }
     cluster.settle().await;
     assert!(cluster.node(via).view().removal_epoch(REMOVED).is_some());
@@ -84,7 +77,7 @@ async fn node_certificate_without_membership_grants_no_access() {
     let owner = cluster.owners(KEY)[0];
     cluster.put(owner, KEY, "v", &blind(), &w(3)).await.expect("all are up");
     cluster.log.set_leader(Some(owner));
-    invite(&cluster, owner).await;
+    add_and_remove(&cluster, owner).await;
 
     let key = Bytes::from_static(KEY.as_bytes());
     let forged = DotEvent::single(Actor { node: owner.0, incarnation: 0 }, u64::MAX);
@@ -112,7 +105,7 @@ async fn node_certificate_without_membership_grants_no_access() {
             Request::Buckets(BucketsQuery { known_digest: 0, tokens: None }),
         ]
     };
-    for from in [None, Some(REMOVED), Some(INVITED), Some(UNKNOWN_NODE)] {
+    for from in [None, Some(REMOVED), Some(UNKNOWN_NODE)] {
         for request in requests() {
             let refusal = send_as_node(&cluster, owner, from, request).await.expect_err("refused");
             let expected =
@@ -121,16 +114,10 @@ async fn node_certificate_without_membership_grants_no_access() {
         }
         let sees_view =
             send_as_node(&cluster, owner, from, Request::View(ViewQuery { known_epoch: 0 })).await;
-        assert_eq!(sees_view.is_ok(), [Some(REMOVED), Some(INVITED)].contains(&from), "{from:?}");
+        assert_eq!(sees_view.is_ok(), from == Some(REMOVED), "{from:?}");
     }
     let found = cluster.get(owner, KEY, &DEFAULT).await.expect("all are up");
     assert_eq!(values(&found), ["v"]);
-
-    tokio::time::sleep(Duration::from_secs(61)).await;
-    let late =
-        send_as_node(&cluster, owner, Some(INVITED), Request::View(ViewQuery { known_epoch: 0 }))
-            .await;
-    assert_eq!(late.expect_err("the invitation has expired").code, ErrorCode::NotPermitted);
 }
 
 /// Regression test: a forged tombstone with the maximum counter stopped each coordinator at its
@@ -225,11 +212,10 @@ async fn embedded_gateway_is_served_only_while_its_node_is_a_member() {
     let cluster = TestCluster::start(3).await;
     let [member, other] = [0, 1].map(|index| cluster.owners(KEY)[index]);
     cluster.log.set_leader(Some(member));
-    invite(&cluster, member).await;
+    add_and_remove(&cluster, member).await;
     for (host, expected) in [
         (other, None),
         (REMOVED, Some(ErrorCode::Removed)),
-        (INVITED, Some(ErrorCode::NotPermitted)),
         (UNKNOWN_NODE, Some(ErrorCode::NotPermitted)),
     ] {
         let user = CertificateHolder::named("embedded-gateway", Roles::new(&[Role::Client]));

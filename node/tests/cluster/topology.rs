@@ -103,17 +103,15 @@ fn with_moves_finished(view: &View) -> View {
 
 /// Returns the view in which the moves to a datacenter `us` with the single node n4 are scheduled.
 fn with_second_datacenter(view: &View) -> View {
-    let (invitation, node) = ([4; 16], NodeId(4));
-    let view = apply(view, MembershipCommand::Invite { invitation, node, expires_ms: u64::MAX });
+    let node = NodeId(4);
     let register = MembershipCommand::Register {
-        invitation,
         node,
         address: ([127, 0, 1, 4], 1).into(),
         datacenter: datacenter("us"),
         zone: "z1".into(),
         weight: 1,
     };
-    let view = with_change(&apply(&view, register), &TopologyChange::Join { node });
+    let view = with_change(&apply(view, register), &TopologyChange::Join { node });
     with_replicas(&view, "us=1")
 }
 

@@ -11,8 +11,7 @@ use atoll_node::{MembershipLog as _, MembershipProposeError, storage::Keyspace};
 use atoll_ring::{ClusterId, Epoch, MembershipCommand, NodeId, Rejected};
 use atoll_wire::{ErrorCode, Reply, WriteEffect};
 use bytes::Bytes;
-
-use group::{CLUSTER, RaftGroup, invite};
+use group::{CLUSTER, RaftGroup, register};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -25,7 +24,7 @@ async fn accepted_proposal_reaches_the_view_of_every_node() {
     let group = RaftGroup::start(4).await;
     let leader = group.leader().await;
     for (number, id) in group.up().into_iter().enumerate() {
-        let command = invite(u8::try_from(number).expect("the number is small"));
+        let command = register(u8::try_from(number).expect("the number is small"));
         if id != leader {
             let elsewhere = group.propose_at(id, command.clone()).await;
             assert!(
@@ -39,7 +38,7 @@ async fn accepted_proposal_reaches_the_view_of_every_node() {
     }
     group.until_epoch(Epoch(5)).await;
     let views: Vec<_> = group.up().iter().map(|id| group.node(*id).view()).collect();
-    assert!(views.iter().all(|view| *view == views[0] && view.invitations().len() == 4));
+    assert!(views.iter().all(|view| *view == views[0] && view.members().len() == 8));
     let status = group.log_status(leader);
     assert_eq!((status.leader, status.is_leader), (Some(leader), true));
     assert_eq!((status.voters_reachable, status.frozen.as_str()), (3, ""));
@@ -52,7 +51,7 @@ async fn voters_with_slow_disks_agree() {
     let group = RaftGroup::start_with_sync_time(3, Duration::from_millis(1200)).await;
     let leader = group.leader().await;
     for number in 1..=8 {
-        let result = group.propose_at(leader, invite(number)).await;
+        let result = group.propose_at(leader, register(number)).await;
         assert_eq!(result, Ok(Epoch(1 + u64::from(number))));
     }
     assert_eq!(group.leader().await, leader, "no new election was needed");
@@ -63,12 +62,12 @@ async fn voters_with_slow_disks_agree() {
 async fn a_rejected_command_changes_nothing() {
     let group = RaftGroup::start(3).await;
     let leader = group.leader().await;
-    assert_eq!(group.propose_at(leader, invite(1)).await, Ok(Epoch(2)));
-    let again = group.propose_at(leader, invite(1)).await;
+    assert_eq!(group.propose_at(leader, register(1)).await, Ok(Epoch(2)));
+    let again = group.propose_at(leader, register(1)).await;
     assert_eq!(again, Err(Rejected::IdTaken { node: NodeId(101) }.into()));
-    let refused = group.propose(N1, &invite(1)).await.expect_err("the id is taken");
+    let refused = group.propose(N1, &register(1)).await.expect_err("the id is taken");
     assert_eq!((refused.code, refused.effect), (ErrorCode::RingRejected, WriteEffect::NotApplied));
-    assert_eq!(group.propose_at(leader, invite(2)).await, Ok(Epoch(3)));
+    assert_eq!(group.propose_at(leader, register(2)).await, Ok(Epoch(3)));
 }
 
 #[tokio::test(start_paused = true)]
@@ -76,7 +75,7 @@ async fn concurrent_proposals_are_applied_in_sequence() {
     let group = RaftGroup::start(3).await;
     let leader = group.leader().await;
     let (first, second) =
-        tokio::join!(group.propose_at(leader, invite(1)), group.propose_at(leader, invite(2)));
+        tokio::join!(group.propose_at(leader, register(1)), group.propose_at(leader, register(2)));
     let mut epochs = [first.expect("accepted"), second.expect("accepted")];
     epochs.sort();
     assert_eq!(epochs, [Epoch(2), Epoch(3)]);
@@ -87,14 +86,14 @@ async fn concurrent_proposals_are_applied_in_sequence() {
 async fn new_leader_is_elected_when_the_leader_crashes() {
     let mut group = RaftGroup::start(3).await;
     let first = group.leader().await;
-    group.propose_at(first, invite(1)).await.expect("all nodes are up");
+    group.propose_at(first, register(1)).await.expect("all nodes are up");
     group.crash(first).await;
     let second = group.leader().await;
     assert_ne!(first, second);
-    assert_eq!(group.propose_at(second, invite(2)).await, Ok(Epoch(3)));
+    assert_eq!(group.propose_at(second, register(2)).await, Ok(Epoch(3)));
     group.boot(first).await;
     group.until_epoch(Epoch(3)).await;
-    assert_eq!(group.propose(first, &invite(3)).await, Ok(Epoch(4)));
+    assert_eq!(group.propose(first, &register(3)).await, Ok(Epoch(4)));
 }
 
 /// Proposals are rejected with the reason, while reads and writes continue. When a majority is
@@ -103,16 +102,16 @@ async fn new_leader_is_elected_when_the_leader_crashes() {
 async fn without_a_majority_the_ring_is_frozen_and_data_is_not() {
     let mut group = RaftGroup::start(3).await;
     let leader = group.leader().await;
-    group.propose_at(leader, invite(1)).await.expect("all nodes are up");
+    group.propose_at(leader, register(1)).await.expect("all nodes are up");
     let others: Vec<NodeId> = group.up().into_iter().filter(|id| *id != leader).collect();
     for other in &others {
         group.crash(*other).await;
     }
     group.put_and_get(leader, "at once").await.expect("data does not wait");
-    let frozen = group.propose_at(leader, invite(2)).await;
+    let frozen = group.propose_at(leader, register(2)).await;
     let reason = format!("only 1 of 3 Raft voters ({leader}) is reachable");
     assert_eq!(frozen, Err(MembershipProposeError::Frozen(reason.clone())));
-    let refused = group.propose(leader, &invite(2)).await.expect_err("no majority");
+    let refused = group.propose(leader, &register(2)).await.expect_err("no majority");
     assert_eq!((refused.code, refused.effect), (ErrorCode::RingFrozen, WriteEffect::NotApplied));
     let status = group.log_status(leader);
     assert_eq!(status.frozen, reason);
@@ -126,7 +125,7 @@ async fn without_a_majority_the_ring_is_frozen_and_data_is_not() {
 
     group.boot(others[0]).await;
     group.leader().await;
-    assert_eq!(group.propose(leader, &invite(2)).await, Ok(Epoch(3)));
+    assert_eq!(group.propose(leader, &register(2)).await, Ok(Epoch(3)));
 }
 
 /// Regression test: any certificate holder could permanently stop every node with a vote request
@@ -151,7 +150,7 @@ async fn forged_raft_term_is_rejected() {
         .await
         .expect("a plausible term");
     let leader = group.leader().await;
-    assert_eq!(group.propose_at(leader, invite(1)).await, Ok(Epoch(2)));
+    assert_eq!(group.propose_at(leader, register(1)).await, Ok(Epoch(2)));
 }
 
 /// Regression test: a compromised member could change the ring by claiming to forward an operator's
@@ -170,14 +169,14 @@ async fn member_cannot_propose_on_behalf_of_others() {
     for command in [
         MembershipCommand::Readdress { node: leader, address: bogus_address },
         announce(leader),
-        invite(1),
+        register(1),
         MembershipCommand::Cancel,
     ] {
         let reply = group.propose_as_node(member, leader, &command).await;
         let Reply::Failed(refusal) = reply else { panic!("{command} was accepted: {reply:?}") };
         assert_eq!(refusal.effect, WriteEffect::NotApplied);
     }
-    assert_eq!(group.propose(member, &invite(2)).await, Ok(Epoch(2)));
+    assert_eq!(group.propose(member, &register(2)).await, Ok(Epoch(2)));
     let reply = group.propose_as_node(member, leader, &announce(member)).await;
     assert!(matches!(reply, Reply::Proposed(_)), "a member may announce itself: {reply:?}");
 }
@@ -196,7 +195,7 @@ async fn isolated_leader_commits_nothing() {
     let group = RaftGroup::start(3).await;
     let old = group.leader().await;
     group.isolate(old);
-    let refused = group.propose_at(old, invite(1)).await;
+    let refused = group.propose_at(old, register(1)).await;
     assert!(matches!(refused, Err(MembershipProposeError::Frozen(_))), "{refused:?}");
     let new = group
         .until("another leads", |group| {
@@ -204,18 +203,11 @@ async fn isolated_leader_commits_nothing() {
         })
         .await;
     assert!(!group.log_status(old).is_leader);
-    assert_eq!(group.propose_at(new, invite(2)).await, Ok(Epoch(2)));
+    assert_eq!(group.propose_at(new, register(2)).await, Ok(Epoch(2)));
     group.network.heal_all();
     group.until_epoch(Epoch(2)).await;
     assert_eq!(group.node(old).view(), group.node(new).view());
-    assert!(
-        !group
-            .node(old)
-            .view()
-            .invitations()
-            .iter()
-            .any(|invitation| invitation.node == NodeId(101))
-    );
+    assert!(group.node(old).view().member(NodeId(101)).is_none());
 }
 
 /// The nodes restart with all committed entries and continue.
@@ -224,7 +216,7 @@ async fn committed_entries_survive_a_power_loss_of_all_voters() {
     let mut group = RaftGroup::start(3).await;
     for round in 0..3u8 {
         let leader = group.leader().await;
-        let epoch = group.propose_at(leader, invite(round)).await.expect("all nodes are up");
+        let epoch = group.propose_at(leader, register(round)).await.expect("all nodes are up");
         assert_eq!(epoch, Epoch(2 + u64::from(round)));
         for id in [N1, N2, N3] {
             group.crash(id).await;
@@ -235,7 +227,7 @@ async fn committed_entries_survive_a_power_loss_of_all_voters() {
         assert!(group.epoch(leader) >= epoch.0, "the leader had the entry on its disk");
     }
     let leader = group.leader().await;
-    assert_eq!(group.propose_at(leader, invite(9)).await, Ok(Epoch(5)));
+    assert_eq!(group.propose_at(leader, register(9)).await, Ok(Epoch(5)));
 }
 
 /// A node that missed the removed entries receives the view instead.
@@ -285,7 +277,7 @@ async fn voters_can_be_replaced() {
     let four = NodeId(4);
     assert_eq!(group.node(four).view().voters(), [N1, N2, N3]);
     assert!(matches!(
-        group.propose_at(four, invite(0)).await,
+        group.propose_at(four, register(0)).await,
         Err(MembershipProposeError::NotLeader(_))
     ));
     let replaced = group
@@ -301,10 +293,10 @@ async fn voters_can_be_replaced() {
         })
         .await;
     group.boot(replaced).await;
-    let epoch = group.propose_until_accepted(replaced, &invite(1)).await;
+    let epoch = group.propose_until_accepted(replaced, &register(1)).await;
     group.until_epoch(epoch).await;
     tokio::time::sleep(Duration::from_secs(15)).await;
-    let result = group.propose_at(replaced, invite(2)).await;
+    let result = group.propose_at(replaced, register(2)).await;
     assert!(matches!(result, Err(MembershipProposeError::NotLeader(_))), "{result:?}");
     assert!(group.log(replaced).status().leader.is_none(), "it runs no Raft");
 
@@ -331,7 +323,7 @@ async fn voters_can_be_replaced() {
         }
     }
     assert!(was_redirected, "the last voter leads");
-    group.propose_until_accepted(leader, &invite(3)).await;
+    group.propose_until_accepted(leader, &register(3)).await;
     group.log(last).set_voters(vec![last, leader]).await.expect("the former leader follows again");
 }
 
@@ -341,7 +333,7 @@ async fn voters_can_be_replaced() {
 async fn operator_can_recover_from_a_lost_majority() {
     let mut group = RaftGroup::start(3).await;
     let leader = group.leader().await;
-    group.propose_at(leader, invite(1)).await.expect("all nodes are up");
+    group.propose_at(leader, register(1)).await.expect("all nodes are up");
     group.until_epoch(Epoch(2)).await;
     for id in [N1, N2, N3] {
         group.crash(id).await;
@@ -353,11 +345,11 @@ async fn operator_can_recover_from_a_lost_majority() {
     group.boot(N1).await;
     assert_eq!(group.leader().await, N1);
     assert_eq!(group.node(N1).view().voters(), [N1]);
-    assert_eq!(group.propose_at(N1, invite(2)).await, Ok(Epoch(5)));
+    assert_eq!(group.propose_at(N1, register(2)).await, Ok(Epoch(5)));
     group.crash(N1).await;
     group.boot(N1).await;
     group.leader().await;
-    assert_eq!(group.propose_at(N1, invite(3)).await, Ok(Epoch(6)));
+    assert_eq!(group.propose_at(N1, register(3)).await, Ok(Epoch(6)));
 }
 
 /// The log is recovered on a node that never voted. The surviving voters have longer logs with
@@ -367,7 +359,7 @@ async fn surviving_voters_follow_a_log_recovered_from_a_non_voter() {
     let mut group = RaftGroup::start(6).await;
     let leader = group.leader().await;
     for number in 1..=3 {
-        group.propose_at(leader, invite(number)).await.expect("all nodes are up");
+        group.propose_at(leader, register(number)).await.expect("all nodes are up");
     }
     group.until_epoch(Epoch(4)).await;
     let voters = group.node(leader).view().voters().to_vec();
@@ -387,10 +379,10 @@ async fn surviving_voters_follow_a_log_recovered_from_a_non_voter() {
         assert!(attempts < 30, "the survivors cannot become voters: {error}");
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    let last = group.propose_until_accepted(outsider, &invite(4)).await;
+    let last = group.propose_until_accepted(outsider, &register(4)).await;
     group.crash(outsider).await;
     let leader = group.leader().await;
-    assert!(group.propose_until_accepted(leader, &invite(5)).await > last);
+    assert!(group.propose_until_accepted(leader, &register(5)).await > last);
     let view_of = |id: &NodeId| group.node(*id).view().encode();
     let agree = |_: &RaftGroup| (view_of(&survivors[0]) == view_of(&survivors[1])).then_some(());
     group.until("the survivors have the same view", agree).await;
@@ -402,7 +394,7 @@ async fn surviving_voters_follow_a_log_recovered_from_a_non_voter() {
 async fn wiped_voter_votes_under_a_new_voter_id() {
     let mut group = RaftGroup::start(3).await;
     let leader = group.leader().await;
-    group.propose_at(leader, invite(1)).await.expect("all nodes are up");
+    group.propose_at(leader, register(1)).await.expect("all nodes are up");
     let wiped = group.up().into_iter().find(|id| *id != leader).expect("two others");
     let third = group.up().into_iter().find(|id| ![leader, wiped].contains(id)).expect("three");
     let id_row = bytes::Bytes::from_static(b"raft/id");
@@ -434,7 +426,7 @@ async fn wiped_voter_votes_under_a_new_voter_id() {
     tokio::time::sleep(Duration::from_secs(5)).await;
     group.crash(third).await;
     let leader = group.leader().await;
-    group.propose_until_accepted(leader, &invite(2)).await;
+    group.propose_until_accepted(leader, &register(2)).await;
     let up = [leader, wiped];
     assert!(up.contains(&group.leader().await));
 }
@@ -446,7 +438,7 @@ async fn wiped_voter_votes_under_a_new_voter_id() {
 async fn log_restarts_automatically_after_a_majority_of_voters_is_wiped() {
     let mut group = RaftGroup::start(3).await;
     let leader = group.leader().await;
-    group.propose_at(leader, invite(1)).await.expect("all nodes are up");
+    group.propose_at(leader, register(1)).await.expect("all nodes are up");
     group.until_epoch(Epoch(2)).await;
     let wiped: Vec<NodeId> = group.up().into_iter().filter(|id| *id != leader).collect();
     for id in &wiped {
@@ -463,12 +455,12 @@ async fn log_restarts_automatically_after_a_majority_of_voters_is_wiped() {
         })
         .await;
     assert_eq!(voters, [N1, N2, N3]);
-    let last = group.propose_until_accepted(N1, &invite(2)).await;
+    let last = group.propose_until_accepted(N1, &register(2)).await;
     group.until_epoch(last).await;
     let view = group.node(leader).view();
-    assert_eq!(view.invitations().len(), 2, "entries committed before the wipe are preserved");
+    assert_eq!(view.members().len(), 5, "entries committed before the wipe are preserved");
     group.crash(leader).await;
-    group.propose_until_accepted(wiped[0], &invite(3)).await; // The two form a majority.
+    group.propose_until_accepted(wiped[0], &register(3)).await; // The two form a majority.
 }
 
 /// As above, but the third voter is down. It may have newer entries or be part of a majority
@@ -477,7 +469,7 @@ async fn log_restarts_automatically_after_a_majority_of_voters_is_wiped() {
 async fn log_restarts_only_when_all_voters_are_reachable() {
     let mut group = RaftGroup::start(3).await;
     let leader = group.leader().await;
-    group.propose_at(leader, invite(1)).await.expect("all nodes are up");
+    group.propose_at(leader, register(1)).await.expect("all nodes are up");
     group.until_epoch(Epoch(2)).await;
     let wiped: Vec<NodeId> = group.up().into_iter().filter(|id| *id != leader).collect();
     group.crash(leader).await;
@@ -490,7 +482,7 @@ async fn log_restarts_only_when_all_voters_are_reachable() {
     tokio::time::sleep(Duration::from_secs(120)).await;
     assert!(wiped.iter().all(|id| group.epoch(*id) < 3 && !group.log_status(*id).is_leader));
     group.boot(leader).await;
-    group.propose_until_accepted(wiped[0], &invite(2)).await;
+    group.propose_until_accepted(wiped[0], &register(2)).await;
 }
 
 /// A follower loses an entry that only it and the leader had. The epoch of that entry must not be
@@ -502,12 +494,12 @@ async fn rolled_back_voter_does_not_lose_a_committed_entry() {
         let mut group = RaftGroup::start(3).await;
         group.unverified_start = mode;
         let leader = group.leader().await;
-        group.until_epoch(group.propose_until_accepted(leader, &invite(1)).await).await;
+        group.until_epoch(group.propose_until_accepted(leader, &register(1)).await).await;
         let others: Vec<NodeId> = group.up().into_iter().filter(|id| *id != leader).collect();
         let (follower, lagging) = (others[0], others[1]);
         let copy = group.store(follower).copy();
         group.isolate(lagging);
-        let committed = group.propose_until_accepted(leader, &invite(2)).await;
+        let committed = group.propose_until_accepted(leader, &register(2)).await;
         group.roll_back(follower, copy).await;
         if !is_leader_up {
             group.crash(leader).await;
@@ -517,13 +509,13 @@ async fn rolled_back_voter_does_not_lose_a_committed_entry() {
         tokio::time::sleep(Duration::from_secs(20)).await;
         if !is_leader_up {
             group
-                .propose(follower, &invite(3))
+                .propose(follower, &register(3))
                 .await
                 .expect_err("the follower waits for the leader");
             group.boot(leader).await;
         }
         group.leader().await;
-        assert!(group.propose_until_accepted(follower, &invite(4)).await > committed);
+        assert!(group.propose_until_accepted(follower, &register(4)).await > committed);
     }
 }
 
@@ -533,14 +525,14 @@ async fn draining_leader_has_a_successor_before_it_stops() {
     for (size, leading_for) in [(3, 0), (3, 10), (5, 0), (5, 10)] {
         let mut group = RaftGroup::start(size).await;
         let leader = group.leader().await;
-        group.propose_at(leader, invite(1)).await.expect("all nodes are up");
+        group.propose_at(leader, register(1)).await.expect("all nodes are up");
         tokio::time::sleep(Duration::from_millis(leading_for * 1000 + 100)).await;
         assert!(group.node(leader).drain_requests(Duration::from_secs(20)).await);
         group.crash(leader).await;
         let names_itself = |id: &NodeId| group.log_status(*id).leader == Some(*id);
         let successor = group.up().into_iter().find(names_itself);
         let successor = successor.unwrap_or_else(|| panic!("{size} nodes, {leading_for} s"));
-        assert_eq!(group.propose_at(successor, invite(2)).await, Ok(Epoch(3)));
+        assert_eq!(group.propose_at(successor, register(2)).await, Ok(Epoch(3)));
     }
 }
 
@@ -556,7 +548,7 @@ async fn voters_300_ms_apart_elect_a_leader_and_keep_it() {
     group.crash(group.leader().await).await;
     let leader = group.leader().await;
     for number in 1..=8 {
-        group.propose_at(leader, invite(number)).await.expect("a majority is up");
+        group.propose_at(leader, register(number)).await.expect("a majority is up");
     }
     assert_eq!(group.leader().await, leader, "no new election was needed");
 }

@@ -83,22 +83,13 @@ impl RingModel {
 
     /// Builds the command for a step. Fails if the planner rejects the change.
     fn command(&self, (kind, a, b, c): RandomStep) -> Result<MembershipCommand, Rejected> {
-        let invitation = [a; 16];
         let partition = Partition(u16::from(b) % (PARTITIONS as u16 + 1));
         Ok(match kind % 20 {
-            0 => MembershipCommand::Invite {
-                invitation,
-                node: self.node(b),
-                expires_ms: NOW_MS + u64::from(c) - 20,
-            },
-            1 | 2 => {
-                // Usually pick an open invitation.
-                let open = self.view.invitations().get(usize::from(c) % 3);
-                let (invitation, node) =
-                    open.map_or((invitation, self.node(b)), |open| (open.id, open.node));
+            0..=2 => {
+                // Usually pick an unused ID.
+                let node = self.view.next_id().filter(|_| c % 3 != 0).unwrap_or(self.node(b));
                 let (address, zone) = (address(node.0), format!("z{}", b % 3));
                 MembershipCommand::Register {
-                    invitation,
                     node,
                     address,
                     datacenter: Default::default(),
@@ -434,18 +425,15 @@ fn join_order_does_not_affect_balance() {
                     ring.finish_all_moves();
                 }
                 let node = NodeId(10 + extra);
-                let invitation = [extra as u8; 16];
-                let invite = MembershipCommand::Invite { invitation, node, expires_ms: NOW_MS };
                 let (address, zone) = (address(node.0), member(node.0).zone);
                 let register = MembershipCommand::Register {
-                    invitation,
                     node,
                     address,
                     datacenter: Default::default(),
                     zone,
                     weight: 1,
                 };
-                ring.view = apply(&apply(&ring.view, invite).unwrap(), register).unwrap();
+                ring.view = apply(&ring.view, register).unwrap();
                 let plan = ring.plan(&TopologyChange::Join { node }).unwrap();
                 ring.view = apply(&ring.view, plan.command()).unwrap();
                 ring.finish_all_moves();

@@ -41,13 +41,9 @@ fn replicas(counts: &str) -> TopologyChange {
 }
 
 fn register(view: &View, id: u32, datacenter: &str) -> Result<View, Rejected> {
-    let (invitation, node, datacenter) = ([id as u8; 16], NodeId(id), name(datacenter));
-    let view = apply(view, MembershipCommand::Invite { invitation, node, expires_ms: 1 })?;
+    let (node, datacenter) = (NodeId(id), name(datacenter));
     let (address, zone) = (([10, 9, 0, id as u8], 1).into(), "z0".into());
-    apply(
-        &view,
-        MembershipCommand::Register { invitation, node, address, datacenter, zone, weight: 1 },
-    )
+    apply(view, MembershipCommand::Register { node, address, datacenter, zone, weight: 1 })
 }
 
 fn begin(view: &View, per_node: usize) -> View {

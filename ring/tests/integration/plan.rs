@@ -1,7 +1,9 @@
 //! Tests of rebalance plans and of the order in which moves start.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Instant,
+};
 
 use atoll_ring::{
     Balance, ClusterId, Epoch, Member, MemberState, MembershipCommand, MembershipEntry, MoveLimits,
@@ -32,21 +34,14 @@ fn apply(view: &View, command: MembershipCommand) -> Result<View, Rejected> {
     view.apply(&MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: 1000, command })
 }
 
-/// Returns the view after inviting and registering a node.
+/// Returns the view after registering a node.
 fn registered(view: &View, id: u32, zone: &str, weight: u32) -> View {
-    let (invitation, node) = ([id as u8; 16], NodeId(id));
-    let invite = MembershipCommand::Invite { invitation, node, expires_ms: 2000 };
+    let node = NodeId(id);
     let address = member(id, zone).address;
     let zone = zone.to_owned();
-    let register = MembershipCommand::Register {
-        invitation,
-        node,
-        address,
-        datacenter: Default::default(),
-        zone,
-        weight,
-    };
-    apply(&apply(view, invite).unwrap(), register).unwrap()
+    let register =
+        MembershipCommand::Register { node, address, datacenter: Default::default(), zone, weight };
+    apply(view, register).unwrap()
 }
 
 /// Starts and finishes all scheduled moves.

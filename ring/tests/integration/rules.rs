@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use atoll_ring::{
-    ClusterId, Epoch, INVITATIONS_MAX, MEMBERS_MAX, Member, MemberState, MembershipCommand,
-    MembershipEntry, NodeId, Partition, Partitions, RebalancePlan, Rejected, TopologyChange, View,
+    ClusterId, Epoch, MEMBERS_MAX, Member, MemberState, MembershipCommand, MembershipEntry, NodeId,
+    Partition, Partitions, RebalancePlan, Rejected, TopologyChange, View,
 };
 
 const NOW_MS: u64 = 1_000_000;
@@ -26,22 +26,12 @@ fn cluster(nodes: u32) -> View {
     View::create(ClusterId([7; 16]), partitions, 3, members).unwrap().0
 }
 
-fn apply_at(view: &View, at_ms: u64, command: MembershipCommand) -> Result<View, Rejected> {
-    view.apply(&MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms, command })
-}
-
 fn apply(view: &View, command: MembershipCommand) -> Result<View, Rejected> {
-    apply_at(view, NOW_MS, command)
-}
-
-fn invite(node: u32) -> MembershipCommand {
-    let invitation = [node as u8; 16];
-    MembershipCommand::Invite { invitation, node: NodeId(node), expires_ms: NOW_MS + 900_000 }
+    view.apply(&MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: NOW_MS, command })
 }
 
 fn register(node: u32, last_octet: u8) -> MembershipCommand {
     MembershipCommand::Register {
-        invitation: [node as u8; 16],
         node: NodeId(node),
         address: ([10, 0, 9, last_octet], 7400).into(),
         datacenter: Default::default(),
@@ -52,7 +42,7 @@ fn register(node: u32, last_octet: u8) -> MembershipCommand {
 
 /// Returns a three-node cluster with a fourth node that has registered.
 fn registered() -> View {
-    apply(&apply(&cluster(3), invite(4)).unwrap(), register(4, 4)).unwrap()
+    apply(&cluster(3), register(4, 4)).unwrap()
 }
 
 fn plan_and_apply(view: &View, change: TopologyChange) -> Result<View, Rejected> {
@@ -82,34 +72,22 @@ fn assert_rejected(result: Result<View, Rejected>, message: &str) {
     assert!(error.contains(message), "{error:?} instead of {message:?}");
 }
 
-/// Covers used, expired and foreign invitations, reused IDs, duplicate addresses, weight 0 and
-/// invalid zones.
+/// Covers reused IDs, duplicate addresses, weight 0 and invalid zones.
 #[test]
 fn invalid_registrations_are_rejected() {
-    let view = apply(&cluster(3), invite(4)).unwrap();
-    assert_rejected(apply(&view, register(5, 4)), "this join file was already used, has expired");
-    let late = apply_at(&view, NOW_MS + 900_000 + 61_000, register(4, 4));
-    assert_rejected(
-        late,
-        "this join file expired 61 s ago: create a new one with `atoll cluster invite`",
-    );
-    assert!(apply_at(&view, NOW_MS + 900_000, register(4, 4)).is_ok(), "in its last millisecond");
-    let member = apply(&view, register(4, 4)).unwrap();
-    assert_rejected(apply(&member, register(4, 5)), "this join file was already used");
-    assert_rejected(apply(&member, invite(4)), "node ID n4 has already been assigned");
-    assert_rejected(apply(&view, invite(4)), "node ID n4 has already been assigned");
-    let five = apply(&member, invite(5)).unwrap();
-    assert_rejected(apply(&five, register(5, 4)), "address 10.0.9.4:7400 is already used by n4");
+    let view = registered();
+    assert_rejected(apply(&view, register(4, 5)), "node ID n4 has already been assigned");
+    assert_rejected(apply(&view, register(5, 4)), "address 10.0.9.4:7400 is already used by n4");
     let changed = |change: &dyn Fn(&mut String, &mut u32)| {
         let mut command = register(5, 5);
         let MembershipCommand::Register { zone, weight, .. } = &mut command else { unreachable!() };
         change(zone, weight);
-        apply(&five, command)
+        apply(&view, command)
     };
     assert_rejected(changed(&|_, weight| *weight = 0), "n5 cannot have weight 0: use at least 1");
     assert_rejected(changed(&|zone, _| zone.clear()), "a zone name must have 1 to 64 bytes");
     assert_rejected(changed(&|zone, _| *zone = "z".repeat(65)), "this one has 65");
-    let now = apply(&five, register(5, 5)).unwrap();
+    let now = apply(&view, register(5, 5)).unwrap();
     let new = now.member(NodeId(5)).unwrap();
     assert_eq!(
         (new.state, new.incarnation, now.target_owners(Partition(0)).len()),
@@ -128,38 +106,19 @@ fn reserved_node_ids_are_rejected() {
     };
     for id in [highest + 1, u32::MAX] {
         let message = format!("node ID n{id} is reserved");
-        assert_rejected(apply(&view, invite(id)), &message);
+        assert_rejected(apply(&view, register(id, 9)), &message);
         let error = create(id).expect_err("the ID is reserved").to_string();
         assert!(error.contains(&message), "{error}");
     }
     create(highest).expect("the ID is not reserved");
-    let invited = apply(&view, invite(highest)).expect("the ID is not reserved");
-    apply(&invited, register(highest, 4)).expect("the node is invited");
-}
-
-/// The join file of an expired invitation still contains a certificate for its ID, so the ID must
-/// not be reassigned.
-#[test]
-fn id_of_expired_invitation_is_never_reused() {
-    let view = apply(&cluster(3), invite(4)).unwrap();
-    let later = NOW_MS + 900_001;
-    assert_rejected(apply_at(&view, later, register(4, 4)), "expired");
-    assert_rejected(apply_at(&view, later, invite(4)), "node ID n4 has already been assigned");
-    let view = apply_at(&view, later, invite(5)).unwrap();
-    assert_eq!(view.removed()[0].id, NodeId(4));
-    assert_rejected(apply_at(&view, later, register(4, 4)), "was already used, has expired");
-    assert_rejected(apply_at(&view, later, invite(4)), "node ID n4 has already been assigned");
+    let full = apply(&view, register(highest, 4)).expect("the ID is not reserved");
+    assert_eq!((view.next_id(), full.next_id()), (Some(NodeId(4)), None));
 }
 
 #[test]
-fn invitation_and_member_limits_are_enforced() {
-    let mut view = cluster(3);
-    for node in 0..INVITATIONS_MAX as u32 {
-        view = apply(&view, invite(10 + node)).unwrap();
-    }
-    assert_rejected(apply(&view, invite(200)), "the limit of 64 unused join files");
+fn member_limit_is_enforced() {
     let large = cluster(MEMBERS_MAX as u32);
-    assert_rejected(apply(&large, invite(5000)), "a cluster is limited to 4096 members");
+    assert_rejected(apply(&large, register(5000, 4)), "a cluster is limited to 4096 members");
 }
 
 /// A removed node can never vote or acknowledge again under its old ID.
@@ -189,7 +148,7 @@ fn removed_node_id_is_permanently_rejected() {
         message,
     );
     assert_rejected(apply(&view, MembershipCommand::Retire { node: NodeId(3) }), message);
-    assert_rejected(apply(&view, invite(3)), "node ID n3 has already been assigned");
+    assert_rejected(apply(&view, register(3, 9)), "node ID n3 has already been assigned");
     assert_rejected(
         apply(&view, MembershipCommand::Voters { voters: vec![NodeId(3)] }),
         "n3 cannot vote",
@@ -376,7 +335,7 @@ fn entry_for_another_epoch_is_rejected() {
     let mut document = serde_json::to_value(&view).unwrap();
     document["epoch"] = u64::MAX.into();
     let last: View = serde_json::from_value(document).unwrap();
-    let entry = MembershipEntry { epoch: Epoch(0), at_ms: 0, command: invite(9) };
+    let entry = MembershipEntry { epoch: Epoch(0), at_ms: 0, command: register(9, 9) };
     assert!(last.apply(&entry).is_err(), "epochs do not wrap around");
 }
 

@@ -45,11 +45,9 @@ impl MembershipHistory {
     }
 
     fn register(&mut self, id: u32) {
-        let (invitation, node) = ([id as u8; 16], NodeId(id));
+        let node = NodeId(id);
         let Member { address, zone, weight, .. } = member(id);
-        self.push(MembershipCommand::Invite { invitation, node, expires_ms: 6_000 });
         self.push(MembershipCommand::Register {
-            invitation,
             node,
             address,
             datacenter: Default::default(),
@@ -80,28 +78,21 @@ impl MembershipHistory {
 }
 
 /// Returns a history that exercises every part of a view: members in all states, an IPv6 address,
-/// removed members, invitations, and both active and scheduled moves.
+/// removed members, and both active and scheduled moves.
 fn rich_history() -> MembershipHistory {
     let mut history = MembershipHistory::new(cluster(6, 32));
     for id in [9, 300, 301] {
         history.register(id);
     }
-    let (invitation, node) = ([77; 16], NodeId(400));
-    history.push(MembershipCommand::Invite { invitation, node, expires_ms: 1 << 50 });
+    let node = NodeId(400);
     let address = "[fd00::1%7]:7400".parse().unwrap();
     let zone = "überall".to_owned();
     history.push(MembershipCommand::Register {
-        invitation,
         node,
         address,
         datacenter: Default::default(),
         zone,
         weight: u32::MAX,
-    });
-    history.push(MembershipCommand::Invite {
-        invitation: [78; 16],
-        node: NodeId(401),
-        expires_ms: 7_000,
     });
     history.push(MembershipCommand::Retire { node: NodeId(301) });
     history.apply_change(&TopologyChange::Join { node: NodeId(9) });
@@ -122,9 +113,7 @@ fn every_view_round_trips_in_all_formats() {
         .keys()
         .filter(|at| history.view.scheduled_moves().contains_key(at))
         .count();
-    assert!(
-        waiting > 0 && history.view.removed().len() == 1 && history.view.invitations().len() == 1
-    );
+    assert!(waiting > 0 && history.view.removed().len() == 1);
     history.push(MembershipCommand::Cancel);
     history.apply_change(&TopologyChange::Replicas { replicas: 5.into() });
     history.begin(7);
@@ -243,18 +232,12 @@ fn outdated_view_catches_up_from_any_epoch() {
 /// would have a different view than the nodes that read the entry from the log.
 #[test]
 fn registration_drops_the_ipv6_scope_id() {
-    let mut history = rich_history();
+    let history = rich_history();
     assert_eq!(history.view.member(NodeId(400)).unwrap().address.to_string(), "[fd00::1]:7400");
-    history.push(MembershipCommand::Invite {
-        invitation: [9; 16],
-        node: NodeId(500),
-        expires_ms: 9_000,
-    });
     let entry = |scope: &str| MembershipEntry {
         epoch: Epoch(history.view.epoch().0 + 1),
         at_ms: 5_000,
         command: MembershipCommand::Register {
-            invitation: [9; 16],
             node: NodeId(500),
             address: format!("[fd00::2{scope}]:7400").parse().unwrap(),
             datacenter: Default::default(),

@@ -1,6 +1,6 @@
 //! The simulated operator, which changes the ring during a run.
 //!
-//! It invites and starts nodes, decommissions and replaces members, removes nodes that it has shut
+//! It adds nodes, decommissions and replaces members, removes nodes that it has shut
 //! down, changes weights, zones and the number of owners per partition, and may cancel at any step.
 //! Like the CLI, it sends its commands over the network to any node and retries if there is no
 //! response. A change is planned only after the previous one has finished or been canceled; only
@@ -9,7 +9,7 @@
 
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
-use atoll_node::storage::memory::MemoryStore;
+use atoll_node::{membership::registration_request, storage::memory::MemoryStore};
 use atoll_ring::{
     Datacenter, Epoch, Member, MemberState, MembershipCommand, NodeId, RebalancePlan,
     ReplicaCounts, Replicas, TopologyChange, View,
@@ -320,18 +320,38 @@ impl Operator {
         }
         let node = NodeId(self.next_node_id);
         self.next_node_id += 1;
-        let mut invitation = [0; 16];
-        invitation[..8].copy_from_slice(&self.rng.next_u64().to_be_bytes());
-        let invite = MembershipCommand::Invite { invitation, node, expires_ms: u64::MAX };
-        let Some(ProposalOutcome::Done) = self.propose(world, invite).await else { return None };
         let zone = self.rng.choose(&[ZONES[0], ZONES[0], ZONES[1], ZONES[2]]).to_owned();
-        let address = node_address(node);
-        let register =
-            MembershipCommand::Register { invitation, node, address, datacenter, zone, weight: 1 };
-        let Some(ProposalOutcome::Done) = self.propose(world, register).await else { return None };
+        let request = registration_request(node, node_address(node), datacenter, zone);
+        if !self.register(world, node, &request).await {
+            return None;
+        }
         world.borrow_mut().cluster.add_machine(node);
         boot(world, node).await;
         Some(node)
+    }
+
+    /// Sends the registration of a new host to each node in turn, as `atolld run --join` does.
+    /// Returns true once the host is a member.
+    async fn register(&self, world: &RefCell<SimWorld>, node: NodeId, request: &Request) -> bool {
+        for _ in 0..MAX_ATTEMPTS {
+            let nodes = world.borrow().cluster.nodes();
+            for via in nodes {
+                if !would_elect_non_voter(&world.borrow(), via) {
+                    send(world, node, Role::Node, via, request.clone()).await;
+                }
+                if world.borrow().cluster.head().member(node).is_some() {
+                    let description = format!("{node} registers");
+                    record_outcome(&mut world.borrow_mut(), &description, &ProposalOutcome::Done);
+                    return true;
+                }
+            }
+            if world.borrow().is_finished {
+                break;
+            }
+            self.sleep(world, Duration::from_millis(200)).await;
+        }
+        world.borrow_mut().recorder.log(format_args!("RING outcome unknown: {node} registers"));
+        false
     }
 
     /// Plans a topology change against a possibly stale view and proposes it.
@@ -426,43 +446,20 @@ impl Operator {
         let mut nodes = world.borrow().cluster.nodes();
         let first = self.rng.choose(&nodes);
         nodes.sort_by_key(|node| (*node < first, *node));
+        let command = postcard::to_stdvec(command).expect("a command is serializable").into();
+        let request = Request::Propose(ProposeRequest { command });
         let mut response = None;
         for via in nodes {
             if would_elect_non_voter(&world.borrow(), via) {
                 continue;
             }
-            response = self.send_to(world, command, via).await;
+            response = send(world, self.address, Role::Operator, via, request.clone()).await;
             let is_not_leader = |reply: &Reply| matches!(reply, Reply::Failed(failure) if failure.code == ErrorCode::RingFrozen);
             if !response.as_ref().is_some_and(is_not_leader) {
                 break;
             }
         }
         response
-    }
-
-    async fn send_to(
-        &self,
-        world: &RefCell<SimWorld>,
-        command: &MembershipCommand,
-        via: NodeId,
-    ) -> Option<Reply> {
-        let call = {
-            let world = world.borrow();
-            let envelope = Envelope {
-                epoch: Epoch(0),
-                remaining_ms: 5000,
-                operation: 0,
-                bucket: BucketId::default_bucket(REPLICATION_FACTOR),
-                trace: false,
-                role: Role::Operator,
-                may_release: false,
-            };
-            let command = postcard::to_stdvec(command).expect("a command is serializable").into();
-            let port = world.cluster.network.port(self.address);
-            port.call(via, Channel::Control, envelope, Request::Propose(ProposeRequest { command }))
-        };
-        let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
-        response.ok().and_then(Result::ok).map(|(_, reply)| reply)
     }
 
     /// Waits until no moves are pending, for at most `longest`.
@@ -488,6 +485,29 @@ impl Operator {
             tokio::time::sleep(remaining.min(Duration::from_millis(100))).await;
         }
     }
+}
+
+/// Sends a request to one node. Returns `None` if there is no response.
+async fn send(
+    world: &RefCell<SimWorld>,
+    from: NodeId,
+    role: Role,
+    to: NodeId,
+    request: Request,
+) -> Option<Reply> {
+    let envelope = Envelope {
+        epoch: Epoch(0),
+        remaining_ms: 5000,
+        operation: 0,
+        bucket: BucketId::default_bucket(REPLICATION_FACTOR),
+        trace: false,
+        role,
+        may_release: false,
+    };
+    let port = world.borrow().cluster.network.port(from);
+    let call = port.call(to, Channel::Control, envelope, request);
+    let response = tokio::time::timeout(RESPONSE_TIMEOUT, call).await;
+    response.ok().and_then(Result::ok).map(|(_, reply)| reply)
 }
 
 /// The members and the replica count of one datacenter.
@@ -547,8 +567,6 @@ fn describe_command(command: &MembershipCommand) -> String {
         MembershipCommand::Change { base, change: topology_change, moves } => {
             format!("{topology_change:?} with {} moves, planned at {base}", moves.len())
         }
-        MembershipCommand::Register { node, .. } => format!("{node} registers"),
-        MembershipCommand::Invite { node, .. } => format!("{node} is invited"),
         other => format!("{other:?}"),
     }
 }

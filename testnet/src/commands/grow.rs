@@ -1,7 +1,7 @@
 //! `atoll testnet add` and `atoll testnet decommission`: change the size of a running testnet.
 //!
-//! Each combines three steps of a production cluster: register, start and join; or leave, wait and
-//! stop. The plan is printed but needs no confirmation.
+//! Each combines three steps of a production cluster: issue a certificate, start and join; or
+//! leave, wait and stop. The plan is printed but needs no confirmation.
 
 use std::sync::Arc;
 
@@ -239,7 +239,6 @@ fn add_error(error: AddError) -> CliError {
     let message = error.to_string();
     match error {
         AddError::Open(error) => error.into(),
-        AddError::Propose(error) => change::proposal_error(&error),
         AddError::Up(error) => error.into(),
         AddError::File(error) => error.into(),
         AddError::Credentials(error) => credentials_error(&error),
@@ -247,19 +246,13 @@ fn add_error(error: AddError) -> CliError {
             CliError::refused(message).hint("atoll testnet down && atoll testnet up")
         }
         AddError::TooMany | AddError::NoPorts(_) => CliError::refused(message),
-        AddError::NotVisible { node } => CliError::new(Exit::Timeout, message).hint(format!(
-            "run `atoll testnet add` again to continue, or remove the node with `atoll cluster \
-             leave {node}`"
-        )),
         AddError::Start { node, source } => {
             let failed = start_error(&source);
-            let message = format!(
-                "{node} was registered and owns no partitions, but did not start: {}",
-                failed.message
-            );
+            let message =
+                format!("{node} owns no partitions and did not start: {}", failed.message);
             CliError { message, ..failed }.hint(format!(
-                "atoll testnet start {node} && atoll cluster join {node}; to remove it: atoll \
-                 cluster leave {node} && atoll testnet decommission {node}"
+                "run `atoll testnet add` again to continue; to remove the node: atoll testnet \
+                 start {node} && atoll testnet decommission {node}"
             ))
         }
     }

@@ -273,7 +273,7 @@ impl QuorumRead {
                 }
                 false => {
                     "start it, with an empty data directory if necessary, or replace it with a \
-                     new node (`atoll cluster invite`, then `leave --dead`)"
+                     new node (`atolld run --join`, then `leave --dead`)"
                 }
             };
             let names = join_names(&mut unreachable.into_iter());

@@ -1,10 +1,10 @@
 //! The part of the bootstrap protocol that a running node performs if it has no `view` setting.
 //!
-//! A new member takes its share of the ring. Every member also calls the addresses of unreachable
-//! members. An empty host there then knows that it must not found a cluster, and two clusters with
-//! the same credentials detect each other.
+//! A new member takes its share of the ring, unless `join_ring` is false. Every member also calls
+//! the addresses of unreachable members. An empty host there then knows that it must not found a
+//! cluster, and two clusters with the same credentials detect each other.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use atoll_ring::{Address, MemberState, RebalancePlan, TopologyChange};
 use atoll_transport::{ExpectedPeer, Quic};
@@ -16,6 +16,7 @@ use super::{
     survey::{RESPONSE_TIMEOUT, inquire},
 };
 use crate::{
+    config::NodeConfig,
     membership::bootstrap::{Contact, Inquiry, Response},
     node::Node,
     run::NodeRunError,
@@ -28,14 +29,16 @@ const PAUSE: Duration = Duration::from_millis(500);
 const CALLS_MAX: usize = 3;
 
 /// Runs until an older cluster supersedes this one, and returns the reason to stop.
-pub(crate) async fn run(node: Arc<Node>, quic: Quic, data: PathBuf) -> NodeRunError {
+pub(crate) async fn run(node: Arc<Node>, quic: Quic, config: NodeConfig) -> NodeRunError {
     let mut reported = node.older_cluster();
     let reported = async move {
         let older = reported.wait_for(Option::is_some).await.ok().and_then(|older| older.clone());
         older.expect("the node holds the sender")
     };
     let joining = async {
-        take_share(&node, &quic).await;
+        if config.bootstrap.join_ring {
+            take_share(&node, &quic).await;
+        }
         std::future::pending().await
     };
     let older = tokio::select! { biased;
@@ -45,7 +48,7 @@ pub(crate) async fn run(node: Arc<Node>, quic: Quic, data: PathBuf) -> NodeRunEr
     };
     tracing::error!(older = %older.cluster, address = %older.address, "an older cluster with the \
         same credentials has returned; this node stops serving");
-    match state::mark_superseded(&data, &older) {
+    match state::mark_superseded(&config.data, &older) {
         Ok(()) => NodeRunError::Superseded,
         Err(error) => error.into(),
     }

@@ -158,7 +158,7 @@ impl Surveyor {
         me: &Candidate,
         view: &View,
     ) -> Result<(NodeId, View), String> {
-        /// The leader commits two entries.
+        /// The leader may have to be elected first, and then commits an entry.
         const TIMEOUT: Duration = Duration::from_secs(20);
         let (inquiry, mut reasons) = (Inquiry::Register(me.host.clone()), Vec::new());
         for voter in view.voters().iter().filter_map(|voter| view.member(*voter)) {

@@ -85,11 +85,7 @@ impl TestCluster {
         let nodes: Vec<NodeId> = (highest + 1..=highest + count).map(NodeId).collect();
         for &node in &nodes {
             let number = u8::try_from(node.0).expect("a small cluster");
-            let invitation = [number; 16];
-            let invite = MembershipCommand::Invite { invitation, node, expires_ms: u64::MAX };
-            self.propose(invite).await.expect("the invitation is valid");
             let register = MembershipCommand::Register {
-                invitation,
                 node,
                 address: ([127, 0, 1, number], 1).into(),
                 datacenter: datacenter(name),

@@ -349,10 +349,11 @@ impl RaftGroup {
     }
 }
 
-/// Returns an invitation, a ring change that moves no data.
-pub fn invite(number: u8) -> MembershipCommand {
-    let node = NodeId(100 + u32::from(number));
-    MembershipCommand::Invite { invitation: [number; 16], node, expires_ms: u64::MAX }
+/// Returns a ring change that moves no data and can be applied only once.
+pub fn register(number: u8) -> MembershipCommand {
+    let (node, address) = (NodeId(100 + u32::from(number)), ([127, 0, 9, number], 1).into());
+    let (datacenter, zone) = (Default::default(), "z1".into());
+    MembershipCommand::Register { node, address, datacenter, zone, weight: 1 }
 }
 
 impl RaftGroup {

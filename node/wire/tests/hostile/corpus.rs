@@ -7,8 +7,8 @@ use atoll_antientropy::{
     GcWatermark, HybridTimestamp, Increment, Kind as ValueKind, MapField, Operation, WriteStamp,
 };
 use atoll_ring::{
-    ClusterId, INVITATIONS_MAX, MEMBERS_MAX, Member, MemberState, NodeId, Partition, Partitions,
-    Quorum, QuorumRequest, VOTERS_MAX, View, ZONE_BYTES_MAX,
+    ClusterId, MEMBERS_MAX, Member, MemberState, NodeId, Partition, Partitions, Quorum,
+    QuorumRequest, VOTERS_MAX, View, ZONE_BYTES_MAX,
 };
 use atoll_wire::{
     CoverageRequest, DumpReply, DumpedRow, ExplainReply, HOP_REPORT_NODES_MAX, MessageKind,
@@ -310,9 +310,9 @@ fn views() -> CorpusEntries {
             format!("{{\"owners\":[{}[]]}}", "[],".repeat(5000)).into_bytes(),
         ),
         named("view-of-empty-owner-lists", {
-            // 16,384 partitions, no members, removed, invitations and voters.
+            // 16,384 partitions, no members, removed and voters.
             let count = [0x80, 0x80, 0x01];
-            let most = [&head[..18], &count, &head[19..], &[0; 4], &count].concat();
+            let most = [&head[..18], &count, &head[19..], &[0; 3], &count].concat();
             framed(&[most, vec![0; 20_000]].concat())
         }),
         named("view-of-4097-members", {
@@ -327,12 +327,12 @@ fn views() -> CorpusEntries {
             bytes[18] = 3;
             framed(&bytes)
         }),
-        named("view-of-a-later-format", framed(&[&[4], &binary[1..]].concat())),
+        named("view-of-a-later-format", framed(&[&[5], &binary[1..]].concat())),
     ];
     for (index, huge) in HUGE.iter().enumerate() {
         let members = framed(&[head, huge, &[0; 200]].concat());
         all.push(named(&format!("view-members-of-huge-{index}"), members));
-        let owners = framed(&[head, &[0; 4], huge, &[0; 200]].concat());
+        let owners = framed(&[head, &[0; 3], huge, &[0; 200]].concat());
         all.push(named(&format!("view-owners-of-huge-{index}"), owners));
     }
     all
@@ -745,14 +745,11 @@ pub fn max_view_bytes() -> usize {
         let removed = (0..1 << 16).map(|index| {
             json!({ "id": id(MEMBERS_MAX + index), "incarnation": u32::MAX, "epoch": u64::MAX })
         });
-        let invitations = (0..INVITATIONS_MAX).map(|index| {
-            json!({ "id": vec![7; 16], "node": id(90_000 + index), "expires_ms": u64::MAX })
-        });
         let document = json!({
             "cluster": "07".repeat(16), "epoch": u64::MAX, "partitions": partitions,
             "datacenters": datacenters.collect::<Value>(),
             "bucket_n": 16, "members": members.collect::<Value>(),
-            "removed": removed.collect::<Value>(), "invitations": invitations.collect::<Value>(),
+            "removed": removed.collect::<Value>(),
             "voters": (0..VOTERS_MAX).map(id).collect::<Value>(),
             "owners": vec![owners(0); partitions], "last_changed": vec![1; partitions],
             "moves": per_partition(json!({ "target": owners(1) })),
