@@ -8,7 +8,7 @@ use std::{
     },
 };
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::{runtime::Handle, task::AbortHandle};
 
@@ -52,6 +52,17 @@ impl Tasks {
         scope: Scope,
         work: impl Future<Output = ()> + Send + 'static,
     ) {
+        self.spawn_boxed(scope, None, Box::pin(work));
+    }
+
+    /// Spawns a task that holds `accepted` until it ends. All tasks have the same type, because
+    /// the runtime's code is compiled once per type.
+    fn spawn_boxed(
+        self: &Arc<Self>,
+        scope: Scope,
+        accepted: Option<AcceptedWork>,
+        work: BoxFuture<'static, ()>,
+    ) {
         let table = self.tables.local();
         let mut tasks = table.lock();
         if tasks.stopped {
@@ -65,6 +76,7 @@ impl Tasks {
             Scope::Shared | Scope::Partition(_) => Handle::current(),
         };
         let task = runtime.spawn(scope.wrap(work).map(move |()| {
+            drop(accepted);
             if let Some(table) = table.upgrade() {
                 table.lock().running.remove(&task_id);
             }
@@ -81,7 +93,7 @@ impl Tasks {
         work: impl Future<Output = ()> + Send + 'static,
     ) {
         let accepted = (operation != 0).then(|| self.accept());
-        self.spawn_in(scope, work.map(move |()| drop(accepted)));
+        self.spawn_boxed(scope, accepted, Box::pin(work));
     }
 
     /// Registers work that a drain must wait for.

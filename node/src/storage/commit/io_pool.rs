@@ -8,6 +8,7 @@
 //! deterministic. [`ColdReads`] then makes rows miss the cache and jobs take virtual time.
 
 use std::{
+    any::Any,
     cell::Cell,
     collections::HashMap,
     sync::{
@@ -185,6 +186,8 @@ fn lower_thread_priority() {
     }
 }
 
+type BoxedWork = Box<dyn FnOnce(&CommitState) -> Box<dyn Any + Send> + Send>;
+
 struct AbortOnDrop(AbortHandle);
 
 impl Drop for AbortOnDrop {
@@ -200,6 +203,12 @@ impl CommitQueue {
         class: IoClass,
         work: impl FnOnce(&CommitState) -> T + Send + 'static,
     ) -> T {
+        let result = self.run_boxed(class, Box::new(move |state| Box::new(work(state)))).await;
+        *result.downcast().expect("the job returns a T")
+    }
+
+    /// The body of `run_on_pool`. It is not generic, so that its two tasks are compiled only once.
+    async fn run_boxed(&self, class: IoClass, work: BoxedWork) -> Box<dyn Any + Send> {
         if class == IoClass::Row {
             self.shared.pool.waiting.fetch_add(1, Ordering::Relaxed);
         }
