@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs a short, varied workload on a private testnet, as the training run of `testnet/build --pgo`.
+# Runs a short, varied workload on a private testnet, as the training run of bench/pgo.sh.
 # The compiler optimizes code that does not run here for size, so each common request belongs here.
 #
 # Usage: bench/train.sh PATH-TO-ATOLL

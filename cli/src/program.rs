@@ -115,7 +115,7 @@ fn exec_with(name: &str, configure: impl FnOnce(&mut Command) -> &mut Command) -
             CliError::new(Exit::Other, format!("cannot run {}: {error}", path.display()))
         }
         Err(error) => CliError::new(Exit::Other, format!("cannot run this command: {error}"))
-            .hint(format!("build {name} with `testnet/build` and install it next to atoll")),
+            .hint(format!("build {name} with `cargo build --release` and install it next to atoll")),
     }
 }
 

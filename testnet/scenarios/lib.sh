@@ -299,7 +299,7 @@ elif [ -n "${ATOLL:-}" ]; then
     echo "error: ATOLL must be the path of the atoll executable, but is $ATOLL" >&2
     exit 2
 fi
-require atoll "build it with testnet/build, or set ATOLL to its path"
+require atoll "build it with cargo build --release, or set ATOLL to its path"
 require awk "install it with the system's package manager"
 
 # The user's settings could direct the commands at another cluster or change their output.
