@@ -403,7 +403,7 @@ PANELS = [
      ["cold_gets.p50_ms", "cold_gets.p99_ms"]),
 ]
 STYLE = """text { fill: #5b6875; font: 12px system-ui, sans-serif; }
-.heading { fill: #16202a; font-size: 14px; font-weight: 600; } line { stroke: #d9dfe5; }
+.heading { fill: #16202a; font-size: 12px; font-weight: 600; } line { stroke: #d9dfe5; }
 .small { stroke: #1d5fd1; fill: #1d5fd1; } .json { stroke: #b8500a; fill: #b8500a; }
 polyline.small, polyline.json { fill: none; stroke-width: 2; } .dashed { stroke-dasharray: 5 4; }"""
 
