@@ -15,7 +15,7 @@ const FRONT: Series =
 const OTHER: Series = Series { class: "other", name: "dominated", shape: MarkerShape::Circle };
 
 /// The approximate width of a character and the height of a line, in pixels.
-const CHARACTER_WIDTH: f64 = 6.6;
+const CHARACTER_WIDTH: f64 = 7.8;
 const LINE_HEIGHT: f64 = 14.0;
 
 /// A setting, its p99 read latency in milliseconds, and its probes without a delay.
