@@ -13,6 +13,8 @@
 //! encoding, QUIC, encryption and sockets. The difference is the measurement overhead.
 //! `cargo test -p atoll-bench --benches` runs a few operations as a smoke test.
 
+#![allow(clippy::disallowed_macros, reason = "only the commands must survive a closed stream")]
+
 #[expect(dead_code, reason = "the tests use more of this module")]
 #[path = "../tests/integration/fake_cluster.rs"]
 mod fake_cluster;

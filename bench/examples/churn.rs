@@ -12,6 +12,8 @@
 //! the fourth expires. Every ten seconds, one line reports the maximum usage over all nodes, until
 //! all nodes are empty. `.ci/churn` kills and restores nodes during the run.
 
+#![allow(clippy::disallowed_macros, reason = "only the commands must survive a closed stream")]
+
 use std::{env, error::Error, time::Duration};
 
 use atoll_client::{Client, NodeStatus, Options, Profile, Ttl};

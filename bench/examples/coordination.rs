@@ -17,6 +17,8 @@
 //! | `status` | sends each node the requests of a `/metrics` scrape |
 //! | `crowd` | watches the key `0/a`, which `put` changes, until the program is stopped |
 
+#![allow(clippy::disallowed_macros, reason = "only the commands must survive a closed stream")]
+
 use std::{env, error::Error, sync::Arc, time::Duration};
 
 use atoll_client::{Client, Options, Profile};

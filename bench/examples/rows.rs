@@ -11,6 +11,8 @@
 //! turns in five rounds, with 32 in flight and values of 1 KiB, and the output shows the median of
 //! each.
 
+#![allow(clippy::disallowed_macros, reason = "only the commands must survive a closed stream")]
+
 use std::{cell::Cell, env, error::Error, fmt, time::Duration};
 
 use atoll_client::{

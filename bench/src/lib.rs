@@ -28,6 +28,8 @@
 //! - `page`: renders a report as one HTML file.
 //! - `compare`: the difference between two reports.
 //! - [`mod@format`] and [`parse`]: number formatting, and parsers for load settings.
+//!
+//! The commands are in `bin/atoll-tools`.
 
 #![deny(missing_docs)]
 

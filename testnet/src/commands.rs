@@ -12,7 +12,7 @@ use atoll_cli::{
 };
 use atolld::FaultArgs;
 use clap::{Args, Subcommand};
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
 
 use crate::{Launcher, Outage, StateDir, Testnet, TestnetLock, start, stop};
 
@@ -205,8 +205,17 @@ pub struct StartArgs {
     faults: FaultArgs,
 }
 
-/// Runs the command.
-pub async fn run(
+/// Runs the command. It is not `async`, so that the commands are compiled in this crate and not in
+/// the caller's, which is optimized.
+pub fn run(
+    command: TestnetCommand,
+    cluster: Option<&str>,
+    format: OutputFormat,
+) -> LocalBoxFuture<'_, CliResult<()>> {
+    dispatch(command, cluster, format).boxed_local()
+}
+
+async fn dispatch(
     command: TestnetCommand,
     cluster: Option<&str>,
     format: OutputFormat,

@@ -11,6 +11,8 @@
 //!     --ignored --nocapture reference_implementations
 //! ```
 
+#![allow(clippy::disallowed_macros, reason = "only the commands must survive a closed stream")]
+
 use std::{fmt::Write as _, thread};
 
 use atoll_bench::{ModelPrediction, ReadStrategy, predict};

@@ -3,6 +3,8 @@
 //! The name is shared with that test, so that `cargo test --workspace --test processes` builds
 //! every executable.
 
+mod reports;
+
 use std::process::Command;
 
 #[test]

@@ -40,7 +40,6 @@ mod redis;
 mod refusals;
 mod removed_access;
 mod repair;
-mod reports;
 mod residuals;
 mod restored_buckets;
 mod rows;

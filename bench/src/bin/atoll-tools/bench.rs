@@ -1,6 +1,6 @@
 //! `atoll bench`: generates load and reports throughput, latency, errors and staleness.
 //!
-//! `atoll-bench` does the measuring. Each subcommand has a module that parses its options, and
+//! The library does the measuring. Each subcommand has a module that parses its options, and
 //! [`mod@print`] formats the results.
 
 use std::{future::pending, io::ErrorKind};

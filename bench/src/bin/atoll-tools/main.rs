@@ -67,7 +67,7 @@ async fn run(cli: Cli<ToolsCommand>) -> exit::CliResult<()> {
     let cluster = cluster.as_deref();
     match command {
         ToolsCommand::Testnet(command) => {
-            testnet::run(command, cluster, output).boxed_local().await
+            testnet::run(command, cluster, output).await
         }
         ToolsCommand::Bench(command) => bench::run(command, cluster, output).boxed_local().await,
         ToolsCommand::Tune(args) => tune::run(args, cluster, output).boxed_local().await,

@@ -1,7 +1,7 @@
 //! `atoll tune`: recommends R and W for a latency and staleness target, based on the latencies that
 //! the nodes currently measure.
 //!
-//! `atoll-bench` performs the search. This module parses the targets, looks up the bucket and
+//! The library performs the search. This module parses the targets, looks up the bucket and
 //! prints the recommendation, its predicted behavior and why cheaper settings fail. If no setting
 //! qualifies, it prints which target to relax.
 
