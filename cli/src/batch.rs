@@ -7,15 +7,15 @@ use atoll_output::{options::parse_ttl, rows};
 use clap::{Args, Subcommand};
 
 use crate::{
-    exit::{CliError, CliResult},
+    CliError, CliResult, Context, Report,
     failure::read_error,
-    kinds::map::{self, FieldUpdate},
+    kinds::{map, map::FieldUpdate},
     name::ByteName,
-    output::{self, OutputFormat},
-    receipt::{self, RequestClass},
+    output, receipt,
+    receipt::RequestClass,
     request::RequestFlags,
     session_client::SessionClient,
-    statements, stdio,
+    statements,
 };
 
 /// The arguments of `atoll batch`.
@@ -87,33 +87,27 @@ enum BatchStatement {
 }
 
 /// Runs the command.
-pub async fn run(args: BatchArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: BatchArgs, cx: &Context) -> CliResult<Report> {
     args.request_flags.reject_session()?;
     let text = statements::read(args.file.as_deref(), &args.line)?;
     let hint = "use put, del, incr, on, max or update with a sort key; see `atoll batch --help`";
     let changes = statements::parse(&text, hint)?.into_iter().map(BatchStatement::into_change);
     let mut changes = changes.collect::<CliResult<Vec<RowChange>>>()?;
 
-    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+    let mut session = SessionClient::connect(&args.request_flags, cx).await?;
     session.options.ttl = args.ttl.unwrap_or_default();
     let (SessionClient { client, options, .. }, key) = (&session, &args.key);
-    let written = async {
-        if !args.blind {
-            let missed = client.read_batch_contexts(key.as_bytes(), &mut changes, options).await;
-            missed.map_err(read_error)?.into_iter().for_each(output::warn);
-        }
-        let send = async || client.batch(key.as_bytes(), &changes, options).await;
-        let class = request_class(&changes, options.operation.is_some());
-        session.retry_while_overloaded(send).await.map_err(|error| receipt::failure(class, &error))
-    };
-    let written = written.await;
-    session.close().await;
-
-    let (reply, count) = (written?, changes.len());
-    let summary = format!("changed {count} row{} of `{key}`", if count == 1 { "" } else { "s" });
-    output::print_result(format, &rows::batch(key, count, &reply), count, format!("OK: {summary}"));
-    receipt::print(RequestClass::Write, &reply.receipt, &session.output_options(format));
-    stdio::check_output(summary)
+    if !args.blind {
+        let missed = client.read_batch_contexts(key.as_bytes(), &mut changes, options).await;
+        missed.map_err(read_error)?.into_iter().for_each(output::warn);
+    }
+    let send = async || client.batch(key.as_bytes(), &changes, options).await;
+    let (class, count) = (request_class(&changes, options.operation.is_some()), changes.len());
+    let reply = session.retry_while_overloaded(send).await;
+    let reply = reply.map_err(|error| receipt::failure(class, &error))?;
+    let change = format!("changed {} of `{key}`", output::counted(count as u64, "row"));
+    let notes = receipt::notes(RequestClass::Write, &reply.receipt, &session.output);
+    Ok(Report::written(&rows::batch(key, count, &reply), count, change).notes(notes))
 }
 
 /// Returns the class that decides whether the batch may be repeated.

@@ -4,27 +4,28 @@
 //! sends it to all reachable nodes. Each command therefore reports how many nodes have the change;
 //! the others receive it when they reconnect.
 
-use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_client::{
-    BucketChangeReply, BucketId, Client, ConsistencyLevel, NodeId, Options, ReadRepairMode,
-    bucket::{
-        BucketProperty, BucketSpec, Kind, Layout, Properties, PropertyUpdate, RegistryEntry,
-        ResolveBucketError,
-    },
+    BucketChangeReply, BucketId, Client, ConsistencyLevel, Options, ReadRepairMode,
+    bucket::{BucketProperty, BucketSpec, Kind, Layout, Properties, PropertyUpdate, RegistryEntry},
 };
-use atoll_output::buckets::{self, BucketDocument, document, short_id};
+use atoll_output::{
+    buckets,
+    buckets::{BucketDocument, Propagation, document, short_id},
+};
 use atoll_ring::Datacenter;
 use atoll_wire::{Grant, Privilege};
-use clap::{Args, Subcommand, builder::PossibleValuesParser, builder::TypedValueParser};
+use clap::{Args, Subcommand};
 
 use crate::{
+    CliError, CliResult, Context, Report, cells,
     change::confirm,
-    exit::{CliError, CliResult},
     failure::read_error,
     get::repair_mode_parser,
-    output::{self, OutputFormat, cells, object},
-    request::{LevelParser, connect},
+    object, output,
+    output::OutputFormat,
+    request::{LevelParser, name_parser},
     residual::DeletedDataStats,
 };
 
@@ -160,7 +161,7 @@ pub struct BucketAlterArgs {
     feed: bool,
 
     /// Reset a property to its default; may be repeated
-    #[arg(long, value_name = "PROPERTY", value_parser = property_names())]
+    #[arg(long, value_name = "PROPERTY", value_parser = name_parser(BucketProperty::ALL, BucketProperty::as_str))]
     unset: Vec<BucketProperty>,
 
     #[command(flatten)]
@@ -252,36 +253,22 @@ impl PropertyFlags {
     }
 }
 
-/// Returns the parser for property names.
-fn property_names() -> impl TypedValueParser<Value = BucketProperty> {
-    PossibleValuesParser::new(BucketProperty::ALL.map(BucketProperty::as_str)).map(|label| {
-        let property = BucketProperty::ALL.into_iter().find(|property| property.as_str() == label);
-        property.expect("the parser accepts only property names")
-    })
-}
-
 /// Runs the command.
-pub async fn run(
-    command: BucketCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn run(command: BucketCommand, cx: &Context) -> CliResult<Report> {
     if let BucketCommand::Alter(args) = &command {
         args.check()?;
     }
-    let client = connect(cluster).await?;
-    let result = match command {
-        BucketCommand::Create(args) => create(&client, args, format).await,
-        BucketCommand::List { name: None, all } => list(&client, all, format).await,
-        BucketCommand::List { name: Some(name), .. } => show(&client, &name, format).await,
-        BucketCommand::Alter(args) => alter(&client, &args, format).await,
-        BucketCommand::Drop { name, yes } => drop_bucket(&client, &name, yes, format).await,
-    };
-    client.close().await;
-    result
+    let client = cx.connect().await?;
+    match command {
+        BucketCommand::Create(args) => create(&client, args).await,
+        BucketCommand::List { name: None, all } => list(&client, all, cx.format).await,
+        BucketCommand::List { name: Some(name), .. } => show(&client, &name).await,
+        BucketCommand::Alter(args) => alter(&client, &args).await,
+        BucketCommand::Drop { name, yes } => drop_bucket(&client, &name, yes, cx).await,
+    }
 }
 
-async fn create(client: &Client, args: BucketCreateArgs, format: OutputFormat) -> CliResult<()> {
+async fn create(client: &Client, args: BucketCreateArgs) -> CliResult<Report> {
     let properties = args.properties.properties();
     let BucketCreateArgs { name, kind, n, datacenters, .. } = args;
     let spec = BucketSpec {
@@ -294,8 +281,7 @@ async fn create(client: &Client, args: BucketCreateArgs, format: OutputFormat) -
     };
     let reply = client.create_bucket(spec, &Options::default()).await.map_err(read_error)?;
     let action = if reply.changed { "created" } else { "already exists" };
-    report(client, action, &name, &reply, format);
-    Ok(())
+    Ok(report(client, action, &name, &reply))
 }
 
 impl BucketAlterArgs {
@@ -328,21 +314,15 @@ impl BucketAlterArgs {
     }
 }
 
-async fn alter(client: &Client, args: &BucketAlterArgs, format: OutputFormat) -> CliResult<()> {
+async fn alter(client: &Client, args: &BucketAlterArgs) -> CliResult<Report> {
     let (id, _) = resolve_bucket(client, &args.name).await?;
     let update = PropertyUpdate { set: args.properties.properties(), unset: args.unset.clone() };
     let reply = client.alter_bucket(id, update, &Options::default()).await.map_err(read_error)?;
     let action = if reply.changed { "altered" } else { "unchanged" };
-    report(client, action, &args.name, &reply, format);
-    Ok(())
+    Ok(report(client, action, &args.name, &reply))
 }
 
-async fn drop_bucket(
-    client: &Client,
-    name: &str,
-    yes: bool,
-    format: OutputFormat,
-) -> CliResult<()> {
+async fn drop_bucket(client: &Client, name: &str, yes: bool, cx: &Context) -> CliResult<Report> {
     let (id, entry) = resolve_bucket(client, name).await?;
     if !yes {
         let (kind, n) = (atoll_client::public_kind(&entry.definition), entry.definition.n);
@@ -353,7 +333,7 @@ async fn drop_bucket(
     }
     let reply = client.drop_bucket(id, &Options::default()).await.map_err(read_error)?;
     let action = if reply.changed { "dropped" } else { "already dropped" };
-    report(client, action, name, &reply, format);
+    cx.print(&report(client, action, name, &reply));
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
     let matching_grants = registry.access().grants().filter(
         |grant| matches!(&grant.privilege, Privilege::Right(_, buckets) if buckets.as_str() == name),
@@ -366,81 +346,36 @@ async fn drop_bucket(
              them with `atoll cluster ungrant`"
         ));
     }
-    Ok(())
+    Ok(Report::default())
 }
 
 /// Resolves a bucket name using the registry of any node.
 async fn resolve_bucket(client: &Client, name: &str) -> CliResult<(BucketId, Arc<RegistryEntry>)> {
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
-    let (id, entry) = registry.resolve(name).map_err(|unresolved| unresolved_error(&unresolved))?;
+    let (id, entry) = registry.resolve(name).map_err(CliError::refused)?;
     Ok((id, entry.clone()))
 }
 
-fn unresolved_error(unresolved: &ResolveBucketError) -> CliError {
-    CliError::refused(unresolved.to_string())
-}
-
-/// The nodes that have and have not applied a change.
-pub struct Propagation {
-    /// The nodes that have applied the change.
-    pub applied_on: Vec<String>,
-    /// The nodes that have not applied it yet.
-    pub missing: Vec<String>,
-    members: usize,
-}
-
-impl Propagation {
-    pub fn new(client: &Client, reply: &BucketChangeReply) -> Propagation {
-        let names = |nodes: &[u32]| nodes.iter().map(|node| NodeId(*node).to_string()).collect();
-        let members = client.view().members().len();
-        Propagation {
-            applied_on: names(&reply.acknowledged),
-            missing: names(&reply.missing),
-            members,
-        }
+/// Describes which nodes have applied a change.
+pub fn describe_propagation(client: &Client, propagation: &Propagation) -> String {
+    let (applied, members) = (propagation.known_on.len(), client.view().members().len());
+    let mut text = format!("applied on {applied} of {members} nodes");
+    if !propagation.missing.is_empty() {
+        let missing = propagation.missing.join(", ");
+        text += &format!(
+            "\n{missing} could not be reached and will receive the change from the other nodes"
+        );
     }
+    text
 }
 
-impl fmt::Display for Propagation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "applied on {} of {} nodes", self.applied_on.len(), self.members)?;
-        if !self.missing.is_empty() {
-            let missing = self.missing.join(", ");
-            write!(
-                f,
-                "\n{missing} could not be reached and will receive the change from the \
-                     other nodes"
-            )?;
-        }
-        Ok(())
-    }
-}
-
-/// Prints the result of a bucket change.
-fn report(
-    client: &Client,
-    action: &str,
-    name: &str,
-    reply: &BucketChangeReply,
-    format: OutputFormat,
-) {
-    let (id, propagation) = (reply.bucket, Propagation::new(client, reply));
-    let document = object! {
-        schema: "atoll.bucket-change/v1",
-        name,
-        id: id.to_string(),
-        changed: reply.changed,
-        known_on: &propagation.applied_on,
-        missing: &propagation.missing,
-    };
-    let plain =
-        format!("{id}\t{}\t{}", propagation.applied_on.join(","), propagation.missing.join(","));
-    output::print_result(
-        format,
-        &document,
-        plain,
-        format!("{action}: `{name}` ({}), {propagation}", short_id(id)),
-    );
+/// Returns the result of a bucket change.
+fn report(client: &Client, action: &str, name: &str, reply: &BucketChangeReply) -> Report {
+    let (id, nodes) = (reply.bucket, buckets::propagation(reply));
+    let plain = format!("{id}\t{}\t{}", nodes.known_on.join(","), nodes.missing.join(","));
+    let nodes = describe_propagation(client, &nodes);
+    let summary = format!("{action}: `{name}` ({}), {nodes}", short_id(id));
+    Report::new(&buckets::change(name, reply), plain, summary)
 }
 
 fn format_properties(properties: &BTreeMap<&'static str, String>) -> String {
@@ -457,7 +392,7 @@ fn format_kind(bucket: &BucketDocument) -> String {
     format!("{}{sorted}{}{feed}", bucket.kind, index.unwrap_or_default())
 }
 
-async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<()> {
+async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Report> {
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
     let buckets = buckets::documents(&registry, |entry| all || !entry.dropped);
     let state = |bucket: &BucketDocument| match (bucket.dropped, bucket.conflict) {
@@ -492,13 +427,12 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<()>
     if let Some(column) = column {
         headings.insert(column, "DATACENTERS");
     }
-    output::table(format, &buckets::list(&buckets), &headings, rows, footer);
-    Ok(())
+    Ok(Report::table(&buckets::list(&buckets), &headings, rows, footer))
 }
 
-async fn show(client: &Client, name: &str, format: OutputFormat) -> CliResult<()> {
+async fn show(client: &Client, name: &str) -> CliResult<Report> {
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
-    let (id, entry) = registry.resolve(name).map_err(|unresolved| unresolved_error(&unresolved))?;
+    let (id, entry) = registry.resolve(name).map_err(CliError::refused)?;
     let bucket = &document(&registry, id, entry);
     let others = registry.live_entries(&bucket.name).into_iter().filter(|(other, _)| *other != id);
     let others: Vec<String> =
@@ -519,9 +453,9 @@ async fn show(client: &Client, name: &str, format: OutputFormat) -> CliResult<()
         nodes.insert(member.id.to_string(), description);
     }
     let deleted = DeletedDataStats::for_bucket(client, name).await;
+    let definition = buckets::single(bucket);
     let document = object! {
-        schema: "atoll.bucket/v1",
-        ..bucket,
+        ..definition,
         // records awaiting garbage collection; operators only
         ?deleted: deleted.as_ref(),
         // other buckets with the same name
@@ -535,8 +469,7 @@ async fn show(client: &Client, name: &str, format: OutputFormat) -> CliResult<()
     let has_several = client.view().has_several_datacenters();
     let summary =
         describe_bucket(bucket, has_several, &others, &nodes) + &deleted.collect::<String>();
-    output::print_result(format, &document, plain, summary);
-    Ok(())
+    Ok(Report::new(&document, plain, summary))
 }
 
 fn describe_bucket(

@@ -14,21 +14,18 @@ use std::{
 use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, ProposeError, RequestError, View};
 use atoll_ring::{Epoch, MembershipCommand, RebalancePlan, Rejected, TopologyChange};
 use clap::Args;
+use plan::CostEstimate;
 use tokio::task::JoinSet;
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
-    output::{self, OutputFormat, object},
-    receipt::{self, RequestClass},
-    request,
+    CliError, CliResult, Exit, Report, failure::operator_required, object, output::OutputFormat,
+    receipt, receipt::RequestClass,
 };
 
 pub mod change_request;
 pub mod datacenters;
 pub mod plan;
 pub mod watch;
-
-use plan::CostEstimate;
 
 /// The options for committing a topology change.
 #[derive(Args, Clone, Copy, Debug, Default)]
@@ -51,13 +48,6 @@ pub const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for a committed change to appear in a member's view.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Connects to the cluster and fetches the newest view that any member has.
-pub async fn connect(cluster: Option<&str>) -> CliResult<Arc<Client>> {
-    let client = Arc::new(request::connect(cluster).await?);
-    client.refresh(NODE_TIMEOUT).await;
-    Ok(client)
-}
-
 /// Returns the status of each member, or `None` for members that do not respond.
 pub async fn statuses(client: &Arc<Client>, view: &View) -> Vec<(NodeId, Option<NodeStatus>)> {
     let mut requests = JoinSet::new();
@@ -68,23 +58,6 @@ pub async fn statuses(client: &Arc<Client>, view: &View) -> Vec<(NodeId, Option<
     let mut statuses = requests.join_all().await;
     statuses.sort_by_key(|(node, _)| *node);
     statuses
-}
-
-/// Plans a topology change, displays it, prompts for confirmation and commits it. Waits for the
-/// data movement if requested.
-pub async fn plan_and_commit(
-    client: &Arc<Client>,
-    topology_change: TopologyChange,
-    commit: CommitOptions,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let view = client.view();
-    let statuses = statuses(client, &view).await;
-    // report this before any other problem with the change
-    check_dead(&topology_change, &statuses)?;
-    let rebalance_plan =
-        RebalancePlan::new(&view, &topology_change).map_err(|reason| rejected(&reason))?;
-    show_and_commit(client, &view, &rebalance_plan, StalePlanPolicy::Replan, commit, format).await
 }
 
 /// The behavior if the ring changes between planning and committing.
@@ -134,7 +107,7 @@ pub async fn show_and_commit(
         summary += "\nPartitions are moving in the background.\n  atoll ring moves --watch    show \
                     the progress\n  atoll ring cancel           cancel the remaining moves";
     }
-    output::print_result(format, &document, epoch.0, summary);
+    Report::new(&document, epoch.0, summary).print(format);
     client.wait_for_epoch(epoch, VIEW_TIMEOUT).await;
     if commit.wait { watch::until_complete(client, &rebalance_plan.change).await } else { Ok(()) }
 }
@@ -188,7 +161,7 @@ pub async fn wait_for_view(client: &Arc<Client>, epoch: Epoch) -> CliResult<Arc<
 /// Converts the error of a proposal that was rejected or whose outcome is unknown.
 pub fn proposal_error(error: &ProposeError) -> CliError {
     let unchanged = |exit, reason: &dyn std::fmt::Display| {
-        CliError::new(exit, format!("{reason}\n  nothing was changed"))
+        CliError::new(exit, reason.to_string()).and("nothing was changed")
     };
     match error {
         ProposeError::Rejected(reason) => unchanged(Exit::Refused, reason),
@@ -214,11 +187,8 @@ pub fn proposal_error(error: &ProposeError) -> CliError {
 pub fn request_error(error: &RequestError) -> CliError {
     match error {
         RequestError::Failed(failure) if failure.code == ErrorCode::NotPermitted => {
-            CliError::refused(format!(
-                "this command requires an operator certificate: {}",
-                failure.detail
-            ))
-            .hint("atoll cluster client-cert DIR --name NAME --role operator")
+            let detail = &failure.detail;
+            operator_required(format!("this command requires an operator certificate: {detail}"))
         }
         _ => receipt::failure(RequestClass::Read, error),
     }

@@ -23,12 +23,12 @@ use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use futures_util::FutureExt as _;
 
 use crate::{
+    CliError, CliResult, Context, Report, cells,
     change::change_request::{ChangeOptions, LeaveArgs, NodeAlterArgs, RebalanceArgs},
-    exit::{CliError, CliResult},
     expiry::CertificateExpiry,
-    output::{self, OutputFormat, cells, object},
+    object, output,
     pki::{
-        ClusterDir, ClusterError, ClusterSpec, ValidityDays,
+        ClusterDir, ClusterSpec, ValidityDays,
         cluster::{CLIENT, OPERATOR},
         credentials::PROFILE,
     },
@@ -371,71 +371,40 @@ impl ClusterSubcommand {
 }
 
 /// Runs the command.
-pub async fn run(
-    command: ClusterSubcommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    match command {
-        ClusterSubcommand::Init(args) => init(args, format),
-        ClusterSubcommand::ClientCert(args) => {
-            client_cert(args, cluster, format).boxed_local().await
+pub async fn run(command: ClusterSubcommand, cx: &Context) -> CliResult<Report> {
+    use ClusterSubcommand as C;
+    let running = match command {
+        C::Init(args) => return init(args),
+        C::ClientCert(args) => client_cert(args, cx).boxed_local(),
+        C::Renew(args) => renew::run(args, cx).boxed_local(),
+        C::Users(args) => access::users(args, cx).boxed_local(),
+        C::Grant(args) => access::grant(args, cx).boxed_local(),
+        C::Ungrant(args) => access::ungrant(args, cx).boxed_local(),
+        C::Grants { confirm: true, .. } => access::confirm(cx).boxed_local(),
+        C::Grants { principal, .. } => access::show(principal, cx).boxed_local(),
+        C::Revoke(args) => access::revoke(args, cx).boxed_local(),
+        C::Join { node, options } => options.apply(TopologyChange::Join { node }, cx).boxed_local(),
+        C::Leave(args) => args.options.apply(args.topology_change(), cx).boxed_local(),
+        C::Replace { old, new, dead, options } => {
+            options.apply(TopologyChange::Replace { old, new, dead }, cx).boxed_local()
         }
-        ClusterSubcommand::Renew(args) => renew::run(args, cluster, format).boxed_local().await,
-        ClusterSubcommand::Users(args) => access::users(args, cluster, format).boxed_local().await,
-        ClusterSubcommand::Grant(args) => access::grant(args, cluster, format).boxed_local().await,
-        ClusterSubcommand::Ungrant(args) => {
-            access::ungrant(args, cluster, format).boxed_local().await
+        C::Alter(NodeAlterArgs { node, address: Some(address), options, .. }) => {
+            readdress::run(node, address, options.commit.yes, cx).boxed_local()
         }
-        ClusterSubcommand::Grants { confirm: true, .. } => {
-            access::confirm(cluster, format).boxed_local().await
-        }
-        ClusterSubcommand::Grants { principal, .. } => {
-            access::show(principal, cluster, format).boxed_local().await
-        }
-        ClusterSubcommand::Revoke(args) => {
-            access::revoke(args, cluster, format).boxed_local().await
-        }
-        ClusterSubcommand::Join { node, options } => {
-            options.apply(TopologyChange::Join { node }, cluster, format).boxed_local().await
-        }
-        ClusterSubcommand::Leave(args) => {
-            args.options.apply(args.topology_change(), cluster, format).boxed_local().await
-        }
-        ClusterSubcommand::Replace { old, new, dead, options } => {
-            options
-                .apply(TopologyChange::Replace { old, new, dead }, cluster, format)
-                .boxed_local()
-                .await
-        }
-        ClusterSubcommand::Alter(NodeAlterArgs {
-            node, address: Some(address), options, ..
-        }) => {
-            readdress::run(node, address, options.commit.yes, cluster, format).boxed_local().await
-        }
-        ClusterSubcommand::Alter(args) => {
-            args.options.apply(args.topology_change()?, cluster, format).boxed_local().await
-        }
-        ClusterSubcommand::Rebalance(args) => {
-            args.options.apply(args.topology_change()?, cluster, format).boxed_local().await
-        }
-        ClusterSubcommand::OkToStop(args) => {
-            ok_to_stop::run(args, cluster, format).boxed_local().await
-        }
-        ClusterSubcommand::Backup(args) => backup::run(args, cluster, format).boxed_local().await,
-        ClusterSubcommand::Restore(args) => restore::run(args, cluster, format).boxed_local().await,
-        ClusterSubcommand::Credentials(args) => {
-            credentials::run(args, cluster, format).boxed_local().await
-        }
-        ClusterSubcommand::Recover(args) => {
-            recover::run(&args, cluster, format).boxed_local().await
-        }
-    }
+        C::Alter(args) => args.options.apply(args.topology_change()?, cx).boxed_local(),
+        C::Rebalance(args) => args.options.apply(args.topology_change()?, cx).boxed_local(),
+        C::OkToStop(args) => ok_to_stop::run(args, cx).boxed_local(),
+        C::Backup(args) => backup::run(args, cx).boxed_local(),
+        C::Restore(args) => restore::run(args, cx).boxed_local(),
+        C::Credentials(args) => credentials::run(args, cx).boxed_local(),
+        C::Recover(args) => recover::run(args, cx).boxed_local(),
+    };
+    running.await
 }
 
-fn init(args: InitArgs, format: OutputFormat) -> CliResult<()> {
+fn init(args: InitArgs) -> CliResult<Report> {
     if args.nodes.is_empty() {
-        return init_shared::run(args, format);
+        return init_shared::run(args);
     }
     let InitArgs { dir, nodes, replicas, partitions, days, unverified_start, .. } = args;
     let partitions = partitions.map_or(Ok(Partitions::DEFAULT), Partitions::new);
@@ -475,23 +444,18 @@ fn init(args: InitArgs, format: OutputFormat) -> CliResult<()> {
             profile: cluster.user_dir(name).join(PROFILE),
         }),
     };
-    if format == OutputFormat::Table {
-        println!(
-            "\x1b[1mcreated {}\x1b[0m, cluster {}: {} replicas, {} partitions\n",
-            dir.display(),
-            view.cluster(),
-            view.replicas(),
-            view.partitions().count()
-        );
-    }
+    let (id, replicas, partitions) = (view.cluster(), view.replicas(), partitions.count());
+    let preface = format!(
+        "\x1b[1mcreated {}\x1b[0m, cluster {id}: {replicas} replicas, {partitions} partitions",
+        dir.display()
+    );
     let rows = view.members().iter().map(|member| {
         let Member { id, address, zone, .. } = member;
         (member, cells![id, address, zone, cluster.node_dir(*id).display()])
     });
     let footer = next_steps(&cluster, &dir, &expires);
     let (headings, rows) = with_datacenters(view, &["NODE", "ADDRESS", "ZONE", "DIRECTORY"], rows);
-    output::table(format, &document, &headings, rows, &footer);
-    Ok(())
+    Ok(Report::table(&document, &headings, rows, &footer).preface(preface))
 }
 
 fn next_steps(cluster: &ClusterDir, cluster_dir: &Path, expires: &str) -> String {
@@ -526,16 +490,12 @@ for this cluster. It is needed only to issue and renew certificates. They expire
     )
 }
 
-async fn client_cert(
-    args: ClientCertArgs,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+async fn client_cert(args: ClientCertArgs, cx: &Context) -> CliResult<Report> {
     let ClientCertArgs { dir, name, role, days, out } = args;
     let validity = ValidityDays::days(days)?;
     let credentials = ClusterDir::open(&dir)?;
     let issue = || Ok(credentials.issue_user(&name, role.roles(), validity, out.as_deref())?);
-    let user_dir = current_seeds::issue_and_test(&credentials, cluster, issue).await?;
+    let user_dir = current_seeds::issue_and_test(&credentials, cx, issue).await?;
     let (profile, expires) = (user_dir.join(PROFILE), expires_in(days));
     let document = object! {
         schema: "atoll.cluster-client-cert/v1",
@@ -548,8 +508,7 @@ async fn client_cert(
         user_dir.display(),
         absolute(&profile).display()
     );
-    output::print_result(format, &document, format!("{}\t{expires}", profile.display()), summary);
-    Ok(())
+    Ok(Report::new(&document, format!("{}\t{expires}", profile.display()), summary))
 }
 
 /// Converts the `--node` arguments into members. Unnamed nodes are numbered by position.
@@ -565,12 +524,6 @@ fn absolute(path: &Path) -> PathBuf {
 
 fn expires_in(days: u32) -> String {
     CertificateExpiry::at(SystemTime::now() + Duration::from_secs(u64::from(days) * 86_400)).date()
-}
-
-impl From<ClusterError> for CliError {
-    fn from(error: ClusterError) -> Self {
-        CliError::refused(&error).hint_if(error.hint())
-    }
 }
 
 #[cfg(test)]

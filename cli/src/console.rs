@@ -1,8 +1,8 @@
 //! `atoll console`: opens the web console using a single-use login link.
 
 use std::{
-    env, fs,
-    io::{self, IsTerminal as _},
+    env, fs, io,
+    io::IsTerminal as _,
     process::{Command, Stdio},
 };
 
@@ -11,11 +11,10 @@ use atoll_wire::Right;
 use clap::Args as ClapArgs;
 
 use crate::{
-    exit::CliResult,
+    CliResult, Context, Report,
     failure::read_error,
-    output::{self, OutputFormat, object},
+    object,
     pki::state_dir::{GATEWAY_URL_FILE, StateDir},
-    request::{connect_as, profile},
 };
 
 /// Open the web console in a browser.
@@ -46,21 +45,18 @@ pub struct ConsoleArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: ConsoleArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let client = connect_as(&profile(cluster)?).await?;
+pub async fn run(args: ConsoleArgs, cx: &Context) -> CliResult<Report> {
+    let client = cx.connect().await?;
     let allow = if args.read_only { Right::Read } else { Right::Write };
-    let link = tokens::create_login_link(&client, allow).await;
-    client.close().await;
-    let link = link.map_err(read_error)?;
+    let link = tokens::create_login_link(&client, allow).await.map_err(read_error)?;
     let gateway = args.http.or_else(|| env::var("ATOLL_HTTP").ok());
-    let gateway = gateway.or_else(|| testnet_gateway(cluster));
+    let gateway = gateway.or_else(|| testnet_gateway(cx.cluster()));
     let gateway = gateway.unwrap_or_else(|| "http://127.0.0.1:7480".into());
     let url = format!("{}/ui/enter?link={link}", gateway.trim_end_matches('/'));
-    output::print_result(format, &object! { schema: "atoll.console/v1", url: &url }, &url, &url);
     if !args.print && io::stdout().is_terminal() {
         open(&url);
     }
-    Ok(())
+    Ok(Report::new(&object! { schema: "atoll.console/v1", url: &url }, &url, &url))
 }
 
 /// Returns the URL of the selected testnet's HTTP gateway, or `None` for any other cluster.
@@ -70,7 +66,7 @@ fn testnet_gateway(cluster: Option<&str>) -> Option<String> {
     fs::read_to_string(testnet.join(GATEWAY_URL_FILE)).ok()
 }
 
-/// Opens the URL in the local browser. Errors are ignored, because the link has also been printed.
+/// Opens the URL in the local browser. Errors are ignored, because the link is also printed.
 fn open(url: &str) {
     let opener = if cfg!(target_os = "macos") { "open" } else { "xdg-open" };
     let mut command = Command::new(opener);

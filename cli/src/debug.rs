@@ -6,18 +6,15 @@
 use std::time::Duration;
 
 use atoll_antientropy::CrdtState;
-use atoll_client::{BucketId, DumpedRow, ErrorCode, NodeId, RequestError};
+use atoll_client::{BucketId, Client, DumpedRow, NodeId};
+use atoll_ring::{Partition, View};
 use clap::{Args, Subcommand};
 use data_encoding::BASE64;
 use serde::Serialize;
 
 use crate::{
-    exit::{CliError, CliResult},
-    name::RowName,
-    output::{self, OutputFormat, cells, object},
-    receipt::{self, RequestClass},
-    request::connect,
-    residual::{self, ResidualsArgs},
+    CliError, CliResult, Context, Report, cells, failure::operator_error, name::RowName, object,
+    residual, residual::ResidualsArgs,
 };
 
 /// Inspect the data stored on individual nodes.
@@ -58,26 +55,18 @@ pub struct DumpArgs {
 }
 
 /// Runs the command.
-pub async fn run(
-    command: DebugCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let client = connect(cluster).await?;
-    let result = match command {
-        DebugCommand::Dump(args) => show_dump(&client, &args, format).await,
-        DebugCommand::Residuals(args) => residual::show_key(&client, args, format).await,
-    };
-    client.close().await;
-    result
+pub async fn run(command: DebugCommand, cx: &Context) -> CliResult<Report> {
+    let client = cx.connect().await?;
+    match command {
+        DebugCommand::Dump(args) => dump(&client, &args).await,
+        DebugCommand::Residuals(args) => residual::show_key(&client, args).await,
+    }
 }
 
-async fn show_dump(
-    client: &atoll_client::Client,
-    args: &DumpArgs,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let (partition, rows) = dump(client, args).await?;
+async fn dump(client: &Client, args: &DumpArgs) -> CliResult<Report> {
+    let partition = check_partition(&client.view(), args.partition)?.0;
+    let rows = client.dump_all(args.node, partition, args.hints, args.timeout).await;
+    let rows = rows.map_err(|error| operator_error("a dump", &error))?;
     let node = args.node;
     let document = object! {
         schema: "atoll.dump/v1",
@@ -88,34 +77,19 @@ async fn show_dump(
     };
     let footer = format!("\n{} rows of partition {partition} on {node}", rows.len());
     let headings = ["KEY", "HINT FOR", "STATE", "VALUES", "CONTEXT"];
-    output::table(format, &document, &headings, rows.iter().map(table_row), &footer);
-    Ok(())
+    Ok(Report::table(&document, &headings, rows.iter().map(table_row), &footer))
 }
 
-async fn dump(client: &atoll_client::Client, args: &DumpArgs) -> CliResult<(u16, Vec<DumpedRow>)> {
-    let partitions = client.view().partitions().count();
-    let partition = match u16::try_from(args.partition) {
-        Ok(partition) if args.partition < partitions => partition,
-        _ => return Err(no_such_partition(args.partition, partitions)),
-    };
-    let rows = client.dump_all(args.node, partition, args.hints, args.timeout).await;
-    let rows = rows.map_err(|error| match &error {
-        RequestError::Failed(failure) if failure.code == ErrorCode::NotPermitted => {
-            CliError::refused("a dump requires an operator certificate")
-                .hint("atoll cluster client-cert DIR --name NAME --role operator")
-        }
-        _ => receipt::failure(RequestClass::Read, &error),
-    })?;
-    Ok((partition, rows))
-}
-
-/// Returns the error for a partition number that is out of range.
-pub fn no_such_partition(partition: u32, partitions: u32) -> CliError {
-    let message = format!(
-        "partition {partition} does not exist; partitions are numbered 0 to {}",
-        partitions - 1
-    );
-    CliError::refused(message).hint("run `atoll ring lookup KEY` to find the partition of a key")
+/// Validates a partition number.
+pub fn check_partition(view: &View, number: u32) -> CliResult<Partition> {
+    let partition = u16::try_from(number).ok().map(Partition);
+    partition.filter(|partition| view.partitions().contains(*partition)).ok_or_else(|| {
+        let last = view.partitions().count() - 1;
+        let message =
+            format!("partition {number} does not exist; partitions are numbered 0 to {last}");
+        CliError::refused(message)
+            .hint("run `atoll ring lookup KEY` to find the partition of a key")
+    })
 }
 
 /// Returns the name of a row. Its storage key ends with its bucket's ID and its record key.

@@ -6,17 +6,16 @@ use atoll_wire::limits::ROWS_MAX;
 use clap::Args as ClapArgs;
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Context, Exit, Report,
     failure::read_error,
     name::{ByteName, RowName},
     only_if::{ConditionFlags, FencingFlags},
-    output::{self, OutputFormat},
-    put,
+    output, put,
     range::BoundFlags,
-    receipt::{self, RequestClass},
+    receipt,
+    receipt::RequestClass,
     request::RequestFlags,
     session_client::SessionClient,
-    stdio,
     transfer::TransferProgress,
 };
 
@@ -67,17 +66,16 @@ pub struct DelArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: DelArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+pub async fn run(args: DelArgs, cx: &Context) -> CliResult<Report> {
+    let mut session = SessionClient::connect(&args.request_flags, cx).await?;
     args.only_if.apply(args.fencing, &mut session.options);
     if args.all || args.bounds.is_present() {
         let range = args.bounds.range()?;
         range
             .check_for_delete(args.all)
             .map_err(|error| read_error(error).hint("see `atoll del --help`"))?;
-        let deleted = delete_range(&session, &args.key.key, range).await;
-        session.close().await;
-        return print_deleted(&args.key.key, deleted?, format);
+        let count = delete_range(&session, &args.key.key, range).await?;
+        return Ok(report(&args.key.key, count));
     }
     // The client would delete a set in the same way, but without showing the progress.
     let is_whole_key = args.key.sort.is_none() && args.context.is_none();
@@ -85,11 +83,9 @@ pub async fn run(args: DelArgs, cluster: Option<&str>, format: OutputFormat) -> 
         && args.request_flags.session.is_none()
         && atoll_client::is_set_bucket(&session.bucket().await?)
     {
-        let deleted = delete_range(&session, &args.key.key, Range::all()).await;
-        session.close().await;
-        return match deleted? {
+        return match delete_range(&session, &args.key.key, Range::all()).await? {
             0 => Err(CliError::new(Exit::NotFound, format!("`{}` has no elements", args.key))),
-            count => print_deleted(&args.key.key, count, format),
+            count => Ok(report(&args.key.key, count)),
         };
     }
     let mut deleted = session.change(&args.key, &Operation::Clear, args.context.as_ref()).await;
@@ -99,14 +95,7 @@ pub async fn run(args: DelArgs, cluster: Option<&str>, format: OutputFormat) -> 
         let hint = "use --sort for one row, --from, --to or --prefix for a range, or --all";
         deleted = deleted.map_err(|failed| failed.hint(hint));
     }
-    session.close().await;
-    put::print_write_result(
-        "atoll.del/v1",
-        "deleted",
-        &args.key,
-        &deleted?,
-        &session.output_options(format),
-    )
+    Ok(put::report("atoll.del/v1", "deleted", &args.key, &deleted?, &session.output))
 }
 
 /// Deletes a range, shows the progress and returns the number of deleted rows.
@@ -140,8 +129,7 @@ async fn delete_range(session: &SessionClient, key: &ByteName, range: Range) -> 
     }
 }
 
-fn print_deleted(key: &ByteName, count: u64, format: OutputFormat) -> CliResult<()> {
-    let summary = format!("deleted {count} row{} of `{key}`", if count == 1 { "" } else { "s" });
-    output::print_result(format, &rows::deleted(key, count, None), count, format!("OK: {summary}"));
-    stdio::check_output(summary)
+fn report(key: &ByteName, count: u64) -> Report {
+    let change = format!("deleted {} of `{key}`", output::counted(count, "row"));
+    Report::written(&rows::deleted(key, count, None), count, change)
 }

@@ -82,7 +82,7 @@ impl CliError {
 
     /// Like [`Self::refused`], but also states that nothing was changed.
     pub fn unchanged(message: impl fmt::Display) -> Self {
-        CliError::refused(format!("{message}\n  nothing was changed"))
+        CliError::refused(message).and("nothing was changed")
     }
 
     /// Sets the hint if one is given.
@@ -96,6 +96,12 @@ impl CliError {
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hint = Some(hint.into());
         self
+    }
+
+    /// Adds a line to the message, such as the effect that the command has had.
+    #[must_use]
+    pub fn and(self, line: impl fmt::Display) -> Self {
+        CliError { message: format!("{}\n  {line}", self.message), ..self }
     }
 
     /// Creates an error that sets only the exit code, for results already printed on stdout.

@@ -13,11 +13,8 @@ use atoll_ring::Quorum;
 use clap::Args as ClapArgs;
 
 use crate::{
-    exit::{CliError, CliResult},
-    failure::read_error,
-    name::RowName,
-    output::{self, OutputFormat, cells},
-    request::{QuorumFlags, connect_in},
+    CliError, CliResult, Context, Report, cells, failure::read_error, name::RowName, output,
+    output::OutputFormat, reading::terminated, request::QuorumFlags,
 };
 
 /// Show the replicas, quorum and fault tolerance for a key.
@@ -64,7 +61,7 @@ pub struct ExplainArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: ExplainArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: ExplainArgs, cx: &Context) -> CliResult<Report> {
     let quorum = args.quorum.request();
     Quorum::check(&quorum).map_err(CliError::refused)?;
     let (bucket, timeout, via) = (args.bucket, args.timeout, args.via);
@@ -76,7 +73,7 @@ pub async fn run(args: ExplainArgs, cluster: Option<&str>, format: OutputFormat)
         ..Options::default()
     };
     options.max_staleness = args.max_staleness;
-    let client = connect_in(cluster, quorum.datacenter).await?;
+    let client = cx.connect_in(quorum.datacenter).await?;
     let is_strong = client.is_strong(&options).await.map_err(read_error)?;
     if is_strong {
         apply_strong_quorum(&mut options).map_err(CliError::refused)?;
@@ -84,31 +81,19 @@ pub async fn run(args: ExplainArgs, cluster: Option<&str>, format: OutputFormat)
     let (id, _) = client.bucket_named(&bucket).await.map_err(read_error)?;
     let row = args.key.row_for_placement(id.is_sorted());
     client.check_row(&row, &options).await.map_err(read_error)?;
-    let explanation = client.explain(&row, &options).await;
-    let read_only = match &explanation {
-        Ok(explanation) => read_only_nodes(&client, &explanation.details).await,
-        Err(_) => BTreeSet::new(),
-    };
-    client.close().await;
-    let explanation = explanation.map_err(read_error)?;
-    match format {
-        OutputFormat::Json => {
-            output::json(&document(&args.key, &explanation, &read_only, is_strong))
-        }
-        OutputFormat::Table | OutputFormat::Plain => {
-            show(&args.key, &explanation, &read_only, is_strong, format)
-        }
-    }
-    Ok(())
+    let explanation = client.explain(&row, &options).await.map_err(read_error)?;
+    let read_only = read_only_nodes(&client, &explanation.details).await;
+    let took = format!("took {:.1} ms", explanation.latency.as_secs_f64() * 1000.0);
+    let took = (cx.format == OutputFormat::Table).then(|| output::dim(took));
+    Ok(report(&args.key, &explanation, &read_only, is_strong).notes(took))
 }
 
-fn show(
+fn report(
     key: &RowName,
     explanation: &Explanation,
     read_only: &BTreeSet<u32>,
     is_strong: bool,
-    format: OutputFormat,
-) {
+) -> Report {
     let details = &explanation.details;
     let row = |replica: &ReplicaInfo| {
         let state = match &replica.health {
@@ -133,33 +118,22 @@ fn show(
         }
         cells
     };
-    let rows: Vec<Vec<String>> = details.replicas.iter().map(row).collect();
     let mut headings =
         vec!["NODE", "ZONE", "ROLE", "PING", "FETCH p50 / p99", "FSYNC p50 / p99", "STATE"];
     if !details.datacenters.is_empty() {
         headings.insert(1, "DATACENTER");
     }
-    if format == OutputFormat::Plain {
-        output::rows(format, &headings, &rows);
-        summary_lines(details, read_only, is_strong)
-            .iter()
-            .for_each(|[label, text]| println!("{label}\t{text}"));
-        return;
-    }
-    println!(
-        "`{key}` is in partition {} (token {:016x}) at epoch {}, according to {}\n",
-        details.partition,
-        details.token,
-        explanation.epoch,
+    let lines = summary_lines(details, read_only, is_strong);
+    let plain = terminated(lines.iter().map(|[label, text]| format!("{label}\t{text}")));
+    let summary = terminated(lines.iter().map(|[label, text]| format!("{label:<15} {text}")));
+    let (partition, token, epoch) = (details.partition, details.token, explanation.epoch);
+    let preface = format!(
+        "`{key}` is in partition {partition} (token {token:016x}) at epoch {epoch}, according to {}",
         NodeId(details.node)
     );
-    output::rows(format, &headings, &rows);
-    println!();
-    for [label, text] in summary_lines(details, read_only, is_strong) {
-        println!("{label:<15} {text}");
-    }
-    let elapsed_ms = explanation.latency.as_secs_f64() * 1000.0;
-    eprintln!("\x1b[2mtook {elapsed_ms:.1} ms\x1b[0m");
+    let document = document(key, explanation, read_only, is_strong);
+    let report = Report::verbatim(&document, plain, format!("\n{summary}"));
+    report.preface(preface).rows(&headings, details.replicas.iter().map(row))
 }
 
 fn format_percentiles(measured: Option<LatencySummary>) -> String {

@@ -5,7 +5,8 @@
 
 use std::{
     fs::{File, OpenOptions},
-    io::{self, Seek as _, SeekFrom},
+    io,
+    io::{Seek as _, SeekFrom},
     os::fd::AsFd as _,
     path::{Path, PathBuf},
     sync::Arc,
@@ -22,10 +23,11 @@ use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Context, Exit, Report,
     failure::read_error,
     name::RowName,
-    output::{self, OutputFormat, object},
+    object, output,
+    output::OutputFormat,
     pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, unblocked},
     stdio,
     transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress},
@@ -103,16 +105,14 @@ struct ExportOutput {
 }
 
 /// Runs the command.
-pub async fn run(args: ExportArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: ExportArgs, cx: &Context) -> CliResult<Report> {
     let path = Some(args.file).filter(|path| path.as_os_str() != "-");
     if args.resume && path.is_none() {
         return Err(CliError::refused("--resume needs a file")
             .hint("for stdout, pass the last checkpoint in the output to --after"));
     }
-    let bulk = args
-        .flags
-        .open(args.flags.connect(cluster).await?, &args.bucket, ReadRepairMode::Async)
-        .await?;
+    let client = args.flags.connect(cx).await?;
+    let bulk = args.flags.open(client, &args.bucket, ReadRepairMode::Async).await?;
     let (id, definition) = bulk.bucket();
     let header = ExportHeader {
         bucket: definition.name.to_string(),
@@ -135,7 +135,6 @@ pub async fn run(args: ExportArgs, cluster: Option<&str>, format: OutputFormat) 
         true => Ok(0),
         false => export(&bulk, header, &output, &mut position, &mut progress).await,
     };
-    bulk.client().close().await;
     let seconds = progress.finish();
     let vanished = exported.map_err(|error| incomplete(error, &output, &position))?;
     let ExportPosition { keys, bytes, .. } = position;
@@ -144,12 +143,12 @@ pub async fn run(args: ExportArgs, cluster: Option<&str>, format: OutputFormat) 
         bucket: &bucket, kind, keys, bytes, resumed_keys, vanished, seconds,
     };
     let summary = format!("exported {keys} keys of `{bucket}` ({bytes} bytes)");
-    match (&output.path, format) {
-        (Some(_), _) => output::print_result(format, &document, keys, summary),
+    match (&output.path, cx.format) {
+        (Some(_), _) => return Ok(Report::new(&document, keys, summary)),
         (None, OutputFormat::Json) => eprint!("{}", output::json_text(&document)),
         (None, _) => eprintln!("{summary}"),
     }
-    Ok(())
+    Ok(Report::default())
 }
 
 /// Writes everything after `position`, and advances it. Returns the number of vanished keys.
@@ -177,7 +176,7 @@ async fn export(
         batch.error.map_or(Ok(()), Err)?;
         progress.update(position.keys - resumed_keys, share);
     }
-    pipeline.finish().await?;
+    pipeline.finish()?;
     position.bytes += output.write_line(ExportLine::End { keys: Some(position.keys) }).await?;
     output.sync()?;
     Ok(vanished)
@@ -254,10 +253,8 @@ fn incomplete(error: CliError, output: &ExportOutput, position: &ExportPosition)
         (None, Some(page)) => format!("to export the rest, pass --after {}", page_text(page)),
         (None, None) => "then repeat the command".to_owned(),
     };
-    let hint = error.hint.map_or(next_step.clone(), |hint| format!("{hint}\n  {next_step}"));
-    let message =
-        format!("{}\n  the export is incomplete after {} keys", error.message, position.keys);
-    CliError::new(error.exit, message).hint(hint)
+    let hint = error.hint.as_ref().map_or(next_step.clone(), |it| format!("{it}\n  {next_step}"));
+    error.and(format!("the export is incomplete after {} keys", position.keys)).hint(hint)
 }
 
 impl ExportOutput {

@@ -9,7 +9,7 @@ use atoll_client::{
 };
 
 use crate::{
-    exit::{CliError, Exit},
+    CliError, Exit,
     receipt::{RequestClass, line, names},
     steps,
 };
@@ -41,6 +41,21 @@ pub fn failure(request_class: RequestClass, error: &RequestError) -> CliError {
 /// Converts a failed read-only request into a user-facing error.
 pub fn read_error(error: RequestError) -> CliError {
     failure(RequestClass::Read, &error)
+}
+
+/// Returns the error for a user who lacks the operator role.
+pub fn operator_required(message: impl ToString) -> CliError {
+    CliError::refused(message).hint("atoll cluster client-cert DIR --name NAME --role operator")
+}
+
+/// Converts a failed request for operators. `subject` names it if the user is not one.
+pub fn operator_error(subject: &str, error: &RequestError) -> CliError {
+    match error.code() {
+        Some(ErrorCode::NotPermitted) => {
+            operator_required(format!("{subject} requires an operator certificate"))
+        }
+        _ => failure(RequestClass::Read, error),
+    }
 }
 
 /// Describes the effect of a failed write.

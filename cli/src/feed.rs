@@ -7,7 +7,8 @@ use std::{
 
 use atoll_client::{ChangesPage, Client, ErrorCode, Filter, Options};
 use atoll_output::{
-    feed::{self, parse_cursor, parse_part},
+    feed,
+    feed::{parse_cursor, parse_part},
     key::page_text,
 };
 use bytes::Bytes;
@@ -16,15 +17,8 @@ use indicatif::ProgressBar;
 use rustix::fs::Access;
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
-    name::ByteName,
-    output::{self, OutputFormat},
-    pipeline::unblocked,
-    pki::files,
-    reading,
-    receipt::{self, RequestClass},
-    request::connect,
-    stdio,
+    CliError, CliResult, Context, Report, name::ByteName, output, output::OutputFormat,
+    pipeline::unblocked, pki::files, reading, receipt, receipt::RequestClass, stdio,
 };
 
 /// Print the rows of a bucket that have changed.
@@ -83,21 +77,16 @@ pub struct ChangesArgs {
 }
 
 /// Runs the command.
-pub async fn run(
-    mut args: ChangesArgs,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn run(mut args: ChangesArgs, cx: &Context) -> CliResult<Report> {
     args.cursor = args.cursor.as_deref().map(resolve_cursor_file).transpose()?;
     let cursor = args.cursor.as_deref().map(load_cursor).transpose()?.flatten();
-    let client = connect(cluster).await?;
+    let client = cx.connect().await?;
     // On a terminal, the changes themselves show the progress.
     let is_hidden = args.follow || stdio::is_terminal();
     let progress = if is_hidden { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
-    let result = print_pages(&client, &args, cursor, format, &progress).await;
+    let result = print_pages(&client, &args, cursor, cx.format, &progress).await;
     progress.finish_and_clear();
-    client.close().await;
-    result
+    result.map(|()| Report::default())
 }
 
 async fn print_pages(
@@ -148,8 +137,7 @@ async fn print_pages(
         }
         if let Some(path) = args.cursor.clone() {
             let text = page_text(&page.cursor) + "\n";
-            let saved = unblocked(move || files::write(&path, &text, files::SECRET)).await;
-            saved.map_err(|error| CliError::new(Exit::Other, error.to_string()))?;
+            unblocked(move || files::write(&path, &text, files::SECRET)).await?;
         }
         if page.caught_up && !args.follow {
             return Ok(());

@@ -1,19 +1,15 @@
 //! `atoll get`: reads the current values of a key.
 
-use atoll_client::{ReadRepairMode, ReadReply, ReadValue};
-use clap::{
-    Args as ClapArgs,
-    builder::{PossibleValuesParser, TypedValueParser},
-};
+use atoll_client::{ReadRepairMode, ReadReply};
+use clap::{Args as ClapArgs, builder::TypedValueParser};
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Context, Exit, Report, causality,
     failure::read_error,
     name::RowName,
     only_if::FencingFlags,
-    output::OutputFormat,
     reading,
-    request::{RequestFlags, StalenessFlag},
+    request::{RequestFlags, StalenessFlag, name_parser},
     session_client::SessionClient,
     stdio,
 };
@@ -62,30 +58,18 @@ pub struct GetArgs {
 
 /// Returns the parser for read repair modes.
 pub fn repair_mode_parser() -> impl TypedValueParser<Value = ReadRepairMode> {
-    PossibleValuesParser::new(ReadRepairMode::ALL.map(ReadRepairMode::as_str)).map(|label| {
-        let mode = ReadRepairMode::ALL.into_iter().find(|mode| mode.as_str() == label);
-        mode.expect("the parser accepts only repair modes")
-    })
+    name_parser(ReadRepairMode::ALL, ReadRepairMode::as_str)
 }
 
 /// Runs the command.
-pub async fn run(args: GetArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+pub async fn run(args: GetArgs, cx: &Context) -> CliResult<Report> {
+    let mut session = SessionClient::connect(&args.request_flags, cx).await?;
     session.options.repair = args.repair;
     session.options.max_staleness = args.staleness.max_staleness;
     session.options.token = args.fencing.fencing_token.unwrap_or(0);
-    let read = session.read(&args.key).await;
-    session.close().await;
-    let read = read?;
-    let output_options = session.output_options(format);
-    if !args.raw && !args.no_siblings {
-        return reading::print_read_result("atoll.get/v1", &args.key, &read, &output_options);
-    }
-    let count = match &read.value {
-        ReadValue::Register(siblings) => siblings.len(),
-        _ => 1,
-    };
-    if count > 1 {
+    let read = session.read(&args.key).await?;
+    let count = causality::versions(&read.value).len();
+    if (args.raw || args.no_siblings) && count > 1 {
         let message =
             format!("`{}` has {count} siblings, but a single value was requested", args.key);
         return Err(CliError::new(Exit::Conflict, message)
@@ -93,11 +77,11 @@ pub async fn run(args: GetArgs, cluster: Option<&str>, format: OutputFormat) -> 
     }
     match args.raw {
         true => raw(&args.key, read),
-        false => reading::print_read_result("atoll.get/v1", &args.key, &read, &output_options),
+        false => Ok(reading::report("atoll.get/v1", &args.key, &read, &session.output)),
     }
 }
 
-fn raw(key: &RowName, read: ReadReply) -> CliResult<()> {
+fn raw(key: &RowName, read: ReadReply) -> CliResult<Report> {
     let read = read.into_values().map_err(read_error)?;
     let Some(value) = read.values.first() else {
         return Err(CliError::new(Exit::NotFound, format!("`{key}` has no value")));
@@ -114,7 +98,7 @@ fn raw(key: &RowName, read: ReadReply) -> CliResult<()> {
         );
     }
     stdio::raw(&value.bytes);
-    Ok(())
+    Ok(Report::default())
 }
 
 fn has_control_characters(text: &str) -> bool {

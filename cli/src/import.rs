@@ -7,8 +7,9 @@ mod saved_position;
 
 use std::{
     fs::File,
-    io::{self, Read},
-    path::PathBuf,
+    io,
+    io::Read,
+    path::{Path, PathBuf},
     sync::Arc,
 };
 
@@ -24,12 +25,11 @@ use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Context, Exit, Report,
     failure::read_error,
     name::RowName,
-    output::{self, OutputFormat, object},
+    object, output,
     pipeline::{LineReader, Pipeline, PipelineItem, unblocked},
-    stdio,
     transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress},
 };
 
@@ -65,16 +65,6 @@ pub struct ImportArgs {
 
     #[command(flatten)]
     flags: TransferFlags,
-}
-
-/// The settings of one import.
-struct ImportJob {
-    bucket: Option<String>,
-    flags: TransferFlags,
-    /// True to continue from the saved position.
-    resume: bool,
-    /// The length of the input, if it is known.
-    input_bytes: Option<u64>,
 }
 
 /// An entry and the point in the input after its line.
@@ -113,89 +103,83 @@ struct ImportResult {
 }
 
 /// Runs the command.
-pub async fn run(args: ImportArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let ImportArgs { file: path, bucket, resume, flags } = args;
-    let mut job = ImportJob { bucket, flags, resume, input_bytes: None };
-    if path.as_os_str() == "-" {
-        return job.run(io::stdin(), flags.connect(cluster).await?, format).await;
+pub async fn run(args: ImportArgs, cx: &Context) -> CliResult<Report> {
+    let (input, input_bytes) = open_input(&args.file)?;
+    let client = args.flags.connect(cx).await?;
+    let lines = LineReader::new(input, LINE_BYTES_MAX);
+    let (lines, parser, header) = unblocked(|| read_header(lines)).await.map_err(untouched)?;
+    let bulk = args.open_target(client, &header).await?;
+    let (id, definition) = bulk.bucket();
+    let identity = format!("{header:?} {:?} {id}", bulk.client().view().cluster());
+    let mut position_file = PositionFile::new(&identity);
+    let start = position_file.load().filter(|_| args.resume).unwrap_or_default();
+    if start.line == 0 {
+        position_file.remove(); // it belongs to an earlier attempt
     }
-    let file = File::open(&path)
-        .map_err(|error| CliError::refused(format!("cannot open {}: {error}", path.display())))?;
-    job.input_bytes = file.metadata().ok().map(|file| file.len()).filter(|bytes| *bytes > 0);
-    job.run(file, flags.connect(cluster).await?, format).await
+    let mut progress = TransferProgress::start("imported");
+    let mut result =
+        ImportResult { imported: start, is_sorted: header.sorted, ..ImportResult::default() };
+    let input = lines.into_input(entry_parser(parser, start));
+    let mut pipeline =
+        Pipeline::new(&bulk, input, Box::new(|bulk, lines| import_batch(bulk, lines).boxed()));
+    while let Some(batch) = pipeline.next().await {
+        let bytes_read = batch.last().map(|(line, _)| line.bytes_read);
+        batch.into_iter().for_each(|(line, outcome)| result.record(&line, outcome));
+        if result.error.is_some() {
+            pipeline.stop();
+        }
+        let share = bytes_read.zip(input_bytes).map(|(at, all)| at as f64 / all as f64);
+        progress.update(result.counts.imported(), share);
+        position_file.save_periodically(result.imported).await;
+    }
+    let ended = pipeline.finish();
+    let seconds = progress.finish();
+    let error = result.error.take().or(ended.err());
+    match error {
+        Some(_) if result.imported.line > 0 => position_file.save(result.imported).await,
+        Some(_) => {}
+        None => position_file.remove(),
+    }
+    let (bucket, counts) = (&definition.name, &result.counts);
+    let document = object! {
+        schema: "atoll.import/v1",
+        bucket,
+        kind: atoll_client::public_kind(definition),
+        complete: error.is_none(),
+        keys: counts.imported(),
+        ..counts,
+        resumed_after_line: start.line,
+        imported_through_line: result.imported.line,
+        seconds,
+    };
+    if let Some(error) = error {
+        let report = Report::verbatim(&document, String::new(), String::new());
+        return Ok(report.failing(Some(result.explain(error))));
+    }
+    let mut summary = format!("imported {} keys into `{bucket}`: {counts}", counts.imported());
+    if start.line > 0 {
+        summary += &format!("; resumed after line {}", start.line);
+    }
+    let report = Report::new(&document, counts.imported(), summary);
+    Ok(report.changed("the import is complete"))
 }
 
-impl ImportJob {
-    async fn run(
-        self,
-        input: impl Read + Send + 'static,
-        client: Client,
-        format: OutputFormat,
-    ) -> CliResult<()> {
-        let lines = LineReader::new(input, LINE_BYTES_MAX);
-        let (lines, parser, header) = unblocked(|| read_header(lines)).await.map_err(untouched)?;
-        let bulk = self.open_target(client, &header).await?;
-        let (id, definition) = bulk.bucket();
-        let identity = format!("{header:?} {:?} {id}", bulk.client().view().cluster());
-        let mut position_file = PositionFile::new(&identity);
-        let start = position_file.load().filter(|_| self.resume).unwrap_or_default();
-        if start.line == 0 {
-            position_file.remove(); // it belongs to an earlier attempt
-        }
-        let mut progress = TransferProgress::start("imported");
-        let mut result =
-            ImportResult { imported: start, is_sorted: header.sorted, ..ImportResult::default() };
-        let input = lines.into_input(entry_parser(parser, start));
-        let mut pipeline =
-            Pipeline::new(&bulk, input, Box::new(|bulk, lines| import_batch(bulk, lines).boxed()));
-        while let Some(batch) = pipeline.next().await {
-            let bytes_read = batch.last().map(|(line, _)| line.bytes_read);
-            batch.into_iter().for_each(|(line, outcome)| result.record(&line, outcome));
-            if result.error.is_some() {
-                pipeline.stop();
-            }
-            let share = bytes_read.zip(self.input_bytes).map(|(at, all)| at as f64 / all as f64);
-            progress.update(result.counts.imported(), share);
-            position_file.save_periodically(result.imported).await;
-        }
-        let ended = pipeline.finish().await;
-        let seconds = progress.finish();
-        let error = result.error.take().or(ended.err());
-        match error {
-            Some(_) if result.imported.line > 0 => position_file.save(result.imported).await,
-            Some(_) => {}
-            None => position_file.remove(),
-        }
-        let (bucket, counts) = (&definition.name, &result.counts);
-        let document = object! {
-            schema: "atoll.import/v1",
-            bucket,
-            kind: atoll_client::public_kind(definition),
-            complete: error.is_none(),
-            keys: counts.imported(),
-            ..counts,
-            resumed_after_line: start.line,
-            imported_through_line: result.imported.line,
-            seconds,
-        };
-        if let Some(error) = error {
-            if format == OutputFormat::Json {
-                output::json(&document);
-            }
-            return Err(result.explain(error));
-        }
-        let mut summary = format!("imported {} keys into `{bucket}`: {counts}", counts.imported());
-        if start.line > 0 {
-            summary += &format!("; resumed after line {}", start.line);
-        }
-        output::print_result(format, &document, counts.imported(), summary);
-        stdio::check_output("the import is complete")
+/// Opens the input, and returns its length if that is known.
+fn open_input(path: &Path) -> CliResult<(Box<dyn Read + Send>, Option<u64>)> {
+    if path.as_os_str() == "-" {
+        return Ok((Box::new(io::stdin()), None));
     }
+    let file = File::open(path)
+        .map_err(|error| CliError::refused(format!("cannot open {}: {error}", path.display())))?;
+    let bytes = file.metadata().ok().map(|file| file.len()).filter(|bytes| *bytes > 0);
+    Ok((Box::new(file), bytes))
+}
 
+impl ImportArgs {
     /// Opens the target bucket and checks its kind.
     async fn open_target(
         &self,
-        client: Client,
+        client: Arc<Client>,
         header: &ExportHeader,
     ) -> CliResult<Arc<BulkClient>> {
         let (name, kind) = (self.bucket.as_deref().unwrap_or(&header.bucket), header.kind);
@@ -232,7 +216,7 @@ impl ImportJob {
                 let is_within_pin = !targets.is_empty()
                     && targets.iter().all(|name| header.datacenters.contains(&name.to_string()));
                 if !pinned.is_empty() && !is_within_pin {
-                    crate::output::warn(format!(
+                    output::warn(format!(
                         "the exported bucket was pinned to {pinned}, but `{name}` may be stored \
                          in other datacenters"
                     ));
@@ -245,7 +229,7 @@ impl ImportJob {
 }
 
 fn untouched(error: CliError) -> CliError {
-    CliError { message: error.message + "\n  nothing was imported", ..error }
+    error.and("nothing was imported")
 }
 
 fn read_header(mut lines: LineReader) -> CliResult<(LineReader, ExportParser, ExportHeader)> {

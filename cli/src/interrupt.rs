@@ -2,7 +2,7 @@
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::exit::{CliError, CliResult, Exit};
+use crate::{CliError, CliResult, Exit};
 
 /// A listener for SIGINT, SIGTERM and SIGHUP. Once it is installed, these signals no longer
 /// terminate the process.

@@ -1,18 +1,17 @@
 //! `atoll keys`: lists the keys of a bucket, page by page.
 
-use atoll_output::key::{self, page_text, parse_page};
+use atoll_output::{
+    key,
+    key::{page_text, parse_page},
+};
 use atoll_wire::bucket::DEFAULT_BUCKET;
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::{
-    exit::{CliError, CliResult},
-    name::ByteName,
-    output::{self, OutputFormat},
-    receipt::{self, RequestClass},
-    request::{RequestFlags, connect_in},
-    stdio,
+    CliError, CliResult, Context, Report, failure::read_error, name::ByteName, output,
+    output::OutputFormat, request::RequestFlags, stdio,
 };
 
 /// List the keys of a bucket.
@@ -60,34 +59,27 @@ pub struct KeysArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: KeysArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: KeysArgs, cx: &Context) -> CliResult<Report> {
     let options = args.request_flags.options()?;
     args.request_flags.reject_session()?;
-    if args.null && format == OutputFormat::Json {
+    if args.null && cx.format == OutputFormat::Json {
         return Err(CliError::refused("--null cannot be used with JSON output"));
     }
-    let client = connect_in(cluster, options.quorum.datacenter).await?;
+    let client = cx.connect_in(options.quorum.datacenter).await?;
     let progress = if args.all { progress() } else { ProgressBar::hidden() };
     let (mut keys, mut has_keys, mut scanned, mut page) = (Vec::new(), false, 0, args.page);
     let listed = loop {
         let prefix = args.prefix.as_bytes();
         let listed = client.keys(prefix, page.as_ref(), args.limit.into(), &options).await;
-        let listed = match listed {
-            Ok(listed) => listed,
-            Err(error) => {
-                progress.finish_and_clear();
-                client.close().await;
-                let failed = receipt::failure(RequestClass::Read, &error);
-                return Err(match page.filter(|_| args.all) {
-                    Some(page) => failed.hint(format!("resume with --page {}", page_text(&page))),
-                    None => failed,
-                });
-            }
-        };
+        let listed = listed.map_err(|error| {
+            progress.finish_and_clear();
+            let resume = page.as_ref().filter(|_| args.all).map(page_text);
+            read_error(error).hint_if(resume.map(|page| format!("resume with --page {page}")))
+        })?;
         progress.set_length(listed.partitions.into());
         progress.set_position(listed.partitions_done.into());
         scanned += u64::from(listed.scanned);
-        match format {
+        match cx.format {
             OutputFormat::Json => keys.extend_from_slice(&listed.keys),
             OutputFormat::Table | OutputFormat::Plain => progress.suspend(|| {
                 listed.keys.iter().map(ByteName::from).for_each(|key| match args.null {
@@ -108,19 +100,14 @@ pub async fn run(args: KeysArgs, cluster: Option<&str>, format: OutputFormat) ->
         }
     };
     progress.finish_and_clear();
-    client.close().await;
-    let next = listed.next.as_ref().map(page_text);
-    if format == OutputFormat::Json {
+    if cx.format == OutputFormat::Json {
         let bucket = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
-        output::json(&key::list(bucket, &args.prefix, &keys, scanned, &listed));
-    } else {
-        let (partitions_done, all) = (listed.partitions_done, listed.partitions);
-        eprintln!("\x1b[2m{partitions_done} of {all} partitions, {scanned} rows scanned\x1b[0m");
-        if let Some(next) = next {
-            eprintln!("\x1b[2mnext page: --page {next}\x1b[0m");
-        }
+        return Ok(Report::new(&key::list(bucket, &args.prefix, &keys, scanned, &listed), "", ""));
     }
-    Ok(())
+    let (partitions_done, all) = (listed.partitions_done, listed.partitions);
+    let scan = format!("{partitions_done} of {all} partitions, {scanned} rows scanned");
+    let next = listed.next.iter().map(|next| format!("next page: --page {}", page_text(next)));
+    Ok(Report::default().notes([scan].into_iter().chain(next).map(output::dim)))
 }
 
 fn progress() -> ProgressBar {

@@ -10,15 +10,14 @@
 //!
 //! `atoll get` reads every kind, and `atoll del` deletes every kind.
 
-use atoll_client::{ContextToken, Kind, Operation, Options, Ttl, WriteReply};
+use atoll_client::{ContextToken, Kind, Operation, Options, Ttl};
 use atoll_output::options::{parse_context, parse_ttl};
 use clap::{Args, Subcommand};
 
 use crate::{
-    exit::CliResult,
+    CliResult, Context, Report,
     name::RowName,
-    output::OutputFormat,
-    put, reading,
+    output, put, reading,
     request::{RequestFlags, StalenessFlag},
     session_client::SessionClient,
 };
@@ -148,87 +147,50 @@ pub struct NumberArgs {
 }
 
 /// Runs `atoll counter`.
-pub async fn counter(
-    command: CounterCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn counter(command: CounterCommand, cx: &Context) -> CliResult<Report> {
     let (sign, IncrementArgs { key, by, context, expiry, request_flags }) = match command {
         CounterCommand::Incr(args) => (1, args),
         CounterCommand::Decr(args) => (-1, args),
-        CounterCommand::Get(args) => return read_counter(args, cluster, format).await,
+        CounterCommand::Get(args) => return read_counter(args, cx).await,
     };
     let increment = Operation::Increment(atoll_client::Increment::Once(sign * by));
-    let mut session = SessionClient::connect(&request_flags, cluster).await?;
-    session.options.returning = true;
-    expiry.apply(&mut session.options);
-    let reply = session.change(&key, &increment, context.as_ref()).await;
-    session.close().await;
-    put::print_write_result(
-        "atoll.change/v1",
-        "updated",
-        &key,
-        &reply?,
-        &session.output_options(format),
-    )
+    change(&key, increment, context.as_ref(), &expiry, &request_flags, cx).await
 }
 
 /// Runs `atoll flag`.
-pub async fn flag(
-    command: FlagCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    match command {
-        FlagCommand::On(SwitchArgs { key, expiry, request_flags }) => {
-            change(&key, Operation::Enable, &expiry, &request_flags, cluster, format).await
-        }
-        FlagCommand::Off(SwitchArgs { key, expiry, request_flags }) => {
-            change(&key, Operation::Disable, &expiry, &request_flags, cluster, format).await
-        }
-    }
+pub async fn flag(command: FlagCommand, cx: &Context) -> CliResult<Report> {
+    let (operation, args) = match command {
+        FlagCommand::On(args) => (Operation::Enable, args),
+        FlagCommand::Off(args) => (Operation::Disable, args),
+    };
+    change(&args.key, operation, None, &args.expiry, &args.request_flags, cx).await
 }
 
 /// Runs `atoll max`.
-pub async fn max(
-    command: MaxCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    match command {
-        MaxCommand::Put(NumberArgs { key, number, expiry, request_flags }) => {
-            change(&key, Operation::Raise(number), &expiry, &request_flags, cluster, format).await
-        }
-    }
+pub async fn max(command: MaxCommand, cx: &Context) -> CliResult<Report> {
+    let MaxCommand::Put(NumberArgs { key, number, expiry, request_flags }) = command;
+    change(&key, Operation::Raise(number), None, &expiry, &request_flags, cx).await
 }
 
 async fn change(
     key: &RowName,
     operation: Operation,
+    context: Option<&ContextToken>,
     expiry: &ExpiryFlags,
     request_flags: &RequestFlags,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let mut session = SessionClient::connect(request_flags, cluster).await?;
+    cx: &Context,
+) -> CliResult<Report> {
+    let mut session = SessionClient::connect(request_flags, cx).await?;
     session.options.returning = true;
     expiry.apply(&mut session.options);
-    let reply: CliResult<WriteReply> = session.change(key, &operation, None).await;
-    session.close().await;
-    let reply = reply?;
+    let reply = session.change(key, &operation, context).await?;
     let action = describe_action(&operation, reply.after.as_ref());
-    put::print_write_result(
-        "atoll.change/v1",
-        &action,
-        key,
-        &reply,
-        &session.output_options(format),
-    )
+    Ok(put::report("atoll.change/v1", &action, key, &reply, &session.output))
 }
 
 /// Returns the words that precede the key in the result, e.g. `added 2 elements to`.
 fn describe_action(operation: &Operation, after: Option<&atoll_client::UpdatedValue>) -> String {
-    let elements = |count: u32| format!("{count} element{}", if count == 1 { "" } else { "s" });
+    let elements = |count: u32| output::counted(count.into(), "element");
     match (operation, after) {
         (Operation::Add(_), Some(after)) => format!("added {} to", elements(after.added)),
         (Operation::Remove(_), Some(after)) => format!("removed {} from", elements(after.removed)),
@@ -248,12 +210,10 @@ fn parse_amount(text: &str) -> Result<i64, String> {
     }
 }
 
-async fn read_counter(args: KeyArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+async fn read_counter(args: KeyArgs, cx: &Context) -> CliResult<Report> {
+    let mut session = SessionClient::connect(&args.request_flags, cx).await?;
     session.options.max_staleness = args.staleness.max_staleness;
-    let read = session.read(&args.key).await;
-    session.close().await;
-    let read = read?;
+    let read = session.read(&args.key).await?;
     reading::require_kind(Kind::Counter, read.value.kind())?;
-    reading::print_read_result("atoll.get/v1", &args.key, &read, &session.output_options(format))
+    Ok(reading::report("atoll.get/v1", &args.key, &read, &session.output))
 }

@@ -3,11 +3,14 @@
 //! The server and the test tools are separate executables, which [`program`] runs for `atoll node`,
 //! `atoll testnet`, `atoll bench` and `atoll tune`. The tools use this library for their output.
 //!
-//! Each command has its own module. They share [`request`] (cluster selection and request options),
-//! [`receipt`] (replica responses), [`failure`] (error messages for failed requests), `steps`
-//! (trace output), [`output`] (table, JSON and plain formats), [`stdio`] (safe printing) and
-//! [`exit`] (exit codes). The JSON documents are defined in the crate `atoll-output`, which the
-//! HTTP gateway also uses.
+//! Each command has its own module. It connects through a [`Context`] and returns a [`Report`],
+//! from which the JSON, the table and the plain lines are derived. Only commands with unbounded or
+//! interactive output print by themselves.
+//!
+//! The commands share [`request`] (profiles and request options), [`receipt`] (replica responses),
+//! [`failure`] (error messages for failed requests), `steps` (trace output), [`output`] (tables),
+//! [`stdio`] (safe printing) and [`exit`] (exit codes). JSON documents that the HTTP gateway also
+//! returns are defined in the crate `atoll-output`.
 
 use std::process::ExitCode;
 
@@ -23,6 +26,7 @@ mod causality;
 pub mod change;
 pub mod cluster;
 mod console;
+mod context;
 mod debug;
 mod del;
 pub mod exit;
@@ -48,6 +52,7 @@ mod range;
 mod reading;
 pub mod receipt;
 mod repair;
+mod report;
 pub mod request;
 mod residual;
 pub mod ring;
@@ -63,9 +68,11 @@ mod transfer;
 mod tx;
 mod watch;
 
-pub use atoll_output::{expiry, name};
-use exit::{CliError, CliResult};
+pub use atoll_output::{expiry, name, object};
+pub use context::Context;
+pub use exit::{CliError, CliResult, Exit};
 use output::OutputFormat;
+pub use report::Report;
 
 /// Command-line client for Atoll, a distributed key-value store with tunable consistency.
 #[derive(clap::Parser)]
@@ -227,56 +234,58 @@ async fn run(cli: Cli<AtollCommand>) -> CliResult<()> {
         AtollCommand::Cluster(command) if !command.connects() => cli.reject_cluster()?,
         _ => {}
     }
-    let Cli { output, cluster, command, .. } = cli;
-    let cluster = cluster.as_deref();
-    match command {
-        AtollCommand::Put(args) => put::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Get(args) => get::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Del(args) => del::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Range(args) => range::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Batch(args) => batch::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Mget(args) => many::mget(args, cluster, output).boxed_local().await,
-        AtollCommand::Mput(args) => many::mput(args, cluster, output).boxed_local().await,
-        AtollCommand::Keys(args) => keys::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Export(args) => export::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Import(args) => import::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Watch(args) => watch::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Changes(args) => feed::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Lock(args) => lock::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Tx(args) => tx::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Log(command) => log::run(command, cluster, output).boxed_local().await,
-        AtollCommand::Explain(args) => explain::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Siblings(args) => {
-            siblings::siblings(args, cluster, output).boxed_local().await
-        }
-        AtollCommand::Counter(command) => {
-            kinds::counter(command, cluster, output).boxed_local().await
-        }
-        AtollCommand::Set(command) => kinds::set::run(command, cluster, output).boxed_local().await,
-        AtollCommand::Flag(command) => kinds::flag(command, cluster, output).boxed_local().await,
-        AtollCommand::Max(command) => kinds::max(command, cluster, output).boxed_local().await,
-        AtollCommand::Map(command) => kinds::map::run(command, cluster, output).boxed_local().await,
-        AtollCommand::Bucket(command) => bucket::run(command, cluster, output).boxed_local().await,
-        AtollCommand::Status => status::run(cluster, output).boxed_local().await,
-        AtollCommand::Ring(command) => ring::run(command, cluster, output).boxed_local().await,
-        AtollCommand::Debug(command) => debug::run(command, cluster, output).boxed_local().await,
-        AtollCommand::Repair(command) => repair::run(command, cluster, output).boxed_local().await,
-        AtollCommand::Serve(args) => serve::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Console(args) => console::run(args, cluster, output).boxed_local().await,
-        AtollCommand::Node(command) => Err(program::exec_server(&command)),
-        AtollCommand::Cluster(command) => {
-            cluster::run(command, cluster, output).boxed_local().await
-        }
+    let cx = Context::new(cli.cluster, cli.output);
+    cx.finish(dispatch(cli.command, &cx).await).await
+}
+
+async fn dispatch(command: AtollCommand, cx: &Context) -> CliResult<Report> {
+    let running = match command {
+        AtollCommand::Put(args) => put::run(args, cx).boxed_local(),
+        AtollCommand::Get(args) => get::run(args, cx).boxed_local(),
+        AtollCommand::Del(args) => del::run(args, cx).boxed_local(),
+        AtollCommand::Range(args) => range::run(args, cx).boxed_local(),
+        AtollCommand::Batch(args) => batch::run(args, cx).boxed_local(),
+        AtollCommand::Mget(args) => many::mget(args, cx).boxed_local(),
+        AtollCommand::Mput(args) => many::mput(args, cx).boxed_local(),
+        AtollCommand::Keys(args) => keys::run(args, cx).boxed_local(),
+        AtollCommand::Export(args) => export::run(args, cx).boxed_local(),
+        AtollCommand::Import(args) => import::run(args, cx).boxed_local(),
+        AtollCommand::Watch(args) => watch::run(args, cx).boxed_local(),
+        AtollCommand::Changes(args) => feed::run(args, cx).boxed_local(),
+        AtollCommand::Lock(args) => lock::run(args, cx).boxed_local(),
+        AtollCommand::Tx(args) => tx::run(args, cx).boxed_local(),
+        AtollCommand::Log(command) => log::run(command, cx).boxed_local(),
+        AtollCommand::Explain(args) => explain::run(args, cx).boxed_local(),
+        AtollCommand::Siblings(args) => siblings::run(args, cx).boxed_local(),
+        AtollCommand::Counter(command) => kinds::counter(command, cx).boxed_local(),
+        AtollCommand::Set(command) => kinds::set::run(command, cx).boxed_local(),
+        AtollCommand::Flag(command) => kinds::flag(command, cx).boxed_local(),
+        AtollCommand::Max(command) => kinds::max(command, cx).boxed_local(),
+        AtollCommand::Map(command) => kinds::map::run(command, cx).boxed_local(),
+        AtollCommand::Bucket(command) => bucket::run(command, cx).boxed_local(),
+        AtollCommand::Ring(command) => ring::run(command, cx).boxed_local(),
+        AtollCommand::Debug(command) => debug::run(command, cx).boxed_local(),
+        AtollCommand::Repair(command) => repair::run(command, cx).boxed_local(),
+        AtollCommand::Serve(args) => serve::run(args, cx).boxed_local(),
+        AtollCommand::Console(args) => console::run(args, cx).boxed_local(),
+        AtollCommand::Cluster(command) => cluster::run(command, cx).boxed_local(),
+        AtollCommand::Status => status::run(cx).boxed_local(),
+        AtollCommand::Node(command) => return Err(program::exec_server(&command)),
         AtollCommand::Testnet | AtollCommand::Bench | AtollCommand::Tune => {
-            Err(program::exec_tools())
+            return Err(program::exec_tools());
         }
         // Only the tools know the commands of all executables.
         AtollCommand::Completions(_) | AtollCommand::Man(_) if program::has_tools() => {
-            Err(program::exec_tools())
+            return Err(program::exec_tools());
         }
-        AtollCommand::Completions(args) => shell::completions(args, definition()),
-        AtollCommand::Man(args) => shell::man(args, definition()),
-    }
+        AtollCommand::Completions(args) => {
+            return shell::completions(args, definition()).map(|()| Report::default());
+        }
+        AtollCommand::Man(args) => {
+            return shell::man(args, definition()).map(|()| Report::default());
+        }
+    };
+    running.await
 }
 
 /// Returns the command tree of `atoll`, in which the tools have no subcommands or options.

@@ -1,6 +1,6 @@
 //! `atoll lock`: runs a command under a distributed lock.
 
-use std::{ffi::OsString, time::Duration};
+use std::{ffi::OsString, sync::Arc, time::Duration};
 
 use atoll_client::{Client, Lock, LockError, LockRequest, LockStatus, Options};
 use clap::{Args as ClapArgs, Subcommand};
@@ -8,11 +8,10 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Context, Exit, Report,
     name::ByteName,
-    output::{self, OutputFormat, object},
-    receipt::{self, RequestClass},
-    request::connect,
+    object, output, receipt,
+    receipt::RequestClass,
     shell,
     supervisor::{JobDeadline, JobEvent, SupervisedJob, Supervisor},
 };
@@ -84,15 +83,15 @@ struct LockSelector {
 }
 
 /// Runs the command.
-pub async fn run(args: LockArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: LockArgs, cx: &Context) -> CliResult<Report> {
     match args.command {
-        Some(LockCommand::Show(selector)) => show(selector, cluster, format).await,
-        Some(LockCommand::Break(selector)) => break_lock(selector, cluster, format).await,
-        None => hold(args, cluster).await,
+        Some(LockCommand::Show(selector)) => show(selector, cx).await,
+        Some(LockCommand::Break(selector)) => break_lock(selector, cx).await,
+        None => hold(args, cx).await,
     }
 }
 
-async fn hold(args: LockArgs, cluster: Option<&str>) -> CliResult<()> {
+async fn hold(args: LockArgs, cx: &Context) -> CliResult<Report> {
     if !LockRequest::TTL_RANGE.contains(&args.ttl) {
         return Err(CliError::refused("--ttl must be between 1 second and 1 day")
             .hint("the default is --ttl 15s"));
@@ -100,7 +99,6 @@ async fn hold(args: LockArgs, cluster: Option<&str>) -> CliResult<()> {
     let (Some(key), Some(bucket)) = (args.key, args.bucket) else {
         unreachable!("clap requires the key and the bucket")
     };
-    let options = Options { bucket: Some(bucket), ..Options::default() };
     let wait = args.wait.map_or(Duration::ZERO, |time| time.unwrap_or(WAIT_MAX).min(WAIT_MAX));
     let name = format!("{} (process {})", hostname(), std::process::id());
     let request = LockRequest::new(name, args.ttl, Instant::now() + wait);
@@ -116,8 +114,8 @@ async fn hold(args: LockArgs, cluster: Option<&str>) -> CliResult<()> {
         supervisor.exit_if_interrupted();
         lock_error(&key, error)
     };
-    let client = tokio::select! {
-        client = connect_to_bucket(cluster, &options) => client?,
+    let (client, options) = tokio::select! {
+        connected = connect(&bucket, cx) => connected?,
         () = cancelled(&mut supervisor) => {
             return Err(not_acquired(&supervisor, LockError::Cancelled));
         }
@@ -127,7 +125,7 @@ async fn hold(args: LockArgs, cluster: Option<&str>) -> CliResult<()> {
         Ok(lock) => {
             let job = supervisor.start(&args.run, |command| {
                 command.env("ATOLL_LOCK_TOKEN", lock.token().to_string());
-                command.env("ATOLL_LOCK_KEY", key.to_string()).envs(shell::child_env(cluster))
+                command.env("ATOLL_LOCK_KEY", key.to_string()).envs(shell::child_env(cx.cluster()))
             });
             let lease = HeldLease::new(&client, &key, &options, &lock);
             match job {
@@ -140,7 +138,7 @@ async fn hold(args: LockArgs, cluster: Option<&str>) -> CliResult<()> {
         }
         Err(error) => Err(not_acquired(&supervisor, error)),
     };
-    let _ = timeout(CLOSE_TIMEOUT, client.close()).await;
+    let _ = timeout(CLOSE_TIMEOUT, cx.close()).await;
     supervisor.exit(result?)
 }
 
@@ -265,16 +263,9 @@ impl<'a> HeldLease<'a> {
     }
 }
 
-async fn show(
-    selector: LockSelector,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let options = Options { bucket: Some(selector.bucket), ..Options::default() };
-    let client = connect_to_bucket(cluster, &options).await?;
-    let status = client.lock_status(selector.key.as_bytes(), &options).await;
-    client.close().await;
-    let key = selector.key;
+async fn show(LockSelector { key, bucket }: LockSelector, cx: &Context) -> CliResult<Report> {
+    let (client, options) = connect(&bucket, cx).await?;
+    let status = client.lock_status(key.as_bytes(), &options).await;
     let LockStatus { holder: Some(holder), remaining, waiters } =
         status.map_err(|error| lock_error(&key, error))?
     else {
@@ -290,20 +281,12 @@ async fn show(
         summary += &format!("; waiting: {}", waiters.join(", "));
     }
     let plain = format!("{name}\t{token}\t{}", holder.ttl.as_millis());
-    output::print_result(format, &document, plain, summary);
-    Ok(())
+    Ok(Report::new(&document, plain, summary))
 }
 
-async fn break_lock(
-    selector: LockSelector,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let options = Options { bucket: Some(selector.bucket), ..Options::default() };
-    let client = connect_to_bucket(cluster, &options).await?;
-    let key = selector.key;
+async fn break_lock(LockSelector { key, bucket }: LockSelector, cx: &Context) -> CliResult<Report> {
+    let (client, options) = connect(&bucket, cx).await?;
     let broken = client.break_lock(key.as_bytes(), &options).await;
-    client.close().await;
     let Some(holder) = broken.map_err(|error| lock_error(&key, error))? else {
         return Err(CliError::new(Exit::NotFound, format!("lock `{key}` is not held")));
     };
@@ -318,19 +301,13 @@ async fn break_lock(
          fencing token {}",
         holder.name, holder.token
     );
-    output::print_result(format, &document, holder.token, summary);
-    Ok(())
+    Ok(Report::new(&document, holder.token, summary))
 }
 
 /// Connects to the cluster and checks that the bucket is strong.
-async fn connect_to_bucket(cluster: Option<&str>, options: &Options) -> CliResult<Client> {
-    let client = connect(cluster).await?;
-    let is_strong = client.is_strong(options).await;
-    match is_strong.map_err(|error| receipt::failure(RequestClass::StrongRead, &error))? {
-        true => Ok(client),
-        false => Err(CliError::refused("locks require a strong bucket")
-            .hint("atoll bucket create locks --kind strong")),
-    }
+async fn connect(bucket: &str, cx: &Context) -> CliResult<(Arc<Client>, Options)> {
+    let refusal = CliError::refused("locks require a strong bucket");
+    cx.connect_strong(bucket, refusal.hint("atoll bucket create locks --kind strong")).await
 }
 
 fn lock_error(key: &ByteName, error: LockError) -> CliError {

@@ -1,19 +1,12 @@
 //! `atoll log`: totally ordered logs.
 
-use std::io::Read as _;
-
-use atoll_client::{Client, Log, LogEntry, Options, RequestError};
-use atoll_output::{options::parse_operation, reading::bytes_fields};
-use atoll_wire::limits::VALUE_BYTES_MAX;
+use atoll_client::{Log, LogEntry, RequestError};
+use atoll_output::{log, options::parse_operation};
 use clap::{Args, Subcommand};
 
 use crate::{
-    exit::{CliError, CliResult},
-    output::{self, OutputFormat, object},
-    reading,
-    receipt::{self, RequestClass},
-    request::connect,
-    stdio,
+    CliError, CliResult, Context, Report, output, output::OutputFormat, reading, receipt,
+    receipt::RequestClass, request::read_value, stdio,
 };
 
 /// Append to and read totally ordered logs.
@@ -88,74 +81,42 @@ pub struct LogRange {
 }
 
 /// Runs the command.
-pub async fn run(
-    command: LogCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let client = connect(cluster).await?;
+pub async fn run(command: LogCommand, cx: &Context) -> CliResult<Report> {
     let (LogCommand::Append { selector, .. }
     | LogCommand::Read { selector, .. }
     | LogCommand::Follow { selector, .. }
     | LogCommand::Trim { selector, .. }) = &command;
-    let log = open(&client, selector).await?;
-    let result = match &command {
-        LogCommand::Append { value, operation, .. } => {
-            append(&log, value, *operation, format).await
-        }
-        LogCommand::Read { range, .. } => read(&log, range, format).await,
-        LogCommand::Follow { range, .. } => follow(&log, range, format).await,
-        LogCommand::Trim { before, .. } => trim(&log, *before, format).await,
-    };
-    client.close().await;
-    result
-}
-
-async fn open<'a>(client: &'a Client, selector: &LogSelector) -> CliResult<Log<'a>> {
-    let options = Options { bucket: Some(selector.bucket.clone()), ..Options::default() };
-    match client.is_strong(&options).await.map_err(strong_read_error)? {
-        true => Ok(client.log(&selector.name, &options)),
-        false => Err(CliError::refused("logs require a sorted strong bucket")
-            .hint("atoll bucket create NAME --kind strong --sorted")),
+    let refusal = CliError::refused("logs require a sorted strong bucket")
+        .hint("atoll bucket create NAME --kind strong --sorted");
+    let (client, options) = cx.connect_strong(&selector.bucket, refusal).await?;
+    let log = client.log(&selector.name, &options);
+    match &command {
+        LogCommand::Append { value, operation, .. } => append(&log, value, *operation).await,
+        LogCommand::Read { range, .. } => read(&log, range, cx.format).await,
+        LogCommand::Follow { range, .. } => follow(&log, range, cx.format).await,
+        LogCommand::Trim { before, .. } => trim(&log, *before).await,
     }
 }
 
-async fn append(
-    log: &Log<'_>,
-    value: &str,
-    operation: Option<u128>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let mut bytes = Vec::new();
-    match value {
-        "-" => {
-            // one extra byte, so that an oversized entry is rejected instead of truncated
-            let limit = VALUE_BYTES_MAX as u64 + 1;
-            let read = std::io::stdin().take(limit).read_to_end(&mut bytes);
-            read.map_err(|error| CliError::refused(format!("cannot read stdin: {error}")))?;
-        }
-        value => bytes.extend_from_slice(value.as_bytes()),
-    }
+async fn append(log: &Log<'_>, value: &str, operation: Option<u128>) -> CliResult<Report> {
+    let bytes = read_value(value)?;
     let appended = match operation {
         Some(operation_id) => log.append_once(bytes, operation_id).await,
         None => log.append(bytes).await,
     };
     let number = appended.map_err(|error| receipt::failure(RequestClass::StrongWrite, &error))?;
-    let document = object! { schema: "atoll.log-append/v1", number };
-    output::print_result(format, &document, number, format!("appended as entry {number}"));
-    stdio::check_output(format!("appended as entry {number}"))
+    let change = format!("appended as entry {number}");
+    Ok(Report::new(&log::appended(number), number, &change).changed(change))
 }
 
-async fn trim(log: &Log<'_>, before: u64, format: OutputFormat) -> CliResult<()> {
+async fn trim(log: &Log<'_>, before: u64) -> CliResult<Report> {
     let deleted = log.trim(before).await;
     let deleted = deleted.map_err(|error| receipt::failure(RequestClass::StrongWrite, &error))?;
-    let summary = format!("deleted {deleted} {}", if deleted == 1 { "entry" } else { "entries" });
-    let document = object! { schema: "atoll.log-trim/v1", before, deleted };
-    output::print_result(format, &document, deleted, format!("OK: {summary}"));
-    stdio::check_output(summary)
+    let change = format!("deleted {deleted} {}", if deleted == 1 { "entry" } else { "entries" });
+    Ok(Report::written(&log::trimmed(before, deleted), deleted, change))
 }
 
-async fn read(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResult<()> {
+async fn read(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResult<Report> {
     let mut after = position(log, range.after).await.map_err(strong_read_error)?;
     let mut remaining = range.count.unwrap_or(u64::MAX);
     let last = log.read(after, 0).await.map_err(strong_read_error)?.last;
@@ -164,10 +125,10 @@ async fn read(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResul
         page.entries.iter().for_each(|entry| show(entry, format));
         (after, remaining) = (page.after, remaining - page.entries.len() as u64);
     }
-    Ok(())
+    Ok(Report::default())
 }
 
-async fn follow(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResult<()> {
+async fn follow(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResult<Report> {
     let (mut after, mut remaining) = (range.after, range.count.unwrap_or(u64::MAX));
     let mut is_following = true;
     while remaining > 0 && stdio::is_open().await {
@@ -197,7 +158,7 @@ async fn follow(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliRes
             }
         }
     }
-    Ok(())
+    Ok(Report::default())
 }
 
 /// Returns the given position, or else the one before the oldest entry.
@@ -217,10 +178,7 @@ fn show(entry: &LogEntry, format: OutputFormat) {
     let LogEntry { number, value } = entry;
     let line = reading::encode_line(value);
     match format {
-        OutputFormat::Json => {
-            let value = bytes_fields(value);
-            output::json_line(&object! { schema: "atoll.log-entry/v1", number, ..value });
-        }
+        OutputFormat::Json => output::json_line(&log::entry(entry)),
         OutputFormat::Plain => println!("{number}\t{line}"),
         OutputFormat::Table => {
             println!("{number}  {}", reading::display_value(value).trim_end_matches('\n'))

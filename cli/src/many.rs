@@ -14,20 +14,21 @@ use atoll_output::{options::context_text, reading::document as value_fields};
 use bytes::Bytes;
 use clap::Args as ClapArgs;
 use futures_util::FutureExt as _;
-
-use crate::{
-    exit::{CliError, CliResult, Exit},
-    failure::read_error,
-    name::{ByteName, RowName},
-    output::{OutputFormat, object},
-    pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, input_from},
-    reading,
-    receipt::{self, RequestClass},
-    request::{RequestFlags, StalenessFlag, connect_in},
-    stdio,
-};
 use lines::InputPair;
 use report::KeyReport;
+
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    failure::read_error,
+    name::{ByteName, RowName},
+    object,
+    output::OutputFormat,
+    pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, input_from},
+    reading, receipt,
+    receipt::RequestClass,
+    request::{RequestFlags, StalenessFlag},
+    stdio,
+};
 
 /// The maximum length of a line of input, far above that of the largest value in base64.
 const LINE_BYTES_MAX: usize = 16 << 20;
@@ -116,13 +117,12 @@ type ReadOutcome = Result<ReadReply, RequestError>;
 type WriteOutcome = Result<Option<WriteReply>, RequestError>;
 
 /// Runs `atoll mget`.
-pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn mget(args: MgetArgs, cx: &Context) -> CliResult<Report> {
     let mut options = args.request_flags.options()?;
     options.max_staleness = args.staleness.max_staleness;
     args.request_flags.reject_session()?;
-    let bulk = open_bucket(cluster, &options).await?;
+    let bulk = open_bucket(&options, cx).await?;
     if options.max_staleness.is_some() && bulk.bucket().1.kind == Kind::Strong {
-        bulk.client().close().await;
         let message = "--max-staleness cannot be used with a strong bucket, whose reads are always \
                        linearizable";
         let hint = "omit it, or use a bucket of kind register, lww, counter, set, flag, max or map";
@@ -141,19 +141,17 @@ pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -
         true => stdin_input(move |line| ByteName::parse(line).map(&name).map(item)),
         false => input_from(args.keys.into_iter().map(name).map(item).collect()),
     };
-    let output_options = args.request_flags.output_options(format, bulk.client());
+    let output_options = args.request_flags.output_options(cx, bulk.client());
     let mut report = KeyReport::new(output_options, RequestClass::Read, "atoll.mget/v1", "VALUE");
     let mut missing = 0;
     let mut add = |report: &mut KeyReport, (keys, outcomes): (Vec<Bytes>, Vec<ReadOutcome>)| {
         for (key, outcome) in keys.iter().zip(&outcomes) {
             missing += u64::from(outcome.as_ref().is_ok_and(|read| read.value.is_absent()));
-            report_read(report, &RowName::from_record_key(key, has_sort_keys), outcome, format);
+            report_read(report, &RowName::from_record_key(key, has_sort_keys), outcome, cx.format);
         }
     };
     let ended = if args.snapshot {
-        let snapshot = read_snapshot(&bulk, input, &options).await;
-        bulk.client().close().await;
-        snapshot.map(|snapshot| add(&mut report, snapshot))
+        read_snapshot(&bulk, input, &options).await.map(|snapshot| add(&mut report, snapshot))
     } else {
         let mut pipeline = Pipeline::new(
             &bulk,
@@ -176,13 +174,13 @@ pub async fn mget(args: MgetArgs, cluster: Option<&str>, format: OutputFormat) -
                 pipeline.stop();
             }
         }
-        pipeline.finish().await
+        pipeline.finish()
     };
     let reported = report.finish();
-    if missing > 0 && format == OutputFormat::Plain {
+    if missing > 0 && cx.format == OutputFormat::Plain {
         eprintln!("\x1b[2m{missing} of {} keys have no value\x1b[0m", report.keys);
     }
-    ended.and(reported)
+    ended.and(reported).map(|()| Report::default())
 }
 
 async fn read_snapshot(
@@ -207,7 +205,7 @@ async fn read_snapshot(
 }
 
 /// Runs `atoll mput`.
-pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn mput(args: MputArgs, cx: &Context) -> CliResult<Report> {
     let options = args.request_flags.options()?;
     args.request_flags.reject_session()?;
     let from_stdin = matches!(args.pairs.as_slice(), [only] if only == "-");
@@ -217,7 +215,7 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -
     }
     let mut pairs = if from_stdin { Vec::new() } else { parse_arguments(args.pairs)? };
     pairs.iter_mut().for_each(|pair| pair.key.sort.clone_from(&args.sort));
-    let bulk = open_bucket(cluster, &options).await?;
+    let bulk = open_bucket(&options, cx).await?;
     let has_sort_keys = has_sort_keys(&bulk, args.sort.as_ref(), from_stdin, &options).await?;
     let (definition, is_blind) = (bulk.bucket().1, args.blind);
     let kind = if has_sort_keys { definition.kind } else { public_kind(definition) };
@@ -235,7 +233,7 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -
             input_from(items.map_err(CliError::unchanged)?)
         }
     };
-    let output_options = args.request_flags.output_options(format, bulk.client());
+    let output_options = args.request_flags.output_options(cx, bulk.client());
     let mut report = KeyReport::new(output_options, RequestClass::Write, "atoll.mput/v1", "RESULT");
     let mut pipeline = Pipeline::new(
         &bulk,
@@ -259,33 +257,29 @@ pub async fn mput(args: MputArgs, cluster: Option<&str>, format: OutputFormat) -
     while let Some((entries, outcomes)) = pipeline.next().await {
         for (entry, outcome) in entries.iter().zip(&outcomes) {
             let name = RowName::from_record_key(&entry.key, has_sort_keys);
-            report_write(&mut report, &name, outcome, format);
+            report_write(&mut report, &name, outcome, cx.format);
         }
         report.flush();
         if report.has_given_up {
             pipeline.stop();
         }
     }
-    let (ended, reported) = (pipeline.finish().await, report.finish());
+    let (ended, reported) = (pipeline.finish(), report.finish());
     ended.map_err(|error| match report.keys {
         0 => CliError { message: error.message + "; nothing was written", ..error },
         lines => {
             let written = lines - report.failed;
             let progress = format!("{written} of the {lines} lines before it were written");
-            CliError::new(
-                Exit::Other,
-                format!("{}\n  {progress}, and no later line", error.message),
-            )
+            CliError::new(Exit::Other, error.message).and(format!("{progress}, and no later line"))
         }
     })?;
     reported?;
-    stdio::check_output("all keys were written")
+    Ok(Report::default().changed("all keys were written"))
 }
 
-async fn open_bucket(cluster: Option<&str>, options: &Options) -> CliResult<Arc<BulkClient>> {
-    let bulk =
-        BulkClient::new(connect_in(cluster, options.quorum.datacenter).await?, options.clone())
-            .await;
+async fn open_bucket(options: &Options, cx: &Context) -> CliResult<Arc<BulkClient>> {
+    let client = cx.connect_in(options.quorum.datacenter).await?;
+    let bulk = BulkClient::new(client, options.clone()).await;
     bulk.map(Arc::new).map_err(read_error)
 }
 

@@ -1,17 +1,19 @@
 //! The output formats: tables for people, and JSON and plain lines for scripts.
 //!
-//! A command provides its result for all three formats in one call: a document ([`object!`])
-//! together with either a short message ([`print_result`]) or a [`table`] of rows ([`cells!`]).
+//! A command returns a [`Report`] that has all three: a document ([`object!`]) together with a
+//! short message or rows ([`cells!`]). The functions here print the parts of streamed output.
 
-use std::fmt::Display;
+use std::{
+    fmt::Display,
+    time::{Duration, UNIX_EPOCH},
+};
 
+pub use atoll_output::{object, unless_empty};
 use clap::ValueEnum;
 use comfy_table::{Cell, Color, ContentArrangement, Table, presets};
 use serde::Serialize;
 
-use crate::stdio::sanitize;
-
-pub use atoll_output::{object, unless_empty};
+use crate::{Report, stdio::sanitize};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -32,28 +34,18 @@ pub fn print_result(
     plain: impl Display,
     summary: impl Display,
 ) {
-    match format {
-        OutputFormat::Json => json(document),
-        OutputFormat::Plain => println!("{plain}"),
-        OutputFormat::Table => println!("{summary}"),
-    }
+    Report::new(document, plain, summary).print(format);
 }
 
 /// Prints a tabular result. `footer` follows the table and may be empty.
 pub fn table(
     format: OutputFormat,
     document: &impl Serialize,
-    headings: &[&str],
+    headings: &[&'static str],
     rows: impl IntoIterator<Item = Vec<String>>,
     footer: &str,
 ) {
-    if format == OutputFormat::Json {
-        return json(document);
-    }
-    self::rows(format, headings, &rows.into_iter().collect::<Vec<_>>());
-    if format == OutputFormat::Table && !footer.is_empty() {
-        println!("{footer}");
-    }
+    Report::table(document, headings, rows, footer).print(format);
 }
 
 /// Builds a table row from the `Display` output of each cell.
@@ -65,7 +57,38 @@ pub use cells;
 
 /// Prints a warning to stderr.
 pub fn warn(message: impl Display) {
-    eprintln!("\x1b[33mwarning\x1b[0m: {message}");
+    eprintln!("{}", warning(message));
+}
+
+/// Formats a warning.
+pub fn warning(message: impl Display) -> String {
+    format!("\x1b[33mwarning\x1b[0m: {message}")
+}
+
+/// Formats a line that accompanies a result, so that it stands out less.
+pub fn dim(line: impl Display) -> String {
+    format!("\x1b[2m{line}\x1b[0m")
+}
+
+/// Converts each item to a string.
+pub fn strings(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+    items.into_iter().map(|item| item.to_string()).collect()
+}
+
+/// Formats items as a comma-separated list.
+pub fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
+    strings(items).join(", ")
+}
+
+/// Formats a count with a noun that has a regular plural, e.g. `2 rows`.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// Formats a time in milliseconds since 1970 in whole seconds, at most the end of the year 9999.
+pub fn timestamp(ms: u64) -> String {
+    let at = UNIX_EPOCH + Duration::from_millis(ms.min(253_402_300_799_000));
+    humantime::format_rfc3339_seconds(at).to_string()
 }
 
 /// Prints a JSON document to stdout.
@@ -114,8 +137,20 @@ pub fn json_line(document: &impl Serialize) {
 
 /// Prints rows as a table with these headings, or as plain lines.
 pub fn rows(format: OutputFormat, headings: &[&str], rows: &[Vec<String>]) {
+    print!("{}", render(format, headings, rows));
+}
+
+/// Prints further rows of a long table, without the headings if earlier rows have had them.
+pub fn more_rows(format: OutputFormat, headings: &[&str], rows: &[Vec<String>], is_first: bool) {
+    let text = render(format, headings, rows);
+    let body = text.split_once('\n').filter(|_| format == OutputFormat::Table && !is_first);
+    print!("{}", body.map_or(&text[..], |(_, body)| body));
+}
+
+/// Renders rows as a table with these headings, or as plain lines.
+pub fn render(format: OutputFormat, headings: &[&str], rows: &[Vec<String>]) -> String {
     let to_cells = |row: &Vec<String>| row.iter().map(|text| text.as_str().into()).collect();
-    print!("{}", render_colored(format, headings, rows.iter().map(to_cells).collect()));
+    render_colored(format, headings, rows.iter().map(to_cells).collect())
 }
 
 /// Renders rows with color codes, which the print macros strip if the output is not a terminal.

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::{sync::mpsc, task::JoinHandle};
 
-use crate::exit::{CliError, CliResult, Exit};
+use crate::{CliError, CliResult, Exit};
 
 /// The maximum number of batches in flight.
 const BATCHES_MAX: usize = 4;
@@ -101,9 +101,8 @@ impl<T, O: Send + 'static> Pipeline<T, O> {
         self.waiting.clear();
     }
 
-    /// Closes the connections, and returns the error that ended the input, if any.
-    pub async fn finish(self) -> CliResult<()> {
-        self.bulk.client().close().await;
+    /// Returns the error that ended the input, if any.
+    pub fn finish(self) -> CliResult<()> {
         self.input_error.map_or(Ok(()), Err)
     }
 

@@ -10,11 +10,7 @@ use std::{
 use clap::{CommandFactory as _, FromArgMatches as _, Subcommand, parser::ValueSource};
 use rustix::fs::{Access, access};
 
-use crate::{
-    Cli,
-    exit::{CliError, CliResult, Exit},
-    stdio,
-};
+use crate::{Cli, CliError, CliResult, Exit, stdio};
 
 const SERVER: &str = "atolld";
 const TOOLS: &str = "atoll-tools";

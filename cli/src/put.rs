@@ -1,7 +1,5 @@
 //! `atoll put`: writes a value.
 
-use std::io::Read as _;
-
 use atoll_client::{
     ContextToken, Operation, Options, PrewriteRead, ReadValue, Ttl, UpdatedValue, WriteReply,
 };
@@ -9,17 +7,17 @@ use atoll_output::{
     key,
     options::{context_text, parse_context, parse_ttl},
 };
+use atoll_wire::limits::VALUE_BYTES_MAX;
 use clap::Args as ClapArgs;
 
 use crate::{
-    exit::{CliError, CliResult},
+    CliError, CliResult, Context, Report,
     name::RowName,
     only_if::{ConditionFlags, FencingFlags},
-    output::{self, OutputFormat},
-    receipt::{self, OutputOptions, RequestClass},
-    request::RequestFlags,
+    receipt,
+    receipt::{OutputOptions, RequestClass},
+    request::{RequestFlags, read_value},
     session_client::SessionClient,
-    stdio,
 };
 
 /// Write a value.
@@ -72,45 +70,24 @@ pub struct PutArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: PutArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let value = if args.value == "-" {
-        let mut bytes = Vec::new();
-        // one extra byte, to detect an oversized value
-        let limit = atoll_wire::limits::VALUE_BYTES_MAX as u64 + 1;
-        std::io::stdin()
-            .take(limit)
-            .read_to_end(&mut bytes)
-            .map_err(|error| CliError::refused(format!("cannot read stdin: {error}")))?;
-        if bytes.len() as u64 == limit {
-            let message = format!("the value exceeds the limit of {} bytes", limit - 1);
-            return Err(CliError::refused(message));
-        }
-        bytes
-    } else {
-        args.value.into_bytes()
-    };
-    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+pub async fn run(args: PutArgs, cx: &Context) -> CliResult<Report> {
+    let value = read_value(&args.value)?;
+    if args.value == "-" && value.len() > VALUE_BYTES_MAX {
+        let message = format!("the value exceeds the limit of {VALUE_BYTES_MAX} bytes");
+        return Err(CliError::refused(message));
+    }
+    let mut session = SessionClient::connect(&args.request_flags, cx).await?;
     session.options.ttl = args.ttl;
     args.only_if.apply(args.fencing, &mut session.options);
-    let written = async {
-        let context = match (args.context, args.blind) {
-            (Some(context), _) => Some(context),
-            (None, true) => None,
-            (None, false) if session.is_strong().await? => None,
-            (None, false) => read_context(&session, &args.key).await?,
-        };
-        let put = Operation::Put { value: value.into(), expires_ms: None };
-        session.change(&args.key, &put, context.as_ref()).await
+    let context = match (args.context, args.blind) {
+        (Some(context), _) => Some(context),
+        (None, true) => None,
+        (None, false) if session.is_strong().await? => None,
+        (None, false) => read_context(&session, &args.key).await?,
     };
-    let written = written.await;
-    session.close().await;
-    print_write_result(
-        "atoll.put/v1",
-        "stored",
-        &args.key,
-        &written?,
-        &session.output_options(format),
-    )
+    let put = Operation::Put { value: value.into(), expires_ms: None };
+    let written = session.change(&args.key, &put, context.as_ref()).await?;
+    Ok(report("atoll.put/v1", "stored", &args.key, &written, &session.output))
 }
 
 /// Reads the causal context of a key before it is overwritten.
@@ -124,17 +101,14 @@ async fn read_context(session: &SessionClient, key: &RowName) -> CliResult<Optio
     Ok(pre_read.context)
 }
 
-/// Prints the result of a write. Table output includes the dot only if it is verbose.
-///
-/// # Errors
-/// Fails if the output cannot be written. The write itself has succeeded.
-pub fn print_write_result(
+/// Returns the result of a write. Table output includes the dot only if it is verbose.
+pub fn report(
     schema: &'static str,
     action: &str,
     key: &RowName,
     written: &WriteReply,
     output_options: &OutputOptions,
-) -> CliResult<()> {
+) -> Report {
     let (description, plain) = match &written.receipt.consensus {
         Some(consensus) => {
             let revision = consensus.revision;
@@ -152,14 +126,11 @@ pub fn print_write_result(
             (format!("{action} `{key}`{version}{after}"), format!("{dot}\t{context}"))
         }
     };
-    output::print_result(
-        output_options.format,
-        &key::written(schema, key, written),
-        plain,
-        format_args!("OK: {description}"),
-    );
-    receipt::print(RequestClass::Write, &written.receipt, output_options);
-    stdio::check_output(description)
+    Report::written(&key::written(schema, key, written), plain, description).notes(receipt::notes(
+        RequestClass::Write,
+        &written.receipt,
+        output_options,
+    ))
 }
 
 /// Formats the value after a write as a line suffix. Sets and maps can be large and are omitted.

@@ -10,11 +10,12 @@ use bytes::Bytes;
 use clap::Args;
 
 use crate::{
-    exit::CliResult,
+    CliResult, Context, Report,
     failure::read_error,
     get::repair_mode_parser,
     name::ByteName,
-    output::{self, ColoredCell, OutputFormat},
+    output,
+    output::OutputFormat,
     reading, receipt,
     request::{RequestFlags, StalenessFlag},
     session_client::SessionClient,
@@ -108,7 +109,7 @@ impl BoundFlags {
 }
 
 /// Runs the command.
-pub async fn run(args: RangeArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: RangeArgs, cx: &Context) -> CliResult<Report> {
     let mut range = args.bounds.range()?;
     if args.keys_only {
         range = range.content(RangeContent::SortKeys);
@@ -119,23 +120,22 @@ pub async fn run(args: RangeArgs, cluster: Option<&str>, format: OutputFormat) -
     if args.snapshot {
         range = range.snapshot();
     }
-    let mut session = SessionClient::connect(&args.request_flags, cluster).await?;
+    let mut session = SessionClient::connect(&args.request_flags, cx).await?;
     session.options.repair = args.repair;
     session.options.max_staleness = args.staleness.max_staleness;
-    let printed = print(&session, &args.key, range, &args.paging, args.all, format).await;
-    session.close().await;
-    printed.map(drop)
+    Ok(read(&session, &args.key, range, &args.paging, args.all).await?.0)
 }
 
-/// Prints the count, all pages, or the first page that has rows. Returns the number of rows.
-pub async fn print(
+/// Counts the rows, or prints all pages or the first one that has rows. Returns the rest of the
+/// result and the number of rows.
+pub async fn read(
     session: &SessionClient,
     key: &ByteName,
     range: Range,
     paging: &PageFlags,
     all: bool,
-    format: OutputFormat,
-) -> CliResult<u64> {
+) -> CliResult<(Report, u64)> {
+    let format = session.output.format;
     let limit = paging.limit.unwrap_or(if all { ROWS_MAX } else { Range::DEFAULT_LIMIT });
     let mut range = range.limit(limit).page(paging.page.clone());
     if paging.reverse {
@@ -143,30 +143,26 @@ pub async fn print(
     }
     if paging.count {
         let count = count(session, key, range.content(RangeContent::Count)).await?;
-        output::print_result(format, &rows::counted(key, count, None), count, count);
-        return Ok(count);
+        return Ok((Report::new(&rows::counted(key, count, None), count, count), count));
     }
     let kind = atoll_client::public_kind(&session.bucket().await?);
     let (mut total, mut resume_hint) = (0, None);
     loop {
         let page = session.range(key, &range).await.map_err(|error| error.hint_if(resume_hint))?;
         let is_last = page.next.is_none() || (!all && !page.rows.is_empty());
-        let text = match format {
-            OutputFormat::Json if all => {
-                atoll_output::compact(&rows::page(key, kind, &page)) + "\n"
-            }
-            OutputFormat::Json if is_last => output::json_text(&rows::page(key, kind, &page)),
-            _ => render(&page, total == 0, format),
-        };
-        print!("{text}");
+        match format {
+            OutputFormat::Json if all => output::json_line(&rows::page(key, kind, &page)),
+            OutputFormat::Json if is_last => output::json(&rows::page(key, kind, &page)),
+            _ => print_rows(&page, total == 0, format),
+        }
         total += page.count;
         let next = page.next.as_ref().map(page_text);
         if is_last || !stdio::is_open().await {
-            receipt::print_for_page(&page.receipt, &session.output_options(format));
-            if let Some(next) = next.filter(|_| !all && format != OutputFormat::Json) {
-                eprintln!("\x1b[2mnext page: --page {next}\x1b[0m");
-            }
-            return Ok(total);
+            let next = next.filter(|_| !all && format != OutputFormat::Json);
+            let report = Report::default()
+                .notes(receipt::notes_for_page(&page.receipt, &session.output))
+                .notes(next.map(|next| output::dim(format!("next page: --page {next}"))));
+            return Ok((report, total));
         }
         resume_hint = next.map(|next| format!("resume with --page {next}"));
         range = range.page(page.next);
@@ -187,20 +183,13 @@ async fn count(session: &SessionClient, key: &ByteName, mut range: Range) -> Cli
     }
 }
 
-/// Formats the rows of a page. Only the first page of a table has headings.
-fn render(page: &RangePage, is_first: bool, format: OutputFormat) -> String {
+/// Prints the rows of a page. Only the first page of a table has headings.
+fn print_rows(page: &RangePage, is_first: bool, format: OutputFormat) {
     let sort_key = |row: &RowValue| ByteName::from(&row.sort_key).to_string();
     if page.rows.iter().all(|row| row.value.is_none()) {
-        return page.rows.iter().map(|row| sort_key(row) + "\n").collect();
+        return print!("{}", reading::terminated(page.rows.iter().map(sort_key)));
     }
-    let cells = |row: &RowValue| {
-        let value = row.value.as_ref().map(reading::single_line).unwrap_or_default();
-        [sort_key(row), value].map(ColoredCell::from).into()
-    };
-    let text =
-        output::render_colored(format, &["SORT", "VALUE"], page.rows.iter().map(cells).collect());
-    match text.split_once('\n') {
-        Some((_, body)) if format == OutputFormat::Table && !is_first => body.to_owned(),
-        _ => text,
-    }
+    let value = |row: &RowValue| row.value.as_ref().map(reading::single_line).unwrap_or_default();
+    let rows: Vec<_> = page.rows.iter().map(|row| vec![sort_key(row), value(row)]).collect();
+    output::more_rows(format, &["SORT", "VALUE"], &rows, is_first);
 }

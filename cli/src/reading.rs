@@ -1,43 +1,38 @@
-//! Prints the result of a read for each kind of value.
+//! Formats the result of a read for each kind of value.
 
 use atoll_client::{Kind, NodeId, ReadReply, ReadValue, Sibling};
 use atoll_output::{key, reading::format_timestamp};
 use data_encoding::{BASE64, DecodeError};
 
 use crate::{
-    causality,
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Exit, Report, causality, cells,
     name::{ByteName, RowName},
-    output::{self, OutputFormat, cells},
-    receipt::{self, OutputOptions, RequestClass},
+    output,
+    output::OutputFormat,
+    receipt,
+    receipt::{OutputOptions, RequestClass},
     stdio::is_terminal_control,
 };
 
-/// Prints the result of a read. Fails with exit code 3 if the key has no value.
-pub fn print_read_result(
+/// Returns the result of a read, which has exit code 3 if the key has no value.
+pub fn report(
     schema: &'static str,
     name: &RowName,
     read: &ReadReply,
-    output_options: &OutputOptions,
-) -> CliResult<()> {
-    let format = output_options.format;
+    options: &OutputOptions,
+) -> Report {
+    let format = options.format;
+    let (plain, table) = (terminated(lines(&read.value)), table(&read.value, options.verbose));
+    let expiry = read.expires_ms.filter(|_| format == OutputFormat::Table);
+    let shows_clock = options.verbose && format != OutputFormat::Json;
+    let clock = if shows_clock { causality::clock_lines(read) } else { Vec::new() };
+    let report = Report::verbatim(&key::read(schema, name, read), plain, table)
+        .notes(expiry.map(|end_ms| format!("expires {}", format_timestamp(end_ms))))
+        .notes(clock.into_iter().map(output::dim))
+        .notes(receipt::notes(RequestClass::Read, &read.receipt, options));
     // an empty counter reads as 0 and an empty flag as off, so they always have a value
-    let can_be_absent = !matches!(read.value, ReadValue::Counter(_) | ReadValue::Flag(_));
-    let is_absent = can_be_absent && read.value.is_absent();
-    match format {
-        OutputFormat::Json => output::json(&key::read(schema, name, read)),
-        OutputFormat::Plain => lines(&read.value).iter().for_each(|line| println!("{line}")),
-        OutputFormat::Table => table(&read.value, output_options.verbose),
-    }
-    if let (OutputFormat::Table, Some(end_ms)) = (format, read.expires_ms) {
-        eprintln!("expires {}", format_timestamp(end_ms));
-    }
-    if output_options.verbose && format != OutputFormat::Json {
-        causality::clock_lines(read).iter().for_each(|line| eprintln!("\x1b[2m{line}\x1b[0m"));
-    }
-    receipt::print(RequestClass::Read, &read.receipt, output_options);
-    if !is_absent {
-        return Ok(());
+    if matches!(read.value, ReadValue::Counter(_) | ReadValue::Flag(_)) || !read.value.is_absent() {
+        return report;
     }
     let reason = match &read.value {
         ReadValue::Strong { revision: 1.., .. } => "deleted or expired",
@@ -46,12 +41,15 @@ pub fn print_read_result(
         _ if read.context.is_some() => "deleted or expired",
         _ => "never written, or deleted and garbage-collected",
     };
-    Err(match format {
+    report.failing(Some(match format {
         OutputFormat::Json => CliError::silent(Exit::NotFound),
-        OutputFormat::Table | OutputFormat::Plain => {
-            CliError::new(Exit::NotFound, format!("`{name}` has no value ({reason})"))
-        }
-    })
+        _ => CliError::new(Exit::NotFound, format!("`{name}` has no value ({reason})")),
+    }))
+}
+
+/// Joins lines, each with a newline.
+pub fn terminated(lines: impl IntoIterator<Item = String>) -> String {
+    lines.into_iter().map(|line| line + "\n").collect()
 }
 
 /// Fails if the value is not of the kind that the command expects.
@@ -68,21 +66,14 @@ pub fn require_kind(kind: Kind, actual_kind: Kind) -> CliResult<()> {
 /// Formats a complete value on one line.
 pub fn single_line(read_value: &ReadValue) -> String {
     match read_value {
-        ReadValue::Register(siblings) => siblings
-            .iter()
-            .map(|sibling| encode_line(&sibling.value))
-            .collect::<Vec<_>>()
-            .join(" | "),
-        ReadValue::Lww(value) => value.iter().map(|sibling| encode_line(&sibling.value)).collect(),
-        ReadValue::Strong { value, .. } => value.iter().map(|value| encode_line(value)).collect(),
+        ReadValue::Register(_) | ReadValue::Lww(_) | ReadValue::Strong { .. } => {
+            byte_values(read_value).map(encode_line).collect::<Vec<_>>().join(" | ")
+        }
         ReadValue::Map(_) => {
-            let paths =
-                paths(read_value).into_iter().map(|[path, value]| format!("{path}={value}"));
-            paths.collect::<Vec<_>>().join(", ")
+            output::list(paths(read_value).iter().map(|[path, value]| format!("{path}={value}")))
         }
         ReadValue::Set(elements) => {
-            let elements = elements.iter().map(|element| ByteName::from(element).in_list());
-            elements.collect::<Vec<_>>().join(", ")
+            output::list(elements.iter().map(|element| ByteName::from(element).in_list()))
         }
         other => lines(other).join(", "),
     }
@@ -110,38 +101,35 @@ fn lines(read_value: &ReadValue) -> Vec<String> {
     }
 }
 
-fn table(read_value: &ReadValue, with_versions: bool) {
+/// Returns the byte strings of a register, a last-write-wins value or a strong key.
+fn byte_values(read_value: &ReadValue) -> impl Iterator<Item = &[u8]> {
+    let strong = match read_value {
+        ReadValue::Strong { value, .. } => value.as_deref(),
+        _ => None,
+    };
+    causality::versions(read_value).iter().map(|sibling| &sibling.value[..]).chain(strong)
+}
+
+fn table(read_value: &ReadValue, with_versions: bool) -> String {
     match read_value {
         ReadValue::Register(siblings) if siblings.len() > 1 => {
-            siblings_table(siblings, with_versions);
-            println!("{} siblings, written concurrently; a put replaces them all", siblings.len());
+            let (table, count) = (siblings_table(siblings, with_versions), siblings.len());
+            format!("{table}{count} siblings, written concurrently; a put replaces them all\n")
         }
-        ReadValue::Register(siblings) => {
-            siblings.iter().for_each(|sibling| println!("{}", display_value(&sibling.value)));
-        }
-        ReadValue::Lww(value) => {
-            value.iter().for_each(|sibling| println!("{}", display_value(&sibling.value)));
-        }
-        ReadValue::Strong { value, .. } => {
-            value.iter().for_each(|value| println!("{}", display_value(value)));
+        ReadValue::Register(_) | ReadValue::Lww(_) | ReadValue::Strong { .. } => {
+            terminated(byte_values(read_value).map(display_value))
         }
         ReadValue::Map(fields) if !fields.is_empty() => {
             let rows: Vec<Vec<String>> = paths(read_value).into_iter().map(Vec::from).collect();
-            output::rows(OutputFormat::Table, &["FIELD", "VALUE"], &rows);
+            output::render(OutputFormat::Table, &["FIELD", "VALUE"], &rows)
         }
-        ReadValue::Counter(_)
-        | ReadValue::Set(_)
-        | ReadValue::Flag(_)
-        | ReadValue::Max(_)
-        | ReadValue::Map(_) => {
-            lines(read_value).iter().for_each(|line| println!("{line}"));
-        }
+        other => terminated(lines(other)),
     }
 }
 
-/// Prints the siblings, numbered from 1, with their coordinator and write time. `with_versions`
+/// Formats the siblings, numbered from 1, with their coordinator and write time. `with_versions`
 /// adds the dot of each sibling and the siblings that are concurrent with it.
-pub fn siblings_table(siblings: &[Sibling], with_versions: bool) {
+pub fn siblings_table(siblings: &[Sibling], with_versions: bool) -> String {
     let headings = ["#", "VALUE", "NODE", "WRITTEN", "CONCURRENT WITH", "DOT"];
     let columns = if with_versions { headings.len() } else { headings.len() - 2 };
     let row = |(number, sibling): (usize, &Sibling)| {
@@ -157,7 +145,7 @@ pub fn siblings_table(siblings: &[Sibling], with_versions: bool) {
         row
     };
     let rows: Vec<Vec<String>> = (1..).zip(siblings).map(row).collect();
-    output::rows(OutputFormat::Table, &headings[..columns], &rows);
+    output::render(OutputFormat::Table, &headings[..columns], &rows)
 }
 
 /// Returns the path and value of each leaf of a map.
@@ -170,11 +158,8 @@ fn paths(read_value: &ReadValue) -> Vec<[String; 2]> {
 fn collect_leaves(read_value: &ReadValue, path: &str, leaves: &mut Vec<[String; 2]>) {
     let ReadValue::Map(fields) = read_value else {
         let values = match read_value {
-            ReadValue::Register(siblings) => {
-                siblings.iter().map(|sibling| encode_line(&sibling.value)).collect()
-            }
-            ReadValue::Lww(value) => {
-                value.iter().map(|sibling| encode_line(&sibling.value)).collect()
+            ReadValue::Register(_) | ReadValue::Lww(_) => {
+                byte_values(read_value).map(encode_line).collect()
             }
             other => lines(other),
         };

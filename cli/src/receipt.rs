@@ -1,4 +1,4 @@
-//! Prints the receipt of a request: the replica responses and the guarantee achieved.
+//! Formats the receipt of a request: the replica responses and the guarantee achieved.
 //!
 //! The receipt is one line below the result, or one line per replica with `-v`. See
 //! [`crate::failure`] for failed requests and `steps` for traces.
@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use atoll_client::{FieldChange, Guarantee, NodeId, Operation, Receipt, ReplicaReport, View};
 use atoll_output::receipt::{ballot, is_response};
 
-use crate::{output::OutputFormat, steps};
+use crate::{output, output::OutputFormat, steps};
 
 mod datacenters;
 mod staleness;
 
-pub use crate::failure::failure;
 pub use atoll_output::receipt::{for_read, for_write};
+
+pub use crate::failure::failure;
 
 /// The options for printing a result and its receipt.
 #[derive(Clone, Default)]
@@ -36,42 +37,45 @@ impl OutputOptions {
     }
 }
 
-/// Prints the replica responses, the guarantee and any trace to stderr. JSON output includes this
-/// information in the document instead.
-pub fn print(request_class: RequestClass, receipt: &Receipt, output_options: &OutputOptions) {
-    let guarantee = describe_guarantee(request_class, receipt);
-    print_with(guarantee, &explain_guarantee(request_class, receipt), receipt, output_options);
+/// Returns the lines for stderr with the replica responses, the guarantee and any trace. JSON
+/// output includes this information in the document instead.
+pub fn notes(class: RequestClass, receipt: &Receipt, options: &OutputOptions) -> Vec<String> {
+    let guarantee = describe_guarantee(class, receipt);
+    notes_with(guarantee, &explain_guarantee(class, receipt), receipt, options)
 }
 
-/// Like [`print()`], for a page of rows, which has no single revision and never uses a fallback.
-pub fn print_for_page(receipt: &Receipt, output_options: &OutputOptions) {
+/// Like [`notes`], for a page of rows, which has no single revision and never uses a fallback.
+pub fn notes_for_page(receipt: &Receipt, output_options: &OutputOptions) -> Vec<String> {
     let guarantee = match receipt.guarantee() {
         Guarantee::Linearizable => "linearizable for each row and each absence",
         Guarantee::Eventual => "eventual: can miss recent writes (see --strict and -r)",
-        _ => return print(RequestClass::Read, receipt, output_options),
+        _ => return notes(RequestClass::Read, receipt, output_options),
     };
     let reason = format!("{} of {} owners had to respond", receipt.needed, receipt.n);
-    print_with(guarantee.into(), &reason, receipt, output_options);
+    notes_with(guarantee.into(), &reason, receipt, output_options)
 }
 
-fn print_with(guarantee: String, reason: &str, receipt: &Receipt, output_options: &OutputOptions) {
+fn notes_with(
+    guarantee: String,
+    why: &str,
+    receipt: &Receipt,
+    options: &OutputOptions,
+) -> Vec<String> {
     let mut lines = Vec::new();
-    match (output_options.verbose, output_options.format) {
+    match (options.verbose, options.format) {
         (true, OutputFormat::Table | OutputFormat::Plain) => {
-            lines.extend(replica_lines(receipt, &output_options.zones));
-            lines.push(format!("{guarantee}: {reason}"));
+            lines.extend(replica_lines(receipt, &options.zones));
+            lines.push(format!("{guarantee}: {why}"));
         }
         (false, OutputFormat::Table) => lines.extend([line(receipt), guarantee]),
         (false, OutputFormat::Plain) | (_, OutputFormat::Json) => {}
     }
-    if output_options.format != OutputFormat::Json
+    if options.format != OutputFormat::Json
         && let Some(trace) = &receipt.trace
     {
         lines.extend(steps::lines(trace));
     }
-    for line in lines {
-        eprintln!("\x1b[2m{line}\x1b[0m");
-    }
+    lines.into_iter().map(output::dim).collect()
 }
 
 /// Returns one line per replica: node, zone, role, outcome and latency.
@@ -239,7 +243,7 @@ fn hints_and_repairs(receipt: &Receipt) -> Option<String> {
 
 /// Formats node IDs as a comma-separated list of names.
 pub fn names(nodes: &[u32]) -> String {
-    nodes.iter().map(|node| NodeId(*node).to_string()).collect::<Vec<_>>().join(", ")
+    output::list(nodes.iter().copied().map(NodeId))
 }
 
 /// The class of a request, which determines the retry advice in its error message.

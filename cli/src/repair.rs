@@ -10,17 +10,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-use atoll_client::{Client, ErrorCode, NodeId, PartitionRepair, RequestError, View};
+use atoll_client::{Client, ErrorCode, NodeId, PartitionRepair, View};
 use atoll_ring::Partition;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use crate::{
-    debug::no_such_partition,
-    exit::{CliError, CliResult, Exit},
-    output::{self, OutputFormat, cells, object},
-    receipt::{self, RequestClass},
-    request::connect,
+    CliError, CliResult, Context, Exit, Report, cells,
+    change::{NODE_TIMEOUT, watch::ProgressLine},
+    debug::check_partition,
+    failure::operator_error,
+    object, output,
+    output::OutputFormat,
     residual,
 };
 
@@ -78,9 +79,6 @@ pub struct RepairRunArgs {
     timeout: Duration,
 }
 
-/// The timeout of a request to a node.
-const NODE_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// The interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -102,21 +100,19 @@ struct PartitionDocument {
 }
 
 /// Runs the command.
-pub async fn run(
-    command: RepairCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let client = connect(cluster).await?;
-    let result = match command {
-        RepairCommand::Status(args) => status(&client, &args, format).await,
-        RepairCommand::Run(args) => run_now(&client, &args, format).await,
-    };
-    client.close().await;
-    result
+pub async fn run(command: RepairCommand, cx: &Context) -> CliResult<Report> {
+    let client = cx.connect().await?;
+    match command {
+        RepairCommand::Status(args) => status(&client, &args, cx.format).await,
+        RepairCommand::Run(args) => run_now(&client, &args).await,
+    }
 }
 
-async fn status(client: &Client, args: &RepairStatusArgs, format: OutputFormat) -> CliResult<()> {
+async fn status(
+    client: &Client,
+    args: &RepairStatusArgs,
+    format: OutputFormat,
+) -> CliResult<Report> {
     let view = client.view();
     let nodes: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
     let report = RepairSnapshot::fetch(client, &nodes).await?;
@@ -150,47 +146,29 @@ async fn status(client: &Client, args: &RepairStatusArgs, format: OutputFormat) 
     footer.push(summary_line(lag, keys, backlog));
     footer.extend(gc_warning.clone());
     let footer = footer.join("\n");
-    if format == OutputFormat::Table && listed.is_empty() {
-        println!("{footer}");
-    } else {
-        let headings =
-            ["PARTITION", "OWNERS", "LAST IN SYNC", "REPAIRED", "BYTES", "BACKLOG", "UNVERIFIED"];
-        output::table(format, &document, &headings, listed.into_iter().map(row), &footer);
-    }
-    if format == OutputFormat::Table {
-        unreachable.iter().for_each(output::warn);
-    }
-    if unreachable.is_empty() { Ok(()) } else { Err(CliError::silent(Exit::Degraded)) }
+    let headings =
+        ["PARTITION", "OWNERS", "LAST IN SYNC", "REPAIRED", "BYTES", "BACKLOG", "UNVERIFIED"];
+    Ok(Report::table(&document, &headings, listed.into_iter().map(row), &footer)
+        .without_empty_table()
+        .warnings(unreachable.iter().filter(|_| format == OutputFormat::Table))
+        .exit_unless(unreachable.is_empty(), Exit::Degraded))
 }
 
-async fn run_now(client: &Client, args: &RepairRunArgs, format: OutputFormat) -> CliResult<()> {
+async fn run_now(client: &Client, args: &RepairRunArgs) -> CliResult<Report> {
     let view = client.view();
-    let count = view.partitions().count();
-    let single_partition = match args.partition.map(u16::try_from) {
-        None => None,
-        Some(Ok(number)) if u32::from(number) < count => Some(Partition(number)),
-        Some(_) => return Err(no_such_partition(args.partition.unwrap_or_default(), count)),
-    };
-    let selected: Vec<Partition> = match single_partition {
-        Some(partition) => vec![partition],
-        None => view.partitions().all().collect(),
-    };
-    let nodes = match single_partition {
-        Some(partition) => view.owners(partition).all(),
-        None => view.members().iter().map(|member| member.id).collect(),
+    let single = args.partition.map(|number| check_partition(&view, number)).transpose()?;
+    let (selected, nodes): (Vec<Partition>, Vec<NodeId>) = match single {
+        Some(partition) => (vec![partition], view.owners(partition).all()),
+        None => {
+            (view.partitions().all().collect(), view.members().iter().map(|it| it.id).collect())
+        }
     };
     let before = RepairSnapshot::fetch(client, &nodes).await?;
     let started_at = Instant::now();
     for node in before.by_node.keys() {
-        let started = client
-            .repair_run(
-                *node,
-                single_partition.map(|entry| entry.0),
-                args.accept_loss,
-                NODE_TIMEOUT,
-            )
-            .await;
-        started.map_err(|error| repair_error(&error))?;
+        let number = single.map(|partition| partition.0);
+        let started = client.repair_run(*node, number, args.accept_loss, NODE_TIMEOUT).await;
+        started.map_err(|error| operator_error("repair", &error))?;
     }
     let has_unreachable_owner = |partition: &Partition| {
         let owners = view.owners(*partition).all();
@@ -198,7 +176,7 @@ async fn run_now(client: &Client, args: &RepairRunArgs, format: OutputFormat) ->
     };
     let comparable: Vec<Partition> =
         selected.iter().copied().filter(|partition| !has_unreachable_owner(partition)).collect();
-    let mut progress = RepairProgress { is_drawn: false };
+    let mut progress = ProgressLine::default();
     let (compared, repaired) = loop {
         let polled_at = started_at.elapsed();
         let report = RepairSnapshot::fetch(client, &nodes).await?;
@@ -209,13 +187,18 @@ async fn run_now(client: &Client, args: &RepairRunArgs, format: OutputFormat) ->
         let compared = comparable.iter().filter(is_compared).count();
         let repaired =
             report.keys_repaired(&selected).saturating_sub(before.keys_repaired(&selected));
-        progress.show(compared, comparable.len(), repaired);
+        if std::io::stderr().is_terminal() {
+            let all = comparable.len();
+            progress.update(&format!(
+                "compared {compared} of {all} partitions, {repaired} keys repaired"
+            ));
+        }
         if compared == comparable.len() || started_at.elapsed() >= args.timeout {
             break (compared, repaired);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    progress.end();
+    progress.clear();
     let elapsed = started_at.elapsed();
     let document = object! {
         schema: "atoll.repair-run/v1",
@@ -230,18 +213,15 @@ async fn run_now(client: &Client, args: &RepairRunArgs, format: OutputFormat) ->
         selected.len(),
         elapsed.as_secs_f64()
     );
-    output::print_result(format, &document, &summary, &summary);
-    if compared == selected.len() {
-        return Ok(());
-    }
     let remaining = selected.len() - compared;
     let reason = match before.unreachable.is_empty() {
         true => format!("within {}", humantime::format_duration(args.timeout)),
         false => format!("with all their owners: {}", before.unreachable_messages().join("; ")),
     };
     let message = format!("{remaining} partitions could not be compared {reason}");
-    Err(CliError::new(Exit::Degraded, message)
-        .hint("run `atoll status` to see which nodes are down or recovering, then retry"))
+    let incomplete = CliError::new(Exit::Degraded, message)
+        .hint("run `atoll status` to see which nodes are down or recovering, then retry");
+    Ok(Report::new(&document, &summary, &summary).failing((remaining > 0).then_some(incomplete)))
 }
 
 /// The repair status reported by each node.
@@ -260,8 +240,8 @@ impl RepairSnapshot {
                     let entries = entries.into_iter().map(|entry| (entry.partition, entry));
                     report.by_node.insert(*node, entries.collect());
                 }
-                Err(RequestError::Failed(failure)) if failure.code == ErrorCode::NotPermitted => {
-                    return Err(repair_error(&RequestError::Failed(failure)));
+                Err(error) if error.code() == Some(ErrorCode::NotPermitted) => {
+                    return Err(operator_error("repair", &error));
                 }
                 Err(error) => drop(report.unreachable.insert(*node, error.reason())),
             }
@@ -345,8 +325,6 @@ fn state_lines(documents: &[PartitionDocument], unreachable: &BTreeSet<String>) 
         1 => format!("1 partition {singular}"),
         count => format!("{count} partitions {plural}"),
     };
-    let names =
-        |nodes: BTreeSet<&String>| nodes.into_iter().cloned().collect::<Vec<_>>().join(", ");
     let mut lines = Vec::new();
     if let Some(oldest) = in_sync.iter().filter_map(|entry| entry.agreed_ms_ago).max() {
         let (subject, age) = (subject(&in_sync, "was", "were"), seconds(oldest));
@@ -355,12 +333,13 @@ fn state_lines(documents: &[PartitionDocument], unreachable: &BTreeSet<String>) 
     if !blocked.is_empty() {
         let subject = subject(&blocked, "cannot", "cannot");
         let verb = if unreachable.len() == 1 { "is" } else { "are" };
-        let nodes = names(unreachable.iter().collect());
+        let nodes = output::list(unreachable);
         lines.push(format!("{subject} be compared because {nodes} {verb} unreachable {LIST_ALL}"));
     }
     if !unverified.is_empty() {
         let subject = subject(&unverified, "is", "are");
-        let nodes = names(unverified.iter().flat_map(|entry| &entry.unverified).collect());
+        let nodes =
+            output::list(BTreeSet::from_iter(unverified.iter().flat_map(|it| &it.unverified)));
         lines.push(format!("{subject} unverified on {nodes} {LIST_ALL}"));
     }
     if !overdue.is_empty() {
@@ -394,39 +373,6 @@ fn summary_line(lag_ms: Option<u64>, keys_repaired: u64, backlog: u64) -> String
 /// Formats whole seconds, rounded up so that the reported bound holds.
 fn seconds(ms: u64) -> String {
     format!("{} s", ms.div_ceil(1000))
-}
-
-/// Converts the error of a repair request.
-fn repair_error(error: &RequestError) -> CliError {
-    match error {
-        RequestError::Failed(failure) if failure.code == ErrorCode::NotPermitted => {
-            CliError::refused("repair requires an operator certificate")
-                .hint("atoll cluster client-cert DIR --name NAME --role operator")
-        }
-        _ => receipt::failure(RequestClass::Read, error),
-    }
-}
-
-/// A progress line that is shown only on a terminal.
-struct RepairProgress {
-    is_drawn: bool,
-}
-
-impl RepairProgress {
-    fn show(&mut self, compared: usize, total: usize, repaired: u64) {
-        if std::io::stderr().is_terminal() {
-            self.is_drawn = true;
-            eprint!(
-                "\r\x1b[2Kcompared {compared} of {total} partitions, {repaired} keys repaired "
-            );
-        }
-    }
-
-    fn end(&self) {
-        if self.is_drawn {
-            eprint!("\r\x1b[2K");
-        }
-    }
 }
 
 #[cfg(test)]

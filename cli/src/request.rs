@@ -3,6 +3,7 @@
 use std::{
     env,
     ffi::OsStr,
+    io::Read as _,
     path::PathBuf,
     time::{Duration, SystemTime},
 };
@@ -13,15 +14,16 @@ use atoll_client::{
 };
 use atoll_output::options::{parse_flag, parse_max_staleness, parse_operation};
 use atoll_ring::Quorum;
+use atoll_wire::limits::VALUE_BYTES_MAX;
 use clap::{
     Args,
-    builder::{PossibleValue, TypedValueParser},
+    builder::{PossibleValue, PossibleValuesParser, TypedValueParser},
 };
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Context, Exit,
     expiry::CertificateExpiry,
-    output::{self, OutputFormat},
+    output,
     pki::{FileError, state_dir::StateDirError},
     receipt::OutputOptions,
 };
@@ -154,10 +156,7 @@ pub struct StalenessFlag {
 impl RequestFlags {
     /// Validates the flags and converts them into client options.
     pub fn options(&self) -> CliResult<Options> {
-        if self.timeout.is_some_and(|time| time.is_zero() || time > Duration::from_secs(60)) {
-            let message = "--timeout must be greater than 0 and at most 60s";
-            return Err(CliError::refused(message));
-        }
+        check_timeout(self.timeout)?;
         let quorum = self.quorum.request();
         Quorum::check(&quorum).map_err(CliError::refused)?;
         Ok(Options {
@@ -172,8 +171,8 @@ impl RequestFlags {
     }
 
     /// Returns the options for printing the result.
-    pub fn output_options(&self, format: OutputFormat, client: &Client) -> OutputOptions {
-        OutputOptions::new(format, self.verbose, &client.view())
+    pub fn output_options(&self, cx: &Context, client: &Client) -> OutputOptions {
+        OutputOptions::new(cx.format, self.verbose, &client.view())
     }
 
     /// Rejects `--session` for multi-key commands, whose operations are unordered.
@@ -188,6 +187,37 @@ impl RequestFlags {
             }
         }
     }
+}
+
+/// Validates the option `--timeout` of a request.
+pub fn check_timeout(timeout: Option<Duration>) -> CliResult<()> {
+    if timeout.is_some_and(|time| time.is_zero() || time > Duration::from_secs(60)) {
+        return Err(CliError::refused("--timeout must be greater than 0 and at most 60s"));
+    }
+    Ok(())
+}
+
+/// Returns a parser for one of `values`, which are listed in the help under their names.
+pub fn name_parser<T: Copy + Send + Sync + 'static, const N: usize>(
+    values: [T; N],
+    name: fn(T) -> &'static str,
+) -> impl TypedValueParser<Value = T> {
+    PossibleValuesParser::new(values.map(name)).map(move |label| {
+        let value = values.into_iter().find(|value| name(*value) == label);
+        value.expect("the parser accepts only these names")
+    })
+}
+
+/// Returns the bytes of an argument, or those of stdin for `-`. Reads one byte more than a value
+/// may have, so that an oversized one is rejected instead of truncated.
+pub fn read_value(argument: &str) -> CliResult<Vec<u8>> {
+    if argument != "-" {
+        return Ok(argument.into());
+    }
+    let mut bytes = Vec::new();
+    let read = std::io::stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
+    read.map_err(|error| CliError::refused(format!("cannot read stdin: {error}")))?;
+    Ok(bytes)
 }
 
 impl From<StateDirError> for CliError {
@@ -252,17 +282,7 @@ pub fn with_env_seeds(mut profile: Profile) -> CliResult<Profile> {
 
 /// Connects to the selected cluster.
 pub async fn connect(cluster: Option<&str>) -> CliResult<Client> {
-    connect_in(cluster, None).await
-}
-
-/// Connects to the selected cluster from the datacenter that `--datacenter` names, if it is given.
-pub async fn connect_in(
-    cluster: Option<&str>,
-    datacenter: Option<Datacenter>,
-) -> CliResult<Client> {
-    let mut profile = profile(cluster)?;
-    profile.datacenter = datacenter.or(profile.datacenter);
-    connect_as(&profile).await
+    connect_as(&profile(cluster)?).await
 }
 
 /// Connects using the given profile.
@@ -323,7 +343,7 @@ pub fn cannot_connect(error: &ConnectError, profile: Option<&Profile>) -> CliErr
 }
 
 /// The hint for a profile whose addresses may all be outdated.
-pub const SEEDS_HINT: &str =
+const SEEDS_HINT: &str =
     "if the node addresses have changed, pass a current one once: ATOLL_SEEDS=HOST:PORT atoll …";
 
 #[cfg(test)]

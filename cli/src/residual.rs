@@ -1,8 +1,6 @@
 //! Residual records of deleted data: `atoll debug residuals KEY`, and the related lines in
 //! `bucket list NAME` and `repair status`.
 
-use std::time::Duration;
-
 use atoll_client::{
     Client, ErrorCode, NodeId, NodeStatus, Options, RequestError, ResidualReport, RowKind,
 };
@@ -13,14 +11,12 @@ use futures_util::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Exit, Report, cells,
+    change::NODE_TIMEOUT,
+    failure::{operator_error, read_error},
     name::RowName,
-    output::{self, OutputFormat, cells, object},
-    receipt::{self, RequestClass},
+    object,
 };
-
-/// The timeout of a request to a node.
-const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The arguments of `atoll debug residuals`.
 #[derive(Args)]
@@ -50,16 +46,15 @@ struct ResidualRow {
 }
 
 /// Shows every row of a key on every member.
-pub async fn show_key(client: &Client, args: ResidualsArgs, format: OutputFormat) -> CliResult<()> {
+pub async fn show_key(client: &Client, args: ResidualsArgs) -> CliResult<Report> {
     let ResidualsArgs { key, bucket } = args;
     if key.key.as_bytes().is_empty() {
         return Err(CliError::refused("the key must not be empty"));
     }
     let options = Options { bucket: bucket.clone(), ..Options::default() };
-    let refused = |error| receipt::failure(RequestClass::Read, &error);
-    client.check_row(&key.row(), &options).await.map_err(refused)?;
+    client.check_row(&key.row(), &options).await.map_err(read_error)?;
     let name = bucket.as_deref().unwrap_or(atoll_wire::bucket::DEFAULT_BUCKET);
-    if key.sort.is_none() && client.bucket_named(name).await.map_err(refused)?.0.is_sorted() {
+    if key.sort.is_none() && client.bucket_named(name).await.map_err(read_error)?.0.is_sorted() {
         return Err(CliError::refused("each element of a set has its own records")
             .hint("name the element with --sort"));
     }
@@ -74,9 +69,8 @@ pub async fn show_key(client: &Client, args: ResidualsArgs, format: OutputFormat
                 partition = residuals.partition.map(|partition| partition.0);
                 rows.extend(residuals.rows.into_iter().map(row));
             }
-            Err(RequestError::Failed(failure)) if failure.code == ErrorCode::NotPermitted => {
-                return Err(CliError::refused("this command requires an operator certificate")
-                    .hint("atoll cluster client-cert DIR --name NAME --role operator"));
+            Err(error) if error.code() == Some(ErrorCode::NotPermitted) => {
+                return Err(operator_error("this command", &error));
             }
             Err(_) => unreachable.push(node.to_string()),
         }
@@ -107,13 +101,9 @@ pub async fn show_key(client: &Client, args: ResidualsArgs, format: OutputFormat
         ?partition: partition,
         gc_blocked: &blocked,
     };
-    if rows.is_empty() && format == OutputFormat::Table {
-        println!("{conclusion}");
-    } else {
-        let lines = rows.iter().map(|row| cells![row.node, row.record, row.bytes]);
-        output::table(format, &document, &["NODE", "RECORD", "BYTES"], lines, &conclusion);
-    }
-    exit.map_or(Ok(()), |exit| Err(CliError::silent(exit)))
+    let lines = rows.iter().map(|row| cells![row.node, row.record, row.bytes]);
+    let report = Report::table(&document, &["NODE", "RECORD", "BYTES"], lines, &conclusion);
+    Ok(report.without_empty_table().failing(exit.map(CliError::silent)))
 }
 
 fn row_label(kind: RowKind) -> String {

@@ -11,11 +11,7 @@ use atoll_ring::{Member, NodeId, Partition, Token, View};
 use clap::Subcommand;
 
 use crate::{
-    exit::CliResult,
-    failure::read_error,
-    name::RowName,
-    output::{self, OutputFormat, cells, object},
-    request::connect,
+    CliResult, Context, Report, cells, failure::read_error, name::RowName, object, output,
 };
 
 mod history;
@@ -52,30 +48,18 @@ Examples:
 }
 
 /// Runs the command.
-pub async fn run(
-    command: RingCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn run(command: RingCommand, cx: &Context) -> CliResult<Report> {
     match command {
-        RingCommand::Show => show(&*current_view(cluster).await?, format),
-        RingCommand::Lookup { key, bucket } => lookup(cluster, key, &bucket, format).await?,
-        RingCommand::Commit(args) => plan::commit(args, cluster, format).await?,
-        RingCommand::Moves(args) => moves::run(&args, cluster, format).await?,
-        RingCommand::Cancel(args) => moves::cancel(args, cluster, format).await?,
-        RingCommand::History(args) => history::run(&args, cluster, format).await?,
+        RingCommand::Show => Ok(show(&cx.connect().await?.view())),
+        RingCommand::Lookup { key, bucket } => lookup(key, &bucket, cx).await,
+        RingCommand::Commit(args) => plan::commit(args, cx).await,
+        RingCommand::Moves(args) => moves::run(&args, cx).await,
+        RingCommand::Cancel(args) => moves::cancel(args, cx).await,
+        RingCommand::History(args) => history::run(&args, cx).await,
     }
-    Ok(())
 }
 
-async fn current_view(cluster: Option<&str>) -> CliResult<Arc<View>> {
-    let client = connect(cluster).await?;
-    let view = client.view();
-    client.close().await;
-    Ok(view)
-}
-
-fn show(view: &View, format: OutputFormat) {
+fn show(view: &View) -> Report {
     ring::warnings(view).iter().for_each(output::warn);
     let shares = ring::shares(view);
     let rows = shares.iter().map(|share| {
@@ -88,7 +72,7 @@ fn show(view: &View, format: OutputFormat) {
     let (headings, rows) = with_datacenters(view, &headings, rows);
     let (replicas, epoch) = (ring::describe_replicas(view), view.epoch());
     let footer = format!("\n{replicas}, epoch {epoch}, cluster {}", view.cluster());
-    output::table(format, &ring::document(view), &headings, rows, &footer);
+    Report::table(&ring::document(view), &headings, rows, &footer)
 }
 
 /// Returns the headings and rows of a table of members. If the members are in several datacenters,
@@ -138,23 +122,15 @@ pub async fn locate_key(client: &Client, key: &RowName, bucket: &str) -> CliResu
     Ok(KeyPlacement { view, token, partition, owners })
 }
 
-async fn lookup(
-    cluster: Option<&str>,
-    key: RowName,
-    bucket: &str,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let client = connect(cluster).await?;
-    let placement = locate_key(&client, &key, bucket).await;
-    client.close().await;
-    let KeyPlacement { view, token, partition, owners } = placement?;
-    let names = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>();
+async fn lookup(key: RowName, bucket: &str, cx: &Context) -> CliResult<Report> {
+    let client = cx.connect().await?;
+    let KeyPlacement { view, token, partition, owners } = locate_key(&client, &key, bucket).await?;
     // A fallback substitutes only for an owner in its own datacenter.
     let storing = owners.iter().map(|owner| view.datacenter_of(*owner)).collect::<Vec<_>>();
     let is_fallback =
         |node: &NodeId| !owners.contains(node) && storing.contains(&view.datacenter_of(*node));
     let fallbacks: Vec<NodeId> = view.preference(partition).filter(is_fallback).collect();
-    let (owners, fallbacks) = (names(&owners), names(&fallbacks));
+    let (owners, fallbacks) = (output::strings(&owners), output::strings(fallbacks));
     let (token, partition) = (format!("{:016x}", token.0), partition.0);
     let document = object! {
         schema: "atoll.ring-lookup/v1",
@@ -176,6 +152,5 @@ fallbacks  {}",
         owners.join(", "),
         fallbacks.join(", ")
     );
-    output::print_result(format, &document, owners.join("\t"), summary);
-    Ok(())
+    Ok(Report::new(&document, owners.join("\t"), summary))
 }

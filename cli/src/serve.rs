@@ -10,7 +10,7 @@ use atoll_client::Datacenter;
 use atolld::MonitoringListen;
 use clap::{Args as ClapArgs, Subcommand};
 
-use crate::{exit::CliResult, output::OutputFormat};
+use crate::{CliResult, Context, Report};
 
 mod startup;
 mod token;
@@ -116,9 +116,9 @@ enum ServeCommand {
 }
 
 /// Runs the command.
-pub async fn run(args: ServeArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: ServeArgs, cx: &Context) -> CliResult<Report> {
     match args.command {
-        Some(ServeCommand::Token(command)) => token::run(command, cluster, format).await,
-        None => startup::serve(args, cluster, format).await,
+        Some(ServeCommand::Token(command)) => token::run(command, cx).await,
+        None => startup::serve(args, cx).await,
     }
 }

@@ -2,6 +2,7 @@
 
 use std::{
     path::{Path, PathBuf},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -12,38 +13,29 @@ use atoll_client::{
 };
 
 use crate::{
-    exit::CliResult,
+    CliResult, Context,
     failure::read_error,
     name::{ByteName, RowName},
-    output::{self, OutputFormat},
-    receipt::{self, OutputOptions, RequestClass},
-    request::{RequestFlags, connect_in},
+    output, receipt,
+    receipt::{OutputOptions, RequestClass},
+    request::RequestFlags,
 };
 
 /// A client with the request options of one command.
 pub struct SessionClient {
-    pub client: Client,
+    pub client: Arc<Client>,
     pub options: Options,
     session: Option<PathBuf>,
-    request_flags: RequestFlags,
+    pub output: OutputOptions,
 }
 
 impl SessionClient {
     /// Connects to the selected cluster.
-    pub async fn connect(request_flags: &RequestFlags, cluster: Option<&str>) -> CliResult<Self> {
+    pub async fn connect(request_flags: &RequestFlags, cx: &Context) -> CliResult<Self> {
         let options = request_flags.options()?;
-        let (session, request_flags) = (request_flags.session.clone(), request_flags.clone());
-        Ok(SessionClient {
-            client: connect_in(cluster, options.quorum.datacenter).await?,
-            options,
-            session,
-            request_flags,
-        })
-    }
-
-    /// Returns the options for printing the result.
-    pub fn output_options(&self, format: OutputFormat) -> OutputOptions {
-        self.request_flags.output_options(format, &self.client)
+        let client = cx.connect_in(options.quorum.datacenter).await?;
+        let output = request_flags.output_options(cx, &client);
+        Ok(SessionClient { client, options, session: request_flags.session.clone(), output })
     }
 
     /// Reads with these options instead of the command's.
@@ -76,11 +68,7 @@ impl SessionClient {
 
     /// Reads a key.
     pub async fn read(&self, key: &RowName) -> CliResult<ReadReply> {
-        let read = self.try_read_with(key, &self.options).await;
-        match read {
-            Ok(read) => Ok(read),
-            Err(error) => Err(receipt::failure(self.read_class().await, &error)),
-        }
+        self.checked_read(self.try_read_with(key, &self.options).await).await
     }
 
     /// Returns the definition of the command's bucket.
@@ -101,8 +89,13 @@ impl SessionClient {
             warn_if_unsaved(&session);
             page
         };
-        match self.retry_while_overloaded(read).await {
-            Ok(page) => Ok(page),
+        self.checked_read(self.retry_while_overloaded(read).await).await
+    }
+
+    /// Converts the error of a read, with the advice for the kind of the bucket.
+    async fn checked_read<T>(&self, result: Result<T, RequestError>) -> CliResult<T> {
+        match result {
+            Ok(value) => Ok(value),
             Err(error) => Err(receipt::failure(self.read_class().await, &error)),
         }
     }
@@ -172,11 +165,6 @@ impl SessionClient {
                 result => return result,
             }
         }
-    }
-
-    /// Closes the connections.
-    pub async fn close(&self) {
-        self.client.close().await;
     }
 
     /// Opens the session file. If another command is using it, waits for up to the request timeout.

@@ -6,10 +6,7 @@ use std::{env, ffi::OsString, path::PathBuf};
 use clap::{Args, Command, ValueHint};
 use clap_complete::Shell;
 
-use crate::{
-    exit::{CliError, CliResult},
-    stdio,
-};
+use crate::{CliError, CliResult, stdio};
 
 /// Returns the environment for a user-supplied command: `PATH` with this program's directory
 /// appended, and the selected cluster.

@@ -4,12 +4,11 @@ use atoll_client::{Operation, ReadReply, ReadValue, Sibling};
 use clap::Args as ClapArgs;
 
 use crate::{
-    causality,
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Context, Exit, Report, causality,
     name::RowName,
     output::OutputFormat,
-    put, reading,
-    receipt::{self, RequestClass},
+    put, reading, receipt,
+    receipt::{OutputOptions, RequestClass},
     request::RequestFlags,
     session_client::SessionClient,
 };
@@ -40,60 +39,36 @@ pub struct SiblingsArgs {
     request_flags: RequestFlags,
 }
 
-/// Runs `atoll siblings`.
-pub async fn siblings(
-    args: SiblingsArgs,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    if args.keep.is_some() || args.replace.is_some() {
-        return resolve(args, cluster, format).await;
-    }
-    let session = SessionClient::connect(&args.request_flags, cluster).await?;
-    let read = session.read(&args.key).await;
-    session.close().await;
-    let read = read?;
+/// Runs the command.
+pub async fn run(args: SiblingsArgs, cx: &Context) -> CliResult<Report> {
+    let session = SessionClient::connect(&args.request_flags, cx).await?;
+    let (key, options) = (&args.key, &session.output);
+    let read = session.read(key).await?;
     let siblings = siblings_of(&read)?;
-    if format == OutputFormat::Table && !siblings.is_empty() {
-        reading::siblings_table(siblings, true);
-        causality::clock_lines(&read).iter().for_each(|line| println!("{line}"));
-        receipt::print(RequestClass::Read, &read.receipt, &session.output_options(format));
-        return Ok(());
-    }
-    let output_options = session.output_options(format);
-    // A deleted key still has a clock. With --verbose, it is printed with the result.
-    if format == OutputFormat::Table && !output_options.verbose {
-        causality::clock_lines(&read).iter().for_each(|line| println!("{line}"));
-    }
-    reading::print_read_result("atoll.siblings/v1", &args.key, &read, &output_options)
+    let (value, expires_ms) = match (args.replace, args.keep) {
+        (None, None) => return Ok(show(key, &read, siblings, options)),
+        (Some(value), _) => (value.into(), None),
+        (None, Some(keep)) => {
+            let selected = select_sibling(siblings, &keep, key)?;
+            (selected.value.clone(), selected.expires_ms)
+        }
+    };
+    let put = Operation::Put { value, expires_ms };
+    let written = session.change(key, &put, read.context.as_ref()).await?;
+    Ok(put::report("atoll.put/v1", "resolved", key, &written, options))
 }
 
-/// Replaces the siblings with the value given by `--keep` or `--replace`.
-async fn resolve(args: SiblingsArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let session = SessionClient::connect(&args.request_flags, cluster).await?;
-    let resolved = async {
-        let read = session.read(&args.key).await?;
-        let siblings = siblings_of(&read)?;
-        let (value, expires_ms) = match (&args.replace, &args.keep) {
-            (Some(value), _) => (value.clone().into(), None),
-            (None, keep) => {
-                let selected =
-                    select_sibling(siblings, keep.as_deref().unwrap_or_default(), &args.key)?;
-                (selected.value.clone(), selected.expires_ms)
-            }
-        };
-        let put = Operation::Put { value, expires_ms };
-        session.change(&args.key, &put, read.context.as_ref()).await
-    };
-    let resolved = resolved.await;
-    session.close().await;
-    put::print_write_result(
-        "atoll.put/v1",
-        "resolved",
-        &args.key,
-        &resolved?,
-        &session.output_options(format),
-    )
+fn show(key: &RowName, read: &ReadReply, siblings: &[Sibling], options: &OutputOptions) -> Report {
+    let clock = reading::terminated(causality::clock_lines(read));
+    if options.format == OutputFormat::Table && !siblings.is_empty() {
+        print!("{}{clock}", reading::siblings_table(siblings, true));
+        return Report::default().notes(receipt::notes(RequestClass::Read, &read.receipt, options));
+    }
+    // A deleted key still has a clock. With --verbose, it is printed with the result.
+    if options.format == OutputFormat::Table && !options.verbose {
+        print!("{clock}");
+    }
+    reading::report("atoll.siblings/v1", key, read, options)
 }
 
 fn siblings_of(read: &ReadReply) -> CliResult<&[Sibling]> {

@@ -1,17 +1,10 @@
 //! Reads and parses the statements of `atoll tx` and `atoll batch`.
 
-use std::{
-    fs::File,
-    io::{self, Read as _},
-    path::Path,
-};
+use std::{fs::File, io, io::Read as _, path::Path};
 
 use clap::{Parser, Subcommand};
 
-use crate::{
-    exit::{CliError, CliResult},
-    reading,
-};
+use crate::{CliError, CliResult, reading};
 
 /// The maximum size of the input, far above that of 4 MiB of values in base64.
 const INPUT_BYTES_MAX: u64 = 32 << 20;

@@ -1,6 +1,6 @@
 //! `atoll status`: the state of each node, the membership, the voters and the data movement.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use atoll_output::{
     ring::{cancelled_change_warning, describe_replicas},
@@ -9,11 +9,8 @@ use atoll_output::{
 use atoll_ring::{Member, MemberState};
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
-    expiry::CertificateExpiry,
-    output::{self, OutputFormat, cells},
-    request::{connect_as, profile},
-    ring::with_datacenters,
+    CliResult, Context, Exit, Report, cells, expiry::CertificateExpiry, output,
+    output::OutputFormat, ring::with_datacenters,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -22,12 +19,11 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const WAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the command. Exits 5 if a node is unhealthy or the ring is frozen.
-pub async fn run(cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let profile = profile(cluster)?;
-    let client = Arc::new(connect_as(&profile).await?);
+pub async fn run(cx: &Context) -> CliResult<Report> {
+    let profile = cx.profile()?;
+    let client = cx.connect_as(&profile).await?;
     let timeout = if client.view().member_datacenters().len() > 1 { WAN_TIMEOUT } else { TIMEOUT };
     let status = ClusterStatus::fetch_current(&client, timeout).await;
-    client.close().await;
     let warning = CertificateExpiry::from_profile(&profile)
         .filter(CertificateExpiry::expires_soon)
         .map(|expiry| expiry.client_warning(&profile));
@@ -38,14 +34,9 @@ pub async fn run(cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
     let rows = status.nodes.iter().map(|node| (&node.member, row(&status, node)));
     let (headings, rows) = with_datacenters(&status.view, &headings, rows);
     let document = status.document(warning.as_deref());
-    output::table(format, &document, &headings, rows, &summary(&status));
-    if format != OutputFormat::Json {
-        status.frozen.iter().chain(&warning).for_each(output::warn);
-    }
-    match status.is_healthy() && status.frozen.is_none() {
-        true => Ok(()),
-        false => Err(CliError::silent(Exit::Degraded)),
-    }
+    let warnings = status.frozen.iter().chain(&warning).filter(|_| cx.format != OutputFormat::Json);
+    let report = Report::table(&document, &headings, rows, &summary(&status)).warnings(warnings);
+    Ok(report.exit_unless(status.is_healthy() && status.frozen.is_none(), Exit::Degraded))
 }
 
 fn row(cluster: &ClusterStatus, node: &MemberReport) -> Vec<String> {
@@ -67,8 +58,7 @@ fn row(cluster: &ClusterStatus, node: &MemberReport) -> Vec<String> {
     let mut row = cells![id, state_label, address, zone, weight, share, raft_role];
     let mut notes: Vec<String> = node.reason.iter().cloned().chain(node.warnings()).collect();
     if !node.cannot_reach.is_empty() {
-        let peers: Vec<String> = node.cannot_reach.iter().map(ToString::to_string).collect();
-        notes.push(format!("link down: cannot reach {}", peers.join(", ")));
+        notes.push(format!("link down: cannot reach {}", output::list(&node.cannot_reach)));
     }
     match &node.status {
         Some(status) => row.extend(cells![

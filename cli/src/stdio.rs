@@ -15,18 +15,19 @@
 
 use std::{
     borrow::Cow,
-    fmt::{self, Write as _},
-    io::{self, ErrorKind, IsTerminal as _},
+    fmt,
+    fmt::Write as _,
+    io,
+    io::{ErrorKind, IsTerminal as _},
     os::fd::{AsFd, BorrowedFd},
     sync::{LazyLock, OnceLock},
 };
 
 use anstream::{AutoStream, ColorChoice, adapter::strip_str};
+pub use atoll_output::is_terminal_control;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-pub use atoll_output::is_terminal_control;
-
-use crate::exit::{CliError, CliResult, Exit};
+use crate::{CliError, CliResult, Exit};
 
 mod backlog;
 

@@ -24,13 +24,13 @@ use rustix::{
         kill_process_group, test_kill_process_group, wait, waitpid,
     },
 };
-use tokio::time::{Instant, sleep, timeout_at};
-
-use crate::exit::{CliError, CliResult, Exit};
 use signals::{CaughtSignal, SignalListener};
 use subprocesses::JobWatchdog;
 pub use subprocesses::run_helper;
 use terminal::ControllingTerminal;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::{CliError, CliResult, Exit};
 
 /// The longest time between SIGTERM and SIGKILL.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);

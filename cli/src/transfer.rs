@@ -1,7 +1,8 @@
 //! The request options and the progress display that `atoll export` and `atoll import` share.
 
 use std::{
-    io::{self, IsTerminal as _},
+    io,
+    io::IsTerminal as _,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -11,9 +12,9 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::{
-    exit::{CliError, CliResult},
+    CliResult, Context,
     failure::read_error,
-    request::{QuorumFlags, connect_in},
+    request::{QuorumFlags, check_timeout},
 };
 
 /// The maximum length of a line: the largest state, if JSON escapes each byte in six characters.
@@ -38,8 +39,8 @@ pub struct TransferFlags {
 
 impl TransferFlags {
     /// Connects to the selected cluster.
-    pub async fn connect(&self, cluster: Option<&str>) -> CliResult<Client> {
-        connect_in(cluster, self.quorum.request().datacenter).await
+    pub async fn connect(&self, cx: &Context) -> CliResult<Arc<Client>> {
+        cx.connect_in(self.quorum.request().datacenter).await
     }
 
     /// Opens a bucket. Unless the flags say otherwise, requests are strict and reads need at least
@@ -47,14 +48,11 @@ impl TransferFlags {
     /// missing, and so would a datacenter that has not yet received another one's local writes.
     pub async fn open(
         &self,
-        client: Client,
+        client: Arc<Client>,
         bucket: &str,
         repair: ReadRepairMode,
     ) -> CliResult<Arc<BulkClient>> {
-        let timeout = self.timeout.unwrap_or(DEFAULT_TIMEOUT);
-        if timeout.is_zero() || timeout > Duration::from_secs(60) {
-            return Err(CliError::refused("--timeout must be greater than 0 and at most 60s"));
-        }
+        check_timeout(self.timeout)?;
         let (_, definition) = client.bucket_named(bucket).await.map_err(read_error)?;
         let mut quorum = self.quorum.request();
         let is_strong = definition.kind == Kind::Strong;
@@ -77,7 +75,7 @@ impl TransferFlags {
             bucket: Some(bucket.to_owned()),
             quorum,
             repair: (!is_strong).then_some(repair),
-            timeout: Some(timeout),
+            timeout: self.timeout.or(Some(DEFAULT_TIMEOUT)),
             ttl: Ttl::Forever,
             ..Options::default()
         };

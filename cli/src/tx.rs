@@ -10,13 +10,8 @@ use atoll_output::{
 use clap::{Args as ClapArgs, Subcommand};
 
 use crate::{
-    exit::{CliError, CliResult},
-    name::RowName,
-    only_if::ConditionFlags,
-    output::{self, OutputFormat},
-    receipt::{self, RequestClass},
-    request::connect,
-    statements, stdio,
+    CliError, CliResult, Context, Report, name::RowName, only_if::ConditionFlags, receipt,
+    receipt::RequestClass, statements,
 };
 
 /// Update several strong keys atomically.
@@ -118,10 +113,10 @@ enum TxStatement {
 }
 
 /// Runs the command.
-pub async fn run(args: TxArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: TxArgs, cx: &Context) -> CliResult<Report> {
     let text = statements::read(args.file.as_deref(), &args.line)?;
     let statements = parse_statements(&text)?;
-    let client = connect(cluster).await?;
+    let client = cx.connect().await?;
     let options = Options {
         bucket: Some(args.bucket),
         token: args.fencing_token.unwrap_or(0),
@@ -136,9 +131,8 @@ pub async fn run(args: TxArgs, cluster: Option<&str>, format: OutputFormat) -> C
     }
     let transaction = statements.iter().try_fold(client.transaction(), add_statement)?;
     let committed = transaction.commit(&options).await;
-    client.close().await;
     let results = committed.map_err(|error| receipt::failure(RequestClass::Transact, &error))?;
-    show(&statements, &results, format)
+    Ok(report(&statements, &results))
 }
 
 /// Parses the statements of a transaction.
@@ -174,11 +168,7 @@ fn add_statement<'a>(
     })
 }
 
-fn show(
-    statements: &[TxStatement],
-    results: &[Option<ConsensusResult>],
-    format: OutputFormat,
-) -> CliResult<()> {
+fn report(statements: &[TxStatement], results: &[Option<ConsensusResult>]) -> Report {
     let keys = || statements.iter().map(TxStatement::key).zip(results);
     let document = key::transaction_result(keys());
     let rows = keys().map(|(key, consensus)| {
@@ -189,8 +179,7 @@ fn show(
     });
     let sort = statements[0].key().sort.as_ref().map(|_| "SORT");
     let headings = [&["KEY"], sort.as_slice(), &["REVISION", "SUM"]].concat();
-    output::table(format, &document, &headings, rows, "");
-    stdio::check_output("the transaction was committed")
+    Report::table(&document, &headings, rows, "").changed("the transaction was committed")
 }
 
 impl TxStatement {

@@ -2,19 +2,19 @@
 
 use std::{collections::HashSet, future::pending, process::Stdio};
 
-use atoll_client::{Options, ReadReply, ReadValue, Watch};
+use atoll_client::{ReadReply, ReadValue, Watch};
 use atoll_output::key;
 use clap::Args as ClapArgs;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{io::AsyncWriteExt as _, process::ChildStdin};
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Context, Exit, Report,
     name::{ByteName, RowName},
-    output::{self, OutputFormat},
-    reading,
-    receipt::{self, RequestClass},
-    request::connect,
+    output,
+    output::OutputFormat,
+    reading, receipt,
+    receipt::RequestClass,
     shell, stdio,
     supervisor::Supervisor,
 };
@@ -66,21 +66,14 @@ pub struct WatchKeysArgs {
 }
 
 /// Runs the command.
-pub async fn run(
-    args: WatchKeysArgs,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn run(args: WatchKeysArgs, cx: &Context) -> CliResult<Report> {
     let positions = start_positions(&args.keys, &args.since)?;
-    let client = connect(cluster).await?;
-    let options = Options { bucket: Some(args.bucket), ..Options::default() };
+    let refusal = CliError::refused("watch requires a strong bucket").hint(
+        "create one with `atoll bucket create NAME --kind strong`; `atoll bucket list` shows the \
+         kinds",
+    );
+    let (client, options) = cx.connect_strong(&args.bucket, refusal).await?;
     let read_error = |error| receipt::failure(RequestClass::StrongRead, &error);
-    if !client.is_strong(&options).await.map_err(read_error)? {
-        return Err(CliError::refused("watch requires a strong bucket").hint(
-            "create one with `atoll bucket create NAME --kind strong`; `atoll bucket list` shows \
-             the kinds",
-        ));
-    }
     let name = |key| RowName { key, sort: args.sort.clone() };
     let keys: Vec<RowName> = args.keys.into_iter().map(name).collect();
     client.check_row(&keys[0].row(), &options).await.map_err(read_error)?;
@@ -108,7 +101,7 @@ pub async fn run(
                 if !was_live {
                     output::warn(format_args!("resumed watching `{key}`"));
                 }
-                show(key, read_reply, format);
+                show(key, read_reply, cx.format);
                 if revisions(read_reply).0 > 0 {
                     written.insert(key);
                 }
@@ -116,7 +109,7 @@ pub async fn run(
                 if let Some((command, supervisor)) = &mut exec
                     && written.contains(key)
                 {
-                    execute(supervisor, command, cluster, key, read_reply).await?;
+                    execute(supervisor, command, cx.cluster(), key, read_reply).await?;
                 }
                 remaining = remaining.map(|remaining| remaining - 1);
             }
@@ -138,9 +131,7 @@ pub async fn run(
         }
         pending_watches.push(next_update(key, watch, read_reply.is_ok()));
     }
-    drop(pending_watches);
-    client.close().await;
-    Ok(())
+    Ok(Report::default())
 }
 
 fn parse_since(text: &str) -> Result<(Option<ByteName>, u64), String> {

@@ -1,14 +1,11 @@
 //! The arguments of the `atoll cluster` commands that change the ring.
 
 use atoll_client::NodeId;
-use atoll_ring::{Address, Datacenter, Rejected, ReplicaCounts, TopologyChange};
+use atoll_ring::{Address, Datacenter, RebalancePlan, Rejected, ReplicaCounts, TopologyChange};
 use clap::Args;
 
-use super::{CommitOptions, rejected};
-use crate::{
-    exit::{CliError, CliResult},
-    output::OutputFormat,
-};
+use super::{CommitOptions, StalePlanPolicy, check_dead, rejected, show_and_commit, statuses};
+use crate::{CliError, CliResult, Context, Report};
 
 /// The options that control whether and how a topology change is committed.
 #[derive(Args, Clone, Copy)]
@@ -24,19 +21,18 @@ pub struct ChangeOptions {
 
 impl ChangeOptions {
     /// Plans a change, and commits it unless this is a dry run.
-    pub async fn apply(
-        self,
-        topology_change: TopologyChange,
-        cluster: Option<&str>,
-        format: OutputFormat,
-    ) -> CliResult<()> {
+    pub async fn apply(self, change: TopologyChange, cx: &Context) -> CliResult<Report> {
         if self.dry_run {
-            return crate::ring::plan::dry_run(&topology_change, cluster, format).await;
+            return crate::ring::plan::dry_run(&change, cx).await;
         }
-        let client = super::connect(cluster).await?;
-        let result = super::plan_and_commit(&client, topology_change, self.commit, format).await;
-        client.close().await;
-        result
+        let client = cx.connect_current().await?;
+        let view = client.view();
+        // report this before any other problem with the change
+        check_dead(&change, &statuses(&client, &view).await)?;
+        let plan = RebalancePlan::new(&view, &change).map_err(|reason| rejected(&reason))?;
+        let policy = StalePlanPolicy::Replan;
+        show_and_commit(&client, &view, &plan, policy, self.commit, cx.format).await?;
+        Ok(Report::default())
     }
 }
 

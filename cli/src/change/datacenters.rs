@@ -4,7 +4,7 @@ use atoll_client::{Client, NodeId, NodeStatus, View};
 use atoll_ring::TopologyChange;
 
 use super::{NODE_TIMEOUT, is_reachable, request_error};
-use crate::exit::{CliError, CliResult};
+use crate::{CliError, CliResult};
 
 /// Refuses to declare a datacenter dead while one of its nodes is reachable, and to remove the last
 /// datacenter of a pinned bucket.

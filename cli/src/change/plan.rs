@@ -3,14 +3,14 @@
 //! Sizes and durations are estimates. Nodes report only their total disk usage, so all partitions
 //! are assumed to be the same size, and the transfer rate depends on the load.
 
-use std::{fmt::Write as _, time::Duration};
+use std::time::Duration;
 
 use atoll_client::{NodeId, NodeStatus, View};
 use atoll_ring::{MemberState, NodeShare, RebalancePlan};
 use serde::Serialize;
 
 use super::{AffectedNodes, datacenters, is_reachable};
-use crate::output::{self, OutputFormat, object};
+use crate::{cells, object, output, output::OutputFormat};
 
 /// The rate at which one node sends or receives partitions.
 struct TransferRate {
@@ -81,7 +81,7 @@ pub fn document(plan: &RebalancePlan, cost: &CostEstimate) -> impl Serialize + u
         ?seconds_estimated_under_load: cost.time.map(|(_, serving)| serving.as_secs()),
         ?fullest_percent_before: plan.balance_before.map(|balance| balance.percent),
         ?fullest_percent_after: plan.balance_after.map(|balance| balance.percent),
-        warnings: plan.warnings.iter().map(ToString::to_string).collect::<Vec<_>>(),
+        warnings: output::strings(&plan.warnings),
     }
 }
 
@@ -119,17 +119,13 @@ fn summary_line(view: &View, plan: &RebalancePlan, cost: &CostEstimate) -> Strin
     } else {
         let (moving, all) = (plan.moves.len(), view.partitions().count());
         let copies = plan.slots_moved;
-        let _ = write!(text, "{moving} of {all} partitions move, {copies} copies");
+        text += &format!("{moving} of {all} partitions move, {copies} copies");
         if let Some(bytes) = cost.bytes {
-            let _ = write!(text, ", about {}", self::format_bytes(bytes));
+            text += &format!(", about {}", format_bytes(bytes));
         }
         if let Some((idle, serving)) = cost.time {
-            let _ = write!(
-                text,
-                ", about {}, under load {}",
-                approximate_duration(idle),
-                approximate_duration(serving)
-            );
+            let [idle, serving] = [idle, serving].map(approximate_duration);
+            text += &format!(", about {idle}, under load {serving}");
         }
     }
     text
@@ -138,11 +134,7 @@ fn summary_line(view: &View, plan: &RebalancePlan, cost: &CostEstimate) -> Strin
 const HEADINGS: &[&str] = &["NODE", "PARTITIONS", "AFTER", "INCOMING", "OUTGOING"];
 
 fn rows(plan: &RebalancePlan) -> Vec<Vec<String>> {
-    let row = |share: &NodeShare| {
-        let NodeShare { node, before, after, incoming, outgoing } = share;
-        let numbers = [before, after, incoming, outgoing].map(ToString::to_string);
-        [node.to_string()].into_iter().chain(numbers).collect()
-    };
+    let row = |it: &NodeShare| cells![it.node, it.before, it.after, it.incoming, it.outgoing];
     plan.nodes.iter().map(row).collect()
 }
 
@@ -158,7 +150,7 @@ fn notes(
             before.fullest, before.percent, after.fullest, after.percent
         ));
     }
-    let mut warn = |text: String| lines.push(format!("\x1b[33mwarning\x1b[0m: {text}"));
+    let mut warn = |text: String| lines.push(output::warning(text));
     plan.warnings.iter().for_each(|warning| warn(warning.to_string()));
     datacenters::warning(view, &plan.change).into_iter().for_each(&mut warn);
     let declared_dead = AffectedNodes::for_change(&plan.change).dead;

@@ -2,16 +2,17 @@
 //!
 //! Ctrl-C stops only the waiting; the committed change continues.
 
-use std::{io::IsTerminal as _, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, io::IsTerminal as _, sync::Arc, time::Duration};
 
 use atoll_client::{Client, MovesReport, NodeId, View};
 use atoll_output::ring::frozen;
-use atoll_ring::TopologyChange;
+use atoll_ring::{Partition, TopologyChange};
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    CliResult,
     change::{AffectedNodes, NODE_TIMEOUT, datacenters},
-    exit::CliResult,
+    output,
 };
 
 /// The interval between progress requests.
@@ -26,7 +27,7 @@ pub async fn until_complete(
     topology_change: &TopologyChange,
 ) -> CliResult<()> {
     let leaving = AffectedNodes::for_change(topology_change).leaving;
-    let mut line = ProgressLine::new();
+    let mut line = ProgressLine::default();
     loop {
         let view = client.refresh(NODE_TIMEOUT).await;
         let still_leaving = leaving.filter(|node| view.member(*node).is_some());
@@ -51,12 +52,8 @@ pub async fn until_complete(
 
 /// Returns the number of partitions that are moving or waiting to move.
 pub fn remaining_moves(view: &View) -> usize {
-    view.moves().len()
-        + view
-            .scheduled_moves()
-            .keys()
-            .filter(|partition| !view.moves().contains_key(partition))
-            .count()
+    let is_waiting = |partition: &&Partition| !view.moves().contains_key(partition);
+    view.moves().len() + view.scheduled_moves().keys().filter(is_waiting).count()
 }
 
 /// Formats the progress as one line.
@@ -75,13 +72,9 @@ pub fn progress(view: &View, reports: &[&MovesReport], still_leaving: Option<Nod
     if keys > 0 {
         line.push_str(&format!(", {keys} keys copied"));
     }
-    let mut awaited_nodes: Vec<u32> = moves.iter().filter_map(|entry| entry.waits_for).collect();
-    awaited_nodes.sort_unstable();
-    awaited_nodes.dedup();
-    if !awaited_nodes.is_empty() {
-        let names: Vec<String> =
-            awaited_nodes.iter().map(|node| NodeId(*node).to_string()).collect();
-        line.push_str(&format!(", waiting for {}", names.join(", ")));
+    let awaited: BTreeSet<u32> = moves.iter().filter_map(|entry| entry.waits_for).collect();
+    if !awaited.is_empty() {
+        line += &format!(", waiting for {}", output::list(awaited.into_iter().map(NodeId)));
     }
     if let Some(reason) = frozen(reports) {
         line.push_str(&format!(" (blocked: {reason})"));
@@ -90,27 +83,16 @@ pub fn progress(view: &View, reports: &[&MovesReport], still_leaving: Option<Nod
 }
 
 /// A progress line that is redrawn on a terminal and printed periodically otherwise.
+#[derive(Default)]
 pub struct ProgressLine {
-    is_terminal: bool,
     printed_at: Option<Instant>,
 }
 
-impl Default for ProgressLine {
-    fn default() -> ProgressLine {
-        ProgressLine::new()
-    }
-}
-
 impl ProgressLine {
-    /// Creates a progress line without printing anything.
-    pub fn new() -> ProgressLine {
-        ProgressLine { is_terminal: std::io::stderr().is_terminal(), printed_at: None }
-    }
-
     /// Shows the current progress.
     pub fn update(&mut self, text: &str) {
         let now = Instant::now();
-        if self.is_terminal {
+        if std::io::stderr().is_terminal() {
             eprint!("\r\x1b[2K{text} ");
         } else if self.printed_at.is_none_or(|before| now >= before + PRINT_INTERVAL) {
             eprintln!("{text}");
@@ -122,7 +104,7 @@ impl ProgressLine {
 
     /// Erases the line from the terminal.
     pub fn clear(&self) {
-        if self.is_terminal && self.printed_at.is_some() {
+        if std::io::stderr().is_terminal() && self.printed_at.is_some() {
             eprint!("\r\x1b[2K");
         }
     }

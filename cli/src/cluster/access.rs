@@ -9,10 +9,11 @@ use std::{
     collections::BTreeSet,
     path::PathBuf,
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 use atoll_client::{Client, NodeId, Options, Profile, RequestError};
+use atoll_output::buckets;
 use atoll_transport::{IssuedCertificate, issued::REGISTER, removal_record::parent_dir};
 use atoll_wire::{
     AccessChange, AccessControl, BucketChangeReply, BucketPattern, CertificateSelector, Grant,
@@ -24,14 +25,14 @@ use futures_util::future::join_all;
 
 use super::removals;
 use crate::{
-    bucket::Propagation,
+    CliError, CliResult, Context, Exit, Report, cells,
     change::statuses,
-    exit::{CliError, CliResult, Exit},
     expiry::CertificateExpiry,
     failure::read_error,
-    output::{self, OutputFormat, cells, object},
+    object, output,
+    output::OutputFormat,
     pki::{ClusterDir, cluster::OPERATOR, credentials::PROFILE},
-    request::{connect_as, profile},
+    request::profile,
 };
 
 /// The timeout of a request to a node.
@@ -125,10 +126,10 @@ fn grants(args: &GrantArgs) -> CliResult<Vec<Grant>> {
 }
 
 /// Runs `atoll cluster grant`.
-pub async fn grant(args: GrantArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn grant(args: GrantArgs, cx: &Context) -> CliResult<Report> {
     let grants = grants(&args)?;
-    let profile = profile(cluster)?;
-    let client = connect_as(&profile).await?;
+    let profile = cx.profile()?;
+    let client = cx.connect_as(&profile).await?;
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
     for grant in &grants {
         if let Privilege::Right(_, bucket) = &grant.privilege {
@@ -143,30 +144,18 @@ pub async fn grant(args: GrantArgs, cluster: Option<&str>, format: OutputFormat)
         output::warn(format!("{principal} had no previous grants; did you mean {other}?"));
     }
     let changes = grants.into_iter().map(AccessChange::Grant);
-    let result = apply_changes(&client, &profile, changes.collect(), format).await.map(drop);
-    client.close().await;
-    result
+    apply_changes(&client, &profile, changes.collect(), cx).await?;
+    Ok(Report::default())
 }
 
 /// Runs `atoll cluster ungrant`.
-pub async fn ungrant(
-    args: GrantArgs,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn ungrant(args: GrantArgs, cx: &Context) -> CliResult<Report> {
     let grants = grants(&args)?;
-    let profile = profile(cluster)?;
-    let client = connect_as(&profile).await?;
+    let profile = cx.profile()?;
+    let client = cx.connect_as(&profile).await?;
     let changes = grants.iter().cloned().map(AccessChange::Ungrant).collect();
-    let missing = match apply_changes(&client, &profile, changes, format).await {
-        Ok(missing) => missing,
-        Err(failed) => {
-            client.close().await;
-            return Err(failed);
-        }
-    };
+    let missing = apply_changes(&client, &profile, changes, cx).await?;
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
-    client.close().await;
     for grant in &grants {
         if let Privilege::Right(right, bucket) = &grant.privilege {
             let name = bucket.as_str().trim_end_matches('*');
@@ -184,13 +173,9 @@ pub async fn ungrant(
 }
 
 /// Revokes certificates. An unknown name or serial number is refused as a likely typo.
-pub async fn revoke(
-    args: RevokeArgs,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn revoke(args: RevokeArgs, cx: &Context) -> CliResult<Report> {
     let RevokeArgs { subject: certificates_to_revoke, force } = args;
-    let profile = profile(cluster)?;
+    let profile = cx.profile()?;
     let register_path = removals::cluster_dir(&profile.certificate).map(|dir| dir.join(REGISTER));
     let issued = register_path
         .and_then(|register| IssuedCertificate::all(&register).ok())
@@ -199,7 +184,7 @@ pub async fn revoke(
         CertificateSelector::ByName(user) => issued.name == user.as_str(),
         CertificateSelector::BySerial(serial) => issued.serial == *serial,
     });
-    let client = Arc::new(connect_as(&profile).await?);
+    let client = cx.connect_as(&profile).await?;
     if let (CertificateSelector::BySerial(serial), false) = (&certificates_to_revoke, force) {
         check_not_an_issuer_in_use(&client, *serial).await?;
     }
@@ -221,25 +206,18 @@ pub async fn revoke(
         only_if_known: !(force || is_issued || subject.is_some()),
         ..revocation.clone()
     };
-    let result = async {
-        let can_use_any_node = subject.is_none() && !first.only_if_known;
-        let first = AccessChange::Revoke(first);
-        let change_reply = match can_use_any_node {
-            true => {
-                Some(client.change_access(first, &Options::default()).await.map_err(read_error)?)
-            }
-            false => try_nodes_in_order(&client, &first, &nodes).await?,
-        };
-        let mut change_reply = change_reply
-            .ok_or_else(|| unknown_certificate_error(&certificates_to_revoke, &issued))?;
-        change_reply.missing.retain(|node| Some(NodeId(*node)) != subject);
-        let change = AccessChange::Revoke(revocation);
-        let missing = propagate_and_report(&client, &profile, &change, change_reply, format).await;
-        check_complete(&missing.into_iter().collect())
+    let can_use_any_node = subject.is_none() && !first.only_if_known;
+    let first = AccessChange::Revoke(first);
+    let reply = match can_use_any_node {
+        true => Some(client.change_access(first, &Options::default()).await.map_err(read_error)?),
+        false => try_nodes_in_order(&client, &first, &nodes).await?,
     };
-    let result = result.await;
-    client.close().await;
-    result
+    let mut reply =
+        reply.ok_or_else(|| unknown_certificate_error(&certificates_to_revoke, &issued))?;
+    reply.missing.retain(|node| Some(NodeId(*node)) != subject);
+    let change = AccessChange::Revoke(revocation);
+    let missing = propagate_and_report(&client, &profile, &change, reply, cx).await;
+    check_complete(&missing.into_iter().collect())
 }
 
 /// Refuses to revoke an intermediate CA that nodes depend on, which would cut them off.
@@ -289,8 +267,7 @@ fn unknown_certificate_error(
     let users = issued.iter().filter(|issued| !issued.roles.contains(Role::Node));
     let users: BTreeSet<&str> = users.map(|issued| issued.name.as_str()).collect();
     if !users.is_empty() {
-        let users: Vec<&str> = users.into_iter().take(SUGGESTIONS_MAX).collect();
-        message += &format!("; known users: {}", users.join(", "));
+        message += &format!("; known users: {}", output::list(users.iter().take(SUGGESTIONS_MAX)));
     }
     CliError::refused(message).hint(
         "check the spelling, and write a short serial number as 0x1a; for a certificate that was \
@@ -303,13 +280,13 @@ async fn apply_changes(
     client: &Client,
     profile: &Profile,
     changes: Vec<AccessChange>,
-    format: OutputFormat,
+    cx: &Context,
 ) -> CliResult<BTreeSet<String>> {
     let mut missing = BTreeSet::new();
     for change in changes {
         let change_reply =
             client.change_access(change.clone(), &Options::default()).await.map_err(read_error)?;
-        missing.extend(propagate_and_report(client, profile, &change, change_reply, format).await);
+        missing.extend(propagate_and_report(client, profile, &change, change_reply, cx).await);
     }
     Ok(missing)
 }
@@ -321,7 +298,7 @@ async fn propagate_and_report(
     profile: &Profile,
     change: &AccessChange,
     mut change_reply: BucketChangeReply,
-    format: OutputFormat,
+    cx: &Context,
 ) -> Vec<String> {
     let direct_requests = change_reply.missing.iter().map(|node| async {
         let options = Options { via: Some(NodeId(*node)), ..Options::default() };
@@ -334,20 +311,16 @@ async fn propagate_and_report(
     change_reply.acknowledged.sort_unstable();
     change_reply.acknowledged.dedup();
     change_reply.missing.retain(|node| !change_reply.acknowledged.contains(node));
-    let updated_node = change_reply.acknowledged.first().copied().map(NodeId);
-    match client.buckets(updated_node, REQUEST_TIMEOUT).await {
-        Ok(registry) => removals::save(profile, registry.access()),
-        Err(error) => output::warn(format!("cannot update the record of removed access: {error}")),
-    }
-    let (message, propagation) = (change.to_string(), Propagation::new(client, &change_reply));
+    removals::refresh(client, profile, change_reply.acknowledged.first().copied().map(NodeId))
+        .await;
+    let (message, nodes) = (change.to_string(), &buckets::propagation(&change_reply));
     let document = object! {
         schema: "atoll.cluster-access/v1",
         change: &message,
         changed: change_reply.changed,
-        known_on: &propagation.applied_on,
-        missing: &propagation.missing,
+        ..nodes,
     };
-    let (applied_on, missing) = (propagation.applied_on.join(", "), propagation.missing.join(", "));
+    let (applied_on, missing) = (nodes.known_on.join(", "), nodes.missing.join(", "));
     let summary = match (missing.is_empty(), change_reply.changed) {
         (true, true) => format!("done: {message}, applied on {applied_on}"),
         (true, false) => format!("unchanged: {message}, applied on {applied_on}"),
@@ -355,21 +328,17 @@ async fn propagate_and_report(
             format!("incomplete: {message}, applied on {applied_on} but not on {missing}")
         }
     };
-    let plain = format!(
-        "{message}\t{}\t{}",
-        propagation.applied_on.join(","),
-        propagation.missing.join(",")
-    );
-    output::print_result(format, &document, plain, summary);
-    propagation.missing
+    let plain = format!("{message}\t{}\t{}", nodes.known_on.join(","), nodes.missing.join(","));
+    cx.print(&Report::new(&document, plain, summary));
+    nodes.missing.clone()
 }
 
 /// Fails if some nodes have not applied a removal of access.
-fn check_complete(missing: &BTreeSet<String>) -> CliResult<()> {
+fn check_complete(missing: &BTreeSet<String>) -> CliResult<Report> {
     if missing.is_empty() {
-        return Ok(());
+        return Ok(Report::default());
     }
-    let missing = missing.iter().cloned().collect::<Vec<_>>().join(", ");
+    let missing = output::list(missing);
     let message = format!(
         "{missing} could not be reached and may still serve the user until the change is received \
          from another node"
@@ -406,27 +375,20 @@ fn is_likely_typo(left: &str, right: &str) -> bool {
 }
 
 /// Ends the suspension of access after a restore.
-pub async fn confirm(cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    if format == OutputFormat::Table {
-        show(None, cluster, format).await?;
+pub async fn confirm(cx: &Context) -> CliResult<Report> {
+    if cx.format == OutputFormat::Table {
+        cx.print(&show(None, cx).await?);
     }
-    let profile = profile(cluster)?;
-    let client = connect_as(&profile).await?;
-    let result = apply_changes(&client, &profile, vec![AccessChange::ConfirmRestore], format).await;
-    client.close().await;
-    result.map(drop)
+    let client = cx.connect().await?;
+    apply_changes(&client, &cx.profile()?, vec![AccessChange::ConfirmRestore], cx).await?;
+    Ok(Report::default())
 }
 
 /// Lists the grants and revocations.
-pub async fn show(
-    principal: Option<Principal>,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let profile = profile(cluster)?;
-    let client = connect_as(&profile).await?;
+pub async fn show(principal: Option<Principal>, cx: &Context) -> CliResult<Report> {
+    let profile = cx.profile()?;
+    let client = cx.connect_as(&profile).await?;
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
-    client.close().await;
     let access = registry.access();
     removals::save(&profile, access);
     let is_selected =
@@ -455,7 +417,7 @@ pub async fn show(
     let revoked: Vec<(String, String, Vec<String>)> = access
         .revoked()
         .map(|(certificates, since)| {
-            (certificates.to_string(), format_timestamp(since), names(&certificates))
+            (certificates.to_string(), output::timestamp(since), names(&certificates))
         })
         .collect();
     let document = object! {
@@ -477,19 +439,13 @@ pub async fn show(
                    correct, run: atoll cluster grants --confirm";
     }
     let rows = grants.map(|(principal, permission, target)| cells![principal, permission, target]);
-    output::table(format, &document, &["PRINCIPAL", "PERMISSION", "BUCKETS"], rows, &footer);
-    Ok(())
-}
-
-fn format_timestamp(ms: u64) -> String {
-    let ms = ms.min(253_402_300_799_000); // the end of the year 9999
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms)).to_string()
+    Ok(Report::table(&document, &["PRINCIPAL", "PERMISSION", "BUCKETS"], rows, &footer))
 }
 
 /// Lists the issued certificates.
-pub async fn users(args: UsersArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn users(args: UsersArgs, cx: &Context) -> CliResult<Report> {
     let cluster_dir = ClusterDir::open(&args.dir)?;
-    let access = fetch_access(&cluster_dir, cluster).await;
+    let access = fetch_access(&cluster_dir, cx).await;
     let now = SystemTime::now();
     let is_user = |issued: &IssuedCertificate| !issued.roles.contains(Role::Node);
     let mut issued = cluster_dir.issued()?;
@@ -500,70 +456,46 @@ pub async fn users(args: UsersArgs, cluster: Option<&str>, format: OutputFormat)
         Some(_) => "valid",
         None => "-",
     };
-    let rows: Vec<_> = issued
-        .iter()
-        .map(|issued| {
-            let role = match issued.roles {
-                roles if roles.contains(Role::Node) => Role::Node,
-                roles if roles.contains(Role::Operator) => Role::Operator,
-                _ => Role::Client,
-            };
-            let until = CertificateExpiry::at(issued.until).date();
-            (
-                &issued.name,
-                role,
-                format_timestamp(issued.signed_ms),
-                until,
-                state(issued),
-                issued.serial,
-            )
-        })
-        .collect();
-    let document = object! {
-        schema: "atoll.cluster-users/v1",
-        certificates: rows.iter().map(|(name, role, signed, until, state, serial)| object! {
-            name,
-            role: role.as_str(),
-            signed,
-            until,
-            state,
-            serial: serial.to_string(),
-        }).collect::<Vec<_>>(),
+    let fields = |issued: &IssuedCertificate| {
+        let role = [Role::Node, Role::Operator].into_iter().find(|it| issued.roles.contains(*it));
+        let (role, signed) = (role.unwrap_or(Role::Client), output::timestamp(issued.signed_ms));
+        let until = CertificateExpiry::at(issued.until).date();
+        let (name, serial) = (issued.name.clone(), issued.serial.to_string());
+        [name, role.as_str().into(), signed, until, state(issued).into(), serial]
     };
+    let certificates =
+        issued.iter().map(fields).map(|[name, role, signed, until, state, serial]| {
+            object! { name, role, signed, until, state, serial }
+        });
+    let certificates: Vec<_> = certificates.collect();
+    let document = object! { schema: "atoll.cluster-users/v1", certificates };
     let footer = match access {
         Some(_) => "\nTo list permissions, run `atoll cluster grants`.",
         None => "\nThe cluster is unreachable, so the revocation status is unknown.",
     };
-    let rows = rows.iter().map(|(name, role, signed, until, state, serial)| {
-        cells![name, role, signed, until, state, serial]
-    });
+    let rows = issued.iter().map(fields).map(Vec::from);
     let headings = ["NAME", "ROLE", "ISSUED", "EXPIRES", "STATE", "SERIAL"];
-    output::table(format, &document, &headings, rows, footer);
-    Ok(())
+    Ok(Report::table(&document, &headings, rows, footer))
 }
 
 /// Connects to the cluster of a directory, or returns `None` if it is unreachable. Uses the
-/// operator profile in the directory unless `cluster` names another one.
-pub async fn connect_for_dir(cluster_dir: &ClusterDir, cluster: Option<&str>) -> Option<Client> {
+/// operator profile in the directory unless `--cluster` names another one.
+pub async fn connect_for_dir(cluster_dir: &ClusterDir, cx: &Context) -> Option<Arc<Client>> {
     let operator = cluster_dir.user_dir(OPERATOR);
     // a testnet stores the profile in its top-level directory
     let default_profile =
         operator.ancestors().map(|dir| dir.join(PROFILE)).find(|file| file.exists());
     let default_profile = default_profile.map(|file| file.display().to_string());
-    let profile = profile(cluster.or(default_profile.as_deref())).ok()?;
+    let profile = profile(cx.cluster().or(default_profile.as_deref())).ok()?;
     let id = cluster_dir.id();
-    connect_as(Some(&profile).filter(|profile| id.matches(profile.cluster))?).await.ok()
+    cx.connect_as(Some(&profile).filter(|profile| id.matches(profile.cluster))?).await.ok()
 }
 
 /// Fetches the access state, or returns `None` if the cluster is unreachable.
-pub async fn fetch_access(
-    cluster_dir: &ClusterDir,
-    cluster: Option<&str>,
-) -> Option<AccessControl> {
-    let client = connect_for_dir(cluster_dir, cluster).await?;
+pub async fn fetch_access(cluster_dir: &ClusterDir, cx: &Context) -> Option<AccessControl> {
+    let client = connect_for_dir(cluster_dir, cx).await?;
     let id = client.view().cluster();
     let access = merged_access(&client).await;
-    client.close().await;
     // The CA lists the recorded revocations in the certificates that it issues next.
     removals::save_in(parent_dir(&cluster_dir.authority_key()), id, &access);
     Some(access)

@@ -17,7 +17,8 @@ use atoll_node::backup::{
     PAUSE_MAX,
     cut::{BackupError, BackupTransport, ConsistentCut, cancel_interrupted},
     set::{BackupManifest, BackupSet, BackupSetError, ManifestNode},
-    verify::{self, FileSelection, RecordSelection, VerifyReport},
+    verify,
+    verify::{FileSelection, RecordSelection, VerifyReport},
     writer::{BackupMetadata, BackupSetWriter},
 };
 use atoll_ring::View;
@@ -27,9 +28,8 @@ use clap::{Args, ValueHint};
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::{
-    change::{self, plan::format_bytes},
-    exit::{CliError, CliResult, Exit},
-    output::{self, OutputFormat, cells, object},
+    CliError, CliResult, Context, Exit, Report, cells, change, change::plan::format_bytes, object,
+    output, output::OutputFormat,
 };
 
 /// The arguments of `atoll cluster backup`.
@@ -101,7 +101,7 @@ fn parse_max_pause(text: &str) -> Result<Duration, String> {
 }
 
 /// Runs the command.
-pub async fn run(args: BackupArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: BackupArgs, cx: &Context) -> CliResult<Report> {
     let now = SystemTime::now();
     let taken = humantime::format_rfc3339_seconds(now).to_string();
     let dir = args.dir.clone().unwrap_or_else(|| default_dir(&taken));
@@ -119,25 +119,23 @@ pub async fn run(args: BackupArgs, cluster: Option<&str>, format: OutputFormat) 
             return Err(CliError::refused(message).hint(hint));
         }
         eprintln!("verifying the existing backup in {}; no new backup is taken", dir.display());
-        return verify_and_print(&dir, None, format);
+        return Ok(verify_and_report(&dir, None, cx));
     }
     if args.verify {
         eprintln!("no backup found in {}: taking a new one, then verifying it", dir.display());
     }
-    let client = BackupSource(change::connect(cluster).await?);
+    let client = BackupSource(cx.connect_current().await?);
     let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let metadata = BackupMetadata {
-        testnet: testnet_name(cluster),
+        testnet: testnet_name(cx.cluster()),
         taken: (taken, u64::try_from(now_ms).unwrap_or(u64::MAX)),
     };
-    let manifest = back_up(&client, &dir, &args, metadata).await;
-    client.0.close().await;
-    let manifest = manifest?;
-    if args.verify {
-        return verify_and_print(&dir, Some(&client.view()), format);
-    }
-    print_result(&dir, Some(&manifest), Some(&client.view()), None, format);
-    Ok(())
+    let manifest = back_up(&client, &dir, &args, metadata).await?;
+    cx.close().await;
+    Ok(match args.verify {
+        true => verify_and_report(&dir, Some(&client.view()), cx),
+        false => report(&dir, Some(&manifest), Some(&client.view()), None),
+    })
 }
 
 struct BackupSource(Arc<Client>);
@@ -168,10 +166,8 @@ async fn back_up(
 ) -> CliResult<BackupManifest> {
     let view = client.view();
     if let Some(unknown) = args.without.iter().find(|node| view.member(**node).is_none()) {
-        let names: Vec<String> =
-            view.members().iter().map(|member| member.id.to_string()).collect();
-        let message =
-            format!("cannot exclude unknown node {unknown}; the nodes are {}", names.join(", "));
+        let names = output::list(view.members().iter().map(|member| member.id));
+        let message = format!("cannot exclude unknown node {unknown}; the nodes are {names}");
         return Err(CliError::refused(message));
     }
     let set = BackupSetWriter::create(dir, rand::random(), args.incremental.as_deref())?;
@@ -278,8 +274,8 @@ struct Verification {
     problems: Vec<String>,
 }
 
-/// Verifies a backup and prints the result. `view` is the cluster's view if the backup is new.
-fn verify_and_print(dir: &Path, view: Option<&View>, format: OutputFormat) -> CliResult<()> {
+/// Verifies a backup. `view` is the cluster's view if the backup is new.
+fn verify_and_report(dir: &Path, view: Option<&View>, cx: &Context) -> Report {
     let set = BackupSet::open(dir);
     let verification = match &set {
         Ok(set) => {
@@ -290,28 +286,19 @@ fn verify_and_print(dir: &Path, view: Option<&View>, format: OutputFormat) -> Cl
         Err(error) => Verification { damaged_rows: 0, problems: vec![error.to_string()] },
     };
     let Verification { damaged_rows, problems } = &verification;
-    if problems.is_empty() || format == OutputFormat::Json {
-        print_result(
-            dir,
-            set.as_ref().ok().map(BackupSet::manifest),
-            view,
-            Some(&verification),
-            format,
-        );
-    }
+    let report = report(dir, set.as_ref().ok().map(BackupSet::manifest), view, Some(&verification));
     if !problems.is_empty() {
         let message =
             format!("verification of {} failed:\n  {}", dir.display(), problems.join("\n  "));
         let hint = "use another copy of this backup, or take a new one into a new directory";
-        return Err(CliError::new(Exit::Other, message).hint(hint));
+        let report = if cx.format == OutputFormat::Json { report } else { Report::default() };
+        return report.failing(Some(CliError::new(Exit::Other, message).hint(hint)));
     }
-    if *damaged_rows > 0 {
-        output::warn(format!(
-            "{damaged_rows} rows or key ranges were already corrupt on their nodes; after a \
-             restore they are repaired from other replicas, or unreadable if there is none"
-        ));
-    }
-    Ok(())
+    let warning = format!(
+        "{damaged_rows} rows or key ranges were already corrupt on their nodes; after a restore \
+         they are repaired from other replicas, or unreadable if there is none"
+    );
+    report.warnings((*damaged_rows > 0).then_some(warning))
 }
 
 /// Returns the default directory name for a backup taken at `taken`.
@@ -328,14 +315,13 @@ fn testnet_name(cluster: Option<&str>) -> Option<String> {
     is_testnet.then(|| dir.file_name()?.to_str().map(str::to_owned)).flatten()
 }
 
-/// Prints the result. `view` is the cluster's view if this command has taken the backup.
-fn print_result(
+/// Returns the result. `view` is the cluster's view if this command has taken the backup.
+fn report(
     dir: &Path,
     manifest: Option<&BackupManifest>,
     view: Option<&View>,
     verification: Option<&Verification>,
-    format: OutputFormat,
-) {
+) -> Report {
     let nodes = manifest.map_or(&[][..], |manifest| &manifest.nodes);
     let documents = nodes.iter().map(|node| {
         object! {
@@ -367,9 +353,6 @@ fn print_result(
         ?verification: verified,
     };
     let dir = dir.display();
-    if format == OutputFormat::Plain {
-        return println!("{dir}");
-    }
     let total_size = format_bytes(sum(|node| node.bytes));
     let mut footer = "\n".to_owned();
     if let Some(view) = view {
@@ -390,7 +373,9 @@ fn print_result(
             [node.bytes, copied_bytes(node), node.reused_bytes].map(format_bytes);
         cells![node.node, bytes, copied, reused]
     });
-    output::table(format, &document, &["NODE", "BYTES", "COPIED", "REUSED"], rows, &footer);
+    let headings = ["NODE", "BYTES", "COPIED", "REUSED"];
+    let table = output::render(OutputFormat::Table, &headings, &rows.collect::<Vec<_>>());
+    Report::new(&document, dir, table + &footer)
 }
 
 /// Returns the number of bytes that a node has sent.
@@ -434,15 +419,13 @@ fn backup_error(error: BackupError<RequestError>) -> CliError {
             format!("retry; if the error persists, check the disk and memory of {node}"),
         ),
     };
-    CliError::new(exit, format!("{cause}\n  no backup was made")).hint(hint)
+    CliError::new(exit, cause).and("no backup was made").hint(hint)
 }
 
 /// Converts the error of a node that failed to send a backup page.
 fn node_error(node: NodeId, error: &RequestError) -> CliError {
     let failed = change::request_error(error);
-    let is_refused = matches!(error, RequestError::Failed(failure)
-        if failure.code == ErrorCode::NotPermitted);
-    if is_refused {
+    if error.code() == Some(ErrorCode::NotPermitted) {
         return failed;
     }
     let is_down = matches!(error, RequestError::Unreachable { .. } | RequestError::TimedOut { .. });

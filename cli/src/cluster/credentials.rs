@@ -8,7 +8,6 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use atoll_client::NodeId;
@@ -18,9 +17,9 @@ use clap::{Args, ValueHint};
 
 use super::{NodeArg, access::connect_for_dir, removals};
 use crate::{
+    CliError, CliResult, Context, Exit, Report, cells,
     change::{NODE_TIMEOUT, rejected},
-    exit::{CliError, CliResult, Exit},
-    output::{self, OutputFormat, cells, object},
+    object, output,
     pki::{ClusterDir, ValidityDays, files::parent_dir},
 };
 
@@ -84,16 +83,12 @@ impl CredentialsArgs {
 }
 
 /// Runs the command.
-pub async fn run(
-    args: CredentialsArgs,
-    profile: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let refused = |message: String| CliError::refused(format!("{message}\n  nothing was written"));
+pub async fn run(args: CredentialsArgs, cx: &Context) -> CliResult<Report> {
+    let refused = |message: String| CliError::refused(message).and("nothing was written");
     let validity = ValidityDays::days(args.days)?;
     let cluster = ClusterDir::open(&args.dir)?;
     let (backup, out) = match (args.add, args.backup, args.out) {
-        (Some(node), ..) => return add_node(&cluster, node, validity, profile, format).await,
+        (Some(node), ..) => return add_node(&cluster, node, validity, cx).await,
         (None, Some(backup), Some(out)) => (backup, out),
         (None, ..) => unreachable!("the parser requires --add, or --backup and --out"),
     };
@@ -112,10 +107,8 @@ pub async fn run(
     let view = set.view();
     let addresses: BTreeMap<NodeId, Address> = args.nodes.into_iter().collect();
     if let Some(unknown) = addresses.keys().find(|node| view.member(**node).is_none()) {
-        let members: Vec<_> = view.members().iter().map(|member| member.id.to_string()).collect();
-        let message =
-            format!("{unknown} is not in the backup; its members are {}", members.join(", "));
-        return Err(refused(message));
+        let members = output::list(view.members().iter().map(|member| member.id));
+        return Err(refused(format!("{unknown} is not in the backup; its members are {members}")));
     }
     let view = view.with_addresses(|node| addresses.get(&node).cloned());
     // The new certificates must list all revocations, and the new hosts must apply them.
@@ -129,8 +122,7 @@ pub async fn run(
     }
     let footer = "\nCopy each directory to its host and run: atoll cluster restore BACKUP --config \
                   node.toml --whole-cluster";
-    print_result(&out, &cluster, cluster.members(), footer, format);
-    Ok(())
+    Ok(report(&out, &cluster, cluster.members(), footer))
 }
 
 /// Writes the directory of a new node, after checking that the cluster would register it.
@@ -138,15 +130,13 @@ async fn add_node(
     cluster: &ClusterDir,
     node: NodeArg,
     validity: ValidityDays,
-    profile: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let client = connect_for_dir(cluster, profile).await.map(Arc::new).ok_or_else(|| {
+    cx: &Context,
+) -> CliResult<Report> {
+    let client = connect_for_dir(cluster, cx).await.ok_or_else(|| {
         let message = "cannot reach the cluster of this directory; nothing was written";
         CliError::new(Exit::CannotConnect, message).hint("pass a working profile with --cluster")
     })?;
     let view = client.refresh(NODE_TIMEOUT).await;
-    client.close().await;
     let datacenter = node.datacenter.map_or_else(|| view.default_datacenter(), Ok);
     let datacenter = datacenter.map_err(|reason| rejected(&reason))?;
     let member = node.into_member(cluster.next_node(&view)?, datacenter);
@@ -164,17 +154,10 @@ async fn add_node(
         "\nCopy the directory to its host and run: atolld run --config {node}/node.toml\nOnly the \
          node's user may read it."
     );
-    print_result(parent_dir(&dir), cluster, &[member], &footer, format);
-    Ok(())
+    Ok(report(parent_dir(&dir), cluster, &[member], &footer))
 }
 
-fn print_result(
-    dir: &Path,
-    cluster: &ClusterDir,
-    members: &[Member],
-    footer: &str,
-    format: OutputFormat,
-) {
+fn report(dir: &Path, cluster: &ClusterDir, members: &[Member], footer: &str) -> Report {
     let nodes = members.iter().map(|member| {
         object! {
             node: member.id.to_string(),
@@ -192,7 +175,7 @@ fn print_result(
         .iter()
         .map(|member| cells![member.id, member.address, cluster.node_dir(member.id).display()]);
     let headings = ["NODE", "ADDRESS", "DIRECTORY"];
-    output::table(format, &document, &headings, rows, footer);
+    Report::table(&document, &headings, rows, footer)
 }
 
 fn parse_node_address(text: &str) -> Result<(NodeId, Address), String> {

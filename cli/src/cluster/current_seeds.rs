@@ -5,7 +5,6 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
-    sync::Arc,
 };
 
 use atoll_client::{Client, ConnectCause, ConnectError, Profile};
@@ -13,8 +12,8 @@ use atoll_ring::{Address, MemberState};
 
 use super::access::fetch_access;
 use crate::{
+    CliError, CliResult, Context,
     change::NODE_TIMEOUT,
-    exit::{CliError, CliResult, Exit},
     output,
     pki::{ClusterDir, credentials},
     request,
@@ -34,17 +33,17 @@ enum CertificateTestResult {
 /// had not recorded, the certificate is issued again. A rejected certificate is deleted.
 pub async fn issue_and_test(
     cluster: &ClusterDir,
-    profile_name: Option<&str>,
+    cx: &Context,
     issue: impl Fn() -> CliResult<PathBuf>,
 ) -> CliResult<PathBuf> {
     for _ in 0..2 {
         let user_dir = issue()?;
         let issued = cluster.issued()?.pop();
-        let test_result = write_seeds(cluster, &user_dir, profile_name).await?;
+        let test_result = write_seeds(cluster, &user_dir, cx).await?;
         if test_result == CertificateTestResult::NoResponse {
             return Ok(user_dir);
         }
-        let access = fetch_access(cluster, profile_name).await;
+        let access = fetch_access(cluster, cx).await;
         let is_revoked =
             access.zip(issued).is_some_and(|(access, certificate)| certificate.is_revoked(&access));
         if test_result == CertificateTestResult::Accepted && !is_revoked {
@@ -70,14 +69,13 @@ pub async fn issue_and_test(
 async fn write_seeds(
     cluster: &ClusterDir,
     user_dir: &Path,
-    profile_name: Option<&str>,
+    cx: &Context,
 ) -> CliResult<CertificateTestResult> {
-    let refused = |error: atoll_client::ProfileError| CliError::refused(error);
-    let new_profile = Profile::load(&user_dir.join(credentials::PROFILE)).map_err(refused)?;
+    let new_profile =
+        Profile::load(&user_dir.join(credentials::PROFILE)).map_err(CliError::refused)?;
     let id = new_profile.cluster;
     let mut known_seeds = cluster.seeds()?;
-    let other_profile =
-        profile_name.and_then(|profile_name| request::profile(Some(profile_name)).ok());
+    let other_profile = cx.cluster().and_then(|_| cx.profile().ok());
     known_seeds.extend(
         other_profile.filter(|other| id.matches(other.cluster)).into_iter().flat_map(|o| o.seeds),
     );
@@ -87,9 +85,7 @@ async fn write_seeds(
     let (test_result, seeds): (CertificateTestResult, BTreeSet<Address>) =
         match Client::connect(&profile).await {
             Ok(client) => {
-                let client = Arc::new(client);
-                let view = client.refresh(NODE_TIMEOUT).await;
-                client.close().await;
+                let view = cx.adopt(client).refresh(NODE_TIMEOUT).await;
                 let active =
                     view.members().iter().filter(|member| member.state != MemberState::Dead);
                 (
@@ -109,7 +105,6 @@ async fn write_seeds(
                 (CertificateTestResult::NoResponse, profile.seeds.into_iter().collect())
             }
         };
-    credentials::write_profile(user_dir, id, seeds.into_iter().collect())
-        .map_err(|error| CliError::new(Exit::Other, error.to_string()))?;
+    credentials::write_profile(user_dir, id, seeds.into_iter().collect())?;
     Ok(test_result)
 }

@@ -6,8 +6,7 @@ use atoll_ring::{Partitions, REPLICAS_MAX, ReplicaCounts};
 
 use super::{InitArgs, absolute, expires_in};
 use crate::{
-    exit::{CliError, CliResult},
-    output::{self, OutputFormat, object},
+    CliError, CliResult, Report, object,
     pki::{
         ClusterDir, SharedSpec, ValidityDays,
         cluster::{CLIENT, OPERATOR},
@@ -16,7 +15,7 @@ use crate::{
 };
 
 /// Runs the command.
-pub(super) fn run(args: InitArgs, format: OutputFormat) -> CliResult<()> {
+pub(super) fn run(args: InitArgs) -> CliResult<Report> {
     let InitArgs { dir, join, replicas, days, .. } = args;
     let bootstrap_expect = args.bootstrap_expect.map(NonZeroU32::get);
     if let Some(address) = join.iter().find(|address| !address.is_dialable()) {
@@ -82,6 +81,5 @@ certificates. They expire on {expires}; `atoll status` warns 30 days in advance.
         client = absolute(&profile(CLIENT)).display(),
         key = cluster.authority_key().display(),
     );
-    output::print_result(format, &document, credentials.display(), summary);
-    Ok(())
+    Ok(Report::new(&document, credentials.display(), summary))
 }

@@ -7,12 +7,7 @@ use atoll_output::status::{ClusterStatus, StopCheck};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    exit::{CliError, CliResult, Exit},
-    output::{self, OutputFormat},
-    request::{connect_as, profile},
-    stdio::sanitize,
-};
+use crate::{CliError, CliResult, Context, Exit, Report, output, stdio::sanitize};
 
 /// The timeout of each request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,27 +44,18 @@ pub struct OkToStopArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: OkToStopArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let client = Arc::new(connect_as(&profile(cluster)?).await?);
-    let checked = check_until_ok(&client, args).await;
-    client.close().await;
-    let check = checked?;
-    match format {
-        OutputFormat::Json => output::json(&check.document()),
-        OutputFormat::Table | OutputFormat::Plain => println!("{}", describe(&check)),
-    }
-    if check.is_ok() { Ok(()) } else { Err(CliError::silent(Exit::NotOkToStop)) }
-}
-
-async fn check_until_ok(client: &Arc<Client>, mut args: OkToStopArgs) -> CliResult<StopCheck> {
+pub async fn run(mut args: OkToStopArgs, cx: &Context) -> CliResult<Report> {
+    let client = cx.connect().await?;
     args.nodes.sort();
     args.nodes.dedup();
     let (started_at, mut shown) = (Instant::now(), Vec::new());
     loop {
-        let check = check(client, &args.nodes).await?;
+        let check = check(&client, &args.nodes).await?;
         let is_late = args.timeout.is_some_and(|limit| started_at.elapsed() >= limit);
         if check.is_ok() || !args.wait || is_late {
-            return Ok(check);
+            let text = describe(&check);
+            let report = Report::new(&check.document(), &text, &text);
+            return Ok(report.exit_unless(check.is_ok(), Exit::NotOkToStop));
         }
         if check.reasons != shown {
             eprintln!("waiting; {}", describe(&check));
@@ -82,8 +68,7 @@ async fn check_until_ok(client: &Arc<Client>, mut args: OkToStopArgs) -> CliResu
 async fn check(client: &Arc<Client>, nodes: &[NodeId]) -> CliResult<StopCheck> {
     let status = ClusterStatus::fetch_current(client, REQUEST_TIMEOUT).await;
     if let Some(unknown) = nodes.iter().find(|node| status.view.member(**node).is_none()) {
-        let members: Vec<String> = status.nodes.iter().map(|it| it.member.id.to_string()).collect();
-        let members = members.join(", ");
+        let members = output::list(status.nodes.iter().map(|node| node.member.id));
         let message = format!("{unknown} is not a member of this cluster; its nodes are {members}");
         return Err(CliError::refused(message));
     }
@@ -110,7 +95,7 @@ async fn check(client: &Arc<Client>, nodes: &[NodeId]) -> CliResult<StopCheck> {
 }
 
 fn describe(check: &StopCheck) -> String {
-    let nodes = check.nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+    let nodes = output::list(&check.nodes);
     let verdict = match check.is_ok() {
         true => format!("ok to stop {nodes}"),
         false => format!("not ok to stop {nodes}:"),

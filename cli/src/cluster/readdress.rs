@@ -7,24 +7,18 @@ use atoll_client::NodeId;
 use atoll_ring::{Address, MembershipCommand};
 
 use crate::{
-    change::{self, confirm, is_reachable, propose, statuses, wait_for_view},
-    exit::{CliError, CliResult},
-    output::{self, OutputFormat, object},
+    CliError, CliResult, Context, Report,
+    change::{confirm, is_reachable, propose, statuses, wait_for_view},
+    object,
 };
 
 /// Records the new address of a stopped node. `yes` skips the confirmation.
-pub async fn run(
-    node: NodeId,
-    address: Address,
-    yes: bool,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn run(node: NodeId, address: Address, yes: bool, cx: &Context) -> CliResult<Report> {
     if !address.is_dialable() {
         return Err(CliError::unchanged(format!("{node} cannot be reached at {address}"))
             .hint("use the address at which the other hosts reach this node"));
     }
-    let client = change::connect(cluster).await?;
+    let client = cx.connect_current().await?;
     let view = client.view();
     if view.members().len() == 1 {
         return Err(CliError::unchanged(format!(
@@ -44,7 +38,6 @@ pub async fn run(
     let epoch =
         propose(&client, &MembershipCommand::Readdress { node, address: address.clone() }).await?;
     wait_for_view(&client, epoch).await?;
-    client.close().await;
     let document = object! {
         schema: "atoll.cluster-readdress/v1",
         node: node.to_string(),
@@ -55,6 +48,5 @@ pub async fn run(
         "\x1b[1mchanged the address of {node} to {address}\x1b[0m at epoch {epoch}. Set it in its \
          node.toml, adjust `listen`, and start the node:\n  advertise = \"{address}\""
     );
-    output::print_result(format, &document, epoch, summary);
-    Ok(())
+    Ok(Report::new(&document, epoch, summary))
 }

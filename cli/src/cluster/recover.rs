@@ -21,10 +21,9 @@ use clap::{Args, ValueHint};
 
 use super::{removals, restore_access::AccessReport};
 use crate::{
+    CliError, CliResult, Context, Exit, Report,
     change::{NODE_TIMEOUT, prompt, statuses},
-    exit::{CliError, CliResult, Exit},
-    output::{self, OutputFormat, object},
-    request::profile,
+    object, output,
 };
 
 /// The arguments of `atoll cluster recover`.
@@ -58,28 +57,21 @@ pub struct RecoverArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: RecoverArgs, cx: &Context) -> CliResult<Report> {
     let from = args.from;
-    let profile = profile(cluster)?;
+    let profile = cx.profile()?;
     let mut config = NodeConfig::load(&args.config).map_err(CliError::unchanged)?;
     config.node = atoll_node::known_node(&config).map_err(CliError::unchanged)?.unwrap_or(from);
     if config.node != from {
-        let message = format!(
-            "{} is the configuration of {}, not of {from}",
-            args.config.display(),
-            config.node
-        );
-        return Err(
-            CliError::unchanged(message).hint("pass the configuration file of the --from node")
-        );
+        let (path, node) = (args.config.display(), config.node);
+        let message = format!("{path} is the configuration of {node}, not of {from}");
+        let hint = "pass the configuration file of the --from node";
+        return Err(CliError::unchanged(message).hint(hint));
     }
     // the remaining nodes may show that recovery is unsafe; proceed if none responds
     let mut survivors = Vec::new();
     if let Ok(client) = Client::connect(&profile).await {
-        let client = Arc::new(client);
-        let precondition = check_preconditions(&client, from).await;
-        client.close().await;
-        survivors = precondition?;
+        survivors = check_preconditions(&cx.adopt(client), from).await?;
     }
     let recovery = QuorumRecovery::open(config.clone(), profile.cluster)
         .map_err(|error| recovery_error(from, &error))?;
@@ -93,7 +85,7 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
         access.join(&removals::load_near(file, profile.cluster));
     }
     if let Ok(client) = Client::connect(&profile).await {
-        let view = Arc::new(client).refresh(NODE_TIMEOUT).await;
+        let view = cx.adopt(client).refresh(NODE_TIMEOUT).await;
         if view.epoch() > epoch {
             let message = format!(
                 "{from} is at epoch {epoch}, but other nodes are at epoch {}",
@@ -104,16 +96,14 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
         }
     }
     let is_lost = |voter: &&NodeId| **voter != from && !survivors.contains(voter);
-    let lost: Vec<String> =
-        recovery.view().voters().iter().filter(is_lost).map(NodeId::to_string).collect();
+    let lost = output::list(recovery.view().voters().iter().filter(is_lost));
     eprintln!(
         "The membership log of cluster {cluster} will continue from {from} at epoch {epoch}."
     );
     if !lost.is_empty() {
         eprintln!(
-            "These voters do not respond: {}. Changes known only to them will be discarded. Wipe \
-             the lost ones before they are ever started again.",
-            lost.join(", ")
+            "These voters do not respond: {lost}. Changes known only to them will be discarded. \
+             Wipe the lost ones before they are ever started again."
         );
     }
     eprintln!(
@@ -138,8 +128,7 @@ pub async fn run(args: &RecoverArgs, cluster: Option<&str>, format: OutputFormat
         "\x1b[1mrecovered\x1b[0m from {from} at epoch {epoch}. Start it, then remove each lost \
          node:\n  atoll cluster leave --dead NODE{advice}"
     );
-    output::print_result(format, &document, epoch, summary);
-    Ok(())
+    Ok(Report::new(&document, epoch, summary))
 }
 
 /// Checks with the remaining nodes that `from` is stopped and the ring is frozen. Returns the

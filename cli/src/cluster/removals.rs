@@ -5,9 +5,10 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
-use atoll_client::Profile;
+use atoll_client::{Client, NodeId, Profile};
 use atoll_ring::ClusterId;
 use atoll_transport::{
     Identity,
@@ -34,6 +35,14 @@ pub fn save(profile: &Profile, access: &AccessControl) {
     let certificate_dir = parent_dir(&profile.certificate).to_owned();
     for dir in [certificate_dir].into_iter().chain(cluster_dir(&profile.certificate)) {
         save_in(&dir, profile.cluster, access);
+    }
+}
+
+/// Fetches the access state from a node that has applied a change, and [saves](save) it.
+pub async fn refresh(client: &Client, profile: &Profile, node: Option<NodeId>) {
+    match client.buckets(node, Duration::from_secs(5)).await {
+        Ok(registry) => save(profile, registry.access()),
+        Err(error) => output::warn(format!("cannot update the record of removed access: {error}")),
     }
 }
 

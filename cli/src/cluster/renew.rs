@@ -10,14 +10,11 @@ use atoll_wire::{AccessControl, Role};
 use clap::{Args, ValueHint};
 use serde::Serialize;
 
-use super::{
-    access, removals,
-    rotate::{self, RotationStep},
-};
+use super::{access, removals, rotate, rotate::RotationStep};
 use crate::{
-    exit::{CliError, CliResult},
+    CliError, CliResult, Context, Report, cells,
     expiry::CertificateExpiry,
-    output::{self, OutputFormat, cells, object},
+    object, output,
     pki::{ClusterDir, RenewedCertificate, ValidityDays, credentials::SHARED_NODE_DIR},
 };
 
@@ -70,15 +67,11 @@ pub struct RenewArgs {
 }
 
 /// Runs the command.
-pub async fn run(
-    args: RenewArgs,
-    profile_name: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn run(args: RenewArgs, cx: &Context) -> CliResult<Report> {
     let RenewArgs { dir, names, all, days, new_keys, rotate_ca, force } = args;
     let validity = ValidityDays::days(days)?;
     if let Some(step) = rotate_ca {
-        return rotate::run(step, &dir, validity, force, profile_name, format).await;
+        return rotate::run(step, &dir, validity, force, cx).await;
     }
     let cluster = ClusterDir::open(&dir)?;
     let names = if all { cluster.names()? } else { names };
@@ -93,7 +86,7 @@ pub async fn run(
     let has_users = issued.iter().any(|certificate| {
         !certificate.roles.contains(Role::Node) && names.contains(&certificate.name)
     });
-    let access = known_revocations(&cluster, profile_name, has_users || new_keys).await;
+    let access = known_revocations(&cluster, cx, has_users || new_keys).await;
     let mut names = names;
     // an unknown name or an unreadable certificate is reported by `renew`
     names.retain(|name| {
@@ -129,17 +122,16 @@ pub async fn run(
             old.serial
         );
     }
-    output::table(format, &document, &["NAME", "EXPIRES", "CERTIFICATE"], rows, &footer);
-    Ok(())
+    Ok(Report::table(&document, &["NAME", "EXPIRES", "CERTIFICATE"], rows, &footer))
 }
 
 /// Returns the revocations that the directory records, after fetching them if `should_fetch`.
 pub async fn known_revocations(
     cluster: &ClusterDir,
-    profile: Option<&str>,
+    cx: &Context,
     should_fetch: bool,
 ) -> AccessControl {
-    let fetched = if should_fetch { access::fetch_access(cluster, profile).await } else { None };
+    let fetched = if should_fetch { access::fetch_access(cluster, cx).await } else { None };
     if should_fetch && fetched.is_none() {
         output::warn(
             "the cluster is unreachable, so only the revocations recorded in this directory are \

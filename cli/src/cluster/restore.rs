@@ -32,12 +32,15 @@ use clap::{Args, ValueHint};
 use super::{
     access::merged_access,
     restore_access::{AccessArgs, AccessReport, AccessSinceBackup},
-    restore_bucket::{self, BucketRestoreArgs},
+    restore_bucket,
+    restore_bucket::BucketRestoreArgs,
 };
 use crate::{
+    CliError, CliResult, Context, Report,
     change::{NODE_TIMEOUT, is_reachable, plan::format_bytes, statuses},
-    exit::{CliError, CliResult},
-    output::{self, OutputFormat, object},
+    object, output,
+    output::OutputFormat,
+    pki::credentials::user_profile,
     program,
 };
 
@@ -120,14 +123,14 @@ fn parse_revision(text: &str) -> Result<u64, String> {
 }
 
 /// Runs the command.
-pub async fn run(args: RestoreArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: RestoreArgs, cx: &Context) -> CliResult<Report> {
     let set = BackupSet::open(&args.backup)?;
     if let Some(name) = &args.one_bucket.bucket {
         let highest = args.highest_revision.unwrap_or(0);
-        return restore_bucket::run(set, name, &args.one_bucket, highest, cluster, format).await;
+        return restore_bucket::run(set, name, &args.one_bucket, highest, cx).await;
     }
     match &args.config {
-        Some(config) => restore_one_node(&args, &set, config, format).await,
+        Some(config) => restore_one_node(&args, &set, config, cx).await,
         None => Err(program::exec_tools()),
     }
 }
@@ -137,8 +140,8 @@ async fn restore_one_node(
     args: &RestoreArgs,
     set: &BackupSet,
     path: &Path,
-    format: OutputFormat,
-) -> CliResult<()> {
+    cx: &Context,
+) -> CliResult<Report> {
     let mut config = NodeConfig::load(path).map_err(|error| {
         refused(error.to_string()).hint("pass the node's configuration file with --config")
     })?;
@@ -172,8 +175,8 @@ async fn restore_one_node(
     let restored = restore(set, &config, scope, args, &access).await?;
     let data = config.data.clone();
     let results = vec![(config, restored)];
-    print_result(set, None, &results, format);
-    if format == OutputFormat::Table {
+    print_result(set, None, &results, cx.format);
+    if cx.format == OutputFormat::Table {
         let start = format!("atolld run --config {} --data {}", path.display(), data.display());
         match scope {
             RestoreScope::OneNode => println!("Start the node as usual: {start}"),
@@ -182,7 +185,7 @@ async fn restore_one_node(
             }
         }
     }
-    Ok(())
+    Ok(Report::default())
 }
 
 /// Checks the state of the other nodes, connecting as the restored node. Returns their access
@@ -194,21 +197,12 @@ async fn check_peers(
 ) -> CliResult<AccessControl> {
     let node = config.node;
     let plan = RestorePlan::new(set, config, scope).map_err(|error| restore_error(node, &error))?;
+    let seeds = plan.view().members().iter().map(|member| member.address_for_clients().clone());
     let profile = Profile {
-        cluster: set.manifest().cluster,
-        seeds: plan
-            .view()
-            .members()
-            .iter()
-            .map(|member| member.address_for_clients().clone())
-            .collect(),
         ca: config.ca.clone(),
         certificate: config.certificate.clone(),
         key: config.key.clone(),
-        datacenter: None,
-        remote_failover: false,
-        simulated_wan: None,
-        file: None,
+        ..user_profile(set.manifest().cluster, seeds.collect())
     };
     let client = match Client::connect_for_node(&profile, node).await {
         Ok(client) => Arc::new(client),
@@ -369,7 +363,7 @@ pub fn print_result(
     };
     let summary =
         access.iter().fold(summary, |summary, access| format!("{summary}\n{}", access.lines()));
-    output::print_result(format, &document, names.join("\n"), summary);
+    Report::new(&document, names.join("\n"), summary).print(format);
     access.iter().for_each(AccessReport::warn_if_suspended);
 }
 

@@ -13,7 +13,7 @@ use clap::{Args, ValueHint};
 use serde::Serialize;
 
 use super::{removals, restore::refused};
-use crate::{exit::CliResult, output, request::profile};
+use crate::{CliResult, output, request::profile};
 
 /// The options of `cluster restore` that concern access.
 #[derive(Args)]

@@ -12,6 +12,7 @@ use atoll_node::backup::{
     file::BackupFileError,
     set::BackupSet,
 };
+use atoll_output::buckets;
 use atoll_wire::{
     BucketId, RESERVED_KEY_PREFIX,
     bucket::{BucketSpec, Definition, MinRevision},
@@ -23,15 +24,8 @@ use tokio::sync::{Semaphore, mpsc};
 
 use super::restore::refused;
 use crate::{
-    bucket::Propagation,
-    exit::{CliError, CliResult, Exit},
-    failure::read_error,
-    name::RowName,
-    output::{self, OutputFormat, object},
-    pipeline::unblocked,
-    request::connect,
-    stdio,
-    transfer::TransferProgress,
+    CliError, CliResult, Context, Exit, Report, bucket::describe_propagation, failure::read_error,
+    name::RowName, object, output, pipeline::unblocked, transfer::TransferProgress,
 };
 
 /// The options of `atoll cluster restore` that restore one bucket.
@@ -88,9 +82,8 @@ pub(super) async fn run(
     name: &str,
     args: &BucketRestoreArgs,
     highest_revision: u64,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+    cx: &Context,
+) -> CliResult<Report> {
     let missing = set.nodes().filter(|node| !set.node_dir(*node).exists());
     let missing: Vec<String> = missing.map(|node| node.to_string()).collect();
     if !missing.is_empty() && !args.allow_missing_nodes {
@@ -105,7 +98,7 @@ pub(super) async fn run(
     let mut bucket = BackupBucket::open(&set, name).map_err(open_error)?;
     let target = args.target.clone().unwrap_or_else(|| bucket.definition().name.as_str().into());
     bucket.is_renamed = target != bucket.definition().name.as_str();
-    let (bucket, client) = (Arc::new(bucket), connect(cluster).await?);
+    let (bucket, client) = (Arc::new(bucket), cx.connect().await?);
     let spec = target_spec(&client, bucket.definition(), &target, args.overwrite).await?;
     let (source, allows_loss) = ((set.clone(), bucket.clone()), args.allow_corrupt_keys);
     let survey = unblocked(move || survey(&source.0, &source.1, allows_loss)).await?;
@@ -123,25 +116,23 @@ pub(super) async fn run(
     if let Err(error) = installed {
         // If this fails too, the next restore of this name drops the staged bucket.
         drop(client.drop_bucket(id, &options).await);
-        let message = format!("{}\n  nothing was restored; `{target}` is unchanged", error.message);
-        return Err(CliError::new(error.exit, message).hint("correct the cause, then repeat"));
+        let error = error.and(format!("nothing was restored; `{target}` is unchanged"));
+        return Err(error.hint("correct the cause, then repeat"));
     }
     let published = client.publish_bucket(id, args.overwrite, used_revision, &options).await;
-    let propagation = Propagation::new(client, &published.map_err(read_error)?);
-    client.close().await;
+    let nodes = &buckets::propagation(&published.map_err(read_error)?);
     let document = object! {
         schema: "atoll.bucket-restore/v1",
         bucket: &target,
         id: id.to_string(),
         keys: survey.keys,
         corrupt: survey.losses,
-        known_on: &propagation.applied_on,
-        missing: &propagation.missing,
+        ..nodes,
         seconds,
     };
+    let propagation = describe_propagation(client, nodes);
     let summary = format!("restored {} keys into `{target}`, {propagation}", survey.keys);
-    output::print_result(format, &document, survey.keys, summary);
-    stdio::check_output("the bucket is restored")
+    Ok(Report::new(&document, survey.keys, summary).changed("the bucket is restored"))
 }
 
 /// Returns the definition of the restored bucket, after checking that it may have this name.
@@ -224,7 +215,11 @@ fn survey(set: &BackupSet, bucket: &BackupBucket, allows_loss: bool) -> CliResul
 
 /// Opens the staged bucket. A record is synced on a majority of its owners in each datacenter, or
 /// on all of them if the bucket's reads rely on that.
-async fn open_staged(client: Client, name: &str, id: BucketId) -> Result<BulkClient, RequestError> {
+async fn open_staged(
+    client: Arc<Client>,
+    name: &str,
+    id: BucketId,
+) -> Result<BulkClient, RequestError> {
     let name = format!("{name}@{id}");
     let (_, definition) = client.bucket_named(&name).await?;
     let mut options =

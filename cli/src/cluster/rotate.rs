@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep};
 
 use super::{access, renew};
 use crate::{
+    CliError, CliResult, Context, Report,
     change::statuses,
-    exit::{CliError, CliResult},
-    output::{self, OutputFormat, object},
+    object, output,
     pki::{ClusterDir, RenewedCertificate, ValidityDays, rotation::RotationState},
 };
 
@@ -46,16 +46,15 @@ pub async fn run(
     dir: &Path,
     validity: ValidityDays,
     force: bool,
-    profile: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+    cx: &Context,
+) -> CliResult<Report> {
     let cluster = ClusterDir::open(dir)?;
     match (step, cluster.rotation_state()?) {
         (RotationStep::Switch, RotationState::Added(new))
         | (RotationStep::Finish, RotationState::Switched(new))
             if !force =>
         {
-            wait_until_loaded(&cluster, profile, step, new).await?;
+            wait_until_loaded(&cluster, cx, step, new).await?;
         }
         _ => {}
     }
@@ -70,7 +69,7 @@ pub async fn run(
             ("add", next)
         }
         RotationStep::Switch => {
-            renewed = switch(&cluster, dir, validity, profile).await?;
+            renewed = switch(&cluster, dir, validity, cx).await?;
             let next = format!(
                 "Copy each directory to its nodes or user, then run:\n  atoll cluster renew \
                  {shown} --rotate-ca finish"
@@ -100,8 +99,7 @@ pub async fn run(
         summary += &format!("\n  reissued {}", certificate.certificate.display());
     }
     summary += &format!("\n{instructions}");
-    output::print_result(format, &document, format!("{name}\t{ca}"), summary);
-    Ok(())
+    Ok(Report::new(&document, format!("{name}\t{ca}"), summary))
 }
 
 /// Reissues the certificates that are still valid. Those of users keep their expiry dates.
@@ -109,9 +107,9 @@ async fn switch(
     cluster: &ClusterDir,
     dir: &Path,
     validity: ValidityDays,
-    profile: Option<&str>,
+    cx: &Context,
 ) -> CliResult<Vec<RenewedCertificate>> {
-    let access = renew::known_revocations(cluster, profile, true).await;
+    let access = renew::known_revocations(cluster, cx, true).await;
     let (names, now) = (cluster.names()?, SystemTime::now());
     let mut validities = Vec::new();
     for name in &names {
@@ -138,7 +136,7 @@ async fn switch(
         output::warn(format!(
             "these users have no directory here and need a new certificate from `atoll cluster \
              client-cert`: {}",
-            Vec::from_iter(elsewhere).join(", ")
+            output::list(elsewhere)
         ));
     }
     Ok(renewed)
@@ -147,12 +145,12 @@ async fn switch(
 /// Waits briefly until nothing is in the way of a step, and fails otherwise.
 async fn wait_until_loaded(
     cluster: &ClusterDir,
-    profile: Option<&str>,
+    cx: &Context,
     step: RotationStep,
     new: CaId,
 ) -> CliResult<()> {
-    let blockers = match access::connect_for_dir(cluster, profile).await {
-        Some(client) => poll_blockers(client.into(), step, new).await,
+    let blockers = match access::connect_for_dir(cluster, cx).await {
+        Some(client) => poll_blockers(&client, step, new).await,
         None => vec!["the cluster is unreachable".to_owned()],
     };
     if blockers.is_empty() {
@@ -167,15 +165,14 @@ async fn wait_until_loaded(
     ))
 }
 
-async fn poll_blockers(client: Arc<Client>, step: RotationStep, new: CaId) -> Vec<String> {
+async fn poll_blockers(client: &Arc<Client>, step: RotationStep, new: CaId) -> Vec<String> {
     let deadline = Instant::now() + LOAD_TIMEOUT;
     loop {
-        let statuses = statuses(&client, &client.view()).await;
+        let statuses = statuses(client, &client.view()).await;
         let found =
             statuses.iter().flat_map(|(node, status)| blockers(*node, status.as_ref(), step, new));
         let found: Vec<String> = found.collect();
         if found.is_empty() || Instant::now() >= deadline {
-            client.close().await;
             return found;
         }
         sleep(POLL_INTERVAL).await;

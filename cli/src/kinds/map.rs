@@ -12,9 +12,8 @@ use clap::{Args, Subcommand};
 
 use super::ExpiryFlags;
 use crate::{
-    exit::{CliError, CliResult},
+    CliError, CliResult, Context, Report,
     name::{ByteName, RowName},
-    output::OutputFormat,
     request::RequestFlags,
 };
 
@@ -66,14 +65,10 @@ pub struct FieldUpdate {
 pub struct FieldPath(Vec<MapField>);
 
 /// Runs `atoll map`.
-pub async fn run(
-    command: MapCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn run(command: MapCommand, cx: &Context) -> CliResult<Report> {
     let MapCommand::Update(args) = command;
     let operation = operation(args.changes, args.remove).map_err(CliError::refused)?;
-    super::change(&args.key, operation, &args.expiry, &args.request_flags, cluster, format).await
+    super::change(&args.key, operation, None, &args.expiry, &args.request_flags, cx).await
 }
 
 /// Combines the updates and removals into one operation.

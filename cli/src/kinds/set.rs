@@ -5,10 +5,10 @@ use clap::{Args, Subcommand};
 
 use super::ExpiryFlags;
 use crate::{
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Context, Exit, Report,
     name::{ByteName, RowName},
-    output::{self, OutputFormat, object},
-    range::{self, BoundFlags, PageFlags},
+    object, range,
+    range::{BoundFlags, PageFlags},
     reading,
     request::{RequestFlags, StalenessFlag},
     session_client::SessionClient,
@@ -90,11 +90,7 @@ pub struct MembersArgs {
 }
 
 /// Runs `atoll set`.
-pub async fn run(
-    command: SetCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn run(command: SetCommand, cx: &Context) -> CliResult<Report> {
     let bytes = |args: &ElementsArgs| args.elements.iter().map(ByteName::bytes).collect();
     let (operation, args, expiry) = match command {
         SetCommand::Add(AddArgs { target, expiry }) => {
@@ -103,47 +99,39 @@ pub async fn run(
         SetCommand::Rem(args) => {
             (Operation::Remove(bytes(&args)), args, ExpiryFlags { ttl: None, keep_ttl: false })
         }
-        SetCommand::Has(args) => return has(args, cluster, format).await,
-        SetCommand::Members(args) => return members(args, cluster, format).await,
+        SetCommand::Has(args) => return has(args, cx).await,
+        SetCommand::Members(args) => return members(args, cx).await,
     };
-    super::change(&args.key.into(), operation, &expiry, &args.request_flags, cluster, format).await
+    super::change(&args.key.into(), operation, None, &expiry, &args.request_flags, cx).await
 }
 
 /// Prints `yes` and exits with 0, or prints `no` and exits with 3.
-async fn has(args: HasArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let session = connect(&args.request_flags, &args.staleness, cluster).await?;
+async fn has(args: HasArgs, cx: &Context) -> CliResult<Report> {
+    let session = connect(&args.request_flags, &args.staleness, cx).await?;
     let row = RowName { key: args.key, sort: Some(args.element) };
-    let read = session.read(&row).await;
-    session.close().await;
-    let contains = read?.value == ReadValue::Flag(true);
+    let contains = session.read(&row).await?.value == ReadValue::Flag(true);
     let answer = if contains { "yes" } else { "no" };
     let document = object! { schema: "atoll.contains/v1", ..row, contains };
-    output::print_result(format, &document, answer, answer);
-    if contains { Ok(()) } else { Err(CliError::silent(Exit::NotFound)) }
+    Ok(Report::new(&document, answer, answer).exit_unless(contains, Exit::NotFound))
 }
 
-async fn members(args: MembersArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+async fn members(args: MembersArgs, cx: &Context) -> CliResult<Report> {
     let MembersArgs { key, bounds, paging, staleness, request_flags } = args;
     let range = bounds.range()?.content(RangeContent::SortKeys);
-    let session = connect(&request_flags, &staleness, cluster).await?;
-    let printed =
-        range::print(&session, &key, range, &paging, paging.limit.is_none(), format).await;
-    session.close().await;
-    match printed? {
-        0 if !paging.count => {
-            Err(CliError::new(Exit::NotFound, format!("no elements found in `{key}`")))
-        }
-        _ => Ok(()),
-    }
+    let session = connect(&request_flags, &staleness, cx).await?;
+    let (report, count) =
+        range::read(&session, &key, range, &paging, paging.limit.is_none()).await?;
+    let empty = || CliError::new(Exit::NotFound, format!("no elements found in `{key}`"));
+    Ok(report.failing((count == 0 && !paging.count).then(empty)))
 }
 
 /// Connects for reads of a bucket that must hold sets.
 async fn connect(
     request_flags: &RequestFlags,
     staleness: &StalenessFlag,
-    cluster: Option<&str>,
+    cx: &Context,
 ) -> CliResult<SessionClient> {
-    let mut session = SessionClient::connect(request_flags, cluster).await?;
+    let mut session = SessionClient::connect(request_flags, cx).await?;
     session.options.max_staleness = staleness.max_staleness;
     reading::require_kind(Kind::Set, public_kind(&session.bucket().await?))?;
     Ok(session)

@@ -6,11 +6,12 @@ use atoll_client::{Receipt, RequestError};
 use serde::Serialize;
 
 use crate::{
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Exit,
     name::RowName,
-    output::{self, OutputFormat},
-    receipt::{self, OutputOptions, RequestClass},
-    stdio,
+    output,
+    output::OutputFormat,
+    receipt,
+    receipt::{OutputOptions, RequestClass},
 };
 
 /// The number of table rows whose columns are aligned together.
@@ -139,19 +140,15 @@ impl KeyReport {
         let (format, sort) = (self.options.format, self.has_sort_keys.then_some("SORT"));
         let headings = [&["KEY"], sort.as_slice(), &[self.heading]].concat();
         let (json, rows) = (take(&mut self.json), take(&mut self.rows));
-        let omits_heading = format == OutputFormat::Table && self.has_printed;
-        self.has_printed = true;
         if !rows.is_empty() {
-            let cells = |row: Vec<String>| row.into_iter().map(Into::into).collect();
-            let rows = rows.into_iter().map(cells).collect();
-            let text = output::render_colored(format, &headings, rows);
-            let body = text.split_once('\n').filter(|_| omits_heading);
-            stdio::out(format_args!("{}", body.map_or(&text[..], |(_, body)| body)));
+            output::more_rows(format, &headings, &rows, !self.has_printed);
         }
+        self.has_printed = true;
         print!("{json}");
         for (key, receipt) in take(&mut self.receipts) {
             eprintln!("\x1b[2m{key}:\x1b[0m");
-            receipt::print(self.class, &receipt, &self.options);
+            let notes = receipt::notes(self.class, &receipt, &self.options);
+            notes.iter().for_each(|line| eprintln!("{line}"));
         }
     }
 }

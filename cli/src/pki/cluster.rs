@@ -82,10 +82,12 @@ impl ValidityDays {
     /// Creates a validity of the given number of days.
     ///
     /// # Errors
-    /// [`ClusterError::Days`].
+    /// The number is out of range.
     pub fn days(days: u32) -> Result<Self, ClusterError> {
         if days == 0 || days > Self::DAYS_MAX {
-            return Err(ClusterError::Days { days });
+            let max = Self::DAYS_MAX;
+            let message = format!("invalid validity of {days} days: must be 1 to {max} days");
+            return Err(ClusterError::invalid(message));
         }
         Ok(ValidityDays { days })
     }
@@ -132,7 +134,12 @@ impl ClusterDir {
         check_members(&spec.members)?;
         let (replicas, nodes) = (spec.replicas.nodes_min(), spec.members.len());
         if matches!(spec.replicas, ReplicaCounts::Each(_)) && usize::from(replicas) > nodes {
-            return Err(ClusterError::Replicas { replicas, nodes });
+            return Err(ClusterError::with_hint(
+                format!(
+                    "{replicas} replicas need at least as many nodes, but the cluster has {nodes}"
+                ),
+                format!("use --replicas {nodes}, or specify --node {replicas} times"),
+            ));
         }
         let replicas = spec.replicas.for_new_cluster(&spec.members)?;
         let secret = credentials::new_secret();
@@ -189,9 +196,16 @@ impl ClusterDir {
     /// Opens an existing cluster directory.
     ///
     /// # Errors
-    /// [`ClusterError::NoCluster`], [`ClusterError::Corrupt`].
+    /// It is not a cluster directory, or one of its files is corrupt.
     pub fn open(dir: &Path) -> Result<ClusterDir, ClusterError> {
-        let no_cluster = |missing| ClusterError::NoCluster { dir: dir.to_owned(), missing };
+        let no_cluster = |missing: &str| {
+            let message =
+                format!("{} is not a cluster directory: {missing} is missing", dir.display());
+            ClusterError::with_hint(
+                message,
+                "specify the directory that `atoll cluster init` created",
+            )
+        };
         let path = dir.join(VIEW);
         let Some(text) = files::read(&path)? else {
             if !dir.join(credentials::SHARED_NODE_DIR).is_dir() {
@@ -199,15 +213,14 @@ impl ClusterDir {
             }
             let path = dir.join(CLUSTER_SECRET);
             let secret = files::read(&path)?.ok_or_else(|| no_cluster(CLUSTER_SECRET))?;
-            let reason = "the cluster secret must be 64 hex digits".into();
-            let id = wildcard(&secret).ok_or(ClusterError::Corrupt { path, reason })?;
+            let reason = "the cluster secret must be 64 hex digits";
+            let id = wildcard(&secret).ok_or_else(|| corrupt(&path, reason))?;
             return Ok(ClusterDir { dir: dir.to_owned(), id, view: None });
         };
         if !dir.join(CA).is_file() {
             return Err(no_cluster(CA));
         }
-        let view = serde_json::from_str(&text)
-            .map_err(|error| ClusterError::Corrupt { path, reason: error.to_string() })?;
+        let view = serde_json::from_str(&text).map_err(|error| corrupt(&path, error))?;
         Ok(ClusterDir::with_view(dir, view))
     }
 
@@ -330,9 +343,13 @@ impl ClusterDir {
         let dir = dir.map_or_else(|| self.user_dir(name), Path::to_owned);
         let authority = self.authority()?;
         ensure_empty_dir(&dir).map_err(|error| match error {
-            ClusterError::NotEmpty { dir } => {
-                ClusterError::UserExists { dir, name: name.to_owned() }
-            }
+            ClusterError::Invalid { .. } => ClusterError::with_hint(
+                format!("{} already exists", dir.display()),
+                format!(
+                    "choose another --name or --out, or renew the certificate: atoll cluster \
+                     renew DIR {name}"
+                ),
+            ),
             error => error,
         })?;
         let seeds = match self.view {
@@ -366,7 +383,9 @@ impl ClusterDir {
         validity: ValidityDays,
     ) -> Result<PathBuf, ClusterError> {
         if view.is_id_used(node.id) || self.names()?.contains(&node.id.to_string()) {
-            return Err(ClusterError::NodeIdUsed { node: node.id });
+            let message =
+                format!("the node ID {} has already been used, and IDs cannot be reused", node.id);
+            return Err(ClusterError::with_hint(message, "omit the name to use the next free ID"));
         }
         check_members(std::slice::from_ref(node))?;
         let addresses = view.members().iter().map(|member| member.address.clone());
@@ -386,8 +405,9 @@ impl ClusterDir {
     ) -> Result<Vec<RenewedCertificate>, ClusterError> {
         let existing = self.names()?;
         if let Some(name) = names.iter().find(|name| !existing.contains(name)) {
-            let (dir, name) = (self.dir.clone(), name.clone());
-            return Err(ClusterError::Unknown { dir, name, existing });
+            let (dir, existing) = (self.dir.display(), existing.join(", "));
+            let message = format!("{dir} has no node or user named {name}; it has {existing}");
+            return Err(ClusterError::invalid(message));
         }
         let authority = self.authority()?;
         let selected = existing.iter().filter(|name| names.contains(name));
@@ -425,7 +445,11 @@ impl ClusterDir {
     pub(super) fn authority(&self) -> Result<Authority, ClusterError> {
         let key = self.authority_key();
         if !key.exists() {
-            return Err(ClusterError::NoKey { path: key });
+            let key = key.display();
+            return Err(ClusterError::with_hint(
+                format!("cannot sign certificates: the authority's key {key} is missing"),
+                format!("copy the key back to {key}, with mode 600"),
+            ));
         }
         Ok(Authority::open(&self.dir.join(CA), &key)?)
     }
@@ -510,7 +534,7 @@ impl ClusterDir {
 
     fn secret(&self) -> Result<String, ClusterError> {
         let path = self.file(CLUSTER_SECRET);
-        files::read(&path)?.ok_or(ClusterError::Corrupt { path, reason: "missing".into() })
+        files::read(&path)?.ok_or_else(|| corrupt(&path, "missing"))
     }
 
     fn initial_seeds(&self) -> Vec<Address> {
@@ -550,23 +574,19 @@ fn wildcard(secret: &str) -> Option<ClusterId> {
 }
 
 fn check_members(members: &[Member]) -> Result<(), ClusterError> {
-    for (index, member) in members.iter().enumerate() {
-        let (node, address) = (member.id, member.address.clone());
-        if !address.is_dialable() {
-            return Err(ClusterError::UnreachableAddress { node, address });
-        }
-        for other in &members[..index] {
-            if other.id == node {
-                return Err(ClusterError::DuplicateNode { node });
+    for (index, Member { id, address, .. }) in members.iter().enumerate() {
+        let clash = members[..index].iter().find(|it| it.id == *id || it.address == *address);
+        let message = match clash.map(|other| other.id) {
+            _ if !address.is_dialable() => format!(
+                "{id} cannot be reached at {address}; specify the address that the other hosts use"
+            ),
+            Some(other) if other == *id => {
+                format!("{id} is listed twice; node names must be unique")
             }
-            if other.address == address {
-                return Err(ClusterError::DuplicateAddress {
-                    first: other.id,
-                    second: node,
-                    address,
-                });
-            }
-        }
+            Some(other) => format!("{other} and {id} have the same address {address}"),
+            None => continue,
+        };
+        return Err(ClusterError::invalid(message));
     }
     Ok(())
 }
@@ -582,15 +602,27 @@ fn check_user_name(name: &str) -> Result<(), ClusterError> {
         && name != SHARED_NODE_DIR
         // It would be parsed as a serial number when revoking.
         && !matches!(name.parse(), Ok(CertificateSelector::BySerial(_)));
-    if is_valid { Ok(()) } else { Err(ClusterError::UserName { name: name.to_owned() }) }
+    let message = format!(
+        "invalid user name {name:?}: use 1 to 64 letters, digits, - and _, and avoid names that \
+         look like a node or a serial number"
+    );
+    if is_valid { Ok(()) } else { Err(ClusterError::invalid(message)) }
 }
 
 /// Creates the directory if needed, and fails unless it is empty.
 fn ensure_empty_dir(dir: &Path) -> Result<(), ClusterError> {
     if !entries(dir)?.is_empty() || dir.is_file() {
-        return Err(ClusterError::NotEmpty { dir: dir.to_owned() });
+        let message = format!("{} is not empty; nothing was written", dir.display());
+        return Err(ClusterError::with_hint(
+            message,
+            "specify a directory that does not exist yet",
+        ));
     }
     Ok(files::create_private_dir(dir)?)
+}
+
+fn corrupt(path: &Path, reason: impl std::fmt::Display) -> ClusterError {
+    ClusterError::invalid(format!("{} is corrupt: {reason}", path.display()))
 }
 
 fn subdirectories(dir: &Path) -> Result<Vec<String>, FileError> {

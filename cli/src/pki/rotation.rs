@@ -133,7 +133,12 @@ impl ClusterDir {
     fn newest_authority(&self) -> Result<Authority, ClusterError> {
         let authority = self.authority()?;
         if self.bundle_ids()?.last() != Some(&authority.id()) {
-            return Err(ClusterError::PreviousKey { path: self.authority_key() });
+            let key = self.authority_key();
+            let message = format!(
+                "{} is the key of the previous CA; replace it with the new one",
+                key.display()
+            );
+            return Err(ClusterError::invalid(message));
         }
         Ok(authority)
     }
@@ -147,6 +152,8 @@ impl ClusterDir {
     }
 }
 
-fn out_of_order(step: &'static str, first: &'static str) -> ClusterError {
-    ClusterError::RotationOrder { step, first }
+fn out_of_order(step: &str, first: &str) -> ClusterError {
+    ClusterError::invalid(format!(
+        "cannot run the step `{step}` now: run `--rotate-ca {first}` first"
+    ))
 }

@@ -1,19 +1,12 @@
 //! `atoll ring history`: lists past topology changes by epoch.
 
-use std::{
-    sync::Arc,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::sync::Arc;
 
 use atoll_client::{Client, NodeId};
 use atoll_ring::{Epoch, MembershipEntry};
 use clap::Args;
 
-use crate::{
-    change::{self, NODE_TIMEOUT},
-    exit::CliError,
-    output::{self, OutputFormat, cells, object},
-};
+use crate::{CliResult, Context, Report, cells, change, change::NODE_TIMEOUT, object, output};
 
 /// The arguments of `atoll ring history`.
 #[derive(Args)]
@@ -36,12 +29,8 @@ pub struct HistoryArgs {
 }
 
 /// Runs the command.
-pub async fn run(
-    args: &HistoryArgs,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> Result<(), CliError> {
-    let client = change::connect(cluster).await?;
+pub async fn run(args: &HistoryArgs, cx: &Context) -> CliResult<Report> {
+    let client = cx.connect_current().await?;
     let view = client.view();
     let current_epoch = view.epoch().0;
     let members: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
@@ -63,7 +52,6 @@ pub async fn run(
             }
         }
     }
-    client.close().await;
     entries.drain(..entries.len().saturating_sub(args.lines));
     let missing_up_to = missing_up_to(
         current_epoch,
@@ -79,7 +67,7 @@ pub async fn run(
         ?missing_up_to: missing_up_to,
         entries: entries.iter().map(|entry| object! {
             epoch: entry.epoch.0,
-            at: timestamp(entry),
+            at: output::timestamp(entry.at_ms),
             at_ms: entry.at_ms,
             change: entry.command.to_string(),
         }).collect::<Vec<_>>(),
@@ -93,13 +81,8 @@ pub async fn run(
              many partitions."
         ),
     };
-    if format == OutputFormat::Table && entries.is_empty() {
-        println!("{footer}");
-        return Ok(());
-    }
     let headings = ["EPOCH", "TIME", "CHANGE"];
-    output::table(format, &document, &headings, entries.iter().map(row), &footer);
-    Ok(())
+    Ok(Report::table(&document, &headings, entries.iter().map(row), &footer).without_empty_table())
 }
 
 /// Returns the epoch up to which requested entries are unavailable, or `None` if none are missing.
@@ -120,7 +103,7 @@ async fn longest_history(
     client: &Arc<Client>,
     members: &[NodeId],
     after: Epoch,
-) -> Result<Vec<MembershipEntry>, CliError> {
+) -> CliResult<Vec<MembershipEntry>> {
     let (mut longest, mut error): (Option<Vec<MembershipEntry>>, _) = (None, None);
     for node in members {
         match client.history(*node, after, NODE_TIMEOUT).await {
@@ -140,12 +123,7 @@ async fn longest_history(
 }
 
 fn row(entry: &MembershipEntry) -> Vec<String> {
-    cells![entry.epoch, timestamp(entry), entry.command]
-}
-
-fn timestamp(entry: &MembershipEntry) -> String {
-    let at = UNIX_EPOCH + Duration::from_millis(entry.at_ms);
-    humantime::format_rfc3339_seconds(at).to_string()
+    cells![entry.epoch, output::timestamp(entry.at_ms), entry.command]
 }
 
 #[cfg(test)]

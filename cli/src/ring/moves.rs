@@ -1,19 +1,18 @@
 //! `atoll ring moves` and `atoll ring cancel`: show and cancel partition moves.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
-use atoll_client::Client;
 use atoll_output::moves::{MoveDocument, MovesDocument};
 use atoll_ring::{MembershipCommand, Rejected, TopologyChange};
 use clap::Args;
 
 use crate::{
+    CliResult, Context, Report, cells, change,
     change::{
-        self, NODE_TIMEOUT, confirm, plan as plan_output, propose, rejected, wait_for_view,
-        watch::{self, remaining_moves},
+        NODE_TIMEOUT, confirm, plan as plan_output, propose, rejected, wait_for_view, watch,
+        watch::remaining_moves,
     },
-    exit::CliResult,
-    output::{self, OutputFormat, cells, object},
+    object,
 };
 
 /// The arguments of `atoll ring moves`.
@@ -47,17 +46,12 @@ pub struct CancelArgs {
 }
 
 /// Runs `atoll ring moves`.
-pub async fn run(args: &MovesArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let client = change::connect(cluster).await?;
-    let result = match args.watch {
-        true => watch::until_complete(&client, &TopologyChange::Rebalance).await,
-        false => show(&client, format).await,
-    };
-    client.close().await;
-    result
-}
-
-async fn show(client: &Arc<Client>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: &MovesArgs, cx: &Context) -> CliResult<Report> {
+    let client = cx.connect_current().await?;
+    if args.watch {
+        watch::until_complete(&client, &TopologyChange::Rebalance).await?;
+        return Ok(Report::default());
+    }
     let view = client.view();
     let (mut reports, mut last_error) = (BTreeMap::new(), None);
     for (node, response) in client.moves(NODE_TIMEOUT).await {
@@ -70,13 +64,10 @@ async fn show(client: &Arc<Client>, format: OutputFormat) -> CliResult<()> {
         return Err(change::request_error(&error));
     }
     let document = MovesDocument::from_reports(&view, &reports);
-    if format == OutputFormat::Table && document.moving.is_empty() {
-        println!("{}", summary_line(&document));
-    } else {
-        let footer = format!("\n{}", summary_line(&document));
-        output::table(format, &document, HEADINGS, document.moving.iter().map(row), &footer);
-    }
-    Ok(())
+    let separator = if document.moving.is_empty() { "" } else { "\n" };
+    let footer = format!("{separator}{}", summary_line(&document));
+    Ok(Report::table(&document, HEADINGS, document.moving.iter().map(row), &footer)
+        .without_empty_table())
 }
 
 const HEADINGS: &[&str] = &["PARTITION", "FROM", "TO", "KEYS", "BYTES", "STATE"];
@@ -120,33 +111,23 @@ fn summary_line(document: &MovesDocument) -> String {
 }
 
 /// Runs `atoll ring cancel`.
-pub async fn cancel(
-    args: CancelArgs,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let client = change::connect(cluster).await?;
-    let result = cancel_now(&client, args.yes, format).await;
-    client.close().await;
-    result
-}
-
-async fn cancel_now(client: &Arc<Client>, yes: bool, format: OutputFormat) -> CliResult<()> {
+pub async fn cancel(args: CancelArgs, cx: &Context) -> CliResult<Report> {
+    let client = cx.connect_current().await?;
     let view = client.view();
     let moving = view.moves().len();
     let waiting = remaining_moves(&view) - moving;
     if moving + waiting == 0 {
         return Err(rejected(&Rejected::NothingMoves));
     }
-    if !yes {
+    if !args.yes {
         eprintln!(
             "{moving} moving and {waiting} pending partitions will stay with their current owners, \
              and leaving nodes will remain members."
         );
         confirm("Cancel these moves?")?;
     }
-    let epoch = propose(client, &MembershipCommand::Cancel).await?;
-    let new_view = wait_for_view(client, epoch).await?;
+    let epoch = propose(&client, &MembershipCommand::Cancel).await?;
+    let new_view = wait_for_view(&client, epoch).await?;
     let document = object! {
         schema: "atoll.ring-cancel/v1",
         cluster: new_view.cluster().to_string(),
@@ -158,8 +139,7 @@ async fn cancel_now(client: &Arc<Client>, yes: bool, format: OutputFormat) -> Cl
         "\x1b[1mcancelled\x1b[0m at epoch {epoch}. Completed moves were not reverted. To rebalance \
          later, run:\n  atoll cluster rebalance"
     );
-    output::print_result(format, &document, epoch, summary);
-    Ok(())
+    Ok(Report::new(&document, epoch, summary))
 }
 
 #[cfg(test)]

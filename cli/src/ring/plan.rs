@@ -7,18 +7,18 @@ use std::{
 };
 
 use atoll_ring::{ClusterId, RebalancePlan, Rejected, TopologyChange};
-use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
+use atoll_transport::{small_file, small_file::VIEW_BYTES_MAX};
 use clap::{Args, ValueHint};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    CliError, CliResult, Context, Report, change,
     change::{
-        self, CommitOptions, StalePlanPolicy, check_dead, datacenters,
-        plan::{self as plan_output, CostEstimate},
-        rejected, statuses,
+        CommitOptions, StalePlanPolicy, check_dead, datacenters, plan as plan_output,
+        plan::CostEstimate, rejected, statuses,
     },
-    exit::{CliError, CliResult},
-    output::{self, OutputFormat},
+    output,
+    output::OutputFormat,
 };
 
 /// The arguments of `atoll ring commit`.
@@ -51,25 +51,19 @@ struct PlanFile<S> {
 const SCHEMA: &str = "atoll.ring-plan/v1";
 
 /// Shows the plan for a change. Writes it as JSON if the standard output is not a terminal.
-pub async fn dry_run(
-    topology_change: &TopologyChange,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let client = change::connect(cluster).await?;
+pub async fn dry_run(topology_change: &TopologyChange, cx: &Context) -> CliResult<Report> {
+    let client = cx.connect_current().await?;
     let view = client.view();
     let plan = RebalancePlan::new(&view, topology_change).map_err(|reason| rejected(&reason))?;
     let statuses = statuses(&client, &view).await;
-    let checked = datacenters::check_removal(&client, &view, topology_change, &statuses).await;
-    client.close().await;
-    checked?;
+    datacenters::check_removal(&client, &view, topology_change, &statuses).await?;
     check_dead(topology_change, &statuses)?;
     let cost = CostEstimate::for_plan(&view, &plan, &statuses);
-    if format == OutputFormat::Table && std::io::stdout().is_terminal() {
+    if cx.format == OutputFormat::Table && std::io::stdout().is_terminal() {
         plan_output::print(&view, &plan, &cost, &statuses);
-        return Ok(());
+        return Ok(Report::default());
     }
-    if format != OutputFormat::Json {
+    if cx.format != OutputFormat::Json {
         plan_output::print_to_stderr(&view, &plan, &cost, &statuses);
     }
     output::json(&PlanFile {
@@ -78,35 +72,18 @@ pub async fn dry_run(
         summary: plan_output::document(&plan, &cost),
         plan,
     });
-    Ok(())
+    Ok(Report::default())
 }
 
 /// Commits a saved plan.
-pub async fn commit(
-    args: CommitArgs,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
+pub async fn commit(args: CommitArgs, cx: &Context) -> CliResult<Report> {
     let document = read(&args.file)?;
-    let client = change::connect(cluster).await?;
+    let client = cx.connect_current().await?;
     let view = client.view();
-    let result = match check(&document, view.cluster(), view.epoch()) {
-        Ok(()) => {
-            let plan = &document.plan;
-            change::show_and_commit(
-                &client,
-                &view,
-                plan,
-                StalePlanPolicy::Fail,
-                args.commit,
-                format,
-            )
-            .await
-        }
-        Err(error) => Err(error),
-    };
-    client.close().await;
-    result
+    check(&document, view.cluster(), view.epoch())?;
+    let (plan, policy) = (&document.plan, StalePlanPolicy::Fail);
+    change::show_and_commit(&client, &view, plan, policy, args.commit, cx.format).await?;
+    Ok(Report::default())
 }
 
 /// Checks that a plan was created for this cluster and its current epoch.

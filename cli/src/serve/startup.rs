@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep};
 
 use super::{HTTP_DEFAULT, ServeArgs};
 use crate::{
-    exit::{CliError, CliResult, Exit},
+    CliError, CliResult, Context, Exit, Report,
     failure::read_error,
-    output::{self, OutputFormat, object},
-    request::{cannot_connect, profile, warn_if_distant},
+    object, output,
+    request::{cannot_connect, warn_if_distant},
 };
 
 /// The delay between attempts, and the interval at which an unchanged cause is logged again.
@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Runs the gateways until SIGTERM or SIGINT.
-pub async fn serve(args: ServeArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn serve(args: ServeArgs, cx: &Context) -> CliResult<Report> {
     atolld::logging::init_from_environment().map_err(CliError::refused)?;
     let (datacenter, remote_failover) = (args.datacenter, args.remote_failover);
     let settings = settings(args)?;
@@ -47,16 +47,15 @@ pub async fn serve(args: ServeArgs, cluster: Option<&str>, format: OutputFormat)
     process.add_metrics(|| Box::pin(async { atoll_gateway::metrics::text() }));
     let mut owner = ServeOwner {
         process: process.clone(),
-        cluster,
+        cx,
         datacenter,
         remote_failover,
-        format,
         http_url: service.http_url(),
         redis_url: service.redis_url(),
         urls: service.urls(),
         last_report: None,
     };
-    service.run(&mut owner, process.shutdown()).await
+    service.run(&mut owner, process.shutdown()).await.map(|()| Report::default())
 }
 
 /// Returns the settings from the environment, overridden by the flags.
@@ -110,10 +109,9 @@ impl From<GatewayStartError> for CliError {
 /// Connects with a profile, and reports the progress of the start.
 struct ServeOwner<'a> {
     process: Arc<Process>,
-    cluster: Option<&'a str>,
+    cx: &'a Context,
     datacenter: Option<Datacenter>,
     remote_failover: bool,
-    format: OutputFormat,
     http_url: Option<String>,
     redis_url: Option<String>,
     urls: String,
@@ -122,7 +120,7 @@ struct ServeOwner<'a> {
 
 impl ServeOwner<'_> {
     fn profile(&self) -> CliResult<Profile> {
-        let mut profile = profile(self.cluster)?;
+        let mut profile = self.cx.profile()?;
         profile.datacenter = self.datacenter.or(profile.datacenter);
         profile.remote_failover |= self.remote_failover;
         Ok(profile)
@@ -186,6 +184,6 @@ impl GatewayOwner for ServeOwner<'_> {
         let urls: Vec<&str> = url.into_iter().chain(redis).collect();
         let document = object! { schema: "atoll.serve/v1", ?url: url, ?redis: redis };
         let summary = format!("serving {}", self.urls);
-        output::print_result(self.format, &document, urls.join("\t"), summary);
+        self.cx.print(&Report::new(&document, urls.join("\t"), summary));
     }
 }

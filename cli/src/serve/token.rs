@@ -1,27 +1,18 @@
 //! `atoll serve token`: creates, lists and revokes the API tokens that the cluster stores.
 
-use std::{
-    collections::BTreeSet,
-    time::{Duration, UNIX_EPOCH},
-};
+use std::time::Duration;
 
-use atoll_client::{Client, NodeId, Profile};
+use atoll_client::{Client, Profile};
 use atoll_gateway::{
-    redis,
-    tokens::{self, REFRESH_INTERVAL, Replication},
+    redis, tokens,
+    tokens::{REFRESH_INTERVAL, Replication},
 };
 use atoll_wire::{ApiToken, BucketPattern, Right, TokenSpec};
-use clap::{
-    Args, Subcommand,
-    builder::{PossibleValuesParser, TypedValueParser},
-};
+use clap::{Args, Subcommand};
 
 use crate::{
-    cluster::removals,
-    exit::{CliError, CliResult, Exit},
-    failure::read_error,
-    output::{self, OutputFormat, cells, object},
-    request::{connect_as, profile},
+    CliError, CliResult, Context, Exit, Report, cells, cluster::removals, failure::read_error,
+    object, output, request::name_parser,
 };
 
 /// The last millisecond of the year 9999, after which a time cannot be printed.
@@ -62,7 +53,7 @@ pub struct CreateArgs {
 
     /// Permission on the buckets; write includes read, and manage also allows creating, altering
     /// and dropping buckets
-    #[arg(long, value_name = "PERMISSION", default_value = "write", value_parser = right_parser())]
+    #[arg(long, value_name = "PERMISSION", default_value = "write", value_parser = name_parser(Right::ALL, Right::as_str))]
     allow: Right,
 
     /// Comma-separated bucket names; a trailing * matches any suffix
@@ -79,33 +70,18 @@ pub struct CreateArgs {
     default_options: Option<String>,
 }
 
-/// Returns the parser for token permissions.
-fn right_parser() -> impl TypedValueParser<Value = Right> {
-    let rights = Right::ALL;
-    PossibleValuesParser::new(rights.map(Right::as_str)).map(move |label| {
-        let right = rights.into_iter().find(|right| right.as_str() == label);
-        right.expect("the parser accepts only permission names")
-    })
-}
-
 /// Runs the command.
-pub async fn run(
-    command: TokenCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let profile = profile(cluster)?;
-    let client = connect_as(&profile).await?;
-    let result = match command {
-        TokenCommand::Create(args) => create(&client, args, format).await,
-        TokenCommand::List => list(&client, format).await,
-        TokenCommand::Revoke { name } => revoke(&client, &profile, &name, format).await,
-    };
-    client.close().await;
-    result
+pub async fn run(command: TokenCommand, cx: &Context) -> CliResult<Report> {
+    let profile = cx.profile()?;
+    let client = cx.connect_as(&profile).await?;
+    match command {
+        TokenCommand::Create(args) => create(&client, args).await,
+        TokenCommand::List => list(&client).await,
+        TokenCommand::Revoke { name } => revoke(&client, &profile, &name).await,
+    }
 }
 
-async fn create(client: &Client, args: CreateArgs, format: OutputFormat) -> CliResult<()> {
+async fn create(client: &Client, args: CreateArgs) -> CliResult<Report> {
     let CreateArgs { name, allow, buckets, lifetime, default_options } = args;
     let options = default_options.unwrap_or_default();
     redis::parse_options(&options)
@@ -123,7 +99,7 @@ async fn create(client: &Client, args: CreateArgs, format: OutputFormat) -> CliR
     let spec = TokenSpec { name: name.clone(), allow, buckets, until_ms, options, is_link: false };
     let (token, Replication { stored_on, missing }) =
         tokens::create(client, spec).await.map_err(read_error)?;
-    let (known_on, missing) = (names_of(&stored_on), names_of(&missing));
+    let (known_on, missing) = (output::strings(&stored_on), output::strings(&missing));
     let document = object! {
         schema: "atoll.serve-token/v1",
         name,
@@ -131,15 +107,12 @@ async fn create(client: &Client, args: CreateArgs, format: OutputFormat) -> CliR
         known_on,
         missing: &missing,
     };
-    output::print_result(format, &document, &token, &token);
-    if !missing.is_empty() {
-        let missing = missing.join(", ");
-        output::warn(format!("{missing} could not be reached and will receive the token later"));
-    }
-    Ok(())
+    let warning =
+        format!("{} could not be reached and will receive the token later", missing.join(", "));
+    Ok(Report::new(&document, &token, &token).warnings((!missing.is_empty()).then_some(warning)))
 }
 
-async fn list(client: &Client, format: OutputFormat) -> CliResult<()> {
+async fn list(client: &Client) -> CliResult<Report> {
     let access = tokens::list(client).await.map_err(read_error)?;
     let now_ms = client.time().now_ms();
     let mut listed: Vec<&ApiToken> = access.tokens().values().collect();
@@ -148,10 +121,7 @@ async fn list(client: &Client, format: OutputFormat) -> CliResult<()> {
     let buckets = |spec: &TokenSpec| -> Vec<String> {
         spec.buckets.iter().map(|pattern| pattern.as_str().to_owned()).collect()
     };
-    let until = |spec: &TokenSpec| {
-        let until = UNIX_EPOCH + Duration::from_millis(spec.until_ms?.min(UNTIL_MS_MAX));
-        Some(humantime::format_rfc3339_seconds(until).to_string())
-    };
+    let until = |spec: &TokenSpec| spec.until_ms.map(output::timestamp);
     let documents = listed.iter().map(|token| {
         let spec = &token.spec;
         object! {
@@ -175,31 +145,21 @@ async fn list(client: &Client, format: OutputFormat) -> CliResult<()> {
         cells![spec.name, spec.allow, buckets(spec).join(","), expires, creator, spec.options]
     });
     let headings = ["NAME", "ALLOW", "BUCKETS", "EXPIRES", "CREATOR", "OPTIONS"];
-    output::table(format, &document, &headings, rows, "");
-    Ok(())
+    Ok(Report::table(&document, &headings, rows, ""))
 }
 
-async fn revoke(
-    client: &Client,
-    profile: &Profile,
-    name: &str,
-    format: OutputFormat,
-) -> CliResult<()> {
+async fn revoke(client: &Client, profile: &Profile, name: &str) -> CliResult<Report> {
     let revoked = tokens::revoke(client, name).await.map_err(read_error)?;
     let Replication { stored_on, missing } = revoked.ok_or_else(|| {
         CliError::refused(format!("token `{name}` does not exist"))
             .hint("see `atoll serve token list`; only operators see the tokens of other users")
     })?;
-    let (registry, ()) = tokio::join!(
-        client.buckets(stored_on.first().copied(), Duration::from_secs(5)),
+    tokio::join!(
+        removals::refresh(client, profile, stored_on.first().copied()),
         // A gateway that is connected to an updated node then no longer accepts the token.
         tokio::time::sleep(2 * REFRESH_INTERVAL),
     );
-    match registry {
-        Ok(registry) => removals::save(profile, registry.access()),
-        Err(error) => output::warn(format!("cannot update the record of removed access: {error}")),
-    }
-    let (known_on, missing) = (names_of(&stored_on), names_of(&missing));
+    let (known_on, missing) = (output::strings(&stored_on), output::strings(&missing));
     let document = object! {
         schema: "atoll.serve-token-revoked/v1",
         name,
@@ -207,20 +167,15 @@ async fn revoke(
         missing: &missing,
     };
     if missing.is_empty() {
-        output::print_result(format, &document, name, format_args!("revoked `{name}`"));
-        return Ok(());
+        return Ok(Report::new(&document, name, format!("revoked `{name}`")));
     }
     let (known_on, missing) = (known_on.join(", "), missing.join(", "));
     let summary = format!("incomplete: revoked `{name}` on {known_on} but not on {missing}");
-    output::print_result(format, &document, name, summary);
     let message = format!(
         "{missing} could not be reached; a gateway that reaches no other node may still accept \
          the token"
     );
-    Err(CliError::new(Exit::Degraded, message)
-        .hint("the revocation is stored; run `atoll status` to see which nodes are down"))
-}
-
-fn names_of(nodes: &BTreeSet<NodeId>) -> Vec<String> {
-    nodes.iter().map(NodeId::to_string).collect()
+    let incomplete = CliError::new(Exit::Degraded, message)
+        .hint("the revocation is stored; run `atoll status` to see which nodes are down");
+    Ok(Report::new(&document, name, summary).failing(Some(incomplete)))
 }

@@ -9,11 +9,12 @@
 use std::{
     env,
     ffi::OsString,
-    fs,
-    io::{self, Write as _},
+    fs, io,
+    io::Write as _,
     os::unix::process::{CommandExt as _, parent_id},
     path::{Path, PathBuf},
-    process::{self, Child, Command, ExitCode, Stdio},
+    process,
+    process::{Child, Command, ExitCode, Stdio},
     sync::{Arc, mpsc},
     thread,
     time::Duration,
@@ -30,7 +31,7 @@ use super::{
     signals::{TERMINATING, unnamed_terminating},
     terminal::ControllingTerminal,
 };
-use crate::exit::CliError;
+use crate::CliError;
 
 const LAUNCH: &str = "__launch";
 const WATCHDOG: &str = "__watchdog";

@@ -8,7 +8,7 @@ use std::{
 };
 
 use atoll_cli::pki::{
-    ClusterDir, ClusterError, ClusterSpec, ValidityDays,
+    ClusterDir, ClusterSpec, ValidityDays,
     cluster::{CLIENT, OPERATOR},
     credentials::{self, CA, CA_KEY, CLUSTER_SECRET, NODE_CERTIFICATE, USER_KEY, VIEW},
 };
@@ -120,7 +120,7 @@ fn invalid_specs_are_rejected_before_writing() {
     refused(vec![member(1, n1), member(2, "10.0.0.2:0")], &["n2", "10.0.0.2:0"]);
     refused(vec![member(1, n1), member(2, "0.0.0.0:7400")], &["n2", "0.0.0.0"]);
     for days in [0, ValidityDays::DAYS_MAX + 1, u32::MAX] {
-        assert!(matches!(ValidityDays::days(days), Err(ClusterError::Days { .. })));
+        assert!(ValidityDays::days(days).unwrap_err().to_string().contains("invalid validity"));
     }
 }
 
@@ -130,22 +130,24 @@ fn existing_files_are_never_overwritten() {
     let prod = dir.path().join("prod");
     let before = read(prod.join(CA_KEY));
     let error = ClusterDir::create(&prod, spec(two_members())).unwrap_err();
-    assert!(matches!(error, ClusterError::NotEmpty { .. }));
+    assert!(error.to_string().contains("is not empty"));
     assert_eq!(read(prod.join(CA_KEY)), before);
 
     let file = dir.path().join("file");
     fs::write(&file, "mine").unwrap();
-    assert!(matches!(
-        ClusterDir::create(&file, spec(two_members())),
-        Err(ClusterError::NotEmpty { .. })
-    ));
+    assert!(
+        ClusterDir::create(&file, spec(two_members()))
+            .unwrap_err()
+            .to_string()
+            .contains("is not empty")
+    );
     assert_eq!(read(file), b"mine");
 
     let (client, roles) = (cluster.user_dir(CLIENT), [Role::Client]);
     let before = read(client.join(USER_KEY));
     let validity = ValidityDays::days(90).unwrap();
     let error = cluster.issue_user(CLIENT, &roles, validity, None).unwrap_err();
-    assert!(matches!(error, ClusterError::UserExists { .. }));
+    assert!(error.to_string().contains("already exists"));
     assert_eq!(read(client.join(USER_KEY)), before);
 
     fs::create_dir(dir.path().join("empty")).unwrap();
@@ -176,9 +178,9 @@ fn copy_with_new_addresses_keeps_authority_and_secret() {
         assert!(settings.contains(&format!("listen = \"{}\"", member.address)), "{settings}");
     }
     let error = cluster.copy_with_view(&new, moved(7400), validity).unwrap_err();
-    assert!(matches!(error, ClusterError::NotEmpty { .. }));
+    assert!(error.to_string().contains("is not empty"));
     let error = cluster.copy_with_view(&dir.path().join("x"), moved(0), validity).unwrap_err();
-    assert!(matches!(error, ClusterError::UnreachableAddress { .. }));
+    assert!(error.to_string().contains("cannot be reached"));
 }
 
 /// A new user can be renewed by name unless its directory is outside the cluster directory.
@@ -199,7 +201,7 @@ fn users_can_be_added_after_creation() {
     assert!(cluster.seeds().unwrap().contains(&moved) && cluster.seeds().unwrap().len() == 3);
     for name in ["", "n3", "node", "7", "a b", "../up", ".hidden", "-o", &"x".repeat(65)] {
         let error = cluster.issue_user(name, &roles, validity, None).unwrap_err();
-        assert!(matches!(error, ClusterError::UserName { .. }), "{name:?}: {error}");
+        assert!(error.to_string().contains("invalid user name"), "{name:?}: {error}");
     }
 }
 
@@ -262,7 +264,9 @@ fn unusable_directories_return_specific_errors() {
 
     let away = dir.path().join("away");
     fs::rename(&key, &away).unwrap();
-    assert!(matches!(cluster.renew(&all, validity, false), Err(ClusterError::NoKey { .. })));
+    assert!(
+        cluster.renew(&all, validity, false).unwrap_err().to_string().contains("ca.key is missing")
+    );
 
     let (_other_dir, other) = create_cluster();
     fs::copy(other.authority_key(), &key).unwrap();
@@ -273,7 +277,7 @@ fn unusable_directories_return_specific_errors() {
     assert!(renew().contains("was not signed by this cluster's authority"), "{}", renew());
 
     let error = ClusterDir::open(dir.path()).unwrap_err();
-    assert!(matches!(error, ClusterError::NoCluster { missing: VIEW, .. }));
+    assert!(error.to_string().contains("view.json is missing"));
     fs::write(prod.join(VIEW), "{}").unwrap();
-    assert!(matches!(ClusterDir::open(&prod), Err(ClusterError::Corrupt { .. })));
+    assert!(ClusterDir::open(&prod).unwrap_err().to_string().contains("is corrupt"));
 }

@@ -93,9 +93,9 @@ fn steps_out_of_order_and_the_previous_key_are_refused() {
     let (dir, cluster) = cluster_with_issuer();
     let key = dir.path().join("prod").join(CA_KEY);
     let previous_key = fs::read_to_string(&key).unwrap();
-    let first_step = |error| match error {
-        ClusterError::RotationOrder { first, .. } => first,
-        other => panic!("{other}"),
+    let first_step = |error: ClusterError| {
+        let message = error.to_string();
+        message.split(['`', ' ']).rev().nth(2).expect("it names the step").to_owned()
     };
     assert_eq!(first_step(cluster.switch_ca(|_| Some(DAY)).unwrap_err()), "add");
     cluster.add_ca().unwrap();
@@ -103,5 +103,5 @@ fn steps_out_of_order_and_the_previous_key_are_refused() {
     cluster.switch_ca(|_| Some(DAY)).unwrap();
     assert_eq!(first_step(cluster.add_ca().unwrap_err()), "finish");
     files::write(&key, &previous_key, SECRET).unwrap();
-    assert!(matches!(cluster.finish_ca(), Err(ClusterError::PreviousKey { .. })));
+    assert!(cluster.finish_ca().unwrap_err().to_string().contains("key of the previous CA"));
 }

@@ -1,9 +1,9 @@
-//! The bucket list document, `atoll.buckets/v1`.
+//! The documents of buckets: `atoll.buckets/v1`, `bucket` and `bucket-change`.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use atoll_client::{
-    BucketId,
+    BucketChangeReply, BucketId, NodeId,
     bucket::{BucketProperty, Definition, Properties, Registry, RegistryEntry},
 };
 use serde::Serialize;
@@ -119,6 +119,38 @@ pub fn short_id(id: BucketId) -> String {
 /// Builds the `atoll.buckets/v1` document.
 pub fn list(buckets: &[BucketDocument]) -> impl Serialize {
     object! { schema: "atoll.buckets/v1", buckets }
+}
+
+/// Builds the `atoll.bucket/v1` document.
+pub fn single(bucket: &BucketDocument) -> impl Serialize {
+    object! { schema: "atoll.bucket/v1", ..bucket }
+}
+
+/// Builds the `atoll.bucket-change/v1` document for a change of the bucket `name`.
+pub fn change(name: &str, reply: &BucketChangeReply) -> impl Serialize {
+    let nodes = propagation(reply);
+    object! {
+        schema: "atoll.bucket-change/v1",
+        name,
+        id: reply.bucket.to_string(),
+        changed: reply.changed,
+        ..nodes,
+    }
+}
+
+/// The nodes that have and have not applied a change of a bucket or of access.
+#[derive(Serialize)]
+pub struct Propagation {
+    /// The nodes that have applied the change.
+    pub known_on: Vec<String>,
+    /// The nodes that have not applied it yet.
+    pub missing: Vec<String>,
+}
+
+/// Returns the names of the nodes in a reply.
+pub fn propagation(reply: &BucketChangeReply) -> Propagation {
+    let names = |nodes: &[u32]| nodes.iter().map(|node| NodeId(*node).to_string()).collect();
+    Propagation { known_on: names(&reply.acknowledged), missing: names(&reply.missing) }
 }
 
 /// Returns the documents of the buckets that match `predicate`, sorted by name.

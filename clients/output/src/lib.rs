@@ -9,6 +9,7 @@
 //! | [`key`] | `atoll.get/v1`, `put`, `del` and so on, `watch`, `tx`, and a page of keys |
 //! | [`rows`] | `atoll.range/v1`, `count`, `range-delete` and `batch` |
 //! | [`reading`], [`vector_clock`], [`receipt`] | parts of those documents |
+//! | [`lock`], [`log`] | `atoll.lock/v1`, `log-append`, `log-trim`, `log-entry` and `log-page` |
 //! | [`feed`] | `atoll.changes/v1` |
 //! | [`explain`], [`status`], [`ring`], [`moves`], [`buckets`] | cluster state |
 //!
@@ -22,6 +23,7 @@ pub mod feed;
 mod json;
 pub mod key;
 pub mod lock;
+pub mod log;
 pub mod moves;
 pub mod name;
 mod object;

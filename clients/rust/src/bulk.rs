@@ -8,7 +8,10 @@ mod backoff;
 mod plan;
 mod sets;
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
 use atoll_antientropy::{Digest, FieldChange, Increment, Kind, Operation};
 use atoll_wire::{
@@ -39,7 +42,7 @@ const BATCH_READ_BYTES: usize = 2 << 20;
 /// minute. Other transient failures are retried three times if that is safe. To bound the load,
 /// pass at most [`BulkClient::batch_keys`] distinct keys to a call, and make few calls at once.
 pub struct BulkClient {
-    client: Client,
+    client: Arc<Client>,
     bucket: ResolvedBucket,
     options: Options,
     batch_keys: AtomicUsize,
@@ -60,7 +63,11 @@ impl BulkClient {
     ///
     /// # Errors
     /// The bucket does not exist, or the quorum is invalid for it.
-    pub async fn new(client: Client, options: Options) -> Result<BulkClient, RequestError> {
+    pub async fn new(
+        client: impl Into<Arc<Client>>,
+        options: Options,
+    ) -> Result<BulkClient, RequestError> {
+        let client: Arc<Client> = client.into();
         let bucket = client.bucket(&options).await?;
         client.resolve_quorum(&options, bucket.definition()).await?;
         // With the ID, a bucket that is dropped and created again is an error and not a new target.

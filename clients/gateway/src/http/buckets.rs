@@ -15,12 +15,11 @@
 use std::{collections::BTreeMap, fmt::Display, str::FromStr, time::Duration};
 
 use atoll_client::{
-    BucketChangeReply, BucketId, Kind, NodeId, Options, ReadRepairMode, RequestError,
+    BucketChangeReply, BucketId, Kind, Options, ReadRepairMode, RequestError,
     bucket::{BucketProperty, BucketSpec, Layout, Properties, PropertyUpdate},
 };
 use atoll_output::{
     buckets::{self, BucketDocument},
-    object,
     options::parse_flag,
 };
 use axum::{http::StatusCode, response::Response};
@@ -53,7 +52,7 @@ struct BucketSettings {
 /// Handles GET: returns the bucket's current definition.
 pub(crate) async fn show(request: &GatewayRequest) -> Result<Response, HttpProblem> {
     let (_, bucket) = resolve(request, RequestKind::Read).await?;
-    Ok(document(&object! { schema: "atoll.bucket/v1", ..bucket }))
+    Ok(document(&buckets::single(&bucket)))
 }
 
 /// Handles PUT: creates the bucket, unless an identical one exists.
@@ -111,17 +110,7 @@ fn change_response(
     reply: Result<BucketChangeReply, RequestError>,
 ) -> Result<Response, HttpProblem> {
     let reply = reply.map_err(|error| HttpProblem::from_error(RequestKind::Write, &error))?;
-    let names = |nodes: &[u32]| -> Vec<String> {
-        nodes.iter().map(|node| NodeId(*node).to_string()).collect()
-    };
-    Ok(document(&object! {
-        schema: "atoll.bucket-change/v1",
-        name,
-        id: reply.bucket.to_string(),
-        changed: reply.changed,
-        known_on: names(&reply.acknowledged),
-        missing: names(&reply.missing),
-    }))
+    Ok(document(&buckets::change(name, &reply)))
 }
 
 fn parse_settings(json: &[u8]) -> Result<BucketSettings, String> {

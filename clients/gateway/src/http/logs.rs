@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use atoll_client::{Kind, Log, LogEntry, RequestError};
-use atoll_output::{compact, object, reading::bytes_fields};
+use atoll_output::{compact, log};
 use atoll_wire::Right;
 use axum::{
     http::{StatusCode, header},
@@ -14,14 +14,16 @@ use axum::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::http::{
-    events::{RECONNECT_DELAY_EVENT, last_event_id, problem_event},
-    keys::document,
-    problem::{HttpProblem, RequestKind},
-    request::GatewayRequest,
-    response::{EVENT_STREAM, HEARTBEAT, PartSender, generate},
+use crate::{
+    http::{
+        events::{RECONNECT_DELAY_EVENT, last_event_id, problem_event},
+        keys::document,
+        problem::{HttpProblem, RequestKind},
+        request::GatewayRequest,
+        response::{EVENT_STREAM, HEARTBEAT, PartSender, generate},
+    },
+    quota::Reservation,
 };
-use crate::quota::Reservation;
 
 /// The default number of entries in a page.
 const PAGE_ENTRIES: usize = 100;
@@ -37,7 +39,7 @@ pub(crate) async fn append(request: &GatewayRequest) -> Result<Response, HttpPro
         None => log.append(value).await,
     };
     let number = appended.map_err(write_problem)?;
-    Ok(document(&object! { schema: "atoll.log-append/v1", number }))
+    Ok(document(&log::appended(number)))
 }
 
 /// Handles the DELETE request that trims a log.
@@ -47,7 +49,7 @@ pub(crate) async fn trim(request: &GatewayRequest) -> Result<Response, HttpProbl
         HttpProblem::bad_request("`before` is required: the offset of the first entry to keep")
     })?;
     let deleted = log.trim(before).await.map_err(write_problem)?;
-    Ok(document(&object! { schema: "atoll.log-trim/v1", before, deleted }))
+    Ok(document(&log::trimmed(before, deleted)))
 }
 
 /// Handles the GET request for a page or an event stream.
@@ -58,14 +60,7 @@ pub(crate) async fn read(request: GatewayRequest) -> Result<Response, HttpProble
     let limit = if is_stream { 0 } else { request.query.limit.unwrap_or(PAGE_ENTRIES) };
     let page = async { log.read(position(&log, after).await?, limit).await }.await;
     match page.map_err(read_problem) {
-        Ok(page) if !is_stream => {
-            let entries = page.entries.iter().map(|LogEntry { number, value }| {
-                let value = bytes_fields(value);
-                object! { number, ..value }
-            });
-            let (entries, after, last) = (entries.collect::<Vec<_>>(), page.after, page.last);
-            Ok(document(&object! { schema: "atoll.log-page/v1", entries, after, last }))
-        }
+        Ok(page) if !is_stream => Ok(document(&log::page(&page))),
         Ok(page) => follow(request, Some(page.after)),
         // a browser does not reconnect after an error status
         Err(problem) if is_stream && problem.is_temporary() => follow(request, after),
@@ -122,10 +117,8 @@ async fn send_entries(
     }
 }
 
-fn entry_event(LogEntry { number, value }: LogEntry) -> String {
-    let value = bytes_fields(&value);
-    let entry = object! { schema: "atoll.log-entry/v1", number, ..value };
-    format!("id: {number}\ndata: {}\n\n", compact(&entry))
+fn entry_event(entry: LogEntry) -> String {
+    format!("id: {}\ndata: {}\n\n", entry.number, compact(&log::entry(&entry)))
 }
 
 /// Returns the given position, or else the one before the oldest entry.

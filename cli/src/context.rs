@@ -1,0 +1,103 @@
+//! The context of a command: the selected cluster, the output format and the open connections.
+
+use std::{cell::RefCell, sync::Arc};
+
+use atoll_client::{Client, Datacenter, Options, Profile};
+
+use crate::{
+    CliError, CliResult, Report,
+    change::NODE_TIMEOUT,
+    output::OutputFormat,
+    receipt::{self, RequestClass},
+    request,
+};
+
+/// The context in which a command runs. A command connects through it and returns a [`Report`];
+/// [`Context::finish`] prints the report and closes the connections.
+pub struct Context {
+    /// The output format. Only commands that stream their output need it.
+    pub format: OutputFormat,
+    cluster: Option<String>,
+    clients: RefCell<Vec<Arc<Client>>>,
+}
+
+impl Context {
+    /// Creates a context from the options `--cluster` and `--output`.
+    pub fn new(cluster: Option<String>, format: OutputFormat) -> Context {
+        Context { format, cluster, clients: RefCell::default() }
+    }
+
+    /// Returns the testnet name or profile file that the user has selected, if any.
+    pub fn cluster(&self) -> Option<&str> {
+        self.cluster.as_deref()
+    }
+
+    /// Loads the profile of the selected cluster.
+    pub fn profile(&self) -> CliResult<Profile> {
+        request::profile(self.cluster())
+    }
+
+    /// Connects to the selected cluster.
+    pub async fn connect(&self) -> CliResult<Arc<Client>> {
+        self.connect_in(None).await
+    }
+
+    /// Connects from the datacenter that `--datacenter` names, if it is given.
+    pub async fn connect_in(&self, datacenter: Option<Datacenter>) -> CliResult<Arc<Client>> {
+        let profile = self.profile()?;
+        self.connect_as(&Profile { datacenter: datacenter.or(profile.datacenter), ..profile }).await
+    }
+
+    /// Connects with the given profile instead of the selected one.
+    pub async fn connect_as(&self, profile: &Profile) -> CliResult<Arc<Client>> {
+        request::connect_as(profile).await.map(|client| self.adopt(client))
+    }
+
+    /// Connects and fetches the newest view that any member has.
+    pub async fn connect_current(&self) -> CliResult<Arc<Client>> {
+        let client = self.connect().await?;
+        client.refresh(NODE_TIMEOUT).await;
+        Ok(client)
+    }
+
+    /// Connects for requests to a strong bucket, and returns the options that select it. Fails with
+    /// `refusal` if the bucket is of another kind.
+    pub async fn connect_strong(
+        &self,
+        bucket: &str,
+        refusal: CliError,
+    ) -> CliResult<(Arc<Client>, Options)> {
+        let client = self.connect().await?;
+        let options = Options { bucket: Some(bucket.to_owned()), ..Options::default() };
+        match client.is_strong(&options).await {
+            Ok(true) => Ok((client, options)),
+            Ok(false) => Err(refusal),
+            Err(error) => Err(receipt::failure(RequestClass::StrongRead, &error)),
+        }
+    }
+
+    /// Takes over a client that was connected elsewhere, so that it is closed with the others.
+    pub fn adopt(&self, client: Client) -> Arc<Client> {
+        let client = Arc::new(client);
+        self.clients.borrow_mut().push(client.clone());
+        client
+    }
+
+    /// Prints an intermediate result.
+    pub fn print(&self, report: &Report) {
+        report.print(self.format);
+    }
+
+    /// Closes all connections. A command calls this only before long work that needs none.
+    pub async fn close(&self) {
+        for client in self.clients.take() {
+            client.close().await;
+        }
+    }
+
+    /// Closes all connections, prints the result of the command and returns its outcome.
+    pub async fn finish(&self, result: CliResult<Report>) -> CliResult<()> {
+        self.close().await;
+        result?.finish(self.format)
+    }
+}
