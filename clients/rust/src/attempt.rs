@@ -157,7 +157,7 @@ impl<'a> StrongChange<'a> {
                 self.client.contention.choose_order(&keys, self.aborts)
             }
         };
-        AttemptPlan { id: rand::random(), context: self.client.strong_context(), order }
+        AttemptPlan { id: self.client.random.value(), context: self.client.strong_context(), order }
     }
 
     /// Sends an attempt until its outcome is known or the time is up. `is_retry` is true if it may
@@ -274,7 +274,7 @@ impl<'a> StrongChange<'a> {
         if Instant::now() + self.backoff >= self.deadline {
             return false;
         }
-        sleep(self.backoff.mul_f64(0.5 + rand::random::<f64>() / 2.0)).await;
+        sleep(self.backoff.mul_f64(0.5 + self.client.random.value::<f64>() / 2.0)).await;
         self.backoff = MAX_BACKOFF.min(self.backoff * 2);
         true
     }

@@ -61,12 +61,12 @@ impl ResolvedBucket {
 }
 
 impl BucketCache {
-    pub(crate) fn new(registry: Registry) -> Self {
+    pub(crate) fn new(registry: Registry, routing_key: [u8; 8]) -> Self {
         let (access, _) = watch::channel(registry.access().clone());
         BucketCache {
             cached: Mutex::new((Arc::new(registry), Instant::now())),
             access,
-            routing_key: rand::random(),
+            routing_key,
         }
     }
 

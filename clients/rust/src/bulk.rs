@@ -104,7 +104,7 @@ impl BulkClient {
         let mut backoff = Backoff::new();
         loop {
             match self.client.record_keys(b"", page, usize::MAX, &self.options).await {
-                Err(error) if backoff.allows(&error) => backoff.wait().await,
+                Err(error) if backoff.allows(&error) => backoff.wait(&self.client.random).await,
                 outcome => return outcome,
             }
         }
@@ -121,7 +121,8 @@ impl BulkClient {
         options: &Options,
     ) -> Vec<Result<ReadReply, RequestError>> {
         let repair = options.repair(&self.bucket.definition().properties);
-        let requests = keys.iter().map(|key| BatchedRequest::get(key, repair, options));
+        let requests =
+            keys.iter().map(|key| BatchedRequest::get(key, repair, options, &self.client.random));
         let outcomes = self.send(requests.collect(), |_| true).await;
         let value_bytes = outcomes.iter().map(|outcome| match outcome {
             Ok((_, Reply::Found(found))) => found.reading.len(),
@@ -202,7 +203,7 @@ impl BulkClient {
         let mut backoff = Backoff::new();
         loop {
             match self.client.send_in_bucket(&self.bucket, &key, &request, &self.options).await {
-                Err(error) if backoff.allows(&error) => backoff.wait().await,
+                Err(error) if backoff.allows(&error) => backoff.wait(&self.client.random).await,
                 outcome => return write_outcome(outcome).map(drop),
             }
         }
@@ -220,7 +221,11 @@ impl BulkClient {
             };
             let expiring =
                 expires_ms.map(|end| Options { ttl: Ttl::Until(end), ..self.options.clone() });
-            let request = BatchedRequest::write(change, expiring.as_ref().unwrap_or(&self.options));
+            let request = BatchedRequest::write(
+                change,
+                expiring.as_ref().unwrap_or(&self.options),
+                &self.client.random,
+            );
             match operation_id {
                 Some(operation_id) => request.with_operation_id(*operation_id),
                 None => request,
@@ -242,7 +247,7 @@ impl BulkClient {
                     if error.effect() == WriteEffect::NotApplied && backoff.allows(&error) =>
                 {
                     self.resize_batches(true);
-                    backoff.wait().await;
+                    backoff.wait(&self.client.random).await;
                 }
                 outcome => return outcome,
             }
@@ -283,7 +288,7 @@ impl BulkClient {
             if pending.is_empty() {
                 break;
             }
-            backoff.wait().await;
+            backoff.wait(&self.client.random).await;
             let batch: Vec<_> = batched.iter().map(|at| requests[*at].clone()).collect();
             let mut retried = client.send_many(&batch, options, Failover::ByCaller).await;
             let send = |at: &usize| client.send_single(&self.bucket, &requests[*at], options);

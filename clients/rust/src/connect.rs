@@ -4,11 +4,13 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_ring::{Address, Epoch, Member, NodeId, View};
-use atoll_transport::{CertificateState, Identity, Link, Quic, Renewal, tls::DIAL_TIMEOUT};
+use atoll_transport::{
+    CertificateState, Identity, Quic, Renewal, Transport, rng::SeededRng, tls::DIAL_TIMEOUT,
+};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
     ClusterTime, ConnectCause, ConnectError, Profile,
@@ -18,6 +20,8 @@ use crate::{
     embedded::HostNode,
     in_flight::InFlight,
     log::AppendGroups,
+    network::{Network, NodeLink},
+    random::Random,
     retries::RetryBudget,
     routes::Routes,
     seeds::SeedUpdater,
@@ -30,8 +34,8 @@ use crate::{
 /// The client rereads the certificate, key and authority of its profile every two seconds, and
 /// moves its connections to a renewed certificate without interrupting requests.
 pub struct Client {
-    dialer: Dialer,
     pub(crate) routes: Arc<Routes>,
+    pub(crate) random: Random,
     view: RwLock<Arc<View>>,
     seeds: Arc<SeedUpdater>,
     /// The node on whose behalf this client acts, if it uses a node certificate.
@@ -50,6 +54,19 @@ pub struct Client {
     pub(crate) tasks: Mutex<JoinSet<()>>,
     certificate: Arc<CertificateState>,
     host: Option<HostNode>,
+}
+
+/// The inputs of [`Client::connect_over`], which otherwise come from the profile and the system.
+#[derive(Clone, Debug)]
+pub struct TransportSettings {
+    /// The node from which the client fetches the view.
+    pub seed: NodeId,
+    /// See [`Profile::remote_failover`].
+    pub remote_failover: bool,
+    /// The local wall time in milliseconds since 1970, used until a node reports the cluster time.
+    pub wall_ms: u64,
+    /// The source of all randomness, including IDs. No two clients may have the same one.
+    pub rng: SeededRng,
 }
 
 impl Client {
@@ -118,8 +135,11 @@ impl Client {
         let dialer = Dialer { quic, cluster: profile.cluster, node_identity };
         let discovered = dialer.discover(&profile.seeds, false).await.map_err(unreachable)?;
         let seeds = SeedUpdater::for_profile(profile);
-        let mut client = Client::new(dialer, profile.seeds.clone(), seeds, None, discovered);
-        let renewal = Renewal::for_client(client.dialer.quic.clone(), &identity);
+        let renewal = Renewal::for_client(dialer.quic.clone(), &identity);
+        let network = Network::quic(dialer, discovered.view.cluster());
+        let addresses = profile.seeds.clone();
+        let mut client =
+            Client::new(network, addresses, seeds, None, Random::default(), discovered);
         client.certificate = renewal.state();
         let routes = client.routes.clone();
         client.tasks.lock().spawn(renewal.run_with(move || routes.replace_links()));
@@ -137,26 +157,54 @@ impl Client {
         Ok(client)
     }
 
+    /// Connects through a transport other than QUIC. Such a client measures time only with Tokio's
+    /// clock, so on a paused clock and a deterministic transport its behavior is reproducible.
+    ///
+    /// # Errors
+    /// [`ConnectError::Unreachable`] if the seed does not return its view.
+    pub fn connect_over(
+        transport: Arc<dyn Transport>,
+        TransportSettings { seed, remote_failover, wall_ms, rng }: TransportSettings,
+    ) -> BoxFuture<'static, Result<Self, ConnectError>> {
+        Box::pin(async move {
+            let link = NodeLink::Transport(transport.clone(), seed);
+            let network = Network::Transport(transport);
+            let discovered = Discovered::fetch(link, network.role(), Duration::ZERO).await;
+            let discovered = discovered.map_err(|(cause, reason)| ConnectError::Unreachable {
+                tried: vec![(seed.to_string(), reason)],
+                cause,
+            })?;
+            if discovered.time.age().is_none() {
+                discovered.time.record(Instant::now(), Some(wall_ms));
+            }
+            let seeds = SeedUpdater::without_file(discovered.view.cluster());
+            let mut client =
+                Client::new(network, Vec::new(), seeds, None, Random::seeded(rng), discovered);
+            client.locality.remote_failover = remote_failover;
+            client.locate(None).await;
+            Ok(client)
+        })
+    }
+
     pub(crate) fn new(
-        mut dialer: Dialer,
+        network: Network,
         seeds: Vec<Address>,
         seed_updater: SeedUpdater,
         host: Option<HostNode>,
+        random: Random,
         Discovered { link, view, registry, time, dial_time }: Discovered,
     ) -> Client {
-        dialer.cluster = view.cluster(); // The profile may have a wildcard.
-        dialer.quic.expect_cluster(view.cluster());
-        let (buckets, node_identity) = (BucketCache::new(registry), dialer.node_identity);
+        let buckets = BucketCache::new(registry, random.value());
+        let node_identity = network.dialer().and_then(|dialer| dialer.node_identity);
         let members = member_addresses(&view, node_identity, host.as_ref());
         let locality = Locality::near(link.node(), &view);
-        let routes =
-            Routes::new(dialer.clone(), seeds, buckets.access(), &members, (link, dial_time));
+        let routes = Routes::new(network, seeds, buckets.access(), &members, (link, dial_time));
         let mut tasks = JoinSet::new();
         tasks.spawn(routes.clone().maintain());
-        tasks.spawn(routes.clone().probe_distant());
+        tasks.spawn(routes.clone().probe_distant(random.clone()));
         Client {
-            dialer,
             routes,
+            random,
             view: RwLock::new(Arc::new(view)),
             seeds: Arc::new(seed_updater),
             node_identity,
@@ -197,15 +245,17 @@ impl Client {
         if self.routes.close() {
             tokio::time::sleep(CLOSE_GRACE).await;
         }
-        self.dialer.quic.close(CLOSE_GRACE).await;
+        if let Some(dialer) = self.routes.network.dialer() {
+            dialer.quic.close(CLOSE_GRACE).await;
+        }
     }
 
     /// Fetches the view over `link` if that node reported a newer epoch.
-    pub(crate) async fn catch_up(&self, link: &Link, epoch: Epoch) {
+    pub(crate) async fn catch_up(&self, link: &NodeLink, epoch: Epoch) {
         if epoch <= self.view().epoch() {
             return;
         }
-        if let Ok(view) = fetch_view(link, self.dialer.role()).await {
+        if let Ok(view) = fetch_view(link, self.routes.network.role()).await {
             let view = Arc::new(view);
             if self.install_view(view.clone()) && self.node_identity.is_none() {
                 self.leave_removed_datacenter(&view);

@@ -173,7 +173,7 @@ impl Client {
         let started_at = Instant::now();
         let unconnected = sites.iter().filter(|(_, nodes)| self.routes.up(nodes).is_empty());
         let mut dials: FuturesUnordered<_> =
-            unconnected.map(|(_, nodes)| self.routes.peers.first_up(nodes)).collect();
+            unconnected.map(|(_, nodes)| self.routes.network.first_up(nodes)).collect();
         loop {
             let nearest = sites.iter().filter_map(|(_, nodes)| self.routes.nearest(nodes)).min();
             let wait = match nearest {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use atoll_ring::{Address, ClusterId, Epoch, NodeId, View, ViewUpdate};
-use atoll_transport::{DialError, ExpectedPeer, Link, Quic, drain::DRAINING, tls::DIAL_TIMEOUT};
+use atoll_transport::{DialError, ExpectedPeer, Quic, drain::DRAINING, tls::DIAL_TIMEOUT};
 use atoll_wire::{
     BucketId, BucketsQuery, Channel, Envelope, Reply, Request, Role, ViewQuery, bucket::Registry,
 };
@@ -23,7 +23,7 @@ use tokio::{
     time::{Instant, sleep, sleep_until},
 };
 
-use crate::{ClusterTime, ConnectCause};
+use crate::{ClusterTime, ConnectCause, network::NodeLink};
 
 /// The time for which a busy seed is retried. Many programs may start at the same moment.
 const BUSY_SEED_TIMEOUT: Duration = Duration::from_secs(20);
@@ -61,7 +61,7 @@ pub(crate) struct Dialer {
 
 /// A connection to a seed, and what the node has told about the cluster.
 pub(crate) struct Discovered {
-    pub(crate) link: Link,
+    pub(crate) link: NodeLink,
     pub(crate) view: View,
     pub(crate) registry: Registry,
     pub(crate) time: Arc<ClusterTime>,
@@ -190,6 +190,17 @@ impl Dialer {
             let reason = format!("belongs to cluster {}, not {}", link.cluster(), self.cluster);
             return Err((ConnectCause::Refused, reason));
         }
+        Discovered::fetch(NodeLink::Quic(Arc::new(link)), role, dial_time).await
+    }
+}
+
+impl Discovered {
+    /// Fetches the view and the bucket definitions.
+    pub(crate) async fn fetch(
+        link: NodeLink,
+        role: Role,
+        dial_time: Duration,
+    ) -> Result<Discovered, SeedFailure> {
         let view = fetch_view(&link, role).await?;
         // If the node cannot provide the definitions now, they are fetched when a name fails to
         // resolve.
@@ -231,7 +242,7 @@ fn bootstrap_envelope(role: Role) -> Envelope {
 
 /// Sends a request with a small reply, from which QUIC takes a sample of the round-trip time.
 /// Returns true if the node has replied.
-pub(crate) async fn probe(link: &Link, role: Role) -> bool {
+pub(crate) async fn probe(link: &NodeLink, role: Role) -> bool {
     let envelope = bootstrap_envelope(role);
     let request = Request::View(ViewQuery { known_epoch: u64::MAX });
     let call = link.call(Channel::Control, &envelope, &request);
@@ -240,7 +251,7 @@ pub(crate) async fn probe(link: &Link, role: Role) -> bool {
 }
 
 async fn fetch_buckets(
-    link: &Link,
+    link: &NodeLink,
     role: Role,
     replicas: u8,
     time: &ClusterTime,
@@ -258,7 +269,7 @@ async fn fetch_buckets(
     }
 }
 
-pub(crate) async fn fetch_view(link: &Link, role: Role) -> Result<View, SeedFailure> {
+pub(crate) async fn fetch_view(link: &NodeLink, role: Role) -> Result<View, SeedFailure> {
     let envelope = bootstrap_envelope(role);
     let request = Request::View(ViewQuery { known_epoch: 0 });
     let call = link.call(Channel::Control, &envelope, &request);

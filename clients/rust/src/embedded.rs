@@ -6,7 +6,10 @@ use atoll_ring::{Address, ClusterId, Member, NodeId};
 use atoll_transport::Quic;
 use futures_util::future::BoxFuture;
 
-use crate::{Client, ConnectError, connect::unreachable, discovery::Dialer, seeds::SeedUpdater};
+use crate::{
+    Client, ConnectError, connect::unreachable, discovery::Dialer, network::Network,
+    random::Random, seeds::SeedUpdater,
+};
 
 /// The node in whose process a client runs.
 pub(crate) struct HostNode {
@@ -43,8 +46,9 @@ impl Client {
             let seeds = vec![Address::from(address)];
             let discovered = dialer.discover(&seeds, false).await.map_err(unreachable)?;
             let host = Some(HostNode { id: node, local_address: address.into() });
-            let client =
-                Client::new(dialer, seeds, SeedUpdater::without_file(cluster), host, discovered);
+            let network = Network::quic(dialer, discovered.view.cluster());
+            let updater = SeedUpdater::without_file(cluster);
+            let client = Client::new(network, seeds, updater, host, Random::default(), discovered);
             let routes = client.routes.clone();
             client.tasks.lock().spawn(async move {
                 while renewals.changed().await.is_ok() {

@@ -161,7 +161,7 @@ impl Client {
     ) -> Result<ChangesPage, RequestError> {
         let filter = request.filter(bucket.definition(), self.view().partitions())?;
         // An owner of the key coordinates; without a key, the load is spread over all nodes.
-        let random = || Bytes::copy_from_slice(&rand::random::<[u8; 8]>());
+        let random = || Bytes::copy_from_slice(&self.random.value::<[u8; 8]>());
         let key = if request.key.is_some() { filter.prefix } else { random() };
         let timeout = options
             .timeout

@@ -158,6 +158,20 @@ fn is_final(code: ErrorCode) -> bool {
     code.is_outcome() && code != ErrorCode::TransactionAborted
 }
 
+fn entry_id(operation: u128, key: &[u8]) -> [u8; 16] {
+    let mut hash = blake3::Hasher::new();
+    hash.update(&operation.to_be_bytes()).update(key);
+    *hash.finalize().as_bytes().first_chunk().expect("32 bytes")
+}
+
+/// Returns the reserved strong key that records the operation ID of a write to `key`. For a
+/// transaction, `key` is empty.
+pub fn operation_shard_key(operation: u128, key: &[u8]) -> Bytes {
+    let [high, low, ..] = entry_id(operation, key);
+    let name = format!("operations/{}", u16::from_be_bytes([high, low]) % SHARDS);
+    [RESERVED_KEY_PREFIX, name.as_bytes()].concat().into()
+}
+
 /// A copy of the shard that holds one operation ID.
 struct OperationShard<'a> {
     client: &'a Client,
@@ -174,35 +188,32 @@ struct OperationShard<'a> {
 
 impl<'a> OperationShard<'a> {
     fn new(change: &StrongChange<'a>, operation: u128) -> Self {
-        let mut id = blake3::Hasher::new();
-        id.update(&operation.to_be_bytes());
         let mut fingerprint = blake3::Hasher::new();
         let mut add = |key: &Bytes, condition: ChangeCondition, ttl_ms, operation: &Bytes| {
             let header = (key, condition, change.options.token, ttl_ms, operation.len());
             fingerprint.update(&postcard::to_stdvec(&header).expect("plain data"));
             fingerprint.update(operation);
         };
-        match change.target {
+        let key = match change.target {
             ChangeTarget::Write { write, .. } => {
-                id.update(&write.key);
                 add(&write.key, write.condition, write.ttl_ms, &write.operation);
+                &write.key[..]
             }
             ChangeTarget::Transaction(parts) => {
                 for part in parts {
                     add(&part.key, part.condition, part.ttl_ms, &part.operation);
                 }
+                &[]
             }
-        }
-        let id: [u8; 16] = *id.finalize().as_bytes().first_chunk().expect("32 bytes");
-        let name = format!("operations/{}", u16::from_be_bytes([id[0], id[1]]) % SHARDS);
+        };
         let Options { bucket, via, bypass_throttle, quorum, .. } = change.options.clone();
         let quorum = QuorumRequest { datacenter: quorum.datacenter, ..QuorumRequest::default() };
         OperationShard {
             client: change.client,
             options: Options { bucket, via, bypass_throttle, quorum, ..Options::default() },
             deadline: change.deadline,
-            key: [RESERVED_KEY_PREFIX, name.as_bytes()].concat().into(),
-            id,
+            key: operation_shard_key(operation, key),
+            id: entry_id(operation, key),
             fingerprint: *fingerprint.finalize().as_bytes().first_chunk().expect("32 bytes"),
             revision: 0,
             entries: Vec::new(),

@@ -22,10 +22,11 @@ use atoll_paxos::LockNumber;
 use atoll_wire::bucket::DEFAULT_BUCKET;
 use bytes::Bytes;
 use futures_util::future::try_join;
+use lease::{LockLease, Uptimes};
+pub use queue::lock_queue_key;
 use tokio::time::Instant;
 
 use crate::{ChangeCondition, Client, NodeId, Options, ReadValue, RequestError, Row, Ttl};
-use lease::{LockLease, Uptimes};
 
 /// The holder of a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -24,6 +24,7 @@ use crate::{
     Client, Options, ReadReply, RequestError, WriteReply,
     buckets::ResolvedBucket,
     distance::NearRange,
+    random::Random,
     request::{check_limits, invalid_reply, token_bytes, write_reply},
     retries::combine_attempts,
     send::{affects_all_requests, is_node_specific},
@@ -63,7 +64,12 @@ pub(crate) enum Failover {
 }
 
 impl BatchedRequest {
-    pub(crate) fn get(key: &Bytes, repair: ReadRepairMode, options: &Options) -> Self {
+    pub(crate) fn get(
+        key: &Bytes,
+        repair: ReadRepairMode,
+        options: &Options,
+        random: &Random,
+    ) -> Self {
         let quorum = options.quorum;
         let get = GetRequest {
             key: key.clone(),
@@ -73,11 +79,11 @@ impl BatchedRequest {
             newer_than: None,
             max_staleness_ms: options.max_staleness_ms(),
         };
-        let operation = options.operation.unwrap_or_else(rand::random);
+        let operation = options.operation.unwrap_or_else(|| random.value());
         BatchedRequest { key: key.clone(), operation, request: KeyRequest::Get(get) }
     }
 
-    pub(crate) fn write(change: &KeyChange, options: &Options) -> Self {
+    pub(crate) fn write(change: &KeyChange, options: &Options, random: &Random) -> Self {
         let tagged = options
             .operation
             .map(|operation_id| with_operation_id(&change.operation, operation_id));
@@ -86,7 +92,7 @@ impl BatchedRequest {
         let context = token_bytes(change.context.as_ref());
         BatchedRequest {
             key: change.key.clone(),
-            operation: options.operation.unwrap_or_else(rand::random),
+            operation: options.operation.unwrap_or_else(|| random.value()),
             request: KeyRequest::Write(WriteRequest {
                 context,
                 ttl_ms: options.ttl_ms(),
@@ -149,8 +155,10 @@ impl Client {
             Ok(bucket) => options.repair(&bucket.definition().properties),
             Err(error) => return keys.iter().map(|_| Err(error.clone())).collect(),
         };
-        let requests: Vec<BatchedRequest> =
-            keys.iter().map(|key| BatchedRequest::get(key, repair, options)).collect();
+        let requests: Vec<BatchedRequest> = keys
+            .iter()
+            .map(|key| BatchedRequest::get(key, repair, options, &self.random))
+            .collect();
         let outcomes = self.send_many(&requests, options, Failover::Individually).await;
         outcomes.into_iter().map(|outcome| self.read_outcome(outcome)).collect()
     }
@@ -173,8 +181,10 @@ impl Client {
         if bucket.is_ok_and(|bucket| bucket.definition().kind == Kind::Strong) {
             return self.change_many_strong(changes, options).await;
         }
-        let requests: Vec<BatchedRequest> =
-            changes.iter().map(|change| BatchedRequest::write(change, options)).collect();
+        let requests: Vec<BatchedRequest> = changes
+            .iter()
+            .map(|change| BatchedRequest::write(change, options, &self.random))
+            .collect();
         let outcomes = self.send_many(&requests, options, Failover::Individually).await;
         outcomes.into_iter().map(write_outcome).collect()
     }

@@ -134,7 +134,7 @@ impl StalenessProbeKey<'_> {
         let owners = view.owners(view.partition(self.bucket.token(key)));
         let mut owners = owners.of(self.replication).all();
         owners.retain(|owner| client.is_local(*owner, self.options));
-        let via = owners.choose(&mut rand::rng()).copied();
+        let via = owners.choose(&mut &client.random).copied();
 
         let written = client.put(key, "probe", context.as_ref(), self.options).await?;
         let acknowledged = Instant::now();

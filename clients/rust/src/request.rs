@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use atoll_antientropy::{Actor, ContextToken, Dot, Kind, Operation, ReadValue, Sibling};
+use atoll_paxos::ChangeCondition;
 use atoll_ring::{Epoch, NodeId};
 use atoll_wire::{
     DotParts, ErrorCode, ExplainReply, ExplainRequest, Failure, GetRequest, HopLatencyQuery,
@@ -14,8 +15,6 @@ use atoll_wire::{
     limits::KEY_BYTES_MAX,
 };
 use bytes::Bytes;
-
-use atoll_paxos::ChangeCondition;
 
 use crate::{
     Client, Options, RequestError, Row, retries, send::NodeResponse,
@@ -343,7 +342,7 @@ impl Client {
             return Err(RequestError::Limit(TOKENS_NEED_STRONG_BUCKET.into()));
         }
         // All attempts share one operation ID.
-        let operation_id = options.operation.unwrap_or_else(rand::random);
+        let operation_id = options.operation.unwrap_or_else(|| self.random.value());
         let options = &Options { operation: Some(operation_id), ..options.clone() };
         let request = |_: &Definition| Request::Write(write.clone());
         let mut answer = self.send_for_key(&key, value_bytes, request, options).await;

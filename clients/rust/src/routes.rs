@@ -17,9 +17,7 @@ use std::{
 };
 
 use atoll_ring::{Address, NodeId};
-use atoll_transport::{
-    CallError, Link, Peers, Transport as _, peers::REPLACE_BEFORE_EXPIRY, tls::IDLE_TIMEOUT,
-};
+use atoll_transport::{CallError, Link, peers::REPLACE_BEFORE_EXPIRY, tls::IDLE_TIMEOUT};
 use atoll_wire::{AccessControl, ErrorCode};
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -29,8 +27,9 @@ use tokio::{
 };
 
 use crate::{
-    discovery::{Dialer, probe},
+    discovery::probe,
     distance::Distances,
+    network::{Network, NodeLink},
 };
 
 mod nearest;
@@ -58,8 +57,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// All connections of a client.
 pub(crate) struct Routes {
-    pub(crate) peers: Arc<Peers>,
-    dialer: Dialer,
+    pub(crate) network: Network,
     seeds: Vec<Address>,
     access: watch::Receiver<Arc<AccessControl>>,
     /// The time for which the first direct dial to a node is awaited if there is another way. Zero
@@ -110,21 +108,21 @@ enum Suspicion {
 impl Routes {
     /// Creates the routes of a client that has reached one of `members` over `link`.
     pub(crate) fn new(
-        dialer: Dialer,
+        network: Network,
         seeds: Vec<Address>,
         access: watch::Receiver<Arc<AccessControl>>,
         members: &[(NodeId, Address)],
-        (link, dial_time): (Link, Duration),
+        (link, dial_time): (NodeLink, Duration),
     ) -> Arc<Routes> {
-        let peers = Peers::new(dialer.quic.clone(), dialer.role(), dialer.node_identity);
-        peers.enforce_revocations(access.clone());
-        let head_start = match is_virtual(link.address(), members) {
+        if let Network::Quic(_, peers) = &network {
+            peers.enforce_revocations(access.clone());
+        }
+        let head_start = match link.as_quic().is_some_and(|it| is_virtual(it.address(), members)) {
             true => Duration::ZERO,
             false => HEAD_START_MIN.max(2 * dial_time),
         };
         let (state, distances, changed, wake) = Default::default();
-        let routes =
-            Routes { peers, dialer, seeds, access, head_start, state, distances, changed, wake };
+        let routes = Routes { network, seeds, access, head_start, state, distances, changed, wake };
         routes.set_members(members);
         routes.add_seed_link(link);
         Arc::new(routes)
@@ -132,7 +130,7 @@ impl Routes {
 
     /// Sets the members and the addresses at which this client dials them.
     pub(crate) fn set_members(&self, members: &[(NodeId, Address)]) {
-        self.peers.set(members);
+        self.network.transport().set_members(members);
         let is_member = |node: &NodeId| members.iter().any(|(member, _)| member == node);
         self.distances.retain(is_member);
         let mut state = self.state.lock();
@@ -144,11 +142,12 @@ impl Routes {
         state.suspects.retain(|node, _| is_member(node));
     }
 
-    fn add_seed_link(&self, link: Link) {
+    fn add_seed_link(&self, link: NodeLink) {
+        let NodeLink::Quic(link) = link else { return };
         let mut state = self.state.lock();
         state.seed_failures.clear();
         state.seed_links.retain(|_, seed| !seed.is_outdated);
-        state.seed_links.insert(link.node(), SeedLink { link: Arc::new(link), is_outdated: false });
+        state.seed_links.insert(link.node(), SeedLink { link, is_outdated: false });
     }
 
     /// Returns true if the client has connected through a virtual seed.
@@ -166,8 +165,8 @@ impl Routes {
     }
 
     /// Returns the direct link or the seed link to a node, or the reason why it has no direct link.
-    pub(crate) fn link(&self, node: NodeId) -> Result<Arc<Link>, CallError> {
-        let direct = self.peers.link(node);
+    pub(crate) fn link(&self, node: NodeId) -> Result<NodeLink, CallError> {
+        let direct = self.network.link(node);
         let mut state = self.state.lock();
         if direct.is_ok() {
             state.last_direct.insert(node, Instant::now());
@@ -175,12 +174,12 @@ impl Routes {
             return direct;
         }
         let seed = state.seed_links.get(&node).filter(|seed| self.is_usable(&seed.link));
-        seed.map_or(direct, |seed| Ok(seed.link.clone()))
+        seed.map_or(direct, |seed| Ok(NodeLink::Quic(seed.link.clone())))
     }
 
     /// Returns the nodes among `nodes` that have a direct link or a seed link, in the same order.
     pub(crate) fn up(&self, nodes: &[NodeId]) -> Vec<NodeId> {
-        let direct = self.peers.up(nodes);
+        let direct = self.network.up(nodes);
         let state = self.state.lock();
         if state.seed_links.is_empty() {
             return direct;
@@ -217,7 +216,7 @@ impl Routes {
                 self.wake.notify_one();
             }
             tokio::select! { biased;
-                up = self.peers.first_up(nodes) => match up.is_empty() && awaits_seed {
+                up = self.network.first_up(nodes) => match up.is_empty() && awaits_seed {
                     true => sleep(POLL_INTERVAL).await,
                     false => return up,
                 },
@@ -233,7 +232,7 @@ impl Routes {
             true => limit,
             false => limit.min(self.head_start_end(nodes)),
         };
-        let dialed = self.peers.first_up(nodes);
+        let dialed = self.network.first_up(nodes);
         if limit > Instant::now() {
             let _ = timeout_at(limit, dialed).await;
         } else {
@@ -259,19 +258,19 @@ impl Routes {
 
     /// Redials the disconnected nodes among `nodes` and the seeds without the usual pause.
     pub(crate) fn redial(&self, nodes: impl Iterator<Item = NodeId>) {
-        nodes.for_each(|node| self.peers.on_peer_activity(node));
+        nodes.for_each(|node| self.network.transport().on_peer_activity(node));
         self.wake.notify_one();
     }
 
     /// Marks a node as suspect because a request has timed out. A killed process does not close its
     /// connections, so they appear alive for [`IDLE_TIMEOUT`]. Other nodes are tried first during
     /// that time, unless the node answers a probe because it was only waiting for a replica.
-    pub(crate) fn suspect(self: &Arc<Self>, link: &Arc<Link>) {
+    pub(crate) fn suspect(self: &Arc<Self>, link: &NodeLink) {
         let node = link.node();
         let previous = self.suspicion(node);
         self.suspect_of(node, Suspicion::Silent);
         if previous != Some(Suspicion::Silent) {
-            let (routes, link, role) = (Arc::downgrade(self), link.clone(), self.dialer.role());
+            let (routes, link, role) = (Arc::downgrade(self), link.clone(), self.network.role());
             tokio::spawn(async move {
                 if probe(&link, role).await
                     && let Some(routes) = routes.upgrade()
@@ -328,7 +327,8 @@ impl Routes {
 
     /// Replaces every link without interrupting its requests, after a certificate renewal.
     pub(crate) fn replace_links(&self) {
-        self.peers.replace_links();
+        let Network::Quic(_, peers) = &self.network else { return };
+        peers.replace_links();
         let mut state = self.state.lock();
         state.seed_links.values_mut().for_each(|seed| seed.is_outdated = true);
         state.relayed = relayed::RelayedLinks::default();
@@ -337,7 +337,8 @@ impl Routes {
 
     /// Closes all links. Returns true if some were not on the client's main socket.
     pub(crate) fn close(&self) -> bool {
-        self.peers.close();
+        let Network::Quic(_, peers) = &self.network else { return false };
+        peers.close();
         let mut state = self.state.lock();
         let had_links = state.relayed.close() | !state.seed_links.is_empty();
         std::mem::take(&mut state.seed_links).into_values().for_each(|seed| seed.link.close());
@@ -346,8 +347,9 @@ impl Routes {
         had_links
     }
 
-    /// Closes the links that are no longer needed and redials the virtual seeds. Never returns.
+    /// Closes the links that are no longer needed and redials the virtual seeds.
     pub(crate) async fn maintain(self: Arc<Self>) {
+        let Some(dialer) = self.network.dialer() else { return };
         let (mut pause, mut dial_at, mut usable_before) = (REDIAL_PAUSE_MIN, Instant::now(), 0);
         let mut wait = MAINTENANCE_INTERVAL;
         loop {
@@ -366,7 +368,7 @@ impl Routes {
             }
             if Instant::now() >= dial_at {
                 let mut pause_min = REDIAL_PAUSE_MIN;
-                match self.dialer.discover(&seeds, true).await {
+                match dialer.discover(&seeds, true).await {
                     Ok(discovered) => self.add_seed_link(discovered.link),
                     Err(failures) => {
                         let failures = failures.into_iter();
@@ -392,7 +394,7 @@ impl Routes {
 
     /// Returns the virtual seeds and the number of members.
     fn close_unneeded_links(&self) -> (Vec<Address>, usize) {
-        let has_direct_link = |node: NodeId| !self.peers.up(&[node]).is_empty();
+        let has_direct_link = |node: NodeId| !self.network.up(&[node]).is_empty();
         let mut state = self.state.lock();
         let is_redialed = !state.virtual_seeds.is_empty();
         state.seed_links.retain(|node, seed| {

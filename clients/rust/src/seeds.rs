@@ -90,10 +90,10 @@ impl SeedUpdater {
         for member in unlisted {
             let (node, address) = (member.id, member.address_for_clients().clone());
             dials.push(async move {
-                let _ = tokio::time::timeout(limit, routes.peers.first_up(&[node])).await;
+                let _ = tokio::time::timeout(limit, routes.network.first_up(&[node])).await;
                 // The node may have been found at another address.
-                let link = routes.peers.link(node).ok()?;
-                (*link.address() == address).then_some(address)
+                let link = routes.network.link(node).ok()?;
+                (*link.as_quic()?.address() == address).then_some(address)
             });
         }
         let reachable = join_all(dials).await.into_iter().flatten().collect();

@@ -18,7 +18,7 @@ use std::{borrow::Cow, time::Duration};
 
 use atoll_antientropy::Kind;
 use atoll_ring::{Epoch, NodeId, OwnerSet, View};
-use atoll_transport::{CallError, Link};
+use atoll_transport::CallError;
 use atoll_wire::{
     Channel, Envelope, ErrorCode, Failure, FrameError, GetRequest, ReplicaOutcome, ReplicaReport,
     Reply, Request, Role, ViewQuery, WriteEffect,
@@ -30,6 +30,7 @@ use crate::{
     Client, Options, RequestError,
     buckets::ResolvedBucket,
     error::{NO_RESPONSE, attempt_reason},
+    network::NodeLink,
 };
 
 mod candidates;
@@ -87,7 +88,7 @@ impl Client {
         let (channel, _) = channel_and_retry_policy(request);
         if channel == Channel::Request
             && !options.bypass_throttle
-            && !self.throttle.may_send(&mut rand::rng())
+            && !self.throttle.may_send(&mut &self.random)
         {
             return Err(RequestError::Throttled);
         }
@@ -211,7 +212,7 @@ impl Client {
             // If the certificate lacks this role, the node rejects the request.
             (None, false) => Role::Operator,
         };
-        let operation = options.operation.unwrap_or_else(rand::random);
+        let operation = options.operation.unwrap_or_else(|| self.random.value());
         let view = self.view();
         if let Some(node) = options.via
             && view.member(node).is_none()
@@ -388,7 +389,7 @@ impl Client {
 
 /// Probes a node while a request waits for it, and returns when a probe gets no reply within
 /// `probe_after`. A node that is only busy with the request still answers.
-async fn until_silent(link: &Link, envelope: &Envelope, probe_after: Duration) {
+async fn until_silent(link: &NodeLink, envelope: &Envelope, probe_after: Duration) {
     loop {
         tokio::time::sleep(probe_after / 2).await;
         let probe = Box::pin(async {

@@ -40,9 +40,8 @@ use std::{collections::BTreeMap, path::Path};
 use atoll_antientropy::{ContextToken, Increment, Kind, Operation};
 use atoll_wire::{ErrorCode, WriteEffect};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
 use counting::{RunningTotals, SendTime, is_increment_only};
+use serde::{Deserialize, Serialize};
 
 use crate::{
     Client, GetReply, Options, ReadReply, RequestError, Row, SessionFile, SessionFileError,
@@ -116,7 +115,7 @@ impl Client {
     /// Creates an in-memory session, which ends when it is dropped.
     pub fn session(&self) -> Session<'_> {
         let state = SessionState::new(self.view().cluster().0);
-        let totals = Some(RunningTotals::new());
+        let totals = Some(RunningTotals::new(self.random.clone()));
         Session { client: self, state, file: None, totals, tracks_contexts: true, unsaved: None }
     }
 

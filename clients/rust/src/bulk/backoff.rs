@@ -5,7 +5,7 @@ use std::time::Duration;
 use atoll_wire::ErrorCode;
 use tokio::time::Instant;
 
-use crate::{RequestError, send::is_node_specific};
+use crate::{RequestError, random::Random, send::is_node_specific};
 
 /// The time without any success after which overload is reported as an error.
 const OVERLOAD_PATIENCE: Duration = Duration::from_secs(60);
@@ -52,9 +52,9 @@ impl Backoff {
     }
 
     /// Waits before the next attempt.
-    pub(super) async fn wait(&mut self) {
+    pub(super) async fn wait(&mut self, random: &Random) {
         self.failure_retries += u32::from(std::mem::take(&mut self.has_failure));
-        tokio::time::sleep(self.delay.mul_f64(rand::random_range(0.5..1.5))).await;
+        tokio::time::sleep(self.delay.mul_f64(0.5 + random.value::<f64>())).await;
         self.delay = (self.delay * 2).min(DELAY_MAX);
     }
 }
@@ -81,7 +81,7 @@ mod tests {
     async fn count_retries(backoff: &mut Backoff, error: &RequestError) -> u32 {
         let mut retries = 0;
         while backoff.allows(error) {
-            backoff.wait().await;
+            backoff.wait(&Random::default()).await;
             retries += 1;
         }
         retries

@@ -37,7 +37,7 @@ impl BulkClient {
         let mut backoff = Backoff::new();
         loop {
             match self.client.read_set(key, None, &self.options).await {
-                Err(error) if backoff.allows(&error) => backoff.wait().await,
+                Err(error) if backoff.allows(&error) => backoff.wait(&self.client.random).await,
                 outcome => return outcome,
             }
         }
@@ -63,7 +63,7 @@ impl BulkClient {
         for step in steps.into_iter().flatten() {
             written = loop {
                 match self.client.change_set(&entry.key, &step, None, None, &options).await {
-                    Err(error) if backoff.allows(&error) => backoff.wait().await,
+                    Err(error) if backoff.allows(&error) => backoff.wait(&self.client.random).await,
                     Err(error) if written.is_some() => {
                         return Err(crate::sets::partly_applied(error));
                     }

@@ -91,10 +91,11 @@ pub(super) async fn acquire<'a>(
         return Err(RequestError::Limit(reason).into());
     }
     let started_at = Instant::now();
+    let id = request.id.unwrap_or_else(|| key.client.random.value());
     let mut acquisition = Acquisition {
         key,
         request,
-        id: request.id.unwrap_or_else(rand::random),
+        id,
         ticket: None,
         renew_place_at: started_at,
         free_since: None,
@@ -131,7 +132,7 @@ impl<'a> Acquisition<'a, '_> {
                     conflicts = (conflicts + 1).min(8);
                     // Attempts slow down under contention, so their duration scales the backoff.
                     let backoff = (started_at.elapsed() * (1 << conflicts)).min(DELAY_MAX);
-                    let until = Instant::now() + backoff.mul_f64(rand::random());
+                    let until = Instant::now() + backoff.mul_f64(self.key.client.random.value());
                     sleep_until(until.min(deadline)).await;
                 }
                 Ok(LockAttempt::Blocked { revision, position, delay }) => {

@@ -58,14 +58,15 @@ impl LockQueue {
     }
 }
 
-impl LockKey<'_> {
-    /// Returns the key of the queue. The lock's key is hashed because it may have the maximum size.
-    fn queue_key(&self) -> String {
-        format!("lock-queue/{}", &blake3::hash(&self.key).to_hex()[..32])
-    }
+/// Returns the key in which the waiters of a lock are queued. The lock's key is hashed because it
+/// may have the maximum size.
+pub fn lock_queue_key(lock: &[u8]) -> String {
+    format!("lock-queue/{}", &blake3::hash(lock).to_hex()[..32])
+}
 
+impl LockKey<'_> {
     pub(super) async fn read_queue(&self) -> Result<LockQueue, RequestError> {
-        let row = self.row(self.queue_key().as_bytes()).await?;
+        let row = self.row(lock_queue_key(&self.key).as_bytes()).await?;
         let reply = self.client.read(row, &self.options).await?;
         let ReadValue::Strong { revision, value, .. } = reply.value else {
             return Ok(LockQueue::default());
@@ -79,7 +80,10 @@ impl LockKey<'_> {
     pub(super) async fn write_queue(&self, queue: &LockQueue) -> Result<bool, RequestError> {
         let text: String = queue.waiters.iter().map(|waiter| format!("{waiter}\n")).collect();
         let value = Some(text).filter(|text| !text.is_empty());
-        Ok(self.replace(self.queue_key().as_bytes(), queue.revision, value).await?.is_some())
+        Ok(self
+            .replace(lock_queue_key(&self.key).as_bytes(), queue.revision, value)
+            .await?
+            .is_some())
     }
 
     /// Removes a waiter. If it was served, also removes those ahead, which have missed their turn.

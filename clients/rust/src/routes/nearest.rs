@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_ring::NodeId;
-use atoll_transport::Link;
 use futures_util::future::join_all;
 use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -12,6 +11,8 @@ use super::Routes;
 use crate::{
     discovery::probe,
     distance::{Distance, SAME_SITE},
+    network::NodeLink,
+    random::Random,
 };
 
 /// The pause between two rounds of probes, and the maximum number of nodes in one.
@@ -24,9 +25,10 @@ const NEARER_DIAL_ROUND_TRIPS: u32 = 3;
 
 impl Routes {
     /// Returns the direct link or the seed link to a node, without counting that as a use.
-    fn peek(&self, node: NodeId) -> Option<Arc<Link>> {
-        let seed_link = || Some(self.state.lock().seed_links.get(&node)?.link.clone());
-        self.peers.peek(node).or_else(seed_link)
+    fn peek(&self, node: NodeId) -> Option<NodeLink> {
+        let seed_link =
+            || Some(NodeLink::Quic(self.state.lock().seed_links.get(&node)?.link.clone()));
+        self.network.peek(node).or_else(seed_link)
     }
 
     /// Returns the distance to a node, or `None` if it has never been connected.
@@ -36,11 +38,7 @@ impl Routes {
 
     /// Like [`Routes::distance`], for a caller that has read the clock.
     pub(crate) fn distance_at(&self, node: NodeId, now: Instant) -> Option<Distance> {
-        self.distances.get(node, now, || {
-            let link = self.peek(node)?;
-            let (propagation, smoothed) = (link.min_round_trip_time(), link.round_trip_time());
-            Some(Distance { propagation, smoothed })
-        })
+        self.distances.get(node, now, || self.peek(node)?.distance())
     }
 
     /// Returns the propagation delay to the nearest connected node among `nodes`.
@@ -60,7 +58,7 @@ impl Routes {
             if end <= Instant::now() {
                 return;
             }
-            let dialed = timeout_at(end, self.peers.first_up(&missing)).await;
+            let dialed = timeout_at(end, self.network.first_up(&missing)).await;
             if !dialed.is_ok_and(|connected| !connected.is_empty()) {
                 return;
             }
@@ -69,15 +67,15 @@ impl Routes {
 
     /// Probes the nodes that requests avoid because of their distance. Keep-alives are too rare to
     /// correct an estimate, and their acknowledgements are delayed. Never returns.
-    pub(crate) async fn probe_distant(self: Arc<Self>) {
+    pub(crate) async fn probe_distant(self: Arc<Self>, random: Random) {
         loop {
             sleep(PROBE_INTERVAL).await;
             let distant = self.distances.take_distant();
-            let links: Vec<Arc<Link>> = distant
-                .choose_multiple(&mut rand::rng(), PROBED_NODES_MAX)
+            let links: Vec<NodeLink> = distant
+                .choose_multiple(&mut &random, PROBED_NODES_MAX)
                 .filter_map(|node| self.peek(*node))
                 .collect();
-            join_all(links.iter().map(|link| probe(link, self.dialer.role()))).await;
+            join_all(links.iter().map(|link| probe(link, self.network.role()))).await;
         }
     }
 }

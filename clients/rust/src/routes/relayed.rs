@@ -13,6 +13,7 @@ use tokio::{
 };
 
 use super::Routes;
+use crate::network::NodeLink;
 
 /// For this long after a direct link was used or a relayed dial failed, a disconnected node is
 /// assumed to be down, and requests do not wait for a relayed link to it.
@@ -67,12 +68,12 @@ impl RelayedLinks {
 
 impl Routes {
     /// Like [`Routes::link`], but also returns a relayed link.
-    pub(crate) fn any_link(&self, node: NodeId) -> Result<Arc<Link>, CallError> {
+    pub(crate) fn any_link(&self, node: NodeId) -> Result<NodeLink, CallError> {
         self.link(node).or_else(|direct_error| {
             let state = self.state.lock();
             let Some(relayed) = state.relayed.nodes.get(&node) else { return Err(direct_error) };
             match (&relayed.link, relayed.recent_failure()) {
-                (Some(link), _) if self.is_usable(link) => Ok(link.clone()),
+                (Some(link), _) if self.is_usable(link) => Ok(NodeLink::Quic(link.clone())),
                 (_, Some(DialError::Draining)) => Err(CallError::Down(DRAINING.into())),
                 _ => Err(direct_error),
             }
@@ -89,15 +90,15 @@ impl Routes {
         let last_direct = self.state.lock().last_direct.get(&node).copied();
         if last_direct.is_some_and(|at| at.elapsed() < ASSUME_DOWN_FOR) && !self.uses_virtual_seed()
         {
-            self.peers.first_up(&[node]).await;
+            self.network.first_up(&[node]).await;
             return;
         }
-        let _ = timeout_at(self.head_start_end(&[node]), self.peers.first_up(&[node])).await;
+        let _ = timeout_at(self.head_start_end(&[node]), self.network.first_up(&[node])).await;
         if is_connected() || self.link(node).err() == Some(CallError::Down(DRAINING.into())) {
             return;
         }
         let direct = async {
-            if self.peers.first_up(&[node]).await.is_empty() {
+            if self.network.first_up(&[node]).await.is_empty() {
                 std::future::pending().await
             }
         };
@@ -116,14 +117,15 @@ impl Routes {
         }
         let is_draining = self.any_link(node).err() == Some(CallError::Down(DRAINING.into()));
         if !is_connected() && !is_draining {
-            self.peers.first_up(&[node]).await;
+            self.network.first_up(&[node]).await;
         }
     }
 
     /// Starts a relayed dial unless one is in progress. Returns true if it is likely to succeed.
     fn start_relayed_dial(self: &Arc<Self>, node: NodeId) -> bool {
         let connected = self.connected();
-        let Some(carrier) = connected.first().and_then(|carrier| self.link(*carrier).ok()) else {
+        let carrier = connected.first().and_then(|carrier| self.link(*carrier).ok());
+        let (Some(NodeLink::Quic(carrier)), Some(dialer)) = (carrier, self.network.dialer()) else {
             return false;
         };
         let current = self.state.lock().relayed.relay.clone();
@@ -141,7 +143,7 @@ impl Routes {
         }
         entry.failure.take_if(|_| is_likely);
         relayed.relay = Some(relay.clone());
-        let (routes, dialer) = (Arc::downgrade(self), self.dialer.clone());
+        let (routes, dialer) = (Arc::downgrade(self), dialer.clone());
         relayed.dials.spawn(async move {
             let (carrier, relay) = relay;
             let open = relay.get_or_try_init(|| Relay::open(&dialer.quic, carrier));

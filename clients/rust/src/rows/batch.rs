@@ -49,7 +49,8 @@ pub struct BatchReply {
     pub added: u32,
     /// The number of rows that lost their value, according to the coordinator's copy.
     pub removed: u32,
-    pub(crate) dot: crate::Dot,
+    /// The dot that identifies the write of each row.
+    pub dot: crate::Dot,
     /// The replicas that stored all rows.
     pub receipt: Receipt,
 }

@@ -8,21 +8,19 @@
 //!
 //! Strong keys are no exception: a local owner forwards a write to the key's proposer.
 
-use std::sync::Arc;
-
 use atoll_antientropy::Kind;
 use atoll_ring::{Datacenter, NodeId, OwnerSet, Partition, Replication, View};
-use atoll_transport::{CallError, Link, tls::DIAL_TIMEOUT};
+use atoll_transport::{CallError, tls::DIAL_TIMEOUT};
 use atoll_wire::{Channel, Request};
 use bytes::Bytes;
 use tokio::time::{Instant, timeout_at};
 
 use super::{MIN_CONNECT_TIMEOUT, REPLY_GRACE, channel_and_retry_policy};
-use crate::{Client, Options, buckets::ResolvedBucket, error::attempt_reason};
+use crate::{Client, Options, buckets::ResolvedBucket, error::attempt_reason, network::NodeLink};
 
 impl Client {
     /// Returns the link for a request. Only a request that names its node uses a relayed link.
-    pub(super) fn link_for(&self, node: NodeId, options: &Options) -> Result<Arc<Link>, CallError> {
+    pub(super) fn link_for(&self, node: NodeId, options: &Options) -> Result<NodeLink, CallError> {
         match options.via {
             Some(_) => self.routes.any_link(node),
             None => self.routes.link(node),
@@ -59,7 +57,7 @@ impl Client {
         let now = Instant::now();
         let remaining = deadline.saturating_duration_since(now);
         // The initial connection does not count against the request's timeout.
-        let is_initial = |nodes: &[NodeId]| self.routes.peers.up(nodes).is_empty();
+        let is_initial = |nodes: &[NodeId]| self.routes.network.up(nodes).is_empty();
         if let Some(node) = options.via {
             if self.routes.any_link(node).is_err() {
                 let is_initial = is_initial(&members().collect::<Vec<_>>());
@@ -82,7 +80,7 @@ impl Client {
             remote.clear();
         }
         let all: OwnerSet = first.iter().chain(&rest).chain(&remote).copied().collect();
-        if !self.routes.peers.connect(&first)
+        if !self.routes.network.connect(&first)
             && let connected = self.routes.up(&first)
             && connected.len() < first.len()
         {
@@ -140,7 +138,7 @@ impl Client {
         let is_returning = matches!(request, Request::Write(write) if write.returning);
         let order = |nodes: &mut [NodeId]| {
             let distance_to = |node| self.routes.distance_at(node, now).unwrap_or_default();
-            self.in_flight.order(nodes, distance_to, &mut rand::rng());
+            self.in_flight.order(nodes, distance_to, &mut &self.random);
         };
         if !has_proposer && !is_returning {
             // An embedded gateway reaches its own node without the network.

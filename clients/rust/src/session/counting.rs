@@ -30,13 +30,15 @@
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, SystemTime},
 };
 
 use atoll_antientropy::{FieldChange, Increment, Operation, RETRY_WINDOW_MS};
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::{SESSION_KEYS_MAX, SessionKey};
+use crate::random::Random;
 
 /// The path to a counter inside a map: the names and kinds of the fields, outermost first. Empty if
 /// the key's value is the counter itself.
@@ -66,6 +68,7 @@ impl SendTime {
 /// The running totals of an in-memory session.
 pub(super) struct RunningTotals {
     shares: BTreeMap<CounterId, CounterShare>,
+    random: Random,
 }
 
 /// A session's contribution to one counter.
@@ -87,8 +90,8 @@ enum CounterShare {
 pub(super) type AddedIncrements = Vec<(CounterId, i64)>;
 
 impl RunningTotals {
-    pub(super) fn new() -> Self {
-        RunningTotals { shares: BTreeMap::new() }
+    pub(super) fn new(random: Random) -> Self {
+        RunningTotals { shares: BTreeMap::new(), random }
     }
 
     /// Adds an operation's increments to the totals and returns the rewritten operation. Increments
@@ -114,7 +117,7 @@ impl RunningTotals {
         let is_full = self.shares.len() >= SESSION_KEYS_MAX;
         let new = || {
             let confirmed = SendTime::now();
-            CounterShare::Own { session: rand::random(), sequence: 0, total: 0, confirmed }
+            CounterShare::Own { session: self.random.value(), sequence: 0, total: 0, confirmed }
         };
         let share = match self.shares.entry(counter) {
             Entry::Vacant(_) if is_full => return Increment::Once(by),
@@ -239,7 +242,7 @@ mod tests {
     /// An unapplied increment is rolled back, but its sequence number is not reused.
     #[test]
     fn totals_accumulate_and_sequence_numbers_are_not_reused() {
-        let mut totals = RunningTotals::new();
+        let mut totals = RunningTotals::new(Random::default());
         assert_eq!(sent(&totals.add(&session_key(1), &once(5)).0), Some((1, 5)));
         let (second, added) = totals.add(&session_key(1), &once(3));
         assert_eq!(sent(&second), Some((2, 8)));
@@ -250,7 +253,7 @@ mod tests {
 
     #[test]
     fn total_is_resumed_after_a_pause_and_restarts_if_rejected() {
-        let mut totals = RunningTotals::new();
+        let mut totals = RunningTotals::new(Random::default());
         let (_, added) = totals.add(&session_key(1), &once(5));
         let suspended_at = SystemTime::now() - CONTINUATION_MAX - Duration::from_secs(1);
         totals.confirm(&added, SendTime(Instant::now(), suspended_at));
@@ -264,7 +267,7 @@ mod tests {
     /// another session, or if the total would overflow 64 bits.
     #[test]
     fn untrackable_increments_are_left_to_the_coordinator() {
-        let mut totals = RunningTotals::new();
+        let mut totals = RunningTotals::new(Random::default());
         for key in 0..SESSION_KEYS_MAX {
             assert_eq!(sent(&totals.add(&session_key(key), &once(1)).0), Some((1, 1)));
         }
@@ -291,7 +294,7 @@ mod tests {
         let inner = change(field("in", Kind::Map), Operation::Update(vec![hits(3)]));
         let removal = (field("old", Kind::Set), FieldChange::Remove);
         let update = Operation::Update(vec![hits(2), inner, removal]);
-        let (counted, added) = RunningTotals::new().add(&session_key(1), &update);
+        let (counted, added) = RunningTotals::new(Random::default()).add(&session_key(1), &update);
         assert_eq!(added.iter().map(|(_, by)| *by).collect::<Vec<_>>(), [2, 3]);
         assert!(!counted.is_idempotent(), "the operation contains a removal");
         let Operation::Update(changes) = with_operation_id(&update, 9) else { panic!("an update") };

@@ -1,0 +1,44 @@
+//! The client's source of randomness.
+
+use std::sync::Arc;
+
+use atoll_transport::rng::SeededRng;
+use parking_lot::Mutex;
+use rand::{
+    RngCore,
+    distr::{Distribution, StandardUniform},
+    rand_core::impls,
+};
+
+/// The generator of all IDs, jitter and choices of a client. By default it is the generator of the
+/// calling thread, which needs no lock. A seeded one makes the client reproducible.
+#[derive(Clone, Default)]
+pub(crate) struct Random(Option<Arc<Mutex<SeededRng>>>);
+
+impl Random {
+    pub(crate) fn seeded(rng: SeededRng) -> Random {
+        Random(Some(Arc::new(Mutex::new(rng))))
+    }
+
+    /// Returns a uniformly distributed value, as [`rand::random`] does.
+    pub(crate) fn value<T>(&self) -> T
+    where
+        StandardUniform: Distribution<T>,
+    {
+        StandardUniform.sample(&mut &*self)
+    }
+}
+
+impl RngCore for &Random {
+    fn next_u32(&mut self) -> u32 {
+        self.next_u64() as u32
+    }
+
+    fn next_u64(&mut self) -> u64 {
+        self.0.as_ref().map_or_else(rand::random, |seeded| seeded.lock().next_u64())
+    }
+
+    fn fill_bytes(&mut self, bytes: &mut [u8]) {
+        impls::fill_bytes_via_next(self, bytes);
+    }
+}
