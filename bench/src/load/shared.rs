@@ -10,7 +10,7 @@ use atoll_client::{
     Client, ConsistencyLevel, GetReply, NodeId, Options, QuorumRequest, RequestError, WriteReply,
 };
 use atoll_ring::Quorum;
-use atoll_workload::record::HistoryWriter;
+use atoll_workload::record::{self, History as _, HistoryWriter};
 use bytes::Bytes;
 use rand::{Rng as _, RngCore as _, rngs::SmallRng};
 use tokio::time::Instant;
@@ -196,7 +196,7 @@ impl LoadState {
             (_, None) => StrongOperation::Put(StrongPrecondition::Always),
             (_, Some(revision)) => StrongOperation::Put(StrongPrecondition::Revision(revision)),
         };
-        writer.begin_strong(session, &key, operation)
+        writer.begin_strong(session, &[(&key, operation)], false, 0)[0]
     }
 
     /// Records the response to a get, if a history is recorded.
@@ -209,7 +209,7 @@ impl LoadState {
             revision: revision(&reply.receipt).unwrap_or_default(),
             value: reply.values.first().map(|value| ValueCodec::decode(&value.bytes).cast_signed()),
         };
-        writer.end_strong(op, &response.as_ref().map(found).map_err(Clone::clone));
+        writer.end_strong(op, response.as_ref().map_or_else(record::strong_failure, found));
     }
 
     /// Records the response to a put, if a history is recorded.
@@ -223,7 +223,7 @@ impl LoadState {
             let before = commit.previous_revision.expect("a write has a previous revision");
             StrongResult::Done { revision: commit.revision, before, sum: None }
         };
-        writer.end_strong(op, &response.as_ref().map(done).map_err(Clone::clone));
+        writer.end_strong(op, response.as_ref().map_or_else(record::strong_failure, done));
     }
 }
 

@@ -30,10 +30,10 @@
 //! ```
 //!
 //! [`history`] defines the format and `file` reads and writes it. `written` encodes register
-//! values, [`convert`] converts the values of other kinds, and [`generator`] generates operations
-//! on them. `history_index` and `kinds` index the events, and `provenance` tracks which writes had
-//! observed which values. `checks` has one module per property, `verdict` holds the results, and
-//! `window` extracts the operations around a violation.
+//! values, and [`convert`] converts the values of other kinds. `history_index` and `kinds` index
+//! the events, and `provenance` tracks which writes had observed which values. `checks` has one
+//! module per property, `verdict` holds the results, and `window` extracts the operations around a
+//! violation.
 //!
 //! **Checking takes linear time** in the size of the history, apart from logarithmic lookups: each
 //! check examines every returned value a bounded number of times (see `checks::reads`).
@@ -45,7 +45,6 @@ mod checker;
 mod checks;
 pub mod convert;
 mod file;
-pub mod generator;
 pub mod history;
 mod history_index;
 mod kinds;

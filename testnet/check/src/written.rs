@@ -1,4 +1,4 @@
-//! Embeds the writer's operation ID in a value, for histories recorded from real processes.
+//! Embeds the writer's operation ID in a value.
 //!
 //! The first 8 bytes are the ID in little-endian order, and the rest is filler. This identifies
 //! values in responses and on disk.

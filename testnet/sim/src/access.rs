@@ -10,25 +10,24 @@ use std::{cell::RefCell, convert::Infallible, time::Duration};
 
 use atoll_antientropy::Operation;
 use atoll_node::{DiskHistory, HintLimits, storage::memory::MemoryStore};
-use atoll_ring::{Epoch, NodeId, QuorumRequest};
+use atoll_ring::{NodeId, QuorumRequest};
 use atoll_transport::{CertificateHolder, rng::SeededRng};
 use atoll_wire::{
-    AccessChange, AccessControl, BucketChange, BucketPattern, CertificateSelector, Channel,
-    Envelope, ExplainRequest, GetRequest, Grant, Principal, Privilege, ReadRepairMode,
-    RegistryChange, Reply, Request, Revocation, RevocationId, Right, Role, Roles, WriteRequest,
-    bucket::Registry,
+    AccessChange, AccessControl, BucketChange, BucketPattern, CertificateSelector, ExplainRequest,
+    GetRequest, Grant, Principal, Privilege, ReadRepairMode, RegistryChange, Reply, Request,
+    Revocation, RevocationId, Right, Role, Roles, WriteRequest, bucket::Registry,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::{
     buckets,
+    clients::{FIRST_CLIENT_ID, send_raw},
     cluster::{REPLICATION_FACTOR, SimCluster},
     nemesis::Nemesis,
     recorder::Recorder,
     run::SimResult,
-    session::FIRST_CLIENT_ID,
     world::{SimWorld, boot},
 };
 
@@ -45,9 +44,9 @@ pub async fn run_scenario(seed: u64, verbose: bool) -> SimResult {
     let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xacce).next_u64());
     let cluster = SimCluster::new(rng.choose(&[3, 4, 5]), HintLimits::default(), &mut rng);
     let recorder = Recorder::new(cluster.network.clone(), verbose);
-    let world = RefCell::new(SimWorld::new(cluster, recorder, Vec::new()));
+    let world = RefCell::new(SimWorld::new(cluster, recorder));
     Nemesis::new(rng.split(), Vec::new(), 1000, 1 + ROUNDS).begin(&world).await;
-    buckets::create_strong(&world, OPERATOR).await;
+    buckets::create(&world, OPERATOR, &["strong/"]).await;
     check_suspension(&world).await;
     let everything = Privilege::Right(Right::Write, BucketPattern::all());
     let open = Grant { grantee: Principal::all_users(), privilege: everything };
@@ -242,20 +241,5 @@ async fn call(
     name: &str,
     request: impl FnOnce(Bytes) -> Request,
 ) -> Option<Reply> {
-    let call = {
-        let world = &mut world.borrow_mut();
-        let (bucket, key) = world.cluster.locate(name);
-        let envelope = Envelope {
-            epoch: Epoch(0),
-            remaining_ms: TIMEOUT.as_millis() as u32,
-            operation: world.next_op().into(),
-            bucket,
-            trace: false,
-            role: Role::Client,
-            may_release: false,
-        };
-        let request = request(key);
-        world.cluster.network.port(from).call(via, Channel::Request, envelope, request)
-    };
-    Some(timeout(TIMEOUT, call).await.ok()?.ok()?.1)
+    send_raw(world, (from, via), name, TIMEOUT, request).await
 }

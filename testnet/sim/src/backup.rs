@@ -9,7 +9,6 @@ use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_check::{
     HistoryEvent, Op,
-    generator::strong::decode_number,
     history::strong::{StrongInvocation, StrongOperation, StrongResult},
 };
 use atoll_node::{
@@ -26,14 +25,15 @@ use atoll_paxos::{RegisterRecord, Stamp, TransactionStatus};
 use atoll_ring::{Epoch, NodeId, View};
 use atoll_transport::rng::SeededRng;
 use atoll_wire::{BackupPage, BackupRequest, BackupStep, Channel, Envelope, Reply, Request, Role};
+use atoll_workload::decode_number;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use crate::{
+    clients::client_address,
     faults::SimFaultKind,
     mutations::{SearchScope, search_scope},
     run::SimSettings,
-    session::FIRST_CLIENT_ID,
     world::SimWorld,
 };
 
@@ -71,7 +71,7 @@ impl BackupClient {
             Some(mutation) => search_scope(mutation) == SearchScope::Backup,
             None => settings.kinds.len() < SimFaultKind::ALL.len() || rng.happens(350),
         };
-        let address = NodeId(FIRST_CLIENT_ID + number);
+        let address = client_address(number);
         let client = BackupClient { address, rng: rng.into(), pieces: RefCell::default() };
         (is_drawn && settings.kinds.contains(&SimFaultKind::Backup)).then_some(client)
     }
@@ -244,7 +244,7 @@ fn resolve(
     let resolve_key = |key: &String| {
         let mut record = newest(key);
         if let Some(intent) = record.intent() {
-            let anchor = newest(&format!("strong/{}", crate::cluster::key_text(&intent.anchor)));
+            let anchor = newest(&format!("strong/{}", crate::buckets::key_text(&intent.anchor)));
             if anchor.transaction_status(intent.id, intent.since) == TransactionStatus::Committed {
                 record = record.with_intent_applied();
             }

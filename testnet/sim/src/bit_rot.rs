@@ -21,16 +21,17 @@ use atoll_wire::{
     Channel, Envelope, GetRequest, ListRequest, ReadRepairMode, ReadResponse, Reply, Request, Role,
     WriteRequest,
 };
+use atoll_workload::padding_text;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     buckets,
+    clients::FIRST_CLIENT_ID,
     cluster::{SimCluster, is_repairing},
     recorder::Recorder,
     run::CONVERGENCE_TIMEOUT,
-    session::FIRST_CLIENT_ID,
-    world::{SimWorld, boot, padding_text},
+    world::{SimWorld, boot},
 };
 
 /// The number of bits that one seed flips.
@@ -121,7 +122,7 @@ impl BitRotScenario {
         let recorder = Recorder::new(cluster.network.clone(), false);
         let names = |(prefix, count)| (0..count).map(move |number| format!("{prefix}k{number}"));
         BitRotScenario {
-            world: RefCell::new(SimWorld::new(cluster, recorder, Vec::new())),
+            world: RefCell::new(SimWorld::new(cluster, recorder)),
             rng,
             expected: KEYS.into_iter().flat_map(names).map(|key| (key, Vec::new())).collect(),
             last_faults: Vec::new(),
@@ -133,8 +134,7 @@ impl BitRotScenario {
         for node in NODES {
             boot(&self.world, node).await;
         }
-        buckets::create_typed(&self.world, CLIENT).await;
-        buckets::create_strong(&self.world, CLIENT).await;
+        buckets::create(&self.world, CLIENT, &KEYS.map(|(prefix, _)| prefix)).await;
         self.wait_for_repair().await?;
         let keys: Vec<String> = self.expected.keys().cloned().collect();
         for key in &keys {

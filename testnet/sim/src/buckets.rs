@@ -1,111 +1,192 @@
-//! Creates the buckets of a run. Clients create them before any fault is injected.
+//! The buckets of a run, and the mapping of key names to them.
+//!
+//! A key has its ID in the workload ([`atoll_workload::keys`]) as its name. A prefix before a slash
+//! names its bucket. In a sorted bucket, all names are rows of one key.
 
 use std::{cell::RefCell, time::Duration};
 
-use atoll_check::HistoryEvent;
-use atoll_ring::{Epoch, NodeId};
+use atoll_antientropy::Kind;
+use atoll_node::storage::rows;
+use atoll_ring::{DatacenterId, NodeId, Replication};
 use atoll_wire::{
-    BucketChange, BucketId, Channel, Envelope, RegistryChange, Reply, Request, Role,
-    bucket::{BucketSpec, Kind, Properties},
+    BucketChange, BucketId, RESERVED_KEY_PREFIX, RegistryChange, Reply, Request,
+    bucket::{BucketSpec, DEFAULT_BUCKET, Definition, Layout, PinnedDatacenters, Properties},
+    row_key,
 };
+use atoll_workload::keys::{Key, NARROW_KEYS, OPERATION_SHARD, WIDE_KEYS, operation_shard};
 use bytes::Bytes;
 
 use crate::{
-    cluster::{
-        KINDS, NARROW_BUCKET, NARROW_KEYS, NARROW_REPLICAS, REGISTER_BUCKET, REPLICATION_FACTOR,
-        SimCluster, WIDE_BUCKET, WIDE_KEYS, WIDE_REPLICAS,
-    },
+    clients::send_raw,
+    cluster::{REPLICATION_FACTOR, SimCluster},
+    profile,
     world::SimWorld,
 };
 
-/// Time to wait for a node before trying the next one.
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The replication factor of [`WIDE_KEYS`]. It equals the initial number of owners per partition,
+/// which may later be lowered and raised again.
+pub const WIDE_REPLICAS: u8 = REPLICATION_FACTOR + 2;
 
-/// Creates the register bucket with a lower replication factor.
-pub async fn create_narrow(world: &RefCell<SimWorld>, client_id: NodeId) {
-    let created = create(world, client_id, NARROW_BUCKET, Kind::Register, NARROW_REPLICAS).await;
-    assert_eq!(created, world.borrow().cluster.bucket(NARROW_KEYS[0]));
+/// The buckets of [`NARROW_KEYS`] and of [`WIDE_KEYS`].
+const NARROW_BUCKET: &str = "second";
+const WIDE_BUCKET: &str = "third";
+
+/// The bucket that replaces the default one in a run with rows, feeds or TTLs.
+const REGISTER_BUCKET: &str = "followed";
+
+/// The strong buckets that the lock and the log have to themselves.
+const LOCK_BUCKET: &str = "locks";
+const LOG_BUCKET: &str = "logs";
+
+/// The key whose rows a sorted bucket holds.
+const SORTED_KEY: &str = "k\0";
+
+/// The options that the buckets of a run share.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct BucketOptions {
+    /// True if most registers, the flags and the strong keys are rows.
+    pub has_rows: bool,
+    /// The retention of the change feeds, if there are any.
+    pub feed_retention_ms: Option<u64>,
+    /// The TTL, if there is one.
+    pub ttl_ms: Option<u64>,
 }
 
-/// Creates the register bucket with a higher replication factor.
-pub async fn create_wide(world: &RefCell<SimWorld>, client_id: NodeId) {
-    let created = create(world, client_id, WIDE_BUCKET, Kind::Register, WIDE_REPLICAS).await;
-    assert_eq!(created, world.borrow().cluster.bucket(WIDE_KEYS[0]));
-}
-
-/// Creates one bucket for each of [`KINDS`], named after the kind.
-pub async fn create_typed(world: &RefCell<SimWorld>, client_id: NodeId) {
-    for kind in KINDS {
-        let created = create(world, client_id, kind.as_str(), kind, REPLICATION_FACTOR).await;
-        assert_eq!(
-            created,
-            world.borrow().cluster.bucket(&format!("{kind}/")),
-            "bucket ID for kind {kind}"
-        );
-    }
-    world.borrow_mut().recorder.event(HistoryEvent::Format(atoll_check::history::FORMAT));
-}
-
-/// Creates the register bucket that replaces the default one in a run with rows, feeds or TTLs.
-pub async fn create_registers(world: &RefCell<SimWorld>, client_id: NodeId) {
-    create(world, client_id, REGISTER_BUCKET, Kind::Register, REPLICATION_FACTOR).await;
-}
-
-/// Creates the strong bucket.
-pub async fn create_strong(world: &RefCell<SimWorld>, client_id: NodeId) {
-    let kind = Kind::Strong;
-    let created = create(world, client_id, kind.as_str(), kind, REPLICATION_FACTOR).await;
-    assert_eq!(created, world.borrow().cluster.bucket(&format!("{kind}/")));
-    world.borrow_mut().recorder.event(HistoryEvent::Format(atoll_check::history::FORMAT));
-}
-
-/// Creates a bucket, trying the nodes in turn until one succeeds.
-async fn create(
-    world: &RefCell<SimWorld>,
-    client_id: NodeId,
-    name: &str,
-    kind: Kind,
-    n: u8,
-) -> BucketId {
-    let SimCluster { feed_retention_ms, ttl_ms, .. } = world.borrow().cluster;
-    let properties = Properties { feed_retention_ms, ttl_ms, ..Properties::default() };
-    let pinned = world.borrow().cluster.narrow_bucket().datacenters.0.into_iter();
-    let datacenters = pinned.filter(|_| name == NARROW_BUCKET).map(|(_, name)| name).collect();
-    let change = RegistryChange::Create(BucketSpec {
-        name: name.into(),
-        kind,
-        n: Some(n),
-        datacenters,
-        layout: world.borrow().cluster.bucket_layout(name),
-        properties,
-    });
-    let request =
-        Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() });
-    let nodes = world.borrow().cluster.nodes();
-    for via in nodes.into_iter().cycle() {
-        let call = {
-            let world = &mut world.borrow_mut();
-            let envelope = Envelope {
-                epoch: Epoch(0),
-                remaining_ms: 1000,
-                operation: world.next_op().into(),
-                bucket: BucketId([0; 16]),
-                trace: false,
-                role: Role::Client,
-                may_release: false,
+impl BucketOptions {
+    /// Returns every bucket that a run may use, starting with that of most registers.
+    pub(crate) fn buckets(self, cluster: &profile::Layout) -> Vec<(BucketId, Definition)> {
+        let BucketOptions { has_rows, feed_retention_ms, ttl_ms } = self;
+        let first = if self == BucketOptions::default() { DEFAULT_BUCKET } else { REGISTER_BUCKET };
+        let registers = [first, NARROW_BUCKET, WIDE_BUCKET].map(|name| (name, Kind::Register));
+        let others = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Register);
+        let others = others.map(|kind| (kind.as_str(), kind));
+        let define = |(name, kind): (&str, Kind)| {
+            let is_indexed = has_rows && name == REGISTER_BUCKET;
+            let is_pinned = name == NARROW_BUCKET && cluster.pins_narrow_bucket;
+            let pinned = is_pinned.then_some((DatacenterId(0), cluster.nodes[0]));
+            let definition = Definition {
+                name: name.to_owned().try_into().expect("a valid name"),
+                kind,
+                n: match name {
+                    NARROW_BUCKET => 2,
+                    WIDE_BUCKET => WIDE_REPLICAS,
+                    _ => REPLICATION_FACTOR,
+                },
+                datacenters: PinnedDatacenters(pinned.into_iter().collect()),
+                generation: 0,
+                layout: Layout {
+                    sorted: is_indexed
+                        || name == LOG_BUCKET
+                        || (has_rows && matches!(name, "strong" | "flag")),
+                    index: is_indexed.then(|| Layout::WHOLE_VALUE.into()),
+                    feed: feed_retention_ms.is_some(),
+                },
+                properties: Properties { feed_retention_ms, ttl_ms, ..Properties::default() },
             };
-            let port = world.cluster.network.port(client_id);
-            port.call(via, Channel::Control, envelope, request.clone())
+            (definition.id(), definition)
         };
-        if let Ok(Ok((_, Reply::BucketChanged(created)))) =
-            tokio::time::timeout(REQUEST_TIMEOUT, call).await
-        {
-            let recorder = &mut world.borrow_mut().recorder;
-            recorder
-                .log(format_args!("created bucket {name}, known to {:?}", created.acknowledged));
-            return created.bucket;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await; // the node is not serving yet
+        let recipes = [LOCK_BUCKET, LOG_BUCKET].map(|name| (name, Kind::Strong));
+        registers.into_iter().chain(others).chain(recipes).map(define).collect()
     }
-    unreachable!("a cluster has at least one node")
+}
+
+impl SimCluster {
+    fn find_bucket(&self, key: &str) -> &(BucketId, Definition) {
+        let name = match key.split_once('/') {
+            Some((bucket, _)) => bucket,
+            None if NARROW_KEYS.contains(&key) => NARROW_BUCKET,
+            None if WIDE_KEYS.contains(&key) => WIDE_BUCKET,
+            None => return &self.buckets[0],
+        };
+        let found = self.buckets.iter().find(|(_, bucket)| bucket.name.as_str() == name);
+        found.expect("a bucket of this run")
+    }
+
+    /// Returns the bucket of a key.
+    pub fn bucket(&self, key: &str) -> BucketId {
+        self.find_bucket(key).0
+    }
+
+    /// Returns the definition of a key's bucket.
+    pub fn definition(&self, key: &str) -> &Definition {
+        &self.find_bucket(key).1
+    }
+
+    /// Returns which owners of its partition store a key.
+    pub fn replication(&self, key: &str) -> Replication {
+        self.definition(key).replication()
+    }
+
+    /// Returns the bucket and the record key of a name.
+    pub fn locate(&self, name: &str) -> (BucketId, Bytes) {
+        let (bucket, key) = (self.bucket(name), without_bucket(name).as_bytes());
+        match name {
+            OPERATION_SHARD => (bucket, operation_shard()),
+            _ if bucket.is_sorted() => (bucket, row_key::encode(SORTED_KEY.as_bytes(), key)),
+            _ => (bucket, Bytes::copy_from_slice(key)),
+        }
+    }
+
+    /// Describes a key to the workload.
+    pub fn workload_key(&self, name: &str) -> Key {
+        let (bucket, key) = (self.definition(name), without_bucket(name));
+        Key::new(name, name, bucket, if bucket.layout.sorted { SORTED_KEY } else { key }, key)
+    }
+
+    /// Returns the name of the key of a data row.
+    pub fn key_name(&self, data_row: &Bytes) -> String {
+        let (id, key) = rows::bucket_and_key(data_row).expect("a data row");
+        match self.buckets.iter().find(|(other, _)| *other == id) {
+            _ if key.starts_with(RESERVED_KEY_PREFIX) => OPERATION_SHARD.into(),
+            Some((_, bucket)) if bucket.kind != Kind::Register => {
+                format!("{}/{}", bucket.name.as_str(), key_text(&key))
+            }
+            _ => key_text(&key),
+        }
+    }
+}
+
+fn without_bucket(name: &str) -> &str {
+    name.split_once('/').map_or(name, |(_, key)| key)
+}
+
+/// Returns a plain key, or the sort key of a row, as text.
+pub fn key_text(key: &Bytes) -> String {
+    let sort_key = row_key::decode(key).map(|(_, sort_key)| sort_key);
+    String::from_utf8_lossy(sort_key.as_ref().unwrap_or(key)).into_owned()
+}
+
+/// Returns false for the keys in which the client library stores its locks, logs and operation IDs.
+/// The workload checks those through the library, and the history does not contain them.
+pub fn is_recorded(key: &str) -> bool {
+    key != OPERATION_SHARD && !matches!(key.split_once('/'), Some((LOCK_BUCKET | LOG_BUCKET, _)))
+}
+
+/// Creates the buckets of these keys, trying the nodes in turn until one is serving.
+pub async fn create<K: AsRef<str>>(world: &RefCell<SimWorld>, from: NodeId, keys: &[K]) {
+    let mut created = vec![BucketId::default_bucket(REPLICATION_FACTOR)];
+    let mut nodes = world.borrow().cluster.nodes().into_iter().cycle();
+    for key in keys.iter().map(K::as_ref) {
+        let (id, bucket) = world.borrow().cluster.find_bucket(key).clone();
+        let change = RegistryChange::Create(BucketSpec {
+            name: bucket.name.as_str().into(),
+            kind: bucket.kind,
+            n: Some(bucket.n),
+            datacenters: bucket.datacenters.names(),
+            layout: bucket.layout,
+            properties: bucket.properties,
+        });
+        let change = BucketChange { change, requested_ms: 0, registry: Bytes::new() };
+        while !created.contains(&id) {
+            let (via, limit) = (nodes.next().expect("a node"), Duration::from_secs(1));
+            let request = |_| Request::BucketChange(change.clone());
+            match send_raw(world, (from, via), "", limit, request).await {
+                Some(Reply::BucketChanged(reply)) => {
+                    assert_eq!(reply.bucket, id, "the ID of the bucket of {key}");
+                    created.push(id);
+                }
+                _ => tokio::time::sleep(Duration::from_millis(100)).await,
+            }
+        }
+    }
 }

@@ -10,7 +10,7 @@
 
 use std::{cell::RefCell, collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_antientropy::{CausalContext, ClusterSecret, ContextToken, CrdtState, Kind};
+use atoll_antientropy::{ClusterSecret, CrdtState};
 use atoll_node::{
     DiskHistory, HintLimits, Node, NodeParts, SCRUB_PERIOD, SimulatedClock, UnverifiedStart,
     membership::seeded::SeededLog,
@@ -36,11 +36,16 @@ use atoll_transport::{
 };
 use atoll_wire::{
     BucketId, Envelope, NodeStatus, RepairRun, Reply, Request, Role, Roles, StatusQuery,
+    bucket::Definition,
 };
 use bytes::Bytes;
 use tokio::{sync::Notify, task::JoinHandle};
 
-use crate::{engine_disk::EngineDisk, profile::Layout};
+use crate::{
+    buckets::{BucketOptions, WIDE_REPLICAS},
+    engine_disk::EngineDisk,
+    profile::Layout,
+};
 
 mod datacenters;
 
@@ -52,10 +57,6 @@ pub const SYNC_LATENCY: Duration = Duration::from_millis(2);
 
 /// The number of partitions: the minimum allowed, so that keys share partitions.
 const PARTITIONS: u32 = 64;
-
-/// The kinds, other than registers, for which a run creates a bucket.
-pub const KINDS: [Kind; 6] =
-    [Kind::Counter, Kind::Set, Kind::Flag, Kind::Max, Kind::Lww, Kind::Map];
 
 /// The secret that all nodes use to authenticate context tokens.
 const SECRET: ClusterSecret = ClusterSecret([3; 32]);
@@ -82,18 +83,9 @@ pub struct SimCluster {
     /// The keys that clients use. Listed here because a garbage-collected key has no row on any
     /// disk.
     pub keys: Vec<String>,
-    /// The bucket of each kind, whether or not it exists yet. IDs are derived from the definition.
-    buckets: Vec<(Kind, BucketId)>,
-    /// The bucket of most registers.
-    pub register_bucket: BucketId,
-    /// True if the run has the bucket [`WIDE_BUCKET`].
-    pub is_wide: bool,
-    /// True if most registers and all strong keys are rows; see [`crate::rows`].
-    pub has_rows: bool,
-    /// The retention of all buckets, if they have change feeds.
-    pub feed_retention_ms: Option<u64>,
-    /// The TTL of every bucket that the clients create, if they have one.
-    pub ttl_ms: Option<u64>,
+    /// The buckets, whether or not they exist yet.
+    pub(crate) buckets: Vec<(BucketId, Definition)>,
+    bucket_options: BucketOptions,
     /// Notified when a node starts serving.
     pub node_ready: Arc<Notify>,
     machines: BTreeMap<NodeId, SimMachine>,
@@ -171,25 +163,21 @@ impl SimCluster {
             rng: SeededRng::from_seed(seed ^ 0x57a7),
             log: SeededLog::new(view, rng.next_u64()),
             engine_seeds: None,
+            buckets: BucketOptions::default().buckets(&layout),
             layout,
             created_at: tokio::time::Instant::now(),
             hint_limits,
             gc_period: None,
             unverified_start: UnverifiedStart::Serve,
             keys: Vec::new(),
-            buckets: Kind::ALL.into_iter().map(|kind| (kind, bucket_for_kind(kind))).collect(),
-            register_bucket: BucketId::default_bucket(REPLICATION_FACTOR),
-            is_wide: false,
-            has_rows: false,
-            feed_retention_ms: None,
-            ttl_ms: None,
+            bucket_options: BucketOptions::default(),
             node_ready: Arc::new(Notify::new()),
             machines: (1..=nodes).map(machine).collect(),
         }
     }
 
     /// Raises the number of owners per partition above the default replication factor, so that
-    /// clients can create [`WIDE_BUCKET`]. Must be called before any node starts.
+    /// clients can create a wider bucket. Must be called before any node starts.
     pub fn widen(&mut self, rng: &mut SeededRng) {
         let change = TopologyChange::Replicas { replicas: WIDE_REPLICAS.into() };
         let plan = RebalancePlan::new(&self.head(), &change).expect("enough nodes for the owners");
@@ -207,27 +195,11 @@ impl SimCluster {
         let initial_view = Arc::new(view.clone());
         self.machines.values_mut().for_each(|machine| machine.initial_view = initial_view.clone());
         self.log = SeededLog::new(view, rng.next_u64());
-        self.is_wide = true;
     }
 
-    /// Selects the layout of the buckets, and replaces the default bucket by [`REGISTER_BUCKET`].
-    /// Must be called before any bucket is created.
-    pub fn use_layout(&mut self, has_rows: bool, feed_retention_ms: Option<u64>) {
-        (self.has_rows, self.feed_retention_ms) = (has_rows, feed_retention_ms);
-        self.register_bucket = self.bucket_id(REGISTER_BUCKET, Kind::Register, REPLICATION_FACTOR);
-        let id = |kind: Kind| (kind, self.bucket_id(kind.as_str(), kind, REPLICATION_FACTOR));
-        self.buckets = Kind::ALL.into_iter().map(id).collect();
-    }
-
-    /// Returns the layout with which the clients create a bucket.
-    pub fn bucket_layout(&self, name: &str) -> atoll_wire::bucket::Layout {
-        let mut layout = if self.has_rows { crate::rows::layout(name) } else { Default::default() };
-        layout.feed = self.feed_retention_ms.is_some();
-        layout
-    }
-
-    fn bucket_id(&self, name: &str, kind: Kind, replicas: u8) -> BucketId {
-        BucketId::new(name, kind.as_str(), replicas, 0).with_layout(&self.bucket_layout(name))
+    /// Selects the options of the buckets. Must be called before any bucket is created.
+    pub fn use_bucket_options(&mut self, options: BucketOptions) {
+        (self.bucket_options, self.buckets) = (options, options.buckets(&self.layout));
     }
 
     /// Makes all nodes use the real storage engine. Must be called before the first start.
@@ -274,7 +246,7 @@ impl SimCluster {
 
     /// Returns true if the run relies on the clocks of a majority, for change feeds or expiry.
     pub fn needs_correct_clocks(&self) -> bool {
-        self.feed_retention_ms.is_some() || self.ttl_ms.is_some()
+        self.bucket_options.feed_retention_ms.is_some() || self.bucket_options.ttl_ms.is_some()
     }
 
     /// Returns the reading of a correct wall clock.
@@ -517,68 +489,6 @@ impl SimCluster {
         }
     }
 
-    /// Maps a key name to its bucket and key. A prefix before a slash names the kind of the bucket.
-    /// A few names belong to [`NARROW_BUCKET`] and [`WIDE_BUCKET`], and all others to the default
-    /// bucket.
-    pub fn locate(&self, name: &str) -> (BucketId, Bytes) {
-        match self.split_name(name) {
-            (bucket, sort_key) if bucket.is_sorted() => (bucket, crate::rows::record_key(sort_key)),
-            (bucket, key) => (bucket, Bytes::copy_from_slice(key.as_bytes())),
-        }
-    }
-
-    fn split_name<'a>(&self, name: &'a str) -> (BucketId, &'a str) {
-        let Some((kind_name, key)) = name.split_once('/') else {
-            let bucket = match name {
-                _ if NARROW_KEYS.contains(&name) => self.narrow_bucket().id(),
-                _ if WIDE_KEYS.contains(&name) => {
-                    self.bucket_id(WIDE_BUCKET, Kind::Register, WIDE_REPLICAS)
-                }
-                _ => self.register_bucket,
-            };
-            return (bucket, name);
-        };
-        let mut buckets = self.buckets.iter();
-        let entry =
-            buckets.find(|(kind, _)| kind.as_str() == kind_name).expect("a bucket of this run");
-        (entry.1, key)
-    }
-
-    /// Returns the bucket of a key.
-    pub fn bucket(&self, name: &str) -> BucketId {
-        self.split_name(name).0
-    }
-
-    /// Returns the replication factor of a key, assuming partitions have enough owners.
-    pub fn replicas(&self, name: &str) -> u8 {
-        match name {
-            _ if NARROW_KEYS.contains(&name) => NARROW_REPLICAS,
-            _ if WIDE_KEYS.contains(&name) => WIDE_REPLICAS,
-            _ => REPLICATION_FACTOR,
-        }
-    }
-
-    /// Returns the name that clients and histories use for the key of a data row.
-    pub fn key_name(&self, data_row: &Bytes) -> String {
-        let key = row_key(data_row);
-        let bucket = rows::bucket_and_key(data_row).map(|(bucket, _)| bucket);
-        match self.buckets.iter().find(|(_, id)| Some(*id) == bucket) {
-            Some((kind, _)) => format!("{kind}/{key}"),
-            None => key,
-        }
-    }
-
-    /// Decodes a context token. Returns `None` for an empty token.
-    pub fn decode_context(&self, name: &str, token: &Bytes) -> Option<CausalContext> {
-        if token.is_empty() {
-            return None;
-        }
-        let (bucket, key) = self.locate(name);
-        let token = ContextToken::from(token.clone());
-        let cluster = self.head().cluster().0;
-        Some(token.open(&SECRET, &cluster, &bucket.0, &key).expect("valid context token"))
-    }
-
     /// Returns the owners of a key, including future owners while its partition is moving.
     pub fn owners(&self, key: &str) -> Vec<NodeId> {
         self.head().owners(self.partition(key)).of(self.replication(key)).all()
@@ -600,34 +510,6 @@ impl SimCluster {
         let (bucket, key) = self.locate(key);
         rows::data(partitions().for_token(token), bucket, &key)
     }
-}
-
-/// A bucket created at the start of a run. It has two replicas, so the third owner of a partition
-/// stores none of its keys.
-pub const NARROW_BUCKET: &str = "second";
-
-/// The replication factor of [`NARROW_BUCKET`].
-pub const NARROW_REPLICAS: u8 = 2;
-
-/// The keys in [`NARROW_BUCKET`].
-pub const NARROW_KEYS: [&str; 3] = ["p", "q", "r"];
-
-/// A bucket created in some runs. Its replication factor equals the initial number of owners per
-/// partition, which may later be lowered and raised again.
-pub const WIDE_BUCKET: &str = "third";
-
-/// The replication factor of [`WIDE_BUCKET`].
-pub const WIDE_REPLICAS: u8 = REPLICATION_FACTOR + 2;
-
-/// The keys in [`WIDE_BUCKET`].
-pub const WIDE_KEYS: [&str; 3] = ["s", "t", "u"];
-
-/// The bucket of most registers in a run with rows or change feeds.
-pub const REGISTER_BUCKET: &str = "followed";
-
-/// Returns the ID of the bucket named after `kind`.
-fn bucket_for_kind(kind: Kind) -> BucketId {
-    BucketId::new(kind.as_str(), kind.as_str(), REPLICATION_FACTOR, 0)
 }
 
 fn partitions() -> Partitions {
@@ -770,16 +652,4 @@ pub fn decode_row(space: Keyspace, row: &Bytes, value: &Bytes) -> (Bytes, RowCon
     };
     let content = StoredRecord::decode(row, value).map(|record| RowContent::State(record.state));
     (data_row, content.unwrap_or(RowContent::Damaged))
-}
-
-/// Returns the key of a data row as text.
-pub fn row_key(data_row: &Bytes) -> String {
-    let key = rows::bucket_and_key(data_row).map(|(_, key)| key).unwrap_or_default();
-    key_text(&key)
-}
-
-/// Returns a plain key, or the sort key of a row, as text.
-pub fn key_text(key: &Bytes) -> String {
-    let sort_key = atoll_wire::row_key::decode(key).map(|(_, sort_key)| sort_key);
-    String::from_utf8_lossy(sort_key.as_ref().unwrap_or(key)).into_owned()
 }

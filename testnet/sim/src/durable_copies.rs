@@ -15,10 +15,7 @@ use atoll_ring::{NodeId, PartitionOwners};
 use atoll_wire::Shard;
 use bytes::Bytes;
 
-use crate::{
-    cluster::{RowContent, SimCluster, decode_row},
-    kinds,
-};
+use crate::cluster::{RowContent, SimCluster, decode_row};
 
 /// The join of all durable copies, by data row.
 pub struct DurableState(BTreeMap<Bytes, WatermarkedState>);
@@ -68,7 +65,7 @@ pub fn synced_watermark(cluster: &SimCluster, store: &MemoryStore, key: &str) ->
     let row = rows::watermark(Shard::new(
         cluster.partition(key),
         cluster.replication(key),
-        kinds::key_kind(key),
+        cluster.definition(key).kind,
     ));
     let applies = store.synced_row(Keyspace::Quarantine, &cluster.row(key)).is_none();
     let sealed = store.synced_row(Keyspace::Meta, &row).filter(|_| applies);
@@ -96,9 +93,10 @@ fn synced_replica(
         .map(|value| decode_row(Keyspace::Data, row, &value).1)
     {
         Some(RowContent::State(state)) => Some(WatermarkedState { state, watermark }),
-        None if !watermark.is_none() => {
-            Some(WatermarkedState { state: CrdtState::unknown(kinds::key_kind(&key)), watermark })
-        }
+        None if !watermark.is_none() => Some(WatermarkedState {
+            state: CrdtState::unknown(cluster.definition(&key).kind),
+            watermark,
+        }),
         Some(RowContent::Damaged) | None => None,
     }
 }

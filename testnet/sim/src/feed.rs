@@ -19,25 +19,21 @@ use std::{
 
 use atoll_antientropy::{Dot, Kind, ReadValue, Sibling};
 use atoll_check::{
-    HistoryEvent, Levels, Op, RegisterOperation, RegisterReply, convert,
+    HistoryEvent, Levels, Op, RegisterOperation, RegisterReply, ValueCodec, convert,
     history::strong::{StrongOperation, StrongResult},
 };
+use atoll_client::{ChangesPage, Client, ErrorCode, Filter, Follower, Options, RequestError};
 use atoll_node::storage::{Keyspace, Store as _};
-use atoll_ring::{Epoch, NodeId};
 use atoll_transport::rng::SeededRng;
-use atoll_wire::{
-    BucketId, Channel, Envelope, ErrorCode, Reply, Request, Role,
-    feed::{FeedRequest, FeedRow},
-};
+use atoll_wire::bucket::Definition;
+use atoll_workload::{keys::QUEUE_KEYS, record::History as _};
 use bytes::Bytes;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::{
+    clients::{self, SimEnvironment},
     cluster::{RowContent, decode_row},
-    kinds::key_kind,
-    run::QUEUE_KEYS,
-    session::FIRST_CLIENT_ID,
-    world::{SimWorld, decode_value},
+    world::SimWorld,
 };
 
 /// The number of consumers.
@@ -50,29 +46,22 @@ pub const RETENTIONS_MS: [u64; 3] = [2000, 8000, 600_000];
 const FINAL_PAGES_MAX: usize = 200;
 
 /// Creates the consumers with these client numbers. All keys must have been registered.
-pub fn consumers(world: &SimWorld, seed: u64, numbers: Range<u32>) -> Vec<FeedConsumer> {
-    let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xfeed).next_u64());
-    let all: Vec<String> = world.all_keys().cloned().collect();
+pub fn consumers(world: &SimWorld, mut rng: SeededRng, numbers: Range<u32>) -> Vec<FeedConsumer> {
     let create = |(index, number)| {
         let key = match (index, world.strong_keys.first()) {
             (0..=2, _) => rng.choose(&QUEUE_KEYS).to_owned(),
             (3, Some(strong)) => strong.clone(),
-            _ => rng.choose(&all),
+            _ => rng.choose(&world.keys),
         };
-        let (bucket, only) =
-            (world.cluster.bucket(&key), (index == 0 && !world.cluster.has_rows).then_some(key));
-        let mut keys = all.clone();
-        keys.retain(|key| world.cluster.bucket(key) == bucket);
-        keys.retain(|key| only.as_ref().is_none_or(|only| only == key));
-        FeedConsumer {
-            number,
-            bucket,
-            keys,
-            request: FeedRequest { key: only.map(Bytes::from), ..FeedRequest::default() },
-            copy: FeedCopy::default(),
-            strong: StrongHistory::default(),
-            rng: rng.split(),
-        }
+        let bucket = world.cluster.definition(&key).clone();
+        let mut keys = world.keys.clone();
+        keys.retain(|key| *world.cluster.definition(key) == bucket);
+        let (filter, keys) = match index == 0 && !bucket.layout.sorted {
+            true => (Filter::key(&key), vec![key]),
+            false => (Filter::all(), keys),
+        };
+        let (cursor, copy, strong) = Default::default();
+        FeedConsumer { number, bucket, keys, filter, cursor, copy, strong, rng: rng.split() }
     };
     numbers.enumerate().map(create).collect()
 }
@@ -80,23 +69,26 @@ pub fn consumers(world: &SimWorld, seed: u64, numbers: Range<u32>) -> Vec<FeedCo
 /// A client that follows a feed.
 pub struct FeedConsumer {
     number: u32,
-    bucket: BucketId,
+    bucket: Definition,
     /// The names of the keys that it follows, as in the history.
     keys: Vec<String>,
-    request: FeedRequest,
+    filter: Filter,
+    cursor: Option<Bytes>,
     copy: FeedCopy,
     strong: StrongHistory,
     rng: SeededRng,
 }
 
 impl FeedConsumer {
-    /// Reads pages until the faults end.
-    pub async fn run(&mut self, world: &RefCell<SimWorld>) {
+    /// Reads pages until the faults end. After an error, and at random, it resumes from its cursor
+    /// with other options.
+    pub async fn run(&mut self, world: &RefCell<SimWorld>, client: &Client) {
         let longest_ms = self.rng.choose(&[300, 300, 8000, 40_000]);
+        let mut follower = self.follow(world, client, &[1, 3, 100, 100]);
         while !world.borrow().is_finished {
-            self.request.limit = self.rng.choose(&[1, 3, 100, 100]);
-            self.request.wait_ms = self.rng.choose(&[0, 0, 1000]);
-            self.page(world).await;
+            if self.page(world, &mut follower).await.is_none() || self.rng.happens(300) {
+                follower = self.follow(world, client, &[1, 3, 100, 100]);
+            }
             let pause_ms =
                 if self.rng.happens(50) { longest_ms } else { self.rng.choose(&[5, 300]) };
             let until = Instant::now() + Duration::from_millis(self.rng.between(1, pause_ms));
@@ -106,16 +98,37 @@ impl FeedConsumer {
         }
     }
 
-    /// Catches up with the converged cluster, and compares the copy with its records.
+    /// Catches up with the converged cluster, and compares the copy with its records. It connects
+    /// again, because all nodes that it knew may have been replaced during a pause.
     pub async fn finish(&mut self, world: &RefCell<SimWorld>) {
-        (self.request.limit, self.request.wait_ms) = (3, 0);
+        let client = clients::connect(world, self.number, self.rng.split()).await;
         for _ in 0..FINAL_PAGES_MAX {
-            if self.page(world).await {
+            let mut follower = self.follow(world, &client, &[3]);
+            if self.page(world, &mut follower).await == Some(true) {
                 return self.compare_with_records(&mut world.borrow_mut());
             }
             sleep(Duration::from_millis(20)).await;
         }
         self.report(&mut world.borrow_mut(), "never caught up");
+    }
+
+    /// Creates a follower with random options, and one of `limits` as the size of its pages.
+    fn follow<'a>(
+        &mut self,
+        world: &RefCell<SimWorld>,
+        client: &'a Client,
+        limits: &[usize],
+    ) -> Follower<'a> {
+        let rng = &mut self.rng;
+        let wait = Duration::from_millis(rng.choose(&[1, 1000]));
+        let options = Options {
+            bucket: Some(self.bucket.name.as_str().into()),
+            timeout: Some(Duration::from_millis(rng.choose(&[400, 2000]))),
+            via: rng.happens(750).then(|| rng.choose(&world.borrow().cluster.nodes())),
+            ..Options::default()
+        };
+        let filter = self.filter.clone().limit(rng.choose(limits)).wait(wait);
+        client.follow(&filter, self.cursor.clone(), &options)
     }
 
     fn compare_with_records(&self, world: &mut SimWorld) {
@@ -147,36 +160,20 @@ impl FeedConsumer {
         world.report_violation(format!("feed consumer {} {text}", self.number));
     }
 
-    /// Requests and applies one page. Returns true if it has caught up.
-    async fn page(&mut self, world: &RefCell<SimWorld>) -> bool {
-        let timeout_ms = self.request.wait_ms + self.rng.choose(&[400, 2000]);
-        let (via, reads, call) = {
+    /// Requests and applies one page. Returns whether it has caught up, or `None` after an error.
+    async fn page(
+        &mut self,
+        world: &RefCell<SimWorld>,
+        follower: &mut Follower<'_>,
+    ) -> Option<bool> {
+        self.strong.update(world.borrow().recorder.events());
+        let (acknowledged, reads) = (self.strong.latest.clone(), self.begin_reads(world));
+        let page = follower.next().await;
+        let caught_up = self.apply(&mut world.borrow_mut(), page);
+        self.end_reads(world, reads, caught_up == Some(true));
+        if caught_up == Some(true) {
             let world = &mut *world.borrow_mut();
-            self.strong.update(world.recorder.events());
-            let envelope = Envelope {
-                epoch: Epoch(0),
-                remaining_ms: timeout_ms,
-                operation: world.next_op().into(),
-                bucket: self.bucket,
-                trace: false,
-                role: Role::Client,
-                may_release: false,
-            };
-            let via = self.rng.choose(&world.cluster.nodes());
-            let port = world.cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));
-            let call = port.call(via, Channel::Bulk, envelope, Request::Feed(self.request.clone()));
-            (via, self.begin_reads(world), call)
-        };
-        let acknowledged = self.strong.latest.clone();
-        let response = timeout(Duration::from_millis(u64::from(timeout_ms) + 500), call).await;
-        let world = &mut *world.borrow_mut();
-        let caught_up = match response {
-            Ok(Ok((_, reply))) => self.apply(world, via, reply),
-            Ok(Err(_)) | Err(_) => false,
-        };
-        self.end_reads(world, reads, caught_up);
-        if caught_up {
-            world.stats.feed_caught_up += 1;
+            world.stats.count("feed pages that caught up");
             self.strong.update(world.recorder.events());
             for (key, revision) in acknowledged.iter().filter(|(key, _)| self.keys.contains(key)) {
                 let may_be_deleted =
@@ -189,72 +186,56 @@ impl FeedConsumer {
         caught_up
     }
 
-    fn apply(&mut self, world: &mut SimWorld, via: NodeId, reply: Reply) -> bool {
-        let subject = format!("feed consumer {} via {via}", self.number);
-        let page = match reply {
-            Reply::Feed(page) => page,
-            Reply::Failed(failure) => {
-                world.recorder.log(format_args!("{subject}: {failure}"));
-                if failure.code == ErrorCode::PositionLost {
-                    world.stats.feed_expired += 1;
-                    (self.request.cursor, self.copy) = Default::default();
-                }
-                return false;
+    fn apply(
+        &mut self,
+        world: &mut SimWorld,
+        page: Result<ChangesPage, RequestError>,
+    ) -> Option<bool> {
+        let subject = format!("feed consumer {}", self.number);
+        let page = page.inspect_err(|error| {
+            world.recorder.log(format_args!("{subject}: {error}"));
+            if error.code() == Some(ErrorCode::PositionLost) {
+                world.stats.count("feed cursors refused");
+                (self.cursor, self.copy) = Default::default();
             }
-            other => panic!("unexpected reply to a feed request: {other:?}"),
-        };
-        for row in FeedRow::decode_all(&page.rows).expect("valid rows") {
-            let is_named = |key: &&String| world.cluster.locate(key).1 == row.key;
+        });
+        let ChangesPage { changes, cursor, caught_up } = page.ok()?;
+        for change in changes {
+            let name = change.sort_key.unwrap_or(change.key);
+            let is_named = |key: &&String| key.rsplit('/').next().is_some_and(|key| name == key);
             let key = self.keys.iter().find(is_named).expect("the consumer follows the key");
-            let value = ReadValue::decode(&row.reading).expect("valid read value");
-            let ids: Vec<_> = siblings(&value).iter().map(|it| decode_value(&it.value)).collect();
-            world.recorder.log(format_args!("{subject}: {key} {ids:?}, deleted: {}", row.deleted));
-            world.stats.feed_changes += 1;
-            if let Err(older) = self.copy.apply(key, value, row.deleted) {
+            let (value, deleted) = (change.value, change.deleted);
+            let ids =
+                Vec::from_iter(siblings(&value).iter().map(|it| ValueCodec::decode(&it.value)));
+            world.recorder.log(format_args!("{subject}: {key} {ids:?}, deleted: {deleted}"));
+            world.stats.count("feed changes");
+            if let Err(older) = self.copy.apply(key, value, deleted) {
                 self.report(world, &format!("went back to {older} of {key}"));
             }
         }
-        self.request.cursor = page.cursor;
-        page.caught_up
+        self.cursor = Some(cursor);
+        Some(caught_up)
     }
 
     /// Records the start of a read of each register, from enough owners to meet every majority.
-    fn begin_reads(&self, world: &mut SimWorld) -> Vec<(Op, String)> {
+    fn begin_reads(&self, world: &RefCell<SimWorld>) -> Vec<Op> {
+        let (n, get) = (self.bucket.n, RegisterOperation::Get);
+        let levels = Levels { n, need: n.div_ceil(2), owners: n.div_ceil(2), ..Levels::NONE };
         let begin = |key: &String| {
-            let (op, n) = (world.next_op(), world.cluster.replicas(key));
-            let (need, owners) = (n.div_ceil(2), n.div_ceil(2));
-            let (named, max_staleness_ms) = (None, None);
-            world.recorder.event(HistoryEvent::Begin {
-                op,
-                at_us: world.recorder.now_us(),
-                session: self.number,
-                key: key.clone(),
-                operation: RegisterOperation::Get,
-                context_from: None,
-                levels: Levels {
-                    n,
-                    need,
-                    owners,
-                    durable: 0,
-                    blocking: false,
-                    named,
-                    max_staleness_ms,
-                },
-            });
-            (op, key.clone())
+            SimEnvironment(world).begin(self.number, key.as_bytes(), get, None, levels)
         };
-        self.keys.iter().filter(|key| key_kind(key) == Kind::Register).map(begin).collect()
+        self.keys.iter().filter(|_| self.bucket.kind == Kind::Register).map(begin).collect()
     }
 
-    fn end_reads(&self, world: &mut SimWorld, reads: Vec<(Op, String)>, caught_up: bool) {
-        for (op, key) in reads {
-            let copied = self.copy.values.get(&key).map(siblings).unwrap_or_default();
-            let values = copied.iter().map(|it| (decode_value(&it.value), convert::dot(&it.dot)));
+    fn end_reads(&self, world: &RefCell<SimWorld>, reads: Vec<Op>, caught_up: bool) {
+        for (op, key) in reads.into_iter().zip(&self.keys) {
+            let copied = self.copy.values.get(key).map(siblings).unwrap_or_default().iter();
+            let values = copied.map(|it| (ValueCodec::decode(&it.value), convert::dot(&it.dot)));
             let reply = match caught_up {
                 true => RegisterReply::Found { values: values.collect(), context: false },
                 false => RegisterReply::NoResponse,
             };
-            world.recorder.event(HistoryEvent::End { op, at_us: world.recorder.now_us(), reply });
+            SimEnvironment(world).end(op, reply);
         }
     }
 }

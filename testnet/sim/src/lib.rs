@@ -4,8 +4,8 @@
 //! Start with [`run`], which executes one seed.
 //! - [`profile`] selects the topology: one datacenter or several, with or without bounded reads.
 //! - [`cluster`] holds the nodes and their machines.
-//! - [`session`] has the register clients and [`kinds`] the clients of other values, in the
-//!   [`buckets`] that they create.
+//! - [`clients`] connects the client library, on which `atoll-workload` uses the [`buckets`].
+//!   [`watch`], [`feed`] and [`backup`] are further clients with their own checks.
 //! - [`faults`] names the fault kinds and [`nemesis`] injects them. [`operator`] changes the ring
 //!   during the run.
 //! - [`durable_copies`] prevents faults that would destroy the last copy of any data, so every loss
@@ -28,24 +28,20 @@ pub mod backup;
 pub mod bit_rot;
 pub mod buckets;
 pub mod checker;
+pub mod clients;
 pub mod cluster;
 pub mod durable_copies;
 pub mod engine_disk;
 pub mod faults;
 pub mod feed;
-pub mod kinds;
 pub mod kv679;
-pub mod locks;
 pub mod many;
 pub mod mutations;
 pub mod nemesis;
 pub mod operator;
 pub mod profile;
 pub mod recorder;
-pub mod rows;
 pub mod run;
-pub mod session;
 pub mod stats;
-pub mod strong;
 pub mod watch;
 pub mod world;

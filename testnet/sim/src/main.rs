@@ -44,7 +44,8 @@ Examples:
   atoll-sim --seeds 1..50 --faults crash,pause,loss
   atoll-sim --from-commit $(git rev-parse HEAD) --count 100
   atoll-sim --seeds 17 --trace 17.trace   write the trace of one run
-  atoll-sim --mutations                    check that injected bugs are detected
+  atoll-sim --mutations                   check that injected bugs are detected
+  atoll-sim --mutations skip-fsync        search for a seed that detects one of them
   atoll-sim --profile feed                consumers of change feeds
   atoll-sim --profile datacenters         several datacenters, cuts between them, their levels
   atoll-sim --profile staleness           about 3,500 reads with a staleness bound per seed
@@ -85,9 +86,11 @@ struct SimArgs {
     #[arg(long, value_name = "FILE")]
     trace: Option<PathBuf>,
 
-    /// Enable each mutation (injected bug) in turn; succeed if the fixed seeds detect all of them
-    #[arg(long, conflicts_with_all = ["seeds", "from_commit", "faults", "mutation", "scenario"])]
-    mutations: bool,
+    /// Search for a seed that detects each of these mutations (injected bugs) [default: all]
+    #[arg(long, value_name = "NAME,...", num_args = 0..=1, value_delimiter = ',')]
+    #[arg(value_parser = mutations::parse_name)]
+    #[arg(conflicts_with_all = ["seeds", "from_commit", "faults", "mutation", "scenario"])]
+    mutations: Option<Vec<Mutation>>,
 
     /// Enable this mutation (injected bug)
     #[arg(long, value_name = "NAME", value_parser = mutations::parse_name)]
@@ -149,8 +152,11 @@ fn main() -> ExitCode {
     let cli = SimArgs::parse();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let jobs = cli.jobs.unwrap_or(cores);
-    if cli.mutations {
-        return run_mutation_tests(jobs);
+    if let Some(selected) = &cli.mutations {
+        return run_mutation_tests(
+            if selected.is_empty() { &Mutation::ALL } else { selected },
+            jobs,
+        );
     }
     let faults = cli.faults.as_ref().map(|FaultSelection(kinds)| kinds.clone());
     let settings = SimSettings {
@@ -358,10 +364,10 @@ fn install_panic_hook(replay: Replay) {
     }));
 }
 
-fn run_mutation_tests(jobs: usize) -> ExitCode {
+fn run_mutation_tests(selected: &[Mutation], jobs: usize) -> ExitCode {
     let mut missed = Vec::new();
     let (scripted, seeded): (Vec<_>, Vec<_>) =
-        Mutation::ALL.into_iter().partition(|mutation| mutations::is_scripted(*mutation));
+        selected.iter().copied().partition(|mutation| mutations::is_scripted(*mutation));
     println!("skipping {} mutations that are covered by `cargo test`", scripted.len());
     for &mutation in &seeded {
         let started_at = Instant::now();

@@ -1,12 +1,13 @@
 //! Mutation testing: enables injected bugs one at a time to verify that the simulator detects them.
 //!
-//! Each bug must be caught by one of the fixed seeds. The search runs in a child process, because a
+//! The search for a bug runs seeds until one catches it. It runs in a child process, because a
 //! bug may trigger an assertion in a node, which terminates the process in a release build; that
 //! also counts as caught. Bugs in topology changes are searched for with only the `ring` fault, and
 //! two of them with the model in [`crate::kv679`].
 
 use std::{
     env, io,
+    ops::RangeInclusive,
     process::{Command, Stdio},
 };
 
@@ -15,16 +16,15 @@ use atoll_node::mutation::Mutation;
 use crate::faults::SimFaultKind;
 
 /// The fixed seeds.
-pub const SEEDS: std::ops::RangeInclusive<u64> = 1..=100;
+pub const SEEDS: RangeInclusive<u64> = 1..=100;
 
-/// Additional fixed seeds, for bugs that need a rare coincidence.
-const MORE_SEEDS: std::ops::RangeInclusive<u64> = 301..=400;
+/// The number of seeds after which the search for a bug gives up.
+const SEARCHED_SEEDS: u64 = 2000;
 
-/// Fixed seeds for the rarest bugs.
-const RAREST_SEEDS: std::ops::RangeInclusive<u64> = 431..=480;
-
-/// Seeds for bugs that only one in several hundred seeds triggers, even with suitable faults.
-const MANY_SEEDS: std::ops::RangeInclusive<u64> = 1..=800;
+/// The seeds at which the searches for the rarer bugs start; all others start at 1. Any change to
+/// the simulation can make such a seed useless. The search then continues with the following seeds,
+/// and the one that it prints should be entered here.
+const FIRST_SEEDS: &[(Mutation, u64)] = &[];
 
 /// Faults that make two proposers of one key each consider the other dead.
 const DUELING_PROPOSER_FAULTS: &str = "delay,pause,flapping,isolated";
@@ -32,166 +32,16 @@ const DUELING_PROPOSER_FAULTS: &str = "delay,pause,flapping,isolated";
 /// Faults that make a recovering owner receive requests while up-to-date owners are unreachable.
 const DATA_LOSS_FAULTS: &str = "wipe,isolated,flapping,loss";
 
-/// Returns the command-line name of a mutation.
-pub fn name(mutation: Mutation) -> &'static str {
-    match mutation {
-        Mutation::FeedConfidenceWindow => "feed-confidence-window",
-        Mutation::FeedHighestDot => "feed-highest-dot",
-        Mutation::FeedOneOwner => "feed-one-owner",
-        Mutation::FeedOnlyCoordinatorLogs => "feed-only-coordinator-logs",
-        Mutation::FeedCopiesNotLogged => "feed-copies-not-logged",
-        Mutation::FeedOwnersState => "feed-owners-state",
-        Mutation::FeedNoBlockingRepair => "feed-no-blocking-repair",
-        Mutation::FeedWithoutReporter => "feed-without-reporter",
-        Mutation::FeedPastIntent => "feed-past-intent",
-        Mutation::FeedSameLogAfterLoss => "feed-same-log-after-loss",
-        Mutation::FeedNoMarkers => "feed-no-markers",
-        Mutation::FeedNoMarkerAfterDamage => "feed-no-marker-after-damage",
-        Mutation::FeedMarkersNotCopied => "feed-markers-not-copied",
-        Mutation::FeedNoHorizon => "feed-no-horizon",
-        Mutation::FeedHorizonNotCopied => "feed-horizon-not-copied",
-        Mutation::FeedAgeByStamp => "feed-age-by-stamp",
-        Mutation::FeedAgeByCatchUp => "feed-age-by-catch-up",
-        Mutation::IgnoreRevocation => "ignore-revocation",
-        Mutation::CheckAccessOnce => "check-access-once",
-        Mutation::SkipAccessBarrier => "skip-access-barrier",
-        Mutation::StrandPinnedBucket => "strand-pinned-bucket",
-        Mutation::TrustLostAccess => "trust-lost-access",
-        Mutation::IgnoreSuspension => "ignore-suspension",
-        Mutation::SkipFsync => "skip-fsync",
-        Mutation::ReuseDot => "reuse-dot",
-        Mutation::DotOutsideCriticalSection => "dot-outside-critical-section",
-        Mutation::ExtendFromRecord => "extend-from-record",
-        Mutation::TrustOldNotes => "trust-old-notes",
-        Mutation::DropHintEarly => "drop-hint-early",
-        Mutation::ReplyWithRecord => "reply-with-record",
-        Mutation::CountUnverified => "count-unverified",
-        Mutation::TrustOtherRole => "trust-other-role",
-        Mutation::BackupWithoutPause => "backup-without-pause",
-        Mutation::BackupIgnoresExpiry => "backup-ignores-expiry",
-        Mutation::BackupIgnoresCoverage => "backup-ignores-coverage",
-        Mutation::DeleteWithoutEvent => "delete-without-event",
-        Mutation::ForgetReservation => "forget-reservation",
-        Mutation::RelayVotesForOthers => "relay-votes-for-others",
-        Mutation::ForeignFallback => "foreign-fallback",
-        Mutation::DropDatacenterHintEarly => "drop-datacenter-hint-early",
-        Mutation::FallbackIsOwner => "fallback-is-owner",
-        Mutation::TrustEmptyReplica => "trust-empty-replica",
-        Mutation::HoldWhileIsolated => "hold-while-isolated",
-        Mutation::ReleaseAsNotApplied => "release-as-not-applied",
-        Mutation::AckEarly => "ack-early",
-        Mutation::NewerClockWins => "newer-clock-wins",
-        Mutation::SkipFence => "skip-fence",
-        Mutation::FenceOthersOnly => "fence-others-only",
-        Mutation::PublishViewEarly => "publish-view-early",
-        Mutation::CountJoining => "count-joining",
-        Mutation::ReadOldOnly => "read-old-only",
-        Mutation::ReadOneDatacenter => "read-one-datacenter",
-        Mutation::SkipBarrier => "skip-barrier",
-        Mutation::DeleteEarly => "delete-early",
-        Mutation::AcceptDeadSession => "accept-dead-session",
-        Mutation::CountBeforeCopy => "count-before-copy",
-        Mutation::ReuseActor => "reuse-actor",
-        Mutation::TrustCopy => "trust-copy",
-        Mutation::IgnoreLaterStart => "ignore-later-start",
-        Mutation::TrustView => "trust-view",
-        Mutation::SameCounters => "same-counters",
-        Mutation::TwoProcesses => "two-processes",
-        Mutation::SkipRecovery => "skip-recovery",
-        Mutation::RecoverFromOne => "recover-from-one",
-        Mutation::SkipPromiseTransfer => "skip-promise-transfer",
-        Mutation::SkipRestartFence => "skip-restart-fence",
-        Mutation::CopyIsVote => "copy-is-vote",
-        Mutation::MovedRecordIsVote => "moved-record-is-vote",
-        Mutation::SkipWitnesses => "skip-witnesses",
-        Mutation::AnchorAtDamagedKey => "anchor-at-damaged-key",
-        Mutation::ForgetSession => "forget-session",
-        Mutation::CountTwice => "count-twice",
-        Mutation::RemoveUnseen => "remove-unseen",
-        Mutation::OwnSetContext => "own-set-context",
-        Mutation::StaleCausalCache => "stale-causal-cache",
-        Mutation::StopReplayAtDamage => "stop-replay-at-damage",
-        Mutation::HideDamagedBlock => "hide-damaged-block",
-        Mutation::NoPrepare => "no-prepare",
-        Mutation::IgnoreOwnPromise => "ignore-own-promise",
-        Mutation::ReadUnfinished => "read-unfinished",
-        Mutation::RepairAgainstPromise => "repair-against-promise",
-        Mutation::VoteAfterDataLoss => "vote-after-data-loss",
-        Mutation::VoteAfterOne => "vote-after-one",
-        Mutation::RefusedIsNotApplied => "refused-is-not-applied",
-        Mutation::RaiseSince => "raise-since",
-        Mutation::OneMajority => "one-majority",
-        Mutation::EarlyNotMet => "early-not-met",
-        Mutation::CopyObeysPromise => "copy-obeys-promise",
-        Mutation::CopyFromOwnDatacenterOnly => "copy-from-own-datacenter-only",
-        Mutation::ShrinkWithoutStrongCopy => "shrink-without-strong-copy",
-        Mutation::StoreOutsidePinnedDatacenters => "store-outside-pinned-datacenters",
-        Mutation::CountLocalRecoveryEverywhere => "count-local-recovery-everywhere",
-        Mutation::CountPartialRecoveryLocally => "count-partial-recovery-locally",
-        Mutation::RecoverFromUnverifiedNeighbor => "recover-from-unverified-neighbor",
-        Mutation::ForgetOutcomeEarly => "forget-outcome-early",
-        Mutation::FinishEarly => "finish-early",
-        Mutation::AbortOneKeyOnly => "abort-one-key-only",
-        Mutation::ReadPastIntent => "read-past-intent",
-        Mutation::CheckWithoutHold => "check-without-hold",
-        Mutation::IgnoreToken => "ignore-token",
-        Mutation::WatchRepeats => "watch-repeats",
-        Mutation::WatchKeepsFirst => "watch-keeps-first",
-        Mutation::ReuseLostRevisions => "reuse-lost-revisions",
-        Mutation::ReuseDroppedRevisions => "reuse-dropped-revisions",
-        Mutation::ForgetHighWater => "forget-high-water",
-        Mutation::ReuseLogOffsets => "reuse-log-offsets",
-        Mutation::WatchLostRevision => "watch-lost-revision",
-        Mutation::GracePeriod => "grace-period",
-        Mutation::CollectPartlyCovered => "collect-partly-covered",
-        Mutation::IgnoreHints => "ignore-hints",
-        Mutation::CoverAbsentDots => "cover-absent-dots",
-        Mutation::TrustAbsentMember => "trust-absent-member",
-        Mutation::CollectStampsWhileAbsent => "collect-stamps-while-absent",
-        Mutation::CollectWithinDatacenter => "collect-within-datacenter",
-        Mutation::IgnorePin => "ignore-pin",
-        Mutation::SkipComparison => "skip-comparison",
-        Mutation::WatermarkForAbsentOnly => "watermark-for-absent-only",
-        Mutation::WatermarkBeforeComparison => "watermark-before-comparison",
-        Mutation::CopyWithoutWatermark => "copy-without-watermark",
-        Mutation::KeepWatermark => "keep-watermark",
-        Mutation::DamagedIsCollected => "damaged-is-collected",
-        Mutation::StampVoteAtReceipt => "stamp-vote-at-receipt",
-        Mutation::LogOwnWritesOnly => "log-own-writes-only",
-        Mutation::IgnorePendingChanges => "ignore-pending-changes",
-        Mutation::RangeIgnoresPendingChanges => "range-ignores-pending-changes",
-        Mutation::PollOnDemandOnly => "poll-on-demand-only",
-        Mutation::RangeIgnoresVoteAge => "range-ignores-vote-age",
-        Mutation::IgnoreLogGap => "ignore-log-gap",
-        Mutation::SkipGapConfirmation => "skip-gap-confirmation",
-        Mutation::CountUnverifiedVote => "count-unverified-vote",
-        Mutation::SkipPollFence => "skip-poll-fence",
-        Mutation::KeepVotesAcrossEpochs => "keep-votes-across-epochs",
-        Mutation::IgnoreClockDrift => "ignore-clock-drift",
-        Mutation::DamagedRangeIsAbsent => "damaged-range-is-absent",
-        Mutation::DamagedMetadataIsAbsent => "damaged-metadata-is-absent",
-        Mutation::ListingSkipsDamage => "listing-skips-damage",
-        Mutation::RangeShortPageEnds => "range-short-page-ends",
-        Mutation::RangeCountsFallback => "range-counts-fallback",
-        Mutation::RangeWithoutFrontier => "range-without-frontier",
-        Mutation::ScanPoolsOwnerSets => "scan-pools-owner-sets",
-        Mutation::RangeCountsUnverified => "range-counts-unverified",
-        Mutation::RangeWatermarkReadLater => "range-watermark-read-later",
-        Mutation::RangeWithoutWatermarks => "range-without-watermarks",
-        Mutation::RangeSkipsDamage => "range-skips-damage",
-        Mutation::RangeTrustsIndex => "range-trusts-index",
-        Mutation::RangeWithoutWriteBack => "range-without-write-back",
-        Mutation::RangeSkipsDeletedRows => "range-skips-deleted-rows",
-        Mutation::SnapshotIgnoresDeleted => "snapshot-ignores-deleted",
-        Mutation::ExpireAll => "expire-all",
-        Mutation::ExpireLocally => "expire-locally",
-        Mutation::TrustOwnClock => "trust-own-clock",
-        Mutation::CollectWithoutFence => "collect-without-fence",
-        Mutation::CollectWithoutPromise => "collect-without-promise",
-        Mutation::IgnoreStrongHorizon => "ignore-strong-horizon",
-        Mutation::WatermarkAgainstOwners => "watermark-against-owners",
-        Mutation::ForgetWatermark => "forget-watermark",
+/// Returns the command-line name of a mutation, e.g. `skip-fsync`.
+pub fn name(mutation: Mutation) -> String {
+    let mut name = String::new();
+    for letter in format!("{mutation:?}").chars() {
+        if letter.is_ascii_uppercase() && !name.is_empty() {
+            name.push('-');
+        }
+        name.push(letter.to_ascii_lowercase());
     }
+    name
 }
 
 /// Parses the name of a mutation.
@@ -201,7 +51,7 @@ pub fn name(mutation: Mutation) -> &'static str {
 pub fn parse_name(text: &str) -> Result<Mutation, String> {
     let found = Mutation::ALL.into_iter().find(|mutation| name(*mutation) == text);
     found.ok_or_else(|| {
-        let names: Vec<&str> = Mutation::ALL.into_iter().map(name).collect();
+        let names: Vec<String> = Mutation::ALL.into_iter().map(name).collect();
         format!("unknown mutation {text:?}; expected one of: {}", names.join(", "))
     })
 }
@@ -209,27 +59,27 @@ pub fn parse_name(text: &str) -> Result<Mutation, String> {
 /// The configuration used to search for a mutation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SearchScope {
-    /// The fixed seeds with all faults and only registers.
+    /// Seeds with all faults and only registers.
     Registers,
-    /// The fixed seeds with all faults, all kinds of values, and sessions.
+    /// Seeds with all faults, all kinds of values, and sessions.
     AllKinds,
     /// Like `AllKinds`, with strong keys as well.
     Strong,
-    /// The fixed seeds with topology changes and no other faults.
+    /// Seeds with topology changes and no other faults.
     Ring,
-    /// The fixed seeds with only this fault.
+    /// Seeds with only this fault.
     SingleFault(SimFaultKind),
-    /// The fixed seeds with all faults and tombstone GC.
+    /// Seeds with all faults and tombstone GC.
     Gc,
-    /// The fixed seeds with strong keys and backups, and no other faults.
+    /// Seeds with strong keys and backups, and no other faults.
     Backup,
     /// The scenario in [`crate::access`].
     Access,
-    /// The fixed seeds of the profile `feed`, with only registers.
+    /// Seeds of the profile `feed`, with only registers.
     Feed,
-    /// The fixed seeds of the profile `expiry`, with only registers.
+    /// Seeds of the profile `expiry`, with only registers.
     Expiry,
-    /// The fixed seeds of the profile `staleness`, with only registers.
+    /// Seeds of the profile `staleness`, with only registers.
     Staleness,
     /// The single-key model.
     Model,
@@ -292,6 +142,7 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::BackupIgnoresExpiry
         | Mutation::BackupIgnoresCoverage => SearchScope::Backup,
         Mutation::FenceOthersOnly
+        | Mutation::CountJoining
         | Mutation::VoteAfterOne
         | Mutation::SkipRecovery
         | Mutation::RecoverFromOne
@@ -330,7 +181,6 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         Mutation::ForgetReservation
         | Mutation::SkipFence
         | Mutation::PublishViewEarly
-        | Mutation::CountJoining
         | Mutation::ReadOldOnly
         | Mutation::SkipBarrier
         | Mutation::DeleteEarly
@@ -429,17 +279,10 @@ pub fn is_scripted(mutation: Mutation) -> bool {
 /// Fails if the process cannot be started or exits unexpectedly.
 pub fn search(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
     let mut command = Command::new(env::current_exe()?);
-    command.args(["--mutation", name(mutation), "--jobs", &jobs.to_string(), "--fail-fast"]);
-    let seeds = match mutation {
-        Mutation::StaleCausalCache | Mutation::TrustEmptyReplica => MORE_SEEDS,
-        Mutation::IgnoreOwnPromise
-        | Mutation::VoteAfterDataLoss
-        | Mutation::ReadUnfinished
-        | Mutation::CountJoining => MANY_SEEDS,
-        Mutation::CountBeforeCopy => RAREST_SEEDS,
-        _ => SEEDS,
-    };
-    let seeds = format!("{}..{}", seeds.start(), seeds.end());
+    command.args(["--mutation", &name(mutation), "--jobs", &jobs.to_string(), "--fail-fast"]);
+    let known = FIRST_SEEDS.iter().find(|(other, _)| *other == mutation);
+    let first = known.map_or(1, |(_, seed)| *seed);
+    let seeds = format!("{first}..{}", first + SEARCHED_SEEDS - 1);
     match search_scope(mutation) {
         SearchScope::ScenarioTest => return Ok(None),
         SearchScope::Feed => {

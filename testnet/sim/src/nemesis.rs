@@ -16,10 +16,10 @@ use atoll_transport::{memory::LinkConditions, rng::SeededRng};
 use tokio::time::Instant;
 
 use crate::{
+    clients::client_address,
     cluster::SYNC_LATENCY,
     durable_copies,
     faults::SimFaultKind,
-    session::FIRST_CLIENT_ID,
     world::{SimWorld, boot},
 };
 
@@ -513,7 +513,7 @@ impl Nemesis {
 
     fn all_links(&self, world: &SimWorld) -> Vec<DirectedLink> {
         let nodes = world.cluster.nodes();
-        let clients = (0..self.clients).map(|number| NodeId(FIRST_CLIENT_ID + number));
+        let clients = (0..self.clients).map(client_address);
         let all: Vec<NodeId> = nodes.iter().copied().chain(clients).collect();
         let is_node = |id: NodeId| nodes.contains(&id);
         let links_from =

@@ -1,11 +1,11 @@
-//! The profiles of the main scenario: the topology of the cluster and the levels that clients use.
+//! The profiles of the main scenario, and the topologies of their clusters.
 
 use std::time::Duration;
 
-use atoll_ring::{ConsistencyLevel, Datacenter, NodeId, QuorumRequest, Replicas};
+use atoll_ring::{Datacenter, Replicas};
 use atoll_transport::rng::SeededRng;
 
-use crate::cluster::{REPLICATION_FACTOR, SimCluster};
+use crate::cluster::REPLICATION_FACTOR;
 
 /// The variant of the main scenario that a run uses. All variants inject the same faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -104,48 +104,5 @@ impl Layout {
     /// Returns true if the cluster has more than one datacenter.
     pub fn has_datacenters(&self) -> bool {
         self.replicas.0.len() > 1
-    }
-}
-
-/// Returns the datacenter of a client.
-pub fn client_datacenter(cluster: &SimCluster, client: u32) -> Datacenter {
-    let head = cluster.head();
-    head.datacenters()[client as usize % head.datacenters().len()].name
-}
-
-/// Selects a coordinator: usually a node in the request's datacenter, otherwise any node.
-pub fn draw_coordinator(
-    rng: &mut SeededRng,
-    cluster: &SimCluster,
-    quorum: &QuorumRequest,
-) -> NodeId {
-    let local = quorum.datacenter.map(|datacenter| cluster.nodes_in(datacenter));
-    match local.filter(|nodes| !nodes.is_empty() && rng.happens(800)) {
-        Some(local) => rng.choose(&local),
-        None => rng.choose(&cluster.nodes()),
-    }
-}
-
-/// Selects the levels of a request in a cluster with several datacenters. It sets both r and w.
-pub fn draw_datacenter_quorum(
-    rng: &mut SeededRng,
-    cluster: &SimCluster,
-    client: u32,
-    key: &str,
-) -> QuorumRequest {
-    use ConsistencyLevel::{All, Count, EachQuorum, LocalOne, LocalQuorum, Quorum};
-    let levels = [LocalQuorum, EachQuorum, Quorum, LocalOne, Count(1), All];
-    let level = levels[rng.choose(&[0, 0, 0, 0, 0, 1, 1, 1, 2, 2, 3, 4, 5])];
-    let sloppy = rng.happens(300);
-    let request = |level| QuorumRequest {
-        r: Some(level),
-        w: Some(level),
-        sloppy: Some(sloppy),
-        datacenter: Some(client_datacenter(cluster, client)),
-        ..QuorumRequest::default()
-    };
-    match cluster.resolve(&request(level), key) {
-        Some(_) => request(level),
-        None => request(EachQuorum), // The client's datacenter has no replicas of the key.
     }
 }

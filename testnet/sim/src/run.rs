@@ -16,6 +16,8 @@ use std::{
 };
 
 use atoll_antientropy::{GcWatermark, Lifetime};
+use atoll_check::HistoryEvent;
+use atoll_client::lock_queue_key;
 use atoll_node::{
     Clock as _, HintLimits, UnverifiedStart,
     mutation::Mutation,
@@ -23,16 +25,23 @@ use atoll_node::{
 };
 use atoll_ring::{MemberState, MembershipCommand, NodeId, PartitionOwners, View};
 use atoll_transport::rng::SeededRng;
+use atoll_workload::{RegisterHabits, Role, Worker, Workload, keys};
 use bytes::Bytes;
-use futures_util::future::{join, join_all, join5};
+use futures_util::{
+    StreamExt as _,
+    future::{join, join_all, join5},
+    stream::FuturesUnordered,
+};
 use tokio::time::Instant;
 
 use crate::{
-    access, backup, buckets,
-    cluster::{NARROW_KEYS, RowContent, SimCluster, WIDE_KEYS, WIDE_REPLICAS, decode_row, row_key},
+    access, backup,
+    buckets::{self, BucketOptions, WIDE_REPLICAS},
+    clients::{self, SimEnvironment, client_address},
+    cluster::{RowContent, SimCluster, decode_row},
     durable_copies,
     faults::SimFaultKind,
-    feed, kinds, locks,
+    feed,
     mutations::{
         SearchScope, affects_recovery, affects_strong_keys, affects_watches, search_scope,
     },
@@ -40,9 +49,8 @@ use crate::{
     operator::Operator,
     profile::{Layout, SimProfile},
     recorder::{Recorder, RunRecord},
-    session::{FIRST_CLIENT_ID, RegisterClient},
     stats::SimStats,
-    strong, watch,
+    watch,
     world::SimWorld,
 };
 
@@ -54,17 +62,11 @@ pub const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(145);
 /// The time allowed for topology changes to finish after faults end, before convergence is checked.
 pub const REBALANCE_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Keys that are rarely written, so that a lost write is not soon masked by a new one.
-pub const COLD_KEYS: [&str; 3] = ["x", "y", "z"];
-
-/// Keys that are written, read and deleted in turn, so that they often have no value.
-pub const QUEUE_KEYS: [&str; 6] = ["q1", "q2", "q3", "q4", "q5", "q6"];
-
 /// Intervals between tombstone GC rounds. Short ones let a round fit between two faults and
 /// overtake delayed messages.
 const GC_PERIODS_MS: [u64; 4] = [400, 1000, 2000, 8000];
 
-/// The ID of the client that performs the final reads of non-register keys.
+/// The ID of the client that performs the final reads.
 const FINAL_READER: u32 = 900;
 
 /// The interval between convergence checks.
@@ -155,9 +157,56 @@ async fn run_scenarios(seed: u64, settings: &SimSettings) -> SimResult {
     result
 }
 
-async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
+/// Returns a random number stream of a seed. Each part of a run has its own, so that a change to
+/// one part leaves the others as they are.
+fn stream(seed: u64, part: u64) -> SeededRng {
     // Mix the seed so that consecutive seeds are uncorrelated.
-    let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xa701).next_u64());
+    SeededRng::from_seed(SeededRng::from_seed(seed ^ part).next_u64())
+}
+
+/// The workers of a run and their keys.
+#[derive(Default)]
+struct WorkloadPlan {
+    keys: Vec<String>,
+    /// The role of each worker, and its longest pause in milliseconds.
+    workers: Vec<(Role, u64)>,
+}
+
+impl WorkloadPlan {
+    fn add(&mut self, keys: &[&str], roles: impl IntoIterator<Item = Role>, pause_ms: u64) {
+        self.keys.extend(keys.iter().map(|key| (*key).to_owned()));
+        self.workers.extend(roles.into_iter().map(|role| (role, pause_ms)));
+    }
+
+    /// Adds the workers for strong keys. `recipe` selects one further use of such keys: 0 a lock, 1
+    /// a log, and 2 operation IDs. Each is too costly to be part of every run.
+    fn add_strong(
+        &mut self,
+        rng: &mut SeededRng,
+        has_gc: bool,
+        recipe: Option<u64>,
+        has_correct_time: bool,
+    ) {
+        let roles = [has_gc, false, false].map(|cycles_key| Role::Strong { cycles_key });
+        self.add(&keys::STRONG_KEYS, roles, rng.choose(&[60, 300, 1200]));
+        self.add(&[keys::COLLECTED_KEY], [], 0);
+        match recipe {
+            None => {}
+            Some(1) => {
+                let role = Role::Log { uses_operation_ids: has_correct_time };
+                self.add(&[keys::LOG_KEY], [role; 3], rng.choose(&[600, 2000]));
+            }
+            Some(2) if has_correct_time => self.add(&[keys::OPERATION_SHARD], [], 0),
+            Some(_) => {
+                let queue = format!("locks/{}", lock_queue_key(b"lock"));
+                self.add(&[keys::LOCK_KEY, &queue, keys::GUARDED_KEY], [Role::Lock; 3], 1);
+            }
+        }
+    }
+}
+
+async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
+    let (mut rng, mutation) = (stream(seed, 0xa701), settings.mutation);
     let nodes = rng.choose(&[5, 5, 5, 4, 6, 3]);
     let layout = Layout::draw(settings.profile, seed, nodes);
     let nodes = u32::try_from(layout.nodes.len()).expect("a small cluster");
@@ -168,11 +217,9 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         downtime_max: Duration::from_secs(rng.choose(&[100_000, 100_000, 6])),
     };
     let mut cluster = SimCluster::with_layout(layout, limits, &mut rng);
-    let keys = ["a", "b", "c", "d"][..rng.between(2, 4) as usize].iter();
-    let mut keys: Vec<String> =
-        keys.chain(&COLD_KEYS).chain(&NARROW_KEYS).map(|key| (*key).to_owned()).collect();
+    let hot_keys = &keys::HOT_KEYS[..rng.between(2, 4) as usize];
     let readers = if settings.profile == SimProfile::Staleness { BOUNDED_READERS } else { 0 };
-    let sessions = rng.between(3, 6) as u32 + readers;
+    let writers = rng.between(3, 6) as u32;
     let mut fault_kinds = draw_fault_kinds(&mut rng, &settings.kinds);
     draw_disk_copy_faults(seed, &settings.kinds, &mut fault_kinds);
     if has_datacenters {
@@ -187,12 +234,13 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     let has_rows = settings.profile == SimProfile::Rows
         || ((has_feeds || has_ttl || readers > 0) && seed.is_multiple_of(3));
     if has_ttl {
-        cluster.ttl_ms = Some(TTL_MS);
         cluster.machine(NodeId(1)).clock.jump(rng.choose(&[-2, 2]) * TTL_MS.cast_signed());
     }
-    if has_rows || has_feeds || has_ttl {
-        cluster.use_layout(has_rows, has_feeds.then(|| rng.choose(&feed::RETENTIONS_MS)));
-    }
+    cluster.use_bucket_options(BucketOptions {
+        has_rows,
+        feed_retention_ms: has_feeds.then(|| rng.choose(&feed::RETENTIONS_MS)),
+        ttl_ms: has_ttl.then_some(TTL_MS),
+    });
     if cluster.needs_correct_clocks() {
         // No node can detect this fault, so none can tell a consumer that its copy is too new. It
         // also requires that no clock has been wrong.
@@ -201,138 +249,109 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     draw_engine(seed, settings, &mut cluster, &mut fault_kinds);
     // The guarantees of counters and sessions do not survive a rollback of the entire cluster.
     let all_kinds = settings.all_kinds && !fault_kinds.contains(&SimFaultKind::Rollback);
-    // Searches for other bugs use no strong keys, so that the seeds that catch rare bugs still do.
-    let has_strong =
-        // The in-memory log supports only one process per node.
-        all_kinds && (has_feeds || settings.mutation.is_none_or(affects_strong_keys)) && !fault_kinds.contains(&SimFaultKind::Twin);
-    // For the same reason, searches for other strong-key bugs use no locks or watchers.
-    let has_locks =
-        has_strong && settings.mutation.is_none_or(|mutation| mutation == Mutation::IgnoreToken);
-    let has_watchers = has_strong && settings.mutation.is_none_or(affects_watches);
+    // The search for a bug runs only the clients that can detect it. The in-memory log supports
+    // only one process per node.
+    let has_strong = all_kinds
+        && (has_feeds || mutation.is_none_or(affects_strong_keys))
+        && !fault_kinds.contains(&SimFaultKind::Twin);
+    let has_watchers = has_strong && mutation.is_none_or(affects_watches);
+    let has_gc = has_feeds || mutation.is_none_or(|it| search_scope(it) == SearchScope::Gc);
     let fault_pause_ms = rng.choose(&[800, 2500, 6000]);
-    let session_pause_ms = rng.choose(&[100, 400, 1200]);
+    let register_pause_ms = rng.choose(&[100, 400, 1200]);
     let phase = Duration::from_secs(rng.choose(&[20, 30, 40, 90]));
 
     let has_ring_faults = fault_kinds.contains(&SimFaultKind::Ring);
-    {
-        // A separate random number stream leaves other runs unchanged, so the seeds that catch rare
-        // bugs still do.
-        let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0x71de).next_u64());
-        let may_be_wide = !has_datacenters
-            && !cluster.needs_correct_clocks()
-            && settings.mutation.is_none_or(|mutation| mutation == Mutation::CountBeforeCopy);
-        if may_be_wide && has_ring_faults && nodes >= u32::from(WIDE_REPLICAS) && rng.happens(400) {
-            cluster.widen(&mut rng);
-            keys.extend(WIDE_KEYS.map(str::to_owned));
-        }
+    let mut wide_rng = stream(seed, 0x71de);
+    let is_wide = !has_datacenters
+        && !cluster.needs_correct_clocks()
+        && mutation.is_none_or(|mutation| mutation == Mutation::CountBeforeCopy)
+        && has_ring_faults
+        && nodes >= u32::from(WIDE_REPLICAS)
+        && wide_rng.happens(400);
+    let mut plan = WorkloadPlan::default();
+    let register_role = |number: u32| {
+        let timeout_ms = 2 * u64::from(cluster.layout.wan_delay.subsec_millis()) + 50;
+        Role::Registers(RegisterHabits {
+            in_session: all_kinds && number % 2 == 1,
+            uses_queue: has_gc && number < 2,
+            prefers_majorities: readers > 0,
+            bounded_timeout_ms: (number >= writers).then_some(timeout_ms),
+        })
+    };
+    let registers = [hot_keys, &keys::COLD_KEYS, &keys::NARROW_KEYS].concat();
+    plan.add(&registers, (0..writers).map(register_role), register_pause_ms);
+    plan.add(&[], (writers..writers + readers).map(register_role), 30);
+    if is_wide {
+        cluster.widen(&mut wide_rng);
+        plan.add(&keys::WIDE_KEYS, [], 0);
     }
-    // GC also has a separate stream, and is disabled in searches for other bugs.
-    let mut gc_rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xf100).next_u64());
-    let has_gc = has_feeds
-        || settings.mutation.is_none_or(|mutation| search_scope(mutation) == SearchScope::Gc);
     if has_gc {
-        cluster.gc_period = Some(Duration::from_millis(gc_rng.choose(&GC_PERIODS_MS)));
-        keys.extend(QUEUE_KEYS.map(str::to_owned));
+        let period_ms = stream(seed, 0xf100).choose(&GC_PERIODS_MS);
+        cluster.gc_period = Some(Duration::from_millis(period_ms));
+        plan.add(&keys::QUEUE_KEYS, [], 0);
     }
-    if settings.mutation.map_or(seed % 2 == 1, affects_recovery) {
+    if all_kinds {
+        let roles = [false, true, false, true].map(|in_session| Role::Typed { in_session });
+        plan.add(&keys::TYPED_KEYS, roles, stream(seed, 0x51de).choose(&[150, 500, 1500]));
+        plan.add(has_rows.then_some(keys::SECOND_FLAG).as_slice(), [], 0);
+    }
+    if has_strong {
+        let mut rng = stream(seed, 0x57a0);
+        let recipe = match mutation {
+            // The simulator cannot name the shard of operation IDs in a sorted bucket.
+            None => Some(stream(seed, 0x10c5).below(if has_rows { 2 } else { 3 })),
+            Some(mutation) => (mutation == Mutation::IgnoreToken).then_some(0),
+        };
+        let has_correct_time =
+            cluster.needs_correct_clocks() || !fault_kinds.contains(&SimFaultKind::Clock);
+        plan.add_strong(&mut rng, has_gc, recipe, has_correct_time);
+    }
+    if mutation.map_or(seed % 2 == 1, affects_recovery) {
         cluster.unverified_start = UnverifiedStart::Wait;
+    }
+    for node in cluster.nodes().into_iter().filter(|_| readers > 0) {
+        // The bound tolerates a clock that is 1 % slow.
+        cluster.machine(node).clock.set_uptime_drift(rng.choose(&[-10_000, -10_000, 0, 10_000]));
     }
     let initial_view = cluster.head();
 
     let mut recorder = Recorder::new(cluster.network.clone(), settings.verbose);
     recorder.log(format_args!(
-        "seed {seed}: {nodes} nodes, {sessions} sessions, {} keys, {limits:?}, faults \
-         {fault_kinds:?}, unverified_start = {}",
-        keys.len(),
+        "seed {seed}: {nodes} nodes, {} workers, {} keys, {limits:?}, faults {fault_kinds:?}, \
+         unverified_start = {}",
+        plan.workers.len(),
+        plan.keys.len(),
         cluster.unverified_start
     ));
     if has_datacenters {
         recorder.log(format_args!("{:?}", cluster.layout));
     }
-    let is_wide = cluster.is_wide;
-    let world = RefCell::new(SimWorld::new(cluster, recorder, keys));
-    let clients = sessions + 2 + if all_kinds { kinds::CLIENTS + 1 } else { 0 };
-    let first_strong_client = clients;
-    let first_lock_client = clients + if has_strong { strong::CLIENTS + 1 } else { 0 };
-    let first_watcher = first_lock_client + if has_locks { locks::CLIENTS } else { 0 };
-    let clients = first_watcher + if has_watchers { watch::CLIENTS } else { 0 };
-    let backups = backup::BackupClient::draw(seed, settings, clients).filter(|_| has_strong);
-    let first_consumer = clients + u32::from(backups.is_some());
+    recorder.event(HistoryEvent::Format(atoll_check::history::FORMAT));
+    let world = RefCell::new(SimWorld::new(cluster, recorder));
+    world.borrow_mut().use_keys(&plan.keys);
+    // The clients are numbered in this order: workers, operator, watchers, backups, consumers.
+    let workers = u32::try_from(plan.workers.len()).expect("a few workers");
+    let backup_client = workers + 1 + if has_watchers { watch::CLIENTS } else { 0 };
+    let backups = backup::BackupClient::draw(seed, settings, backup_client).filter(|_| has_strong);
+    let first_consumer = backup_client + u32::from(backups.is_some());
     let all_clients = first_consumer + if has_feeds { feed::CLIENTS } else { 0 };
     let mut nemesis = Nemesis::new(rng.split(), fault_kinds, fault_pause_ms, all_clients);
-    let operator_address = NodeId(FIRST_CLIENT_ID + sessions + 1);
+    let operator_address = client_address(workers);
     let ring_pause_ms = rng.choose(&[300, 1500, 5000]);
     let mut operator = Operator::new(rng.split(), operator_address, ring_pause_ms, nodes, is_wide);
-    let mut register_clients: Vec<RegisterClient> = (0..sessions)
-        .map(|number| RegisterClient::new(number, rng.split(), session_pause_ms))
-        .collect();
-    if readers > 0 {
-        let (writers, readers) = register_clients.split_at_mut((sessions - readers) as usize);
-        writers.iter_mut().for_each(RegisterClient::prefer_majorities);
-        readers.iter_mut().for_each(RegisterClient::read_with_bounds);
-        let cluster = &world.borrow().cluster;
-        for node in cluster.nodes() {
-            // The bound tolerates a clock that is 1 % slow.
-            cluster
-                .machine(node)
-                .clock
-                .set_uptime_drift(rng.choose(&[-10_000, -10_000, 0, 10_000]));
-        }
-    }
-    let final_reader = RegisterClient::new(sessions, rng.split(), 1);
-    let typed_clients = match all_kinds {
-        true => {
-            // A separate random number stream leaves the register workload unchanged.
-            let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0x51de).next_u64());
-            register_clients
-                .iter_mut()
-                .skip(1)
-                .step_by(2)
-                .for_each(|client| client.enable_session(&world));
-            kinds::clients(&mut world.borrow_mut(), &mut rng, sessions + 2)
-        }
-        false => Vec::new(),
-    };
-
-    let strong_clients = match has_strong {
-        true => {
-            let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0x57a0).next_u64());
-            strong::clients(&mut world.borrow_mut(), &mut rng, first_strong_client)
-        }
-        false => Vec::new(),
-    };
-
-    let lock_clients = match has_locks {
-        true => {
-            let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0x10c5).next_u64());
-            locks::clients(&mut world.borrow_mut(), &mut rng, first_lock_client)
-        }
-        false => Vec::new(),
-    };
-
-    if has_gc {
-        register_clients.iter_mut().take(2).for_each(RegisterClient::use_queue);
-        let world = &mut *world.borrow_mut();
-        world.cluster.keys = world.all_keys().cloned().collect();
-    }
 
     nemesis.begin(&world).await;
-    buckets::create_narrow(&world, NodeId(FIRST_CLIENT_ID)).await;
-    if is_wide {
-        buckets::create_wide(&world, NodeId(FIRST_CLIENT_ID)).await;
-    }
-    if all_kinds {
-        buckets::create_typed(&world, NodeId(FIRST_CLIENT_ID + sessions + 2)).await;
-    }
-    if has_strong {
-        buckets::create_strong(&world, NodeId(FIRST_CLIENT_ID + first_strong_client)).await;
-    }
-    if has_rows || has_feeds || has_ttl {
-        buckets::create_registers(&world, NodeId(FIRST_CLIENT_ID)).await;
-    }
-    let mut consumers = feed::consumers(&world.borrow(), seed, first_consumer..all_clients);
-    let until = Instant::now() + phase;
-    let workload = async {
+    buckets::create(&world, operator_address, &plan.keys).await;
+    let scenario = Box::pin(async {
+        let environment = SimEnvironment(&world);
+        let keys = plan.keys.iter().map(|key| world.borrow().cluster.workload_key(key)).collect();
+        let workload = Workload::new(&environment, keys);
+        let numbers = first_consumer..all_clients;
+        let mut consumers = feed::consumers(&world.borrow(), stream(seed, 0xfeed), numbers.clone());
+        let connect = |number| clients::connect(&world, number, rng.split());
+        let clients = join_all((0..workers).chain(numbers).map(connect)).await;
+        let (worker_clients, consumer_clients) = clients.split_at(plan.workers.len());
+        let until = Instant::now() + phase;
         let faults = async {
             nemesis.run(&world, until).await;
             nemesis.end(&world).await;
@@ -343,28 +362,31 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
                 operator.run(&world).await;
             }
         };
-        let register_tasks =
-            join_all(register_clients.into_iter().map(|session| session.run(&world)));
-        let typed_tasks = join_all(typed_clients.into_iter().map(|client| client.run(&world)));
-        let strong_tasks = join_all(strong_clients.into_iter().map(|client| client.run(&world)));
-        let lock_tasks = join_all(lock_clients.into_iter().map(|worker| worker.run(&world)));
-        let strong_tasks = join(strong_tasks, lock_tasks);
-        let typed_tasks =
-            join(typed_tasks, join_all(consumers.iter_mut().map(|consumer| consumer.run(&world))));
+        // Unlike `join_all`, this polls only the clients that were woken.
+        let worker_tasks = FuturesUnordered::new();
+        for ((number, client), (role, pause_ms)) in (0..).zip(worker_clients).zip(&plan.workers) {
+            worker_tasks
+                .push(workload.worker(client, number, rng.split()).run(*role, *pause_ms, None));
+        }
+        let followers = consumers.iter_mut().zip(consumer_clients);
+        let followers =
+            FuturesUnordered::from_iter(followers.map(|(it, client)| it.run(&world, client)));
         let backup_tasks = join_all(backups.iter().map(|client| client.run(&world)));
-        let (_, backups) = join(
-            join5(faults, operator_task, register_tasks, typed_tasks, strong_tasks),
-            backup_tasks,
-        )
-        .await;
+        let (.., backups) =
+            join5(faults, operator_task, worker_tasks.count(), followers.count(), backup_tasks)
+                .await;
         backups.iter().flatten().for_each(|backup| backup.check(&mut world.borrow_mut()));
         if has_ring_faults {
             finish_topology_changes(&world, &mut nemesis, &mut operator).await;
         }
+        let client = clients::connect(&world, FINAL_READER, rng.split()).await;
+        let final_reader = workload.worker(&client, FINAL_READER, rng.split());
         await_convergence(&world, &mut nemesis, final_reader, &mut consumers).await;
-    };
-    let watcher_rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0x3a7c).next_u64());
-    watch::run_during(Box::pin(workload), &world, watcher_rng, first_watcher..clients).await;
+    });
+    match has_watchers {
+        true => watch::run_during(scenario, &world, stream(seed, 0x3a7c), workers + 1).await,
+        false => scenario.await,
+    }
 
     let mut world = world.into_inner();
     world.dump();
@@ -401,7 +423,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
 /// faults, because the membership log is not rolled back. It also excludes clock faults, because
 /// after an undetectable rollback only the clocks keep old and new counters apart.
 fn draw_disk_copy_faults(seed: u64, allowed: &[SimFaultKind], fault_kinds: &mut Vec<SimFaultKind>) {
-    let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xc0b7).next_u64());
+    let mut rng = stream(seed, 0xc0b7);
     let is_allowed = |kind: &SimFaultKind| allowed.contains(kind);
     let only_copy_faults = allowed.iter().all(|kind| SimFaultKind::DISK_COPY_FAULTS.contains(kind));
     let per_mille = if only_copy_faults { 700 } else { 250 };
@@ -426,7 +448,7 @@ fn draw_engine(
     cluster: &mut SimCluster,
     fault_kinds: &mut Vec<SimFaultKind>,
 ) {
-    let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xd15c).next_u64());
+    let mut rng = stream(seed, 0xd15c);
     let is_drawn =
         settings.kinds != SimFaultKind::ALL || (settings.mutation.is_none() && rng.happens(250));
     if is_drawn && settings.kinds.contains(&SimFaultKind::Corruption) {
@@ -445,7 +467,7 @@ fn count_promoted_owners(
     after: &View,
 ) -> u64 {
     let count_for_key = |key: &String| {
-        let (at, copies) = (cluster.partition(key), cluster.replicas(key));
+        let (at, copies) = (cluster.partition(key), cluster.definition(key).n);
         let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) = before.owners(at);
         let replica_set = after.owners(at).first(copies).all();
         let is_new = |(slot, node): &(usize, NodeId)| {
@@ -518,29 +540,19 @@ async fn finish_topology_changes(
 async fn await_convergence(
     world: &RefCell<SimWorld>,
     nemesis: &mut Nemesis,
-    mut final_reader: RegisterClient,
+    mut final_reader: Worker<'_>,
     consumers: &mut [feed::FeedConsumer],
 ) {
     let started_at = Instant::now();
-    let keys = world.borrow().keys.clone();
+    let (keys, strong_keys) = (world.borrow().keys.clone(), world.borrow().strong_keys.clone());
     let mut divergence = Some("not checked yet".to_owned());
     while divergence.is_some() && started_at.elapsed() < CONVERGENCE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         nemesis.tick(world).await;
         let hidden = Nemesis::keys_with_hidden_damage(&world.borrow());
         for key in hidden {
-            if key.starts_with("strong/") {
-                strong::read(world, &key, FINAL_READER).await;
-                continue;
-            }
-            if key.contains('/') {
-                // Vary the coordinator, because other owners may answer from a cached digest.
-                let seed = started_at.elapsed().as_millis() as u64;
-                kinds::read(world, &key, FINAL_READER, seed).await;
-                continue;
-            }
-            // without a read, only a later scrub would detect the corruption
-            final_reader.read_from_all_owners(world, &key).await;
+            // Without a read, only a later scrub would detect the corruption.
+            final_reader.read_from_all_owners(&key).await;
         }
         divergence = find_divergence(&world.borrow());
     }
@@ -553,7 +565,9 @@ async fn await_convergence(
     };
     if divergence.is_none() {
         // Reads resolve abandoned transactions, and the result then has to replicate.
-        strong::read_all(world, FINAL_READER).await;
+        for key in &strong_keys {
+            final_reader.read_from_all_owners(key).await;
+        }
         divergence = settle().await;
     }
     {
@@ -567,15 +581,13 @@ async fn await_convergence(
         world.recorder.log(format_args!("converged after {elapsed_ms} ms"));
     }
     for key in &keys {
-        final_reader.read_from_all_owners(world, key).await;
+        final_reader.read_from_all_owners(key).await;
     }
-    final_reader.check_value_indexes(world).await;
-    kinds::read_all(world, FINAL_READER).await;
-    strong::read_all(world, FINAL_READER).await;
+    final_reader.check_value_indexes().await;
     join_all(consumers.iter_mut().map(|consumer| consumer.finish(world))).await;
     settle().await; // A strong read may run a Paxos round. The checker reports any difference.
     let at_us = world.borrow().recorder.now_us();
-    world.borrow_mut().recorder.event(atoll_check::HistoryEvent::Converged { at_us });
+    world.borrow_mut().recorder.event(HistoryEvent::Converged { at_us });
 }
 
 /// Returns each quarantined key with the node that quarantined it.
@@ -663,7 +675,7 @@ fn find_divergence(world: &SimWorld) -> Option<String> {
             ));
         }
     }
-    for key in world.all_keys() {
+    for key in &world.keys {
         let mut replicas: BTreeMap<NodeId, (Option<Bytes>, GcWatermark)> = BTreeMap::new();
         for owner in cluster.owners(key) {
             let rows = durable_copies::all_rows(&cluster.machine(owner).store, Keyspace::Data);
@@ -719,5 +731,5 @@ fn find_orphan(cluster: &SimCluster, head: &View, node: NodeId) -> Option<String
         let at = rows::partition_of_data(row).expect("a data row contains its partition");
         !head.owners(at).of(cluster.replication(&cluster.key_name(row))).contains(node)
     })?;
-    Some(format!("{node} still stores {} but is not one of its replicas", row_key(row)))
+    Some(format!("{node} still stores {} but is not one of its replicas", cluster.key_name(row)))
 }

@@ -23,52 +23,14 @@ pub struct SimStats {
     pub corrupt_files: BTreeMap<String, u64>,
     /// Faults that were skipped because they would have destroyed the last copy of a write.
     pub skipped_faults: u64,
-    /// Puts and deletes that were acknowledged.
-    pub acknowledged: u64,
-    /// Acknowledged writes that used a fallback.
-    pub by_fallbacks: u64,
-    /// Acknowledged writes coordinated by a node that does not own the key.
-    pub coordinated_by_fallbacks: u64,
-    /// Puts and deletes that returned an error.
-    pub failed: u64,
-    /// Requests that received no response.
-    pub unanswered: u64,
-    /// Successful reads.
-    pub reads: u64,
+    /// Successful calls and other events of the clients, by description.
+    pub events: BTreeMap<&'static str, u64>,
+    /// Failed calls of the clients, by the label of the error.
+    pub errors: BTreeMap<&'static str, u64>,
     /// Successful reads that had to return an earlier write because W + R > N.
     pub quorum_overlap_reads: u64,
-    /// Successful reads with a staleness bound.
-    pub bounded_reads: u64,
-    /// Pages of range reads.
-    pub pages: u64,
-    /// Acknowledged batches of rows.
-    pub batches: u64,
-    /// Bounded reads that one replica answered alone.
-    pub from_one_replica: u64,
     /// Bounded reads that had to return an earlier write.
     pub bounded_overlap_reads: u64,
-    /// Acknowledged writes to kinds other than registers.
-    pub typed_writes: u64,
-    /// Successful reads of kinds other than registers.
-    pub typed_reads: u64,
-    /// Successful writes to strong keys.
-    pub strong_writes: u64,
-    /// Successful reads of strong keys.
-    pub strong_reads: u64,
-    /// Committed transactions.
-    pub transactions: u64,
-    /// Writes rejected because their fencing token was outdated.
-    pub fenced: u64,
-    /// Updates delivered to watchers.
-    pub watched: u64,
-    /// Changes that feeds have delivered.
-    pub feed_changes: u64,
-    /// Pages of feeds that had caught up.
-    pub feed_caught_up: u64,
-    /// Feed cursors that were refused.
-    pub feed_expired: u64,
-    /// Requests whose session guarantees could not be satisfied.
-    pub not_satisfied: u64,
     /// Topology changes made by the operator.
     pub ring_changes: u64,
     /// Topology changes that were rejected.
@@ -77,8 +39,6 @@ pub struct SimStats {
     pub moved: u64,
     /// Tombstones removed by the processes still running at the end.
     pub collected: u64,
-    /// Times that a client found revision 0 in a strong key that it had written.
-    pub strong_collected: u64,
     /// Owners that became replicas of a key without replacing a departing node, because they moved
     /// forward in the preference list or filled a new replica slot. Counted per key.
     pub promoted_owners: u64,
@@ -98,50 +58,32 @@ impl SimStats {
         self.lost += other.lost;
         self.duplicated += other.duplicated;
         self.seconds += other.seconds;
-        for (kind, count) in &other.faults {
-            *self.faults.entry(*kind).or_default() += count;
-        }
-        for (file_type, count) in &other.corrupt_files {
-            *self.corrupt_files.entry(file_type.clone()).or_default() += count;
-        }
+        add_counts(&mut self.faults, &other.faults);
+        add_counts(&mut self.corrupt_files, &other.corrupt_files);
+        add_counts(&mut self.events, &other.events);
+        add_counts(&mut self.errors, &other.errors);
         self.skipped_faults += other.skipped_faults;
-        self.acknowledged += other.acknowledged;
-        self.by_fallbacks += other.by_fallbacks;
-        self.coordinated_by_fallbacks += other.coordinated_by_fallbacks;
-        self.failed += other.failed;
-        self.unanswered += other.unanswered;
-        self.reads += other.reads;
         self.quorum_overlap_reads += other.quorum_overlap_reads;
-        self.bounded_reads += other.bounded_reads;
-        self.pages += other.pages;
-        self.batches += other.batches;
-        self.from_one_replica += other.from_one_replica;
         self.bounded_overlap_reads += other.bounded_overlap_reads;
-        self.typed_writes += other.typed_writes;
-        self.typed_reads += other.typed_reads;
-        self.strong_writes += other.strong_writes;
-        self.strong_reads += other.strong_reads;
-        self.transactions += other.transactions;
-        self.fenced += other.fenced;
-        self.watched += other.watched;
-        self.feed_changes += other.feed_changes;
-        self.feed_caught_up += other.feed_caught_up;
-        self.feed_expired += other.feed_expired;
-        self.not_satisfied += other.not_satisfied;
         self.ring_changes += other.ring_changes;
         self.ring_refused += other.ring_refused;
         self.moved += other.moved;
         self.collected += other.collected;
-        self.strong_collected += other.strong_collected;
         self.promoted_owners += other.promoted_owners;
         self.epochs += other.epochs;
         self.exempt += other.exempt;
         self.convergence_ms_max = self.convergence_ms_max.max(other.convergence_ms_max);
     }
 
-    /// Returns the number of register requests, regardless of outcome.
-    pub fn operations(&self) -> u64 {
-        self.acknowledged + self.failed + self.unanswered + self.reads
+    /// Counts an event of a client.
+    pub fn count(&mut self, event: &'static str) {
+        *self.events.entry(event).or_default() += 1;
+    }
+}
+
+fn add_counts<K: Clone + Ord>(total: &mut BTreeMap<K, u64>, counts: &BTreeMap<K, u64>) {
+    for (key, count) in counts {
+        *total.entry(key.clone()).or_default() += count;
     }
 }
 
@@ -161,50 +103,15 @@ impl fmt::Display for SimStats {
         )?;
         writeln!(f, "    replicas promoted or in a new slot  {}", self.promoted_owners)?;
         writeln!(f, "  tombstones collected  {}", self.collected)?;
-        writeln!(f, "  strong keys collected {}", self.strong_collected)?;
-        writeln!(f, "  operations checked    {}", self.operations())?;
-        writeln!(
-            f,
-            "    writes acknowledged {} ({} used a fallback, {} coordinated by a fallback)",
-            self.acknowledged, self.by_fallbacks, self.coordinated_by_fallbacks
-        )?;
-        writeln!(f, "    writes failed       {}", self.failed)?;
-        writeln!(
-            f,
-            "    reads               {} ({} with W + R > N)",
-            self.reads, self.quorum_overlap_reads
-        )?;
-        if self.bounded_reads > 0 {
-            writeln!(
-                f,
-                "      with a bound      {} ({} from one replica, {} had to return a write)",
-                self.bounded_reads, self.from_one_replica, self.bounded_overlap_reads
-            )?;
+        for (title, counts) in [("clients", &self.events), ("failed calls", &self.errors)] {
+            writeln!(f, "  {title}")?;
+            counts.iter().try_for_each(|(name, count)| writeln!(f, "    {count:>9} {name}"))?;
         }
-        if self.pages > 0 {
-            writeln!(f, "    pages of rows       {}", self.pages)?;
-            writeln!(f, "    batches of rows     {}", self.batches)?;
-        }
-        writeln!(f, "    no response         {}", self.unanswered)?;
-        writeln!(f, "    exempt              {}", self.exempt)?;
         writeln!(
             f,
-            "  other data types      {} writes, {} reads; {} session guarantees not satisfied",
-            self.typed_writes, self.typed_reads, self.not_satisfied
+            "  overlapping reads     {} ({} with a bound); {} writes exempt",
+            self.quorum_overlap_reads, self.bounded_overlap_reads, self.exempt
         )?;
-        writeln!(
-            f,
-            "  strong keys           {} writes, {} reads, {} transactions; {} writes fenced; {} \
-             watch updates",
-            self.strong_writes, self.strong_reads, self.transactions, self.fenced, self.watched
-        )?;
-        if self.feed_changes > 0 {
-            writeln!(
-                f,
-                "  change feeds          {} changes, {} pages caught up, {} cursors refused",
-                self.feed_changes, self.feed_caught_up, self.feed_expired
-            )?;
-        }
         writeln!(
             f,
             "  messages              {} ({} lost, {} duplicated)",

@@ -1,4 +1,4 @@
-//! Clients that watch a strong key, as `atoll_client::Client::watch` does, and their checker.
+//! Clients that watch a strong key, and their checker.
 //!
 //! A watch may lag, so its responses are not linearizable reads and are not recorded in the
 //! history. It guarantees that revisions increase, that the key really had each delivered state,
@@ -9,16 +9,19 @@ use std::{cell::RefCell, collections::BTreeMap, convert::Infallible, ops::Range,
 use atoll_antientropy::ReadValue;
 use atoll_check::{
     FailureEffect, HistoryEvent, Op,
-    generator::strong::decode_number,
     history::strong::{StrongOperation, StrongResult},
 };
-use atoll_ring::{Epoch, NodeId, QuorumRequest};
+use atoll_client::{Client, Options};
+use atoll_ring::{NodeId, QuorumRequest};
 use atoll_transport::rng::SeededRng;
-use atoll_wire::{Channel, Envelope, GetRequest, ReadRepairMode, Reply, Request, Role};
-use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use atoll_wire::{GetRequest, ReadRepairMode, Reply, Request};
+use atoll_workload::decode_number;
+use tokio::time::{Instant, sleep};
 
-use crate::{session::FIRST_CLIENT_ID, world::SimWorld};
+use crate::{
+    clients::{self, client_address, send_raw},
+    world::SimWorld,
+};
 
 /// The number of watchers in a run.
 pub const CLIENTS: u32 = 2;
@@ -36,27 +39,26 @@ const SLACK: Duration = Duration::from_millis(500);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The time allowed for the final state to arrive after convergence: one lost request and a retry.
-const FINAL_STATE_TIMEOUT: Duration = Duration::from_secs(12);
+const FINAL_STATE_TIMEOUT: Duration = Duration::from_secs(14);
 
 /// A revision and its value.
 type WatchedState = (u64, Option<i64>);
 
-/// Runs watchers with the given client numbers until `scenario` ends, then checks what they
-/// received.
+/// Runs the watchers, numbered from `first`, until `scenario` ends, then checks what they received.
 pub async fn run_during(
     scenario: impl Future<Output = ()>,
     world: &RefCell<SimWorld>,
     mut rng: SeededRng,
-    numbers: Range<u32>,
+    first: u32,
 ) {
-    let watchers: Vec<Watcher> =
-        numbers.map(|number| Watcher { number, delivered: RefCell::default() }).collect();
-    let watching = join_all(watchers.iter().map(|watcher| watcher.run(world, rng.split())));
+    let client = clients::connect(world, first, rng.split()).await;
+    let watchers =
+        [first, first + 1].map(|number| Watcher { number, delivered: RefCell::default() });
     let checking = async {
         scenario.await;
         let history = WatchedKeyHistory::from_events(world.borrow().recorder.events());
         let until = Instant::now() + FINAL_STATE_TIMEOUT;
-        while watchers.iter().any(|watcher| !history.ends_at(watcher.revision()))
+        while watchers.iter().any(|watcher| !history.ends_at(watcher.state()))
             && Instant::now() < until
         {
             sleep(RETRY_DELAY).await;
@@ -65,7 +67,8 @@ pub async fn run_during(
     };
     tokio::select! { biased;
         () = checking => {}
-        _ = watching, if !watchers.is_empty() => {}
+        _ = watchers[0].watch(world, &client) => {}
+        _ = watchers[1].poll(world, rng) => {}
     }
 }
 
@@ -75,23 +78,31 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Watches through one node until a request fails, then picks another.
-    async fn run(&self, world: &RefCell<SimWorld>, mut rng: SeededRng) -> Infallible {
+    /// Watches with the client library.
+    async fn watch(&self, world: &RefCell<SimWorld>, client: &Client) -> Infallible {
+        let options = Options { bucket: Some("strong".into()), ..Options::default() };
+        let key = world.borrow().cluster.locate(KEY).1;
+        let mut watch = client.watch(&key, Some(0), &options);
+        loop {
+            if let Ok(reply) = watch.next().await {
+                self.deliver(&mut world.borrow_mut(), watched_state(reply.value));
+            }
+        }
+    }
+
+    /// Watches through one node until a request fails, then picks another. It sends its own
+    /// requests, because the client library hides a response that comes early and has no change.
+    async fn poll(&self, world: &RefCell<SimWorld>, mut rng: SeededRng) -> Infallible {
         loop {
             let via = rng.choose(&world.borrow().cluster.nodes());
             let mut requested_at = Instant::now();
             while let Some(state) = self.poll_newer(world, via).await {
-                let (world, last_revision) = (&mut world.borrow_mut(), self.revision());
-                world
-                    .recorder
-                    .log(format_args!("{via} delivers to watcher {}: {state:?}", self.number));
-                if state.0 > last_revision || (state.0 == 0 && last_revision > 0) {
-                    world.stats.watched += 1;
-                    self.delivered.borrow_mut().push(state);
+                let (world, (last, _)) = (&mut world.borrow_mut(), self.state());
+                if state.0 > last || (state.0 == 0 && last > 0) {
+                    self.deliver(world, state);
                 } else if requested_at.elapsed() < WAIT - SLACK {
                     world.report_violation(format!(
-                        "a watcher of {KEY} was woken with {state:?} after revision \
-                             {last_revision}"
+                        "{via} woke a watcher of {KEY} with {state:?} after revision {last}"
                     ));
                     break;
                 }
@@ -102,60 +113,54 @@ impl Watcher {
     }
 
     async fn poll_newer(&self, world: &RefCell<SimWorld>, via: NodeId) -> Option<WatchedState> {
-        let call = {
-            let cluster = &world.borrow().cluster;
-            let (bucket, key) = cluster.locate(KEY);
-            let get = GetRequest {
+        let get = |key| {
+            Request::Get(GetRequest {
                 key,
                 session: None,
                 quorum: QuorumRequest::default(),
                 repair: ReadRepairMode::Async,
-                newer_than: Some(self.revision()),
+                newer_than: Some(self.state().0),
                 max_staleness_ms: None,
-            };
-            let envelope = Envelope {
-                epoch: Epoch(0),
-                remaining_ms: WAIT.as_millis() as u32,
-                operation: 0,
-                bucket,
-                trace: false,
-                role: Role::Client,
-                may_release: false,
-            };
-            let port = cluster.network.port(NodeId(FIRST_CLIENT_ID + self.number));
-            port.call(via, Channel::Request, envelope, Request::Get(get))
+            })
         };
-        let Ok(Ok((_, Reply::Found(found)))) = timeout(WAIT + SLACK, call).await else {
-            return None;
-        };
-        match ReadValue::decode(&found.reading).expect("valid read value") {
-            ReadValue::Strong { revision, value, .. } => {
-                Some((revision, value.map(|value| decode_number(&value))))
-            }
-            other => panic!("unexpected value for a strong key: {other:?}"),
-        }
+        let reply = send_raw(world, (client_address(self.number), via), KEY, WAIT, get).await;
+        let Reply::Found(found) = reply? else { return None };
+        Some(watched_state(ReadValue::decode(&found.reading).expect("valid read value")))
     }
 
-    fn revision(&self) -> u64 {
-        self.delivered.borrow().last().map_or(0, |(revision, _)| *revision)
+    fn deliver(&self, world: &mut SimWorld, state: WatchedState) {
+        world.recorder.log(format_args!("watcher {} receives {state:?}", self.number));
+        world.stats.count("watch updates");
+        self.delivered.borrow_mut().push(state);
+    }
+
+    fn state(&self) -> WatchedState {
+        self.delivered.borrow().last().copied().unwrap_or_default()
     }
 
     fn check(&self, world: &mut SimWorld, history: &WatchedKeyHistory) {
         if let Some(state) = self.delivered.borrow().iter().find(|state| !history.allows(**state)) {
             world.report_violation(format!("a watcher received {state:?}, which {KEY} never had"));
         }
-        let (revision, last) = (self.revision(), history.last_revision());
+        let (state, last) = (self.state(), history.last_revision());
         let mut revisions = Vec::from_iter(self.delivered.borrow().iter().map(|state| state.0));
         revisions.retain(|revision| *revision > 0);
         if !revisions.is_sorted_by(|earlier, later| earlier < later) {
             world.report_violation(format!("a watcher of {KEY} received revisions {revisions:?}"));
         }
-        if !history.ends_at(revision) {
+        if !history.ends_at(state) {
             world.report_violation(format!(
-                "a watcher of {KEY} ended at revision {revision}, but the key is at {last}"
+                "a watcher of {KEY} ended at {state:?}, but the key is at revision {last}"
             ));
         }
     }
+}
+
+fn watched_state(value: ReadValue) -> WatchedState {
+    let ReadValue::Strong { revision, value, .. } = value else {
+        panic!("unexpected value for a strong key: {value:?}")
+    };
+    (revision, value.as_deref().map(decode_number))
 }
 
 /// The states of the watched key, as observed by the other clients.
@@ -168,6 +173,8 @@ struct WatchedKeyHistory {
     possible: Vec<Option<i64>>,
     /// True if the latest read found no value, so that the key may be collected.
     ends_deleted: bool,
+    /// True if the latest read found that it was.
+    ends_collected: bool,
 }
 
 impl WatchedKeyHistory {
@@ -192,7 +199,7 @@ impl WatchedKeyHistory {
         match *response {
             StrongResult::Found { revision, value } => {
                 self.states.insert(revision, value);
-                self.ends_deleted = value.is_none();
+                (self.ends_deleted, self.ends_collected) = (value.is_none(), revision == 0);
             }
             StrongResult::Done { revision, before, .. } => {
                 self.states.insert(revision, written);
@@ -225,8 +232,11 @@ impl WatchedKeyHistory {
         }
     }
 
-    fn ends_at(&self, revision: u64) -> bool {
-        revision == self.last_revision() || (revision == 0 && self.ends_deleted)
+    /// Returns true if a watcher that has this state is up to date. It need not learn of a delete
+    /// that has been collected if it already has no value.
+    fn ends_at(&self, (revision, value): WatchedState) -> bool {
+        revision == self.last_revision()
+            || (self.ends_deleted && (revision == 0 || (self.ends_collected && value.is_none())))
     }
 
     fn last_revision(&self) -> u64 {

@@ -5,18 +5,19 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use atoll_antientropy::{Actor, CrdtState, Dot, GcWatermark};
-use atoll_check::{HistoryEvent, Op, RegisterReplica, ValueId, convert};
+use atoll_antientropy::{Actor, CrdtState, Dot, GcWatermark, Kind};
+use atoll_check::{
+    HistoryEvent, Op, RegisterReplica, ValueCodec, convert, history::kinds::CrdtReplicaState,
+};
 use atoll_node::storage::{Keyspace, Store as _, rows};
 use atoll_ring::{NodeId, Partition, PartitionOwners};
-use atoll_transport::rng::SeededRng;
 use atoll_wire::DotParts;
 use bytes::Bytes;
 
 use crate::{
+    buckets,
     cluster::{RowContent, SimCluster, decode_row},
     durable_copies::{self, WriteDurability},
-    kinds,
     recorder::Recorder,
     stats::SimStats,
 };
@@ -31,16 +32,12 @@ pub struct SimWorld {
     pub stats: SimStats,
     /// Violations that the simulator detects directly, without the checkers.
     pub violations: Vec<String>,
-    /// The keys of registers that clients use.
+    /// The keys that the history contains, of all kinds.
     pub keys: Vec<String>,
-    /// The keys of other kinds, each prefixed with its bucket.
-    pub typed_keys: Vec<String>,
-    /// The strong keys, each prefixed with its bucket.
+    /// The strong keys among them.
     pub strong_keys: Vec<String>,
-    /// Recent context tokens of each non-register key, newest last.
-    pub tokens: BTreeMap<String, Vec<Bytes>>,
-    /// The contexts returned for each register key, in the order received.
-    pub issued_contexts: BTreeMap<String, Vec<IssuedContext>>,
+    /// Strong keys that are not [recorded](buckets::is_recorded), at least one per partition.
+    pub unrecorded_keys: Vec<String>,
     /// A node that serves again after data loss. Clients prefer it for reads.
     pub restarted_node: Option<NodeId>,
     /// A faulty node that is involved in a move. Clients prefer it for writes.
@@ -56,30 +53,17 @@ pub struct SimWorld {
     unsynced: Vec<(Op, String, Dot)>,
 }
 
-/// A context that a client received and may send with a write.
-#[derive(Clone)]
-pub struct IssuedContext {
-    /// The operation that returned it.
-    pub op: Op,
-    /// The client that received it.
-    pub session: u32,
-    /// The token.
-    pub context: Bytes,
-}
-
 impl SimWorld {
     /// Creates the initial state of a run.
-    pub fn new(cluster: SimCluster, recorder: Recorder, keys: Vec<String>) -> Self {
+    pub fn new(cluster: SimCluster, recorder: Recorder) -> Self {
         SimWorld {
             cluster,
             recorder,
             stats: SimStats::default(),
             violations: Vec::new(),
-            issued_contexts: keys.iter().map(|key| (key.clone(), Vec::new())).collect(),
-            keys,
-            typed_keys: Vec::new(),
+            keys: Vec::new(),
             strong_keys: Vec::new(),
-            tokens: BTreeMap::new(),
+            unrecorded_keys: Vec::new(),
             restarted_node: None,
             disrupted_node: None,
             recovering: BTreeMap::new(),
@@ -90,9 +74,23 @@ impl SimWorld {
         }
     }
 
-    /// Returns the keys of all kinds.
+    /// Registers the keys that the clients use.
+    pub fn use_keys(&mut self, keys: &[String]) {
+        (self.keys, self.unrecorded_keys) =
+            keys.iter().cloned().partition(|key| buckets::is_recorded(key));
+        self.strong_keys = self.keys.iter().filter(|key| self.is_strong(key)).cloned().collect();
+        if self.cluster.gc_period.is_some() {
+            self.cluster.keys = keys.to_vec();
+        }
+    }
+
+    /// Returns the keys that the clients use, recorded or not.
     pub fn all_keys(&self) -> impl Iterator<Item = &String> {
-        self.keys.iter().chain(&self.typed_keys).chain(&self.strong_keys)
+        self.keys.iter().chain(&self.unrecorded_keys)
+    }
+
+    fn is_strong(&self, key: &str) -> bool {
+        self.cluster.definition(key).kind == Kind::Strong
     }
 
     /// Returns a new operation ID.
@@ -195,8 +193,12 @@ impl SimWorld {
         };
         let unconfirmed: BTreeSet<_> =
             cluster.nodes().into_iter().flat_map(unconfirmed_on).collect();
-        let in_use: BTreeSet<_> =
-            self.strong_keys.iter().map(|key| cluster.partition(key)).collect();
+        let in_use: BTreeSet<_> = self
+            .strong_keys
+            .iter()
+            .chain(&self.unrecorded_keys)
+            .map(|key| cluster.partition(key))
+            .collect();
         let head = cluster.head();
         for (partition, node) in &unconfirmed {
             let is_lost = |set: &[NodeId]| {
@@ -245,27 +247,8 @@ impl SimWorld {
             let verified = set.iter().filter(|other| is_verified(other)).count();
             // A committed strong value is stored on a majority, so only one of three owners may
             // lose it.
-            if self.strong_keys.contains(key) { verified == others } else { verified > 0 }
+            if self.is_strong(key) { verified == others } else { verified > 0 }
         })
-    }
-
-    /// Returns the keys whose owners are changing or have changed recently.
-    pub fn moving_keys(&self) -> Vec<String> {
-        let head = self.cluster.head();
-        let recent_epoch = head.epoch().0.saturating_sub(3).max(1);
-        let moves = |key: &&String| {
-            let partition = self.cluster.partition(key);
-            head.moves().contains_key(&partition) || head.last_changed(partition).0 > recent_epoch
-        };
-        self.keys.iter().filter(moves).cloned().collect()
-    }
-
-    /// Returns the running nodes whose view is older than the latest.
-    pub fn lagging_nodes(&self) -> Vec<NodeId> {
-        let head = self.cluster.head().epoch();
-        let nodes = self.cluster.running_nodes().into_iter();
-        let epoch = |node| self.cluster.node(node).map(|node| node.view().epoch());
-        nodes.filter(|node| epoch(*node).is_some_and(|epoch| epoch < head)).collect()
     }
 
     /// Appends the contents of all disks to the history.
@@ -277,13 +260,15 @@ impl SimWorld {
                 let (data_row, content) = decode_row(Keyspace::Data, &row, &value);
                 (self.cluster.key_name(&data_row), content)
             });
-            let records: Vec<(String, RowContent)> = records.collect();
+            let records = Vec::from_iter(records.filter(|(key, _)| buckets::is_recorded(key)));
             // An owner without a record has only its GC watermark.
-            let missing = self.all_keys().filter(|key| {
+            let missing = self.keys.iter().filter(|key| {
                 self.cluster.owners(key).contains(&node)
                     && !records.iter().any(|(name, _)| name == *key)
             });
-            let empty = |key: &String| RowContent::State(CrdtState::unknown(kinds::key_kind(key)));
+            let empty = |key: &String| {
+                RowContent::State(CrdtState::unknown(self.cluster.definition(key).kind))
+            };
             let missing: Vec<_> = missing.map(|key| (key.clone(), empty(key))).collect();
             for (key, content) in records.into_iter().chain(missing) {
                 let owner = self.cluster.owners(&key).contains(&node);
@@ -293,9 +278,9 @@ impl SimWorld {
                     &key,
                 );
                 let event = match key.contains('/') {
-                    true => HistoryEvent::CrdtReplica(kinds::replica_dump(
-                        node, key, owner, &content, &watermark,
-                    )),
+                    true => {
+                        HistoryEvent::CrdtReplica(crdt_dump(node, key, owner, &content, &watermark))
+                    }
                     false => {
                         HistoryEvent::Replica(register_dump(node, key, owner, &content, &watermark))
                     }
@@ -322,11 +307,31 @@ fn register_dump(
         RowContent::Damaged => (false, Vec::new(), Vec::new()),
         RowContent::State(state) => {
             let values =
-                state.values().map(|(dot, value)| (decode_value(value), convert::dot(dot)));
+                state.values().map(|(dot, value)| (ValueCodec::decode(value), convert::dot(dot)));
             (true, values.collect(), convert::context_with_watermark(state.context(), watermark))
         }
     };
     RegisterReplica { node: node.0, key, owner, readable, values, context }
+}
+
+/// Describes a node's stored copy of a key of another kind for the history.
+fn crdt_dump(
+    node: NodeId,
+    key: String,
+    owner: bool,
+    content: &RowContent,
+    watermark: &GcWatermark,
+) -> CrdtReplicaState {
+    let (readable, digest, fields, context) = match content {
+        RowContent::Damaged => (false, 0, Vec::new(), Vec::new()),
+        RowContent::State(state) => {
+            let hash = blake3::hash(&state.encode());
+            let digest = u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("32 bytes"));
+            let context = convert::context_with_watermark(state.context(), watermark);
+            (true, digest, convert::to_fields(&state.read(0), ValueCodec::decode), context)
+        }
+    };
+    CrdtReplicaState { node: node.0, key, owner, readable, digest, fields, context }
 }
 
 /// Starts a node from the contents of its disk. It stays down if its stored view shows that it was
@@ -354,27 +359,4 @@ pub async fn boot(world: &RefCell<SimWorld>, node: NodeId) {
             world.report_violation(format!("{node} cannot start: {error}"));
         }
     }
-}
-
-/// Returns the ID of the put that wrote `bytes`, taken from the leading digits. Invalid bytes give
-/// an ID that no put has.
-pub fn decode_value(bytes: &[u8]) -> ValueId {
-    let digits = bytes.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let text = std::str::from_utf8(&bytes[..digits]).unwrap_or_default();
-    text.parse().unwrap_or(ValueId::MAX)
-}
-
-/// Returns the value that the put with this ID writes.
-pub fn encode_value(value: ValueId, padding: usize) -> Bytes {
-    let mut bytes = value.to_string().into_bytes();
-    bytes.extend(padding_text(value, padding).bytes());
-    bytes.into()
-}
-
-/// Returns letters that lengthen a value. Those of every third ID can be compressed, and the others
-/// keep the record long enough to stay in the WAL.
-pub fn padding_text(value: ValueId, bytes: usize) -> String {
-    let (mut rng, letters) =
-        (SeededRng::from_seed(value), if value.is_multiple_of(3) { 1 } else { 26 });
-    (0..bytes).map(|_| char::from(b'a' + rng.below(letters) as u8)).collect()
 }

@@ -47,8 +47,9 @@ Examples:
 
 The command starts a dedicated testnet, and removes it unless the run fails. The workload writes,
 reads, increments and deletes values in all bucket kinds, with random consistency levels and
-contexts; half of it uses sessions. The fault plan is determined by the seed, the duration, the
-number of nodes and the fault kinds. The behavior of the processes still varies between runs.
+contexts; half of it uses sessions. It also uses transactions, a lock and a log. The fault plan is
+determined by the seed, the duration, the number of nodes and the fault kinds. The behavior of the
+processes still varies between runs.
 
 With several datacenters, the clients are spread over them, the workload also uses the datacenter
 levels, and the plan cuts datacenters off.
@@ -344,6 +345,7 @@ impl TortureEnvironment {
                 true => self.testnet.spec().replicas.min(2),
                 false => 1,
             },
+            has_clock_faults: kinds.contains(&FaultKind::Clock),
         };
         let load = TortureLoad::prepare(&load, profile).await.map_err(to_cli_error)?;
         let nodes = self.testnet.nodes();

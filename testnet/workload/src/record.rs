@@ -1,4 +1,4 @@
-//! Writes the history of a run to a file, for the checkers of `atoll-check`.
+//! Records a history for the checkers of `atoll-check`, and writes it to a file.
 //!
 //! Workers record each request before sending it and each response on arrival. Events pass through
 //! a bounded queue to a writer thread. If the disk cannot keep up, the workers block: a history
@@ -20,17 +20,113 @@ use std::{
 
 use atoll_check::{
     FailureEffect, HistoryEvent, Levels, Op, RegisterOperation, RegisterReply, ValueCodec, convert,
-    history::{
-        kinds::{CrdtReply, CrdtRequest, CrdtResponse},
-        strong::{StrongCompletion, StrongInvocation, StrongOperation, StrongResult},
-    },
+    history::strong::{StrongCompletion, StrongInvocation, StrongOperation, StrongResult},
     write_event,
 };
-use atoll_client::{GetReply, ReadReply, RequestError, WriteEffect as ClientEffect, WriteReply};
+use atoll_client::{Dot, ErrorCode, GetReply, Receipt, RequestError, WriteEffect, WriteReply};
 use atoll_ring::Quorum;
 use tokio::{sync::oneshot, time::Instant};
 
-/// Records the requests and responses of all workers.
+/// The destination of the events of a history.
+pub trait History {
+    /// Appends an event.
+    fn write(&self, event: HistoryEvent);
+
+    /// Allocates an operation ID, which is also embedded in the written value.
+    fn next_op(&self) -> Op;
+
+    /// Returns the time since the start of the history, in microseconds.
+    fn now_us(&self) -> u64;
+
+    /// Records the start of a register operation and returns its ID.
+    fn begin(
+        &self,
+        session: u32,
+        key: &[u8],
+        op_kind: RegisterOperation,
+        context_from: Option<Op>,
+        levels: Levels,
+    ) -> Op {
+        let op = self.next_op();
+        let key = String::from_utf8_lossy(key).into_owned();
+        self.write(HistoryEvent::Begin {
+            op,
+            at_us: self.now_us(),
+            session,
+            key,
+            operation: op_kind,
+            context_from,
+            levels,
+        });
+        op
+    }
+
+    /// Records the result of a register read.
+    fn end_read(&self, op: Op, response: &Result<GetReply, RequestError>) {
+        let reply = match response {
+            Ok(read) => RegisterReply::Found {
+                values: read
+                    .values
+                    .iter()
+                    .map(|value| (ValueCodec::decode(&value.bytes), convert::dot(&value.dot)))
+                    .collect(),
+                context: read.context.is_some(),
+            },
+            Err(error) => register_failure(error),
+        };
+        self.end(op, reply);
+        if let Some(proof) = response.as_ref().ok().and_then(|read| read.receipt.staleness) {
+            self.write(HistoryEvent::ProvenAge { op, age_us: proof.age_micros });
+        }
+    }
+
+    /// Records the result of a register write, checking its receipt against the quorum.
+    fn end_write(&self, op: Op, response: &Result<WriteReply, RequestError>, quorum: &Quorum) {
+        let reply = match response {
+            Ok(WriteReply { dot, context, receipt, .. }) => {
+                stored(dot, !context.as_bytes().is_empty(), receipt, quorum)
+            }
+            Err(error) => register_failure(error),
+        };
+        self.end(op, reply);
+    }
+
+    /// Records the result of a register operation.
+    fn end(&self, op: Op, reply: RegisterReply) {
+        self.write(HistoryEvent::End { op, at_us: self.now_us(), reply });
+    }
+
+    /// Records the start of an operation on each of these strong keys, and returns their IDs.
+    /// `is_atomic` makes them a transaction or a snapshot. `token` is the fencing token, or 0.
+    fn begin_strong(
+        &self,
+        session: u32,
+        parts: &[(&str, StrongOperation)],
+        is_atomic: bool,
+        token: u64,
+    ) -> Vec<Op> {
+        let ops = Vec::from_iter(parts.iter().map(|_| self.next_op()));
+        for (op, (key, operation)) in ops.iter().zip(parts) {
+            self.write(HistoryEvent::StrongBegin(StrongInvocation {
+                op: *op,
+                at_us: self.now_us(),
+                session,
+                key: (*key).to_owned(),
+                operation: *operation,
+                transaction: is_atomic.then_some(ops[0]),
+                token: (token > 0).then_some(token),
+            }));
+        }
+        ops
+    }
+
+    /// Records the result of an operation on a strong key.
+    fn end_strong(&self, op: Op, reply: StrongResult) {
+        self.write(HistoryEvent::StrongEnd(StrongCompletion { op, at_us: self.now_us(), reply }));
+    }
+}
+
+/// A history that is written to a file.
 pub struct HistoryWriter {
     sender: RefCell<Option<SyncSender<HistoryEvent>>>,
     thread: Cell<Option<JoinHandle<io::Result<()>>>>,
@@ -59,183 +155,14 @@ impl HistoryWriter {
         Ok((writer, error_rx))
     }
 
-    /// Records the start of a register operation and returns its ID.
-    pub fn begin(
-        &self,
-        session: u32,
-        key: &[u8],
-        op_kind: RegisterOperation,
-        context_from: Option<Op>,
-        levels: Levels,
-    ) -> Op {
-        let op = self.next_op();
-        let key = String::from_utf8_lossy(key).into_owned();
-        self.write(HistoryEvent::Begin {
-            op,
-            at_us: self.now(),
-            session,
-            key,
-            operation: op_kind,
-            context_from,
-            levels,
-        });
-        op
-    }
-
-    /// Records the result of a register read.
-    pub fn end_read(&self, op: Op, response: &Result<GetReply, RequestError>) {
-        let reply = match response {
-            Ok(read) => RegisterReply::Found {
-                values: read
-                    .values
-                    .iter()
-                    .map(|value| (ValueCodec::decode(&value.bytes), convert::dot(&value.dot)))
-                    .collect(),
-                context: read.context.is_some(),
-            },
-            Err(error) => register_failure(error),
-        };
-        self.write(HistoryEvent::End { op, at_us: self.now(), reply });
-        if let Some(proof) = response.as_ref().ok().and_then(|read| read.receipt.staleness) {
-            self.write(HistoryEvent::ProvenAge { op, age_us: proof.age_micros });
-        }
-    }
-
-    /// Records the result of a register write, checking its receipt against the quorum.
-    pub fn end_write(&self, op: Op, response: &Result<WriteReply, RequestError>, quorum: &Quorum) {
-        let reply = match response {
-            Ok(stored) => RegisterReply::Stored {
-                dot: convert::dot(&stored.dot),
-                context: true,
-                receipt_error: stored.receipt.write_violation(quorum).map(str::to_owned),
-            },
-            Err(error) => register_failure(error),
-        };
-        self.write(HistoryEvent::End { op, at_us: self.now(), reply });
-    }
-
-    /// Allocates an operation ID, which is also embedded in the written value.
-    pub fn next_op(&self) -> Op {
-        let op = self.last_op.get() + 1;
-        self.last_op.set(op);
-        op
-    }
-
     /// Returns the number of operations started.
     pub fn operation_count(&self) -> Op {
         self.last_op.get()
     }
 
-    /// Records the format version of the following events.
-    pub fn format(&self, format: u32) {
-        self.write(HistoryEvent::Format(format));
-    }
-
-    /// Records that a client uses session guarantees.
-    pub fn in_session(&self, session: u32) {
-        self.write(HistoryEvent::InSession { session });
-    }
-
     /// Records that a fault was injected or healed.
     pub fn fault(&self, kind: Option<String>, description: String) {
-        self.write(HistoryEvent::Fault { at_us: self.now(), kind, description });
-    }
-
-    /// Records the start of an operation on a non-register value. Its ID is already allocated.
-    pub fn begin_typed(&self, invocation: CrdtRequest) {
-        self.write(HistoryEvent::CrdtBegin(CrdtRequest { at_us: self.now(), ..invocation }));
-    }
-
-    /// Records the result of a write to a non-register value.
-    pub fn end_typed_write(&self, op: Op, response: &Result<WriteReply, RequestError>) {
-        let reply = match response {
-            Ok(stored) => CrdtReply::Stored { dot: convert::dot(&stored.dot) },
-            Err(error) => typed_failure(error),
-        };
-        self.write(HistoryEvent::CrdtEnd(CrdtResponse { op, at_us: self.now(), reply }));
-    }
-
-    /// Records the result of a read of a non-register value.
-    pub fn end_typed_read(&self, op: Op, response: &Result<ReadReply, RequestError>) {
-        let reply = match response {
-            Ok(read) => {
-                // No token means that the key was never written.
-                let context = read.context.as_ref().and_then(|token| token.peek().ok());
-                let context = convert::to_ranges(&context.unwrap_or_default());
-                CrdtReply::Found {
-                    fields: convert::to_fields(&read.value, ValueCodec::decode),
-                    context,
-                }
-            }
-            Err(error) => typed_failure(error),
-        };
-        self.write(HistoryEvent::CrdtEnd(CrdtResponse { op, at_us: self.now(), reply }));
-    }
-
-    /// Records the start of an operation on a strong key and returns its ID.
-    pub fn begin_strong(&self, session: u32, key: &str, strong_op: StrongOperation) -> Op {
-        let (op, key) = (self.next_op(), key.to_owned());
-        self.write(HistoryEvent::StrongBegin(StrongInvocation {
-            op,
-            at_us: self.now(),
-            session,
-            key,
-            operation: strong_op,
-            transaction: None,
-            token: None,
-        }));
-        op
-    }
-
-    /// Records the start of a transaction or snapshot read and returns one ID per key.
-    pub fn begin_transaction(
-        &self,
-        session: u32,
-        strong_ops: &[(String, StrongOperation)],
-    ) -> Vec<Op> {
-        let first = self.last_op.get() + 1;
-        let begin_part = |(key, strong_op): &(String, StrongOperation)| {
-            let (op, at_us, transaction) = (self.next_op(), self.now(), Some(first));
-            let (key, strong_op) = (key.clone(), *strong_op);
-            self.write(HistoryEvent::StrongBegin(StrongInvocation {
-                op,
-                at_us,
-                session,
-                key,
-                operation: strong_op,
-                transaction,
-                token: None,
-            }));
-            op
-        };
-        strong_ops.iter().map(begin_part).collect()
-    }
-
-    /// Records the result of an operation on a strong key.
-    pub fn end_strong(&self, op: Op, response: &Result<StrongResult, RequestError>) {
-        let reply = match response {
-            Ok(result) => result.clone(),
-            Err(RequestError::TimedOut { .. } | RequestError::Lost { .. }) => {
-                StrongResult::NoResponse
-            }
-            Err(error) => match error.revision() {
-                Some(revision) => StrongResult::NotMet { revision },
-                None => StrongResult::Failed { effect: effect(error), code: error.label().into() },
-            },
-        };
-        self.write(HistoryEvent::StrongEnd(StrongCompletion { op, at_us: self.now(), reply }));
-    }
-
-    /// Records the result for one key of a transaction. A failed condition reports a revision but
-    /// not its key, so it is recorded as a plain failure.
-    pub fn end_transaction_part(&self, op: Op, response: &Result<StrongResult, RequestError>) {
-        let response = match response {
-            Err(error) if error.revision().is_some() => {
-                Ok(StrongResult::Failed { effect: effect(error), code: error.label().into() })
-            }
-            response => response.clone(),
-        };
-        self.end_strong(op, &response);
+        self.write(HistoryEvent::Fault { at_us: self.now_us(), kind, description });
     }
 
     /// Waits until all events are written to the file.
@@ -249,8 +176,15 @@ impl HistoryWriter {
             None => Ok(()),
         }
     }
+}
 
-    fn now(&self) -> u64 {
+impl History for HistoryWriter {
+    fn next_op(&self) -> Op {
+        self.last_op.set(self.last_op.get() + 1);
+        self.last_op.get()
+    }
+
+    fn now_us(&self) -> u64 {
         u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
@@ -293,26 +227,41 @@ fn write_all(
     })
 }
 
-fn register_failure(error: &RequestError) -> RegisterReply {
-    match error {
-        RequestError::TimedOut { .. } | RequestError::Lost { .. } => RegisterReply::NoResponse,
-        _ => RegisterReply::Failed { effect: effect(error), code: error.label().into() },
+/// Returns the result of an acknowledged write, and checks its receipt against the quorum.
+pub(crate) fn stored(
+    dot: &Dot,
+    context: bool,
+    receipt: &Receipt,
+    quorum: &Quorum,
+) -> RegisterReply {
+    let receipt_error = receipt.write_violation(quorum).map(str::to_owned);
+    RegisterReply::Stored { dot: convert::dot(dot), context, receipt_error }
+}
+
+pub(crate) fn register_failure(error: &RequestError) -> RegisterReply {
+    let failed = |(effect, code)| RegisterReply::Failed { effect, code };
+    failure(error).map_or(RegisterReply::NoResponse, failed)
+}
+
+/// Returns the result of a failed operation on one strong key.
+pub fn strong_failure(error: &RequestError) -> StrongResult {
+    match (error.revision(), failure(error)) {
+        (Some(revision), _) => StrongResult::NotMet { revision },
+        _ if error.code() == Some(ErrorCode::TokenTooOld) => StrongResult::Outdated,
+        (None, Some((effect, code))) => StrongResult::Failed { effect, code },
+        (None, None) => StrongResult::NoResponse,
     }
 }
 
-fn typed_failure(error: &RequestError) -> CrdtReply {
-    match error {
-        RequestError::TimedOut { .. } | RequestError::Lost { .. } => CrdtReply::NoResponse,
-        _ => CrdtReply::Failed { effect: effect(error), code: error.label().into() },
-    }
-}
-
-fn effect(error: &RequestError) -> FailureEffect {
-    match error.effect() {
-        ClientEffect::NotApplied => FailureEffect::NotApplied,
-        ClientEffect::Applied(acks) => FailureEffect::Applied(acks),
-        ClientEffect::Unknown => FailureEffect::Unknown,
-    }
+/// Returns the effect and the code of an error, or `None` if there was no response.
+pub(crate) fn failure(error: &RequestError) -> Option<(FailureEffect, String)> {
+    let effect = match error.effect() {
+        WriteEffect::NotApplied => FailureEffect::NotApplied,
+        WriteEffect::Applied(acks) => FailureEffect::Applied(acks),
+        WriteEffect::Unknown => FailureEffect::Unknown,
+    };
+    let is_unanswered = matches!(error, RequestError::TimedOut { .. } | RequestError::Lost { .. });
+    (!is_unanswered).then(|| (effect, error.label().into()))
 }
 
 /// The capacity of the event queue, a few MiB. Workers block when it is full.

@@ -1,48 +1,45 @@
-//! A mixed workload for fault injection tests. It uses all kinds of values, all quorum levels,
-//! staleness bounds, stale and foreign contexts and sessions, from every datacenter, and records a
-//! history for the checkers.
+//! Runs the workload against real processes, for `atoll testnet torture`.
 //!
-//! It is not a benchmark. Requests are generated from a seed at a modest rate, so that a history of
-//! several minutes can still be checked. Half of the clients use sessions. Each client is replaced
-//! after a few hundred operations, like real users, and because a session tracks only a limited
-//! number of keys.
-//!
-//! Keys are grouped into **generations**. Most operations contend for the keys of the newest one.
-//! Older keys are accessed only occasionally, which exposes the effects of repair. This also bounds
-//! the number of siblings and elements per key.
-//!
-//! Start at [`TortureLoad`]. `keys` defines the keys, `draw` the quorum levels, `client` the
-//! requests, and `strong` the requests for strong keys.
-
-mod client;
-mod draw;
-mod keys;
-mod strong;
+//! It is not a benchmark. The rate is modest, so that a history of several minutes can still be
+//! checked. Keys are grouped into **generations**, each of which is a [`Workload`] of its own. Most
+//! workers contend for the keys of the newest one. The others use an older one, which exposes the
+//! effects of repair. This also bounds the number of siblings and elements per key.
 
 use std::{
-    cell::{Cell, RefCell},
-    collections::{BTreeMap, VecDeque},
+    cell::{Cell, OnceCell, RefCell},
+    collections::BTreeMap,
     path::PathBuf,
-    rc::Rc,
     sync::Arc,
     time::Duration,
 };
 
-use atoll_antientropy::Dot;
-use atoll_check::Op;
+use atoll_check::{HistoryEvent, history::FORMAT};
 use atoll_client::{
-    Client, ConnectError, ContextToken, NodeId, Options, Profile, RequestError, bucket::BucketSpec,
+    Client, ConnectError, Kind, Options, Profile, RequestError, View,
+    bucket::{BucketSpec, DEFAULT_BUCKET, Definition, Layout},
 };
-use futures_util::future::LocalBoxFuture;
-use rand::{SeedableRng as _, rngs::SmallRng};
+use atoll_transport::rng::SeededRng;
+use futures_util::future::{LocalBoxFuture, join, join_all};
 use tokio::{
     sync::{mpsc::UnboundedReceiver, oneshot},
-    task::{JoinSet, LocalSet},
-    time::timeout,
+    time::Instant,
 };
 
-use self::keys::BUCKETS;
-use crate::record::{self, HistoryWriter};
+use crate::{
+    Environment, RegisterHabits, Role, Workload,
+    keys::{self, Key},
+    record::{self, History, HistoryWriter},
+    registers::{FRESH_READ, STALE_READ},
+};
+
+/// The QUIC connections to each node that the workers of a datacenter share.
+const CONNECTIONS: usize = 3;
+
+/// The number of operations after which a new generation of keys starts.
+const OPERATIONS_PER_GENERATION: u64 = 3000;
+
+/// The time after which a worker is replaced by a new one, with a new session.
+const WORKER_LIFETIME: Duration = Duration::from_secs(5);
 
 /// An error that ends a workload or prevents it from starting.
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +51,7 @@ pub enum WorkloadError {
     #[error("cannot create the bucket {name}: {error}")]
     Bucket {
         /// The name of the bucket.
-        name: &'static str,
+        name: String,
         /// The cause.
         error: RequestError,
     },
@@ -73,7 +70,7 @@ pub enum WorkloadError {
 pub struct TortureSettings {
     /// A new file for the history.
     pub history: PathBuf,
-    /// The number of concurrent clients.
+    /// The number of concurrent workers.
     pub clients: u32,
     /// The approximate total rate in operations per second.
     pub rate: u32,
@@ -82,6 +79,8 @@ pub struct TortureSettings {
     /// The minimum number of replicas that fsync a write before it is acknowledged: 1, or 2 if a
     /// disk may be lost.
     pub durable_min: u8,
+    /// True if clocks may be wrong, so that the cluster may forget operation IDs early.
+    pub has_clock_faults: bool,
 }
 
 /// A cluster event to record in the history.
@@ -93,7 +92,7 @@ pub struct FaultNote {
     pub description: String,
 }
 
-/// The statistics of a torture workload.
+/// The results of a torture workload, apart from its history.
 #[derive(Clone, Debug, Default)]
 pub struct TortureReport {
     /// Register reads that covered all acknowledged writes.
@@ -102,29 +101,35 @@ pub struct TortureReport {
     pub stale: u64,
     /// Failed operations by error label.
     pub errors: BTreeMap<&'static str, u64>,
+    /// The violations of locks, logs and operation IDs, which the history does not show.
+    pub violations: Vec<String>,
 }
 
 /// A workload that is ready to start: connected, with its buckets and history file created.
 pub struct TortureLoad {
-    shared: Rc<TortureState>,
+    testnet: TestnetEnvironment,
     write_error: oneshot::Receiver<std::io::Error>,
 }
 
-/// The state shared by all clients. No borrow is held across an await.
-struct TortureState {
+/// The state shared by all workers. No borrow is held across an await.
+struct TestnetEnvironment {
     run: TortureSettings,
-    clients: Vec<Arc<Client>>,
-    members: Vec<NodeId>,
-    history_writer: HistoryWriter,
+    /// The datacenters take turns in this list, as they do among the numbers of the workers.
+    clients: Vec<Client>,
+    /// The ID of each key, and its bucket.
+    keys: Vec<(&'static str, Definition)>,
+    history: HistoryWriter,
     /// A random ID that appears in the key names.
     run_id: u32,
-    sessions: Cell<u32>,
+    workers: Cell<u32>,
     is_finished: Cell<bool>,
-    /// Recent context tokens by key, for use by other clients.
-    issued_tokens: RefCell<BTreeMap<String, VecDeque<(Op, ContextToken)>>>,
-    /// The acknowledged register writes, by key, that no later one has superseded.
-    acked: RefCell<BTreeMap<String, Vec<Dot>>>,
     report: RefCell<TortureReport>,
+}
+
+/// A list of generations that grows while workers borrow the earlier ones.
+struct Generation<'a> {
+    workload: Workload<'a>,
+    next: OnceCell<Box<Generation<'a>>>,
 }
 
 impl TortureLoad {
@@ -132,154 +137,176 @@ impl TortureLoad {
     ///
     /// # Errors
     /// See [`WorkloadError`].
-    pub async fn prepare(
-        run: &TortureSettings,
-        profile: &Profile,
-    ) -> Result<TortureLoad, WorkloadError> {
-        let mut clients = connect(profile).await?;
-        let view = clients[0].view();
-        for name in view.serving_datacenters().iter().filter_map(|id| view.datacenter_name(id)) {
-            if name != clients[0].datacenter() {
-                let profile = Profile { datacenter: Some(name), ..profile.clone() };
-                clients.extend(connect(&profile).await?);
-            }
+    pub async fn prepare(run: &TortureSettings, profile: &Profile) -> Result<Self, WorkloadError> {
+        let first = Client::connect(profile).await?;
+        let (view, mut clients, mut keys) = (first.view(), Vec::new(), Vec::new());
+        let datacenters = view.datacenters().iter().cycle();
+        for entry in datacenters.take(CONNECTIONS * view.datacenters().len()) {
+            let profile = Profile { datacenter: Some(entry.name), ..profile.clone() };
+            clients.push(Client::connect(&profile).await?);
         }
-        for (name, kind, n) in BUCKETS {
-            let spec = BucketSpec {
-                name: name.into(),
-                kind,
-                n,
-                datacenters: Vec::new(),
-                layout: Default::default(),
-                properties: Default::default(),
-            };
-            let created = clients[0].create_bucket_as_stored(spec, &Options::default()).await;
-            created.map_err(|error| WorkloadError::Bucket { name, error })?;
+        let registers =
+            [&keys::HOT_KEYS[..], &keys::COLD_KEYS, &keys::NARROW_KEYS, &keys::QUEUE_KEYS];
+        let others = [keys::COLLECTED_KEY, keys::GUARDED_KEY, keys::LOCK_KEY, keys::LOG_KEY];
+        let others = [&keys::TYPED_KEYS[..], &keys::STRONG_KEYS, &others].concat();
+        let shard = (!run.has_clock_faults).then_some(keys::OPERATION_SHARD);
+        for id in registers.concat().into_iter().chain(others).chain(shard) {
+            keys.push((id, bucket_of(&first, id).await?));
         }
+        first.close().await;
         let failed = |error| WorkloadError::History { file: run.history.clone(), error };
-        let (history_writer, write_error) = HistoryWriter::create(&run.history).map_err(failed)?;
-        history_writer.format(atoll_check::history::FORMAT);
-        let shared = TortureState {
-            run: run.clone(),
-            members: view.members().iter().map(|member| member.id).collect(),
+        let (history, write_error) = HistoryWriter::create(&run.history).map_err(failed)?;
+        history.write(HistoryEvent::Format(FORMAT));
+        let (workers, is_finished, report) = Default::default();
+        let (run, run_id) = (run.clone(), rand::random());
+        let testnet = TestnetEnvironment {
+            run,
             clients,
-            history_writer,
-            run_id: rand::random(),
-            sessions: Cell::new(0),
-            is_finished: Cell::new(false),
-            issued_tokens: RefCell::default(),
-            acked: RefCell::default(),
-            report: RefCell::default(),
+            keys,
+            history,
+            run_id,
+            workers,
+            is_finished,
+            report,
         };
-        Ok(TortureLoad { shared: Rc::new(shared), write_error })
+        Ok(TortureLoad { testnet, write_error })
     }
 
     /// Sends requests until `stop` completes, recording `notes` in the history as they arrive. All
-    /// clients share the calling thread.
+    /// workers share the calling task.
     ///
     /// # Errors
     /// Fails if the history cannot be written.
     pub fn run(
         self,
-        notes: UnboundedReceiver<FaultNote>,
-        stop: LocalBoxFuture<'_, ()>,
-    ) -> LocalBoxFuture<'_, Result<TortureReport, WorkloadError>> {
-        Box::pin(self.run_until(notes, stop)) // compiled here, with this crate's optimization
-    }
-
-    async fn run_until(
-        self,
         mut notes: UnboundedReceiver<FaultNote>,
-        stop: impl Future<Output = ()>,
-    ) -> Result<TortureReport, WorkloadError> {
-        let TortureLoad { shared, write_error } = self;
-        let failed = |error| WorkloadError::History { file: shared.run.history.clone(), error };
-        let note = |FaultNote { kind, description }| shared.history_writer.fault(kind, description);
-        let load = async {
-            let mut rng = SmallRng::seed_from_u64(shared.run.seed.wrapping_add(1));
-            let mut clients_running = JoinSet::new();
-            for index in 0..shared.run.clients {
-                let rng = SmallRng::from_rng(&mut rng);
-                clients_running.spawn_local(client::run_clients(shared.clone(), index, rng));
-            }
-            tokio::pin!(stop);
-            loop {
-                tokio::select! { biased;
-                    () = &mut stop => break,
-                    Some(received) = notes.recv() => note(received),
+        mut stop: LocalBoxFuture<'_, ()>,
+    ) -> LocalBoxFuture<'_, Result<TortureReport, WorkloadError>> {
+        Box::pin(async move {
+            let TortureLoad { testnet, write_error } = self;
+            let failed =
+                |error| WorkloadError::History { file: testnet.run.history.clone(), error };
+            let record_notes = async {
+                loop {
+                    tokio::select! { biased;
+                        Some(note) = notes.recv() => testnet.history.fault(note.kind, note.description),
+                        () = &mut stop => return testnet.is_finished.set(true),
+                    }
                 }
+            };
+            tokio::select! { biased;
+                error = record::wait_for_error(write_error) => return Err(failed(error)),
+                _ = join(record_notes, testnet.run_workers()) => {}
             }
-            shared.is_finished.set(true);
-            // Each request has a timeout. One that is still pending is recorded as unanswered.
-            let _ = timeout(SHUTDOWN_TIMEOUT, clients_running.join_all()).await;
-            strong::read_all(&shared, shared.next_session()).await;
+            testnet.history.finish().map_err(failed)?;
+            join_all(testnet.clients.iter().map(Client::close)).await;
+            Ok(testnet.report.take())
+        })
+    }
+}
+
+/// Returns the bucket of a key, and creates it if necessary.
+async fn bucket_of(client: &Client, id: &str) -> Result<Definition, WorkloadError> {
+    let (name, kind, n) = match id.split_once('/') {
+        Some((name, _)) => (format!("torture-{name}"), name.parse().unwrap_or(Kind::Strong), None),
+        None if keys::NARROW_KEYS.contains(&id) => ("torture-two".into(), Kind::Register, Some(2)),
+        None => (DEFAULT_BUCKET.into(), Kind::Register, None),
+    };
+    let failed = |error| WorkloadError::Bucket { name: name.clone(), error };
+    if client.bucket_named(&name).await.is_err() {
+        let layout = Layout { sorted: id == keys::LOG_KEY, ..Layout::default() };
+        let (name, datacenters, properties) = (name.clone(), Vec::new(), Default::default());
+        let spec = BucketSpec { name, kind, n, datacenters, layout, properties };
+        client.create_bucket_as_stored(spec, &Options::default()).await.map_err(failed)?;
+    }
+    Ok(client.bucket_named(&name).await.map_err(failed)?.1)
+}
+
+impl TestnetEnvironment {
+    /// Runs the workers until the run is finished. Then reads each strong key, because the history
+    /// says nothing about a write that no read has followed.
+    async fn run_workers(&self) {
+        let (first, mut rng) = (self.generation(0), SeededRng::from_seed(self.run.seed));
+        join_all((0..self.run.clients).map(|slot| self.run_slot(slot, &first, rng.split()))).await;
+        for generation in std::iter::successors(Some(&first), |it| it.next.get().map(Box::as_ref)) {
+            let mut reader = generation.workload.worker(&self.clients[0], 0, rng.split());
+            for id in keys::STRONG_KEYS.into_iter().chain([keys::COLLECTED_KEY, keys::GUARDED_KEY])
+            {
+                reader.read_from_all_owners(id).await;
+            }
+        }
+    }
+
+    /// Runs one worker after another, all with the same role.
+    async fn run_slot<'a>(&'a self, slot: u32, first: &Generation<'a>, mut rng: SeededRng) {
+        let (in_session, uses_operation_ids) = (slot / 2 % 2 == 1, !self.run.has_clock_faults);
+        let habits = RegisterHabits { in_session, uses_queue: slot == 0, ..Default::default() };
+        let role = match slot % 24 {
+            1 | 3 | 5 | 7 | 9 | 11 => Role::Typed { in_session },
+            4 | 13 | 15 => Role::Strong { cycles_key: slot == 4 },
+            17 | 19 => Role::Lock,
+            21 | 23 => Role::Log { uses_operation_ids },
+            8 => Role::Registers(RegisterHabits { bounded_timeout_ms: Some(400), ..habits }),
+            _ => Role::Registers(habits),
         };
-        let local = LocalSet::new();
-        tokio::select! { biased;
-            error = record::wait_for_error(write_error) => return Err(failed(error)),
-            () = local.run_until(load) => {}
+        // The mean pause is about a third of the longest.
+        let pause_ms = 1 + 3000 * u64::from(self.run.clients) / u64::from(self.run.rate.max(1));
+        while !self.is_finished.get() {
+            let newest = self.history.operation_count() / OPERATIONS_PER_GENERATION;
+            let mut generation = first;
+            for index in 1..=if rng.happens(120) { rng.between(0, newest) } else { newest } {
+                generation = generation.next.get_or_init(|| Box::new(self.generation(index)));
+            }
+            let number = 1 + self.workers.replace(self.workers.get() + 1);
+            let client = &self.clients[number as usize % self.clients.len()];
+            let worker = generation.workload.worker(client, number, rng.split());
+            worker.run(role, pause_ms, Some(Instant::now() + WORKER_LIFETIME)).await;
         }
-        while let Ok(received) = notes.try_recv() {
-            note(received);
-        }
-        shared.history_writer.finish().map_err(failed)?;
-        for client in &shared.clients {
-            client.close().await;
-        }
-        Ok(shared.report.take())
+    }
+
+    fn generation(&self, index: u64) -> Generation<'_> {
+        let key = |(id, bucket): &(&str, Definition)| {
+            // The check of the final state needs keys that are unique across the buckets.
+            let key = format!("{:08x}-{index}-{}", self.run_id, id.replace('/', "-"));
+            let name = match bucket.name.as_str() {
+                DEFAULT_BUCKET => key.clone(),
+                bucket => format!("{bucket}/{key}"),
+            };
+            Key::new(id, &name, bucket, &key, "")
+        };
+        let workload = Workload::new(self, self.keys.iter().map(key).collect());
+        Generation { workload, next: OnceCell::new() }
     }
 }
 
-impl TortureState {
-    /// Returns a new unique session ID.
-    fn next_session(&self) -> u32 {
-        self.sessions.set(self.sessions.get() + 1);
-        self.sessions.get()
+impl Environment for TestnetEnvironment {
+    fn history(&self) -> &dyn History {
+        &self.history
     }
 
-    fn generation(&self) -> u64 {
-        self.history_writer.operation_count() / OPERATIONS_PER_GENERATION
+    fn view(&self) -> Arc<View> {
+        self.clients[0].view()
     }
 
-    fn pause_max(&self) -> Duration {
-        let mean = f64::from(self.run.clients) / f64::from(self.run.rate.max(1));
-        Duration::from_secs_f64(2.0 * mean)
+    fn is_finished(&self) -> bool {
+        self.is_finished.get()
     }
 
-    /// Makes a context token available to other clients.
-    fn publish_token(&self, key: &str, op: Op, token: &ContextToken) {
-        let mut issued_tokens = self.issued_tokens.borrow_mut();
-        if issued_tokens.len() > TOKEN_KEYS_MAX {
-            issued_tokens.clear(); // bounds memory; new tokens arrive soon
-        }
-        let tokens = issued_tokens.entry(key.to_owned()).or_default();
-        tokens.push_back((op, token.clone()));
-        if tokens.len() > TOKENS_PER_KEY_MAX {
-            tokens.pop_front();
-        }
+    fn report_violation(&self, message: String) {
+        self.report.borrow_mut().violations.push(message);
+    }
+
+    fn count(&self, event: &'static str) {
+        let mut report = self.report.borrow_mut();
+        report.fresh += u64::from(event == FRESH_READ);
+        report.stale += u64::from(event == STALE_READ);
+    }
+
+    fn count_error(&self, label: &'static str) {
+        *self.report.borrow_mut().errors.entry(label).or_default() += 1;
+    }
+
+    fn durable_min(&self) -> u8 {
+        self.run.durable_min
     }
 }
-
-async fn connect(profile: &Profile) -> Result<Vec<Arc<Client>>, ConnectError> {
-    let mut clients = Vec::new();
-    for _ in 0..CONNECTIONS {
-        clients.push(Arc::new(Client::connect(profile).await?));
-    }
-    Ok(clients)
-}
-
-/// QUIC connections to each node that the clients of a datacenter share.
-const CONNECTIONS: u32 = 3;
-
-/// The maximum value size.
-const VALUE_BYTES_MAX: usize = 8000;
-
-/// The time allowed for clients to stop, slightly more than the longest request.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// The number of operations after which a new generation of keys starts.
-const OPERATIONS_PER_GENERATION: u64 = 3000;
-
-/// The maximum number of shared tokens per key, and of keys with shared tokens.
-const TOKENS_PER_KEY_MAX: usize = 20;
-const TOKEN_KEYS_MAX: usize = 2000;

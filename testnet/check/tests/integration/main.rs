@@ -6,7 +6,6 @@
 
 mod builder;
 mod datacenters;
-mod generator_strong;
 mod kinds;
 mod linear;
 mod model;

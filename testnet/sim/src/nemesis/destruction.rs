@@ -13,6 +13,7 @@ use bytes::Bytes;
 
 use super::Nemesis;
 use crate::{
+    buckets,
     cluster::{RowContent, decode_row},
     durable_copies,
     faults::SimFaultKind,
@@ -50,7 +51,9 @@ impl Nemesis {
                 format!("the disk of {node} is replaced by an old copy")
             }
             _ => {
-                let rows = after_fault.synced(Keyspace::Data);
+                let mut rows = after_fault.synced(Keyspace::Data);
+                // Only the recorded keys are read at the end, which reveals hidden damage.
+                rows.retain(|(row, _)| buckets::is_recorded(&world.cluster.key_name(row)));
                 let (row, _) = rows.get(self.rng.below(rows.len().max(1) as u64) as usize)?;
                 after_fault.damage(Keyspace::Data, row);
                 format!("a record on {node} is corrupted (key {})", world.cluster.key_name(row))

@@ -3,7 +3,7 @@
 use atoll_ring::NodeId;
 
 use super::{DirectedLink, Nemesis};
-use crate::{faults::SimFaultKind, session::FIRST_CLIENT_ID, world::SimWorld};
+use crate::{clients::client_address, faults::SimFaultKind, world::SimWorld};
 
 impl Nemesis {
     /// Returns the links that a network partition of this shape cuts, and a description.
@@ -40,7 +40,7 @@ impl Nemesis {
         };
         if kind == SimFaultKind::Halves && self.rng.happens(300) {
             // Each client is also placed on one side.
-            for client in (0..self.clients).map(|number| NodeId(FIRST_CLIENT_ID + number)) {
+            for client in (0..self.clients).map(client_address) {
                 let far = if client.0 % 2 == 0 { half } else { &nodes[count / 2..] };
                 cut_links.extend(links_between(&[client], far));
             }

@@ -23,10 +23,9 @@ use atoll_ring::{
     Epoch, MembershipCommand, MembershipEntry, NodeId, Partition, TopologyChange, View,
 };
 use atoll_wire::{MovesQuery, Reply, Request};
+use cluster::{RequestOptions, TestCluster, blind, r, sloppy_w, values, w};
 
 use crate::cluster;
-
-use cluster::{RequestOptions, TestCluster, blind, r, sloppy_w, values, w};
 
 const KEY: &str = "k";
 
@@ -233,6 +232,32 @@ async fn read_through_wiped_new_owner() -> WriteVisibility {
         Ok(found) if values(&found) == ["v"] => WriteVisibility::Visible,
         Ok(_) => WriteVisibility::Lost,
     }
+}
+
+/// One old owner and the joining owner acknowledge a write. The other two old owners have not
+/// learned of the move, and answer a read.
+async fn write_to_one_old_owner_and_the_joining_one() -> WriteVisibility {
+    let fixture = PartitionMoveFixture::start().await;
+    let PartitionMoveFixture { first, second, leaving, joining, .. } = fixture;
+    for (near, far) in [(first, second), (first, leaving), (joining, second), (joining, leaving)] {
+        fixture.cluster.network.cut(near, far);
+        fixture.cluster.network.cut(far, near);
+    }
+    fixture.install_view(&[first, joining], &fixture.joint).await;
+    if fixture.cluster.put(first, KEY, "v", &blind(), &w(2)).await.is_err() {
+        return WriteVisibility::Refused;
+    }
+    let found = fixture.cluster.get(second, KEY, &r(2)).await.expect("two old owners are up");
+    if values(&found) == ["v"] { WriteVisibility::Visible } else { WriteVisibility::Lost }
+}
+
+/// The mutation counts the joining owner in place of the leaving one.
+#[tokio::test(start_paused = true)]
+async fn read_misses_write_if_a_joining_owner_counts_among_the_old_owners() {
+    assert_eq!(write_to_one_old_owner_and_the_joining_one().await, WriteVisibility::Refused);
+    mutation::set(Some(Mutation::CountJoining));
+    assert_eq!(write_to_one_old_owner_and_the_joining_one().await, WriteVisibility::Lost);
+    mutation::set(None);
 }
 
 /// The mutation accepts requests planned under a stale view.

@@ -53,7 +53,7 @@ fn same_seed_gives_the_same_trace_in_two_processes() {
 }
 
 /// Ten runs pass and have real coverage: most fault kinds occur, fallbacks store and coordinate
-/// writes, and reads with overlapping quorums are checked.
+/// writes, reads with overlapping quorums are checked, and the recipes of the client run.
 #[test]
 fn ten_seeds_pass_and_cover_most_faults() {
     let seeds: Vec<u64> = (1..=10).collect();
@@ -63,9 +63,18 @@ fn ten_seeds_pass_and_cover_most_faults() {
         all.add(&result.stats);
         RunControl::Continue
     });
-    assert!(all.acknowledged > 100 * all.seeds, "{all}");
-    assert!(all.by_fallbacks > 10 * all.seeds, "{all}");
-    assert!(all.coordinated_by_fallbacks > 0, "{all}");
+    assert!(all.events["register writes acknowledged"] > 100 * all.seeds, "{all}");
+    assert!(all.events["register writes that used a fallback"] > 10 * all.seeds, "{all}");
+    for event in [
+        "register writes that a fallback coordinated",
+        "locks acquired",
+        "log appends",
+        "strong changes repeated with their operation ID",
+        "transactions",
+        "watch updates",
+    ] {
+        assert!(all.events.contains_key(event), "no {event}: {all}");
+    }
     assert!(all.quorum_overlap_reads > 20 * all.seeds, "{all}");
     assert!(2 * all.faults.len() > SimFaultKind::ALL.len(), "{all}");
 }

@@ -30,7 +30,7 @@ pub struct TortureSummary<'a> {
 impl TortureSummary<'_> {
     /// Returns the failure exit code, or `None` on success.
     pub fn exit(&self) -> Option<Exit> {
-        if !self.verdict.is_clean() {
+        if !self.verdict.is_clean() || !self.run_result.load.violations.is_empty() {
             Some(Exit::Violated)
         } else if !self.run_result.unexpected_exits.is_empty() || !self.unexpected_losses.is_empty()
         {
@@ -48,6 +48,7 @@ impl TortureSummary<'_> {
                 for violation in &self.verdict.violations {
                     println!("{violation}");
                 }
+                self.run_result.load.violations.iter().for_each(|it| println!("{it}"));
             }
             OutputFormat::Table => self.table(),
         }
@@ -85,6 +86,8 @@ impl TortureSummary<'_> {
             stale: run_result.load.stale,
             // Failed operations by error code.
             errors: &run_result.load.errors,
+            // Violations of locks, logs and operation IDs, which the verdict does not cover.
+            client_violations: &run_result.load.violations,
             unexpected_exits: exits.collect::<Vec<_>>(),
             unexpected_losses: unexpected_losses.iter().map(NodeId::to_string).collect::<Vec<_>>(),
             settled_after_ms: u64::try_from(final_state.elapsed.as_millis()).unwrap_or(u64::MAX),
@@ -110,6 +113,9 @@ impl TortureSummary<'_> {
         let (fresh, stale) = (run_result.load.fresh, run_result.load.stale);
         row("staleness", format!("{stale} of {} reads of registers were stale", fresh + stale));
         row("lost", self.lost().to_string());
+        for violation in &run_result.load.violations {
+            row("violation", format!("\x1b[1;31m{violation}\x1b[0m"));
+        }
         for exit in &run_result.unexpected_exits {
             row(
                 "crashed",

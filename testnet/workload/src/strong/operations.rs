@@ -1,13 +1,12 @@
 //! Generates random operations on strong keys: conditional writes, increments and reads.
 
-use atoll_antientropy::{Increment, Operation};
-use atoll_paxos::ChangeCondition;
-use bytes::Bytes;
-
-use crate::history::{
+use atoll_check::history::{
     Op,
     strong::{StrongOperation, StrongPrecondition, StrongResult},
 };
+use atoll_client::{ChangeCondition, Increment, Operation};
+use atoll_transport::rng::SeededRng;
+use bytes::Bytes;
 
 /// The last state of a key that a client observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,34 +40,34 @@ impl ObservedState {
     }
 }
 
-/// Generates an operation on a key. `below(n)` must return a random number in `0..n`.
-pub fn random_operation(
+/// Generates an operation on a key.
+pub fn draw(
+    rng: &mut SeededRng,
     is_counter: bool,
     observed: Option<ObservedState>,
-    mut below: impl FnMut(u64) -> u64,
 ) -> StrongOperation {
-    if below(1000) < 350 {
+    if rng.happens(350) {
         return StrongOperation::Get;
     }
     if is_counter {
-        return StrongOperation::Add([1, 1, 2][below(3) as usize]);
+        return StrongOperation::Add(rng.choose(&[1, 1, 2]));
     }
-    let only_if = match (below(10), observed) {
+    let only_if = match (rng.below(10), observed) {
         (0..=2, Some(observed)) => StrongPrecondition::Revision(observed.revision),
         (3, Some(ObservedState { value: Some(value), .. })) => StrongPrecondition::Value(value),
         (4 | 5, _) => StrongPrecondition::Absent,
         _ => StrongPrecondition::Always,
     };
-    if below(1000) < 200 { StrongOperation::Delete(only_if) } else { StrongOperation::Put(only_if) }
+    if rng.happens(200) { StrongOperation::Delete(only_if) } else { StrongOperation::Put(only_if) }
 }
 
 /// Generates one operation of a transaction.
-pub fn random_transaction_part(
+pub fn draw_for_transaction(
+    rng: &mut SeededRng,
     is_counter: bool,
     observed: Option<ObservedState>,
-    below: impl FnMut(u64) -> u64,
 ) -> StrongOperation {
-    match (random_operation(is_counter, observed, below), observed) {
+    match (draw(rng, is_counter, observed), observed) {
         (StrongOperation::Get, Some(observed)) => {
             StrongOperation::Check(StrongPrecondition::Revision(observed.revision))
         }
@@ -116,4 +115,21 @@ fn encode_number(number: i64) -> Bytes {
 pub fn decode_number(value: &[u8]) -> i64 {
     let text = std::str::from_utf8(value).ok();
     text.and_then(|text| text.parse().ok()).expect("clients write numbers")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn put_value_decodes_to_its_operation_id() {
+        for op in (1..50).chain([i64::MAX]) {
+            let Some(Operation::Put { value, .. }) =
+                to_operation(op, StrongOperation::Put(StrongPrecondition::Always))
+            else {
+                panic!("expected a put")
+            };
+            assert_eq!(decode_number(&value), op);
+        }
+    }
 }

@@ -1,0 +1,179 @@
+//! Connects the clients of a run to the simulated cluster.
+//!
+//! The workload runs on `atoll-client`, the library that applications use. [`send_raw`] is for the
+//! few requests that must bypass it.
+
+use std::{cell::RefCell, net::SocketAddr, sync::Arc, time::Duration};
+
+use atoll_check::{HistoryDot, HistoryEvent, Op};
+use atoll_client::{Client, TransportSettings};
+use atoll_ring::{Address, Epoch, NodeId, View};
+use atoll_transport::{BoxFuture, CallError, Transport, rng::SeededRng};
+use atoll_wire::{Channel, Envelope, Reply, Request, Role};
+use atoll_workload::{Environment, WeakNodes, record::History};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use crate::world::SimWorld;
+
+/// The first client ID on the network. All node IDs are lower.
+pub const FIRST_CLIENT_ID: u32 = 1000;
+
+/// The time for which [`send_raw`] waits for a response after the request's timeout.
+const RESPONSE_GRACE: Duration = Duration::from_millis(500);
+
+/// Returns the network address of the client with this number.
+pub fn client_address(number: u32) -> NodeId {
+    NodeId(FIRST_CLIENT_ID + number)
+}
+
+/// Connects the client with this number. Every second one may fail over to another datacenter.
+///
+/// # Panics
+/// If no member responds, although no fault is active.
+pub async fn connect(world: &RefCell<SimWorld>, number: u32, mut rng: SeededRng) -> Client {
+    for _ in 0..100 {
+        let connecting = {
+            let cluster = &world.borrow().cluster;
+            let transport = cluster.network.port(client_address(number));
+            let settings = TransportSettings {
+                seed: rng.choose(&cluster.members()),
+                remote_failover: number % 2 == 1,
+                wall_ms: cluster.true_time_ms(),
+                rng: rng.split(),
+            };
+            Client::connect_over(
+                Arc::new(ClientPort { transport, rng: rng.split().into() }),
+                settings,
+            )
+        };
+        match connecting.await {
+            Ok(client) => return client,
+            Err(_) => sleep(Duration::from_millis(100)).await,
+        }
+    }
+    panic!("client {number} cannot connect");
+}
+
+/// The transport of a client. It removes the epoch from a tenth of the requests, which then do not
+/// tell a lagging coordinator that its view is stale.
+struct ClientPort {
+    transport: Arc<dyn Transport>,
+    rng: Mutex<SeededRng>,
+}
+
+impl Transport for ClientPort {
+    fn call(
+        &self,
+        to: NodeId,
+        channel: Channel,
+        mut envelope: Envelope,
+        request: Request,
+    ) -> BoxFuture<Result<(Epoch, Reply), CallError>> {
+        if self.rng.lock().happens(100) {
+            envelope.epoch = Epoch(0);
+        }
+        self.transport.call(to, channel, envelope, request)
+    }
+
+    fn round_trip_time(&self, node: NodeId) -> Option<Duration> {
+        self.transport.round_trip_time(node)
+    }
+
+    fn on_peer_activity(&self, _: NodeId) {}
+
+    fn add_provisional_peer(&self, _: NodeId, _: SocketAddr) {}
+
+    fn set_members(&self, _: &[(NodeId, Address)]) {}
+}
+
+/// Sends the request that `request` builds for the record key of `name`, exactly once and without
+/// the client library. Returns `None` if there is no reply.
+pub async fn send_raw(
+    world: &RefCell<SimWorld>,
+    (from, via): (NodeId, NodeId),
+    name: &str,
+    limit: Duration,
+    request: impl FnOnce(Bytes) -> Request,
+) -> Option<Reply> {
+    let call = {
+        let world = &mut world.borrow_mut();
+        let (bucket, key) = world.cluster.locate(name);
+        let envelope = Envelope {
+            epoch: Epoch(0),
+            remaining_ms: u32::try_from(limit.as_millis()).expect("timeouts are seconds"),
+            operation: world.next_op().into(),
+            bucket,
+            trace: false,
+            role: Role::Client,
+            may_release: false,
+        };
+        world.cluster.network.port(from).call(via, Channel::Request, envelope, request(key))
+    };
+    Some(timeout(limit + RESPONSE_GRACE, call).await.ok()?.ok()?.1)
+}
+
+/// The simulated cluster as the workload sees it.
+pub struct SimEnvironment<'a>(pub &'a RefCell<SimWorld>);
+
+impl History for SimEnvironment<'_> {
+    fn write(&self, event: HistoryEvent) {
+        self.0.borrow_mut().recorder.event(event);
+    }
+
+    fn next_op(&self) -> Op {
+        self.0.borrow_mut().next_op()
+    }
+
+    fn now_us(&self) -> u64 {
+        self.0.borrow().recorder.now_us()
+    }
+}
+
+impl Environment for SimEnvironment<'_> {
+    fn history(&self) -> &dyn History {
+        self
+    }
+
+    fn view(&self) -> Arc<View> {
+        self.0.borrow().cluster.head()
+    }
+
+    fn is_finished(&self) -> bool {
+        self.0.borrow().is_finished
+    }
+
+    fn report_violation(&self, message: String) {
+        self.0.borrow_mut().report_violation(message);
+    }
+
+    fn count(&self, event: &'static str) {
+        self.0.borrow_mut().stats.count(event);
+    }
+
+    fn count_error(&self, label: &'static str) {
+        *self.0.borrow_mut().stats.errors.entry(label).or_default() += 1;
+    }
+
+    fn durable_min(&self) -> u8 {
+        0
+    }
+
+    fn on_unsynced_write(&self, op: Op, key: &str, dot: HistoryDot) {
+        self.0.borrow_mut().track_unsynced_write(op, key, dot);
+    }
+
+    /// Includes the nodes that are no longer members but still run.
+    fn nodes(&self) -> Vec<NodeId> {
+        self.0.borrow().cluster.nodes()
+    }
+
+    fn weak_nodes(&self) -> WeakNodes {
+        let SimWorld { cluster, restarted_node, disrupted_node, .. } = &*self.0.borrow();
+        let (head, mut lagging) = (cluster.head().epoch(), cluster.running_nodes());
+        lagging.retain(|node| cluster.node(*node).is_some_and(|it| it.view().epoch() < head));
+        let disrupted = disrupted_node.filter(|node| !cluster.is_removed(*node));
+        WeakNodes { restarted: *restarted_node, disrupted, lagging }
+    }
+}
