@@ -10,7 +10,7 @@ use std::{
 
 pub use atoll_output::{object, unless_empty};
 use clap::ValueEnum;
-use comfy_table::{Cell, Color, ContentArrangement, Table, presets};
+use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
 use crate::{Report, stdio::sanitize};
@@ -25,16 +25,6 @@ pub enum OutputFormat {
     Json,
     /// Tab-separated, without headings.
     Plain,
-}
-
-/// Prints a short result: `document` as JSON, `plain` for scripts or `summary` for people.
-pub fn print_result(
-    format: OutputFormat,
-    document: &impl Serialize,
-    plain: impl Display,
-    summary: impl Display,
-) {
-    Report::new(document, plain, summary).print(format);
 }
 
 /// Prints a tabular result. `footer` follows the table and may be empty.
@@ -101,32 +91,6 @@ pub fn json_text(document: &impl Serialize) -> String {
     atoll_output::pretty(document) + "\n"
 }
 
-/// The text of a table cell and its color on a terminal.
-#[derive(Debug, PartialEq, Eq)]
-pub struct ColoredCell {
-    text: String,
-    color: Option<Color>,
-}
-
-impl ColoredCell {
-    /// Creates a cell with an optional color.
-    pub fn new(text: String, color: Option<Color>) -> Self {
-        ColoredCell { text, color }
-    }
-}
-
-impl From<String> for ColoredCell {
-    fn from(text: String) -> Self {
-        ColoredCell::new(text, None)
-    }
-}
-
-impl From<&str> for ColoredCell {
-    fn from(text: &str) -> Self {
-        ColoredCell::new(text.into(), None)
-    }
-}
-
 /// Columns are aligned only if no cell exceeds this size.
 const CELL_BYTES_MAX: usize = 16 << 10;
 
@@ -149,53 +113,32 @@ pub fn more_rows(format: OutputFormat, headings: &[&str], rows: &[Vec<String>], 
 
 /// Renders rows as a table with these headings, or as plain lines.
 pub fn render(format: OutputFormat, headings: &[&str], rows: &[Vec<String>]) -> String {
-    let to_cells = |row: &Vec<String>| row.iter().map(|text| text.as_str().into()).collect();
-    render_colored(format, headings, rows.iter().map(to_cells).collect())
-}
-
-/// Renders rows with color codes, which the print macros strip if the output is not a terminal.
-pub fn render_colored(
-    format: OutputFormat,
-    headings: &[&str],
-    rows: Vec<Vec<ColoredCell>>,
-) -> String {
-    match format {
-        OutputFormat::Plain | OutputFormat::Json => {
-            let line = |row: Vec<ColoredCell>| {
-                let cell =
-                    |table_cell: ColoredCell| sanitize(&table_cell.text).replace(['\n', '\t'], " ");
-                row.into_iter().map(cell).collect::<Vec<_>>().join("\t") + "\n"
-            };
-            rows.into_iter().map(line).collect()
-        }
-        // measuring a megabyte takes a second, and such a column could not be displayed anyway
-        OutputFormat::Table
-            if rows.iter().flatten().any(|table_cell| table_cell.text.len() > CELL_BYTES_MAX) =>
-        {
-            let line = |row: Vec<ColoredCell>| {
-                let cells: Vec<_> =
-                    row.iter().map(|table_cell| sanitize(&table_cell.text)).collect();
-                cells.join("  ") + "\n"
-            };
-            headings.join("  ") + "\n" + &rows.into_iter().map(line).collect::<String>()
-        }
-        OutputFormat::Table => {
-            let mut table = Table::new();
-            table
-                .load_preset(presets::NOTHING)
-                .set_content_arrangement(ContentArrangement::Disabled)
-                .enforce_styling()
-                .set_header(headings);
-            for row in rows {
-                table.add_row(row.into_iter().map(|table_cell| match table_cell.color {
-                    Some(color) => Cell::new(sanitize(&table_cell.text)).fg(color),
-                    None => Cell::new(sanitize(&table_cell.text)),
-                }));
-            }
-            for column in table.column_iter_mut() {
-                column.set_padding((0, 2));
-            }
-            table.trim_fmt() + "\n"
-        }
+    let line = |row: &Vec<String>, separator| {
+        let cell = |text: &String| match format {
+            OutputFormat::Table => sanitize(text).into_owned(),
+            OutputFormat::Plain | OutputFormat::Json => sanitize(text).replace(['\n', '\t'], " "),
+        };
+        row.iter().map(cell).collect::<Vec<_>>().join(separator) + "\n"
+    };
+    if format != OutputFormat::Table {
+        return rows.iter().map(|row| line(row, "\t")).collect();
     }
+    // Measuring a megabyte takes a second, and such a column could not be displayed anyway.
+    if rows.iter().flatten().any(|text| text.len() > CELL_BYTES_MAX) {
+        return headings.join("  ")
+            + "\n"
+            + &rows.iter().map(|row| line(row, "  ")).collect::<String>();
+    }
+    let mut table = Table::new();
+    table
+        .load_preset(presets::NOTHING)
+        .set_content_arrangement(ContentArrangement::Disabled)
+        .set_header(headings);
+    for row in rows {
+        table.add_row(row.iter().map(|text| sanitize(text)));
+    }
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    table.trim_fmt() + "\n"
 }

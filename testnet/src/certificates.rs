@@ -10,83 +10,36 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_cli::pki::credentials::{CA, CA_KEY, NODE_CERTIFICATE, NODE_KEY};
-use atoll_ring::NodeId;
-use atoll_transport::{
-    Authority, AuthorityError, Identity, IdentityError, renewal::RELOAD_INTERVAL,
+use atoll_cli::{
+    exit::{CliError, CliResult},
+    pki::credentials::{CA, CA_KEY, NODE_CERTIFICATE, NODE_KEY},
 };
+use atoll_ring::NodeId;
+use atoll_transport::{Authority, Identity, renewal::RELOAD_INTERVAL};
 
 use crate::{
-    credentials,
-    event::{EventSink, TestnetEvent},
-    files::FileError,
-    node::TestnetNode,
-    pid_file::ProcessCondition,
-    poll,
-    probe::{NodeProbe, ProbeError},
-    testnet::Testnet,
+    credentials, failed, node::TestnetNode, pid_file::ProcessCondition, poll, probe::NodeProbe,
+    start::Launcher, testnet::Testnet,
 };
-
-/// An error from expiring or renewing a certificate.
-#[derive(Debug, thiserror::Error)]
-pub enum CertificateError {
-    /// The CA's private key is missing.
-    #[error("the testnet's CA key is missing: {}", path.display())]
-    NoAuthority {
-        /// The expected path of the key.
-        path: PathBuf,
-    },
-    /// A paused node cannot reload its certificate. Nothing was changed.
-    #[error("{node} is paused and cannot reload its certificate")]
-    Paused {
-        /// The node.
-        node: NodeId,
-    },
-    /// The node did not load the new certificate. A valid certificate is now in place.
-    #[error("{node} did not load its new certificate: {reason}")]
-    NotLoaded {
-        /// The node.
-        node: NodeId,
-        /// The cause, as reported by the node.
-        reason: String,
-    },
-    /// The node still accepts connections after its certificate has expired.
-    #[error("the certificate of {node} has expired, but the node still accepts connections")]
-    StillReachable {
-        /// The node.
-        node: NodeId,
-    },
-    /// Signing failed.
-    #[error(transparent)]
-    Authority(#[from] AuthorityError),
-    /// A certificate cannot be loaded.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The status probe cannot be opened.
-    #[error(transparent)]
-    Probe(#[from] ProbeError),
-    /// A PID file cannot be read.
-    #[error(transparent)]
-    File(#[from] FileError),
-}
 
 /// Makes the certificates of the nodes expire and waits until they have, which takes a few seconds
 /// for running nodes. The testnet's lock must be held.
-///
-/// # Errors
-/// See [`CertificateError`].
 pub async fn expire(
     testnet: &Testnet,
+    launcher: &Launcher,
     nodes: &[TestnetNode],
-    on_event: EventSink<'_>,
-) -> Result<(), CertificateError> {
+) -> CliResult<()> {
     let authority = authority(testnet)?;
     let already_expired = expired(testnet)?;
     let (mut running, mut pending) = (Vec::new(), nodes.to_vec());
-    pending.retain(|node| !already_expired.contains(&node.id));
+    pending.retain(|node| already_expired.iter().all(|other| other.id != node.id));
     for node in &pending {
         match node.condition()? {
-            ProcessCondition::Paused(_) => return Err(CertificateError::Paused { node: node.id }),
+            ProcessCondition::Paused(_) => {
+                let message = format!("{} is paused and cannot reload its certificate", node.id);
+                let hint = format!("atoll testnet resume {}", node.id);
+                return Err(CliError::refused(message).hint(hint));
+            }
             ProcessCondition::Running(_) => running.push(node),
             ProcessCondition::Stopped | ProcessCondition::Dead => {}
         }
@@ -96,14 +49,14 @@ pub async fn expire(
     for node in &pending {
         let is_running = running.iter().any(|other| other.id == node.id);
         let validity = if is_running { SHORT_VALIDITY } else { Duration::from_secs(1) };
-        expiry = expiry.max(authority.renew(&certificate(node), None, validity)?);
+        expiry = expiry.max(authority.renew(&certificate(node), None, validity).map_err(failed)?);
     }
     for node in &running {
         if let Err(reason) = wait_until_loaded(&probe, node, expiry).await {
             for node in &pending {
-                authority.renew(&certificate(node), None, credentials::VALIDITY)?;
+                authority.renew(&certificate(node), None, credentials::VALIDITY).map_err(failed)?;
             }
-            return Err(CertificateError::NotLoaded { node: node.id, reason });
+            return Err(not_loaded(node.id, &reason));
         }
     }
     let end_of_last_second = expiry + Duration::from_secs(1);
@@ -111,36 +64,33 @@ pub async fn expire(
     tokio::time::sleep(remaining).await;
     for node in &running {
         if !is_unreachable(&probe, node).await {
-            return Err(CertificateError::StillReachable { node: node.id });
+            let message = format!(
+                "the certificate of {} has expired, but the node still accepts connections",
+                node.id
+            );
+            return Err(failed(message).hint(format!("atoll testnet logs {}", node.id)));
         }
     }
     for node in nodes {
-        on_event(TestnetEvent::CertificateExpired { node: node.id });
+        launcher.report_node(node.id, "now uses an expired certificate");
     }
     Ok(())
 }
 
 /// Issues valid certificates for the nodes and waits until the running ones use them. The testnet's
 /// lock must be held.
-///
-/// # Errors
-/// See [`CertificateError`].
-pub async fn renew(
-    testnet: &Testnet,
-    nodes: &[TestnetNode],
-    on_event: EventSink<'_>,
-) -> Result<(), CertificateError> {
+pub async fn renew(testnet: &Testnet, launcher: &Launcher, nodes: &[TestnetNode]) -> CliResult<()> {
     let authority = authority(testnet)?;
     let probe = NodeProbe::open(testnet)?;
     for node in nodes {
-        authority.renew(&certificate(node), None, credentials::VALIDITY)?;
+        authority.renew(&certificate(node), None, credentials::VALIDITY).map_err(failed)?;
     }
     for node in nodes {
         if let ProcessCondition::Running(_) = node.condition()? {
             let readiness = probe.until_ready(node, RELOAD_INTERVAL + RESPONSE_TIMEOUT).await;
-            readiness.map_err(|reason| CertificateError::NotLoaded { node: node.id, reason })?;
+            readiness.map_err(|reason| not_loaded(node.id, &reason))?;
         }
-        on_event(TestnetEvent::CertificateRenewed { node: node.id });
+        launcher.report_node(node.id, "now uses a valid certificate");
     }
     Ok(())
 }
@@ -149,28 +99,34 @@ pub async fn renew(
 ///
 /// # Errors
 /// A certificate cannot be read.
-pub fn expired(testnet: &Testnet) -> Result<Vec<NodeId>, CertificateError> {
+pub fn expired(testnet: &Testnet) -> CliResult<Vec<TestnetNode>> {
     let mut expired = Vec::new();
     for node in testnet.nodes() {
         if has_expired(testnet, &node)? {
-            expired.push(node.id);
+            expired.push(node);
         }
     }
     Ok(expired)
 }
 
-pub(crate) fn has_expired(testnet: &Testnet, node: &TestnetNode) -> Result<bool, CertificateError> {
+pub(crate) fn has_expired(testnet: &Testnet, node: &TestnetNode) -> CliResult<bool> {
     let key = node.dir().join(NODE_KEY);
-    let identity = Identity::load(&testnet.dir().join(CA), &certificate(node), &key)?;
-    Ok(identity.expires() < SystemTime::now())
+    let identity = Identity::load(&testnet.dir().join(CA), &certificate(node), &key);
+    Ok(identity.map_err(failed)?.expires() < SystemTime::now())
 }
 
-fn authority(testnet: &Testnet) -> Result<Authority, CertificateError> {
+fn authority(testnet: &Testnet) -> CliResult<Authority> {
     let path = testnet.dir().join(CA_KEY);
     if !path.is_file() {
-        return Err(CertificateError::NoAuthority { path });
+        let message = format!("the testnet's CA key is missing: {}", path.display());
+        return Err(CliError::refused(message).hint("atoll testnet down && atoll testnet up"));
     }
-    Ok(Authority::open(&testnet.dir().join(CA), &path)?)
+    Authority::open(&testnet.dir().join(CA), &path).map_err(failed)
+}
+
+fn not_loaded(node: NodeId, reason: &str) -> CliError {
+    failed(format!("{node} did not load its new certificate: {reason}"))
+        .hint(format!("atoll testnet logs {node}"))
 }
 
 fn certificate(node: &TestnetNode) -> PathBuf {

@@ -7,52 +7,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use atoll_cli::exit::{CliError, CliResult};
 use atoll_transport::volume;
 
 use crate::{
     files::{self, FileError},
-    spec::{FILE, SpecError, TestnetSpec},
+    spec::{FILE, TestnetSpec},
     state_dir::{StateDir, StateDirError},
     testnet::canonical,
 };
-
-/// An error from reserving the directory of a testnet.
-#[derive(Debug, thiserror::Error)]
-pub enum ClaimError {
-    /// The name is invalid or its directory is missing.
-    #[error(transparent)]
-    StateDir(#[from] StateDirError),
-    /// A file system operation failed.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// The testnet already exists in another directory.
-    #[error("cannot use --dir {}: testnet {name} already exists in {}", requested.display(), actual.display())]
-    DirMismatch {
-        /// The testnet.
-        name: String,
-        /// The requested directory.
-        requested: PathBuf,
-        /// The testnet's actual directory.
-        actual: PathBuf,
-    },
-    /// The directory belongs to another testnet.
-    #[error("--dir {} already contains testnet {name}", dir.display())]
-    OtherTestnet {
-        /// The directory.
-        dir: PathBuf,
-        /// The testnet.
-        name: String,
-    },
-    /// The settings in the directory cannot be used.
-    #[error(transparent)]
-    Spec(#[from] SpecError),
-    /// The directory contains other files, which would be deleted with the testnet.
-    #[error("--dir {} is not empty", dir.display())]
-    NotEmpty {
-        /// The directory.
-        dir: PathBuf,
-    },
-}
 
 /// Creates the testnet's directory if necessary, links its name to it, and returns the canonical
 /// path.
@@ -64,7 +27,7 @@ pub(crate) fn claim(
     state_dir: &StateDir,
     name: &str,
     requested: Option<&Path>,
-) -> Result<PathBuf, ClaimError> {
+) -> CliResult<PathBuf> {
     let entry = state_dir.entry(name)?;
     let was_moved = requested
         .is_some_and(|requested| requested.join(FILE).is_file() && !entry.join(FILE).is_file());
@@ -80,7 +43,9 @@ pub(crate) fn claim(
     if was_moved {
         check_name(requested, name)?;
     } else if requested.exists() && !entry.join(FILE).exists() && !is_vacant(requested)? {
-        return Err(ClaimError::NotEmpty { dir: requested.to_owned() });
+        // The other files would be deleted with the testnet.
+        return Err(CliError::refused(format!("--dir {} is not empty", requested.display()))
+            .hint("choose a directory that is empty or does not exist"));
     }
     if !entry.join(FILE).exists() {
         // Clean up after a failed attempt. A directory that is not empty is kept.
@@ -98,21 +63,20 @@ pub(crate) fn claim(
     }
     let actual = canonical(&entry)?;
     if fs::canonicalize(requested).is_ok_and(|requested| requested == actual) {
-        Ok(actual)
-    } else {
-        Err(ClaimError::DirMismatch {
-            name: name.to_owned(),
-            requested: requested.to_owned(),
-            actual,
-        })
+        return Ok(actual);
     }
+    let (requested, actual) = (requested.display(), actual.display());
+    let message =
+        format!("cannot use --dir {requested}: testnet {name} already exists in {actual}");
+    Err(CliError::refused(message).hint("leave out --dir, or choose another --name"))
 }
 
 /// Fails if the directory belongs to another testnet.
-fn check_name(dir: &Path, name: &str) -> Result<(), ClaimError> {
+fn check_name(dir: &Path, name: &str) -> CliResult<()> {
     match TestnetSpec::load(dir)? {
         Some(spec) if spec.name != name => {
-            Err(ClaimError::OtherTestnet { dir: dir.to_owned(), name: spec.name })
+            let message = format!("--dir {} already contains testnet {}", dir.display(), spec.name);
+            Err(CliError::refused(message).hint(format!("--name {}", spec.name)))
         }
         Some(_) | None => Ok(()),
     }
@@ -145,10 +109,10 @@ mod tests {
         assert_eq!(claim(&state_dir, "big", None).unwrap(), big);
         assert_eq!(claim(&state_dir, "big", Some(&big)).unwrap(), big);
         let other = claim(&state_dir, "big", Some(&path_for("other")));
-        assert!(matches!(other, Err(ClaimError::DirMismatch { .. })));
+        assert!(other.unwrap_err().message.contains("testnet big already exists in"));
         let second = claim(&state_dir, "second", Some(&big));
         assert!(
-            matches!(second, Err(ClaimError::Spec(_))),
+            second.unwrap_err().message.starts_with("cannot parse"),
             "the directory contains a corrupt testnet"
         );
     }
@@ -165,13 +129,10 @@ mod tests {
         fs::rename(&big, &moved).unwrap();
         for requested in [None, Some(big.as_path())] {
             let error = claim(&state_dir, "big", requested).unwrap_err();
-            assert!(
-                matches!(error, ClaimError::StateDir(StateDirError::Missing { .. })),
-                "{error}"
-            );
+            assert!(error.hint.is_some_and(|hint| hint.starts_with("mount its disk")));
         }
         let other = claim(&state_dir, "other", Some(&moved));
-        assert!(matches!(other, Err(ClaimError::OtherTestnet { .. })));
+        assert!(other.unwrap_err().message.ends_with("already contains testnet big"));
         assert_eq!(claim(&state_dir, "big", Some(&moved)).unwrap(), canonical(&moved).unwrap());
         assert_eq!(state_dir.names().unwrap(), ["big"]);
 

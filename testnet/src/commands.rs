@@ -1,20 +1,19 @@
 //! `atoll testnet`: manages clusters on the local machine.
 //!
 //! This module defines and dispatches the subcommands; the rest of the crate does the work.
-//! `selection` resolves node selectors, `damage` corrupts data files, `env` prints shell variables,
-//! `show` prints tables and `messages` formats progress events.
-
-use std::path::PathBuf;
+//! `selection` resolves node selectors, `damage` corrupts data files, `env` prints shell variables
+//! and `show` lists the testnets.
 
 use atoll_cli::{
-    exit::{CliError, CliResult, Exit},
-    output::OutputFormat,
+    Context, Report,
+    exit::{CliError, CliResult},
+    interrupt::Interrupt,
 };
 use atolld::FaultArgs;
 use clap::{Args, Subcommand};
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 
-use crate::{Launcher, Outage, StateDir, Testnet, TestnetLock, start, stop};
+use crate::{Launcher, Outage, SpecOverrides, StateDir, Testnet, TestnetLock, start, stop};
 
 mod check;
 mod damage;
@@ -22,7 +21,6 @@ mod env;
 mod fault;
 mod grow;
 mod logs;
-mod messages;
 pub mod restore;
 mod selection;
 mod show;
@@ -31,9 +29,7 @@ mod torture;
 mod up;
 
 pub use fault::{FaultSpec, Injection};
-use messages::print_event;
 use selection::NodeSelectionArgs;
-use up::Interrupt;
 
 /// Manage local test clusters.
 #[derive(Debug, Subcommand)]
@@ -66,7 +62,7 @@ Examples:
 Testnets are stored in $ATOLL_HOME [default: $XDG_STATE_HOME/atoll, else ~/.local/state/atoll].")]
 pub enum TestnetCommand {
     /// Create a testnet, or start an existing one with its data
-    Up(UpArgs),
+    Up(SpecOverrides),
     /// Stop all nodes of a testnet and keep its data
     Down(DownArgs),
     /// Add a node to a running testnet and wait for rebalancing
@@ -100,75 +96,6 @@ pub enum TestnetCommand {
     Check(check::CheckArgs),
     /// Inject random faults under load, then check the history
     Torture(torture::TortureArgs),
-}
-
-/// Arguments of `testnet up`. A later `up` may repeat the creation settings but not change them.
-#[derive(Args, Debug)]
-#[command(after_help = "\
-A new testnet uses the first free block of UDP ports at or above the base port: n3 listens on 7403,
-or on 7413 in a second testnet. The HTTP gateway listens on the TCP port before n1's. The settings
-and ports are saved and cannot be changed. To change the membership,
-use `testnet add`, `testnet decommission` or `cluster leave`.
-
-Example with two sites:
-  atoll testnet up --datacenters eu=3,us=3 --rtt 60ms      n1 to n3 in eu, n4 to n6 in us
-  ATOLL_DATACENTER=us atoll get greeting                   a client in us
-  atoll testnet fault add isolate eu                       cut the WAN
-
-Clients and the HTTP gateway are in the first datacenter by default. Their traffic to the other
-datacenters is delayed and cut like that of the nodes.")]
-pub struct UpArgs {
-    /// Number of nodes, 1 to 64 [default: 5]
-    #[arg(short = 'n', long, value_name = "N")]
-    nodes: Option<u32>,
-
-    /// Datacenters and their numbers of nodes, e.g. eu=3,us=3; implies --allow-faults
-    #[arg(long, value_name = "NAME=NODES,...")]
-    datacenters: Option<crate::DatacenterSizes>,
-
-    /// Round-trip time between datacenters, for nodes and clients: 60ms, or per pair, as in
-    /// 60ms,eu:ap=150ms [default: no delay]
-    #[arg(long, value_name = "TIME")]
-    rtt: Option<crate::RoundTripTimes>,
-
-    /// Number of zones per datacenter; the replicas of a key are spread across them [default: 1]
-    #[arg(long, value_name = "N")]
-    zones: Option<u32>,
-
-    /// Replication factor per datacenter; a smaller datacenter has a replica on each node [default:
-    /// 3]
-    #[arg(long, value_name = "N")]
-    replicas: Option<u8>,
-
-    /// Partitions of the ring, a power of two [default: 1024]
-    #[arg(long, value_name = "Q")]
-    partitions: Option<u32>,
-
-    /// Name of the testnet [default: $ATOLL_TESTNET, else dev]
-    #[arg(long, value_name = "NAME")]
-    name: Option<String>,
-
-    /// Directory of the testnet [default: under $ATOLL_HOME]
-    #[arg(long, value_name = "DIR")]
-    dir: Option<PathBuf>,
-
-    /// Lowest UDP port; the first free block at or above it is used [default: 7401]
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
-    base_port: Option<u16>,
-
-    /// Stay in the foreground; on Ctrl-C, stop all nodes and remove the testnet
-    #[arg(long)]
-    ephemeral: bool,
-
-    /// Enable fault injection; also applies to later starts, restarts and added nodes
-    #[arg(long)]
-    allow_faults: bool,
-
-    /// If a replica is unreachable after a node's start: `serve` trusts the node's disk, `wait`
-    /// keeps it out of strong and strict quorums. Applies from each node's next start [default:
-    /// serve]
-    #[arg(long, value_name = "serve|wait")]
-    unverified_start: Option<atoll_node::UnverifiedStart>,
 }
 
 /// Arguments of `testnet down`.
@@ -207,63 +134,51 @@ pub struct StartArgs {
 
 /// Runs the command. It is not `async`, so that the commands are compiled in this crate and not in
 /// the caller's, which is optimized.
-pub fn run(
-    command: TestnetCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> LocalBoxFuture<'_, CliResult<()>> {
-    dispatch(command, cluster, format).boxed_local()
+pub fn run(command: TestnetCommand, cx: &Context) -> LocalBoxFuture<'_, CliResult<Report>> {
+    dispatch(command, cx).boxed_local()
 }
 
-async fn dispatch(
-    command: TestnetCommand,
-    cluster: Option<&str>,
-    format: OutputFormat,
-) -> CliResult<()> {
-    let state_dir = StateDir::find()?;
+async fn dispatch(command: TestnetCommand, cx: &Context) -> CliResult<Report> {
+    let state_dir = &StateDir::find()?;
+    let format = cx.format;
     match command {
-        TestnetCommand::Up(args) => up::run(&state_dir, args, format).boxed_local().await,
-        TestnetCommand::Down(args) => down(&state_dir, args).boxed_local().await,
-        TestnetCommand::Add(args) => grow::add(&state_dir, args, format).boxed_local().await,
+        TestnetCommand::Up(args) => up::run(state_dir, args, format).boxed_local().await,
+        TestnetCommand::Down(args) => down(state_dir, args).boxed_local().await,
+        TestnetCommand::Add(args) => grow::add(state_dir, args, cx).boxed_local().await,
         TestnetCommand::Decommission(args) => {
-            grow::decommission(&state_dir, args, format).boxed_local().await
+            grow::decommission(state_dir, args, cx).boxed_local().await
         }
-        TestnetCommand::Status(args) => status::run(args, &state_dir, format).boxed_local().await,
-        TestnetCommand::Logs(args) => logs::run(&state_dir, args, format).boxed_local().await,
-        TestnetCommand::Kill(args) => {
-            begin_outage(Outage::Kill, &state_dir, args, format).boxed_local().await
-        }
-        TestnetCommand::Stop(args) => {
-            begin_outage(Outage::Stop, &state_dir, args, format).boxed_local().await
-        }
-        TestnetCommand::Pause(args) => {
-            begin_outage(Outage::Pause, &state_dir, args, format).boxed_local().await
-        }
-        TestnetCommand::Start(args) => start(&state_dir, args, false, format).boxed_local().await,
-        TestnetCommand::Restart(args) => start(&state_dir, args, true, format).boxed_local().await,
+        TestnetCommand::Status(args) => status::run(args, state_dir, format).boxed_local().await,
+        TestnetCommand::Logs(args) => logs::run(state_dir, args, format).boxed_local().await,
+        TestnetCommand::Kill(args) => outage(Outage::Kill, state_dir, args).boxed_local().await,
+        TestnetCommand::Stop(args) => outage(Outage::Stop, state_dir, args).boxed_local().await,
+        TestnetCommand::Pause(args) => outage(Outage::Pause, state_dir, args).boxed_local().await,
+        TestnetCommand::Start(args) => start(state_dir, args, false).boxed_local().await,
+        TestnetCommand::Restart(args) => start(state_dir, args, true).boxed_local().await,
         TestnetCommand::Resume(args) => {
-            let selection = args.resolve(&state_dir).await?;
-            stop::resume(&selection.nodes, &mut print_event)?;
-            selection.print_result("resume", format);
-            Ok(())
+            let selection = args.resolve(state_dir).boxed_local().await?;
+            stop::resume(&selection.nodes, &Launcher::current()?)?;
+            Ok(selection.report("resume"))
         }
-        TestnetCommand::Env(args) => env::run(&state_dir, &args, format),
+        TestnetCommand::Env(args) => env::run(state_dir, &args),
         TestnetCommand::Fault(command) => {
-            fault::run(&state_dir, command, format).boxed_local().await
+            fault::run(state_dir, command, format).boxed_local().await
         }
-        TestnetCommand::Heal(args) => fault::heal(&state_dir, &args, format).boxed_local().await,
-        TestnetCommand::Check(args) => check::run(args, cluster, format).boxed_local().await,
-        TestnetCommand::Torture(args) => torture::run(&state_dir, args, format).boxed_local().await,
+        TestnetCommand::Heal(args) => fault::heal(state_dir, &args).boxed_local().await,
+        TestnetCommand::Check(args) => check::run(args, cx).boxed_local().await,
+        TestnetCommand::Torture(args) => {
+            torture::run(state_dir, args, format).boxed_local().await.map(|()| Report::default())
+        }
     }
 }
 
-async fn down(state_dir: &StateDir, args: DownArgs) -> CliResult<()> {
+async fn down(state_dir: &StateDir, args: DownArgs) -> CliResult<Report> {
     let names = match (args.all, args.names.is_empty()) {
         (true, _) => state_dir.names()?,
         (false, true) => vec![state_dir.pick(None)?],
         (false, false) => args.names,
     };
-    let launcher = launcher()?;
+    let launcher = Launcher::current()?;
     for name in names {
         if args.remove && state_dir.missing(&name).is_some() {
             state_dir.forget(&name)?;
@@ -272,28 +187,23 @@ async fn down(state_dir: &StateDir, args: DownArgs) -> CliResult<()> {
         }
         let testnet = Testnet::open(state_dir, Some(&name))?;
         eprintln!("testnet {name}");
-        crate::down(state_dir, &launcher, &testnet, args.remove, &mut print_event).await?;
+        crate::down(state_dir, &launcher, &testnet, args.remove).await?;
         if testnet.exists() {
             eprintln!("  its data is kept in {}", testnet.dir().display());
         }
     }
-    Ok(())
+    Ok(Report::default())
 }
 
-async fn start(
-    state_dir: &StateDir,
-    args: StartArgs,
-    stop_first: bool,
-    format: OutputFormat,
-) -> CliResult<()> {
+async fn start(state_dir: &StateDir, args: StartArgs, stop_first: bool) -> CliResult<Report> {
     args.faults.faults()?; // validate once here instead of in each node
     let interrupt = Interrupt::install()?;
     let selection = args.nodes.resolve(state_dir).await?;
     let (testnet, nodes) = (&selection.testnet, selection.nodes.clone());
-    let launcher = Launcher { node_arguments: args.faults.to_arguments(), ..launcher()? };
+    let launcher = Launcher { node_arguments: args.faults.to_arguments(), ..Launcher::current()? };
     let _lock = testnet.lock(launcher.lock_timeout()).await?;
     if stop_first {
-        stop::stop(nodes.clone(), launcher.stop_timeout, &mut print_event).await?;
+        stop::stop(&nodes, &launcher).await?;
     } else if !launcher.node_arguments.is_empty() {
         // Fault options apply only at startup, so a running node would silently ignore them.
         for node in &nodes {
@@ -303,40 +213,32 @@ async fn start(
             }
         }
     }
-    start::start(testnet, &launcher, nodes, interrupt.wait(), &mut print_event).await?;
-    selection.print_result(if stop_first { "restart" } else { "start" }, format);
-    Ok(())
+    start::start(testnet, &launcher, nodes, interrupt.wait()).await?;
+    Ok(selection.report(if stop_first { "restart" } else { "start" }))
 }
 
 /// Runs `kill`, `stop` or `pause`.
-async fn begin_outage(
+async fn outage(
     outage: Outage,
     state_dir: &StateDir,
     args: NodeSelectionArgs,
-    format: OutputFormat,
-) -> CliResult<()> {
+) -> CliResult<Report> {
     let selection = args.resolve(state_dir).await?;
     let _lock = match outage {
         Outage::Stop | Outage::Wipe => Some(lock(&selection.testnet).await?),
         Outage::Kill | Outage::Pause => None, // allowed while another command waits for a start
     };
-    outage.begin(&selection.nodes, &launcher()?, &mut print_event).await?;
-    selection.print_result(outage.as_str(), format);
-    Ok(())
+    outage.begin(&selection.nodes, &Launcher::current()?).await?;
+    Ok(selection.report(outage.as_str()))
 }
 
 impl TestnetNameArg {
     fn open(&self, state_dir: &StateDir) -> CliResult<Testnet> {
-        Ok(Testnet::open(state_dir, self.name.as_deref())?)
+        Testnet::open(state_dir, self.name.as_deref())
     }
 }
 
 /// Acquires the lock that serializes starting and stopping the nodes of a testnet.
 pub async fn lock(testnet: &Testnet) -> CliResult<TestnetLock> {
-    Ok(testnet.lock(launcher()?.lock_timeout()).await?)
-}
-
-/// Returns the launcher that starts nodes with the installed `atoll` executable.
-pub fn launcher() -> CliResult<Launcher> {
-    Launcher::current().map_err(|error| CliError::new(Exit::Other, error.to_string()))
+    testnet.lock(Launcher::current()?.lock_timeout()).await
 }

@@ -20,6 +20,7 @@ use atoll_antientropy::{CrdtState, GcWatermark, Kind};
 use atoll_check::{
     Checker, HistoryEvent, RegisterReplica, ValueCodec, convert, history::kinds::CrdtReplicaState,
 };
+use atoll_cli::exit::{CliError, CliResult, Exit};
 use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, Options, RequestError};
 use atoll_ring::{Partition, Replication};
 use atoll_wire::BucketId;
@@ -54,40 +55,6 @@ pub struct FinalState {
     pub elapsed: Duration,
     /// The condition that was still pending, if the wait timed out.
     pub pending_reason: Option<String>,
-}
-
-/// An error from collecting the final state.
-#[derive(Debug, thiserror::Error)]
-pub enum ConvergenceError {
-    /// A node did not return its status.
-    #[error("{node} did not respond: {error}")]
-    Unreachable {
-        /// The node.
-        node: NodeId,
-        /// The cause.
-        error: RequestError,
-    },
-    /// A node did not return its data.
-    #[error("cannot read the data of {node}: {error}")]
-    DumpFailed {
-        /// The node.
-        node: NodeId,
-        /// The cause.
-        error: RequestError,
-    },
-}
-
-impl ConvergenceError {
-    /// Returns true if the client lacks the operator role, in which case a retry cannot succeed.
-    #[must_use]
-    pub fn is_permission_denied(&self) -> bool {
-        match self {
-            ConvergenceError::Unreachable { error, .. }
-            | ConvergenceError::DumpFailed { error, .. } => {
-                matches!(error, RequestError::Failed(failure) if failure.code == ErrorCode::NotPermitted)
-            }
-        }
-    }
 }
 
 /// The result of reading all replicas once.
@@ -145,7 +112,7 @@ impl<'a> ConvergenceWaiter<'a> {
         &self,
         limit: Duration,
         mut on_pending: impl FnMut(&str),
-    ) -> Result<FinalState, ConvergenceError> {
+    ) -> CliResult<FinalState> {
         let deadline = self.started_at + limit;
         loop {
             let is_last = Instant::now() >= deadline;
@@ -157,13 +124,13 @@ impl<'a> ConvergenceWaiter<'a> {
                     (statuses.iter().map(hints).collect(), pending_reason)
                 }
                 Err(error) if is_last => return Err(error),
-                Err(error) => (Vec::new(), Some(error.to_string())),
+                Err(error) => (Vec::new(), Some(error.message)),
             };
             let pending_reason = match pending_reason {
                 Some(reason) if !is_last => reason,
                 waiting => match self.scan().await {
-                    Err(error) if is_last || error.is_permission_denied() => return Err(error),
-                    Err(error) => error.to_string(),
+                    Err(error) if is_last || error.exit == Exit::Refused => return Err(error),
+                    Err(error) => error.message,
                     Ok(ReplicaScan { mut events, differing }) => {
                         let differ = || format!("{differing} keys differ between their owners");
                         match waiting.or_else(|| (differing > 0).then(differ)) {
@@ -182,17 +149,17 @@ impl<'a> ConvergenceWaiter<'a> {
         }
     }
 
-    async fn statuses(&self) -> Result<Vec<NodeStatus>, ConvergenceError> {
+    async fn statuses(&self) -> CliResult<Vec<NodeStatus>> {
         let mut statuses = Vec::new();
         for node in self.members() {
             let status = self.client.status(node, REQUEST_TIMEOUT).await;
-            statuses.push(status.map_err(|error| ConvergenceError::Unreachable { node, error })?);
+            statuses.push(status.map_err(|error| no_status(node, &error))?);
         }
         Ok(statuses)
     }
 
     /// Reads every key from every node.
-    async fn scan(&self) -> Result<ReplicaScan, ConvergenceError> {
+    async fn scan(&self) -> CliResult<ReplicaScan> {
         let at_us = u64::try_from(self.started_at.elapsed().as_micros()).unwrap_or(u64::MAX);
         let mut scan =
             ReplicaScan { events: vec![HistoryEvent::Converged { at_us }], differing: 0 };
@@ -203,7 +170,7 @@ impl<'a> ConvergenceWaiter<'a> {
             let mut first: BTreeMap<&Bytes, (_, bool)> = BTreeMap::new();
             for node in self.members() {
                 let rows = self.client.dump_all(node, partition.0, false, REQUEST_TIMEOUT).await;
-                let rows = rows.map_err(|error| ConvergenceError::DumpFailed { node, error })?;
+                let rows = rows.map_err(|error| dump_failed(node, &error))?;
                 let rows: BTreeMap<Bytes, Option<Bytes>> =
                     rows.into_iter().map(|row| (row.key, row.state)).collect();
                 // read after the rows, so they cover collected rows
@@ -240,16 +207,30 @@ impl<'a> ConvergenceWaiter<'a> {
         node: NodeId,
         key: &HistoryKey,
         bytes: &Bytes,
-    ) -> Result<GcWatermark, ConvergenceError> {
+    ) -> CliResult<GcWatermark> {
         let bucket = key.name.split_once('/').map(|(bucket, _)| bucket.to_owned());
         let options = Options { bucket, timeout: Some(REQUEST_TIMEOUT), ..Options::default() };
         let residual = self.client.residual_records(node, bytes.clone(), &options).await;
-        Ok(residual.map_err(|error| ConvergenceError::DumpFailed { node, error })?.watermark)
+        Ok(residual.map_err(|error| dump_failed(node, &error))?.watermark)
     }
 
     fn members(&self) -> Vec<NodeId> {
         self.client.view().members().iter().map(|member| member.id).collect()
     }
+}
+
+fn no_status(node: NodeId, error: &RequestError) -> CliError {
+    CliError::new(Exit::Degraded, format!("{node} did not respond: {error}"))
+        .hint(format!("atoll testnet start {node}; all nodes must be up for the check"))
+}
+
+fn dump_failed(node: NodeId, error: &RequestError) -> CliError {
+    if matches!(error, RequestError::Failed(failure) if failure.code == ErrorCode::NotPermitted) {
+        return CliError::refused("reading the state of replicas requires an operator certificate")
+            .hint("atoll cluster client-cert DIR --name NAME --role operator");
+    }
+    CliError::new(Exit::Degraded, format!("cannot read the data of {node}: {error}"))
+        .hint("atoll status")
 }
 
 fn hints(status: &NodeStatus) -> HistoryEvent {

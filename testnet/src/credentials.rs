@@ -7,45 +7,30 @@
 
 use std::time::Duration;
 
-use atoll_cli::pki::{
-    FileError,
-    credentials::{self, CA, CA_KEY, CLUSTER_SECRET, NodeCredentials, VIEW},
-    files,
+use atoll_cli::{
+    exit::CliResult,
+    pki::{
+        FileError,
+        credentials::{self, CA, CA_KEY, CLUSTER_SECRET, NodeCredentials, VIEW},
+        files,
+    },
 };
-use atoll_ring::ViewError;
-use atoll_transport::{Authority, AuthorityError, IssuedCertificate, issued::REGISTER};
+use atoll_transport::{Authority, IssuedCertificate, issued::REGISTER};
 use atoll_wire::Role;
 
-use crate::{node::TestnetNode, testnet::Testnet, wan};
-
-/// An error from writing the credentials of a testnet.
-#[derive(Debug, thiserror::Error)]
-pub enum TestnetCredentialsError {
-    /// A file operation failed.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// The CA cannot be opened or created.
-    #[error(transparent)]
-    Authority(#[from] AuthorityError),
-    /// The credentials of a node or of the user cannot be written.
-    #[error(transparent)]
-    Pki(#[from] atoll_cli::pki::WriteCredentialsError),
-    /// The settings do not form a valid view.
-    #[error(transparent)]
-    View(#[from] ViewError),
-}
+use crate::{failed, node::TestnetNode, testnet::Testnet, wan};
 
 /// The name in the testnet's client certificate.
 const USER: &str = "user";
 
 /// Creates the cluster secret and the initial view if they do not exist.
-pub(crate) fn create_cluster_files(testnet: &Testnet) -> Result<(), TestnetCredentialsError> {
+pub(crate) fn create_cluster_files(testnet: &Testnet) -> CliResult<()> {
     let dir = testnet.dir();
     if files::read(&dir.join(CLUSTER_SECRET))?.is_none() {
         credentials::write_secret(dir, &credentials::new_secret())?;
     }
     if files::read(&dir.join(VIEW))?.is_none() {
-        let (initial_view, _) = testnet.spec().view()?;
+        let (initial_view, _) = testnet.spec().view().map_err(failed)?;
         credentials::write_view(dir, &initial_view)?;
     }
     Ok(())
@@ -53,14 +38,14 @@ pub(crate) fn create_cluster_files(testnet: &Testnet) -> Result<(), TestnetCrede
 
 /// Writes the certificates, configurations and profile. No node may be running: if the CA cannot be
 /// opened it is replaced, and running nodes would not trust the new certificates.
-pub(crate) fn issue(testnet: &Testnet) -> Result<(), TestnetCredentialsError> {
+pub(crate) fn issue(testnet: &Testnet) -> CliResult<()> {
     let (dir, cluster) = (testnet.dir(), testnet.spec().cluster);
     let authority = match Authority::open(&dir.join(CA), &dir.join(CA_KEY)) {
         Ok(authority) => authority,
         Err(_) => {
-            let authority = Authority::create(&cluster.to_string())?;
-            authority.write_key(&dir.join(CA_KEY))?;
-            authority.write_certificate(&dir.join(CA))?;
+            let authority = Authority::create(&cluster.to_string()).map_err(failed)?;
+            authority.write_key(&dir.join(CA_KEY)).map_err(failed)?;
+            authority.write_certificate(&dir.join(CA)).map_err(failed)?;
             authority
         }
     };
@@ -76,7 +61,8 @@ pub(crate) fn issue(testnet: &Testnet) -> Result<(), TestnetCredentialsError> {
     }
     let roles = [Role::Client, Role::Operator];
     let seeds = nodes.iter().map(|node| node.address.into()).collect();
-    credentials::write_user(dir, &authority, USER, &roles, VALIDITY, cluster, seeds)?;
+    credentials::write_user(dir, &authority, USER, &roles, VALIDITY, cluster, seeds)
+        .map_err(failed)?;
     Ok(write_seeds(testnet)?)
 }
 
@@ -86,12 +72,9 @@ pub(crate) fn can_sign(testnet: &Testnet) -> bool {
 }
 
 /// Writes the credentials of a node that was added after `up`.
-pub(crate) fn issue_added(
-    testnet: &Testnet,
-    node: &TestnetNode,
-) -> Result<(), TestnetCredentialsError> {
+pub(crate) fn issue_added(testnet: &Testnet, node: &TestnetNode) -> CliResult<()> {
     let dir = testnet.dir();
-    issue_node(testnet, node, &Authority::open(&dir.join(CA), &dir.join(CA_KEY))?)
+    issue_node(testnet, node, &Authority::open(&dir.join(CA), &dir.join(CA_KEY)).map_err(failed)?)
 }
 
 /// Returns the settings with which a node finds its cluster.
@@ -110,11 +93,7 @@ fn membership_settings(testnet: &Testnet, node: &TestnetNode) -> String {
     credentials::join_settings(&own[0], others.map(|member| member.address)) + "\njoin_ring = false"
 }
 
-fn issue_node(
-    testnet: &Testnet,
-    node: &TestnetNode,
-    authority: &Authority,
-) -> Result<(), TestnetCredentialsError> {
+fn issue_node(testnet: &Testnet, node: &TestnetNode, authority: &Authority) -> CliResult<()> {
     files::create_private_dir(node.dir())?;
     let credentials = NodeCredentials {
         node: node.id,
@@ -123,7 +102,7 @@ fn issue_node(
         membership: &membership_settings(testnet, node),
         written_by: "`atoll testnet up`, which overwrites it",
     };
-    Ok(credentials.write(node.dir(), authority, VALIDITY)?)
+    credentials.write(node.dir(), authority, VALIDITY).map_err(failed)
 }
 
 /// Rewrites the profile with the current nodes as seeds. In a testnet with datacenters, also writes

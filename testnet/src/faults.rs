@@ -13,21 +13,22 @@
 
 use std::time::Duration;
 
+use atoll_cli::exit::{CliError, CliResult, Exit};
 use atoll_ring::NodeId;
 use atoll_wire::{
-    ErrorCode, FaultList, FaultListError, FaultsRequest, Reply, Request,
+    ErrorCode, FaultList, FaultsRequest, Reply, Request,
     faults::{ClockFault, DiskFault, FaultWindow},
 };
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::{
-    certificates,
+    certificates, failed,
     files::{self, FileError},
     node::TestnetNode,
     pid_file::ProcessCondition,
     poll,
-    probe::{NodeProbe, ProbeError},
+    probe::NodeProbe,
     testnet::Testnet,
 };
 
@@ -93,7 +94,7 @@ pub struct NodeFaultList {
 }
 
 /// The way in which a node's fault list was read or written.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultDelivery {
     /// Over the network, so the list is active.
     Active,
@@ -106,83 +107,33 @@ pub enum FaultDelivery {
     ExpiredNodeFile,
 }
 
-/// An error from reading or changing faults.
-#[derive(Debug, thiserror::Error)]
-pub enum FaultError {
-    /// Fault injection is disabled. Nothing was changed.
-    #[error("cannot inject faults: {node} of testnet {testnet} was started without --allow-faults")]
-    NotAllowed {
-        /// The testnet.
-        testnet: String,
-        /// The first node that refused.
-        node: NodeId,
-    },
-    /// The fault does not fit the testnet. Nothing was changed.
-    #[error(transparent)]
-    Plan(#[from] LinkPlanError),
-    /// The resulting list of a node would be invalid. Nothing was changed.
-    #[error("invalid fault list for {node}: {reason}")]
-    List {
-        /// The node.
-        node: NodeId,
-        /// The validation error.
-        reason: FaultListError,
-    },
-    /// A node's fault file cannot be parsed. Nothing was changed.
-    #[error("invalid fault file {}: {reason}", path.display())]
-    Malformed {
-        /// The file.
-        path: std::path::PathBuf,
-        /// The parse error.
-        reason: FaultListError,
-    },
-    /// The faults of a running node cannot be read. Nothing was changed.
-    #[error("cannot read the faults of running node {node}: {reason}; nothing was changed")]
-    ReadFailed {
-        /// The node.
-        node: NodeId,
-        /// The cause.
-        reason: String,
-    },
-    /// Some nodes could not be updated. The others were rolled back where possible.
-    #[error("{}", describe_update_failure(failed, not_rolled_back))]
-    UpdateFailed {
-        /// The nodes that could not be updated, with the causes.
-        failed: Vec<(NodeId, String)>,
-        /// The nodes whose rollback failed. They keep the new faults.
-        not_rolled_back: Vec<NodeId>,
-    },
-    /// The probe cannot be opened.
-    #[error(transparent)]
-    Probe(#[from] ProbeError),
-    /// A file operation failed.
-    #[error(transparent)]
-    File(#[from] FileError),
+/// Returns the error for a node that runs, or would start, without `--allow-faults`.
+pub(crate) fn not_allowed(testnet: &Testnet, node: NodeId) -> CliError {
+    let name = testnet.name();
+    let message = format!(
+        "cannot inject faults: {node} of testnet {name} was started without --allow-faults"
+    );
+    CliError::refused(message).hint(format!(
+        "atoll testnet down {name}, then atoll testnet up --name {name} --allow-faults: its data \
+         is kept"
+    ))
 }
 
-fn describe_update_failure(failed: &[(NodeId, String)], not_rolled_back: &[NodeId]) -> String {
-    let reasons: Vec<String> = failed
+fn update_failed(failures: &[(NodeId, String)], not_rolled_back: &[String]) -> CliError {
+    let reasons: Vec<String> = failures
         .iter()
         .map(|(node, reason)| format!("cannot update the faults of {node}: {reason}"))
         .collect();
-    let others = match not_rolled_back {
-        [] => "all other nodes were rolled back".to_owned(),
-        not_rolled_back => {
-            let names: Vec<String> = not_rolled_back.iter().map(NodeId::to_string).collect();
-            format!("rollback failed on {}, where the new faults remain active", names.join(", "))
-        }
+    let others = match not_rolled_back.join(", ").as_str() {
+        "" => "all other nodes were rolled back".to_owned(),
+        names => format!("rollback failed on {names}, where the new faults remain active"),
     };
-    format!("{}; {others}", reasons.join("; "))
+    failed(format!("{}; {others}", reasons.join("; ")))
+        .hint("check the active faults with `atoll testnet fault ls`, then retry")
 }
 
-/// Returns the fault lists of the nodes, in the same order.
-///
-/// # Errors
-/// See [`FaultError`]. Fails if any list cannot be read.
-pub async fn read(
-    testnet: &Testnet,
-    nodes: &[TestnetNode],
-) -> Result<Vec<NodeFaultList>, FaultError> {
+/// Returns the fault lists of the nodes, in the same order. Fails if any list cannot be read.
+pub async fn read(testnet: &Testnet, nodes: &[TestnetNode]) -> CliResult<Vec<NodeFaultList>> {
     let probe = NodeProbe::open(testnet)?;
     let results = join_all(nodes.iter().map(|node| read_one(testnet, node, &probe))).await;
     results.into_iter().collect()
@@ -190,30 +141,29 @@ pub async fn read(
 
 /// Applies `edit` to the fault list of each node and returns the lists that changed. The testnet's
 /// lock must be held.
-///
-/// # Errors
-/// See [`FaultError`].
 pub async fn change(
     testnet: &Testnet,
     nodes: &[TestnetNode],
     edit: impl Fn(NodeId, &mut FaultList),
-) -> Result<Vec<NodeFaultList>, FaultError> {
+) -> CliResult<Vec<NodeFaultList>> {
     let before = read(testnet, nodes).await?;
     let mut after = Vec::new();
     for (node, before) in nodes.iter().zip(&before) {
         let mut list = before.list.clone();
         edit(node.id, &mut list);
         if list != before.list {
-            list.check().map_err(|reason| FaultError::List { node: node.id, reason })?;
+            list.check().map_err(|reason| {
+                CliError::refused(format!("invalid fault list for {}: {reason}", node.id))
+            })?;
             after.push((node.clone(), list));
         }
     }
     let results = send_lists(testnet, after).await?;
-    let failed: Vec<(NodeId, String)> = results
+    let failures: Vec<(NodeId, String)> = results
         .iter()
         .filter_map(|(node, outcome)| Some((node.id, outcome.as_ref().err()?.clone())))
         .collect();
-    if failed.is_empty() {
+    if failures.is_empty() {
         return Ok(results.into_iter().filter_map(|(_, outcome)| outcome.ok()).collect());
     }
     // A node that did not respond may still have applied the change, so roll it back too.
@@ -222,32 +172,27 @@ pub async fn change(
         (node, previous.list.clone())
     });
     let undone = send_lists(testnet, old.collect()).await?;
-    let is_failed = |node: NodeId| failed.iter().any(|(other, _)| *other == node);
-    let not_rolled_back = undone
+    let is_failed = |node: NodeId| failures.iter().any(|(other, _)| *other == node);
+    let not_rolled_back: Vec<String> = undone
         .iter()
         .filter(|(node, outcome)| outcome.is_err() && !is_failed(node.id))
-        .map(|(node, _)| node.id)
+        .map(|(node, _)| node.id.to_string())
         .collect();
-    Err(FaultError::UpdateFailed { failed, not_rolled_back })
+    Err(update_failed(&failures, &not_rolled_back))
 }
 
 /// Like [`change`], but retries for up to `limit` while nodes are unreachable, e.g. because they
 /// have just been started.
-///
-/// # Errors
-/// See [`FaultError`].
 pub async fn change_within(
     limit: Duration,
     testnet: &Testnet,
     nodes: &[TestnetNode],
     edit: impl Fn(NodeId, &mut FaultList),
-) -> Result<Vec<NodeFaultList>, FaultError> {
+) -> CliResult<Vec<NodeFaultList>> {
     let started = Instant::now();
     loop {
         match change(testnet, nodes, &edit).await {
-            Err(FaultError::ReadFailed { .. } | FaultError::UpdateFailed { .. })
-                if started.elapsed() < limit =>
-            {
+            Err(error) if error.exit != Exit::Refused && started.elapsed() < limit => {
                 poll::pause().await;
             }
             outcome => return outcome,
@@ -261,7 +206,7 @@ type UpdateResults = Vec<(TestnetNode, Result<NodeFaultList, String>)>;
 async fn send_lists(
     testnet: &Testnet,
     lists: Vec<(TestnetNode, FaultList)>,
-) -> Result<UpdateResults, FaultError> {
+) -> CliResult<UpdateResults> {
     let probe = &NodeProbe::open(testnet)?;
     let results = lists.into_iter().map(|(node, list)| async move {
         let outcome = send_list(testnet, &node, list, probe).await;
@@ -293,23 +238,29 @@ async fn read_one(
     testnet: &Testnet,
     node: &TestnetNode,
     probe: &NodeProbe,
-) -> Result<NodeFaultList, FaultError> {
-    let not_allowed =
-        || FaultError::NotAllowed { testnet: testnet.name().to_owned(), node: node.id };
+) -> CliResult<NodeFaultList> {
     let delivery = delivery_for(testnet, node)?;
     if delivery != FaultDelivery::Active {
         // The node would ignore the file.
         if !testnet.spec().allow_faults {
-            return Err(not_allowed());
+            return Err(not_allowed(testnet, node.id));
         }
         let list = read_file(node)?;
         return Ok(NodeFaultList { node: node.id, list, delivery });
     }
     let request = Request::Faults(FaultsRequest { list: None });
-    let read_failed = |reason| FaultError::ReadFailed { node: node.id, reason };
+    let read_failed = |reason: String| {
+        let id = node.id;
+        failed(format!(
+            "cannot read the faults of running node {id}: {reason}; nothing was changed"
+        ))
+        .hint(format!("atoll testnet logs {id}; atoll testnet kill {id} if it hangs"))
+    };
     match probe.request(node, request, REQUEST_TIMEOUT).await.map_err(read_failed)? {
         Reply::Faults(report) => Ok(NodeFaultList { node: node.id, list: report.list, delivery }),
-        Reply::Failed(failure) if failure.code == ErrorCode::FaultsNotAllowed => Err(not_allowed()),
+        Reply::Failed(failure) if failure.code == ErrorCode::FaultsNotAllowed => {
+            Err(not_allowed(testnet, node.id))
+        }
         Reply::Failed(failure) => Err(read_failed(failure.to_string())),
         _ => Err(read_failed("unexpected response".into())),
     }
@@ -328,10 +279,13 @@ fn delivery_for(testnet: &Testnet, node: &TestnetNode) -> Result<FaultDelivery, 
     })
 }
 
-fn read_file(node: &TestnetNode) -> Result<FaultList, FaultError> {
+fn read_file(node: &TestnetNode) -> CliResult<FaultList> {
     let path = node.fault_file();
     let text = files::read(&path)?.unwrap_or_default();
-    FaultList::parse(&text).map_err(|reason| FaultError::Malformed { path, reason })
+    FaultList::parse(&text).map_err(|reason| {
+        CliError::refused(format!("invalid fault file {}: {reason}", path.display()))
+            .hint("correct or remove the file")
+    })
 }
 
 /// Writes the fault file, or removes it if the list is empty, as the node itself does.

@@ -14,22 +14,23 @@
 use std::{
     net::{Ipv4Addr, SocketAddr},
     path::PathBuf,
-    process::ExitStatus,
     time::Duration,
 };
 
+use atoll_cli::exit::CliResult;
 use atoll_client::{Client, Profile};
 use atoll_gateway::tokens;
 use atoll_wire::{BucketPattern, Right, TokenHash, TokenSpec};
 use tokio::net::TcpStream;
 
 use crate::{
+    failed,
     files::{self, FileError},
     pid_file::PidFile,
     poll, ports,
     start::{self, Launcher},
     state_dir::GATEWAY_URL_FILE,
-    testnet::{Testnet, TestnetOpenError},
+    testnet::Testnet,
 };
 
 /// The HTTP gateway of a testnet.
@@ -39,40 +40,6 @@ pub struct TestnetGateway {
     dir: PathBuf,
     /// The cluster profile. Its path also identifies the process by its command line.
     profile: PathBuf,
-}
-
-/// An error from starting the gateway. The nodes are not affected.
-#[derive(Debug, thiserror::Error)]
-pub enum TestnetGatewayError {
-    /// Another process is listening on the port.
-    #[error(
-        "TCP port {port} is in use by another program; stop it and retry. To find it: ss -tlnp \
-         'sport = :{port}'"
-    )]
-    PortTaken {
-        /// The port.
-        port: u16,
-    },
-    /// The process exited.
-    #[error("it exited with {status}: {}", last_lines.join("; "))]
-    Exited {
-        /// The exit status.
-        status: ExitStatus,
-        /// The last lines of its log.
-        last_lines: Vec<String>,
-    },
-    /// The process is running but did not start listening in time.
-    #[error("it did not listen within {} s", READY_TIMEOUT.as_secs())]
-    NotListening,
-    /// The access token cannot be created.
-    #[error("cannot create its API token: {0}")]
-    Token(String),
-    /// Another command holds the testnet's lock.
-    #[error(transparent)]
-    Open(#[from] TestnetOpenError),
-    /// A file or process operation failed.
-    #[error(transparent)]
-    File(#[from] FileError),
 }
 
 impl TestnetGateway {
@@ -99,15 +66,9 @@ impl TestnetGateway {
         self.dir.join("curl")
     }
 
-    /// Starts the gateway if it is not running, and waits until it listens.
-    ///
-    /// # Errors
-    /// See [`TestnetGatewayError`].
-    pub async fn start(
-        &self,
-        testnet: &Testnet,
-        launcher: &Launcher,
-    ) -> Result<(), TestnetGatewayError> {
+    /// Starts the gateway if it is not running, and waits until it listens. A failure does not
+    /// affect the nodes.
+    pub async fn start(&self, testnet: &Testnet, launcher: &Launcher) -> CliResult<()> {
         let _lock = testnet.lock(launcher.lock_timeout()).await?;
         // The testnet may have been stopped before the lock was acquired.
         if self.process().exists()? || !testnet.is_running()? {
@@ -115,13 +76,16 @@ impl TestnetGateway {
         }
         let port = self.address.port();
         if !ports::is_free_for_tcp(port) {
-            return Err(TestnetGatewayError::PortTaken { port });
+            return Err(failed(format!(
+                "TCP port {port} is in use by another program; stop it and retry. To find it: ss \
+                 -tlnp 'sport = :{port}'"
+            )));
         }
         files::create_private_dir(&self.dir)?;
         files::write(&testnet.dir().join(GATEWAY_URL_FILE), &self.url(), files::PUBLIC)?;
         self.ensure_curl_token()
             .await
-            .map_err(|error| TestnetGatewayError::Token(error.to_string()))?;
+            .map_err(|error| failed(format!("cannot create its API token: {error}")))?;
         let mut command = start::testnet_command(&launcher.program);
         command.arg("--cluster").arg(&self.profile);
         command.args(["serve", "--http", &self.address.to_string()]).current_dir(&self.dir);
@@ -138,10 +102,13 @@ impl TestnetGateway {
             status = child.wait() => {
                 self.process().forget()?;
                 let status = status.map_err(FileError::context("wait for", &launcher.program))?;
-                Err(TestnetGatewayError::Exited { status, last_lines: start::last_lines(&log, log_from) })
+                let last_lines = start::last_lines(&log, log_from).join("; ");
+                Err(failed(format!("it exited with {status}: {last_lines}")))
             }
             () = listens => Ok(()),
-            () = tokio::time::sleep(READY_TIMEOUT) => Err(TestnetGatewayError::NotListening),
+            () = tokio::time::sleep(READY_TIMEOUT) => {
+                Err(failed(format!("it did not listen within {} s", READY_TIMEOUT.as_secs())))
+            }
         }
     }
 

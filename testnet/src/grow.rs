@@ -9,57 +9,23 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use atoll_cli::exit::{CliError, CliResult};
 use atoll_client::{Client, View};
 use atoll_ring::{Datacenter, Member, MemberState, NodeId};
 
 use crate::{
-    NODES_MAX, NoPorts,
-    credentials::{self, TestnetCredentialsError},
-    event::{EventSink, TestnetEvent},
-    files::FileError,
+    credentials,
     membership::AddedNode,
     node::TestnetNode,
+    ports,
     ports::PortReservation,
-    start::{self, Launcher, StartError},
+    spec::NODES_MAX,
+    start::{self, Launcher},
     state_dir::StateDir,
     status, stop,
-    testnet::{Testnet, TestnetOpenError},
-    up::{UpError, ports_of_other_testnets},
+    testnet::Testnet,
+    up::ports_of_other_testnets,
 };
-
-/// An error from adding a node. Nothing was changed, except with [`AddError::Start`].
-#[derive(Debug, thiserror::Error)]
-pub enum AddError {
-    /// The testnet cannot be opened or locked.
-    #[error(transparent)]
-    Open(#[from] TestnetOpenError),
-    /// The private key of the testnet's certificate authority is missing.
-    #[error("cannot sign a certificate for the new node: the testnet's CA key is missing")]
-    NoAuthority,
-    /// All node IDs are used.
-    #[error("a testnet can have at most {NODES_MAX} nodes, including removed ones")]
-    TooMany,
-    /// No port is free.
-    #[error(transparent)]
-    NoPorts(#[from] NoPorts),
-    /// The ports of other testnets cannot be determined.
-    #[error(transparent)]
-    Up(#[from] UpError),
-    /// The node's credentials cannot be written.
-    #[error(transparent)]
-    Credentials(#[from] TestnetCredentialsError),
-    /// A file operation failed.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// The node's process did not become ready. It may have registered.
-    #[error("{node} did not start: {source}")]
-    Start {
-        /// The node.
-        node: NodeId,
-        /// The cause.
-        source: Box<StartError>,
-    },
-}
 
 /// The requested location of a new node. Each part defaults to the one with the fewest nodes.
 #[derive(Clone, Debug, Default)]
@@ -72,9 +38,6 @@ pub struct NodeLocation {
 
 /// Writes the credentials of a new node, starts it and waits until it has registered and is ready.
 /// The node owns no partitions yet. Resumes an earlier `add` that was interrupted.
-///
-/// # Errors
-/// See [`AddError`].
 pub async fn add(
     state_dir: &StateDir,
     testnet: &mut Testnet,
@@ -82,12 +45,12 @@ pub async fn add(
     client: &Arc<Client>,
     location: NodeLocation,
     interrupted: impl Future<Output = ()>,
-    on_event: EventSink<'_>,
-) -> Result<TestnetNode, AddError> {
+) -> CliResult<TestnetNode> {
     let _lock = testnet.lock(launcher.lock_timeout()).await?;
     testnet.reload()?;
     if !credentials::can_sign(testnet) {
-        return Err(AddError::NoAuthority);
+        let message = "cannot sign a certificate for the new node: the testnet's CA key is missing";
+        return Err(CliError::refused(message).hint("atoll testnet down && atoll testnet up"));
     }
     let view = client.refresh(REFRESH_TIMEOUT).await;
     let interrupted_add = testnet.membership_changes().adding.clone();
@@ -102,13 +65,17 @@ pub async fn add(
     };
     let node = added.node;
     testnet.record_added(added)?;
-    let new = testnet.select(&[node])?.remove(0);
+    let new = testnet.node(node)?;
     credentials::issue_added(testnet, &new)?;
     credentials::write_seeds(testnet)?;
-    start::start(testnet, launcher, vec![new.clone()], interrupted, on_event)
-        .await
-        .map_err(|source| AddError::Start { node, source: Box::new(source) })?;
-    on_event(TestnetEvent::Registered { node, address: new.address, zone: new.zone.clone() });
+    start::start(testnet, launcher, vec![new.clone()], interrupted).await.map_err(|error| {
+        let message = format!("{node} owns no partitions and did not start: {}", error.message);
+        CliError { message, ..error }.hint(format!(
+            "run `atoll testnet add` again to continue; to remove the node: atoll testnet start \
+             {node} && atoll testnet decommission {node}"
+        ))
+    })?;
+    launcher.report_node(node, &format!("registered at {}, zone {}", new.address, new.zone));
     testnet.end_adding()?;
     Ok(new)
 }
@@ -124,49 +91,39 @@ fn can_resume(view: &View, added: &AddedNode, location: &NodeLocation) -> bool {
 
 /// Stops a node that has left the ring and removes it from the testnet. Keeps its directory.
 /// Idempotent.
-///
-/// # Errors
-/// See [`TestnetOpenError`].
-pub async fn retire(
-    testnet: &mut Testnet,
-    launcher: &Launcher,
-    node: NodeId,
-    on_event: EventSink<'_>,
-) -> Result<(), TestnetOpenError> {
+pub async fn retire(testnet: &mut Testnet, launcher: &Launcher, node: NodeId) -> CliResult<()> {
     let _lock = testnet.lock(launcher.lock_timeout()).await?;
     testnet.reload()?;
     if testnet.membership_changes().gone.contains(&node) {
         return Ok(());
     }
-    let nodes = testnet.select(&[node])?;
-    stop_and_record_removal(testnet, nodes, launcher.stop_timeout, on_event).await
+    let nodes = [testnet.node(node)?];
+    stop_and_record_removal(testnet, launcher, &nodes).await
 }
 
 /// Removes from the testnet all nodes that have left the ring: those in `known_removed`, which
 /// found out at startup, and those that the current view lists as removed. Returns all removed
 /// nodes. The lock must be held.
-///
-/// # Errors
-/// See [`TestnetOpenError`].
 pub(crate) async fn sync_removed_nodes(
     testnet: &Testnet,
+    launcher: &Launcher,
     known_removed: &BTreeSet<NodeId>,
-    stop_limit: Duration,
-    on_event: EventSink<'_>,
-) -> Result<BTreeSet<NodeId>, TestnetOpenError> {
-    let view = status::ring(testnet).await?;
+) -> CliResult<BTreeSet<NodeId>> {
+    let view = status::query(testnet).await?.view;
     let mut testnet = testnet.clone();
     testnet.reload()?;
     let mut gone = testnet.nodes();
     gone.retain(|node| {
-        let is_removed = |view: &Arc<View>| view.removal_epoch(node.id).is_some();
+        let is_removed = |view: &View| view.removal_epoch(node.id).is_some();
         known_removed.contains(&node.id) || view.as_ref().is_some_and(is_removed)
     });
     if !gone.is_empty() {
-        stop_and_record_removal(&mut testnet, gone.clone(), stop_limit, on_event).await?;
+        stop_and_record_removal(&mut testnet, launcher, &gone).await?;
     }
     for node in gone {
-        on_event(TestnetEvent::LeftRing { node: node.id, dir: node.dir().to_owned() });
+        let dir = node.dir().display();
+        let text = format!("has left the ring and was not started; its files are kept in {dir}");
+        launcher.report_node(node.id, &text);
     }
     Ok(testnet.membership_changes().gone.clone())
 }
@@ -174,16 +131,15 @@ pub(crate) async fn sync_removed_nodes(
 /// Stops nodes that have left the ring, unless they exit on their own, and records their removal.
 async fn stop_and_record_removal(
     testnet: &mut Testnet,
-    nodes: Vec<TestnetNode>,
-    stop_limit: Duration,
-    on_event: EventSink<'_>,
-) -> Result<(), TestnetOpenError> {
+    launcher: &Launcher,
+    nodes: &[TestnetNode],
+) -> CliResult<()> {
     // A node that is stopped before it learns of its removal would consider itself a member after a
     // restart.
-    for node in &nodes {
+    for node in nodes {
         node.process().wait_for_exit(SELF_EXIT_TIMEOUT).await?;
     }
-    stop::stop_running(nodes.clone(), stop_limit, on_event).await?;
+    stop::stop_running(nodes, launcher).await?;
     for node in nodes {
         testnet.record_removed(node.id)?;
     }
@@ -196,11 +152,13 @@ fn allocate_node(
     testnet: &Testnet,
     view: &View,
     location: NodeLocation,
-) -> Result<(AddedNode, PortReservation), AddError> {
+) -> CliResult<(AddedNode, PortReservation)> {
     let after_own = testnet.all_nodes().into_iter().map(|node| NodeId(node.id.0 + 1));
     let node = after_own.chain(view.next_id()).max().expect("a testnet has nodes");
     if node.0 > NODES_MAX {
-        return Err(AddError::TooMany);
+        let message =
+            format!("a testnet can have at most {NODES_MAX} nodes, including removed ones");
+        return Err(CliError::refused(message));
     }
     let taken = ports_of_other_testnets(state_dir, testnet.name())?;
     let used_ports: Vec<u16> = testnet.all_nodes().iter().map(|node| node.address.port()).collect();
@@ -213,7 +171,7 @@ fn allocate_node(
     let (port, reservation) = (from..=u16::MAX)
         .filter(is_available)
         .find_map(|port| Some((port, PortReservation::acquire(port)?)))
-        .ok_or(NoPorts { base_port: from, nodes: 1 })?;
+        .ok_or_else(|| ports::exhausted(from, 1))?;
     let datacenter = location.datacenter.unwrap_or_else(|| emptiest_datacenter(testnet));
     let zone = location.zone.unwrap_or_else(|| emptiest_zone(view, datacenter));
     Ok((AddedNode { node, port, datacenter, zone }, reservation))

@@ -16,13 +16,14 @@
 
 use std::{collections::BTreeSet, net::Ipv4Addr, path::Path};
 
+use atoll_cli::exit::CliResult;
 use atoll_ring::{Address, Datacenter, Member, MemberState, NodeId};
-use atoll_transport::small_file;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     files::{self, FileError},
-    spec::{SpecError, TestnetSpec},
+    spec,
+    spec::TestnetSpec,
 };
 
 /// The membership changes since the testnet was created.
@@ -75,21 +76,13 @@ const HEADING: &str = "# Nodes added to and removed from this testnet. Ports nev
 
 impl MembershipChanges {
     /// Reads the file from a testnet's directory.
-    ///
-    /// # Errors
-    /// [`SpecError::Format`], [`SpecError::Malformed`], [`SpecError::File`].
-    pub(crate) fn load(dir: &Path) -> Result<MembershipChanges, SpecError> {
-        let path = dir.join(FILE);
-        let Some(text) = files::read(&path)? else { return Ok(MembershipChanges::default()) };
-        let MembershipFile { format, gone, adding, added } =
-            toml::from_str(&text).map_err(|reason| SpecError::Malformed {
-                path: path.clone(),
-                reason: small_file::truncate_message(reason),
-            })?;
-        if format != FORMAT {
-            return Err(SpecError::Format { path, format });
-        }
-        Ok(MembershipChanges { added, gone, adding })
+    pub(crate) fn load(dir: &Path) -> CliResult<MembershipChanges> {
+        Ok(match spec::load_file(&dir.join(FILE), FORMAT)? {
+            Some(MembershipFile { gone, adding, added, .. }) => {
+                MembershipChanges { added, gone, adding }
+            }
+            None => MembershipChanges::default(),
+        })
     }
 
     /// Writes the file to a testnet's directory.

@@ -34,6 +34,19 @@ pub enum ProcessCondition {
     Paused(TrackedProcess),
 }
 
+impl ProcessCondition {
+    /// Returns the process ID, if the process is running or paused.
+    #[must_use]
+    pub fn pid(&self) -> Option<u32> {
+        match self {
+            ProcessCondition::Running(process) | ProcessCondition::Paused(process) => {
+                Some(process.pid)
+            }
+            ProcessCondition::Stopped | ProcessCondition::Dead => None,
+        }
+    }
+}
+
 /// The result of stopping a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopOutcome {
@@ -66,7 +79,7 @@ impl PidFile {
 
     /// Returns true if the process is running or paused.
     pub(crate) fn exists(&self) -> Result<bool, FileError> {
-        Ok(matches!(self.condition()?, ProcessCondition::Running(_) | ProcessCondition::Paused(_)))
+        Ok(self.condition()?.pid().is_some())
     }
 
     /// Sends a signal. Returns false if the process no longer exists.

@@ -6,24 +6,24 @@
 //! available if all its ports can be bound and none is recorded by another testnet, running or not,
 //! or reserved by a concurrent command.
 
-#[cfg(target_os = "linux")]
-use std::os::unix::net::UnixDatagram;
 use std::{
     net::{Ipv4Addr, TcpListener, UdpSocket},
     ops::Range,
+    os::unix::net::UnixDatagram,
 };
+
+#[cfg(target_os = "linux")]
+use atoll_cli::exit::CliError;
+use atoll_cli::exit::CliResult;
 
 /// The default base port.
 pub const BASE_PORT: u16 = 7401;
 
-/// No block of ports is free.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot find {nodes} consecutive free UDP ports at or above {base_port}")]
-pub struct NoPorts {
-    /// The port at which the search began.
-    pub base_port: u16,
-    /// The number of ports needed.
-    pub nodes: u32,
+/// Returns the error for a search that began at `base_port` and found no block of free ports.
+pub(crate) fn exhausted(base_port: u16, nodes: u32) -> CliError {
+    CliError::refused(format!(
+        "cannot find {nodes} consecutive free UDP ports at or above {base_port}"
+    ))
 }
 
 /// Keeps other commands from choosing or probing a port until its node has bound it.
@@ -71,7 +71,7 @@ pub(crate) fn first_free<R>(
     nodes: u32,
     taken: &[Range<u32>],
     reserve: impl Fn(u16) -> Option<R>,
-) -> Result<(u16, Vec<R>), NoPorts> {
+) -> CliResult<(u16, Vec<R>)> {
     let is_taken = |port| taken.iter().any(|block| block.contains(&port));
     (base_port..=u16::MAX)
         .step_by(stride(nodes))
@@ -80,7 +80,7 @@ pub(crate) fn first_free<R>(
             let reservations = block(first, nodes).map(|port| reserve(port.try_into().ok()?));
             Some((first, reservations.collect::<Option<_>>()?))
         })
-        .ok_or(NoPorts { base_port, nodes })
+        .ok_or_else(|| exhausted(base_port, nodes).hint("use a lower --base-port"))
 }
 
 /// Returns the ports of a testnet that starts at port `first`.
@@ -133,7 +133,10 @@ mod tests {
         check(11, &[], &[block(7411, 3)], Some(7501));
         // nothing left
         assert!(first_free(65_533, 5, &[], Some).is_err());
-        assert_eq!(first_free(65_531, 5, &[], Some), Ok((65_531, (65_531..=65_535).collect())));
+        assert_eq!(
+            first_free(65_531, 5, &[], Some).ok(),
+            Some((65_531, (65_531..=65_535).collect()))
+        );
     }
 
     #[test]

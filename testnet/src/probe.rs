@@ -3,17 +3,16 @@
 
 use std::{sync::Arc, time::Duration};
 
+use atoll_cli::exit::CliResult;
 use atoll_client::Profile;
 use atoll_ring::{ClusterId, Epoch, View, ViewUpdate};
-use atoll_transport::{
-    ExpectedPeer, Identity, IdentityError, Link, Quic, peers::SMALL_CLUSTER_MAX,
-};
+use atoll_transport::{ExpectedPeer, Identity, Link, Quic, peers::SMALL_CLUSTER_MAX};
 use atoll_wire::{
     BucketId, Channel, Envelope, NodeStatus, Reply, Request, Role, StatusQuery, ViewQuery,
 };
 use tokio::{sync::Semaphore, time::timeout};
 
-use crate::{node::TestnetNode, poll, testnet::Testnet};
+use crate::{failed, node::TestnetNode, poll, testnet::Testnet};
 
 /// A QUIC endpoint for querying the nodes of a testnet.
 #[derive(Clone)]
@@ -27,29 +26,14 @@ pub struct NodeProbe {
     dials: Arc<Semaphore>,
 }
 
-/// An error from opening a probe.
-#[derive(Debug, thiserror::Error)]
-pub enum ProbeError {
-    /// The testnet's profile cannot be loaded.
-    #[error(transparent)]
-    Profile(#[from] atoll_client::ProfileError),
-    /// The user's certificate cannot be loaded.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The socket cannot be opened.
-    #[error("cannot open a socket: {0}")]
-    Socket(#[from] std::io::Error),
-}
-
 impl NodeProbe {
     /// Opens a socket with the user's certificate. Must be called inside a runtime.
-    ///
-    /// # Errors
-    /// See [`ProbeError`].
-    pub fn open(testnet: &Testnet) -> Result<NodeProbe, ProbeError> {
-        let profile = Profile::load(&testnet.profile())?;
-        let identity = Identity::load(&profile.ca, &profile.certificate, &profile.key)?;
-        let quic = Quic::bind_outbound(&identity)?;
+    pub fn open(testnet: &Testnet) -> CliResult<NodeProbe> {
+        let profile = Profile::load(&testnet.profile()).map_err(failed)?;
+        let identity =
+            Identity::load(&profile.ca, &profile.certificate, &profile.key).map_err(failed)?;
+        let quic = Quic::bind_outbound(&identity)
+            .map_err(|error| failed(format!("cannot open a socket: {error}")))?;
         let slowdown = testnet.nodes().len().div_ceil(SMALL_CLUSTER_MAX).max(1);
         let slowdown = u32::try_from(slowdown).unwrap_or(u32::MAX);
         Ok(NodeProbe {
@@ -66,13 +50,8 @@ impl NodeProbe {
         node: &TestnetNode,
         limit: Duration,
     ) -> Result<NodeStatus, String> {
-        timeout(limit, self.query_status_without_timeout(node))
-            .await
-            .unwrap_or_else(|_| Err("no response".into()))
-    }
-
-    async fn query_status_without_timeout(&self, node: &TestnetNode) -> Result<NodeStatus, String> {
-        status(&self.dial(node).await?).await
+        let exchange = async { status(&self.dial(node).await?).await };
+        timeout(limit, exchange).await.unwrap_or_else(|_| Err("no response".into()))
     }
 
     /// Sends a request as an operator. Returns the reply, or an error message if it is not received

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use atoll_cli::pki::credentials as pki_credentials;
+use atoll_cli::{exit::CliResult, pki::credentials as pki_credentials};
 use atoll_ring::{Address, Datacenter, Member, NodeId, View};
 
 use crate::{
@@ -14,10 +14,10 @@ use crate::{
     membership::{AddedNode, MembershipChanges},
     node::TestnetNode,
     ports::{self, BASE_PORT},
-    spec::{SpecError, TestnetSpec},
+    spec::TestnetSpec,
     state_dir::StateDir,
     testnet::{Testnet, TestnetLock},
-    up::{UpError, ports_of_other_testnets},
+    up::ports_of_other_testnets,
     wan::DatacenterSizes,
 };
 
@@ -30,14 +30,12 @@ pub async fn recreate(
     state_dir: &StateDir,
     name: &str,
     view: &View,
-) -> Result<(Testnet, TestnetLock), UpError> {
+) -> CliResult<(Testnet, TestnetLock)> {
     let (mut spec, mut changes) = derive_spec(name, view)?;
     let dir = claim(state_dir, name, None)?;
     let lock = TestnetLock::acquire(&dir, Duration::ZERO).await?;
     if let Some(existing) = TestnetSpec::load(&dir)? {
-        let (saved, requested) = (existing.cluster.to_string(), view.cluster().to_string());
-        let (name, option) = (name.to_owned(), "cluster");
-        return Err(SpecError::Conflict { name, option, requested, saved }.into());
+        return Err(existing.conflict("cluster", view.cluster(), existing.cluster));
     }
     let nodes = spec.nodes + u32::try_from(changes.added.len()).expect("a testnet has few nodes");
     let taken = ports_of_other_testnets(state_dir, name)?;
@@ -74,7 +72,7 @@ pub async fn recreate(
 }
 
 /// Derives an initial spec and membership changes that result in the members of `view`.
-fn derive_spec(name: &str, view: &View) -> Result<(TestnetSpec, MembershipChanges), SpecError> {
+fn derive_spec(name: &str, view: &View) -> CliResult<(TestnetSpec, MembershipChanges)> {
     let was_member = |id: &u32| {
         let id = NodeId(*id);
         view.member(id).is_some() || view.removal_epoch(id).is_some()
@@ -187,6 +185,6 @@ mod tests {
     #[test]
     fn view_with_fewer_initial_nodes_than_replicas_is_rejected() {
         let error = derive_spec("x", &view(&[(1, "z1"), (7, "z1")])).unwrap_err();
-        assert!(matches!(error, SpecError::Replicas { replicas: 2, nodes: 1 }), "{error}");
+        assert_eq!(error.message, "2 replicas need at least as many nodes, but the testnet has 1");
     }
 }

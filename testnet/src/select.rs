@@ -6,12 +6,19 @@
 //! `minority` and `majority` are deterministic and complementary, so `pause minority` and
 //! `resume minority` affect the same nodes.
 
-use std::{collections::BTreeMap, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    str::FromStr,
+};
 
+use atoll_cli::{
+    exit::{CliError, CliResult},
+    output::list,
+};
 use atoll_ring::{Datacenter, NodeId};
 use rand::{SeedableRng as _, rngs::SmallRng, seq::SliceRandom as _};
 
-use crate::{node::TestnetNode, testnet::Testnet, testnet::TestnetOpenError};
+use crate::{node::TestnetNode, testnet::Testnet};
 
 /// An expression that selects nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,72 +61,18 @@ pub struct RandomSample {
     pub seed: u64,
 }
 
-/// An error from parsing a selector.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "invalid node selector {text:?}: expected n3 or 3, all, minority, majority, a datacenter, \
-     zone:ZONE or owners-of:KEY"
-)]
-pub struct InvalidSelector {
-    /// The invalid text.
-    pub text: String,
-}
-
-/// An error from resolving a selection.
-#[derive(Debug, thiserror::Error)]
-pub enum SelectError {
-    /// No such node.
-    #[error(transparent)]
-    Node(#[from] TestnetOpenError),
-    /// The name is neither a keyword nor a datacenter.
-    #[error("{invalid}; the datacenters of testnet {testnet} are {datacenters}")]
-    NoDatacenter {
-        /// The testnet.
-        testnet: String,
-        /// The selector.
-        invalid: InvalidSelector,
-        /// The existing datacenters.
-        datacenters: String,
-    },
-    /// No such zone.
-    #[error("testnet {testnet} has no zone {zone}: it has {zones}")]
-    NoZone {
-        /// The testnet.
-        testnet: String,
-        /// The requested zone.
-        zone: String,
-        /// The existing zones.
-        zones: String,
-    },
-    /// There are too few nodes for a minority.
-    #[error("a testnet of {nodes} nodes has no minority: more than half must remain")]
-    NoMinority {
-        /// The number of nodes.
-        nodes: usize,
-    },
-    /// No owner of the key is a node of the testnet.
-    #[error("no node of testnet {testnet} owns {key:?}")]
-    NoOwner {
-        /// The testnet.
-        testnet: String,
-        /// The key.
-        key: String,
-    },
-    /// The random sample is larger than the selection.
-    #[error("cannot choose {wanted} random nodes out of {nodes}")]
-    TooFew {
-        /// The sample size.
-        wanted: usize,
-        /// The number of selected nodes.
-        nodes: usize,
-    },
+fn invalid_selector(text: &str) -> String {
+    format!(
+        "invalid node selector {text:?}: expected n3 or 3, all, minority, majority, a datacenter, \
+         zone:ZONE or owners-of:KEY"
+    )
 }
 
 impl FromStr for Selector {
-    type Err = InvalidSelector;
+    type Err = String;
 
-    fn from_str(text: &str) -> Result<Self, InvalidSelector> {
-        let invalid = || InvalidSelector { text: text.to_owned() };
+    fn from_str(text: &str) -> Result<Self, String> {
+        let invalid = || invalid_selector(text);
         match text.split_once(':') {
             Some(("zone", zone)) if !zone.is_empty() => Ok(Selector::Zone(zone.to_owned())),
             Some(("owners-of", key)) if !key.is_empty() => Ok(Selector::OwnersOf(key.to_owned())),
@@ -139,10 +92,10 @@ impl FromStr for Selector {
 }
 
 impl FromStr for Selectors {
-    type Err = InvalidSelector;
+    type Err = String;
 
     /// A key may contain commas, so `owners-of:` must be the last selector.
-    fn from_str(text: &str) -> Result<Self, InvalidSelector> {
+    fn from_str(text: &str) -> Result<Self, String> {
         let mut selectors = Vec::new();
         let mut rest = text;
         loop {
@@ -174,15 +127,12 @@ impl NodeSelection {
         })
     }
 
-    /// Returns the selected nodes, in testnet order.
-    ///
-    /// # Errors
-    /// See [`SelectError`]; a selection is never empty.
+    /// Returns the selected nodes, in testnet order. Fails if there are none.
     pub fn choose(
         &self,
         testnet: &Testnet,
         owners: &BTreeMap<String, Vec<NodeId>>,
-    ) -> Result<Vec<TestnetNode>, SelectError> {
+    ) -> CliResult<Vec<TestnetNode>> {
         let all = testnet.nodes();
         let mut matched = Vec::new();
         for selector in &self.selectors {
@@ -203,40 +153,46 @@ impl Selector {
         testnet: &Testnet,
         all: &[TestnetNode],
         owners: &BTreeMap<String, Vec<NodeId>>,
-    ) -> Result<Vec<NodeId>, SelectError> {
+    ) -> CliResult<Vec<NodeId>> {
         let ids = |nodes: &[TestnetNode]| nodes.iter().map(|node| node.id).collect::<Vec<_>>();
-        let testnet_name = || testnet.name().to_owned();
+        let testnet_name = testnet.name();
+        let matching = |wanted: &dyn Fn(&TestnetNode) -> bool| {
+            let ids: Vec<NodeId> = all.iter().filter(|it| wanted(it)).map(|it| it.id).collect();
+            (!ids.is_empty()).then_some(ids)
+        };
         match self {
-            Selector::Node(id) => Ok(ids(&testnet.select(&[*id])?)),
-            Selector::Datacenter(name) if !testnet.datacenters().contains(name) => {
-                Err(SelectError::NoDatacenter {
-                    testnet: testnet_name(),
-                    invalid: InvalidSelector { text: name.to_string() },
-                    datacenters: crate::wan::list(&testnet.datacenters()),
+            Selector::Node(id) => Ok(vec![testnet.node(*id)?.id]),
+            Selector::Datacenter(name) => {
+                matching(&|node| node.datacenter == *name).ok_or_else(|| {
+                    CliError::refused(format!(
+                        "{}; the datacenters of testnet {testnet_name} are {}",
+                        invalid_selector(name.as_str()),
+                        list(testnet.datacenters())
+                    ))
                 })
             }
-            Selector::Datacenter(name) => {
-                Ok(all.iter().filter(|node| node.datacenter == *name).map(|node| node.id).collect())
-            }
-            Selector::Zone(zone) => {
-                let mut in_zone = all.to_vec();
-                in_zone.retain(|node| node.zone == *zone);
-                if in_zone.is_empty() {
-                    let (testnet, zone) = (testnet_name(), zone.clone());
-                    return Err(SelectError::NoZone { testnet, zone, zones: zones(all) });
-                }
-                Ok(ids(&in_zone))
-            }
+            Selector::Zone(zone) => matching(&|node| node.zone == *zone).ok_or_else(|| {
+                let zones = list(all.iter().map(|node| &node.zone).collect::<BTreeSet<_>>());
+                CliError::refused(format!(
+                    "testnet {testnet_name} has no zone {zone}: it has {zones}"
+                ))
+                .hint("`atoll testnet status` lists the zone of each node")
+            }),
             Selector::OwnersOf(key) => {
-                let mut key_owners = owners.get(key).cloned().unwrap_or_default();
-                key_owners.retain(|owner| all.iter().any(|node| node.id == *owner));
-                if key_owners.is_empty() {
-                    return Err(SelectError::NoOwner { testnet: testnet_name(), key: key.clone() });
-                }
-                Ok(key_owners)
+                let owners = owners.get(key).map_or(&[][..], Vec::as_slice);
+                matching(&|node| owners.contains(&node.id)).ok_or_else(|| {
+                    CliError::refused(format!("no node of testnet {testnet_name} owns {key:?}"))
+                        .hint(format!("atoll ring lookup {key}"))
+                })
             }
             Selector::Minority => match all.get(majority(all.len())..) {
-                Some([]) | None => Err(SelectError::NoMinority { nodes: all.len() }),
+                Some([]) | None => {
+                    let nodes = all.len();
+                    let message = format!(
+                        "a testnet of {nodes} nodes has no minority: more than half must remain"
+                    );
+                    Err(CliError::refused(message).hint("select the node by name"))
+                }
                 Some(rest) => Ok(ids(rest)),
             },
             Selector::Majority => Ok(ids(&all[..majority(all.len()).min(all.len())])),
@@ -246,10 +202,12 @@ impl Selector {
 }
 
 impl RandomSample {
-    fn pick(self, mut nodes: Vec<TestnetNode>) -> Result<Vec<TestnetNode>, SelectError> {
+    fn pick(self, mut nodes: Vec<TestnetNode>) -> CliResult<Vec<TestnetNode>> {
         let RandomSample { count, seed } = self;
         if count > nodes.len() {
-            return Err(SelectError::TooFew { wanted: count, nodes: nodes.len() });
+            let message = format!("cannot choose {count} random nodes out of {}", nodes.len());
+            let hint = format!("use --random {} or less", nodes.len());
+            return Err(CliError::refused(message).hint(hint));
         }
         nodes.shuffle(&mut SmallRng::seed_from_u64(seed));
         nodes.truncate(count);
@@ -261,13 +219,6 @@ impl RandomSample {
 /// Returns the size of the smallest majority.
 fn majority(nodes: usize) -> usize {
     nodes / 2 + 1
-}
-
-fn zones(nodes: &[TestnetNode]) -> String {
-    let mut zones: Vec<&str> = nodes.iter().map(|node| node.zone.as_str()).collect();
-    zones.sort_unstable();
-    zones.dedup();
-    zones.join(", ")
 }
 
 #[cfg(test)]
@@ -294,8 +245,7 @@ mod tests {
     fn select_names(testnet: &Testnet, selectors: &str) -> Result<String, String> {
         let mut selection = NodeSelection::default();
         for selector in selectors.split_whitespace() {
-            let Selectors(selectors) =
-                selector.parse().map_err(|error: InvalidSelector| error.to_string())?;
+            let Selectors(selectors) = selector.parse::<Selectors>()?;
             selection.selectors.extend(selectors);
         }
         let owners = BTreeMap::from([
@@ -303,7 +253,7 @@ mod tests {
             ("a,b".to_owned(), vec![NodeId(1)]),
             ("far".to_owned(), vec![NodeId(77)]),
         ]);
-        let nodes = selection.choose(testnet, &owners).map_err(|error| error.to_string())?;
+        let nodes = selection.choose(testnet, &owners).map_err(|error| error.message)?;
         Ok(names(&nodes))
     }
 
@@ -374,7 +324,7 @@ mod tests {
     #[test]
     fn random_sample_is_reproducible_and_within_selection() {
         let five = testnet(5, 1);
-        let mut seen = std::collections::BTreeSet::new();
+        let mut seen = BTreeSet::new();
         for seed in 0..200 {
             let random = Some(RandomSample { count: 2, seed });
             let selection = NodeSelection { selectors: vec![Selector::Majority], random };
@@ -386,6 +336,6 @@ mod tests {
         let selection =
             NodeSelection { selectors: vec![], random: Some(RandomSample { count: 6, seed: 1 }) };
         let error = selection.choose(&five, &BTreeMap::new()).unwrap_err();
-        assert!(error.to_string().contains("cannot choose 6 random nodes out of 5"), "{error}");
+        assert!(error.message.contains("cannot choose 6 random nodes out of 5"), "{error:?}");
     }
 }

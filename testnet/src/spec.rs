@@ -5,17 +5,20 @@
 //! them, because they determine the placement of data.
 
 use std::{
+    fmt::Display,
     net::Ipv4Addr,
     path::{Path, PathBuf},
 };
 
+use atoll_cli::exit::{CliError, CliResult};
 use atoll_node::UnverifiedStart;
 use atoll_ring::{
-    Address, ClusterId, Datacenter, Member, MemberState, NodeId, Partitions, PartitionsError,
-    PlacementWarning, View, ViewError,
+    Address, ClusterId, Datacenter, Member, MemberState, NodeId, Partitions, PlacementWarning,
+    View, ViewError,
 };
 use atoll_transport::small_file;
-use serde::{Deserialize, Serialize};
+use clap::Args;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     files::{self, FileError},
@@ -23,35 +26,72 @@ use crate::{
     wan::{DatacenterSizes, RoundTripTimes},
 };
 
-/// The options of one `up` command. `None` means the existing value, or the default for a new
-/// testnet.
-#[derive(Clone, Debug, Default)]
+/// The options of `testnet up`. `None` means the saved value, or the default for a new testnet.
+#[derive(Args, Clone, Debug, Default)]
+#[command(after_help = "\
+A new testnet uses the first free block of UDP ports at or above the base port: n3 listens on 7403,
+or on 7413 in a second testnet. The HTTP gateway listens on the TCP port before n1's. The settings
+and ports are saved and cannot be changed. To change the membership,
+use `testnet add`, `testnet decommission` or `cluster leave`.
+
+Example with two sites:
+  atoll testnet up --datacenters eu=3,us=3 --rtt 60ms      n1 to n3 in eu, n4 to n6 in us
+  ATOLL_DATACENTER=us atoll get greeting                   a client in us
+  atoll testnet fault add isolate eu                       cut the WAN
+
+Clients and the HTTP gateway are in the first datacenter by default. Their traffic to the other
+datacenters is delayed and cut like that of the nodes.")]
 pub struct SpecOverrides {
-    /// Name, default `dev`.
-    pub name: Option<String>,
-    /// Nodes, 1 to [`NODES_MAX`], default 5.
+    /// Number of nodes, 1 to 64 [default: 5]
+    #[arg(short = 'n', long, value_name = "N")]
     pub nodes: Option<u32>,
-    /// The datacenters and their sizes, which determine the number of nodes. Enables fault
-    /// injection. Default one datacenter.
+
+    /// Datacenters and their numbers of nodes, e.g. eu=3,us=3; implies --allow-faults
+    #[arg(long, value_name = "NAME=NODES,...")]
     pub datacenters: Option<DatacenterSizes>,
-    /// The simulated round-trip times between the datacenters. Default none.
+
+    /// Round-trip time between datacenters, for nodes and clients: 60ms, or per pair, as in
+    /// 60ms,eu:ap=150ms [default: no delay]
+    #[arg(long, value_name = "TIME")]
     pub rtt: Option<RoundTripTimes>,
-    /// Zones in each datacenter, default 1. Nodes are assigned round-robin.
+
+    /// Number of zones per datacenter; the replicas of a key are spread across them [default: 1]
+    #[arg(long, value_name = "N")]
     pub zones: Option<u32>,
-    /// Replicas in each datacenter, default 3. A smaller datacenter has one on each node.
+
+    /// Replication factor per datacenter; a smaller datacenter has a replica on each node [default:
+    /// 3]
+    #[arg(long, value_name = "N")]
     pub replicas: Option<u8>,
-    /// Partitions of the ring, default 1024.
+
+    /// Partitions of the ring, a power of two [default: 1024]
+    #[arg(long, value_name = "Q")]
     pub partitions: Option<u32>,
-    /// The lowest port to use, default [`ports::BASE_PORT`].
-    pub base_port: Option<u16>,
-    /// The testnet's directory, by default inside the state directory.
+
+    /// Name of the testnet [default: $ATOLL_TESTNET, else dev]
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+
+    /// Directory of the testnet [default: under $ATOLL_HOME]
+    #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Whether the testnet is deleted when it stops.
+
+    /// Lowest UDP port; the first free block at or above it is used [default: 7401]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    pub base_port: Option<u16>,
+
+    /// Stay in the foreground; on Ctrl-C, stop all nodes and remove the testnet
+    #[arg(long)]
     pub ephemeral: bool,
-    /// Enables fault injection from now on.
+
+    /// Enable fault injection; also applies to later starts, restarts and added nodes
+    #[arg(long)]
     pub allow_faults: bool,
-    /// The behavior of a node that cannot reach a replica after a start. Applies from the next
-    /// start.
+
+    /// If a replica is unreachable after a node's start: `serve` trusts the node's disk, `wait`
+    /// keeps it out of strong and strict quorums. Applies from each node's next start [default:
+    /// serve]
+    #[arg(long, value_name = "serve|wait")]
     pub unverified_start: Option<UnverifiedStart>,
 }
 
@@ -93,111 +133,6 @@ pub struct TestnetSpec {
     pub unverified_start: Option<UnverifiedStart>,
 }
 
-/// An error from validating or loading the settings. Nothing was changed.
-#[derive(Debug, thiserror::Error)]
-pub enum SpecError {
-    /// The number of nodes is out of range.
-    #[error("cannot create {nodes} nodes: a testnet has 1 to {NODES_MAX}")]
-    Nodes {
-        /// The requested number of nodes.
-        nodes: u32,
-    },
-    /// Zones out of range.
-    #[error(
-        "cannot use {zones} zones with {nodes} nodes: expected at least one zone and at most one \
-         per node"
-    )]
-    Zones {
-        /// The requested number of zones.
-        zones: u32,
-        /// The number of nodes.
-        nodes: u32,
-    },
-    /// Too few nodes for the replicas.
-    #[error("{replicas} replicas need at least as many nodes, but the testnet has {nodes}")]
-    Replicas {
-        /// The requested or default replication factor.
-        replicas: u8,
-        /// The number of nodes.
-        nodes: u32,
-    },
-    /// An option does not fit the datacenters.
-    #[error("invalid --{option}: {reason}")]
-    Datacenters {
-        /// The name of the option.
-        option: &'static str,
-        /// The cause.
-        reason: String,
-    },
-    /// The partition count is invalid.
-    #[error(transparent)]
-    Partitions(#[from] PartitionsError),
-    /// The placement planner rejected the settings.
-    #[error(transparent)]
-    View(#[from] ViewError),
-    /// An option conflicts with the saved settings.
-    #[error(
-        "--{option} {requested} conflicts with the saved settings of testnet {name}: {option} = \
-         {saved}"
-    )]
-    Conflict {
-        /// The testnet.
-        name: String,
-        /// The name of the option.
-        option: &'static str,
-        /// The requested value.
-        requested: String,
-        /// The saved value.
-        saved: String,
-    },
-    /// Written by another version of this program.
-    #[error("{} has format {format}, but this version supports only format {FORMAT}", path.display())]
-    Format {
-        /// The file.
-        path: PathBuf,
-        /// The format version in the file.
-        format: u32,
-    },
-    /// The file is corrupt.
-    #[error("cannot parse {}: {reason}", path.display())]
-    Malformed {
-        /// The file.
-        path: PathBuf,
-        /// The parse error.
-        reason: String,
-    },
-    /// The file cannot be read or written.
-    #[error(transparent)]
-    File(#[from] FileError),
-}
-
-impl SpecError {
-    /// Returns a suggested fix, if there is one.
-    #[must_use]
-    pub fn hint(&self) -> Option<String> {
-        match self {
-            SpecError::Nodes { .. } | SpecError::View(_) | SpecError::File(_) => None,
-            SpecError::Zones { nodes, .. } => Some(format!("--zones 1, up to --zones {nodes}")),
-            SpecError::Replicas { replicas, nodes } => {
-                Some(format!("--replicas {nodes}, or --nodes {replicas}"))
-            }
-            SpecError::Datacenters { .. } => Some("e.g. --datacenters eu=3,us=3 --rtt 60ms".into()),
-            SpecError::Partitions(_) => Some("--partitions 1024".into()),
-            SpecError::Conflict { name, option, .. } => Some(format!(
-                "omit --{option}, choose another --name, or remove the testnet first: atoll \
-                 testnet down {name} --remove"
-            )),
-            SpecError::Format { path, .. } | SpecError::Malformed { path, .. } => {
-                let dir = path.parent().unwrap_or(path);
-                Some(format!(
-                    "use the version that created the testnet, or delete {} and create it again",
-                    dir.display()
-                ))
-            }
-        }
-    }
-}
-
 impl SpecOverrides {
     /// Returns the name, or the default name.
     #[must_use]
@@ -207,13 +142,10 @@ impl SpecOverrides {
 
     /// Applies the defaults and validates the settings. Also returns the planner's warnings. Ports
     /// are not allocated yet, so `first_port` is the base port.
-    ///
-    /// # Errors
-    /// See [`SpecError`].
     pub(crate) fn resolve(
         &self,
         cluster: ClusterId,
-    ) -> Result<(TestnetSpec, Vec<PlacementWarning>), SpecError> {
+    ) -> CliResult<(TestnetSpec, Vec<PlacementWarning>)> {
         let base_port = self.base_port.unwrap_or(ports::BASE_PORT);
         let sizes = self.datacenters.as_ref();
         let largest = sizes.and_then(|sizes| u8::try_from(sizes.largest()).ok());
@@ -228,7 +160,8 @@ impl SpecOverrides {
             replicas: self.replicas.unwrap_or(largest.map_or(3, |nodes| nodes.min(3))),
             partitions: match self.partitions {
                 None => Partitions::DEFAULT,
-                Some(count) => Partitions::new(count)?,
+                Some(count) => Partitions::new(count)
+                    .map_err(|error| CliError::refused(error).hint("--partitions 1024"))?,
             },
             base_port,
             first_port: base_port,
@@ -237,7 +170,7 @@ impl SpecOverrides {
             unverified_start: self.unverified_start,
         };
         spec.check_numbers()?;
-        let (_, warnings) = spec.view()?;
+        let (_, warnings) = spec.view().map_err(CliError::refused)?;
         Ok((spec, warnings))
     }
 }
@@ -250,7 +183,7 @@ impl TestnetSpec {
         nodes: u32,
         zones: u32,
         datacenters: Option<DatacenterSizes>,
-    ) -> Result<TestnetSpec, SpecError> {
+    ) -> CliResult<TestnetSpec> {
         let largest = datacenters.as_ref().and_then(|sizes| u8::try_from(sizes.largest()).ok());
         let spec = TestnetSpec {
             format: FORMAT,
@@ -273,45 +206,45 @@ impl TestnetSpec {
     }
 
     /// Reads the spec from a testnet's directory. Returns `None` if the file does not exist.
-    ///
-    /// # Errors
-    /// [`SpecError::Format`], [`SpecError::Malformed`], [`SpecError::File`].
-    pub(crate) fn load(dir: &Path) -> Result<Option<TestnetSpec>, SpecError> {
+    pub(crate) fn load(dir: &Path) -> CliResult<Option<TestnetSpec>> {
         let path = dir.join(FILE);
-        let Some(text) = files::read(&path)? else { return Ok(None) };
-        let malformed = |reason: toml::de::Error| SpecError::Malformed {
-            path: path.clone(),
-            reason: small_file::truncate_message(reason),
-        };
-        let FormatHeader { format } = toml::from_str(&text).map_err(malformed)?;
-        if format != FORMAT {
-            return Err(SpecError::Format { path, format });
-        }
-        let spec: TestnetSpec = toml::from_str(&text).map_err(malformed)?;
+        let Some(spec) = load_file::<TestnetSpec>(&path, FORMAT)? else { return Ok(None) };
         // The file may have been edited manually.
-        if let Err(error) = spec.check_numbers() {
-            return Err(SpecError::Malformed { path, reason: error.to_string() });
-        }
+        spec.check_numbers().map_err(|error| malformed(&path, &error.message))?;
         Ok(Some(spec))
     }
 
-    fn check_numbers(&self) -> Result<(), SpecError> {
+    fn check_numbers(&self) -> CliResult<()> {
         let &TestnetSpec { nodes, zones, replicas, .. } = self;
         if nodes == 0 || nodes > NODES_MAX {
-            return Err(SpecError::Nodes { nodes });
+            let message = format!("cannot create {nodes} nodes: a testnet has 1 to {NODES_MAX}");
+            return Err(CliError::refused(message));
         }
         self.check_datacenters()?;
         if zones == 0 || zones > nodes {
-            return Err(SpecError::Zones { zones, nodes });
+            let message = format!(
+                "cannot use {zones} zones with {nodes} nodes: expected at least one zone and at \
+                 most one per node"
+            );
+            return Err(
+                CliError::refused(message).hint(format!("--zones 1, up to --zones {nodes}"))
+            );
         }
         if u32::from(replicas) > nodes {
-            return Err(SpecError::Replicas { replicas, nodes });
+            let message = format!(
+                "{replicas} replicas need at least as many nodes, but the testnet has {nodes}"
+            );
+            let hint = format!("--replicas {nodes}, or --nodes {replicas}");
+            return Err(CliError::refused(message).hint(hint));
         }
         Ok(())
     }
 
-    fn check_datacenters(&self) -> Result<(), SpecError> {
-        let invalid = |option, reason| Err(SpecError::Datacenters { option, reason });
+    fn check_datacenters(&self) -> CliResult<()> {
+        let invalid = |option: &str, reason: String| {
+            Err(CliError::refused(format!("invalid --{option}: {reason}"))
+                .hint("e.g. --datacenters eu=3,us=3 --rtt 60ms"))
+        };
         let Some(sizes) = &self.datacenters else {
             return match self.rtt {
                 Some(_) => invalid("rtt", "it requires --datacenters".into()),
@@ -337,10 +270,7 @@ impl TestnetSpec {
     }
 
     /// Checks that the options do not conflict with this spec.
-    ///
-    /// # Errors
-    /// [`SpecError::Conflict`].
-    pub(crate) fn check(&self, overrides: &SpecOverrides) -> Result<(), SpecError> {
+    pub(crate) fn check(&self, overrides: &SpecOverrides) -> CliResult<()> {
         // Accept the allocated first port as well as the original base port.
         let base_port = match overrides.base_port {
             Some(port) if port == self.first_port => self.first_port,
@@ -353,18 +283,9 @@ impl TestnetSpec {
             ("partitions", overrides.partitions, self.partitions.count()),
             ("base-port", overrides.base_port.map(u32::from), u32::from(base_port)),
         ];
-        let conflict = |option, requested: String, saved: String| SpecError::Conflict {
-            name: self.name.clone(),
-            option,
-            requested,
-            saved,
-        };
         for (option, requested, saved) in pairs {
-            match requested {
-                Some(requested) if requested != saved => {
-                    return Err(conflict(option, requested.to_string(), saved.to_string()));
-                }
-                Some(_) | None => {}
+            if let Some(requested) = requested.filter(|requested| *requested != saved) {
+                return Err(self.conflict(option, requested, saved));
             }
         }
         let sizes = [&overrides.datacenters, &self.datacenters];
@@ -374,13 +295,31 @@ impl TestnetSpec {
         ];
         for (option, [requested, saved]) in texts {
             if let Some(requested) = requested.filter(|text| Some(text) != saved.as_ref()) {
-                return Err(conflict(option, requested, saved.unwrap_or_else(|| "none".into())));
+                return Err(self.conflict(option, requested, saved.as_deref().unwrap_or("none")));
             }
         }
         if overrides.ephemeral && !self.ephemeral {
-            return Err(conflict("ephemeral", "true".into(), "false (its data is kept)".into()));
+            return Err(self.conflict("ephemeral", true, "false (its data is kept)"));
         }
         Ok(())
+    }
+
+    /// Returns the error for an option whose requested value is not the saved one.
+    pub(crate) fn conflict(
+        &self,
+        option: &str,
+        requested: impl Display,
+        saved: impl Display,
+    ) -> CliError {
+        let name = &self.name;
+        let message = format!(
+            "--{option} {requested} conflicts with the saved settings of testnet {name}: {option} \
+             = {saved}"
+        );
+        CliError::refused(message).hint(format!(
+            "omit --{option}, choose another --name, or remove the testnet first: atoll testnet \
+             down {name} --remove"
+        ))
     }
 
     /// Returns the initial members, with consecutive ports and round-robin zones.
@@ -419,6 +358,33 @@ impl TestnetSpec {
             None => View::create(cluster, partitions, self.replicas, members),
         }
     }
+}
+
+/// Reads a TOML file of a testnet, whose `format` key must be `supported`. Returns `None` if the
+/// file does not exist.
+pub(crate) fn load_file<T: DeserializeOwned>(path: &Path, supported: u32) -> CliResult<Option<T>> {
+    let Some(text) = files::read(path)? else { return Ok(None) };
+    let invalid = |error: toml::de::Error| malformed(path, &small_file::truncate_message(error));
+    let FormatHeader { format } = toml::from_str(&text).map_err(invalid)?;
+    if format != supported {
+        let message = format!(
+            "{} has format {format}, but this version supports only format {supported}",
+            path.display()
+        );
+        return Err(unusable(path, message));
+    }
+    toml::from_str(&text).map(Some).map_err(invalid)
+}
+
+fn malformed(path: &Path, reason: &str) -> CliError {
+    unusable(path, format!("cannot parse {}: {reason}", path.display()))
+}
+
+fn unusable(path: &Path, message: String) -> CliError {
+    let dir = path.parent().unwrap_or(path).display();
+    CliError::refused(message).hint(format!(
+        "use the version that created the testnet, or delete {dir} and create it again"
+    ))
 }
 
 #[derive(Deserialize)]
@@ -481,16 +447,16 @@ ephemeral = false
         let path = dir.path().join(FILE);
         std::fs::write(&path, "format = 2\nislands = 3\n").unwrap();
         let error = TestnetSpec::load(dir.path()).unwrap_err();
-        assert!(matches!(error, SpecError::Format { format: 2, .. }));
-        assert!(error.hint().unwrap().contains("create it again"));
+        assert!(error.message.contains("has format 2"), "{error:?}");
+        assert!(error.hint.unwrap().contains("create it again"));
         for text in ["", "format = 1\n", "format = 1\nislands = 3\n", "garbage"] {
             std::fs::write(&path, text).unwrap();
-            assert!(matches!(TestnetSpec::load(dir.path()), Err(SpecError::Malformed { .. })));
+            assert!(TestnetSpec::load(dir.path()).unwrap_err().message.starts_with("cannot parse"));
         }
         resolved(&SpecOverrides::default()).save(dir.path()).unwrap();
         let text = std::fs::read_to_string(&path).unwrap();
         std::fs::write(&path, text.replace("zones = 1", "zones = 0")).unwrap();
-        assert!(matches!(TestnetSpec::load(dir.path()), Err(SpecError::Malformed { .. })));
+        assert!(TestnetSpec::load(dir.path()).unwrap_err().message.starts_with("cannot parse"));
     }
 
     #[test]
@@ -498,7 +464,7 @@ ephemeral = false
         let mut spec = resolved(&SpecOverrides { nodes: Some(4), ..SpecOverrides::default() });
         spec.first_port = 7411;
         let check = |overrides: SpecOverrides, expected: Option<&str>| {
-            let error = spec.check(&overrides).err().map(|error| error.to_string());
+            let error = spec.check(&overrides).err().map(|error| error.message);
             let expected = expected.map(|text| {
                 text.replacen("vs", "conflicts with the saved settings of testnet dev:", 1)
             });
@@ -536,8 +502,8 @@ ephemeral = false
     fn invalid_settings_are_rejected_with_hints() {
         let check = |overrides: SpecOverrides, message: &str, hint: Option<&str>| {
             let error = overrides.resolve(CLUSTER).unwrap_err();
-            assert!(error.to_string().contains(message), "{error}");
-            assert_eq!(error.hint().as_deref(), hint, "{error}");
+            assert!(error.message.contains(message), "{error:?}");
+            assert_eq!(error.hint.as_deref(), hint, "{error:?}");
         };
         let overrides = |nodes, zones, replicas| SpecOverrides {
             nodes: Some(nodes),

@@ -10,10 +10,12 @@ use std::{
     os::unix::process::ExitStatusExt as _,
     path::{Path, PathBuf},
     process::{ExitStatus, Stdio},
+    sync::Arc,
     time::Duration,
 };
 
-use atoll_node::storage::directory::{DataDirectory, DirectoryError};
+use atoll_cli::exit::{CliError, CliResult, Exit};
+use atoll_node::storage::directory::DataDirectory;
 use atoll_ring::NodeId;
 use rustix::process::Signal;
 use tokio::{
@@ -23,20 +25,13 @@ use tokio::{
 };
 
 use crate::{
-    event::{EventSink, TestnetEvent},
-    files::FileError,
-    grow,
-    node::TestnetNode,
-    pid_file::ProcessCondition,
-    poll,
-    probe::{NodeProbe, ProbeError},
-    stop::stop_running,
-    testnet::{Testnet, TestnetOpenError},
-    usage::ProcessUsage,
+    failed, files::FileError, grow, node::TestnetNode, pid_file::ProcessCondition, poll,
+    probe::NodeProbe, stop::stop_running, testnet::Testnet, usage::ProcessUsage,
 };
 
-/// The executables, arguments and timeouts used to start and stop nodes.
-#[derive(Clone, Debug)]
+/// The executables, arguments and timeouts used to start and stop nodes, and the receiver of
+/// progress reports.
+#[derive(Clone)]
 pub struct Launcher {
     /// The server, called as `SERVER run --config FILE [--first-start] [ARGUMENTS]`.
     pub server: PathBuf,
@@ -50,103 +45,8 @@ pub struct Launcher {
     pub ready_timeout: Duration,
     /// Shutdown timeout, after which a node is killed. Default 10 s.
     pub stop_timeout: Duration,
-}
-
-/// An error from starting nodes.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    /// Its process could not be started.
-    #[error("{node} could not be started: cannot run atolld: {source}")]
-    Spawn {
-        /// The node.
-        node: NodeId,
-        /// The cause.
-        source: io::Error,
-    },
-    /// Its process exited.
-    #[error("{node} did not become ready: it {}", describe_exit(*status))]
-    Exited {
-        /// The node.
-        node: NodeId,
-        /// The exit status.
-        status: ExitStatus,
-        /// The last log lines since this start.
-        last_lines: Vec<String>,
-        /// The log.
-        log: PathBuf,
-    },
-    /// The process is running but did not become ready in time.
-    #[error("{node} did not become ready within {} s: {reason}", limit.as_secs())]
-    Timeout {
-        /// The node.
-        node: NodeId,
-        /// The result of the last status request.
-        reason: String,
-        /// The timeout.
-        limit: Duration,
-        /// The last log lines since this start.
-        last_lines: Vec<String>,
-        /// The log.
-        log: PathBuf,
-    },
-    /// All requested nodes have been removed from the ring.
-    #[error(
-        "{} no longer in the ring and cannot rejoin with the same node ID",
-        nodes_with_verb(nodes)
-    )]
-    NoMembers {
-        /// The requested nodes.
-        nodes: Vec<NodeId>,
-    },
-    /// A data directory was written by another version.
-    #[error(transparent)]
-    Format(#[from] DirectoryError),
-    /// The status probe cannot be opened.
-    #[error(transparent)]
-    Probe(#[from] ProbeError),
-    /// The membership file cannot be read or written.
-    #[error(transparent)]
-    Open(#[from] TestnetOpenError),
-    /// A file operation failed.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// The user interrupted the command.
-    #[error("interrupted")]
-    Interrupted,
-}
-
-impl StartError {
-    /// Returns the node that failed, if the error concerns one node.
-    #[must_use]
-    pub fn node(&self) -> Option<NodeId> {
-        match self {
-            StartError::Spawn { node, .. }
-            | StartError::Exited { node, .. }
-            | StartError::Timeout { node, .. } => Some(*node),
-            StartError::NoMembers { .. }
-            | StartError::Format(_)
-            | StartError::Probe(_)
-            | StartError::Open(_)
-            | StartError::File(_)
-            | StartError::Interrupted => None,
-        }
-    }
-
-    /// Returns the failed node's last log lines and the path of its log.
-    #[must_use]
-    pub fn log(&self) -> Option<(&[String], &Path)> {
-        match self {
-            StartError::Exited { last_lines, log, .. }
-            | StartError::Timeout { last_lines, log, .. } => Some((last_lines, log)),
-            StartError::Spawn { .. }
-            | StartError::NoMembers { .. }
-            | StartError::Format(_)
-            | StartError::Probe(_)
-            | StartError::Open(_)
-            | StartError::File(_)
-            | StartError::Interrupted => None,
-        }
-    }
+    /// Receives each line of progress. By default it prints the line to stderr.
+    pub progress: Arc<dyn Fn(&str) + Send + Sync>,
 }
 
 /// Spawns the nodes that are not running, without waiting for them. The testnet's lock must be
@@ -158,7 +58,7 @@ pub fn spawn_missing(
     testnet: &Testnet,
     launcher: &Launcher,
     nodes: &[TestnetNode],
-) -> Result<(), StartError> {
+) -> CliResult<()> {
     for node in nodes {
         if !node.has_process()? {
             launcher.spawn(testnet, node)?;
@@ -169,26 +69,27 @@ pub fn spawn_missing(
 
 /// Starts the nodes that are not running and waits until all are ready. On failure or interruption,
 /// stops the nodes that it started. Nodes that were removed from the ring are skipped, unless all
-/// of them were. The testnet's lock must be held.
-///
-/// # Errors
-/// See [`StartError`].
+/// of them were. Returns the nodes that it started. The testnet's lock must be held.
 pub async fn start(
     testnet: &Testnet,
     launcher: &Launcher,
     nodes: Vec<TestnetNode>,
     interrupted: impl Future<Output = ()>,
-    on_event: EventSink<'_>,
-) -> Result<(), StartError> {
+) -> CliResult<Vec<TestnetNode>> {
     let mut started = Vec::new();
     let outcome = tokio::select! { biased;
-        () = interrupted => Err(StartError::Interrupted),
-        outcome = start_all(testnet, launcher, nodes, &mut started, on_event) => outcome.map(|_| ()),
+        () = interrupted => Err(interrupted_error()),
+        outcome = start_all(testnet, launcher, nodes, &mut started) => outcome,
     };
     if outcome.is_err() {
-        stop_running(started, launcher.stop_timeout, on_event).await?;
+        stop_running(&started, launcher).await?;
     }
-    outcome
+    outcome.map(|_| started)
+}
+
+/// Returns the error for Ctrl-C during a start.
+pub(crate) fn interrupted_error() -> CliError {
+    CliError::new(Exit::Interrupted, "interrupted; all nodes started by this command were stopped")
 }
 
 /// The environment variable for a node's default thread count. If it is unset, the nodes of a
@@ -207,7 +108,7 @@ const INHERITED: [&str; 6] = [
 ];
 
 /// Returns a command for one of Atoll's executables that runs as part of a testnet.
-pub fn testnet_command(program: &Path) -> Command {
+pub(crate) fn testnet_command(program: &Path) -> Command {
     let mut command = Command::new(program);
     for name in std::env::vars_os().map(|(name, _)| name) {
         if name.as_encoded_bytes().starts_with(b"ATOLL_") && !INHERITED.iter().any(|it| name == *it)
@@ -223,15 +124,32 @@ impl Launcher {
     ///
     /// # Errors
     /// `atoll` cannot be found.
-    pub fn current() -> io::Result<Launcher> {
+    pub fn current() -> CliResult<Launcher> {
         Ok(Launcher {
             // Stopping nodes must work without the server. Starting one reports that it is missing.
             server: atoll_cli::program::locate("atolld").unwrap_or_else(|_| "atolld".into()),
-            program: atoll_cli::program::locate("atoll")?,
+            program: atoll_cli::program::locate("atoll").map_err(failed)?,
             node_arguments: Vec::new(),
             ready_timeout: Duration::from_secs(20),
             stop_timeout: Duration::from_secs(10),
+            progress: Arc::new(|line| eprintln!("{line}")),
         })
+    }
+
+    /// Returns a launcher that reports no progress.
+    #[must_use]
+    pub fn silent(&self) -> Launcher {
+        Launcher { progress: Arc::new(|_| {}), ..self.clone() }
+    }
+
+    /// Reports a line of progress.
+    pub(crate) fn report(&self, line: &str) {
+        (self.progress)(line);
+    }
+
+    /// Reports what has happened to a node.
+    pub(crate) fn report_node(&self, node: NodeId, text: &str) {
+        self.report(&format!("  {node:<3} {text}"));
     }
 
     /// Returns the timeout for the testnet's lock, which covers another command's start or stop.
@@ -245,11 +163,7 @@ impl Launcher {
     }
 
     /// Starts the process of a node.
-    pub(crate) fn spawn(
-        &self,
-        testnet: &Testnet,
-        node: &TestnetNode,
-    ) -> Result<StartingNode, StartError> {
+    pub(crate) fn spawn(&self, testnet: &Testnet, node: &TestnetNode) -> CliResult<StartingNode> {
         let mut command = testnet_command(&self.server);
         command.args(["run", "--config"]).arg(node.config());
         if node.is_first_start() {
@@ -271,7 +185,7 @@ impl Launcher {
         command.current_dir(node.dir());
         let started_at = Instant::now();
         let (child, log_from) = spawn_detached(command, &node.log())?;
-        let child = child.map_err(|source| StartError::Spawn { node: node.id, source })?;
+        let child = child.map_err(|error| spawn_failed(node.id, &error))?;
         node.process().record_child(&child)?;
         Ok(StartingNode { node: node.clone(), child, log_from, started_at })
     }
@@ -307,33 +221,25 @@ pub(crate) struct StartingNode {
 
 impl StartingNode {
     /// Waits until the node is ready or its process exits.
-    async fn ready(mut self, probe: NodeProbe, limit: Duration) -> Result<WaitOutcome, StartError> {
-        let outcome = tokio::select! { biased;
-            status = self.child.wait() => {
-                Err(status.map_err(|source| StartError::Spawn { node: self.node.id, source })?)
+    async fn ready(mut self, probe: NodeProbe, limit: Duration) -> CliResult<WaitOutcome> {
+        let node = &self.node;
+        let status = tokio::select! { biased;
+            status = self.child.wait() => status.map_err(|error| spawn_failed(node.id, &error))?,
+            readiness = until_ready_or_idle(&probe, node, limit, self.log_from) => {
+                readiness?;
+                return Ok(WaitOutcome::Ready(node.id, Some(self.started_at.elapsed())));
             }
-            readiness = until_ready_or_idle(&probe, &self.node, limit) => Ok(readiness),
         };
-        let log = self.node.log();
-        let node = self.node.id;
-        let last_lines = || last_lines(&log, self.log_from);
-        match outcome {
-            Ok(Ok(())) => {
-                self.node.mark_was_ready()?;
-                Ok(WaitOutcome::Ready(self.node, Some(self.started_at.elapsed())))
-            }
-            Ok(Err(reason)) => {
-                Err(StartError::Timeout { node, reason, limit, last_lines: last_lines(), log })
-            }
-            Err(status) if status.code() == Some(REMOVED_EXIT_CODE) => {
-                self.node.process().forget()?;
-                Ok(WaitOutcome::Removed(node))
-            }
-            Err(status) => {
-                self.node.process().forget()?;
-                Err(StartError::Exited { node, status, last_lines: last_lines(), log })
-            }
-        }
+        node.process().forget()?;
+        // The node uses the same exit codes as the CLI.
+        let exit = match status.code() {
+            Some(2) => Exit::Refused,
+            Some(10) => Exit::StorageFailed,
+            Some(12) => return Ok(WaitOutcome::Removed(node.id)),
+            Some(_) | None => Exit::Other,
+        };
+        let message = format!("{} did not become ready: it {}", node.id, describe_exit(status));
+        Err(CliError::new(exit, with_log(message, node, self.log_from)))
     }
 }
 
@@ -345,8 +251,7 @@ pub(crate) async fn start_all(
     launcher: &Launcher,
     nodes: Vec<TestnetNode>,
     started: &mut Vec<TestnetNode>,
-    on_event: EventSink<'_>,
-) -> Result<usize, StartError> {
+) -> CliResult<usize> {
     check_formats(testnet)?;
     let probe = NodeProbe::open(testnet)?;
     let limit = launcher.ready_timeout * probe.slowdown;
@@ -360,7 +265,7 @@ pub(crate) async fn start_all(
             }
             ProcessCondition::Paused(_) => {
                 node.signal(Signal::CONT)?;
-                on_event(TestnetEvent::Resumed { node: node.id });
+                launcher.report_node(node.id, "resumed");
                 changed += 1;
                 waits.spawn(wait_for_existing(node, probe.clone(), limit));
             }
@@ -374,13 +279,15 @@ pub(crate) async fn start_all(
     }
     loop {
         let Ok(wait) = timeout(limit + limit / 10, waits.join_next()).await else {
-            on_event(TestnetEvent::StillStarting);
+            launcher.report("  waiting for nodes that are still starting");
             continue;
         };
         let Some(wait) = wait else { break };
         match wait.expect("waiting does not panic")? {
             WaitOutcome::Ready(node, after) => {
-                on_event(TestnetEvent::Ready { node: node.id, after })
+                let time =
+                    after.map_or(", already running".into(), |it| format!(" after {}", ms(it)));
+                launcher.report_node(node, &format!("\x1b[32mready\x1b[0m{time}"));
             }
             WaitOutcome::Exited(node) => {
                 let starting = launcher.spawn(testnet, &node)?;
@@ -394,10 +301,14 @@ pub(crate) async fn start_all(
         }
     }
     if changed > 0 {
-        let gone =
-            grow::sync_removed_nodes(testnet, &removed, launcher.stop_timeout, on_event).await?;
+        let gone = grow::sync_removed_nodes(testnet, launcher, &removed).await?;
         if wanted.iter().all(|node| gone.contains(node)) {
-            return Err(StartError::NoMembers { nodes: wanted });
+            let message = format!(
+                "{} {} no longer in the ring and cannot rejoin with the same node ID",
+                atoll_cli::output::list(&wanted),
+                if wanted.len() == 1 { "is" } else { "are" }
+            );
+            return Err(CliError::new(Exit::Removed, message).hint("atoll testnet add"));
         }
     }
     // Wait even if all were running: `spawn_missing` may have just started them.
@@ -413,27 +324,31 @@ pub(crate) async fn start_all(
 
 /// Fails if any node has data of another format. Starting only the nodes that have no data yet
 /// would leave a testnet that no version can run.
-pub(crate) fn check_formats(testnet: &Testnet) -> Result<(), StartError> {
-    Ok(testnet.nodes().iter().try_for_each(|node| DataDirectory::check_format(&node.data()))?)
+pub(crate) fn check_formats(testnet: &Testnet) -> CliResult<()> {
+    let hint = "to discard this testnet and its data: atoll testnet down --remove";
+    let check = |node: &TestnetNode| DataDirectory::check_format(&node.data());
+    testnet.nodes().iter().try_for_each(check).map_err(|error| CliError::refused(error).hint(hint))
 }
 
 /// The result of waiting for one node.
 enum WaitOutcome {
     /// The node is ready. Includes the startup time if this command started it.
-    Ready(TestnetNode, Option<Duration>),
+    Ready(NodeId, Option<Duration>),
     /// The node's existing process exited during the wait.
     Exited(TestnetNode),
     /// The node exited because it was removed from the ring.
     Removed(NodeId),
 }
 
-/// Polls a node until it is ready. Returns the last error if it is neither ready after `limit` nor
-/// was busy in the second half of that time; otherwise the time starts again.
+/// Polls a node until it is ready, and records that it was. Fails if it is neither ready after
+/// `limit` nor was busy in the second half of that time; otherwise the time starts again. The error
+/// quotes the log after offset `log_from`.
 async fn until_ready_or_idle(
     probe: &NodeProbe,
     node: &TestnetNode,
     limit: Duration,
-) -> Result<(), String> {
+    log_from: u64,
+) -> CliResult<()> {
     let usage = || match node.condition() {
         Ok(ProcessCondition::Running(process)) => ProcessUsage::read(process.pid),
         _ => None,
@@ -447,14 +362,15 @@ async fn until_ready_or_idle(
         };
         let reason = tokio::select! { biased;
             readiness = probe.until_ready(node, limit) => match readiness {
-                Ok(_) => return Ok(()),
+                Ok(_) => return Ok(node.mark_was_ready()?),
                 Err(reason) => reason,
             },
             never = sample => never,
         };
-        let spent = usage().zip(halfway).map(|(now, halfway)| now.since(&halfway));
-        if !spent.is_some_and(|spent| spent.is_busy(limit / 2)) {
-            return Err(reason);
+        if !usage().zip(halfway).is_some_and(|(now, before)| now.was_busy(&before, limit / 2)) {
+            let seconds = limit.as_secs();
+            let message = format!("{} did not become ready within {seconds} s: {reason}", node.id);
+            return Err(failed(with_log(message, node, log_from)));
         }
     }
 }
@@ -464,26 +380,41 @@ async fn wait_for_existing(
     node: TestnetNode,
     probe: NodeProbe,
     limit: Duration,
-) -> Result<WaitOutcome, StartError> {
+) -> CliResult<WaitOutcome> {
     let gone = async {
         while node.has_process().unwrap_or(false) {
             poll::pause().await;
         }
     };
-    let readiness = tokio::select! { biased;
-        readiness = until_ready_or_idle(&probe, &node, limit) => readiness,
-        () = gone => return Ok(WaitOutcome::Exited(node)),
-    };
-    match readiness {
-        Ok(()) => {
-            node.mark_was_ready()?;
-            Ok(WaitOutcome::Ready(node, None))
+    tokio::select! { biased;
+        readiness = until_ready_or_idle(&probe, &node, limit, 0) => {
+            readiness.map(|()| WaitOutcome::Ready(node.id, None))
         }
-        Err(reason) => {
-            let log = node.log();
-            let last_lines = last_lines(&log, 0);
-            Err(StartError::Timeout { node: node.id, reason, limit, last_lines, log })
-        }
+        () = gone => Ok(WaitOutcome::Exited(node.clone())),
+    }
+}
+
+fn spawn_failed(node: NodeId, error: &io::Error) -> CliError {
+    failed(format!("{node} could not be started: cannot run atolld: {error}"))
+}
+
+/// Adds the last lines of a node's log after offset `from` to the message of a failed start.
+fn with_log(mut message: String, node: &TestnetNode, from: u64) -> String {
+    let lines = last_lines(&node.log(), from);
+    if lines.is_empty() {
+        message.push_str("\n  its log is empty");
+    }
+    message.extend(lines.iter().map(|line| format!("\n  | {line}")));
+    let log = node.log().display().to_string();
+    format!("{message}\n  its log: {log}\n  all nodes started by this command were stopped")
+}
+
+/// Formats a duration in milliseconds, with one decimal below 10 ms.
+pub(crate) fn ms(time: Duration) -> String {
+    if time < Duration::from_millis(10) {
+        format!("{:.1} ms", time.as_secs_f64() * 1000.0)
+    } else {
+        format!("{} ms", time.as_millis())
     }
 }
 
@@ -511,16 +442,8 @@ fn describe_exit(status: ExitStatus) -> String {
     }
 }
 
-fn nodes_with_verb(nodes: &[NodeId]) -> String {
-    let names: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-    format!("{} {}", names.join(", "), if names.len() == 1 { "is" } else { "are" })
-}
-
 /// The first file descriptor after the standard streams.
 const AFTER_STDERR: i32 = 3;
-
-/// The exit code of a node that was removed from the ring.
-const REMOVED_EXIT_CODE: i32 = 12;
 
 /// The server flag that enables fault injection.
 const ALLOW_FAULTS: &str = "--allow-faults";

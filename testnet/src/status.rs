@@ -1,27 +1,36 @@
 //! Collects the status of a testnet from the operating system and from the nodes.
 //!
-//! [`snapshot`] queries once. A [`TestnetMonitor`] keeps its connections for repeated queries. The
-//! `health` module evaluates a [`TestnetSnapshot`].
+//! The responses are evaluated as in `atoll status`. The difference is that a testnet knows its
+//! processes: it can tell a dead node from a paused one, and does not wait for either.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::time::Duration;
 
+use atoll_cli::exit::CliResult;
 use atoll_client::NodeStatus;
+use atoll_output::status::{Connectivity, is_recovering};
 use atoll_ring::{NodeId, View};
 use atoll_transport::Link;
 use atoll_wire::faults::SimulatedWan;
-use tokio::{task::JoinSet, time::timeout};
+use futures_util::future::try_join_all;
+use tokio::time::timeout;
 
 use crate::{
-    files::FileError,
     node::TestnetNode,
     pid_file::ProcessCondition,
     probe::{self, NodeProbe},
     state_dir::StateDirError,
-    testnet::{Testnet, TestnetOpenError},
+    testnet::{Testnet, TestnetLock},
 };
 
+/// The status of a testnet at one point in time.
+pub struct TestnetSnapshot {
+    /// The reports of all nodes, sorted by ID.
+    pub reports: Vec<NodeReport>,
+    /// The newest view reported by any node, if there is one.
+    pub view: Option<View>,
+}
+
 /// The status of one node.
-#[derive(Clone, Debug)]
 pub struct NodeReport {
     /// The node.
     pub node: TestnetNode,
@@ -31,6 +40,8 @@ pub struct NodeReport {
     pub pid: Option<u32>,
     /// The status that the node reported, if it responded.
     pub status: Option<NodeStatus>,
+    /// Its links, if it is ready.
+    pub net: Option<NodeConnectivity>,
 }
 
 /// The overall state of a node.
@@ -62,191 +73,216 @@ impl TestnetNodeState {
     }
 }
 
-/// The status of a testnet at one point in time.
-#[derive(Clone, Debug, Default)]
-pub struct TestnetSnapshot {
-    /// The reports of all nodes, sorted by ID.
-    pub reports: Vec<NodeReport>,
-    /// The newest view reported by any node, if there is one.
-    pub view: Option<Arc<View>>,
-    /// The configured delays between the nodes.
-    pub wan: SimulatedWan,
+/// The links of a ready node to the other ready nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct NodeConnectivity {
+    /// Peers whose link is down in either direction.
+    pub cut: Vec<NodeId>,
+    /// Peers whose link is slow in either direction, with the longer round trip in microseconds.
+    pub slow: Vec<(NodeId, u32)>,
+    /// The number of connected peers.
+    pub connected: usize,
 }
 
-/// Queries all nodes once and returns their reports, sorted by ID. Takes at most
+impl TestnetSnapshot {
+    /// Returns true if all nodes are ready, connected, and neither recovering nor read-only. Slow
+    /// links do not count, because they are common on a busy machine.
+    pub fn is_healthy(&self) -> bool {
+        self.reports.iter().all(|report| {
+            report.net.as_ref().is_some_and(|net| net.cut.is_empty())
+                && report.problems().is_empty()
+        })
+    }
+}
+
+impl NodeReport {
+    /// Returns the labels of the problems that a ready node has apart from its links.
+    pub fn problems(&self) -> Vec<&'static str> {
+        let status = self.status.as_ref().filter(|_| self.state == TestnetNodeState::Ready);
+        let recovering = status.filter(|status| is_recovering(status)).map(|_| "recovering");
+        let read_only = status.filter(|status| !status.read_only.is_empty()).map(|_| "read-only");
+        recovering.into_iter().chain(read_only).collect()
+    }
+}
+
+/// Reloads the membership and queries all nodes. Stopped nodes that have left the ring are omitted,
+/// and their removal is saved unless another command holds the lock.
+pub async fn snapshot(testnet: &mut Testnet) -> CliResult<TestnetSnapshot> {
+    if !testnet.exists() {
+        return Err(StateDirError::Removed { name: testnet.name().to_owned() }.into());
+    }
+    testnet.reload()?;
+    let TestnetSnapshot { reports, view } = query(testnet).await?;
+    let (gone, reports): (Vec<_>, _) = reports.into_iter().partition(|report| {
+        let is_removed = |view: &View| view.removal_epoch(report.node.id).is_some();
+        report.pid.is_none() && view.as_ref().is_some_and(is_removed)
+    });
+    if !gone.is_empty()
+        && let Ok(Some(_lock)) = TestnetLock::try_acquire(testnet.dir())
+    {
+        testnet.reload()?;
+        gone.iter().try_for_each(|report| testnet.record_removed(report.node.id))?;
+    }
+    Ok(TestnetSnapshot { reports, view })
+}
+
+/// Queries all nodes, and then the one with the highest epoch for its view. Takes at most twice
 /// [`STATUS_TIMEOUT`].
-///
-/// # Errors
-/// A pid file cannot be read.
-pub async fn status(testnet: &Testnet) -> Result<Vec<NodeReport>, FileError> {
-    TestnetMonitor::new(testnet.clone()).query_all(STATUS_TIMEOUT).await
-}
-
-/// Queries all nodes and the ring once. Takes at most twice [`STATUS_TIMEOUT`].
-///
-/// # Errors
-/// See [`TestnetMonitor::snapshot`].
-pub async fn snapshot(testnet: &Testnet) -> Result<TestnetSnapshot, TestnetOpenError> {
-    TestnetMonitor::new(testnet.clone()).snapshot(STATUS_TIMEOUT).await
-}
-
-/// Returns the newest view that any node reports. Takes at most twice [`STATUS_TIMEOUT`].
-///
-/// # Errors
-/// As [`status`].
-pub(crate) async fn ring(testnet: &Testnet) -> Result<Option<Arc<View>>, FileError> {
-    let mut monitor = TestnetMonitor::new(testnet.clone());
-    let reports = monitor.query_all(STATUS_TIMEOUT).await?;
-    monitor.refresh_view(&reports, STATUS_TIMEOUT).await;
-    Ok(monitor.view)
-}
-
-/// Queries a testnet repeatedly over persistent connections.
-pub struct TestnetMonitor {
-    testnet: Testnet,
-    /// `None` until the probe can be opened. No node can be running without credentials.
-    probe: Option<NodeProbe>,
-    links: BTreeMap<NodeId, NodeConnection>,
-    view: Option<Arc<View>>,
-}
-
-/// A connection to one node process. It must be replaced after a restart, when the old one would
-/// hang.
-#[derive(Clone)]
-struct NodeConnection {
-    pid: u32,
-    link: Arc<Link>,
-}
-
-impl TestnetMonitor {
-    /// Creates a monitor for the testnet.
-    #[must_use]
-    pub fn new(testnet: Testnet) -> TestnetMonitor {
-        TestnetMonitor { testnet, probe: None, links: BTreeMap::new(), view: None }
-    }
-
-    /// Returns the testnet as of the last snapshot.
-    #[must_use]
-    pub fn testnet(&self) -> &Testnet {
-        &self.testnet
-    }
-
-    /// Reloads the membership and queries all nodes, with `limit` as the timeout. Stopped nodes
-    /// that have left the ring are omitted, and their removal is saved unless another command holds
-    /// the lock.
-    ///
-    /// # Errors
-    /// The testnet was removed, or its files cannot be read.
-    pub async fn snapshot(&mut self, limit: Duration) -> Result<TestnetSnapshot, TestnetOpenError> {
-        if !self.testnet.exists() {
-            let name = self.testnet.name().to_owned();
-            return Err(StateDirError::Removed { name }.into());
-        }
-        self.testnet.reload()?;
-        let mut reports = self.query_all(limit).await?;
-        self.refresh_view(&reports, limit).await;
-        let gone = removed_nodes(&reports, self.view.as_deref());
-        reports.retain(|report| !gone.contains(&report.node.id));
-        if !gone.is_empty()
-            && let Ok(_lock) = self.testnet.lock(Duration::ZERO).await
-        {
-            self.testnet.reload()?;
-            gone.into_iter().try_for_each(|node| self.testnet.record_removed(node))?;
-        }
-        Ok(TestnetSnapshot { reports, view: self.view.clone(), wan: self.testnet.simulated_wan() })
-    }
-
-    async fn query_all(&mut self, limit: Duration) -> Result<Vec<NodeReport>, FileError> {
-        let probe = self.probe.take().or_else(|| NodeProbe::open(&self.testnet).ok());
-        let mut queries = JoinSet::new();
-        for node in self.testnet.nodes() {
-            let connection = self.links.remove(&node.id);
-            queries.spawn(report(node, probe.clone(), connection, limit));
-        }
-        let mut reports = Vec::new();
-        while let Some(joined) = queries.join_next().await {
-            let (report, connection) = joined.expect("the status query does not panic")?;
-            self.links.extend(connection.map(|connection| (report.node.id, connection)));
-            reports.push(report);
-        }
-        reports.sort_by_key(|report| report.node.id);
-        // If a running node did not respond, the credentials may have changed, so reopen the probe.
-        let all_responded = reports.iter().all(|report| report.state != TestnetNodeState::Starting);
-        self.probe = probe.filter(|_| all_responded);
-        Ok(reports)
-    }
-
-    /// Fetches the view from the node with the highest epoch, if that is newer than the cached
-    /// view.
-    async fn refresh_view(&mut self, reports: &[NodeReport], limit: Duration) {
-        let epoch = |report: &NodeReport| report.status.as_ref().map(|status| status.epoch);
-        let newest = reports.iter().max_by_key(|report| epoch(report));
-        let Some((newest, newest_epoch)) = newest.and_then(|report| Some((report, epoch(report)?)))
-        else {
-            return;
-        };
-        let is_newer = |view: &Arc<View>| newest_epoch > view.epoch().0;
-        if self.view.as_ref().is_none_or(is_newer)
-            && let Some(connection) = self.links.get(&newest.node.id)
-            && let Ok(Ok(view)) = timeout(limit, probe::view(&connection.link)).await
-        {
-            self.view = Some(Arc::new(view));
-        }
-    }
-}
-
-/// Returns the nodes that are not running and have been removed from the ring.
-fn removed_nodes(reports: &[NodeReport], view: Option<&View>) -> Vec<NodeId> {
-    let is_gone = |report: &&NodeReport| {
-        matches!(report.state, TestnetNodeState::Stopped | TestnetNodeState::Dead)
-            && view.is_some_and(|view| view.removal_epoch(report.node.id).is_some())
+pub async fn query(testnet: &Testnet) -> CliResult<TestnetSnapshot> {
+    // No node can be running if there are no credentials yet.
+    let probe = NodeProbe::open(testnet).ok();
+    let queries = testnet.nodes().into_iter().map(|node| report(node, probe.as_ref()));
+    let (mut reports, links): (Vec<_>, Vec<_>) = try_join_all(queries).await?.into_iter().unzip();
+    evaluate_links(&mut reports, &testnet.simulated_wan());
+    let epoch = |index: &usize| reports[*index].status.as_ref().map(|status| status.epoch);
+    let view = match (0..reports.len()).max_by_key(epoch).and_then(|index| links[index].as_ref()) {
+        Some(link) => timeout(STATUS_TIMEOUT, probe::view(link)).await.ok().and_then(Result::ok),
+        None => None,
     };
-    reports.iter().filter(is_gone).map(|report| report.node.id).collect()
+    Ok(TestnetSnapshot { reports, view })
 }
 
+/// Returns the report of a node, and the connection to it if it responded.
 async fn report(
     node: TestnetNode,
-    probe: Option<NodeProbe>,
-    connection: Option<NodeConnection>,
-    limit: Duration,
-) -> Result<(NodeReport, Option<NodeConnection>), FileError> {
+    probe: Option<&NodeProbe>,
+) -> CliResult<(NodeReport, Option<Link>)> {
     let (state, pid) = match node.condition()? {
         ProcessCondition::Stopped => (TestnetNodeState::Stopped, None),
         ProcessCondition::Dead => (TestnetNodeState::Dead, None),
         ProcessCondition::Paused(process) => (TestnetNodeState::Paused, Some(process.pid)),
         ProcessCondition::Running(process) => (TestnetNodeState::Starting, Some(process.pid)),
     };
-    let response = match (state, pid, probe) {
-        (TestnetNodeState::Starting, Some(pid), Some(probe)) => {
-            timeout(limit, query_node(&node, pid, &probe, connection)).await.ok().flatten()
-        }
-        _ => None,
+    let exchange = async {
+        let link = probe.filter(|_| state == TestnetNodeState::Starting)?.dial(&node).await.ok()?;
+        Some((probe::status(&link).await.ok()?, link))
     };
-    let (status, connection) = response.unzip();
+    let (status, link) = timeout(STATUS_TIMEOUT, exchange).await.ok().flatten().unzip();
     let is_ready = |status: &NodeStatus| status.starting_reason.is_empty();
     let state = if status.as_ref().is_some_and(is_ready) { TestnetNodeState::Ready } else { state };
-    Ok((NodeReport { node, state, pid, status }, connection))
+    Ok((NodeReport { node, state, pid, status, net: None }, link))
 }
 
-/// Queries a node's status. Reconnects if the connection is broken or belongs to an earlier
-/// process.
-async fn query_node(
-    node: &TestnetNode,
-    pid: u32,
-    probe: &NodeProbe,
-    connection: Option<NodeConnection>,
-) -> Option<(NodeStatus, NodeConnection)> {
-    if let Some(connection) =
-        connection.filter(|connection| connection.pid == pid && connection.link.is_open())
-        && let Ok(status) = probe::status(&connection.link).await
-    {
-        return Some((status, connection));
+/// Sets the connectivity of each ready node. Other nodes are unreachable for another reason, so
+/// they do not count as cut links.
+fn evaluate_links(reports: &mut [NodeReport], wan: &SimulatedWan) {
+    let ready = reports.iter().filter(|report| report.state == TestnetNodeState::Ready);
+    let ready: Vec<NodeStatus> = ready.filter_map(|report| report.status.clone()).collect();
+    let links = Connectivity::new(ready.iter());
+    let round_trip = |from: &NodeStatus, to: &NodeStatus| {
+        from.peers.iter().find(|peer| peer.node == to.node).map_or(0, |peer| peer.round_trip_micros)
+    };
+    for report in reports {
+        let id = report.node.id;
+        let Some(own) = ready.iter().find(|status| status.node == id.0) else { continue };
+        let net = report.net.insert(NodeConnectivity::default());
+        for other in ready.iter().filter(|other| other.node != id.0) {
+            let peer = NodeId(other.node);
+            if !links.are_connected(id, peer) {
+                net.cut.push(peer);
+                continue;
+            }
+            net.connected += 1;
+            let micros = round_trip(own, other).max(round_trip(other, own));
+            if micros.saturating_sub(wan.rtt_ms(id, peer).saturating_mul(1000)) >= SLOW_MICROS {
+                net.slow.push((peer, micros));
+            }
+        }
     }
-    let link = Arc::new(probe.dial(node).await.ok()?);
-    let status = probe::status(&link).await.ok()?;
-    Some((status, NodeConnection { pid, link }))
 }
+
+/// The round-trip time from which a link counts as slow. A local round trip takes about 0.2 ms, or
+/// a few milliseconds under load, so this indicates an injected delay or an overloaded machine.
+const SLOW_MICROS: u32 = 20_000;
 
 /// Timeout of a status request. A local node usually responds within milliseconds, but the machine
 /// may be busy.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[cfg(test)]
+mod tests {
+    use atoll_ring::ClusterId;
+    use atoll_wire::PeerStatus;
+
+    use super::{
+        TestnetNodeState::{Dead, Paused, Ready, Starting, Stopped},
+        *,
+    };
+    use crate::spec::SpecOverrides;
+
+    /// Builds three nodes, each with a 200 µs round trip to all ready peers, and lets `edit` change
+    /// the status of n1.
+    fn evaluated(
+        states: [TestnetNodeState; 3],
+        edit: impl FnOnce(&mut NodeStatus),
+    ) -> TestnetSnapshot {
+        let overrides = SpecOverrides { nodes: Some(3), ..SpecOverrides::default() };
+        let testnet = Testnet::new("/".into(), overrides.resolve(ClusterId([7; 16])).unwrap().0);
+        let peer = |(node, state)| PeerStatus {
+            node,
+            up: state == Ready,
+            round_trip_micros: 200,
+            hints: 0,
+            reason: String::new(),
+        };
+        let report = |(node, state): (TestnetNode, TestnetNodeState)| {
+            let peers = (1..).zip(states).filter(|(id, _)| *id != node.id.0).map(peer).collect();
+            let status = NodeStatus { node: node.id.0, peers, ..NodeStatus::default() };
+            let status = (state == Ready).then_some(status);
+            NodeReport { node, state, pid: None, status, net: None }
+        };
+        let mut reports: Vec<_> = testnet.nodes().into_iter().zip(states).map(report).collect();
+        edit(reports[0].status.as_mut().unwrap());
+        evaluate_links(&mut reports, &SimulatedWan::default());
+        TestnetSnapshot { reports, view: None }
+    }
+
+    fn net(snapshot: &TestnetSnapshot, node: usize) -> NodeConnectivity {
+        snapshot.reports[node - 1].net.clone().unwrap()
+    }
+
+    fn connected(connected: usize) -> NodeConnectivity {
+        NodeConnectivity { connected, ..NodeConnectivity::default() }
+    }
+
+    #[test]
+    fn link_down_in_one_direction_is_cut_on_both_sides() {
+        assert!(evaluated([Ready; 3], |_| {}).is_healthy());
+        let snapshot = evaluated([Ready; 3], |n1| n1.peers[0].up = false);
+        assert_eq!(net(&snapshot, 1).cut, [NodeId(2)]);
+        assert_eq!(net(&snapshot, 2).cut, [NodeId(1)]);
+        assert_eq!(net(&snapshot, 3), connected(2));
+        assert!(!snapshot.is_healthy());
+    }
+
+    #[test]
+    fn nodes_that_are_not_ready_do_not_count_as_cut_links() {
+        for state in [Dead, Paused, Stopped, Starting] {
+            let snapshot = evaluated([Ready, state, Ready], |_| {});
+            assert_eq!(net(&snapshot, 1), connected(1));
+            assert_eq!(snapshot.reports[1].net, None);
+            assert!(!snapshot.is_healthy());
+        }
+    }
+
+    #[test]
+    fn slow_link_uses_longer_round_trip_and_is_still_healthy() {
+        let snapshot = evaluated([Ready; 3], |n1| {
+            n1.peers[0].round_trip_micros = 41_000;
+            n1.peers[1].round_trip_micros = SLOW_MICROS - 1;
+        });
+        assert_eq!(net(&snapshot, 1).slow, [(NodeId(2), 41_000)]);
+        assert_eq!(net(&snapshot, 2).slow, [(NodeId(1), 41_000)]);
+        assert!(snapshot.is_healthy());
+    }
+
+    #[test]
+    fn recovering_or_read_only_node_is_unhealthy() {
+        let snapshot = evaluated([Ready; 3], |n1| {
+            n1.unverified_keys = 1;
+            n1.read_only = "1 MiB free".into();
+        });
+        assert_eq!(snapshot.reports[0].problems(), ["recovering", "read-only"]);
+        assert!(!snapshot.is_healthy());
+    }
+}

@@ -1,16 +1,16 @@
-//! Stops, kills, pauses, resumes and wipes nodes.
+//! Stops, kills, pauses, resumes and wipes nodes, and stops entire testnets.
 
-use std::time::Duration;
-
+use atoll_cli::exit::CliResult;
+use futures_util::future::join_all;
 use rustix::process::Signal;
-use tokio::task::JoinSet;
 
 use crate::{
-    event::{EventSink, TestnetEvent},
     files::FileError,
+    gateway::TestnetGateway,
     node::TestnetNode,
     pid_file::{KILL_TIMEOUT, ProcessCondition, StopOutcome},
-    start::{self, Launcher, StartError},
+    start::{self, Launcher, ms},
+    state_dir::StateDir,
     testnet::Testnet,
 };
 
@@ -44,28 +44,21 @@ impl Outage {
     ///
     /// # Errors
     /// As [`stop`], and files that cannot be removed.
-    pub async fn begin(
-        self,
-        nodes: &[TestnetNode],
-        launcher: &Launcher,
-        on_event: EventSink<'_>,
-    ) -> Result<(), FileError> {
+    pub async fn begin(self, nodes: &[TestnetNode], launcher: &Launcher) -> Result<(), FileError> {
         match self {
-            Outage::Kill => kill(nodes, on_event).await?,
-            Outage::Stop => stop(nodes.to_vec(), launcher.stop_timeout, on_event).await?,
+            Outage::Kill => kill(nodes, launcher).await?,
+            Outage::Stop => stop(nodes, launcher).await?,
             Outage::Wipe => {
-                kill_running(nodes, on_event).await?;
+                kill_running(nodes, launcher).await?;
                 for node in nodes {
                     node.wipe()?;
-                    on_event(TestnetEvent::Wiped { node: node.id });
+                    launcher.report_node(node.id, "wiped: its data was deleted");
                 }
             }
             Outage::Pause => {
                 for node in nodes {
-                    on_event(match node.signal(Signal::STOP)? {
-                        true => TestnetEvent::Paused { node: node.id },
-                        false => TestnetEvent::NotRunning { node: node.id },
-                    });
+                    let text = if node.signal(Signal::STOP)? { "paused" } else { NOT_RUNNING };
+                    launcher.report_node(node.id, text);
                 }
             }
         }
@@ -82,112 +75,112 @@ impl Outage {
         testnet: &Testnet,
         launcher: &Launcher,
         nodes: &[TestnetNode],
-    ) -> Result<(), StartError> {
+    ) -> CliResult<()> {
         match self {
             Outage::Kill | Outage::Stop | Outage::Wipe => {
                 start::spawn_missing(testnet, launcher, nodes)
             }
-            Outage::Pause => Ok(resume(nodes, &mut |_| {})?),
+            Outage::Pause => Ok(resume(nodes, launcher)?),
         }
     }
 }
 
-/// Sends SIGTERM to the nodes and kills those that have not exited within `limit`.
+const NOT_RUNNING: &str = "was not running";
+
+/// Stops the gateway and all nodes. Also deletes the testnet if it is ephemeral or `remove` is set.
+pub async fn down(
+    state_dir: &StateDir,
+    launcher: &Launcher,
+    testnet: &Testnet,
+    remove: bool,
+) -> CliResult<()> {
+    let lock = testnet.lock(launcher.lock_timeout()).await?;
+    TestnetGateway::for_testnet(testnet).stop(launcher.stop_timeout).await?;
+    stop(&testnet.nodes(), launcher).await?;
+    if remove || testnet.spec().ephemeral {
+        testnet.remove(state_dir, lock)?;
+        launcher.report(&format!("  removed {}", testnet.dir().display()));
+    }
+    Ok(())
+}
+
+/// Sends SIGTERM to the nodes and kills those that have not exited within the stop timeout. A
+/// failure does not keep the other nodes from being stopped.
 ///
 /// # Errors
 /// A process cannot be signaled, or a PID file cannot be read.
-pub async fn stop(
-    nodes: Vec<TestnetNode>,
-    limit: Duration,
-    on_event: EventSink<'_>,
-) -> Result<(), FileError> {
-    let mut stops = JoinSet::new();
-    for node in nodes {
-        stops.spawn(stop_one(node, limit));
-    }
-    let mut first_error = Ok(());
-    while let Some(stop) = stops.join_next().await {
-        match stop.expect("stopping does not panic") {
-            Ok(event) => on_event(event),
-            // Continue to stop the other nodes.
-            Err(error) => first_error = first_error.and(Err(error)),
-        }
-    }
-    first_error
+pub async fn stop(nodes: &[TestnetNode], launcher: &Launcher) -> Result<(), FileError> {
+    join_all(nodes.iter().map(|node| stop_one(node, launcher, true))).await.into_iter().collect()
 }
 
-/// Like [`stop`], but emits no event for nodes that are not running.
+/// Like [`stop`], but does not report nodes that are not running.
 pub(crate) async fn stop_running(
-    nodes: Vec<TestnetNode>,
-    limit: Duration,
-    on_event: EventSink<'_>,
+    nodes: &[TestnetNode],
+    launcher: &Launcher,
 ) -> Result<(), FileError> {
-    let mut filtered = |event| match event {
-        TestnetEvent::NotRunning { .. } => {}
-        event => on_event(event),
-    };
-    stop(nodes, limit, &mut filtered).await
+    join_all(nodes.iter().map(|node| stop_one(node, launcher, false))).await.into_iter().collect()
 }
 
-async fn stop_one(node: TestnetNode, limit: Duration) -> Result<TestnetEvent, FileError> {
-    Ok(match node.process().terminate(limit).await? {
-        StopOutcome::NotRunning => TestnetEvent::NotRunning { node: node.id },
-        StopOutcome::Exited(after) => TestnetEvent::Stopped { node: node.id, after },
-        StopOutcome::Killed => TestnetEvent::KilledAfterStop { node: node.id, after: limit },
-    })
+async fn stop_one(
+    node: &TestnetNode,
+    launcher: &Launcher,
+    reports_absence: bool,
+) -> Result<(), FileError> {
+    let limit = launcher.stop_timeout;
+    let text = match node.process().terminate(limit).await? {
+        StopOutcome::NotRunning if reports_absence => NOT_RUNNING.to_owned(),
+        StopOutcome::NotRunning => return Ok(()),
+        StopOutcome::Exited(after) => format!("stopped after {}", ms(after)),
+        StopOutcome::Killed => format!("killed: it did not stop within {}", ms(limit)),
+    };
+    launcher.report_node(node.id, &text);
+    Ok(())
 }
 
 /// Sends SIGKILL to the nodes. Unlike a power failure, this preserves writes in the page cache.
 ///
 /// # Errors
 /// As [`stop`].
-pub async fn kill(nodes: &[TestnetNode], on_event: EventSink<'_>) -> Result<(), FileError> {
+pub async fn kill(nodes: &[TestnetNode], launcher: &Launcher) -> Result<(), FileError> {
     let mut killed = Vec::new();
     for node in nodes {
         if node.signal(Signal::KILL)? {
             killed.push(node);
         } else {
-            on_event(TestnetEvent::NotRunning { node: node.id });
+            launcher.report_node(node.id, NOT_RUNNING);
         }
     }
     // Keep the PID file, which distinguishes a killed node from a stopped one.
     for node in killed {
         node.process().wait_for_exit(KILL_TIMEOUT).await?;
-        on_event(TestnetEvent::Killed { node: node.id });
+        launcher.report_node(node.id, "killed");
     }
     Ok(())
 }
 
-/// Like [`kill`], but emits no event for nodes that are not running.
-///
-/// # Errors
-/// As [`stop`].
-pub async fn kill_running(nodes: &[TestnetNode], on_event: EventSink<'_>) -> Result<(), FileError> {
+/// Like [`kill`], but does not report nodes that are not running.
+pub(crate) async fn kill_running(
+    nodes: &[TestnetNode],
+    launcher: &Launcher,
+) -> Result<(), FileError> {
     let mut running = Vec::new();
     for node in nodes {
         if node.has_process()? {
             running.push(node.clone());
         }
     }
-    kill(&running, on_event).await
+    kill(&running, launcher).await
 }
 
 /// Resumes paused nodes.
-///
-/// # Errors
-/// As [`stop`].
-pub fn resume(nodes: &[TestnetNode], on_event: EventSink<'_>) -> Result<(), FileError> {
+pub(crate) fn resume(nodes: &[TestnetNode], launcher: &Launcher) -> Result<(), FileError> {
     for node in nodes {
-        let event = match node.condition()? {
-            ProcessCondition::Paused(_) if node.signal(Signal::CONT)? => {
-                TestnetEvent::Resumed { node: node.id }
-            }
-            ProcessCondition::Running(_) => TestnetEvent::NotPaused { node: node.id },
-            ProcessCondition::Paused(_) | ProcessCondition::Stopped | ProcessCondition::Dead => {
-                TestnetEvent::NotRunning { node: node.id }
-            }
+        let text = match node.condition()? {
+            ProcessCondition::Paused(_) if node.signal(Signal::CONT)? => "resumed",
+            ProcessCondition::Running(_) => "was not paused",
+            _ => NOT_RUNNING,
         };
-        on_event(event);
+        launcher.report_node(node.id, text);
     }
     Ok(())
 }

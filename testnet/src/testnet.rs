@@ -21,15 +21,17 @@ use std::{
     time::Duration,
 };
 
+use atoll_cli::exit::{CliError, CliResult};
 use atoll_ring::NodeId;
 use atoll_transport::issued::REGISTER;
 
 use crate::{
+    failed,
     files::{self, FileError},
     membership::{AddedNode, MembershipChanges},
     node::TestnetNode,
     poll,
-    spec::{SpecError, TestnetSpec},
+    spec::TestnetSpec,
     state_dir::{PROFILE, StateDir, StateDirError},
 };
 
@@ -41,42 +43,9 @@ pub struct Testnet {
     changes: MembershipChanges,
 }
 
-/// An error from opening or locking a testnet.
-#[derive(Debug, thiserror::Error)]
-pub enum TestnetOpenError {
-    /// No testnet has this name.
-    #[error(transparent)]
-    StateDir(#[from] StateDirError),
-    /// Its settings cannot be used.
-    #[error(transparent)]
-    Spec(#[from] SpecError),
-    /// Its directory cannot be accessed.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// No such node.
-    #[error("testnet {testnet} has no node {node}: it has {nodes}")]
-    NoNode {
-        /// The testnet.
-        testnet: String,
-        /// The requested node.
-        node: NodeId,
-        /// The existing nodes.
-        nodes: String,
-    },
-    /// Another command holds the lock.
-    #[error("another command is starting or stopping nodes of this testnet ({})", dir.display())]
-    Busy {
-        /// The testnet's directory.
-        dir: PathBuf,
-    },
-}
-
 impl Testnet {
     /// Opens the named testnet, or the most recently started one.
-    ///
-    /// # Errors
-    /// See [`TestnetOpenError`].
-    pub fn open(state_dir: &StateDir, name: Option<&str>) -> Result<Testnet, TestnetOpenError> {
+    pub fn open(state_dir: &StateDir, name: Option<&str>) -> CliResult<Testnet> {
         let name = state_dir.pick(name)?;
         let dir = canonical(&state_dir.entry(&name)?)?;
         let spec = TestnetSpec::load(&dir)?.ok_or(StateDirError::NoTestnets)?;
@@ -90,19 +59,19 @@ impl Testnet {
     }
 
     /// Reloads the membership changes, which another command may have updated.
-    pub(crate) fn reload(&mut self) -> Result<(), TestnetOpenError> {
+    pub(crate) fn reload(&mut self) -> CliResult<()> {
         self.changes = MembershipChanges::load(&self.dir)?;
         Ok(())
     }
 
     /// Records that a node is about to be registered.
-    pub(crate) fn begin_adding(&mut self, adding: AddedNode) -> Result<(), TestnetOpenError> {
+    pub(crate) fn begin_adding(&mut self, adding: AddedNode) -> CliResult<()> {
         self.changes.adding = Some(adding);
         Ok(self.changes.save(&self.dir)?)
     }
 
     /// Records an added node. Idempotent.
-    pub(crate) fn record_added(&mut self, added: AddedNode) -> Result<(), TestnetOpenError> {
+    pub(crate) fn record_added(&mut self, added: AddedNode) -> CliResult<()> {
         if !self.changes.was_added(added.node) {
             self.changes.added.push(added);
         }
@@ -110,13 +79,13 @@ impl Testnet {
     }
 
     /// Records that the pending addition is complete.
-    pub(crate) fn end_adding(&mut self) -> Result<(), TestnetOpenError> {
+    pub(crate) fn end_adding(&mut self) -> CliResult<()> {
         self.changes.adding = None;
         Ok(self.changes.save(&self.dir)?)
     }
 
     /// Records a removed node.
-    pub(crate) fn record_removed(&mut self, node: NodeId) -> Result<(), TestnetOpenError> {
+    pub(crate) fn record_removed(&mut self, node: NodeId) -> CliResult<()> {
         self.changes.gone.insert(node);
         Ok(self.changes.save(&self.dir)?)
     }
@@ -194,28 +163,13 @@ impl Testnet {
         Ok(false)
     }
 
-    /// Returns the given nodes in order, without duplicates. An empty list selects all nodes.
-    ///
-    /// # Errors
-    /// [`TestnetOpenError::NoNode`].
-    pub fn select(&self, ids: &[NodeId]) -> Result<Vec<TestnetNode>, TestnetOpenError> {
+    /// Returns one of the current nodes.
+    pub(crate) fn node(&self, id: NodeId) -> CliResult<TestnetNode> {
         let all = self.nodes();
-        if ids.is_empty() {
-            return Ok(all);
-        }
-        let mut selected: Vec<TestnetNode> = Vec::new();
-        for id in ids {
-            let node =
-                all.iter().find(|node| node.id == *id).ok_or_else(|| TestnetOpenError::NoNode {
-                    testnet: self.name().to_owned(),
-                    node: *id,
-                    nodes: names(&all),
-                })?;
-            if !selected.iter().any(|other| other.id == *id) {
-                selected.push(node.clone());
-            }
-        }
-        Ok(selected)
+        all.iter().find(|node| node.id == id).cloned().ok_or_else(|| {
+            let (name, nodes) = (self.name(), names(&all));
+            CliError::refused(format!("testnet {name} has no node {id}: it has {nodes}"))
+        })
     }
 
     /// Returns true unless the testnet has been removed.
@@ -224,23 +178,14 @@ impl Testnet {
         self.dir.join(crate::spec::FILE).is_file()
     }
 
-    /// Acquires the lock for starting and stopping nodes.
-    ///
-    /// # Errors
-    /// [`TestnetOpenError::Busy`] if another command holds it for longer than `limit`.
-    pub async fn lock(&self, limit: Duration) -> Result<TestnetLock, TestnetOpenError> {
+    /// Acquires the lock for starting and stopping nodes. Fails if another command holds it for
+    /// longer than `limit`.
+    pub async fn lock(&self, limit: Duration) -> CliResult<TestnetLock> {
         TestnetLock::acquire(&self.dir, limit).await
     }
 
     /// Deletes the testnet and all its data. Its nodes must be stopped.
-    ///
-    /// # Errors
-    /// [`TestnetOpenError::File`].
-    pub(crate) fn remove(
-        &self,
-        state_dir: &StateDir,
-        _lock: TestnetLock,
-    ) -> Result<(), TestnetOpenError> {
+    pub(crate) fn remove(&self, state_dir: &StateDir, _lock: TestnetLock) -> CliResult<()> {
         let entry = state_dir.entry(self.name())?;
         for node in self.all_nodes() {
             files::remove(node.dir())?;
@@ -303,20 +248,22 @@ impl Drop for TestnetLock {
 }
 
 impl TestnetLock {
-    pub(crate) async fn acquire(
-        dir: &Path,
-        limit: Duration,
-    ) -> Result<TestnetLock, TestnetOpenError> {
+    pub(crate) async fn acquire(dir: &Path, limit: Duration) -> CliResult<TestnetLock> {
+        let attempt = || TestnetLock::try_acquire(dir).transpose();
+        poll::until(limit, attempt).await.unwrap_or_else(|| Err(TestnetLock::busy_error(dir)))
+    }
+
+    /// Returns `None` if another command holds the lock.
+    pub(crate) fn try_acquire(dir: &Path) -> CliResult<Option<TestnetLock>> {
         let path = dir.join(LOCK);
-        let attempt = || match TestnetLock::attempt(&path) {
-            Ok(None) => None,
-            Ok(Some(lock)) => Some(Ok(lock)),
-            Err(error) => Some(Err(FileError::context("lock", &path)(error))),
-        };
-        match poll::until(limit, attempt).await {
-            Some(lock) => Ok(lock?),
-            None => Err(TestnetOpenError::Busy { dir: dir.to_owned() }),
-        }
+        Ok(TestnetLock::attempt(&path).map_err(FileError::context("lock", &path))?)
+    }
+
+    /// Returns the error for a lock that another command holds.
+    pub(crate) fn busy_error(dir: &Path) -> CliError {
+        let dir = dir.display();
+        failed(format!("another command is starting or stopping nodes of this testnet ({dir})"))
+            .hint("retry when the other command has finished")
     }
 
     fn attempt(path: &Path) -> io::Result<Option<TestnetLock>> {
@@ -360,7 +307,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = TestnetLock::acquire(dir.path(), Duration::ZERO).await.unwrap();
         let second = TestnetLock::acquire(dir.path(), Duration::ZERO).await;
-        assert!(matches!(second, Err(TestnetOpenError::Busy { .. })));
+        assert!(second.unwrap_err().message.starts_with("another command"));
         // Simulate a forked child that has not called `exec` yet.
         let _lock = first.file.try_clone().unwrap();
         drop(first);

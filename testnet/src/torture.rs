@@ -17,6 +17,6 @@ mod lists;
 mod plan;
 mod readiness;
 
-pub use fault_runner::{FaultEvent, FaultRunner, TortureError, UnexpectedExit};
+pub use fault_runner::{FaultEvent, FaultRunner, UnexpectedExit};
 pub use kind::FaultKind;
-pub use plan::{TorturePlan, TortureStep};
+pub use plan::TorturePlan;

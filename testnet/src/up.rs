@@ -5,33 +5,31 @@
 //! and directories, a [`PortReservation`] protects each port until its node has bound it, and a
 //! second command for the same testnet waits for the testnet's lock.
 
-use std::{
-    fs,
-    ops::Range,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{fs, ops::Range, path::Path};
 
+use atoll_cli::{
+    exit::{CliError, CliResult, Exit},
+    output::warning,
+};
 use atoll_ring::ClusterId;
 use atoll_transport::volume;
 use tokio::time::Instant;
 
 use crate::{
-    claim::{ClaimError, claim},
-    credentials::{self, TestnetCredentialsError},
-    event::{EventSink, TestnetEvent},
+    claim::claim,
+    credentials, failed,
     files::{self, FileError},
     gateway::TestnetGateway,
     membership::{self, MembershipChanges},
     node::TestnetNode,
     poll,
-    ports::{self, NoPorts, PortReservation},
+    ports::{self, PortReservation},
     smoke_check::{SmokeCheck, run_smoke_check},
-    spec::{FILE, SpecError, SpecOverrides, TestnetSpec},
-    start::{Launcher, StartError, check_formats, start_all},
-    state_dir::{StateDir, StateDirError},
+    spec::{FILE, SpecOverrides, TestnetSpec},
+    start::{Launcher, check_formats, interrupted_error, start_all},
+    state_dir::StateDir,
     stop,
-    testnet::{Testnet, TestnetLock, TestnetOpenError},
+    testnet::{Testnet, TestnetLock, canonical},
 };
 
 /// The result of [`up`]: a testnet whose nodes are all ready.
@@ -46,83 +44,18 @@ pub struct UpResult {
     pub smoke_check: Option<SmokeCheck>,
 }
 
-/// An error from [`up`]. All nodes that it started have been stopped.
-#[derive(Debug, thiserror::Error)]
-pub enum UpError {
-    /// The name is invalid, or the state directory cannot be used.
-    #[error(transparent)]
-    StateDir(#[from] StateDirError),
-    /// The testnet's directory cannot be reserved.
-    #[error(transparent)]
-    Claim(#[from] ClaimError),
-    /// The settings are invalid or conflict with the saved ones.
-    #[error(transparent)]
-    Spec(#[from] SpecError),
-    /// The testnet is locked by another command or cannot be opened.
-    #[error(transparent)]
-    Open(#[from] TestnetOpenError),
-    /// No block of ports is free.
-    #[error(transparent)]
-    NoPorts(#[from] NoPorts),
-    /// A saved port is now used by another process.
-    #[error(
-        "UDP port {port} of {node} is in use by another program, and a testnet's ports cannot be \
-         changed"
-    )]
-    PortTaken {
-        /// The node.
-        node: atoll_ring::NodeId,
-        /// Its port.
-        port: u16,
-    },
-    /// The directory contains node data but no spec file.
-    #[error("{} contains the nodes of a testnet, but its {FILE} is missing", dir.display())]
-    MissingSpec {
-        /// The directory.
-        dir: PathBuf,
-    },
-    /// Fault injection was requested, but the nodes are already running without it.
-    #[error("testnet {name} is already running without --allow-faults")]
-    RunsWithoutFaults {
-        /// The testnet.
-        name: String,
-    },
-    /// The credentials cannot be written.
-    #[error(transparent)]
-    Credentials(#[from] TestnetCredentialsError),
-    /// A node did not start.
-    #[error(transparent)]
-    Start(#[from] StartError),
-    /// The nodes are ready, but the test put or get failed.
-    #[error("all nodes are ready, but the test put and get failed: {reason}")]
-    SmokeCheck {
-        /// The error.
-        reason: String,
-    },
-    /// A file operation failed.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// The user interrupted the command.
-    #[error("interrupted")]
-    Interrupted,
-}
-
 /// Creates the testnet if necessary, starts the nodes that are not running, waits until all are
 /// ready and runs a smoke check. On failure or interruption, stops the nodes that it started.
-///
-/// # Errors
-/// See [`UpError`].
 pub async fn up(
     state_dir: &StateDir,
     launcher: &Launcher,
     overrides: &SpecOverrides,
     interrupted: impl Future<Output = ()>,
-    on_event: EventSink<'_>,
-) -> Result<UpResult, UpError> {
+) -> CliResult<UpResult> {
     let mut interrupted = std::pin::pin!(interrupted);
     let LockedTestnet { mut testnet, lock, reservations } = tokio::select! { biased;
-        locked = wait_for_testnet(state_dir, launcher, overrides, on_event) => locked?,
-        () = &mut interrupted => return Err(UpError::Interrupted),
+        locked = wait_for_testnet(state_dir, launcher, overrides) => locked?,
+        () = &mut interrupted => return Err(interrupted_error()),
     };
     let is_new = reservations.is_some();
     check_formats(&testnet)?;
@@ -130,7 +63,11 @@ pub async fn up(
     if overrides.allow_faults && !testnet.spec().allow_faults {
         if is_running {
             // Running nodes would not accept faults.
-            return Err(UpError::RunsWithoutFaults { name: testnet.name().to_owned() });
+            let name = testnet.name();
+            let message = format!("testnet {name} is already running without --allow-faults");
+            let hint =
+                format!("atoll testnet down {name}, then up with --allow-faults: its data is kept");
+            return Err(CliError::refused(message).hint(hint));
         }
         testnet.allow_faults()?;
     }
@@ -142,19 +79,18 @@ pub async fn up(
         credentials::issue(&testnet)?;
     }
     let mut started = Vec::new();
-    let bring_up =
-        bring_up(state_dir, &mut testnet, launcher, reservations, &mut started, on_event);
+    let bring_up = bring_up(state_dir, &mut testnet, launcher, reservations, &mut started);
     let outcome = tokio::select! { biased;
-        () = interrupted => Err(UpError::Interrupted),
+        () = interrupted => Err(interrupted_error()),
         outcome = bring_up => outcome,
     };
-    if outcome.is_err() {
-        stop::stop_running(started, launcher.stop_timeout, on_event).await?;
+    if let Err(error) = &outcome {
+        stop::stop_running(&started, launcher).await?;
         if is_new {
             // The testnet was never usable, so it holds no user data. Keep the logs.
             testnet.nodes().iter().try_for_each(TestnetNode::reset_data)?;
         }
-        if matches!(outcome, Err(UpError::Interrupted)) && testnet.spec().ephemeral {
+        if error.exit == Exit::Interrupted && testnet.spec().ephemeral {
             testnet.remove(state_dir, lock)?;
         }
     }
@@ -181,29 +117,31 @@ async fn wait_for_testnet(
     state_dir: &StateDir,
     launcher: &Launcher,
     overrides: &SpecOverrides,
-    on_event: EventSink<'_>,
-) -> Result<LockedTestnet, UpError> {
+) -> CliResult<LockedTestnet> {
     let deadline = Instant::now() + launcher.lock_timeout();
     let mut is_reported = false;
     loop {
-        match open_or_create(state_dir, launcher, overrides, on_event).await {
-            Err(UpError::Open(TestnetOpenError::Busy { .. })) if Instant::now() < deadline => {}
-            outcome => return outcome,
+        if let Some(locked) = open_or_create(state_dir, launcher, overrides).await? {
+            return Ok(locked);
+        }
+        if Instant::now() >= deadline {
+            return Err(TestnetLock::busy_error(&canonical(&state_dir.entry(overrides.name())?)?));
         }
         if !std::mem::replace(&mut is_reported, true) {
-            on_event(TestnetEvent::WaitingForLock);
+            launcher
+                .report("waiting for another command that is starting or stopping this testnet");
         }
         poll::pause().await;
     }
 }
 
-/// Opens and validates the named testnet, or creates its files.
+/// Opens and validates the named testnet, or creates its files. Returns `None` if another command
+/// holds its lock.
 async fn open_or_create(
     state_dir: &StateDir,
     launcher: &Launcher,
     overrides: &SpecOverrides,
-    on_event: EventSink<'_>,
-) -> Result<LockedTestnet, UpError> {
+) -> CliResult<Option<LockedTestnet>> {
     let name = overrides.name();
     let cluster = ClusterId(rand::random());
     if !state_dir.entry(name)?.join(FILE).exists() {
@@ -215,14 +153,14 @@ async fn open_or_create(
         .map_err(FileError::context("create the directory", state_path))?;
     let _registration = TestnetLock::acquire(state_path, launcher.lock_timeout()).await?;
     let dir = claim(state_dir, name, overrides.dir.as_deref())?;
-    let lock = TestnetLock::acquire(&dir, Duration::ZERO).await?;
+    let Some(lock) = TestnetLock::try_acquire(&dir)? else { return Ok(None) };
     if let Some(spec) = TestnetSpec::load(&dir)? {
         let mut testnet = Testnet::new(dir.clone(), spec);
         testnet.reload()?;
         if !testnet.spec().ephemeral || testnet.is_running()? {
             testnet.spec().check(overrides)?;
             credentials::create_cluster_files(&testnet)?;
-            return Ok(LockedTestnet { testnet, lock, reservations: None });
+            return Ok(Some(LockedTestnet { testnet, lock, reservations: None }));
         }
         // The foreground process of this ephemeral testnet was killed, so clean up now.
         for node in testnet.all_nodes() {
@@ -230,29 +168,34 @@ async fn open_or_create(
         }
         remove_cluster_files(&testnet)?;
     } else if contains_node_data(&dir)? {
-        return Err(UpError::MissingSpec { dir });
+        let message =
+            format!("{} contains the nodes of a testnet, but its {FILE} is missing", dir.display());
+        return Err(CliError::refused(message).hint(
+            "restore that file from the original directory, or restore a backup under another \
+             name: atoll cluster restore --help",
+        ));
     }
     let (mut spec, warnings) = overrides.resolve(cluster)?;
-    for warning in warnings {
-        on_event(TestnetEvent::Warning(warning));
+    for message in warnings {
+        launcher.report(&warning(message));
     }
     let taken = ports_of_other_testnets(state_dir, name)?;
     let (first_port, reservations) =
         ports::first_free(spec.base_port, spec.nodes, &taken, PortReservation::acquire)?;
     spec.first_port = first_port;
-    let testnet = create(Testnet::new(dir, spec), on_event)?;
-    Ok(LockedTestnet { testnet, lock, reservations: Some(reservations) })
+    let testnet = create(Testnet::new(dir, spec), launcher)?;
+    Ok(Some(LockedTestnet { testnet, lock, reservations: Some(reservations) }))
 }
 
-fn create(testnet: Testnet, on_event: EventSink<'_>) -> Result<Testnet, UpError> {
+fn create(testnet: Testnet, launcher: &Launcher) -> CliResult<Testnet> {
     testnet.spec().save(testnet.dir())?;
     credentials::create_cluster_files(&testnet)?;
     credentials::issue(&testnet)?;
-    on_event(TestnetEvent::Created {
-        dir: testnet.dir().to_owned(),
-        first_port: testnet.spec().first_port,
-        nodes: testnet.spec().nodes,
-    });
+    let ports = match (testnet.spec().first_port, testnet.spec().nodes) {
+        (port, 1) => format!("UDP port {port}"),
+        (first, nodes) => format!("UDP ports {first} to {}", u32::from(first) + nodes - 1),
+    };
+    launcher.report(&format!("created {} with {ports}", testnet.dir().display()));
     Ok(testnet)
 }
 
@@ -264,37 +207,40 @@ async fn bring_up(
     launcher: &Launcher,
     mut reservations: Option<Vec<PortReservation>>,
     started: &mut Vec<TestnetNode>,
-    on_event: EventSink<'_>,
-) -> Result<(bool, Option<SmokeCheck>), UpError> {
+) -> CliResult<(bool, Option<SmokeCheck>)> {
     let is_new = reservations.is_some();
     let mut retries_left = if is_new { MAX_PORT_RETRIES } else { 0 };
     loop {
-        let failed = match start_all(testnet, launcher, testnet.nodes(), started, on_event).await {
+        let error = match start_all(testnet, launcher, testnet.nodes(), started).await {
             Ok(0) => return Ok((true, None)),
-            Ok(_) => {
-                testnet.reload()?; // a node may have left the ring
-                break;
-            }
+            Ok(_) => break,
+            Err(error) if retries_left == 0 => return Err(error),
             Err(error) => error,
         };
-        let node = failed.node().and_then(|id| testnet.nodes().into_iter().find(|n| n.id == id));
-        let Some(node) = node.filter(|_| retries_left > 0) else { return Err(failed.into()) };
         retries_left -= 1;
-        stop::stop_running(started.clone(), launcher.stop_timeout, &mut |_| {}).await?;
-        if ports::is_free(node.address.port()) {
-            return Err(failed.into());
-        }
+        stop::stop_running(started, &launcher.silent()).await?;
+        let Some(node) = node_with_taken_port(testnet) else { return Err(error) };
         started.clear();
-        on_event(TestnetEvent::PortTaken { port: node.address.port() });
+        let port = node.address.port();
+        launcher.report(&format!("  port {port} is now in use; trying the next block of ports"));
         (*testnet, *reservations.get_or_insert_default()) =
-            with_next_ports(state_dir, testnet, on_event)?;
+            with_next_ports(state_dir, testnet, launcher)?;
     }
+    testnet.reload()?; // a node may have left the ring
     match run_smoke_check(testnet).await {
         Ok(smoke_check) => Ok((false, Some(smoke_check))),
-        Err(reason) if is_new => Err(UpError::SmokeCheck { reason }),
+        Err(reason) if is_new => {
+            let message = format!("all nodes are ready, but the test put and get failed: {reason}");
+            Err(failed(message).hint(
+                "check the logs with `atoll testnet logs` and the active faults with `atoll \
+                 testnet fault ls`",
+            ))
+        }
         Err(reason) => {
             // The testnet holds data, so keep the nodes running to let the user recover it.
-            on_event(TestnetEvent::SmokeCheckFailed { reason });
+            launcher.report(&warning(format!(
+                "the nodes are running, but the test put and get failed: {reason}"
+            )));
             Ok((false, None))
         }
     }
@@ -304,8 +250,8 @@ async fn bring_up(
 fn with_next_ports(
     state_dir: &StateDir,
     testnet: &Testnet,
-    on_event: EventSink<'_>,
-) -> Result<(Testnet, Vec<PortReservation>), UpError> {
+    launcher: &Launcher,
+) -> CliResult<(Testnet, Vec<PortReservation>)> {
     for node in testnet.nodes() {
         files::remove(node.dir())?;
     }
@@ -317,7 +263,7 @@ fn with_next_ports(
     let (first_port, reservations) =
         ports::first_free(base_port, spec.nodes, &taken, PortReservation::acquire)?;
     spec.first_port = first_port;
-    Ok((create(Testnet::new(testnet.dir().to_owned(), spec), on_event)?, reservations))
+    Ok((create(Testnet::new(testnet.dir().to_owned(), spec), launcher)?, reservations))
 }
 
 /// Deletes the files that a recreated testnet cannot reuse: the view contains the old ports, and
@@ -336,17 +282,25 @@ fn contains_node_data(dir: &Path) -> Result<bool, FileError> {
 }
 
 /// Checks the ports before any node starts, which gives a clearer error than a node would.
-fn check_ports(testnet: &Testnet) -> Result<(), UpError> {
-    match testnet.nodes().into_iter().find(|node| !ports::is_free(node.address.port())) {
-        Some(node) => Err(UpError::PortTaken { node: node.id, port: node.address.port() }),
-        None => Ok(()),
-    }
+fn check_ports(testnet: &Testnet) -> CliResult<()> {
+    let Some(node) = node_with_taken_port(testnet) else { return Ok(()) };
+    let (node, port) = (node.id, node.address.port());
+    let message = format!(
+        "UDP port {port} of {node} is in use by another program, and a testnet's ports cannot be \
+         changed"
+    );
+    let hint = format!("find and stop the process that uses the port: ss -ulnp 'sport = :{port}'");
+    Err(failed(message).hint(hint))
+}
+
+fn node_with_taken_port(testnet: &Testnet) -> Option<TestnetNode> {
+    testnet.nodes().into_iter().find(|node| !ports::is_free(node.address.port()))
 }
 
 pub(crate) fn ports_of_other_testnets(
     state_dir: &StateDir,
     name: &str,
-) -> Result<Vec<Range<u32>>, UpError> {
+) -> CliResult<Vec<Range<u32>>> {
     let mut taken = Vec::new();
     for other in state_dir.names()?.into_iter().filter(|other| other != name) {
         // Skip unreadable testnets, whose ports are unknown.

@@ -6,6 +6,7 @@
 
 use std::{fmt, path::PathBuf, str::FromStr};
 
+use atoll_cli::output::list;
 use atoll_ring::{Datacenter, Replicas};
 use atoll_wire::faults::{SimulatedWan, WanLink, WanNode};
 use serde::{Deserialize, Serialize};
@@ -204,11 +205,6 @@ fn pairs(names: &[Datacenter]) -> Vec<[Datacenter; 2]> {
     all.filter(|[first, second]| first < second).collect()
 }
 
-/// Joins names with commas.
-pub(crate) fn list(names: &[Datacenter]) -> String {
-    names.iter().map(Datacenter::as_str).collect::<Vec<_>>().join(", ")
-}
-
 impl Testnet {
     /// Returns the datacenters of the current nodes, in the order of their first nodes.
     #[must_use]
@@ -275,7 +271,7 @@ mod tests {
             ..SpecOverrides::default()
         };
         let resolved = overrides.resolve(ClusterId([7; 16]));
-        resolved.map(|(spec, _)| spec).map_err(|error| error.to_string())
+        resolved.map(|(spec, _)| spec).map_err(|error| error.message)
     }
 
     #[test]
@@ -290,7 +286,7 @@ mod tests {
         spec.save(dir.path()).unwrap();
         assert_eq!(TestnetSpec::load(dir.path()).unwrap().as_ref(), Some(&spec));
         let testnet = Testnet::new(dir.path().to_owned(), spec);
-        assert_eq!(list(&testnet.datacenters()), "us, eu-west, ap");
+        assert_eq!(list(testnet.datacenters()), "us, eu-west, ap");
         let wan = testnet.simulated_wan();
         let rtt = |(first, second)| wan.rtt_ms(NodeId(first), NodeId(second));
         assert_eq!([(1, 4), (4, 5), (7, 1), (6, 7)].map(rtt), [0, 60, 150, 60]);

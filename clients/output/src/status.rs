@@ -21,9 +21,9 @@ use atoll_wire::{MovesReport, SparseHistogram, bucket::Registry};
 use futures_util::future::{join, join_all};
 use serde::Serialize;
 
-use self::connectivity::Connectivity;
 pub use self::{
     availability::{Availability, DatacenterAvailability, ReplicaAvailability},
+    connectivity::Connectivity,
     gc::{BlockedPartitions, gc_warning},
     stopping::StopCheck,
 };
@@ -362,7 +362,7 @@ fn voters_reachable(
 }
 
 /// Returns true if the node's responses do not count towards the quorum of some keys.
-fn is_recovering(status: &NodeStatus) -> bool {
+pub fn is_recovering(status: &NodeStatus) -> bool {
     !status.unconfirmed.is_empty()
         || !status.waits_for.is_empty()
         || status.unverified_partitions > 0
@@ -371,7 +371,7 @@ fn is_recovering(status: &NodeStatus) -> bool {
 }
 
 /// Computes the ownership of each node that owns partitions or is about to.
-fn ownership(view: &View) -> BTreeMap<NodeId, Ownership> {
+pub fn ownership(view: &View) -> BTreeMap<NodeId, Ownership> {
     let mut nodes: BTreeMap<NodeId, Ownership> = BTreeMap::new();
     for partition in view.partitions().all() {
         let (PartitionOwners::One(current) | PartitionOwners::Joint { old: current, .. }) =
@@ -452,7 +452,8 @@ fn node_names(nodes: &[u32]) -> Option<Vec<String>> {
     (!nodes.is_empty()).then(|| nodes.iter().map(|node| NodeId(*node).to_string()).collect())
 }
 
-fn status_document(status: &NodeStatus) -> impl Serialize {
+/// Builds the `status` object of a node in `atoll.status/v1`.
+pub fn status_document(status: &NodeStatus) -> impl Serialize {
     let expiry = CertificateExpiry::from_node_status(status.certificate_expires_ms);
     object! {
         version: &status.version,

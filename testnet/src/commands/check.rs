@@ -14,14 +14,13 @@ use atoll_check::{
     write_event,
 };
 use atoll_cli::{
+    Context, Report,
     exit::{CliError, CliResult, Exit},
-    output::OutputFormat,
-    request::{connect_as, profile},
 };
 use atoll_client::{Client, Profile};
 use clap::Args;
 
-use crate::{ConvergenceError, ConvergenceWaiter, FinalState};
+use crate::convergence::{ConvergenceWaiter, FinalState};
 
 pub mod verdict;
 
@@ -67,7 +66,7 @@ pub struct CheckArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: CheckArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: CheckArgs, cx: &Context) -> CliResult<Report> {
     let mut checker = load_history(&args.file)?;
     let final_state = match (args.offline, checker.has_final_state()) {
         (true, _) => None,
@@ -78,10 +77,9 @@ pub async fn run(args: CheckArgs, cluster: Option<&str>, format: OutputFormat) -
         (false, true) => None,
         (false, false) => {
             // The final state is collected from all nodes, without the delay of a simulated WAN.
-            let client = connect_as(&Profile { simulated_wan: None, ..profile(cluster)? }).await?;
-            let final_state = collect_final_state(&checker, &client, args.wait).await;
-            client.close().await;
-            let final_state = final_state?;
+            let client = cx.connect_as(&Profile { simulated_wan: None, ..cx.profile()? }).await?;
+            let final_state = collect_final_state(&checker, &client, args.wait).await?;
+            cx.close().await;
             observe_final_state(&mut checker, &final_state.events);
             if let Some(out) = &args.save {
                 save(&args.file, &final_state.events, out)?;
@@ -98,8 +96,8 @@ pub async fn run(args: CheckArgs, cluster: Option<&str>, format: OutputFormat) -
         verdict: &verdict,
         window: violation_context.as_ref(),
     }
-    .print(format);
-    if verdict.is_clean() { Ok(()) } else { Err(CliError::silent(Exit::Violated)) }
+    .print(cx.format);
+    Ok(Report::default().exit_unless(verdict.is_clean(), Exit::Violated))
 }
 
 /// Returns a checker that has processed the history in `file`.
@@ -150,19 +148,7 @@ pub async fn collect_final_state(
             reason.clone_into(&mut last_reason);
         }
     };
-    let final_state = convergence.wait_for_final_state(limit, report_waiting).await;
-    final_state.map_err(|error| {
-        let failed = CliError::new(Exit::Degraded, error.to_string());
-        match error {
-            _ if error.is_permission_denied() => {
-                CliError::refused("reading the state of replicas requires an operator certificate")
-                    .hint("atoll cluster client-cert DIR --name NAME --role operator")
-            }
-            ConvergenceError::Unreachable { node, .. } => failed
-                .hint(format!("atoll testnet start {node}; all nodes must be up for the check")),
-            ConvergenceError::DumpFailed { .. } => failed.hint("atoll status"),
-        }
-    })
+    convergence.wait_for_final_state(limit, report_waiting).await
 }
 
 /// Appends the final state to a history file.

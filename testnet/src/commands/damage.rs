@@ -3,22 +3,18 @@
 //! [`atoll_node::testing::damage`] modifies the files. A node detects the damage after it starts.
 
 use atoll_cli::{
+    Report,
     exit::{CliError, CliResult, Exit},
     name::RowName,
-    output::{self, OutputFormat, cells, object},
+    output::{cells, object},
 };
 use atoll_client::NodeId;
 use atoll_node::testing::damage::{self, DamageError};
 
 use super::selection::SelectedNodes;
 
-/// Flips one byte in `count` records of each node. Prints them if a format is given.
-pub fn corrupt(
-    selection: &SelectedNodes,
-    count: usize,
-    seed: u64,
-    format: Option<OutputFormat>,
-) -> CliResult<()> {
+/// Flips one byte in `count` records of each node.
+pub fn corrupt(selection: &SelectedNodes, count: usize, seed: u64) -> CliResult<Report> {
     let mut records = Vec::new();
     for node in &selection.nodes {
         match damage::corrupt_records(&node.data(), count, seed) {
@@ -28,7 +24,6 @@ pub fn corrupt(
             }
         }
     }
-    let Some(format) = format else { return Ok(()) };
     let next = next_command(selection);
     let name_of = |record: &damage::DamagedRecord| {
         RowName::from_record_key(&record.key, record.bucket.is_sorted())
@@ -58,20 +53,12 @@ pub fn corrupt(
         let byte = format!("{} of {}", record.byte_index, record.bytes);
         cells![node, record.partition.0, record.bucket, byte, name_of(record)]
     });
-    output::table(format, &document, &["NODE", "PARTITION", "BUCKET", "BYTE", "KEY"], rows, "");
-    if format != OutputFormat::Json {
-        eprintln!("next: {next}");
-    }
-    Ok(())
+    Ok(Report::table(&document, &["NODE", "PARTITION", "BUCKET", "BYTE", "KEY"], rows, "")
+        .notes([format!("next: {next}")]))
 }
 
-/// Truncates the write-ahead log of each node by `bytes`. Prints the new sizes if a format is
-/// given.
-pub fn truncate(
-    selection: &SelectedNodes,
-    bytes: u64,
-    format: Option<OutputFormat>,
-) -> CliResult<()> {
+/// Truncates the write-ahead log of each node by `bytes`.
+pub fn truncate(selection: &SelectedNodes, bytes: u64) -> CliResult<Report> {
     let mut truncations = Vec::new();
     for node in &selection.nodes {
         match damage::truncate_wal(&node.data(), bytes) {
@@ -81,7 +68,6 @@ pub fn truncate(
             }
         }
     }
-    let Some(format) = format else { return Ok(()) };
     let next = next_command(selection);
     let documents = truncations.iter().map(|(node, truncation)| {
         object! {
@@ -102,11 +88,8 @@ pub fn truncate(
     let rows = truncations.iter().map(|(node, truncation)| {
         cells![node, truncation.bytes_before, truncation.bytes_after, truncation.path.display()]
     });
-    output::table(format, &document, &["NODE", "BYTES", "LEFT", "WAL FILE"], rows, "");
-    if format != OutputFormat::Json {
-        eprintln!("next: {next}");
-    }
-    Ok(())
+    Ok(Report::table(&document, &["NODE", "BYTES", "LEFT", "WAL FILE"], rows, "")
+        .notes([format!("next: {next}")]))
 }
 
 fn next_command(selection: &SelectedNodes) -> String {

@@ -5,14 +5,11 @@
 
 use std::path::Path;
 
-use atoll_cli::{
-    exit::CliResult,
-    output::{self, OutputFormat, object},
-};
+use atoll_cli::{Report, exit::CliResult, output::object};
 use clap::Args;
 
 use super::TestnetNameArg;
-use crate::{ProcessCondition, StateDir, Testnet, TestnetGateway, TestnetNode};
+use crate::{StateDir, Testnet, TestnetNode, gateway::TestnetGateway};
 
 /// Arguments of `testnet env`.
 #[derive(Args, Debug)]
@@ -31,48 +28,40 @@ pub struct EnvArgs {
 }
 
 /// Runs the command.
-pub fn run(state_dir: &StateDir, args: &EnvArgs, format: OutputFormat) -> CliResult<()> {
+pub fn run(state_dir: &StateDir, args: &EnvArgs) -> CliResult<Report> {
     let testnet = args.testnet.open(state_dir)?;
     let mut nodes = Vec::new();
     for node in testnet.nodes() {
-        let pid = match node.condition()? {
-            ProcessCondition::Running(process) | ProcessCondition::Paused(process) => {
-                Some(process.pid)
-            }
-            ProcessCondition::Stopped | ProcessCondition::Dead => None,
-        };
+        let pid = node.condition()?.pid();
         nodes.push((node, pid));
     }
-    if format == OutputFormat::Json {
-        let gateway = TestnetGateway::for_testnet(&testnet);
-        let documents = nodes.iter().map(|(node, pid)| {
-            object! {
-                node: node.id.to_string(),
-                address: node.address.to_string(),
-                datacenter: node.datacenter,
-                zone: &node.zone,
-                directory: node.dir(),
-                log: node.log(),
-                ?pid: *pid,
-            }
-        });
-        output::json(&object! {
-            schema: "atoll.testnet-env/v1",
-            name: testnet.name(),
-            state_dir: state_dir.path(),
-            directory: testnet.dir(),
-            profile: testnet.profile(),
-            http: gateway.url(),
-            http_address: gateway.url().trim_start_matches("http://").to_owned(),
-            curl: gateway.curl_config(),
-            nodes: documents.collect::<Vec<_>>(),
-        });
-    } else {
-        for (name, value) in variables(state_dir, &testnet, &nodes) {
-            println!("export {name}={}", shell_quote(&value));
+    let gateway = TestnetGateway::for_testnet(&testnet);
+    let documents = nodes.iter().map(|(node, pid)| {
+        object! {
+            node: node.id.to_string(),
+            address: node.address.to_string(),
+            datacenter: node.datacenter,
+            zone: &node.zone,
+            directory: node.dir(),
+            log: node.log(),
+            ?pid: *pid,
         }
-    }
-    Ok(())
+    });
+    let document = object! {
+        schema: "atoll.testnet-env/v1",
+        name: testnet.name(),
+        state_dir: state_dir.path(),
+        directory: testnet.dir(),
+        profile: testnet.profile(),
+        http: gateway.url(),
+        http_address: gateway.url().trim_start_matches("http://").to_owned(),
+        curl: gateway.curl_config(),
+        nodes: documents.collect::<Vec<_>>(),
+    };
+    let export =
+        |(name, value): (String, String)| format!("export {name}={}\n", shell_quote(&value));
+    let script: String = variables(state_dir, &testnet, &nodes).into_iter().map(export).collect();
+    Ok(Report::verbatim(&document, script.clone(), script))
 }
 
 fn variables(
@@ -103,7 +92,7 @@ fn variables(
 }
 
 fn list(items: impl Iterator<Item = impl ToString>) -> String {
-    items.map(|item| item.to_string()).collect::<Vec<_>>().join(" ")
+    atoll_cli::output::strings(items).join(" ")
 }
 
 /// Quotes any string as a single POSIX shell argument.

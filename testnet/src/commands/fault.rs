@@ -1,21 +1,22 @@
 //! `atoll testnet fault` and `atoll testnet heal`: injects, lists and removes faults.
 //!
-//! The grammar is defined in `crate::faults`. [`injection`] applies a fault to a testnet,
-//! and [`table`] prints the results.
+//! The grammar is defined in `faults`. [`injection`] applies a fault to a testnet,
+//! and [`table`] formats the results.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use atoll_cli::{
+    Report,
     exit::{CliError, CliResult},
     output::OutputFormat,
 };
 use atoll_wire::FaultList;
 use clap::{Args, Subcommand};
 
-use super::{TestnetNameArg, lock, messages::print_event};
+use super::{TestnetNameArg, lock};
 use crate::{
-    StateDir, Testnet, certificates,
-    faults::{self, GRAMMAR, NodeFaultList},
+    Launcher, StateDir, certificates,
+    faults::{self, GRAMMAR},
 };
 
 mod injection;
@@ -71,7 +72,7 @@ pub async fn run(
     state_dir: &StateDir,
     command: FaultCommand,
     format: OutputFormat,
-) -> CliResult<()> {
+) -> CliResult<Report> {
     match command {
         FaultCommand::Add { fault, testnet } => {
             let injection = fault.resolve(testnet.open(state_dir)?).await?;
@@ -81,40 +82,30 @@ pub async fn run(
                 return Err(CliError::refused(message)
                     .hint("omit `for`; then atoll testnet start, resume, or heal --all"));
             }
-            injection.begin(Some(format)).await
+            injection.apply(Launcher::current()?, true).await
         }
         FaultCommand::Ls(testnet) => {
             let testnet = testnet.open(state_dir)?;
             let lists = faults::read(&testnet, &testnet.nodes()).await?;
-            table::ls(&testnet, &lists, &certificates::expired(&testnet)?, now_ms(), format);
-            Ok(())
+            Ok(table::ls(&testnet, &lists, &certificates::expired(&testnet)?, now_ms(), format))
         }
     }
 }
 
 /// Removes the network faults, or all faults.
-pub async fn heal(state_dir: &StateDir, args: &HealArgs, format: OutputFormat) -> CliResult<()> {
+pub async fn heal(state_dir: &StateDir, args: &HealArgs) -> CliResult<Report> {
     let testnet = args.testnet.open(state_dir)?;
     let _lock = lock(&testnet).await?;
-    let healed = match args.all {
-        true => heal_all(&testnet).await?,
-        false => {
-            let links = |_, list: &mut FaultList| list.links.clear();
-            faults::change(&testnet, &testnet.nodes(), links).await?
-        }
-    };
-    table::print_healed(&testnet, &healed, args.all, format);
-    Ok(())
-}
-
-/// Renews expired certificates and clears all fault lists. The testnet's lock must be held.
-pub async fn heal_all(testnet: &Testnet) -> CliResult<Vec<NodeFaultList>> {
-    let expired = certificates::expired(testnet)?;
+    let expired = if args.all { certificates::expired(&testnet)? } else { Vec::new() };
     if !expired.is_empty() {
-        certificates::renew(testnet, &testnet.select(&expired)?, &mut print_event).await?;
+        certificates::renew(&testnet, &Launcher::current()?, &expired).await?;
     }
-    let all = |_, list: &mut FaultList| *list = FaultList::default();
-    Ok(faults::change(testnet, &testnet.nodes(), all).await?)
+    let clear = |_, list: &mut FaultList| match args.all {
+        true => *list = FaultList::default(),
+        false => list.links.clear(),
+    };
+    let healed = faults::change(&testnet, &testnet.nodes(), clear).await?;
+    Ok(table::healed(&testnet, &healed, args.all))
 }
 
 fn now_ms() -> u64 {

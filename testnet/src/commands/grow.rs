@@ -6,22 +6,19 @@
 use std::sync::Arc;
 
 use atoll_cli::{
+    Context, Report,
     change::{self, CommitOptions, NODE_TIMEOUT, StalePlanPolicy, change_request},
     exit::{CliError, CliResult, Exit},
-    output::{self, OutputFormat, object},
-    request::connect_as,
+    interrupt::Interrupt,
+    output::{OutputFormat, object},
 };
 use atoll_client::{Client, NodeId, Profile};
 use atoll_ring::{Datacenter, MemberState, RebalancePlan, TopologyChange};
 use atolld::FaultArgs;
 use clap::Args;
 
-use super::{TestnetNameArg, launcher, messages::print_event, up::Interrupt};
-use crate::{
-    AddError, Launcher, ProcessCondition, StateDir, Testnet,
-    failure::{credentials_error, start_error},
-    grow,
-};
+use super::TestnetNameArg;
+use crate::{Launcher, ProcessCondition, StateDir, Testnet, grow};
 
 /// Arguments of `testnet add`.
 #[derive(Args, Debug)]
@@ -72,15 +69,14 @@ pub struct DecommissionArgs {
 }
 
 /// Adds a node.
-pub async fn add(state_dir: &StateDir, args: AddArgs, format: OutputFormat) -> CliResult<()> {
+pub async fn add(state_dir: &StateDir, args: AddArgs, cx: &Context) -> CliResult<Report> {
     args.faults.faults()?; // validate before starting the node
     let zone = args.zone.as_deref().map(change_request::parse_zone).transpose()?;
     let mut testnet = args.testnet.open(state_dir)?;
-    let launcher = Launcher { node_arguments: args.faults.to_arguments(), ..launcher()? };
+    let launcher = Launcher { node_arguments: args.faults.to_arguments(), ..Launcher::current()? };
     let (during_start, during_moves) = (Interrupt::install()?, Interrupt::install()?);
-    let client = client(&testnet).await?;
+    let client = client(cx, &testnet).await?;
     check_no_moves(&client)?;
-    let mut on_event = print_event;
     let added = grow::add(
         state_dir,
         &mut testnet,
@@ -88,17 +84,12 @@ pub async fn add(state_dir: &StateDir, args: AddArgs, format: OutputFormat) -> C
         &client,
         grow::NodeLocation { datacenter: args.datacenter, zone },
         during_start.wait(),
-        &mut on_event,
     );
-    let node = added.await.map_err(add_error)?;
+    let node = added.await?;
     client.refresh(NODE_TIMEOUT).await;
-    let result =
-        commit_and_wait(&client, TopologyChange::Join { node: node.id }, format, during_moves)
-            .await;
+    commit_and_wait(&client, TopologyChange::Join { node: node.id }, cx.format, during_moves)
+        .await?;
     let view = client.view();
-    let epoch = view.epoch().0;
-    client.close().await;
-    result?;
     if view.datacenter_id(node.datacenter).is_some_and(|id| view.replicas_in(id) == 0) {
         let name = node.datacenter;
         let nodes = testnet.nodes().iter().filter(|node| node.datacenter == name).count().min(3);
@@ -112,31 +103,29 @@ pub async fn add(state_dir: &StateDir, args: AddArgs, format: OutputFormat) -> C
         datacenter: node.datacenter,
         zone: &node.zone,
         log: node.log(),
-        epoch,
+        epoch: view.epoch().0,
     };
     let count = testnet.nodes().len();
     let summary = format!("\x1b[1m{id} joined\x1b[0m at {address}; the testnet has {count} nodes");
-    output::print_result(format, &document, format!("{id}\t{address}"), summary);
-    Ok(())
+    Ok(Report::new(&document, format!("{id}\t{address}"), summary))
 }
 
 /// Decommissions a node.
 pub async fn decommission(
     state_dir: &StateDir,
     args: DecommissionArgs,
-    format: OutputFormat,
-) -> CliResult<()> {
+    cx: &Context,
+) -> CliResult<Report> {
     let mut testnet = args.testnet.open(state_dir)?;
     let node = args.node;
-    let launcher = launcher()?;
-    let was_removed = testnet.membership_changes().gone.contains(&node);
-    let testnet_node =
-        match testnet.all_nodes().into_iter().find(|testnet_node| testnet_node.id == node) {
-            Some(testnet_node) if was_removed => testnet_node, // repeating the command is allowed
-            Some(_) | None => testnet.select(&[node])?.remove(0),
-        };
+    let launcher = Launcher::current()?;
+    // A removed node is accepted, so that the command can be repeated.
+    let testnet_node = match testnet.all_nodes().into_iter().find(|other| other.id == node) {
+        Some(testnet_node) => testnet_node,
+        None => testnet.node(node)?,
+    };
     let interrupt = Interrupt::install()?;
-    let client = client(&testnet).await?;
+    let client = client(cx, &testnet).await?;
     let view = client.view();
     if let Some(member) = view.member(node) {
         if !matches!(testnet_node.condition()?, ProcessCondition::Running(_)) {
@@ -158,13 +147,13 @@ pub async fn decommission(
                 }
             }
             MemberState::Joining | MemberState::Active => {
-                commit_and_wait(&client, leave_change, format, interrupt).await?;
+                commit_and_wait(&client, leave_change, cx.format, interrupt).await?;
             }
         }
     }
     let epoch = client.view().epoch().0;
-    client.close().await;
-    grow::retire(&mut testnet, &launcher, node, &mut print_event).await?;
+    cx.close().await;
+    grow::retire(&mut testnet, &launcher, node).await?;
     let document = object! {
         schema: "atoll.testnet-decommission/v1",
         node: node.to_string(),
@@ -176,8 +165,7 @@ pub async fn decommission(
         testnet.nodes().len(),
         testnet_node.dir().display()
     );
-    output::print_result(format, &document, node, summary);
-    Ok(())
+    Ok(Report::new(&document, node, summary))
 }
 
 /// Commits a topology change and waits until all partitions have moved. Prints progress only in
@@ -219,9 +207,9 @@ fn interrupted_error() -> CliError {
     .hint("atoll ring moves --watch, or atoll ring cancel")
 }
 
-async fn client(testnet: &Testnet) -> CliResult<Arc<Client>> {
+async fn client(cx: &Context, testnet: &Testnet) -> CliResult<Arc<Client>> {
     let profile = Profile::load(&testnet.profile()).map_err(CliError::refused)?;
-    let client = Arc::new(connect_as(&profile).await?);
+    let client = cx.connect_as(&profile).await?;
     client.refresh(NODE_TIMEOUT).await;
     Ok(client)
 }
@@ -232,28 +220,5 @@ fn check_no_moves(client: &Client) -> CliResult<()> {
     match change::watch::remaining_moves(&client.view()) {
         0 => Ok(()),
         moves => Err(change::rejected(&atoll_ring::Rejected::Busy { moves })),
-    }
-}
-
-fn add_error(error: AddError) -> CliError {
-    let message = error.to_string();
-    match error {
-        AddError::Open(error) => error.into(),
-        AddError::Up(error) => error.into(),
-        AddError::File(error) => error.into(),
-        AddError::Credentials(error) => credentials_error(&error),
-        AddError::NoAuthority => {
-            CliError::refused(message).hint("atoll testnet down && atoll testnet up")
-        }
-        AddError::TooMany | AddError::NoPorts(_) => CliError::refused(message),
-        AddError::Start { node, source } => {
-            let failed = start_error(&source);
-            let message =
-                format!("{node} owns no partitions and did not start: {}", failed.message);
-            CliError { message, ..failed }.hint(format!(
-                "run `atoll testnet add` again to continue; to remove the node: atoll testnet \
-                 start {node} && atoll testnet decommission {node}"
-            ))
-        }
     }
 }

@@ -4,6 +4,7 @@
 //! following, and prints the time first.
 
 use atoll_cli::{
+    Report,
     exit::CliResult,
     output::{self, OutputFormat, object, unless_empty},
     stdio,
@@ -48,7 +49,7 @@ pub struct LogsArgs {
 }
 
 /// Runs the command.
-pub async fn run(state_dir: &StateDir, args: LogsArgs, format: OutputFormat) -> CliResult<()> {
+pub async fn run(state_dir: &StateDir, args: LogsArgs, format: OutputFormat) -> CliResult<Report> {
     let testnet = args.testnet.open(state_dir)?;
     let selectors = Selectors(args.nodes.into_iter().flat_map(|Selectors(all)| all).collect());
     let nodes = selection::choose_groups(&testnet, vec![selectors], None, None).await?.concat();
@@ -74,20 +75,17 @@ pub async fn run(state_dir: &StateDir, args: LogsArgs, format: OutputFormat) -> 
         OutputFormat::Table | OutputFormat::Plain => println!("{}", line.text),
     };
     lines.iter().for_each(print);
-    if !args.follow {
-        return Ok(());
-    }
     if args.merged {
         let mut timeline = LogMerger::new(logs);
-        while stdio::is_open().await {
+        while args.follow && stdio::is_open().await {
             timeline.next().await?.iter().for_each(print);
         }
-        return Ok(());
+    } else {
+        while args.follow && stdio::is_open().await {
+            logs.next().await?.iter().for_each(print);
+        }
     }
-    while stdio::is_open().await {
-        logs.next().await?.iter().for_each(print);
-    }
-    Ok(())
+    Ok(Report::default())
 }
 
 /// Extracts `02:01:00.123456` from `2026-11-21T02:01:00.123456Z`.

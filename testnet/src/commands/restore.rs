@@ -17,8 +17,7 @@ use atoll_node::{
     backup::{restore::RestoreScope, set::BackupSet, verify::FileSelection},
 };
 
-use super::launcher;
-use crate::{ProcessCondition, StateDir, Testnet, TestnetNode};
+use crate::{Launcher, StateDir, Testnet, TestnetNode};
 
 /// Restores all nodes of a testnet, and creates the testnet first if it does not exist.
 pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
@@ -35,11 +34,11 @@ pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
     let exists = state_dir.entry(name)?.join("testnet.toml").is_file();
     let (testnet, lock) = if exists {
         let testnet = Testnet::open(&state_dir, Some(name))?;
-        let lock = testnet.lock(launcher()?.lock_timeout()).await?;
+        let lock = testnet.lock(Launcher::current()?.lock_timeout()).await?;
         check_testnet(&testnet, set)?;
         (testnet, lock)
     } else {
-        crate::recreate(&state_dir, name, set.view()).await?
+        crate::recreate::recreate(&state_dir, name, set.view()).await?
     };
     let checked = check_nodes(&testnet, set, args.set_aside).and_then(|configs| {
         let later_changes = AccessSinceBackup::collect(set, &configs, &args.access)?;
@@ -51,7 +50,7 @@ pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
         Err(failed) => {
             // Remove the new testnet, which would otherwise start without data.
             drop(lock);
-            crate::down(&state_dir, &launcher()?, &testnet, true, &mut |_| {}).await?;
+            crate::down(&state_dir, &Launcher::current()?.silent(), &testnet, true).await?;
             return Err(failed);
         }
     };
@@ -123,7 +122,7 @@ fn check_testnet(testnet: &Testnet, set: &BackupSet) -> CliResult<()> {
         return Err(refused(message).hint(rename_hint));
     }
     for node in testnet.nodes() {
-        if let ProcessCondition::Running(_) | ProcessCondition::Paused(_) = node.condition()? {
+        if node.has_process()? {
             let message = format!("{} of testnet {name} is running", node.id);
             return Err(
                 refused(message).hint(format!("run `atoll testnet down {name}`, then retry"))

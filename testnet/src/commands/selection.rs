@@ -1,14 +1,15 @@
 //! The node selection arguments shared by testnet commands.
 //!
-//! [`crate::select`] defines the selectors. This module parses them, looks up the owners of
+//! `select` defines the selectors. This module parses them, looks up the owners of
 //! keys and prints the selected nodes, so that scripts can see the result of a random selection.
 
 use std::collections::BTreeMap;
 
 use atoll_cli::{
+    Report,
     exit::{CliError, CliResult},
     name::ByteName,
-    output::{self, OutputFormat, object},
+    output::object,
     request::connect_as,
     ring,
 };
@@ -17,7 +18,8 @@ use clap::Args;
 
 use super::TestnetNameArg;
 use crate::{
-    NodeSelection, RandomSample, SelectError, Selector, Selectors, StateDir, Testnet, TestnetNode,
+    Selector, Selectors, StateDir, Testnet, TestnetNode,
+    select::{NodeSelection, RandomSample},
 };
 
 /// Selects nodes of a testnet.
@@ -77,7 +79,7 @@ pub async fn choose_groups(
     let owners = owners(testnet, &NodeSelection { selectors, random }, bucket).await?;
     let choose =
         |Selectors(selectors)| NodeSelection { selectors, random }.choose(testnet, &owners);
-    groups.into_iter().map(choose).collect::<Result<_, _>>().map_err(select_error)
+    groups.into_iter().map(choose).collect()
 }
 
 impl NodeSelectionArgs {
@@ -122,19 +124,16 @@ impl SelectedNodes {
         self.nodes.iter().map(|node| node.id.to_string()).collect()
     }
 
-    /// Prints the machine-readable result. In table format the progress lines are sufficient.
-    pub fn print_result(&self, action: &'static str, format: OutputFormat) {
-        match format {
-            OutputFormat::Table => {}
-            OutputFormat::Plain => self.list().iter().for_each(|name| println!("{name}")),
-            OutputFormat::Json => output::json(&object! {
-                schema: "atoll.testnet-nodes/v1",
-                name: self.testnet.name(),
-                action,
-                nodes: self.list(),
-                ?seed: self.seed,
-            }),
-        }
+    /// Returns the result of an action on the nodes. In table format its progress is sufficient.
+    pub fn report(&self, action: &str) -> Report {
+        let document = object! {
+            schema: "atoll.testnet-nodes/v1",
+            name: self.testnet.name(),
+            action,
+            nodes: self.list(),
+            ?seed: self.seed,
+        };
+        Report::verbatim(&document, self.list().join("\n") + "\n", String::new())
     }
 }
 
@@ -159,35 +158,17 @@ async fn owners(
         message: format!("cannot look up the owners of a key: {}", failed.message),
         ..failed
     })?;
-    for key in selection.keys() {
-        let lookup = match ByteName::parse(key.as_bytes()) {
-            Ok(key) => ring::locate_key(&client, &key.into(), bucket.unwrap_or("default")).await,
-            Err(message) => Err(CliError::refused(message)),
-        };
-        match lookup {
-            Ok(placement) => owners.insert(key.to_owned(), placement.owners),
-            Err(failed) => {
-                client.close().await;
-                return Err(failed);
-            }
-        };
-    }
-    client.close().await;
-    Ok(owners)
-}
-
-fn select_error(error: SelectError) -> CliError {
-    let failed = CliError::refused(&error);
-    match error {
-        SelectError::Node(error) => error.into(),
-        SelectError::NoDatacenter { .. } => failed,
-        SelectError::NoZone { .. } => {
-            failed.hint("`atoll testnet status` lists the zone of each node")
+    let lookups = async {
+        for key in selection.keys() {
+            let name = ByteName::parse(key.as_bytes()).map_err(CliError::refused)?.into();
+            let placement = ring::locate_key(&client, &name, bucket.unwrap_or("default")).await?;
+            owners.insert(key.to_owned(), placement.owners);
         }
-        SelectError::NoMinority { .. } => failed.hint("select the node by name"),
-        SelectError::NoOwner { key, .. } => failed.hint(format!("atoll ring lookup {key}")),
-        SelectError::TooFew { nodes, .. } => failed.hint(format!("use --random {nodes} or less")),
-    }
+        CliResult::Ok(())
+    };
+    let outcome = lookups.await;
+    client.close().await;
+    outcome.map(|()| owners)
 }
 
 /// Parses the value of `--random`.

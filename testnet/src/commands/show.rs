@@ -1,19 +1,20 @@
 //! Prints the list of testnets and the result of a wipe.
 
 use atoll_cli::{
-    exit::{CliError, CliResult},
-    output::{self, OutputFormat, cells, object},
+    Report,
+    exit::CliResult,
+    output::{OutputFormat, cells, object},
 };
 
 use super::selection::SelectedNodes;
 use crate::{ProcessCondition, StateDir, Testnet};
 
 /// Runs `atoll testnet status --all`.
-pub fn list(state_dir: &StateDir, format: OutputFormat) -> CliResult<()> {
+pub fn list(state_dir: &StateDir, format: OutputFormat) -> CliResult<Report> {
     let current = state_dir.current()?;
     let (mut documents, mut rows) = (Vec::new(), Vec::new());
     for name in state_dir.names()? {
-        let testnet = match Testnet::open(state_dir, Some(&name)).map_err(CliError::from) {
+        let testnet = match Testnet::open(state_dir, Some(&name)) {
             Ok(testnet) => testnet,
             // An unreadable testnet must not hide the others.
             Err(failed) => {
@@ -50,16 +51,12 @@ pub fn list(state_dir: &StateDir, format: OutputFormat) -> CliResult<()> {
     for (name, dir) in &missing {
         eprintln!("testnet {name}: {} is missing or empty", dir.display());
     }
-    if format == OutputFormat::Table && rows.is_empty() {
-        if missing.is_empty() {
-            eprintln!("no testnets; create one with `atoll testnet up`");
-        }
-        return Ok(());
+    if format == OutputFormat::Table && rows.is_empty() && missing.is_empty() {
+        eprintln!("no testnets; create one with `atoll testnet up`");
     }
     let document = object! { schema: "atoll.testnet-list/v1", testnets: documents };
     let headings = ["NAME", "LAST", "RUNNING", "PORTS", "DIRECTORY"];
-    output::table(format, &document, &headings, rows, "");
-    Ok(())
+    Ok(Report::table(&document, &headings, rows, "").without_empty_table())
 }
 
 /// Returns the numbers of running and of paused nodes.
@@ -75,18 +72,16 @@ fn processes(testnet: &Testnet) -> CliResult<(usize, usize)> {
     Ok((running, paused))
 }
 
-/// Prints the next step after `atoll testnet fault add wipe`.
-pub fn wiped(selection: &SelectedNodes, format: OutputFormat) {
+/// Returns the result of `atoll testnet fault add wipe`.
+pub fn wiped(selection: &SelectedNodes) -> Report {
     let name = selection.testnet.name();
     let next = format!("atoll testnet restart {} --name {name}", selection.names());
-    match format {
-        OutputFormat::Json => output::json(&object! {
-            schema: "atoll.testnet-wipe/v1",
-            name,
-            nodes: selection.list(),
-            ?seed: selection.seed,
-            next,
-        }),
-        OutputFormat::Table | OutputFormat::Plain => eprintln!("next: {next}"),
-    }
+    let document = object! {
+        schema: "atoll.testnet-wipe/v1",
+        name,
+        nodes: selection.list(),
+        ?seed: selection.seed,
+        next: &next,
+    };
+    Report::verbatim(&document, String::new(), String::new()).notes([format!("next: {next}")])
 }

@@ -1,24 +1,24 @@
 //! `atoll testnet status`: prints one line per node, once or every second.
 //!
-//! `atoll_testnet` evaluates the cluster's health; this module formats it.
+//! The `status` module evaluates the cluster's health; this module formats it.
 
 use std::time::Duration;
 
 use atoll_cli::{
-    exit::{CliError, CliResult, Exit},
-    output::{self, ColoredCell, OutputFormat, object, unless_empty},
+    Report,
+    exit::{CliResult, Exit},
+    output::{self, OutputFormat, object},
     stdio,
 };
-use atoll_client::{NodeId, NodeStatus};
+use atoll_output::status::{ownership, status_document};
 use clap::Args;
-use comfy_table::Color;
 use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::TestnetNameArg;
 use crate::{
-    NodeConnectivity, NodeProblem, NodeReport, STATUS_TIMEOUT, StateDir, Testnet, TestnetMonitor,
-    TestnetNodeState, TestnetSnapshot,
+    StateDir, Testnet,
+    status::{NodeConnectivity, NodeReport, TestnetNodeState, TestnetSnapshot, snapshot},
 };
 
 /// Arguments of `testnet status`.
@@ -51,43 +51,40 @@ pub async fn run(
     args: TestnetStatusArgs,
     state_dir: &StateDir,
     format: OutputFormat,
-) -> CliResult<()> {
+) -> CliResult<Report> {
     if args.all {
         return super::show::list(state_dir, format);
     }
-    let testnet = args.testnet.open(state_dir)?;
-    let mut monitor = TestnetMonitor::new(testnet);
+    let mut testnet = args.testnet.open(state_dir)?;
     if args.watch {
-        return watch(&mut monitor, format).await;
+        return watch(&mut testnet, format).await;
     }
-    let snapshot = monitor.snapshot(STATUS_TIMEOUT).await?;
-    print!("{}", text(monitor.testnet(), &snapshot, format));
-    if snapshot.is_healthy() { Ok(()) } else { Err(CliError::silent(Exit::Degraded)) }
+    let snapshot = snapshot(&mut testnet).await?;
+    print!("{}", text(&testnet, &snapshot, format));
+    Ok(Report::default().exit_unless(snapshot.is_healthy(), Exit::Degraded))
 }
 
 /// Prints the status every second, in place on a terminal. Ends on Ctrl-C, when the testnet is
 /// removed or when stdout is closed.
-async fn watch(monitor: &mut TestnetMonitor, format: OutputFormat) -> CliResult<()> {
+async fn watch(testnet: &mut Testnet, format: OutputFormat) -> CliResult<Report> {
     let redraws = format == OutputFormat::Table && stdio::is_terminal();
     let mut ticks = interval(Duration::from_secs(1));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut is_first = true;
     loop {
         ticks.tick().await;
-        let snapshot = monitor.snapshot(STATUS_TIMEOUT).await?;
-        let mut rendered = text(monitor.testnet(), &snapshot, format);
+        let snapshot = snapshot(testnet).await?;
+        let mut rendered = text(testnet, &snapshot, format);
         if redraws {
             let health = if snapshot.is_healthy() { "healthy" } else { "degraded" };
             rendered.push_str(&format!("\n{health}; refreshing every second, Ctrl-C to quit\n"));
+            stdio::clear_screen();
         } else if format == OutputFormat::Table && !is_first {
             rendered.insert(0, '\n');
         }
-        if redraws {
-            stdio::clear_screen();
-        }
         print!("{rendered}");
         if !stdio::is_open().await {
-            return Ok(());
+            return Ok(Report::default());
         }
         is_first = false;
     }
@@ -110,136 +107,97 @@ fn text(testnet: &Testnet, snapshot: &TestnetSnapshot, format: OutputFormat) -> 
     }
 }
 
+/// The text of a table cell and the escape sequence of its color, which may be empty.
+type Cell = (String, &'static str);
+
+const GREEN: &str = "\x1b[32m";
+const YELLOW: &str = "\x1b[33m";
+const RED: &str = "\x1b[31m";
+const GREY: &str = "\x1b[90m";
+
 /// The position of the column that only a testnet with several datacenters has.
 const DATACENTER_COLUMN: usize = 3;
 
 /// Formats the table of nodes.
 pub fn table(snapshot: &TestnetSnapshot, format: OutputFormat) -> String {
-    let rows: Vec<Vec<ColoredCell>> =
-        snapshot.reports.iter().map(|report| row(snapshot, report)).collect();
-    let mut headings = vec![
-        "NODE",
-        "STATE",
-        "ADDRESS",
-        "ZONE",
-        "SHARE",
-        "KEYS",
-        "HINTS",
-        "REPAIR LAG",
-        "NET",
-        "EPOCH",
-        "UPTIME",
-        "RSS",
-    ];
-    if snapshot.has_several_datacenters() {
-        headings.insert(DATACENTER_COLUMN, "DATACENTER");
+    let mut headings = vec!["NODE", "STATE", "ADDRESS", "DATACENTER", "ZONE", "SHARE"];
+    headings.extend(["KEYS", "HINTS", "REPAIR LAG", "NET", "EPOCH", "UPTIME", "RSS"]);
+    let mut rows: Vec<Vec<Cell>> =
+        with_shares(snapshot).map(|(it, share)| row(it, share)).collect();
+    if snapshot.reports.windows(2).all(|pair| pair[0].node.datacenter == pair[1].node.datacenter) {
+        headings.remove(DATACENTER_COLUMN);
+        rows.iter_mut().for_each(|row| drop(row.remove(DATACENTER_COLUMN)));
     }
-    output::render_colored(format, &headings, rows)
+    let texts = rows.iter().map(|row| row.iter().map(|(text, _)| text.clone()).collect());
+    let table = output::render(format, &headings, &texts.collect::<Vec<_>>());
+    if format != OutputFormat::Table {
+        return table;
+    }
+    // The colors are added after the layout, in which they would count as characters.
+    let cells = std::iter::once(&[][..]).chain(rows.iter().map(Vec::as_slice));
+    table.lines().zip(cells).map(|(line, cells)| colored(line, cells)).collect()
 }
 
-fn row(snapshot: &TestnetSnapshot, report: &NodeReport) -> Vec<ColoredCell> {
-    let node = &report.node;
-    let (state, color) = state(snapshot, report);
-    let mut row = vec![
-        node.id.to_string().into(),
-        color.cell(state),
-        node.address.to_string().into(),
-        node.zone.clone().into(),
-        snapshot
-            .share(node.id)
-            .map_or("-".into(), |share| format!("{:.1} %", share * 100.0))
-            .into(),
-    ];
-    if snapshot.has_several_datacenters() {
-        row.insert(DATACENTER_COLUMN, node.datacenter.to_string().into());
+/// Colors the cells in their line of the table.
+fn colored(mut line: &str, cells: &[Cell]) -> String {
+    let mut result = String::new();
+    for (text, color) in cells {
+        let Some((padding, rest)) = line.split_once(text) else { break };
+        result += &format!("{padding}{color}{text}\x1b[0m");
+        line = rest;
     }
+    result + line + "\n"
+}
+
+/// Returns each node with its fraction of all partition replicas, if the view is known.
+fn with_shares(snapshot: &TestnetSnapshot) -> impl Iterator<Item = (&NodeReport, Option<f64>)> {
+    let owned = snapshot.view.as_ref().map(ownership);
+    snapshot.reports.iter().map(move |report| {
+        (report, owned.as_ref().map(|all| all.get(&report.node.id).map_or(0.0, |it| it.share)))
+    })
+}
+
+fn row(report: &NodeReport, share: Option<f64>) -> Vec<Cell> {
+    let plain = |text: String| (text, "");
+    let node = &report.node;
+    let share = share.map_or("-".into(), |share| format!("{:.1} %", share * 100.0));
+    let mut row = vec![plain(node.id.to_string()), state(report)];
+    row.extend(
+        output::cells![node.address, node.datacenter, node.zone, share].into_iter().map(plain),
+    );
     let Some(status) = &report.status else {
-        row.extend((0..7).map(|_| "-".into()));
+        row.extend(std::iter::repeat_n(plain("-".into()), 7));
         return row;
     };
+    let uptime = humantime::format_duration(Duration::from_secs(status.uptime_ms / 1000));
     row.extend([
-        status.keys.to_string().into(),
-        match status.hints {
-            0 => "0".into(),
-            hints => StatusColor::Warning.cell(hints.to_string()),
-        },
-        format_lag(status.compared_ms_ago).into(),
-        snapshot.connectivity(node.id).map_or("-".into(), |net| {
-            let (label, color) = describe_connectivity(&net);
-            color.cell(label)
-        }),
-        status.epoch.to_string().into(),
-        humantime::format_duration(Duration::from_secs(status.uptime_ms / 1000)).to_string().into(),
-        format!("{} MiB", status.resident_bytes.div_ceil(1 << 20)).into(),
+        plain(status.keys.to_string()),
+        (status.hints.to_string(), if status.hints > 0 { YELLOW } else { "" }),
+        plain(format_lag(status.compared_ms_ago)),
+        report.net.as_ref().map_or(plain("-".into()), describe_connectivity),
+        plain(status.epoch.to_string()),
+        plain(uptime.to_string()),
+        plain(format!("{} MiB", status.resident_bytes.div_ceil(1 << 20))),
     ]);
     row
 }
 
-/// The color class of a status value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StatusColor {
-    /// Healthy.
-    Good,
-    /// Degraded.
-    Warning,
-    /// Failed.
-    Bad,
-    /// Intentionally stopped or not relevant.
-    Inactive,
-}
-
-impl StatusColor {
-    fn color(self) -> Color {
-        match self {
-            StatusColor::Good => Color::Green,
-            StatusColor::Warning => Color::Yellow,
-            StatusColor::Bad => Color::Red,
-            StatusColor::Inactive => Color::DarkGrey,
-        }
-    }
-
-    fn cell(self, label: String) -> ColoredCell {
-        ColoredCell::new(label, Some(self.color()))
-    }
-}
-
 /// Returns the state label of a node, prefixed with a symbol for terminals without color.
-pub fn state(snapshot: &TestnetSnapshot, report: &NodeReport) -> (String, StatusColor) {
-    let problems = snapshot.problems(report);
-    let mut label = format!("{} {}", symbol(report.state), report.state.as_str());
-    for problem in &problems {
-        match problem {
-            NodeProblem::Recovering => label.push_str(", recovering"),
-            NodeProblem::ReadOnly => label.push_str(", read-only"),
-            // shown by the state and in the NET column
-            NodeProblem::NotReady | NodeProblem::Cut => {}
-        }
-    }
-    let color = match report.state {
-        TestnetNodeState::Ready if problems.is_empty() || problems == [NodeProblem::Cut] => {
-            StatusColor::Good
-        }
-        TestnetNodeState::Ready | TestnetNodeState::Starting | TestnetNodeState::Paused => {
-            StatusColor::Warning
-        }
-        TestnetNodeState::Stopped => StatusColor::Inactive,
-        TestnetNodeState::Dead => StatusColor::Bad,
+fn state(report: &NodeReport) -> Cell {
+    let problems = report.problems();
+    let (symbol, color) = match report.state {
+        TestnetNodeState::Ready => ('●', if problems.is_empty() { GREEN } else { YELLOW }),
+        TestnetNodeState::Starting => ('◐', YELLOW),
+        TestnetNodeState::Paused => ('‖', YELLOW),
+        TestnetNodeState::Stopped => ('○', GREY),
+        TestnetNodeState::Dead => ('✗', RED),
     };
-    (label, color)
-}
-
-fn symbol(state: TestnetNodeState) -> char {
-    match state {
-        TestnetNodeState::Ready => '●',
-        TestnetNodeState::Starting => '◐',
-        TestnetNodeState::Paused => '‖',
-        TestnetNodeState::Stopped => '○',
-        TestnetNodeState::Dead => '✗',
-    }
+    let labels = [vec![report.state.as_str()], problems].concat();
+    (format!("{symbol} {}", labels.join(", ")), color)
 }
 
 /// Formats the repair lag in seconds, rounded up so that it is never understated.
-pub fn format_lag(compared_ms_ago: u64) -> String {
+fn format_lag(compared_ms_ago: u64) -> String {
     match compared_ms_ago {
         u64::MAX => "not yet".into(),
         ms => format!("{} s", ms.div_ceil(1000)),
@@ -247,31 +205,29 @@ pub fn format_lag(compared_ms_ago: u64) -> String {
 }
 
 /// Describes a node's connectivity.
-pub fn describe_connectivity(net: &NodeConnectivity) -> (String, StatusColor) {
-    let cut = net.cut.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+fn describe_connectivity(net: &NodeConnectivity) -> Cell {
+    let cut = output::list(&net.cut);
     let slow = match net.slow.iter().map(|(_, micros)| micros / 1000).max() {
         Some(max_ms) if net.slow.len() > 1 && net.slow.len() == net.connected => {
             format!("all, up to {max_ms} ms")
         }
-        _ => {
-            let entries =
-                net.slow.iter().map(|(node, micros)| format!("{node} {} ms", micros / 1000));
-            entries.collect::<Vec<_>>().join(", ")
-        }
+        _ => output::list(
+            net.slow.iter().map(|(node, micros)| format!("{node} {} ms", micros / 1000)),
+        ),
     };
     match (cut.is_empty(), slow.is_empty()) {
-        (true, true) => ("ok".into(), StatusColor::Good),
-        (true, false) => (format!("slow to {slow}"), StatusColor::Warning),
-        (false, _) if net.connected == 0 => ("cut from all".into(), StatusColor::Bad),
-        (false, true) => (format!("cut from {cut}"), StatusColor::Bad),
-        (false, false) => (format!("cut from {cut}; slow to {slow}"), StatusColor::Bad),
+        (true, true) => ("ok".into(), GREEN),
+        (true, false) => (format!("slow to {slow}"), YELLOW),
+        (false, _) if net.connected == 0 => ("cut from all".into(), RED),
+        (false, true) => (format!("cut from {cut}"), RED),
+        (false, false) => (format!("cut from {cut}; slow to {slow}"), RED),
     }
 }
 
-/// Returns the JSON form of the nodes. Fields that a node reports itself are absent if it did not
-/// respond.
+/// Returns the JSON form of the nodes. A node that responds also has the fields of its `status`
+/// object in `atoll status`.
 pub fn documents(snapshot: &TestnetSnapshot) -> Vec<impl Serialize> {
-    let documents = snapshot.reports.iter().map(|report| {
+    let documents = with_shares(snapshot).map(|(report, share)| {
         let node = &report.node;
         let reported = report.status.as_ref().map(status_document);
         object! {
@@ -283,31 +239,12 @@ pub fn documents(snapshot: &TestnetSnapshot) -> Vec<impl Serialize> {
             zone: node.zone.clone(),
             log: node.log(),
             // The node's share of all partition replicas, from 0 to 1.
-            ?ring_share: snapshot.share(node.id),
-            ?net: snapshot.connectivity(node.id).as_ref().map(net_document),
+            ?ring_share: share,
+            ?net: report.net.as_ref().map(net_document),
             ..reported,
         }
     });
     documents.collect()
-}
-
-fn status_document(status: &NodeStatus) -> impl Serialize {
-    object! {
-        epoch: status.epoch,
-        keys: status.keys,
-        hints: status.hints,
-        incarnation: status.incarnation,
-        // The condition that the node is waiting for before it serves requests.
-        ?starting: unless_empty(&status.starting_reason),
-        unverified_partitions: status.unverified_partitions,
-        unverified_keys: status.unverified_keys,
-        quarantined_ranges: status.quarantined_ranges,
-        ?read_only: unless_empty(&status.read_only),
-        // Absent if some partition has not been compared since startup.
-        ?compared_ms_ago: Some(status.compared_ms_ago).filter(|ms| *ms != u64::MAX),
-        uptime_ms: status.uptime_ms,
-        resident_bytes: status.resident_bytes,
-    }
 }
 
 fn net_document(net: &NodeConnectivity) -> impl Serialize + use<> {
@@ -330,6 +267,8 @@ fn net_document(net: &NodeConnectivity) -> impl Serialize + use<> {
 
 #[cfg(test)]
 mod tests {
+    use atoll_client::NodeId;
+
     use super::*;
 
     #[test]
@@ -337,15 +276,11 @@ mod tests {
         let two = || vec![NodeId(2), NodeId(4)];
         let slow = || vec![(NodeId(3), 41_700)];
         let cases = [
-            (
-                NodeConnectivity { connected: 4, ..NodeConnectivity::default() },
-                "ok",
-                StatusColor::Good,
-            ),
+            (NodeConnectivity { connected: 4, ..NodeConnectivity::default() }, "ok", GREEN),
             (
                 NodeConnectivity { slow: slow(), connected: 4, ..NodeConnectivity::default() },
                 "slow to n3 41 ms",
-                StatusColor::Warning,
+                YELLOW,
             ),
             (
                 NodeConnectivity {
@@ -354,27 +289,29 @@ mod tests {
                     connected: 2,
                 },
                 "slow to all, up to 99 ms",
-                StatusColor::Warning,
+                YELLOW,
             ),
             (
                 NodeConnectivity { cut: two(), connected: 2, ..NodeConnectivity::default() },
                 "cut from n2, n4",
-                StatusColor::Bad,
+                RED,
             ),
-            (
-                NodeConnectivity { cut: two(), ..NodeConnectivity::default() },
-                "cut from all",
-                StatusColor::Bad,
-            ),
+            (NodeConnectivity { cut: two(), ..NodeConnectivity::default() }, "cut from all", RED),
             (
                 NodeConnectivity { cut: two(), slow: slow(), connected: 2 },
                 "cut from n2, n4; slow to n3 41 ms",
-                StatusColor::Bad,
+                RED,
             ),
         ];
         for (net, label, color) in cases {
             assert_eq!(describe_connectivity(&net), (label.to_owned(), color));
         }
+    }
+
+    #[test]
+    fn color_is_applied_to_the_right_one_of_two_equal_cells() {
+        let cells = [("n1".into(), ""), ("1".into(), ""), ("1".into(), YELLOW)];
+        assert_eq!(colored("n1  1  1", &cells), "n1\x1b[0m  1\x1b[0m  \x1b[33m1\x1b[0m\n");
     }
 
     #[test]

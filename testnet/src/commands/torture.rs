@@ -15,6 +15,7 @@ use std::{
 
 use atoll_cli::{
     exit::{CliError, CliResult, Exit},
+    interrupt::Interrupt,
     output::OutputFormat,
     receipt::{self, RequestClass},
     request::cannot_connect,
@@ -24,10 +25,11 @@ use atoll_workload::{FaultNote, TortureLoad, TortureReport, TortureSettings, Wor
 use clap::Args;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::{check, launcher, messages::print_event, up::Interrupt};
+use super::check;
 use crate::{
-    DatacenterSizes, Launcher, RoundTripTimes, SpecOverrides, StateDir, Testnet,
+    Launcher, SpecOverrides, StateDir, Testnet, TestnetNode,
     torture::{FaultEvent, FaultKind, FaultRunner, TorturePlan, UnexpectedExit},
+    wan::{DatacenterSizes, RoundTripTimes},
 };
 
 mod report;
@@ -232,7 +234,7 @@ impl TortureEnvironment {
                  overwritten",
             ));
         }
-        let launcher = Launcher { ready_timeout: READY_TIMEOUT, ..launcher()? };
+        let launcher = Launcher { ready_timeout: READY_TIMEOUT, ..Launcher::current()? };
         let previous_current = state_dir.current()?;
         let is_dedicated = args.name.is_none();
         let overrides = SpecOverrides {
@@ -247,8 +249,7 @@ impl TortureEnvironment {
             allow_faults: is_dedicated,
             ..SpecOverrides::default()
         };
-        let up =
-            crate::up(state_dir, &launcher, &overrides, interrupt.wait(), &mut print_event).await;
+        let up = crate::up(state_dir, &launcher, &overrides, interrupt.wait()).await;
         let testnet = match up {
             Ok(up) => up.testnet,
             Err(error) => {
@@ -256,9 +257,9 @@ impl TortureEnvironment {
                 if let (true, Ok(testnet)) =
                     (is_dedicated, Testnet::open(state_dir, overrides.name.as_deref()))
                 {
-                    crate::down(state_dir, &launcher, &testnet, true, &mut print_event).await?;
+                    crate::down(state_dir, &launcher, &testnet, true).await?;
                 }
-                return Err(error.into());
+                return Err(error);
             }
         };
         Ok(TortureEnvironment { testnet, launcher, is_dedicated, previous_current, history, seed })
@@ -291,7 +292,7 @@ impl TortureEnvironment {
         interrupts: watch::Receiver<u32>,
         format: OutputFormat,
     ) -> CliResult<bool> {
-        let before = self.losses().await?;
+        let before = self.losses();
         let profile = Profile::load(&self.testnet.profile());
         let profile = profile.map_err(|error| CliError::new(Exit::Other, error.to_string()))?;
         let run_result = self.torture(args, kinds, &profile, interrupts).await?;
@@ -319,7 +320,7 @@ impl TortureEnvironment {
             final_state: &final_state,
             verdict: &verdict,
             window: window.as_ref(),
-            unexpected_losses: &self.unexpected_losses(kinds, &before).await?,
+            unexpected_losses: &self.unexpected_losses(kinds, &before),
         };
         report.print(format);
         match report.exit() {
@@ -416,29 +417,26 @@ impl TortureEnvironment {
 
     /// Returns the nodes that reported data loss although no fault deleted data. Killing a process
     /// must not lose data.
-    async fn unexpected_losses(
+    fn unexpected_losses(
         &self,
         kinds: &[FaultKind],
         before: &BTreeMap<NodeId, usize>,
-    ) -> CliResult<Vec<NodeId>> {
+    ) -> Vec<NodeId> {
         if kinds.iter().any(|kind| kind.destroys_data()) {
-            return Ok(Vec::new());
+            return Vec::new();
         }
-        let after = self.losses().await?;
+        let after = self.losses();
         let is_new = |(node, losses): &(NodeId, usize)| before.get(node) != Some(losses);
-        Ok(after.into_iter().filter(is_new).map(|(node, _)| node).collect())
+        after.into_iter().filter(is_new).map(|(node, _)| node).collect()
     }
 
     /// Counts the data loss messages in each node's log.
-    async fn losses(&self) -> CliResult<BTreeMap<NodeId, usize>> {
-        let reports = crate::status(&self.testnet).await?;
-        let count = |report: &crate::NodeReport| {
-            let log = std::fs::read(report.node.log()).unwrap_or_default();
-            let losses =
-                String::from_utf8_lossy(&log).matches(atoll_node::DATA_LOSS_MESSAGE).count();
-            (report.node.id, losses)
+    fn losses(&self) -> BTreeMap<NodeId, usize> {
+        let count = |node: &TestnetNode| {
+            let log = fs::read(node.log()).unwrap_or_default();
+            (node.id, String::from_utf8_lossy(&log).matches(atoll_node::DATA_LOSS_MESSAGE).count())
         };
-        Ok(reports.iter().map(count).collect())
+        self.testnet.nodes().iter().map(count).collect()
     }
 
     /// Stops a dedicated testnet, and deletes it if `remove` is set.
@@ -446,8 +444,7 @@ impl TortureEnvironment {
         if !self.is_dedicated {
             return Ok(());
         }
-        let mut ignore_event = |_| {};
-        crate::down(state_dir, &self.launcher, &self.testnet, remove, &mut ignore_event).await?;
+        crate::down(state_dir, &self.launcher.silent(), &self.testnet, remove).await?;
         if let Some(current) = &self.previous_current {
             state_dir.set_current(current)?;
         }

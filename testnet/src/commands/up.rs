@@ -3,54 +3,43 @@
 
 use std::{env, path::PathBuf, time::Duration};
 
-pub use atoll_cli::interrupt::Interrupt;
 use atoll_cli::{
+    Report,
     exit::CliResult,
+    interrupt::Interrupt,
     output::{self, OutputFormat, object},
     receipt,
 };
 use atoll_client::NodeId;
 use serde::Serialize;
 
-use super::{
-    UpArgs, launcher,
-    messages::{ms, plural, print_event},
-    status,
-};
+use super::status;
 use crate::{
-    SmokeCheck, SpecOverrides, StateDir, Testnet, TestnetGateway, TestnetSnapshot, UpResult,
+    Launcher, SpecOverrides, StateDir, Testnet, gateway::TestnetGateway, smoke_check::SmokeCheck,
+    start::ms, status::TestnetSnapshot, up::UpResult,
 };
 
 /// Runs the command.
-pub async fn run(state_dir: &StateDir, args: UpArgs, format: OutputFormat) -> CliResult<()> {
-    let overrides = SpecOverrides {
-        name: args.name.or_else(|| state_dir.selected().map(str::to_owned)),
-        nodes: args.nodes,
-        datacenters: args.datacenters,
-        rtt: args.rtt,
-        zones: args.zones,
-        replicas: args.replicas,
-        partitions: args.partitions,
-        base_port: args.base_port,
-        dir: args.dir,
-        ephemeral: args.ephemeral,
-        allow_faults: args.allow_faults,
-        unverified_start: args.unverified_start,
-    };
-    let launcher = launcher()?;
+pub async fn run(
+    state_dir: &StateDir,
+    mut overrides: SpecOverrides,
+    format: OutputFormat,
+) -> CliResult<Report> {
+    overrides.name = overrides.name.or_else(|| state_dir.selected().map(str::to_owned));
+    let launcher = Launcher::current()?;
     // Register both handlers up front so that no Ctrl-C is missed between the phases.
     let (during_start, during_wait) = (Interrupt::install()?, Interrupt::install()?);
-    let up =
-        crate::up(state_dir, &launcher, &overrides, during_start.wait(), &mut print_event).await?;
+    let mut up = crate::up(state_dir, &launcher, &overrides, during_start.wait()).await?;
     let gateway = TestnetGateway::for_testnet(&up.testnet);
     let opened = gateway.start(&up.testnet, &launcher).await;
     if let Err(error) = &opened {
         output::warn(format_args!(
-            "the nodes are ready, but the HTTP gateway did not start: {error}"
+            "the nodes are ready, but the HTTP gateway did not start: {}",
+            error.message
         ));
     }
     let url = opened.is_ok().then(|| gateway.url());
-    let snapshot = crate::snapshot(&up.testnet).await?;
+    let snapshot = crate::status::snapshot(&mut up.testnet).await?;
     match format {
         OutputFormat::Json => output::json(&object! {
             schema: "atoll.testnet-up/v1",
@@ -69,10 +58,9 @@ pub async fn run(state_dir: &StateDir, args: UpArgs, format: OutputFormat) -> Cl
         }
     }
     if overrides.ephemeral {
-        run_in_foreground(state_dir, &up.testnet, during_wait).await
-    } else {
-        Ok(())
+        run_in_foreground(state_dir, &up.testnet, during_wait).await?;
     }
+    Ok(Report::default())
 }
 
 /// Waits for Ctrl-C, then stops and removes the testnet. Returns early if another process removes
@@ -92,21 +80,20 @@ async fn run_in_foreground(
         () = removed => return Ok(()),
     }
     eprintln!();
-    Ok(crate::down(state_dir, &launcher()?, testnet, true, &mut print_event).await?)
+    crate::down(state_dir, &Launcher::current()?, testnet, true).await
 }
 
 fn headline(up: &UpResult, snapshot: &TestnetSnapshot) {
     let spec = up.testnet.spec();
     let view = snapshot.view.as_ref().filter(|_| up.testnet.has_datacenters());
     let copies = view.map_or(spec.replicas, |view| view.replicas());
-    let nodes = u32::try_from(up.testnet.nodes().len()).unwrap_or(u32::MAX);
     let status_text = if up.was_up { "was already up" } else { "is up" };
     println!(
-        "\n\x1b[1mtestnet {} {status_text}\x1b[0m: {}, {} of each key, {}, {} partitions\n",
+        "\n\x1b[1mtestnet {} {status_text}\x1b[0m: {}, {copies} {} of each key, {}, {} partitions\n",
         up.testnet.name(),
-        plural(nodes, "node", "nodes"),
-        plural(copies.into(), "copy", "copies"),
-        plural(spec.zones, "zone", "zones"),
+        output::counted(up.testnet.nodes().len() as u64, "node"),
+        if copies == 1 { "copy" } else { "copies" },
+        output::counted(spec.zones.into(), "zone"),
         spec.partitions.count(),
     );
 }

@@ -80,7 +80,7 @@ pub fn parse(parts: &[&str]) -> Result<(TestnetFault<Selectors>, Option<FaultTim
     let [name, arguments @ ..] = parts else { return Err("no fault is given".into()) };
     let (effect, groups) = parse_effect(name, arguments)?;
     let groups = groups.iter().map(|group| group.parse::<Selectors>());
-    let mut groups = groups.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+    let mut groups = groups.collect::<Result<Vec<_>, _>>()?;
     let is_link = matches!(effect, TestnetFaultEffect::Link(_));
     if !is_link {
         groups = vec![Selectors(groups.into_iter().flat_map(|group| group.0).collect())];

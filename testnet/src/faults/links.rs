@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use atoll_cli::exit::CliError;
 use atoll_ring::NodeId;
 use atoll_wire::{
     FaultList,
@@ -57,6 +58,18 @@ pub enum LinkPlanError {
         /// The actual number of nodes.
         available: usize,
     },
+}
+
+impl From<LinkPlanError> for CliError {
+    fn from(error: LinkPlanError) -> CliError {
+        CliError::refused(&error).hint_if(match error {
+            LinkPlanError::InSeveralGroups(_) | LinkPlanError::OneGroup => {
+                Some("give groups such as n1,n2 n3; all other nodes form one more group")
+            }
+            LinkPlanError::TooFew { .. } => Some("atoll testnet add"),
+            _ => None,
+        })
+    }
 }
 
 /// The link rules to add to each node, and the existing rules that they replace.

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use atoll_cli::exit::{CliError, CliResult, Exit};
 use atoll_ring::NodeId;
 use atoll_wire::FaultList;
 use tokio::time::{Instant, sleep_until};
@@ -16,13 +17,11 @@ use super::{
     readiness::{self, names},
 };
 use crate::{
-    event::TestnetEvent,
-    faults::{self, FaultError, TestnetFault, TestnetFaultEffect},
-    files::FileError,
+    faults::{self, TestnetFault, TestnetFaultEffect},
     node::TestnetNode,
-    start::{self, Launcher, StartError},
+    start::{self, Launcher},
     stop::{self, Outage},
-    testnet::{Testnet, TestnetLock, TestnetOpenError},
+    testnet::{Testnet, TestnetLock},
 };
 
 /// A progress event of the fault runner.
@@ -43,30 +42,11 @@ pub struct UnexpectedExit {
     pub last_lines: Vec<String>,
 }
 
-/// An error from injecting or healing faults.
-#[derive(Debug, thiserror::Error)]
-pub enum TortureError {
-    /// A process or file operation failed.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// A node did not start or did not become ready after the run.
-    #[error(transparent)]
-    Start(#[from] StartError),
-    /// The testnet's lock could not be acquired.
-    #[error(transparent)]
-    Open(#[from] TestnetOpenError),
-    /// The cluster's health cannot be queried.
-    #[error(transparent)]
-    Readiness(#[from] readiness::ReadinessError),
-    /// A node's fault list cannot be updated.
-    #[error(transparent)]
-    Fault(#[from] FaultError),
-}
-
 /// Executes a plan on a testnet whose nodes are all running.
 pub struct FaultRunner<'a> {
     testnet: &'a Testnet,
-    launcher: &'a Launcher,
+    /// Silent, because the runner reports its own events.
+    launcher: Launcher,
     nodes: Vec<TestnetNode>,
     /// The active faults.
     active: Vec<TestnetFault>,
@@ -84,13 +64,13 @@ impl<'a> FaultRunner<'a> {
     /// Creates a runner whose schedule starts now and which reports progress to `on_event`.
     pub fn new(
         testnet: &'a Testnet,
-        launcher: &'a Launcher,
+        launcher: &Launcher,
         on_event: impl FnMut(FaultEvent) + 'a,
     ) -> Self {
         let now = Instant::now();
         FaultRunner {
             testnet,
-            launcher,
+            launcher: launcher.silent(),
             nodes: testnet.nodes(),
             active: Vec::new(),
             started_at: now,
@@ -103,14 +83,7 @@ impl<'a> FaultRunner<'a> {
 
     /// Executes the plan for `length` or until the future is dropped. Call [`FaultRunner::undo`]
     /// afterwards.
-    ///
-    /// # Errors
-    /// See [`TortureError`].
-    pub async fn run_plan(
-        &mut self,
-        plan: &TorturePlan,
-        length: Duration,
-    ) -> Result<(), TortureError> {
+    pub async fn run_plan(&mut self, plan: &TorturePlan, length: Duration) -> CliResult<()> {
         let end = self.started_at + length;
         let mut upcoming = plan.steps.iter().peekable();
         let mut active: Vec<(Instant, &TortureStep)> = Vec::new();
@@ -146,36 +119,27 @@ impl<'a> FaultRunner<'a> {
     }
 
     /// Heals all faults, starts all nodes and waits until they are ready.
-    ///
-    /// # Errors
-    /// See [`TortureError`]. A node that does not become ready indicates a bug.
-    pub async fn undo(&mut self) -> Result<(), TortureError> {
+    pub async fn undo(&mut self) -> CliResult<()> {
         let _lock = self.lock().await?;
-        stop::resume(&self.nodes, &mut |_| {})?;
+        stop::resume(&self.nodes, &self.launcher)?;
         let ended_faults = std::mem::take(&mut self.active);
         if ended_faults.iter().any(|fault| fault.effect.uses_fault_list()) {
             // first, because an isolated node may never become ready
             self.push_fault_lists().await?;
         }
-        let mut restarted = Vec::new();
-        let mut on_event = |event| {
-            if let TestnetEvent::Ready { node, after: Some(_) } = event {
-                restarted.push(node.to_string());
-            }
-        };
         let forever = std::future::pending();
-        start::start(self.testnet, self.launcher, self.nodes.clone(), forever, &mut on_event)
-            .await?;
-        let started = match restarted.is_empty() {
+        let start = start::start(self.testnet, &self.launcher, self.nodes.clone(), forever);
+        let ids: Vec<NodeId> = start.await.map_err(degraded)?.iter().map(|node| node.id).collect();
+        let started = match ids.is_empty() {
             true => String::new(),
-            false => format!("; {} started", restarted.join(" ")),
+            false => format!("; {} started", names(&ids)),
         };
         self.report(format!("all faults healed{started}"));
         Ok(())
     }
 
     /// Updates the fault list of every node to match the active faults.
-    async fn push_fault_lists(&self) -> Result<(), TortureError> {
+    async fn push_fault_lists(&self) -> CliResult<()> {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let put =
             |node, list: &mut FaultList| lists::apply_active_faults(list, node, &ids, &self.active);
@@ -194,13 +158,13 @@ impl<'a> FaultRunner<'a> {
         (self.on_event)(FaultEvent { kind: None, text });
     }
 
-    async fn inject(&mut self, step: &TortureStep) -> Result<(), TortureError> {
+    async fn inject(&mut self, step: &TortureStep) -> CliResult<()> {
         let _lock = self.lock().await?;
         (self.on_event)(FaultEvent { kind: Some(step.kind), text: step.to_string() });
         self.active.push(step.fault.clone());
         if let TestnetFaultEffect::Outage(outage) = step.fault.effect {
             let nodes = self.nodes_of(&step.fault);
-            outage.begin(&nodes, self.launcher, &mut |_| {}).await?;
+            outage.begin(&nodes, &self.launcher).await?;
         } else {
             self.push_fault_lists().await?;
         }
@@ -208,12 +172,12 @@ impl<'a> FaultRunner<'a> {
         Ok(())
     }
 
-    async fn heal(&mut self, fault: &TestnetFault) -> Result<(), TortureError> {
+    async fn heal(&mut self, fault: &TestnetFault) -> CliResult<()> {
         let _lock = self.lock().await?;
         self.active.retain(|other| other != fault);
         let text = if let TestnetFaultEffect::Outage(outage) = fault.effect {
             // Do not wait for readiness: starting while other nodes are down is part of the test.
-            outage.end(self.testnet, self.launcher, &self.nodes_of(fault))?;
+            outage.end(self.testnet, &self.launcher, &self.nodes_of(fault)).map_err(degraded)?;
             let verb = if outage == Outage::Pause { "resumed" } else { "started" };
             format!("{} {verb}", names(&fault.groups.concat()))
         } else {
@@ -226,11 +190,7 @@ impl<'a> FaultRunner<'a> {
     }
 
     /// Waits until the cluster can tolerate the loss of a disk. Returns false on timeout.
-    async fn wait_until_healthy(
-        &mut self,
-        end: Instant,
-        step: &TortureStep,
-    ) -> Result<bool, TortureError> {
+    async fn wait_until_healthy(&mut self, end: Instant, step: &TortureStep) -> CliResult<bool> {
         let started_at = Instant::now();
         let until = (started_at + HEALTH_TIMEOUT).min(end);
         let mut last_problem = String::new();
@@ -257,7 +217,7 @@ impl<'a> FaultRunner<'a> {
     }
 
     /// Records and restarts nodes that have exited unexpectedly.
-    async fn restart_crashed_nodes(&mut self) -> Result<(), TortureError> {
+    async fn restart_crashed_nodes(&mut self) -> CliResult<()> {
         let is_down_by_fault = |node: &TestnetNode| {
             let mut active = self.active.iter().filter(|fault| fault.involves(node.id));
             active.any(|fault| !fault.effect.uses_fault_list())
@@ -273,7 +233,7 @@ impl<'a> FaultRunner<'a> {
             let last_lines = start::last_lines(&node.log(), 0);
             self.unexpected_exits.push(UnexpectedExit { node: node.id, last_lines });
             let _lock = self.lock().await?;
-            self.launcher.spawn(self.testnet, &node)?;
+            self.launcher.spawn(self.testnet, &node).map_err(degraded)?;
         }
         Ok(())
     }
@@ -283,9 +243,14 @@ impl<'a> FaultRunner<'a> {
     }
 
     /// Acquires the lock for a single action, so that other commands can run in between.
-    async fn lock(&self) -> Result<TestnetLock, TestnetOpenError> {
+    async fn lock(&self) -> CliResult<TestnetLock> {
         self.testnet.lock(self.launcher.lock_timeout()).await
     }
+}
+
+/// Marks the failure of a node to start as a failure of the cluster to recover.
+fn degraded(error: CliError) -> CliError {
+    CliError { exit: Exit::Degraded, ..error }
 }
 
 impl TortureStep {

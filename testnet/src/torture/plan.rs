@@ -45,7 +45,7 @@ impl fmt::Display for TortureStep {
 impl TorturePlan {
     /// Generates a plan of the given length for the nodes of one datacenter. It is empty if `kinds`
     /// is empty.
-    #[must_use]
+    #[cfg(test)]
     pub fn generate(
         seed: u64,
         length: Duration,

@@ -2,14 +2,12 @@
 
 use std::time::Duration;
 
+use atoll_cli::exit::CliResult;
 use atoll_client::{NodeId, NodeStatus};
 
 use crate::{
-    convergence::pending_work,
-    files::FileError,
-    pid_file::ProcessCondition,
-    probe::{NodeProbe, ProbeError},
-    testnet::Testnet,
+    convergence::pending_work, pid_file::ProcessCondition, probe::NodeProbe,
+    status::STATUS_TIMEOUT, testnet::Testnet,
 };
 
 /// Returns the first reason why the cluster cannot lose a disk yet. Every partition must have been
@@ -17,7 +15,7 @@ use crate::{
 pub(super) async fn find_problem(
     testnet: &Testnet,
     quiet_for: Duration,
-) -> Result<Option<String>, ReadinessError> {
+) -> CliResult<Option<String>> {
     let probe = NodeProbe::open(testnet)?;
     for node in testnet.nodes() {
         let ProcessCondition::Running(_) = node.condition()? else {
@@ -50,17 +48,3 @@ fn node_problem(status: &NodeStatus, quiet_for: Duration) -> Option<String> {
 pub(super) fn names(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(" ")
 }
-
-/// An error from querying the health of the cluster.
-#[derive(Debug, thiserror::Error)]
-pub enum ReadinessError {
-    /// The status probe cannot be opened.
-    #[error(transparent)]
-    Probe(#[from] ProbeError),
-    /// A PID file cannot be read.
-    #[error(transparent)]
-    File(#[from] FileError),
-}
-
-/// Timeout of a status request to a node that may be busy.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -7,12 +7,13 @@ use std::{
     future::{pending, ready},
     os::fd::AsRawFd as _,
     path::{Path, PathBuf},
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
+use atoll_cli::exit::{CliError, Exit};
 use atoll_testnet::{
-    Launcher, ProcessCondition, SpecOverrides, StartError, StateDir, Testnet, TestnetEvent,
-    UpError, start, stop, up,
+    Launcher, ProcessCondition, SpecOverrides, StateDir, Testnet, start, stop, up,
 };
 
 struct StartFixture {
@@ -27,17 +28,14 @@ impl StartFixture {
         StartFixture { dir, state_dir }
     }
 
-    async fn up(&self, program: &str, overrides: &SpecOverrides) -> UpError {
+    async fn up(&self, program: &str, overrides: &SpecOverrides) -> CliError {
         let launcher = launcher(program);
-        up(&self.state_dir, &launcher, overrides, pending(), &mut |_| {}).await.unwrap_err()
+        up(&self.state_dir, &launcher, overrides, pending()).await.unwrap_err()
     }
 
     /// Runs `up` and expects a node to fail to start.
-    async fn fails_to_start(&self, program: &str, overrides: &SpecOverrides) -> StartError {
-        match self.up(program, overrides).await {
-            UpError::Start(error) => error,
-            other => panic!("no node was started: {other}"),
-        }
+    async fn fails_to_start(&self, program: &str, overrides: &SpecOverrides) -> CliError {
+        not_ready(self.up(program, overrides).await)
     }
 
     fn testnet(&self) -> Testnet {
@@ -63,7 +61,30 @@ fn launcher(program: &str) -> Launcher {
         node_arguments: Vec::new(),
         ready_timeout: ready_limit,
         stop_timeout: Duration::from_secs(5),
+        progress: Arc::new(|_| {}),
     }
+}
+
+/// Returns a launcher that passes each line of progress, and `state`, to `observe`.
+fn observed<T: Send + 'static>(
+    program: &str,
+    state: &Arc<Mutex<T>>,
+    observe: fn(&mut T, &str),
+) -> Launcher {
+    let state = state.clone();
+    let progress = Arc::new(move |line: &str| observe(&mut state.lock().unwrap(), line));
+    Launcher { progress, ..launcher(program) }
+}
+
+/// Asserts that the error is about a node that was started.
+fn not_ready(error: CliError) -> CliError {
+    assert!(error.message.contains("did not become ready"), "{error:?}");
+    error
+}
+
+/// Returns the log lines that an error quotes.
+fn log_lines(error: &CliError) -> Vec<&str> {
+    error.message.lines().filter_map(|line| line.strip_prefix("  | ")).collect()
 }
 
 /// Each test uses its own ports, above those of ordinary testnets and below the ephemeral range.
@@ -75,23 +96,24 @@ fn overrides(base_port: u16) -> SpecOverrides {
 async fn node_exit_is_reported_with_status_and_last_log_lines() {
     let fixture = StartFixture::new();
     let error = fixture.fails_to_start("invalid-config", &overrides(21_001)).await;
-    assert!(error.to_string().ends_with("did not become ready: it exited with status 2"));
-    let (last_lines, log) = error.log().unwrap();
-    assert_eq!(last_lines, ["reading the configuration", "unknown setting colour"]);
-    assert!(log.is_file());
+    assert!(error.message.contains("it exited with status 2\n"), "{error:?}");
+    assert_eq!(error.exit, Exit::Refused);
+    assert_eq!(log_lines(&error), ["reading the configuration", "unknown setting colour"]);
+    let log = error.message.lines().find_map(|line| line.strip_prefix("  its log: "));
+    assert!(Path::new(log.unwrap()).is_file());
     fixture.assert_all_stopped();
 
     // The log is appended to, but only the lines of this start are reported.
     let error = fixture.fails_to_start("invalid-config", &overrides(21_001)).await;
-    assert_eq!(error.log().unwrap().0.len(), 2);
+    assert_eq!(log_lines(&error).len(), 2);
 }
 
 #[tokio::test]
 async fn failure_of_one_node_stops_the_others() {
     let fixture = StartFixture::new();
     let error = fixture.fails_to_start("n2-fails", &overrides(21_101)).await;
-    let StartError::Exited { node, status, .. } = error else { panic!("{error}") };
-    assert_eq!((node.0, status.code()), (2, Some(10)));
+    assert!(error.message.starts_with("n2 did not become ready"), "{error:?}");
+    assert_eq!(error.exit, Exit::StorageFailed);
     fixture.assert_all_stopped();
 }
 
@@ -114,8 +136,8 @@ async fn failed_first_start_removes_partial_data_but_later_ones_keep_it() {
 async fn unresponsive_node_times_out_and_is_stopped() {
     let fixture = StartFixture::new();
     let error = fixture.fails_to_start("unresponsive", &overrides(21_201)).await;
-    let StartError::Timeout { last_lines, .. } = error else { panic!("{error}") };
-    assert_eq!(last_lines, ["running but unresponsive"]);
+    assert!(error.message.contains("did not become ready within"), "{error:?}");
+    assert_eq!(log_lines(&error), ["running but unresponsive"]);
     fixture.assert_all_stopped();
 }
 
@@ -126,7 +148,7 @@ async fn node_that_is_still_reading_its_data_is_not_stopped() {
     let fixture = StartFixture::new();
     let one_node = SpecOverrides { nodes: Some(1), replicas: Some(1), ..overrides(21_251) };
     let error = fixture.fails_to_start("slow-recovery", &one_node).await;
-    assert!(matches!(error, StartError::Exited { .. }), "{error}");
+    assert!(error.message.contains("it exited with status"), "{error:?}");
 }
 
 /// An ephemeral testnet is also removed.
@@ -135,15 +157,14 @@ async fn an_interrupt_leaves_nothing_running() {
     let fixture = StartFixture::new();
     let launcher = launcher("unresponsive");
     let interrupt = || tokio::time::sleep(Duration::from_millis(200));
-    let outcome =
-        up(&fixture.state_dir, &launcher, &overrides(21_301), interrupt(), &mut |_| {}).await;
-    assert!(matches!(outcome, Err(UpError::Interrupted)));
+    let outcome = up(&fixture.state_dir, &launcher, &overrides(21_301), interrupt()).await;
+    assert_eq!(outcome.unwrap_err().exit, Exit::Interrupted);
     fixture.assert_all_stopped();
 
     let scratch =
         SpecOverrides { name: Some("scratch".into()), ephemeral: true, ..overrides(21_321) };
-    let outcome = up(&fixture.state_dir, &launcher, &scratch, interrupt(), &mut |_| {}).await;
-    assert!(matches!(outcome, Err(UpError::Interrupted)));
+    let outcome = up(&fixture.state_dir, &launcher, &scratch, interrupt()).await;
+    assert_eq!(outcome.unwrap_err().exit, Exit::Interrupted);
     assert_eq!(fixture.state_dir.names().unwrap(), ["dev"]);
 }
 
@@ -151,8 +172,8 @@ async fn an_interrupt_leaves_nothing_running() {
 async fn node_that_ignores_sigterm_is_killed() {
     let fixture = StartFixture::new();
     let slow = Launcher { stop_timeout: Duration::from_millis(300), ..launcher("ignores-sigterm") };
-    let outcome = up(&fixture.state_dir, &slow, &overrides(21_401), pending(), &mut |_| {}).await;
-    assert!(matches!(outcome, Err(UpError::Start(_))));
+    let outcome = up(&fixture.state_dir, &slow, &overrides(21_401), pending()).await;
+    not_ready(outcome.unwrap_err());
     fixture.assert_all_stopped();
 }
 
@@ -167,8 +188,8 @@ async fn process_in_stale_pid_file_is_not_signaled() {
 
     fs::write(node.dir().join("pid"), &stale).unwrap();
     assert_eq!(node.condition().unwrap(), ProcessCondition::Dead);
-    stop::kill(std::slice::from_ref(node), &mut |_| {}).await.unwrap();
-    stop::stop(vec![node.clone()], Duration::from_secs(1), &mut |_| {}).await.unwrap();
+    stop::kill(std::slice::from_ref(node), &launcher("invalid-config")).await.unwrap();
+    stop::stop(std::slice::from_ref(node), &launcher("invalid-config")).await.unwrap();
     fs::write(node.dir().join("pid"), &stale).unwrap();
     fixture.up("invalid-config", &overrides(21_501)).await;
 
@@ -193,7 +214,10 @@ async fn saved_ports_are_reserved_and_never_change() {
 
     let socket = std::net::UdpSocket::bind(("127.0.0.1", first + 1)).unwrap();
     let error = fixture.up("invalid-config", &overrides(21_601)).await;
-    assert!(matches!(error, UpError::PortTaken { port, .. } if port == first + 1), "{error}");
+    assert!(
+        error.message.starts_with(&format!("UDP port {} of n2 is in use", first + 1)),
+        "{error:?}"
+    );
     drop(socket);
     assert_eq!(fixture.testnet().spec().first_port, first);
 }
@@ -201,28 +225,21 @@ async fn saved_ports_are_reserved_and_never_change() {
 #[tokio::test]
 async fn ports_taken_before_first_start_are_replaced_by_next_block() {
     let fixture = StartFixture::new();
-    let mut sockets = Vec::new();
-    let mut blocks = Vec::new();
-    let mut on_event = |event| match event {
-        TestnetEvent::Created { first_port, nodes, .. } => {
-            if blocks.is_empty() {
-                let ports = first_port..first_port + u16::try_from(nodes).unwrap();
-                sockets.extend(ports.map(|port| std::net::UdpSocket::bind(("127.0.0.1", port))));
-            }
-            blocks.push(first_port);
+    let state = Arc::new(Mutex::new((
+        Vec::<u16>::new(),
+        Vec::<std::io::Result<std::net::UdpSocket>>::new(),
+    )));
+    let launcher = observed("invalid-config", &state, |(blocks, sockets), line| {
+        let Some((_, ports)) = line.split_once(" with UDP ports ") else { return };
+        let first: u16 = ports.split(' ').next().unwrap().parse().unwrap();
+        if blocks.is_empty() {
+            let bind = |port| std::net::UdpSocket::bind(("127.0.0.1", port));
+            sockets.extend((first..first + 3).map(bind));
         }
-        TestnetEvent::PortTaken { port } => assert!((port - blocks[0]) < 3),
-        _ => {}
-    };
-    let outcome = up(
-        &fixture.state_dir,
-        &launcher("invalid-config"),
-        &overrides(21_651),
-        pending(),
-        &mut on_event,
-    )
-    .await;
-    assert!(matches!(outcome, Err(UpError::Start(_))));
+        blocks.push(first);
+    });
+    not_ready(up(&fixture.state_dir, &launcher, &overrides(21_651), pending()).await.unwrap_err());
+    let blocks = state.lock().unwrap().0.clone();
     assert_eq!(blocks.len(), 2);
     assert_eq!(fixture.testnet().spec().first_port, blocks[1]);
     let view = fs::read_to_string(fixture.testnet().dir().join("view.json")).unwrap();
@@ -237,7 +254,7 @@ async fn conflicting_option_is_rejected_without_changes() {
     let error =
         fixture.up("invalid-config", &SpecOverrides { nodes: Some(4), ..overrides(21_701) }).await;
     let text = "--nodes 4 conflicts with the saved settings of testnet dev: nodes = 3";
-    assert_eq!(error.to_string(), text);
+    assert_eq!(error.message, text);
     assert_eq!(fixture.testnet().nodes().len(), 3);
 }
 
@@ -246,7 +263,7 @@ async fn invalid_settings_leave_no_directory() {
     let fixture = StartFixture::new();
     let error =
         fixture.up("invalid-config", &SpecOverrides { nodes: Some(2), ..overrides(21_801) }).await;
-    assert!(matches!(error, UpError::Spec(_)), "{error}");
+    assert!(error.message.starts_with("3 replicas need"), "{error:?}");
     assert!(!fixture.state_dir.entry("dev").unwrap().exists());
 }
 
@@ -254,12 +271,13 @@ async fn invalid_settings_leave_no_directory() {
 async fn up_waits_until_another_command_releases_the_testnet() {
     let fixture = StartFixture::new();
     fixture.up("invalid-config", &overrides(21_901)).await;
-    let mut lock = Some(fixture.testnet().lock(Duration::ZERO).await.unwrap());
-    let mut release = |event| drop(lock.take_if(|_| matches!(event, TestnetEvent::WaitingForLock)));
-    let (launcher, overrides) = (launcher("invalid-config"), overrides(21_901));
-    let outcome = up(&fixture.state_dir, &launcher, &overrides, pending(), &mut release).await;
-    assert!(matches!(outcome, Err(UpError::Start(_))), "{outcome:?}");
-    assert!(lock.is_none());
+    let lock = Arc::new(Mutex::new(Some(fixture.testnet().lock(Duration::ZERO).await.unwrap())));
+    let launcher = observed("invalid-config", &lock, |lock, line| {
+        drop(lock.take_if(|_| line.starts_with("waiting for another command")));
+    });
+    let outcome = up(&fixture.state_dir, &launcher, &overrides(21_901), pending()).await;
+    not_ready(outcome.unwrap_err());
+    assert!(lock.lock().unwrap().is_none());
 }
 
 /// The fake nodes never bind their ports, like real nodes that are still starting.
@@ -281,9 +299,7 @@ async fn removing_testnet_in_custom_dir_keeps_unrelated_files() {
     assert!(dir.join("n1/log").is_file());
     fs::write(dir.join("notes"), "mine").unwrap();
     let launcher = launcher("invalid-config");
-    atoll_testnet::down(&fixture.state_dir, &launcher, &fixture.testnet(), true, &mut |_| {})
-        .await
-        .unwrap();
+    atoll_testnet::down(&fixture.state_dir, &launcher, &fixture.testnet(), true).await.unwrap();
     let left: Vec<_> =
         fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(left, ["notes"]);
@@ -297,14 +313,14 @@ async fn node_removed_from_ring_is_dropped_from_testnet() {
     fixture.up("invalid-config", &overrides(22_201)).await;
     let testnet = fixture.testnet();
     let third = vec![testnet.nodes()[2].clone()];
-    let mut events = Vec::new();
-    let mut on_event = |event| events.push(event);
-    let outcome =
-        start::start(&testnet, &launcher("removed"), third, pending(), &mut on_event).await;
-    let error = outcome.unwrap_err();
-    assert!(matches!(error, StartError::NoMembers { .. }), "{error}");
-    assert!(error.to_string().starts_with("n3 is no longer in the ring"), "{error}");
-    assert!(matches!(&events[..], [TestnetEvent::LeftRing { dir, .. }] if dir.ends_with("n3")));
+    let lines = Arc::new(Mutex::new(Vec::<String>::new()));
+    let launcher = observed("removed", &lines, |lines, line| lines.push(line.to_owned()));
+    let error = start::start(&testnet, &launcher, third, pending()).await.unwrap_err();
+    assert_eq!(error.exit, Exit::Removed);
+    assert!(error.message.starts_with("n3 is no longer in the ring"), "{error:?}");
+    let lines = lines.lock().unwrap();
+    let is_reported = |line: &str| line.contains("has left the ring") && line.ends_with("/n3");
+    assert!(matches!(&lines[..], [line] if is_reported(line)), "{lines:?}");
     let left: Vec<u32> = fixture.testnet().nodes().iter().map(|node| node.id.0).collect();
     assert_eq!(left, [1, 2]);
 }
@@ -320,10 +336,9 @@ async fn a_node_inherits_no_files() {
     rustix::io::fcntl_setfd(&file, rustix::io::FdFlags::empty()).unwrap();
     let arguments = [file.as_raw_fd().to_string(), path.display().to_string()];
     let launcher = Launcher { node_arguments: arguments.into(), ..launcher("checks-inherited-fd") };
-    let outcome =
-        up(&fixture.state_dir, &launcher, &overrides(22_301), pending(), &mut |_| {}).await;
-    let Err(UpError::Start(error)) = outcome else { panic!("{outcome:?}") };
-    assert_eq!(error.log().unwrap().0, ["not inherited"]);
+    let outcome = up(&fixture.state_dir, &launcher, &overrides(22_301), pending()).await;
+    let error = outcome.unwrap_err();
+    assert_eq!(log_lines(&error), ["not inherited"]);
 }
 
 #[tokio::test]
@@ -332,12 +347,10 @@ async fn failed_or_interrupted_start_of_one_node_stops_it() {
     fixture.up("invalid-config", &overrides(22_101)).await;
     let testnet = fixture.testnet();
     let first = vec![testnet.nodes()[0].clone()];
-    let outcome =
-        start::start(&testnet, &launcher("unresponsive"), first, pending(), &mut |_| {}).await;
-    assert!(matches!(outcome, Err(StartError::Timeout { .. })));
+    let outcome = start::start(&testnet, &launcher("unresponsive"), first, pending()).await;
+    assert!(outcome.unwrap_err().message.contains("did not become ready within"));
     let first = vec![testnet.nodes()[0].clone()];
-    let outcome =
-        start::start(&testnet, &launcher("unresponsive"), first, ready(()), &mut |_| {}).await;
-    assert!(matches!(outcome, Err(StartError::Interrupted)));
+    let outcome = start::start(&testnet, &launcher("unresponsive"), first, ready(())).await;
+    assert_eq!(outcome.unwrap_err().exit, Exit::Interrupted);
     fixture.assert_all_stopped();
 }

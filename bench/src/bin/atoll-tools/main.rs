@@ -67,7 +67,8 @@ async fn run(cli: Cli<ToolsCommand>) -> exit::CliResult<()> {
     let cluster = cluster.as_deref();
     match command {
         ToolsCommand::Testnet(command) => {
-            testnet::run(command, cluster, output).await
+            let cx = atoll_cli::Context::new(cluster.map(str::to_owned), output);
+            cx.finish(testnet::run(command, &cx).await).await
         }
         ToolsCommand::Bench(command) => bench::run(command, cluster, output).boxed_local().await,
         ToolsCommand::Tune(args) => tune::run(args, cluster, output).boxed_local().await,

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use atoll_client::{NodeId, NodeStatus};
 
 /// The links between the nodes that are serving requests.
-pub(super) struct Connectivity {
+pub struct Connectivity {
     /// Each serving node, and the serving peers that it cannot reach.
     failed_pings: BTreeMap<NodeId, BTreeSet<NodeId>>,
     isolated: BTreeSet<NodeId>,
@@ -17,7 +17,7 @@ pub(super) struct Connectivity {
 
 impl Connectivity {
     /// Evaluates the statuses of the nodes that responded.
-    pub(super) fn new<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Connectivity {
+    pub fn new<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> Connectivity {
         let serving: BTreeMap<NodeId, &NodeStatus> = statuses
             .filter(|status| status.starting_reason.is_empty())
             .map(|status| (NodeId(status.node), status))
@@ -40,7 +40,7 @@ impl Connectivity {
 
     /// Returns true if both nodes are serving and each reaches the other. A serving node is
     /// connected to itself.
-    pub(super) fn are_connected(&self, a: NodeId, b: NodeId) -> bool {
+    pub fn are_connected(&self, a: NodeId, b: NodeId) -> bool {
         let reaches =
             |from, to| self.failed_pings.get(&from).is_some_and(|down| !down.contains(&to));
         reaches(a, b) && reaches(b, a)

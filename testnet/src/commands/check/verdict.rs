@@ -6,7 +6,7 @@ use atoll_check::{CheckResult, ViolationContext};
 use atoll_cli::output::{self, OutputFormat, object};
 use serde::Serialize;
 
-use crate::FinalState;
+use crate::convergence::FinalState;
 
 /// The result of checking a history.
 pub struct CheckReport<'a> {

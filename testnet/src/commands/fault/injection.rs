@@ -7,24 +7,25 @@
 use std::future::pending;
 
 use atoll_cli::{
+    Report,
     exit::{CliError, CliResult},
-    output::OutputFormat,
 };
 use atoll_wire::{FaultList, faults::FaultWindow};
 use clap::Args;
 
 use super::{now_ms, table};
 use crate::{
-    FaultError, Outage, RandomSample, Testnet, TestnetEvent, TestnetNode, TestnetNodeState,
-    certificates,
+    Launcher, Outage, Testnet, TestnetNode, certificates,
     commands::{
-        damage, launcher, lock,
-        messages::print_event,
+        damage, lock,
         selection::{self, SelectedNodes},
         show,
     },
     faults::{self, FaultTiming, LinkEffect, TestnetFault, TestnetFaultEffect, links},
-    start, stop,
+    select::RandomSample,
+    start,
+    status::TestnetNodeState,
+    stop,
 };
 
 /// A fault as it is given on the command line.
@@ -95,12 +96,11 @@ impl Injection {
         let SelectedNodes { testnet, nodes, .. } = &self.target;
         match self.fault.effect {
             TestnetFaultEffect::ExpireCertificate if !testnet.spec().allow_faults => {
-                let (testnet, node) = (testnet.name().to_owned(), nodes[0].id);
-                return Err(FaultError::NotAllowed { testnet, node }.into());
+                return Err(faults::not_allowed(testnet, nodes[0].id));
             }
             // Wide-area latencies slow down the start of a cluster, so they are added after it.
             TestnetFaultEffect::Link(LinkEffect::Wan3) => {
-                let reports = crate::status(testnet).await?;
+                let reports = crate::status::query(testnet).await?.reports;
                 if let Some(report) =
                     reports.iter().find(|report| report.state != TestnetNodeState::Ready)
                 {
@@ -115,34 +115,32 @@ impl Injection {
         self.link_plan(None).map(drop)
     }
 
-    /// Applies the fault. Reports progress and the result only if a format is given.
-    pub async fn begin(&self, format: Option<OutputFormat>) -> CliResult<()> {
+    /// Applies the fault silently. It does not wait for restarted nodes, so that a benchmark can
+    /// measure their recovery.
+    pub async fn begin(&self) -> CliResult<()> {
+        self.apply(Launcher::current()?.silent(), false).await.map(drop)
+    }
+
+    /// Applies the fault. If `waits` is set, restarted nodes are ready afterwards.
+    pub(super) async fn apply(&self, mut launcher: Launcher, waits: bool) -> CliResult<Report> {
         let SelectedNodes { testnet, nodes, seed } = &self.target;
-        let mut launcher = launcher()?;
-        let mut report = |event: TestnetEvent| {
-            if format.is_some() {
-                print_event(event);
-            }
-        };
         let _lock = lock(testnet).await?;
         let effect = self.fault.effect;
         match effect {
             TestnetFaultEffect::Link(_) | TestnetFaultEffect::Node(_) => {
-                return self.update_lists(format).await;
+                return self.update_lists().await;
             }
             TestnetFaultEffect::Corrupt(records) => {
-                stop::kill_running(nodes, &mut report).await?;
-                return damage::corrupt(&self.target, records, seed.unwrap_or_default(), format);
+                stop::kill_running(nodes, &launcher).await?;
+                return damage::corrupt(&self.target, records, seed.unwrap_or_default());
             }
             TestnetFaultEffect::TruncateWal(bytes) => {
-                stop::kill_running(nodes, &mut report).await?;
-                return damage::truncate(&self.target, bytes, format);
+                stop::kill_running(nodes, &launcher).await?;
+                return damage::truncate(&self.target, bytes);
             }
-            TestnetFaultEffect::Outage(outage) => {
-                outage.begin(nodes, &launcher, &mut report).await?
-            }
+            TestnetFaultEffect::Outage(outage) => outage.begin(nodes, &launcher).await?,
             TestnetFaultEffect::ExpireCertificate => {
-                certificates::expire(testnet, nodes, &mut report).await?
+                certificates::expire(testnet, &launcher, nodes).await?
             }
             TestnetFaultEffect::Restart
             | TestnetFaultEffect::FailWrite(_)
@@ -153,37 +151,31 @@ impl Injection {
                     let option = format!("--{}={number}", effect.name());
                     launcher.node_arguments = vec!["--allow-faults".into(), option];
                 }
-                Outage::Stop.begin(nodes, &launcher, &mut report).await?;
-                match format {
-                    // A benchmark does not wait for the restart, because it measures the recovery.
-                    None => start::spawn_missing(testnet, &launcher, nodes)?,
-                    Some(_) => {
-                        start::start(testnet, &launcher, nodes.clone(), pending(), &mut report)
-                            .await?;
-                    }
+                Outage::Stop.begin(nodes, &launcher).await?;
+                if waits {
+                    start::start(testnet, &launcher, nodes.clone(), pending()).await?;
+                } else {
+                    start::spawn_missing(testnet, &launcher, nodes)?;
                 }
             }
         }
-        match (format, effect) {
-            (Some(format), TestnetFaultEffect::Outage(Outage::Wipe)) => {
-                show::wiped(&self.target, format)
-            }
-            (Some(format), _) => self.target.print_result(effect.name(), format),
-            (None, _) => {}
-        }
-        Ok(())
+        Ok(match effect {
+            TestnetFaultEffect::Outage(Outage::Wipe) => show::wiped(&self.target),
+            _ => self.target.report(effect.name()),
+        })
     }
 
     /// Ends the fault, unless the nodes end it on their own. The testnet's lock must be held.
     pub async fn end(&self) -> CliResult<()> {
         let SelectedNodes { testnet, nodes, .. } = &self.target;
+        let launcher = Launcher::current()?.silent();
         match self.fault.effect {
-            TestnetFaultEffect::Outage(outage) => outage.end(testnet, &launcher()?, nodes)?,
+            TestnetFaultEffect::Outage(outage) => outage.end(testnet, &launcher, nodes)?,
             TestnetFaultEffect::Corrupt(_) | TestnetFaultEffect::TruncateWal(_) => {
-                start::spawn_missing(testnet, &launcher()?, nodes)?;
+                start::spawn_missing(testnet, &launcher, nodes)?;
             }
             TestnetFaultEffect::ExpireCertificate => {
-                certificates::renew(testnet, nodes, &mut |_| {}).await?
+                certificates::renew(testnet, &launcher, nodes).await?
             }
             _ => {}
         }
@@ -191,7 +183,7 @@ impl Injection {
     }
 
     /// Adds a link, disk or clock fault to the fault lists of the nodes.
-    async fn update_lists(&self, format: Option<OutputFormat>) -> CliResult<()> {
+    async fn update_lists(&self) -> CliResult<Report> {
         let SelectedNodes { testnet, nodes, seed } = &self.target;
         let now_ms = now_ms();
         let fault_window = self.schedule.map(|schedule| schedule.starting_at(now_ms));
@@ -209,10 +201,7 @@ impl Injection {
             let updated = faults::change(testnet, &testnet.nodes(), edit).await?;
             (self.fault.effect.name().to_owned(), Some(plan), updated)
         };
-        if let Some(format) = format {
-            table::print_injected(testnet, name, plan.as_ref(), fault_window, &updated, format);
-        }
-        Ok(())
+        Ok(table::injected(testnet, &name, plan.as_ref(), fault_window, &updated))
     }
 
     /// Computes the link rules. For a shape, a seed shuffles the order of the nodes.
@@ -227,6 +216,6 @@ impl Injection {
                 nodes.swap(index, usize::try_from(rng.below(index as u64 + 1)).unwrap_or(0));
             }
         }
-        Ok(self.fault.plan(&nodes, fault_window).map_err(FaultError::from)?)
+        Ok(self.fault.plan(&nodes, fault_window)?)
     }
 }

@@ -1,26 +1,22 @@
-//! Prints injected faults as tables and JSON.
+//! Formats injected faults as tables and JSON.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::{collections::BTreeSet, time::Duration};
 
-use atoll_cli::output::{self, OutputFormat};
+use atoll_cli::{
+    Report,
+    output::{self, OutputFormat, object},
+};
 use atoll_client::NodeId;
 use atoll_wire::faults::{FaultWindow, LinkFault};
 use serde::Serialize;
 
 use crate::{
-    NodeFault, Testnet,
+    Testnet, TestnetNode,
     faults::{
-        FaultDelivery, NodeFaultList,
+        FaultDelivery, NodeFault, NodeFaultList,
         links::{LinkPlan, has_expired},
     },
 };
-
-#[derive(Serialize)]
-struct FaultListOutput {
-    schema: &'static str,
-    name: String,
-    faults: Vec<FaultRow>,
-}
 
 /// One fault of one node.
 #[derive(Default, Serialize)]
@@ -41,30 +37,25 @@ struct FaultRow {
     every_ms: Option<u64>,
 }
 
-/// Prints the output of `atoll testnet fault ls`.
+/// Returns the result of `atoll testnet fault ls`.
 pub fn ls(
     testnet: &Testnet,
     node_faults: &[NodeFaultList],
-    expired: &[NodeId],
+    expired: &[TestnetNode],
     now_ms: u64,
     format: OutputFormat,
-) {
+) -> Report {
     let from_lists = node_faults.iter().flat_map(|entry| fault_rows(entry, now_ms));
     let faults: Vec<FaultRow> =
-        from_lists.chain(expired.iter().copied().map(expired_certificate_row)).collect();
-    match format {
-        OutputFormat::Json => output::json(&FaultListOutput {
-            schema: "atoll.testnet-faults/v1",
-            name: testnet.name().to_owned(),
-            faults,
-        }),
-        OutputFormat::Table if faults.is_empty() => eprintln!("no active faults"),
-        OutputFormat::Table | OutputFormat::Plain => {
-            let rows: Vec<Vec<String>> = faults.iter().map(|line| row(line, now_ms)).collect();
-            let headings = ["FROM", "TO", "FAULT", "DETAILS", "STATE", "SINCE", "UNTIL"];
-            output::rows(format, &headings, &rows);
-        }
+        from_lists.chain(expired.iter().map(|node| expired_certificate_row(node.id))).collect();
+    if format == OutputFormat::Table && faults.is_empty() {
+        eprintln!("no active faults");
     }
+    let document =
+        object! { schema: "atoll.testnet-faults/v1", name: testnet.name(), faults: &faults };
+    let headings = ["FROM", "TO", "FAULT", "DETAILS", "STATE", "SINCE", "UNTIL"];
+    let rows = faults.iter().map(|line| row(line, now_ms));
+    Report::table(&document, &headings, rows, "").without_empty_table()
 }
 
 /// Returns the row for an expired certificate, which affects all peers until it is renewed.
@@ -155,92 +146,74 @@ fn row(line: &FaultRow, now_ms: u64) -> Vec<String> {
         line.fault.clone(),
         line.details.clone(),
         line.state.to_owned(),
-        line.since_ms.map_or_else(|| "-".into(), clock_time),
+        line.since_ms.map_or_else(|| "-".into(), output::timestamp),
         until,
     ]
 }
 
 fn format_deadline(until_ms: u64, now_ms: u64) -> String {
-    format!("{} (in {})", clock_time(until_ms), format_duration(until_ms.saturating_sub(now_ms)))
+    format!(
+        "{} (in {})",
+        output::timestamp(until_ms),
+        format_duration(until_ms.saturating_sub(now_ms))
+    )
 }
 
 fn format_duration(ms: u64) -> String {
     humantime::format_duration(Duration::from_millis(ms)).to_string()
 }
 
-/// Formats a timestamp in UTC, e.g. `2026-10-01T11:20:30Z`.
-fn clock_time(ms: u64) -> String {
-    UNIX_EPOCH
-        .checked_add(Duration::from_millis(ms))
-        .map_or_else(|| ms.to_string(), |time| humantime::format_rfc3339_seconds(time).to_string())
+/// Returns the rules of a plan, each with the node that applies it.
+fn link_rules(plan: Option<&LinkPlan>) -> Vec<(NodeId, &LinkFault)> {
+    let rules = plan.into_iter().flat_map(|plan| &plan.rules);
+    rules.flat_map(|(from, rules)| rules.iter().map(|rule| (*from, rule))).collect()
 }
 
-#[derive(Default, Serialize)]
-struct FaultChangeOutput {
-    schema: &'static str,
-    name: String,
-    fault: String,
-    /// The affected links, one for each rule.
-    links: Vec<AffectedLink>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    until_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    every_ms: Option<u64>,
-    nodes: Vec<AffectedNode>,
-    next: String,
+/// Returns the JSON form of a fault that was injected or healed.
+fn change_document(
+    testnet: &str,
+    fault: &str,
+    links: &[(NodeId, &LinkFault)],
+    fault_window: Option<FaultWindow>,
+    updated: &[NodeFaultList],
+    next: &str,
+) -> impl Serialize {
+    let links = links.iter().map(|(from, rule)| {
+        object! { from: from.to_string(), to: rule.peer.to_string(), details: describe_link(rule) }
+    });
+    let nodes = updated.iter().map(|entry| {
+        object! { node: entry.node.to_string(), takes_effect: takes_effect(entry.delivery).0 }
+    });
+    object! {
+        schema: "atoll.testnet-fault/v1",
+        name: testnet,
+        fault,
+        links: links.collect::<Vec<_>>(),
+        ?until_ms: fault_window.and_then(|when| when.until_ms),
+        ?every_ms: fault_window.and_then(|when| when.every_ms),
+        nodes: nodes.collect::<Vec<_>>(),
+        next,
+    }
 }
 
-#[derive(Serialize)]
-struct AffectedLink {
-    from: String,
-    to: String,
-    details: String,
-}
-
-#[derive(Serialize)]
-struct AffectedNode {
-    node: String,
-    takes_effect: &'static str,
-}
-
-/// Prints a fault that was just injected: either link rules (`plan`) or a node fault.
-pub fn print_injected(
+/// Returns the result for a fault that was just injected: either link rules (`plan`) or a node
+/// fault.
+pub fn injected(
     testnet: &Testnet,
-    fault: String,
+    fault: &str,
     plan: Option<&LinkPlan>,
     fault_window: Option<FaultWindow>,
     updated: &[NodeFaultList],
-    format: OutputFormat,
-) {
-    let rules = plan.into_iter().flat_map(|plan| &plan.rules);
-    let rules = rules.flat_map(|(from, rules)| rules.iter().map(move |rule| (from, rule)));
-    let links: Vec<AffectedLink> = rules
-        .map(|(from, rule)| AffectedLink {
-            from: from.to_string(),
-            to: rule.peer.to_string(),
-            details: describe_link(rule),
-        })
-        .collect();
+) -> Report {
+    let links = link_rules(plan);
     let heal = if plan.is_some() { "heal" } else { "heal --all" };
     let next = format!("atoll testnet {heal} --name {}", testnet.name());
-    match format {
-        OutputFormat::Json => output::json(&FaultChangeOutput {
-            schema: "atoll.testnet-fault/v1",
-            name: testnet.name().to_owned(),
-            fault,
-            links,
-            until_ms: fault_window.and_then(|when| when.until_ms),
-            every_ms: fault_window.and_then(|when| when.every_ms),
-            nodes: nodes(updated),
-            next,
-        }),
-        OutputFormat::Table | OutputFormat::Plain => {
-            let count = plan.map_or(String::new(), |_| format!(": {} links", links.len()));
-            eprintln!("  {fault}{count}{}", describe_schedule(fault_window));
-            print_nodes(updated, "active on");
-            eprintln!("next: atoll testnet fault ls; {next}");
-        }
-    }
+    let document = change_document(testnet.name(), fault, &links, fault_window, updated, &next);
+    let count = plan.map_or(String::new(), |_| format!(": {} links", links.len()));
+    Report::verbatim(&document, String::new(), String::new())
+        .notes([format!("  {fault}{count}{}", describe_schedule(fault_window))])
+        .notes(describe_nodes(updated, "active on"))
+        .notes([format!("next: atoll testnet fault ls; {next}")])
 }
 
 fn describe_schedule(fault_window: Option<FaultWindow>) -> String {
@@ -254,40 +227,20 @@ fn describe_schedule(fault_window: Option<FaultWindow>) -> String {
     }
 }
 
-/// Prints the result of `testnet heal`.
-pub fn print_healed(testnet: &Testnet, updated: &[NodeFaultList], all: bool, format: OutputFormat) {
-    match format {
-        OutputFormat::Json => output::json(&FaultChangeOutput {
-            schema: "atoll.testnet-fault/v1",
-            name: testnet.name().to_owned(),
-            fault: if all { "heal --all" } else { "heal" }.to_owned(),
-            nodes: nodes(updated),
-            next: "atoll testnet fault ls".into(),
-            ..FaultChangeOutput::default()
-        }),
-        OutputFormat::Table | OutputFormat::Plain if updated.is_empty() => {
-            eprintln!(
-                "  {}",
-                if all {
-                    "no link, disk or clock fault was active"
-                } else {
-                    "no link fault was active; use `heal --all` for disk, clock and certificate \
-                     faults"
-                }
-            );
-        }
-        OutputFormat::Table | OutputFormat::Plain => {
-            print_nodes(updated, "faults removed on");
-        }
-    }
-}
-
-fn nodes(updated: &[NodeFaultList]) -> Vec<AffectedNode> {
-    let node = |node_faults: &NodeFaultList| AffectedNode {
-        node: node_faults.node.to_string(),
-        takes_effect: takes_effect(node_faults.delivery).0,
+/// Returns the result of `testnet heal`.
+pub fn healed(testnet: &Testnet, updated: &[NodeFaultList], all: bool) -> Report {
+    let (fault, unchanged) = match all {
+        true => ("heal --all", "no link, disk or clock fault was active"),
+        false => (
+            "heal",
+            "no link fault was active; use `heal --all` for disk, clock and certificate faults",
+        ),
     };
-    updated.iter().map(node).collect()
+    let document =
+        change_document(testnet.name(), fault, &[], None, updated, "atoll testnet fault ls");
+    Report::verbatim(&document, String::new(), String::new())
+        .notes(updated.is_empty().then(|| format!("  {unchanged}")))
+        .notes(describe_nodes(updated, "faults removed on"))
 }
 
 /// Returns when a change takes effect on a node: the JSON value, and the text printed after the
@@ -303,20 +256,15 @@ fn takes_effect(delivery: FaultDelivery) -> (&'static str, &'static str) {
     }
 }
 
-/// Prints the nodes, grouped by when the change takes effect. `action` describes the change.
-fn print_nodes(updated: &[NodeFaultList], action: &str) {
-    for delivery in [
-        FaultDelivery::Active,
-        FaultDelivery::ExpiredNodeFile,
-        FaultDelivery::StoppedNodeFile,
-        FaultDelivery::PausedNodeFile,
-    ] {
-        let matching = updated.iter().filter(|node_faults| node_faults.delivery == delivery);
-        let names: Vec<String> = matching.map(|node_faults| node_faults.node.to_string()).collect();
-        if !names.is_empty() {
-            eprintln!("  {action} {}{}", names.join(", "), takes_effect(delivery).1);
-        }
-    }
+/// Lists the nodes, grouped by when the change takes effect. `action` describes the change.
+fn describe_nodes(updated: &[NodeFaultList], action: &str) -> Vec<String> {
+    let deliveries: BTreeSet<FaultDelivery> = updated.iter().map(|entry| entry.delivery).collect();
+    let line = |delivery| {
+        let nodes =
+            updated.iter().filter(|entry| entry.delivery == delivery).map(|entry| entry.node);
+        format!("  {action} {}{}", output::list(nodes), takes_effect(delivery).1)
+    };
+    deliveries.into_iter().map(line).collect()
 }
 
 #[cfg(test)]
@@ -339,19 +287,11 @@ mod tests {
         let lines = fault_rows(&node_faults, 7);
         let lines: Vec<_> = lines.iter().map(|line| serde_json::to_string(line).unwrap()).collect();
         assert_eq!(lines, listed);
-        let changed = FaultChangeOutput {
-            schema: "s",
-            name: "dev".into(),
-            fault: "isolate".into(),
-            links: vec![AffectedLink { from: "n1".into(), to: "n2".into(), details: "cut".into() }],
-            until_ms: Some(9),
-            nodes: nodes(&[node_faults]),
-            next: "heal".into(),
-            ..FaultChangeOutput::default()
-        };
+        let (links, updated) = ([(NodeId(1), &node_faults.list.links[0])], [node_faults.clone()]);
+        let changed = change_document("dev", "isolate", &links, when, &updated, "heal");
         assert_eq!(
             serde_json::to_string(&changed).unwrap(),
-            r#"{"schema":"s","name":"dev","fault":"isolate","links":[{"from":"n1","to":"n2","details":"cut"}],"until_ms":9,"nodes":[{"node":"n1","takes_effect":"now"}],"next":"heal"}"#
+            r#"{"schema":"atoll.testnet-fault/v1","name":"dev","fault":"isolate","links":[{"from":"n1","to":"n2","details":"cut"}],"until_ms":9,"nodes":[{"node":"n1","takes_effect":"now"}],"next":"heal"}"#
         );
     }
 }

@@ -12,8 +12,8 @@ use serde::Serialize;
 
 use super::{TortureEnvironment, TortureRun};
 use crate::{
-    FinalState,
     commands::check::verdict::{CheckReport, row, window_document},
+    convergence::FinalState,
 };
 
 /// The complete results of a torture run.

@@ -8,8 +8,8 @@ use std::{future::pending, str::FromStr, time::Duration};
 
 use atoll_bench::{FaultEdge, ScheduledFault};
 use atoll_testnet::{
-    Outage, ProcessCondition, StateDir, Testnet, TestnetNode,
-    commands::{FaultSpec, Injection, launcher, lock},
+    Launcher, Outage, ProcessCondition, StateDir, Testnet, TestnetNode,
+    commands::{FaultSpec, Injection, lock},
     faults::{self, NodeFaultList, TestnetFaultEffect},
     start,
 };
@@ -107,7 +107,7 @@ impl RunFaults {
     pub async fn apply_edge(&self, index: usize, edge: FaultEdge) -> Result<(), String> {
         let injection = &self.injections[index];
         let result = match edge {
-            FaultEdge::Begin => injection.begin(None).await,
+            FaultEdge::Begin => injection.begin().await,
             FaultEdge::End => match lock(&self.testnet).await {
                 Ok(_lock) => injection.end().await,
                 Err(failed) => Err(failed),
@@ -118,7 +118,7 @@ impl RunFaults {
 
     /// Restores the fault lists, and waits until all nodes that were running are ready again.
     pub async fn undo(&self) -> CliResult<()> {
-        let (testnet, launcher) = (&self.testnet, launcher()?);
+        let (testnet, launcher) = (&self.testnet, Launcher::current()?.silent());
         let _lock = lock(testnet).await?;
         for injection in &self.injections {
             if let TestnetFaultEffect::Outage(Outage::Pause)
@@ -138,7 +138,7 @@ impl RunFaults {
             faults::change_within(launcher.ready_timeout, testnet, &testnet.nodes(), restore)
                 .await?;
         }
-        Ok(start::start(testnet, &launcher, self.running.clone(), pending(), &mut |_| {}).await?)
+        start::start(testnet, &launcher, self.running.clone(), pending()).await.map(drop)
     }
 }
 
