@@ -2,7 +2,6 @@
 
 use std::{fs, path::Path, thread};
 
-use atoll_check::{HistoryEvent, RegisterReply, read_history, write_event};
 use serde_json::Value;
 
 use crate::testnet::ProcessTestnet;
@@ -122,42 +121,39 @@ fn run_checker(testnet: &ProcessTestnet, arguments: &[&str], code: i32) -> Value
 /// Removes an acknowledged value that no writer had read from the final state of a history. Returns
 /// its operation number.
 fn drop_last_write(from: &str, to: &str) -> u64 {
-    let lines = fs::read(Path::new(from)).expect("saved");
-    let mut events: Vec<HistoryEvent> =
-        read_history(&lines[..]).collect::<Result<_, _>>().expect("a history");
-    let used: Vec<u64> = events
-        .iter()
-        .filter_map(|event| match event {
-            HistoryEvent::Begin { context_from, .. } => *context_from,
-            _ => None,
-        })
-        .collect();
-    let was_read = |value: u64| {
-        events.iter().any(|event| match event {
-            HistoryEvent::End { op, reply: RegisterReply::Found { values, .. }, .. } => {
-                used.contains(op) && values.iter().any(|(read_value, _)| *read_value == value)
-            }
-            _ => false,
-        })
+    let mut events = read_history(Path::new(from));
+    let used: Vec<u64> =
+        events.iter().filter_map(|event| event["begin"]["context_from"].as_u64()).collect();
+    let responses = || {
+        events
+            .iter()
+            .filter_map(|event| Some((event["end"]["op"].as_u64()?, &event["end"]["reply"])))
     };
-    let last = events.iter().rev().find_map(|event| match event {
-        HistoryEvent::End { op, reply: RegisterReply::Stored { .. }, .. }
-            if !used.contains(op) && !was_read(*op) =>
-        {
-            Some(*op)
-        }
-        _ => None,
-    });
-    let last = last.expect("some write is not superseded");
+    let was_read = |value: u64| {
+        let reads = responses().filter(|(op, _)| used.contains(op));
+        let mut values =
+            reads.filter_map(|(_, reply)| reply["found"]["values"].as_array()).flatten();
+        values.any(|read| read[0] == value)
+    };
+    let (last, _) = responses()
+        .rfind(|(op, reply)| reply["stored"].is_object() && !used.contains(op) && !was_read(*op))
+        .expect("some write is not superseded");
     for event in &mut events {
-        if let HistoryEvent::Replica(replica) = event {
-            replica.values.retain(|(value, _)| *value != last);
+        if let Some(Value::Array(values)) = event.pointer_mut("/replica/values") {
+            values.retain(|value| value[0] != last);
         }
     }
-    let mut file = Vec::new();
-    for event in &events {
-        write_event(&mut file, event).expect("writing to a Vec cannot fail");
-    }
-    fs::write(to, file).expect("writable");
+    write_history(Path::new(to), &events);
     last
+}
+
+/// Reads a history, which has one JSON object per line.
+pub fn read_history(file: &Path) -> Vec<Value> {
+    let text = fs::read_to_string(file).expect("the history exists");
+    text.lines().map(|line| serde_json::from_str(line).expect("an event")).collect()
+}
+
+pub fn write_history(file: &Path, events: &[Value]) {
+    let lines: String = events.iter().map(|event| format!("{event}\n")).collect();
+    fs::write(file, lines).expect("writable");
 }

@@ -2,10 +2,12 @@
 
 use std::fs;
 
-use atoll_check::{HistoryEvent, read_history, write_event};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::testnet::CommandOutput;
+use crate::{
+    history_check::{read_history, write_history},
+    testnet::CommandOutput,
+};
 
 /// Runs `atoll` with the given state directory.
 fn atoll(state_dir: &tempfile::TempDir, arguments: &[&str]) -> CommandOutput {
@@ -84,22 +86,12 @@ fn torture_rejects_invalid_arguments_before_starting() {
 
 /// Adds a value that was never written to one register read. Returns the read's operation ID.
 fn forge(file: &std::path::Path) -> u64 {
-    let lines = fs::read(file).expect("the history exists");
-    let mut events: Vec<HistoryEvent> =
-        read_history(&lines[..]).collect::<Result<_, _>>().expect("a history");
-    let forged = events.iter_mut().find_map(|event| match event {
-        HistoryEvent::End {
-            op, reply: atoll_check::RegisterReply::Found { values, .. }, ..
-        } => {
-            values.push((u64::MAX, (1, 0, u64::MAX)));
-            Some(*op)
-        }
-        _ => None,
+    let mut events = read_history(file);
+    let forged = events.iter_mut().find_map(|event| {
+        let values = event.pointer_mut("/end/reply/found/values")?.as_array_mut()?;
+        values.push(json!([u64::MAX, [1, 0, u64::MAX]]));
+        event["end"]["op"].as_u64()
     });
-    let mut bytes = Vec::new();
-    events
-        .iter()
-        .for_each(|event| write_event(&mut bytes, event).expect("writing to a Vec cannot fail"));
-    fs::write(file, bytes).expect("writable");
+    write_history(file, &events);
     forged.expect("the history contains a successful read")
 }
