@@ -16,7 +16,7 @@
 //! Files are read on a blocking thread, so requests do not wait for them. The client limits the
 //! rate. Until the backup ends, the engine retains the snapshot's files.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
 
 use atoll_antientropy::Kind;
 use atoll_ring::View;
@@ -35,13 +35,13 @@ use crate::{
     mutation::{self, Mutation},
     replica::{
         self, LocalReplica, buckets,
-        strong::{is_strong, owner},
+        strong::is_strong,
+        trust::{Purpose, Rows},
     },
     request::failed,
     storage::{
         Keyspace, Store as _, StoreError,
         checkpoint::{self, CheckpointFile, ChecksumCache},
-        guard::RowRange,
         meta, rows,
     },
     threads::Scope,
@@ -293,26 +293,20 @@ impl Backups {
     fn status(&self, epoch: u64) -> BackupPage {
         let replica = &self.replica;
         let (registry, view) = (replica.buckets.registry(), replica.cluster.view());
-        let buckets: BTreeMap<_, _> = registry
+        let buckets: BTreeSet<_> = registry
             .entries()
             .filter(|(_, entry)| !entry.dropped)
-            .map(|(id, entry)| (id, &entry.definition))
-            .map(|(id, it)| ((it.replication(), it.kind == Kind::Strong), id))
+            .map(|(_, it)| (it.definition.replication(), it.definition.kind == Kind::Strong))
             .collect();
         let mut status = BackupStatus {
             epoch,
-            buckets: buckets.keys().copied().collect(),
+            buckets: buckets.iter().copied().collect(),
             incomplete: Vec::new(),
         };
-        let strong = buckets.into_iter().filter(|((_, is_strong), _)| *is_strong);
-        for ((replication, _), bucket) in strong {
-            let n = replication.n;
+        for (replication, _) in buckets.into_iter().filter(|(_, is_strong)| *is_strong) {
             for partition in view.partitions().all() {
-                // No key is empty, so this row represents the entire partition.
-                let row = rows::data(partition, bucket, b"");
                 if view.owners(partition).of(replication).contains(replica.cluster.id)
-                    && (!owner::may_vote(replica, &row)
-                        || replica.quarantine.has_range(&RowRange::for_partition(partition), n))
+                    && !replica.trust.counts(Rows::Strong(partition, replication), Purpose::Scan)
                 {
                     status.mark_incomplete(partition.0);
                 }

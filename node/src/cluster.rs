@@ -4,7 +4,10 @@
 //! data and does not change the view: `membership` decides on changes, and `node/views` installs
 //! them.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use atoll_antientropy::ClusterSecret;
 use atoll_ring::{Epoch, MemberState, NodeId, Partitions, View};
@@ -31,7 +34,6 @@ pub(crate) mod probe_schedule;
 pub(crate) mod restart_fence;
 pub(crate) mod starts;
 pub(crate) mod time;
-pub(crate) mod view_confirmation;
 
 use authorization::IsolationTracker;
 use batch::BatchQueues;
@@ -43,7 +45,9 @@ use probe_schedule::ProbeSchedule;
 use restart_fence::RestartFence;
 use starts::PeerStarts;
 use time::ClusterTime;
-use view_confirmation::ViewConfirmation;
+
+/// A function that is told the epoch in each message from a peer.
+type EpochObserver = Box<dyn Fn(&Cluster, NodeId, Epoch) + Send + Sync>;
 
 /// The cluster as seen from this node.
 pub(crate) struct Cluster {
@@ -58,7 +62,7 @@ pub(crate) struct Cluster {
     view: PerThread<RwLock<Arc<View>>>,
     /// The same in all views.
     partitions: Partitions,
-    pub(crate) view_confirmation: ViewConfirmation,
+    epoch_observer: OnceLock<EpochObserver>,
     pub(crate) catch_up: CatchUp,
     pub(crate) failure_detector: FailureDetector,
     pub(crate) probe_schedule: ProbeSchedule,
@@ -101,7 +105,7 @@ impl Cluster {
             partitions: view.partitions(),
             starts: PeerStarts::open(disk.clone())?,
             restart_fence: RestartFence::new(start_id),
-            view_confirmation: ViewConfirmation::open(&disk)?,
+            epoch_observer: OnceLock::new(),
             catch_up: CatchUp::default(),
             failure_detector: FailureDetector::new(members.filter(|other| *other != id)),
             isolated: IsolationTracker::default(),
@@ -164,31 +168,15 @@ impl Cluster {
         2 * (acknowledged + 1) > others + 1
     }
 
-    /// Returns true if this node and those that have acknowledged its start are a majority of the
-    /// members in its own datacenter, excluding those that were declared dead. A node is no such
-    /// majority by itself, because only a peer can detect that its disk was rolled back.
-    pub(crate) fn is_start_known_in_datacenter(&self) -> bool {
-        let view = self.view();
-        let Some(me) = view.member(self.id) else { return false };
-        let local = view.members().iter().filter(|member| member.datacenter == me.datacenter);
-        let local = local.filter(|member| member.state != MemberState::Dead).map(|it| it.id);
-        let knows = |node: &NodeId| *node == self.id || self.starts.is_acknowledged_by(*node);
-        let informed = local.clone().filter(knows).count();
-        informed > 1 && 2 * informed > local.count()
-    }
-
-    /// Marks the view as confirmed if it is now known to be recent enough.
-    pub(crate) fn confirm_view(&self) {
-        if let Some(write) = self.view_confirmation.confirm(self.id, &self.view()) {
-            self.disk.piggyback(write);
-        }
+    /// Registers the function that confirms the view from the epochs of the peers.
+    pub(crate) fn observe_epochs(&self, observer: EpochObserver) {
+        assert!(self.epoch_observer.set(observer).is_ok(), "a cluster has one epoch observer");
     }
 
     /// Handles the epoch in a message from a peer.
     pub(crate) fn on_peer_epoch(&self, peer: NodeId, epoch: Epoch) {
-        if !self.view_confirmation.is_confirmed() {
-            self.view_confirmation.observe_epoch(peer, epoch);
-            self.confirm_view();
+        if let Some(observer) = self.epoch_observer.get() {
+            observer(self, peer, epoch);
         }
         if epoch > self.view().epoch() && authorization::is_trusted_view_source(self, peer) {
             self.catch_up.on_newer_epoch(peer, epoch);

@@ -190,13 +190,8 @@ impl Node {
             parts.clock_bound,
             tasks.clone(),
         )?);
-        let lifecycle = Arc::new(Lifecycle::new(
-            cluster.clone(),
-            disk.clone(),
-            boot_info,
-            disk_history,
-            parts.unverified_start,
-        ));
+        let lifecycle =
+            Arc::new(Lifecycle::new(cluster.clone(), disk.clone(), boot_info, disk_history));
         let replica = Arc::new(LocalReplica::open(
             cluster.clone(),
             lifecycle,
@@ -204,6 +199,7 @@ impl Node {
             traces.clone(),
             Pacer::new(load_shedder.clone()),
             parts.hint_limits,
+            parts.unverified_start,
             parts.recovery_delay,
         )?);
         replica.buckets.attach(access_barrier.clone());
@@ -306,25 +302,11 @@ impl Node {
     /// send it requests again. Another node may then be stopped.
     pub async fn synchronized(&self) {
         self.wait_for_first_dials().await;
-        while !self.unsynchronized_peers().is_empty() {
+        while !self.replica.trust.unsynchronized_peers().is_empty() {
             let slowdown = probe_schedule::slowdown(&self.view());
             tokio::time::sleep(Duration::from_millis(10) * slowdown).await;
         }
         self.wait_until_seen_by_peers().await;
-    }
-
-    /// Returns the reachable peers with which the node has not synchronized since its start. The
-    /// longer repair after a known data loss is reported separately.
-    fn unsynchronized_peers(&self) -> Vec<NodeId> {
-        let is_repairing = self.replica.unverified.covers_any_partition();
-        let mut peers = self.cluster.others();
-        peers.retain(|peer| {
-            let is_pending = || !self.replica.lifecycle.recovery.pending_with(*peer).is_empty();
-            !self.cluster.failure_detector.is_unreachable(*peer)
-                && (!self.cluster.starts.is_acknowledged_by(*peer)
-                    || (!is_repairing && is_pending()))
-        });
-        peers
     }
 
     /// Starts serving as the given actor and spawns the background tasks.
@@ -332,7 +314,7 @@ impl Node {
         assert!(self.replica.lifecycle.actor().is_none(), "a node starts serving only once");
         self.replica.lifecycle.set_actor(actor)?;
         self.replica.disk.reset_read_counts();
-        self.cluster.confirm_view(); // There may be no peers to wait for.
+        self.replica.trust.confirm_view(); // There may be no peers to wait for.
         if self.cluster.is_large() {
             self.cluster.failure_detector.request_pings(); // The peers then ping this node.
         }
@@ -392,7 +374,7 @@ impl Node {
     /// Chooses the witnesses of a clean stop among the peers that currently respond. Call it before
     /// the transport is closed; otherwise [`Node::stop`] relies on the failure detector.
     pub async fn prepare_stop(&self) {
-        let candidates = self.replica.lifecycle.recovery.next_witnesses();
+        let candidates = self.replica.trust.next_witnesses();
         let _ = self.witnesses.set(startup::responsive_peers(&self.replica, &candidates).await);
     }
 
@@ -403,8 +385,7 @@ impl Node {
     /// The storage failed. The next start then counts as unclean.
     pub async fn stop(&self) -> Result<(), StoreError> {
         self.halt();
-        let witnesses =
-            self.witnesses.get_or_init(|| self.replica.lifecycle.recovery.next_witnesses());
+        let witnesses = self.witnesses.get_or_init(|| self.replica.trust.next_witnesses());
         let witnesses = postcard::to_stdvec(witnesses).expect("serializing node IDs cannot fail");
         let write = meta::write(Bytes::from_static(rows::CLEAN), &witnesses);
         let commit = Scope::Node.run(|| {
@@ -441,9 +422,7 @@ impl Node {
     /// Returns true if the node has announced its start to all members and has synchronized with
     /// all other owners, so that a rollback before the start no longer matters.
     pub fn is_recovered(&self) -> bool {
-        let (acknowledged, all) = self.cluster.start_acknowledgements();
-        let is_pending = |partition| self.replica.lifecycle.recovery.is_pending(partition);
-        acknowledged == all && !self.view().partitions().all().any(is_pending)
+        self.replica.trust.is_recovered()
     }
 
     /// Records operator actions and denied requests in the given audit log from now on.

@@ -32,8 +32,11 @@ use crate::{
     clock::{Clock, sleep_until},
     cluster::Cluster,
     flow::Backoff,
-    replica::{LocalReplica, strong::unrecovered_partitions, trees::TreeName},
-    storage::guard::RowRange,
+    replica::{
+        LocalReplica,
+        trees::TreeName,
+        trust::{Purpose, Rows},
+    },
     strong::StrongCoordinator,
 };
 
@@ -208,10 +211,9 @@ impl AntiEntropy {
     /// reports it as unverified, since it may still detect a data loss.
     pub(crate) fn roots(&self, peer: NodeId) -> RootsDigest {
         let is_verified = self.replica.lifecycle.actor().is_some()
-            && !self.replica.unverified.covers_any_partition()
-            && !self.replica.quarantine.has_unverified_digests(&RowRange::ALL);
-        let recovering_mask =
-            unrecovered_partitions(&self.replica).fold(0, |all, partition| all | bit(partition));
+            && self.replica.trust.counts(Rows::All, Purpose::InSync);
+        let barred = self.replica.trust.barred_partitions();
+        let recovering_mask = barred.into_iter().fold(0, |all, partition| all | bit(partition));
         let (sum, (has_remote_hints, is_repairing)) =
             (self.replica.trees.sum(peer), self.backlog_report());
         RootsDigest { sum, is_verified, recovering_mask, has_remote_hints, is_repairing }
@@ -275,7 +277,7 @@ impl AntiEntropy {
         }
         drop(state);
         if !confirmed.is_empty() {
-            self.replica.unverified.confirm(confirmed, peer);
+            self.replica.trust.confirm_strong_keys(confirmed, peer);
         }
         self.changed.notify_waiters();
     }
@@ -283,7 +285,7 @@ impl AntiEntropy {
     /// Records that these trees were equal to the peer's at time `at`. Ignored if either node may
     /// have lost data.
     fn record_in_sync(&self, peer: NodeId, trees: impl IntoIterator<Item = TreeName>, at: Instant) {
-        if self.replica.unverified.covers_any_partition() {
+        if self.has_lost_data() {
             return;
         }
         let mut state = self.state.lock();
@@ -293,19 +295,15 @@ impl AntiEntropy {
         }
     }
 
-    /// Returns the partitions that can now be synchronized with a peer for recovery after the
-    /// start. A comparison counts only if it begins after the peer has moved its restart fence.
-    fn pending_recovery_with(&self, peer: NodeId) -> BTreeSet<Partition> {
-        match self.cluster.starts.is_acknowledged_by(peer) {
-            true => self.replica.lifecycle.recovery.pending_with(peer),
-            false => BTreeSet::new(),
-        }
+    /// Returns true if this node is recovering from a data loss.
+    fn has_lost_data(&self) -> bool {
+        !self.replica.trust.counts(Rows::All, Purpose::Repair)
     }
 
     /// Returns true if this node must compare with the peer to recover from a start or a data loss.
     fn is_exchange_required(&self, peer: NodeId) -> bool {
-        !self.replica.unverified.to_compare_with(peer).is_empty()
-            || !self.pending_recovery_with(peer).is_empty()
+        !self.replica.trust.to_compare_with(peer).is_empty()
+            || !self.replica.trust.to_synchronize_with(peer).is_empty()
     }
 
     /// Continues recovery after a peer has been reached, or has been found unreachable.
@@ -313,19 +311,16 @@ impl AntiEntropy {
         if self.cluster.failure_detector.is_down(peer) {
             self.record_liveness(peer, false);
         }
-        let recovery = &self.replica.lifecycle.recovery;
-        if recovery.is_complete() || self.replica.lifecycle.actor().is_none() {
+        if self.replica.lifecycle.actor().is_none() {
             return;
         }
+        let (trust, mut skipped) = (&self.replica.trust, Vec::new());
         if self.paused.load(Ordering::Relaxed) {
-            recovery.synchronized(
-                peer,
-                self.pending_recovery_with(peer),
-                self.cluster.view().epoch(),
-            );
+            skipped.extend(trust.to_synchronize_with(peer));
         }
-        recovery.skip_unreachable();
-        self.changed.notify_waiters();
+        if trust.record_synchronized(peer, &skipped, self.cluster.view().epoch()) {
+            self.changed.notify_waiters();
+        }
     }
 
     /// Waits until an exchange with the peer should start.
@@ -349,7 +344,7 @@ impl AntiEntropy {
         if self.paused.load(Ordering::Relaxed) || !self.cluster.failure_detector.is_up(peer) {
             return None; // Its next ping triggers another check.
         }
-        let is_locally_unverified = self.replica.unverified.covers_any_partition();
+        let is_locally_unverified = self.has_lost_data();
         let is_required = self.is_exchange_required(peer);
         if is_required && (self.awaits_local_recovery(peer) || self.awaits_hints(peer)) {
             return None;
@@ -398,7 +393,7 @@ impl AntiEntropy {
 
     /// Records that an exchange has ended and sets the pause before the next one.
     fn on_exchange_end(&self, peer: NodeId, outcome: ExchangeOutcome, now: Instant) {
-        let is_recovering = !self.pending_recovery_with(peer).is_empty();
+        let is_recovering = !self.replica.trust.to_synchronize_with(peer).is_empty();
         let shortest = if is_recovering { RECOVERY_PAUSE_MIN } else { PAUSE_MIN };
         let mut state = self.state.lock();
         let Some(peer_state) = state.peers.get_mut(&peer) else { return };
@@ -456,11 +451,10 @@ impl AntiEntropy {
             PartitionRepair {
                 partition: partition.0,
                 in_sync_ms_ago: self.in_sync_ms_ago(&state, partition, now),
-                unverified: self
+                unverified: !self
                     .replica
-                    .unverified
-                    .covers_any_of(partition, self.replica.buckets.any_strong())
-                    || self.replica.quarantine.has_range_in(partition),
+                    .trust
+                    .counts(Rows::Partition(partition), Purpose::ShowPartition),
                 keys_repaired: stats.keys_repaired,
                 bytes: stats.bytes,
                 backlog: stats.backlog,

@@ -29,18 +29,15 @@ pub(crate) mod listing;
 pub(crate) mod local_copy;
 pub(crate) mod orphans;
 pub(crate) mod permissions;
-pub(crate) mod quarantine;
 pub(crate) mod range_scan;
 pub(crate) mod record_writes;
-pub(crate) mod recovery;
-pub(crate) mod recovery_status;
 pub(crate) mod relay;
 mod replicate_handler;
 pub(crate) mod reservations;
 pub(crate) mod route;
 pub(crate) mod strong;
 pub(crate) mod trees;
-pub(crate) mod unverified;
+pub(crate) mod trust;
 pub(crate) mod value_index;
 pub(crate) mod watermarks;
 
@@ -67,22 +64,22 @@ use hints::Hints;
 pub(crate) use joins::{join, remove, restore, store};
 use lifecycle::Lifecycle;
 pub(crate) use local_copy::{
-    KeyState, LocalCopy, PriorCopy, joined_hints, key_recovery_status, key_state, read, read_prior,
+    KeyState, LocalCopy, PriorCopy, joined_hints, key_state, read, read_prior,
 };
 use orphans::OrphanedRows;
 use parking_lot::{Mutex, MutexGuard};
-use quarantine::Quarantine;
 use replicate_handler::{AcceptedWrite, accept_write};
 pub(crate) use replicate_handler::{ack_trace_event, replicate};
 use strong::{steps::PaxosCounters, watches::Watches};
 use tokio::time::Instant;
 use trees::MerkleTrees;
+use trust::Trust;
 use watermarks::WatermarkStore;
 
 use crate::{
     clock::Clock,
     cluster::Cluster,
-    config::HintLimits,
+    config::{HintLimits, UnverifiedStart},
     flow::Pacer,
     request::trace::Traces,
     storage::{StoreError, commit::CommitQueue, disk_space::DiskSpace, rows},
@@ -100,8 +97,7 @@ pub(crate) struct LocalReplica {
     pub(crate) buckets: Arc<BucketCatalog>,
     pub(crate) trees: MerkleTrees,
     pub(crate) lifetimes: lifetimes::LifetimeIndex,
-    pub(crate) unverified: unverified::UnverifiedSet,
-    pub(crate) quarantine: Quarantine,
+    pub(crate) trust: Arc<Trust>,
     pub(crate) hints: Hints,
     pub(crate) watermarks: WatermarkStore,
     pub(crate) paxos: PaxosCounters,
@@ -116,6 +112,7 @@ pub(crate) struct LocalReplica {
 
 impl LocalReplica {
     /// Loads the buckets, hints, GC watermarks and Merkle trees from disk.
+    #[expect(clippy::too_many_arguments, reason = "each argument is a separate dependency")]
     pub(crate) fn open(
         cluster: Arc<Cluster>,
         lifecycle: Arc<Lifecycle>,
@@ -123,6 +120,7 @@ impl LocalReplica {
         traces: Arc<Traces>,
         pacer: Pacer,
         hint_limits: HintLimits,
+        unverified_start: UnverifiedStart,
         recovery_delay: Duration,
     ) -> Result<Self, StoreError> {
         let (id, view, clock) = (cluster.id, cluster.view(), cluster.clock.clone());
@@ -131,8 +129,14 @@ impl LocalReplica {
             trees: MerkleTrees::open(disk.clone(), buckets.clone(), &cluster.secret, &view, id)?,
             lifetimes: lifetimes::LifetimeIndex::new(view.partitions()),
             disk_space: Arc::new(DiskSpace::new(disk.clone())),
-            unverified: unverified::UnverifiedSet::open(disk.clone(), clock.now(), recovery_delay)?,
-            quarantine: Quarantine::open(disk.clone(), buckets.clone())?,
+            trust: Arc::new(Trust::open(
+                cluster.clone(),
+                disk.clone(),
+                buckets.clone(),
+                unverified_start,
+                lifecycle.boot_info.witnesses.clone(),
+                recovery_delay,
+            )?),
             hints: Hints::open(disk.clone(), hint_limits)?,
             watermarks: WatermarkStore::open(disk.clone(), &view, id)?,
             paxos: PaxosCounters::open(&disk)?,

@@ -14,9 +14,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use atoll_ring::{NodeId, Partition, View};
-use atoll_wire::RecoveryStatus;
-use bytes::Bytes;
+use atoll_ring::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
@@ -58,22 +56,4 @@ impl VoteCollector {
             sent: Mutex::default(),
         }
     }
-}
-
-/// Returns true if this node's responses count toward strict quorums for all of its keys.
-fn is_fully_verified(replica: &LocalReplica) -> bool {
-    replica.lifecycle.recovery.is_complete()
-        && !replica.lifecycle.may_be_outdated()
-        && !replica.unverified.covers_any_partition()
-        && replica.quarantine.key_count() == 0
-        && replica.quarantine.range_count() == 0
-}
-
-/// Returns true if this node's responses count toward strict quorums for all keys of a partition.
-fn is_verified(replica: &LocalReplica, view: &View, partition: Partition) -> bool {
-    replica.lifecycle.recovery.status(partition, view.owners(partition)) == RecoveryStatus::Verified
-        && !replica.lifecycle.may_be_outdated()
-        && !replica.unverified.covers_partition(partition)
-        && !replica.quarantine.has_range_in(partition)
-        && replica.quarantine.keys_of(partition, &Bytes::new(), 1).is_empty()
 }

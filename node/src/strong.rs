@@ -31,7 +31,7 @@
 //! majority. Before it votes again, it gets a new voter ID in the ring
 //! ([`crate::membership::identity`]), which gives its partitions a new *partition epoch* so that no
 //! earlier ballot can continue. It must also have synchronized with the other owners
-//! ([`crate::replica::unverified`]).
+//! ([`crate::replica::trust`]).
 
 use std::{sync::Arc, time::Duration};
 

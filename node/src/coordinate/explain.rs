@@ -9,7 +9,10 @@ use atoll_wire::{
 
 use crate::{
     coordinate::{Coordinator, fallbacks::Fallbacks, proof::bounded_quorum, quorum},
-    replica::route::KeyRoute,
+    replica::{
+        route::KeyRoute,
+        trust::{Purpose, Rows},
+    },
     request::{RequestContext, failed, peer_latency::Hop},
 };
 
@@ -84,9 +87,7 @@ fn describe_replica(
     let measured = |hop| coordinator.peer_latencies.get(replica, hop);
     let member = route.view.member(replica);
     let (health, round_trip_micros) = match replica == coordinator.cluster.id {
-        true if coordinator.replica.unverified.covers(&route.row)
-            || coordinator.replica.quarantine.covers(&route.row) =>
-        {
+        true if !coordinator.replica.trust.counts(Rows::Key(&route.row), Purpose::ShowKey) => {
             (ReplicaHealth::Recovering, 0)
         }
         true => (ReplicaHealth::Up, 0),

@@ -15,10 +15,10 @@
 //! discarded and the read restarts.
 //!
 //! An owner that is still synchronizing after a restart counts as a fallback
-//! ([`crate::replica::recovery`]). An owner with unverified data ([`crate::replica::unverified`])
-//! may have lost part of the key. Its state is joined, but its response does not count, and another
-//! replica is queried instead. Regardless of data loss, the read succeeds once every node that may
-//! hold data for the key has responded ([`all_replicas`]).
+//! ([`crate::replica::trust`]). An owner with unverified data may have lost part of the key. Its
+//! state is joined, but its response does not count, and another replica is queried instead.
+//! Regardless of data loss, the read succeeds once every node that may hold data for the key has
+//! responded ([`all_replicas`]).
 //!
 //! A large state is fetched only under a memory permit ([`large`]). The read restarts once it has
 //! one.

@@ -12,7 +12,7 @@ use atoll_ring::{
     ReplicaVote,
 };
 use atoll_wire::{
-    BucketId, Channel, ErrorCode, Failure, RecoveryStatus, Reply, Request, Staleness,
+    BucketId, Channel, ErrorCode, Failure, Reply, Request, Staleness,
     changes::{ProofReply, ProofRequest},
     limits::STALENESS_MS_MAX,
 };
@@ -24,9 +24,10 @@ use super::is_distant;
 use crate::{
     mutation::{self, Mutation},
     replica::{
-        self, LocalReplica,
+        LocalReplica,
         freshness::{self, Rows},
         route::KeyRoute,
+        trust::{self, Purpose},
     },
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext},
 };
@@ -222,9 +223,7 @@ pub(super) fn provable_age(
     bound: Duration,
 ) -> Option<Duration> {
     let (me, owners) = (replica.cluster.id, route.owners(quorum.n()));
-    if !owners.contains(me)
-        || replica::key_recovery_status(replica, &route.row) != RecoveryStatus::Verified
-    {
+    if !owners.contains(me) || !replica.trust.counts(trust::Rows::Key(&route.row), Purpose::Read) {
         return None;
     }
     let mut tally = QuorumTally::new(owners, quorum.read_requirements(), false);

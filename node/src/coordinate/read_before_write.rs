@@ -151,7 +151,8 @@ impl PlannedWrite<'_> {
     /// Returns true if the reply would show the client a copy that may have lost data, such as a
     /// counter that starts again from zero.
     pub(super) fn returns_corrupt_copy(&self) -> bool {
-        self.change.request.returning && self.coordinator.replica.quarantine.covers(&self.route.row)
+        self.change.request.returning
+            && self.coordinator.replica.trust.is_quarantined(&self.route.row)
     }
 }
 

@@ -14,7 +14,12 @@ use tokio::sync::oneshot;
 
 use super::Coordinator;
 use crate::{
-    replica::{fence, relay::vote_of, route::KeyRoute},
+    replica::{
+        fence,
+        relay::vote_of,
+        route::KeyRoute,
+        trust::{Purpose, Rows},
+    },
     request::{RequestContext, peer_latency::Hop},
     storage::commit::CommitTicket,
 };
@@ -82,8 +87,8 @@ pub(super) fn await_local_commit(
     let coordinator = coordinator.clone();
     Box::pin(async move {
         let outcome = ticket.done().await.map_err(|_| ReplicaRefusal::Unreachable);
-        let outcome =
-            outcome.map(|()| StoredAs::new(coordinator.replica.lifecycle.may_be_outdated()));
+        let is_owner = coordinator.replica.trust.counts(Rows::All, Purpose::Write);
+        let outcome = outcome.map(|()| StoredAs::new(!is_owner));
         ReplicaResponse { target, requested_ack, outcome }
     })
 }

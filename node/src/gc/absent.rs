@@ -106,7 +106,7 @@ fn reports(collector: &GarbageCollector) -> MutexGuard<'_, HandoffReports> {
     let losses = LossCounters {
         continuity: replica.watermarks.continuity(replica),
         corrupt_rows: replica.corrupt_count(),
-        has_lost_data: replica.lifecycle.has_lost_data(),
+        has_lost_data: replica.trust.has_lost_data(),
     };
     let mut reports = collector.reports.lock();
     let has_lost = match reports.losses.replace(losses) {
@@ -142,7 +142,7 @@ pub(crate) fn load_reports(collector: &GarbageCollector) -> Result<(), StoreErro
     let mut reports = reports(collector);
     if let Some(saved) = saved.filter(|saved| saved.process == previous)
         && reports.valid_from.is_none()
-        && !lifecycle.recovery.waits()
+        && !collector.replica.trust.waits()
     {
         reports.by_member = saved.by_member;
     }

@@ -11,10 +11,9 @@ use std::{
 use atoll_antientropy::GcWatermark;
 use atoll_ring::{Epoch, MemberState, NodeId, Partition};
 use atoll_wire::{
-    ErrorCode, Failure, GcBlocker, GcReply, GcRequest, GcStep, Reply, Shard, ShardWatermarks,
-    gc::encode_watermarks, limits::ROUND_PARTITIONS_MAX,
+    ErrorCode, Failure, GcBlocker, GcReply, GcRequest, GcStep, RecoveryStatus, Reply, Shard,
+    ShardWatermarks, gc::encode_watermarks, limits::ROUND_PARTITIONS_MAX,
 };
-use bytes::Bytes;
 
 use super::{
     BlockedPartitions, GarbageCollector, RING_CHANGING, absent,
@@ -26,10 +25,11 @@ use crate::{
     replica::{
         LocalReplica, storage_failure,
         strong::horizon,
-        watermarks::{owns, shard_of, shards_of},
+        trust::{Purpose, Rows},
+        watermarks::{owns, shards_of},
     },
     request::failed,
-    storage::{StoreError, guard::RowRange},
+    storage::StoreError,
 };
 
 /// A member's state for the current round.
@@ -125,7 +125,7 @@ fn current_watermarks(
     last: Partition,
 ) -> ShardWatermarks {
     let mut watermarks = replica.watermarks.between(first, last);
-    watermarks.retain(|shard, _| !has_corrupt_key(replica, *shard));
+    watermarks.retain(|shard, _| replica.trust.counts(Rows::Shard(*shard), Purpose::Watermark));
     watermarks
 }
 
@@ -206,13 +206,14 @@ fn find_blocker(
     });
     let is_confirmed = knows_of_start && cluster.is_start_known_to_majority();
     let checks_hints = !mutation::is_on(Mutation::IgnoreHints);
-    let reason = if !is_confirmed || replica.lifecycle.may_be_outdated() {
+    let status = replica.trust.status(Rows::Shard(shard), Purpose::Collect);
+    let reason = if !is_confirmed || status == RecoveryStatus::Unconfirmed {
         "has not contacted enough members since it started"
-    } else if replica.unverified.covers_partition(partition) {
+    } else if status == RecoveryStatus::Recovering {
         "is recovering from data loss"
-    } else if replica.lifecycle.recovery.is_pending(partition) {
+    } else if status == RecoveryStatus::Partial {
         "has restarted and not yet synchronized"
-    } else if has_corrupt_key(replica, shard) {
+    } else if status != RecoveryStatus::Verified {
         "has a corrupt record"
     } else if collector.state.lock().raised.contains(&partition) {
         // Safe, but the comparison would refetch tombstones that other owners have already removed.
@@ -322,14 +323,6 @@ fn with_round<T>(
             "the node restarted or found corruption during the GC round",
         )
     })
-}
-
-fn has_corrupt_key(replica: &LocalReplica, shard: Shard) -> bool {
-    let corrupt = replica.quarantine.keys_of(shard.partition, &Bytes::new(), usize::MAX);
-    let rows = RowRange::for_partition(shard.partition);
-    replica.quarantine.has_range(&rows, shard.copies)
-        || replica.quarantine.has_unverified_digests(&rows)
-        || corrupt.iter().any(|row| shard_of(replica, row) == Some(shard))
 }
 
 fn watermark_response(watermarks: &ShardWatermarks) -> GcReply {

@@ -85,7 +85,7 @@ fn key_residuals(replica: &LocalReplica, row: &Bytes) -> Result<ResidualReport, 
         add(RowKind::FeedMarker, disk.get(Keyspace::Feed, &marker)?);
     }
     let quarantined = disk.get(Keyspace::Quarantine, row)?;
-    add(RowKind::Damaged, quarantined.or(replica.quarantine.covers(row).then(Bytes::new)));
+    add(RowKind::Damaged, quarantined.or(replica.trust.is_quarantined(row).then(Bytes::new)));
     Ok(ResidualReport {
         rows: residual_rows,
         partition: rows::partition_of_data(row),

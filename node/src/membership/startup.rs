@@ -1,6 +1,6 @@
 //! Startup: the node announces its start to the other members and chooses its incarnation.
 //!
-//! The announcement is the first step of [recovery](crate::replica::recovery). The node waits up to
+//! The announcement is the first step of [recovery](crate::replica::trust). The node waits up to
 //! half a second for unreachable peers and announces itself to them when they appear.
 //!
 //! The replies also keep dots unique. A node may continue its incarnation only from the data
@@ -10,15 +10,15 @@
 //!   replies                                            incarnation   data loss
 //!   most other members know of no later start          as before     not known
 //!   too few replies                                    new           not known
-//!   a later start is known, or the node finds a loss   new           known (`replica/unverified`)
+//!   a later start is known, or the node finds a loss   new           known (`replica/trust`)
 //! ```
 //!
 //! If another process serves under the node's name, the node exits before it acknowledges anything.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::Actor;
-use atoll_ring::{NodeId, Partition, View};
+use atoll_ring::{NodeId, View};
 use atoll_transport::{CallError, HandlerReply};
 use atoll_wire::{
     AckLevel, BucketsQuery, Channel, NodeStart, RecallReply, RecallRequest, Reply, Request,
@@ -254,37 +254,13 @@ fn apply_reply(
 /// Marks all owned partitions as unverified after a data loss. The returned writes must be
 /// committed before anything else is acknowledged.
 fn mark_all_unverified(replica: &LocalReplica, reason: &str) -> Vec<RowWrite> {
-    crate::replica::quarantine::quarantine_single_replica_buckets(replica);
+    let mut writes =
+        replica.trust.record_data_loss(reason, replica.lifecycle.boot_info.is_restored);
     crate::replica::feed::record_data_loss(replica);
-    let outdated = replica.lifecycle.record_data_loss();
-    let clear_loss_marker =
-        RowWrite { space: Keyspace::Meta, row: Bytes::from_static(rows::LOST), value: None };
-    let mut writes = vec![clear_loss_marker];
-    writes.extend(outdated);
     writes.push(replica.paxos.record_data_loss());
-    writes.extend(replica.unverified.mark_unverified(
-        reason,
-        owned(replica.cluster.id, &replica.cluster.view()),
-        replica.clock.now(),
-    ));
+    let loss_marker = Bytes::from_static(rows::LOST);
+    writes.push(RowWrite { space: Keyspace::Meta, row: loss_marker, value: None });
     writes
-}
-
-/// Marks the partitions that a recovering node gains in a newer view as unverified. The node may
-/// have copied them before the loss and would count as an owner without the data. The returned
-/// writes must be committed with the view.
-pub(crate) fn mark_new_partitions_unverified(replica: &LocalReplica, next: &View) -> Vec<RowWrite> {
-    let view = replica.cluster.view();
-    let mut new = owned(replica.cluster.id, next);
-    new.retain(|(partition, _)| !view.owners(*partition).contains(replica.cluster.id));
-    if new.is_empty() {
-        return Vec::new();
-    }
-    let reason = match replica.unverified.reason() {
-        none if none.is_empty() => "the node lost data earlier".into(),
-        reason => reason,
-    };
-    replica.unverified.mark_unverified(&reason, new, replica.clock.now())
 }
 
 /// Returns the write that discards the voter ID. The node may have lost votes and needs a new ID to
@@ -340,7 +316,7 @@ pub(crate) fn handle_announcement(
         replica.cluster.restart_fence.advance(); // Must precede reading the promises.
         threads::wait_for_steps();
         let start = replica.cluster.starts.record(peer, announcement_request.start);
-        if replica.lifecycle.recovery.waits() {
+        if replica.trust.waits() {
             // A witness (a peer that confirms a clean stop) must remember the start even if it
             // stays idle until a power failure.
             drop(replica.disk.write(Vec::new(), AckLevel::Durable));
@@ -368,19 +344,6 @@ pub(crate) fn handle_announcement(
             false => record_and_reply(&replica),
         })
     }))
-}
-
-/// Returns every partition that a node owns, with its other owners.
-fn owned(me: NodeId, view: &View) -> Vec<(Partition, BTreeSet<NodeId>)> {
-    let mut owned = Vec::new();
-    for partition in view.partitions().all() {
-        let owners = view.live_owners(view.owners(partition));
-        let mut owners: BTreeSet<NodeId> = owners.into_iter().collect();
-        if owners.remove(&me) {
-            owned.push((partition, owners));
-        }
-    }
-    owned
 }
 
 /// Sends a request to the peers concurrently and returns the replies that arrive in time.
@@ -436,7 +399,7 @@ pub(crate) async fn announce_to(replica: &LocalReplica, peer: NodeId) {
     let Some((_, Reply::Recalled(reply))) = reply else { return };
     // No request may see the acknowledgement without the promises or the loss that it reports.
     let outcome = Scope::Node.run(|| match apply_reply(replica, peer, &reply)? {
-        Some(reason) if !replica.lifecycle.has_lost_data() => {
+        Some(reason) if !replica.trust.has_lost_data() => {
             start_new_incarnation(replica, &reason).map(drop)
         }
         Some(_) | None => Ok(()),

@@ -149,8 +149,7 @@ async fn wait_for_next_ping(
         (&node.cluster, &node.cluster.failure_detector, node.clock.now());
     let position = probe_schedule::position(&cluster.view(), cluster.id, peer);
     // After data loss, the node relies on its peers' reports of their own losses being recent.
-    let is_unverified =
-        node.replica.unverified.partition_count(node.replica.buckets.any_strong()) > 0;
+    let is_unverified = node.replica.trust.unverified_partitions() > 0;
     let regular_at = match is_unverified && detector.is_up(peer) {
         true => now + PING_INTERVAL,
         false => cluster.probe_schedule.next_slot(position, now),

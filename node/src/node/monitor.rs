@@ -143,7 +143,8 @@ impl Node {
 
     fn startup_activity(&self) -> String {
         let status = self.replica.lifecycle.startup_status();
-        let peers: Vec<_> = self.unsynchronized_peers().iter().map(NodeId::to_string).collect();
+        let peers: Vec<_> =
+            self.replica.trust.unsynchronized_peers().iter().map(NodeId::to_string).collect();
         match (status.is_empty(), peers.is_empty()) {
             (false, _) => status,
             (true, false) => format!("synchronizing with {}", peers.join(", ")),

@@ -464,19 +464,12 @@ impl Node {
         let (send, reply) = oneshot::channel();
         self.tasks.clone().spawn(async move {
             min_revision::before_accepting_loss(&self.replica, ctx.deadline).await;
-            let all = self.view().partitions().all();
-            let is_selected =
-                |candidate: &Partition| partition.is_none_or(|only| candidate.0 == only);
             tracing::warn!(
                 ?partition,
                 "data loss accepted: the remaining data is treated as complete"
             );
             feed::accept_loss(&self.replica);
-            all.filter(is_selected).for_each(|partition| {
-                self.replica.unverified.accept_loss(partition);
-                self.replica.quarantine.accept_loss(partition);
-            });
-            self.replica.lifecycle.recovery.accept_loss(partition.map(Partition));
+            self.replica.trust.accept_loss(partition.map(Partition));
             let _ = send.send(Reply::RepairRun(self.repair.run(partition.map(Partition))));
         });
         HandlerReply::Deferred(Box::pin(

@@ -9,6 +9,7 @@ use super::Node;
 impl Node {
     pub(super) fn status(&self) -> NodeStatus {
         let tombstones = self.replica.trees.tombstones(None);
+        let trust = self.replica.trust.report();
         let gc_status = self.collector.status();
         NodeStatus {
             node: self.cluster.id.0,
@@ -30,13 +31,10 @@ impl Node {
             trust: self.certificate.trust(),
             durable_sequence: self.replica.disk.commit(),
             starting_reason: self.replica.lifecycle.startup_status(),
-            recovery_reason: self.replica.unverified.reason(),
-            unverified_partitions: u32::try_from(
-                self.replica.unverified.partition_count(self.replica.buckets.any_strong()),
-            )
-            .unwrap_or(u32::MAX),
-            unverified_keys: self.replica.quarantine.key_count() as u64,
-            quarantined_ranges: self.replica.quarantine.range_count() as u64,
+            recovery_reason: trust.reason,
+            unverified_partitions: u32::try_from(trust.unverified_partitions).unwrap_or(u32::MAX),
+            unverified_keys: trust.quarantined_keys as u64,
+            quarantined_ranges: trust.quarantined_ranges as u64,
             is_draining: self.restart.is_announced(),
             tombstones: tombstones.to_collect + tombstones.permanent,
             scrubbed: self.repair.scrubbed.rows(),
@@ -59,15 +57,14 @@ impl Node {
             reads_behind: self.request_stats.reads_behind(),
             peers: self.cluster.failure_detector.status(|peer| self.replica.hints.count(peer)),
             datacenters: self.cluster.datacenter_traffic(|target| self.replica.hints.count(target)),
-            unconfirmed: self.unsynchronized_peers().iter().map(|peer| peer.0).collect(),
-            waits_for: self
+            unconfirmed: self
                 .replica
-                .lifecycle
-                .recovery
-                .waits_for()
+                .trust
+                .unsynchronized_peers()
                 .iter()
                 .map(|peer| peer.0)
                 .collect(),
+            waits_for: trust.waits_for.iter().map(|peer| peer.0).collect(),
             collected: gc_status.collected,
             expired: gc_status.expired,
             gc_lag_ms: gc_status.lag_ms,

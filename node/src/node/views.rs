@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::{Node, heartbeat};
 use crate::{
     cluster::catch_up,
-    membership::{ViewAdopter, startup},
+    membership::ViewAdopter,
     mutation::{self, Mutation},
     replica::{
         record_writes::removal_writes,
@@ -107,30 +107,7 @@ impl Node {
                 self.replica.trees.summary(row)?,
             ));
         }
-        let mut has_marked_new_partitions = false;
-        loop {
-            extra_writes.extend(self.replica.unverified.follow(
-                &self.view(),
-                &next,
-                self.cluster.id,
-                self.clock.now(),
-            ));
-            let may_be_stale = self.cluster.view_confirmation.may_be_stale();
-            if may_be_stale && !has_marked_new_partitions && !mutation::is_on(Mutation::TrustView) {
-                extra_writes.extend(startup::mark_new_partitions_unverified(&self.replica, &next));
-                has_marked_new_partitions = true;
-            }
-            if extra_writes.is_empty() {
-                break;
-            }
-            // During this write the node may detect a data loss and mark partitions as unverified
-            // under the old view, so loop again.
-            self.replica
-                .disk
-                .write(std::mem::take(&mut extra_writes), AckLevel::Durable)
-                .done()
-                .await?;
-        }
+        self.replica.trust.commit_view(&next, extra_writes).await?;
         self.publish(Arc::new(next));
         Ok(())
     }
@@ -169,7 +146,7 @@ impl Node {
         let others: Vec<NodeId> =
             members.iter().map(|(id, _)| *id).filter(|id| *id != self.cluster.id).collect();
         self.cluster.failure_detector.set_peers(&others);
-        self.replica.lifecycle.recovery.follow(&before, &next);
+        self.replica.trust.follow_view(&before, &next);
         self.cluster.time.set_peers(&others);
         self.replica.watches.reread_all();
         self.replica.watermarks.follow(&next, self.cluster.id);
@@ -181,7 +158,7 @@ impl Node {
                 self.start_repair_tasks(other);
             }
         }
-        self.cluster.confirm_view();
+        self.replica.trust.confirm_view();
         self.cluster.others().into_iter().for_each(|other| self.repair.advance_recovery(other));
         self.cluster.catch_up.changed.notify_waiters();
     }

@@ -69,7 +69,7 @@ pub(crate) async fn cleanup_loop(rebalance: Arc<Rebalance>) {
     loop {
         let mut changed = pin!(rebalance.cluster.catch_up.changed.notified());
         // Repairing corruption can reveal rows or quarantined keys in a seemingly clean partition.
-        let key_quarantined = pin!(rebalance.replica.quarantine.added.notified());
+        let key_quarantined = pin!(rebalance.replica.trust.key_quarantined());
         let ranges_changed = pin!(rebalance.replica.disk.guard().changed.notified());
         let corruption = select(key_quarantined, ranges_changed);
         // A retry is sequential, because an overloaded owner may have timed out.
@@ -167,7 +167,7 @@ fn is_orphan(replica: &LocalReplica, partition: Partition, row: &Bytes) -> bool 
 
 /// Counts a partition's orphaned rows from their digests, plus its orphaned quarantined keys.
 async fn count(replica: &LocalReplica, partition: Partition) -> Result<u64, StoreError> {
-    let quarantined = replica.quarantine.keys_of(partition, &Bytes::new(), usize::MAX);
+    let quarantined = replica.trust.quarantined_keys(partition);
     let mut count =
         quarantined.iter().filter(|row| is_orphan(replica, partition, row)).count() as u64;
     let is_owner = replica.cluster.view().owners(partition).contains(replica.cluster.id);
@@ -280,16 +280,8 @@ async fn release_quarantined(
     replica: &LocalReplica,
     partition: Partition,
 ) -> Result<(), StoreError> {
-    if replica.quarantine.keys_of(partition, &Bytes::new(), 1).is_empty() {
-        return Ok(());
-    }
-    for (row, corruption_id) in replica.quarantine.keys() {
-        if rows::partition_of_data(&row) == Some(partition) && is_orphan(replica, partition, &row) {
-            let release = replica.quarantine.release(&row, corruption_id);
-            Scope::Partition(partition).wrap(release).await?;
-        }
-    }
-    Ok(())
+    let is_here = |row: &Bytes| rows::partition_of_data(row) == Some(partition);
+    replica.trust.discard_keys(|row| is_here(row) && is_orphan(replica, partition, row)).await
 }
 
 /// Hands off rows of buckets with this replication. Returns true if an owner has them all.

@@ -37,7 +37,10 @@ use crate::{
     flow::Backoff,
     gc::catch_up::{self, CompareMode},
     mutation::{self, Mutation},
-    replica::{LocalReplica, strong::moves},
+    replica::{
+        LocalReplica,
+        trust::{Purpose, Rows},
+    },
     storage::rows,
     testing::faulty_store::MoveStep,
 };
@@ -79,7 +82,7 @@ pub(crate) async fn copy_loop(rebalance: Arc<Rebalance>) {
         let changed = rebalance.cluster.catch_up.changed.notified();
         let view = rebalance.cluster.view();
         rebalance.follow(&view, rebalance.cluster.id);
-        let strong = moves::replications(&rebalance.replica);
+        let strong = rebalance.replica.buckets.strong_replications();
         let jobs = view.moves().keys().filter_map(|partition| {
             Some((
                 *partition,
@@ -124,7 +127,7 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
                 return;
             }
         }
-        while rebalance.replica.quarantine.has_range_in(partition) {
+        while !rebalance.replica.trust.counts(Rows::Partition(partition), Purpose::FinishCopy) {
             tokio::time::sleep(RETRY_DELAY_MAX).await; // The former owner is needed for the repair.
         }
         // Rows found to be corrupt locally after they were copied must be copied again.
@@ -155,11 +158,8 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
 
 /// Returns the partition's locally corrupt rows, each with the ID of the corruption event.
 fn local_corrupt_rows(replica: &LocalReplica, partition: Partition) -> BTreeSet<(Bytes, u64)> {
-    if replica.quarantine.key_count() == 0 {
-        return BTreeSet::new();
-    }
     let is_in_partition = |row: &Bytes| rows::partition_of_data(row) == Some(partition);
-    replica.quarantine.keys().into_iter().filter(|(row, _)| is_in_partition(row)).collect()
+    replica.trust.keys_to_repair().into_iter().filter(|(row, _)| is_in_partition(row)).collect()
 }
 
 /// Copies the remaining data from one source, retrying indefinitely. Returns false if the copy is

@@ -7,7 +7,11 @@ use atoll_wire::CopyRequest;
 
 use crate::{
     mutation::{self, Mutation},
-    replica::{LocalReplica, strong::moves},
+    replica::{
+        LocalReplica,
+        strong::moves,
+        trust::{Purpose, Rows},
+    },
 };
 
 /// A partition copy that a node must perform.
@@ -86,7 +90,7 @@ impl CopyJob {
     pub(super) fn is_required(&self, replica: &LocalReplica) -> bool {
         let view = replica.cluster.view();
         if self.is_rebuild() {
-            return replica.unverified.covers_partition(self.partition)
+            return !replica.trust.counts(Rows::Partition(self.partition), Purpose::Repair)
                 && matches!(view.owners(self.partition), PartitionOwners::One(_));
         }
         view.last_changed(self.partition) == self.session
@@ -94,7 +98,7 @@ impl CopyJob {
                 &view,
                 replica.cluster.id,
                 self.partition,
-                &moves::replications(replica),
+                &replica.buckets.strong_replications(),
             )
             .as_ref()
                 == Some(self)

@@ -38,7 +38,7 @@ pub(super) struct PartitionRebuilds {
 /// Streams the unverified partitions that mostly differ from a peer's, each at most once. Stops at
 /// the first failure; the next call continues.
 pub(crate) async fn from_peer(rebalance: &Rebalance, repair: &AntiEntropy, peer: NodeId) {
-    let mut partitions = rebalance.replica.unverified.to_compare_with(peer);
+    let mut partitions = rebalance.replica.trust.to_compare_with(peer);
     let rebuilds = &rebalance.rebuilds;
     partitions.retain(|partition| !rebuilds.finished.lock().contains(&(*partition, peer)));
     let mut outcomes = stream::iter(partitions)

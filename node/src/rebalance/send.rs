@@ -10,10 +10,10 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use atoll_ring::{NodeId, Partition, PartitionOwners, Replication};
+use atoll_ring::{NodeId, Partition, Replication};
 use atoll_transport::{Caller, HandlerReply};
 use atoll_wire::{
-    BucketId, CopyRequest, DumpReply, DumpedRow, ErrorCode, Failure, Reply,
+    BucketId, CopyRequest, DumpReply, DumpedRow, ErrorCode, Failure, RecoveryStatus, Reply,
     limits::{DUMP_ROWS_MAX, RECORD_KEY_BYTES_MAX},
 };
 use bytes::Bytes;
@@ -26,9 +26,10 @@ use crate::{
         buckets::bucket_of_row,
         fence,
         strong::{is_strong, moves},
+        trust::{Purpose, Rows},
     },
     request::failed,
-    storage::{Keyspace, RowScan, StoreError, guard::RowRange, rows},
+    storage::{Keyspace, RowScan, StoreError, rows},
     threads::Scope,
 };
 
@@ -113,7 +114,7 @@ fn may_send(rebalance: &Rebalance, peer: NodeId, request: &CopyRequest) -> Resul
         );
         return Err(Failure::refused(ErrorCode::StaleView, detail));
     }
-    let (me, strong) = (replica.cluster.id, moves::replications(replica));
+    let (me, strong) = (replica.cluster.id, replica.buckets.strong_replications());
     let job = CopyJob::for_partition(&view, peer, partition, &strong);
     let Some(job) = job.filter(|job| job.sources.contains(&me)) else {
         return Err(malformed(format!("{peer} does not copy from {me}")));
@@ -122,56 +123,33 @@ fn may_send(rebalance: &Rebalance, peer: NodeId, request: &CopyRequest) -> Resul
         let detail = format!("{me} has not finished its own copy of partition {partition}");
         return Err(Failure::refused(ErrorCode::StaleView, detail));
     }
-    if is_barred_from_strong_copy(replica, peer, partition, &strong) {
+    let not_yet = |detail: String, retry_after_ms| {
+        Err(Failure { retry_after_ms, ..Failure::refused(ErrorCode::Corrupt, detail) })
+    };
+    let is_barred = |replication: &Replication| {
+        moves::sources(&view, peer, partition, *replication).contains(&me)
+            && !replica.trust.counts(Rows::Strong(partition, *replication), Purpose::StreamStrong)
+    };
+    if strong.iter().any(is_barred) {
         let detail = format!(
-            "{} is recovering from data loss and has not synchronized the strong keys of partition \
-             {partition} with enough other owners; if they have lost data too, accept the loss \
-             with `atoll repair run {partition} --accept-loss`",
-            replica.cluster.id
+            "{me} is recovering from data loss and has not synchronized the strong keys of \
+             partition {partition} with enough other owners; if they have lost data too, accept \
+             the loss with `atoll repair run {partition} --accept-loss`"
         );
-        let failure = Failure::refused(ErrorCode::Corrupt, detail);
-        return Err(Failure { retry_after_ms: 1000, ..failure });
+        return not_yet(detail, 1000);
     }
     // Only a range that affects a bucket which the peer will store holds up the copy.
-    let (rows, copies) = (RowRange::for_partition(partition), view.owners(partition).min_n(peer));
-    if replica.unverified.covers_partition(partition)
-        || replica.quarantine.has_range(&rows, copies.unwrap_or(0))
-        || replica.quarantine.has_unverified_digests(&rows)
-    {
-        let detail = format!(
-            "{} may have lost data of partition {partition} and cannot serve as a source yet",
-            replica.cluster.id
-        );
-        let failure = Failure::refused(ErrorCode::Corrupt, detail);
-        return Err(Failure { retry_after_ms: 1000, ..failure });
+    let rows = Rows::Rank(partition, view.owners(partition).min_n(peer).unwrap_or(0));
+    match replica.trust.status(rows, Purpose::Stream) {
+        RecoveryStatus::Verified => Ok(()),
+        RecoveryStatus::Recovering | RecoveryStatus::Corrupt => {
+            let detail = format!(
+                "{me} may have lost data of partition {partition} and cannot serve as a source yet"
+            );
+            not_yet(detail, 1000)
+        }
+        _ => not_yet(replica.trust.explain(), 100),
     }
-    let (view, recovery) = (replica.cluster.view(), &replica.lifecycle.recovery);
-    if recovery.status(partition, view.owners(partition)) != atoll_wire::RecoveryStatus::Verified {
-        let failure = Failure::refused(ErrorCode::Corrupt, recovery.explain());
-        return Err(Failure { retry_after_ms: 100, ..failure });
-    }
-    Ok(())
-}
-
-/// Returns true if this node is a source for strong keys but has lost data and not yet synchronized
-/// with enough other owners.
-fn is_barred_from_strong_copy(
-    replica: &LocalReplica,
-    peer: NodeId,
-    partition: Partition,
-    strong: &[Replication],
-) -> bool {
-    let (view, me) = (replica.cluster.view(), replica.cluster.id);
-    let is_source = |replication: &&Replication| {
-        moves::sources(&view, peer, partition, **replication).contains(&me)
-    };
-    let mut relevant = strong.iter().filter(is_source);
-    relevant.any(|replication| {
-        // Joining owners have no data yet and do not count.
-        let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) =
-            view.owners(partition).of(*replication);
-        !replica.unverified.has_enough_confirmations(me, partition, PartitionOwners::One(old))
-    })
 }
 
 /// A page under construction.
@@ -199,7 +177,8 @@ impl<'a> CopyPage<'a> {
         request: &'a CopyRequest,
     ) -> Result<CopyPage<'a>, StoreError> {
         let (view, partition) = (replica.cluster.view(), Partition(request.partition));
-        let job = CopyJob::for_partition(&view, peer, partition, &moves::replications(replica));
+        let job =
+            CopyJob::for_partition(&view, peer, partition, &replica.buckets.strong_replications());
         let limit = page_bytes_max(replica);
         let mut page = CopyPage {
             replica,
@@ -220,7 +199,8 @@ impl<'a> CopyPage<'a> {
             CopyRequest::ALL_RECORDS => page.add_all_records().await?,
             (first, last) if first <= last => page.add_token_range(first, last).await?,
             _ => {
-                let keys = replica.quarantine.keys_of(partition, &request.after, usize::MAX);
+                let keys =
+                    replica.trust.quarantined_keys_after(partition, &request.after, usize::MAX);
                 page.add_keys(keys).await?;
             }
         }
@@ -280,7 +260,7 @@ impl<'a> CopyPage<'a> {
         let is_in_range =
             |row: &Bytes| rows::token_of_digest(row).is_some_and(|token| token.0 <= last);
         let (replica, partition) = (self.replica, self.partition);
-        let quarantined = || replica.quarantine.keys_of(partition, &Bytes::new(), usize::MAX);
+        let quarantined = || replica.trust.quarantined_keys(partition);
         while !self.full {
             // A key may enter or leave the quarantine during the scan.
             let quarantined_before = quarantined();
@@ -325,7 +305,7 @@ impl<'a> CopyPage<'a> {
         for row in batch {
             let read = || replica::read(self.replica, row);
             let state = Scope::Partition(self.partition).run(read)?.map(|record| record.bytes);
-            if state.is_some() || self.replica.quarantine.covers(row) {
+            if state.is_some() || self.replica.trust.is_quarantined(row) {
                 self.add(row.clone(), state);
             }
         }
@@ -344,7 +324,7 @@ impl<'a> CopyPage<'a> {
         }
         self.bytes += bytes;
         self.largest = self.largest.max(bytes);
-        let unverified = self.replica.quarantine.covers(&row);
+        let unverified = self.replica.trust.is_quarantined(&row);
         self.rows.push(DumpedRow { row, key: Bytes::new(), hint_for: None, unverified, state });
     }
 

@@ -14,7 +14,10 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use crate::{
-    replica::{self, LocalReplica},
+    replica::{
+        self, LocalReplica,
+        trust::{Purpose, Rows},
+    },
     request::failed,
     storage::{Keyspace, RowScan, StoreError, guard::RowRange, record::StoredRecord, rows},
 };
@@ -71,8 +74,7 @@ impl DumpPage {
                 .then(|| rows::target_of_hint(&row))
                 .flatten()
                 .map(|target| target.0),
-            unverified: replica.unverified.covers(&data_row)
-                || replica.quarantine.covers(&data_row),
+            unverified: !replica.trust.counts(Rows::Key(&data_row), Purpose::ShowKey),
             row,
             state,
         });
@@ -92,8 +94,8 @@ async fn records(
         let batch = replica.disk.read_page(scan_after(Keyspace::Data, &prefix, &after)).await?;
         let (batch, last) = (batch.rows, batch.next);
         let mut merged: BTreeMap<Bytes, Option<Bytes>> = replica
-            .quarantine
-            .keys_of(partition, &after, DUMP_ROWS_MAX + 1)
+            .trust
+            .quarantined_keys_after(partition, &after, DUMP_ROWS_MAX + 1)
             .into_iter()
             .filter(|row| last.as_ref().is_none_or(|last| row <= last))
             .map(|row| (row, None))
@@ -103,7 +105,7 @@ async fn records(
             after: after.clone(),
             last: last.clone().unwrap_or(partition_range.last.clone()),
         };
-        let ranges = replica.quarantine.overlapping(&partition_range).into_iter();
+        let ranges = replica.trust.quarantined_ranges(&partition_range).into_iter();
         let ranges = ranges.filter(|range| range.loss.copies().is_some());
         let ends = ranges.map(|range| range.rows.last.min(partition_range.last.clone()));
         merged.extend(ends.filter(|end| rest.contains(end)).map(|end| (end, None)));

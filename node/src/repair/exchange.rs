@@ -55,9 +55,9 @@ pub(crate) async fn compare_with<F: Future<Output = BTreeSet<Partition>>>(
         let Ok(_permit) = repair.rounds.acquire().await else { return };
         repair.on_exchange_start(peer);
         // A partition can become verified only after this node has the peer's watermarks.
-        let unverified = repair.replica.unverified.to_compare_with(peer);
+        let unverified = repair.replica.trust.to_compare_with(peer);
         let (recovering, epoch) =
-            (repair.pending_recovery_with(peer), repair.cluster.view().epoch());
+            (repair.replica.trust.to_synchronize_with(peer), repair.cluster.view().epoch());
         let caught_up = catch_up(&unverified | &recovering).await;
         let mut exchange = MerkleExchange::new(&repair, peer, &caught_up & &unverified);
         if !recovering.is_empty() {
@@ -224,25 +224,19 @@ impl<'a> MerkleExchange<'a> {
             }
         }
         let ends = recovered.iter().map(|partition| {
-            self.repair.replica.unverified.record_comparison(*partition, self.peer, at)
+            self.repair.replica.trust.record_comparison(*partition, self.peer, at)
         });
         for ended in join_all(ends).await {
             ended.map_err(|error| ExchangeError(error.to_string()))?;
         }
-        let recovered = partitions
-            .iter()
-            .filter(|partition| self.recovering.contains(partition) && is_equal(partition));
-        let recovery = &self.repair.replica.lifecycle.recovery;
-        recovery.synchronized(self.peer, recovered.copied(), self.epoch);
-        recovery.skip_unreachable();
+        let trust = &self.repair.replica.trust;
+        partitions.retain(is_equal);
+        let mut synchronized = partitions.clone();
+        synchronized.retain(|partition| self.recovering.contains(partition));
+        trust.record_synchronized(self.peer, &synchronized, self.epoch);
         if self.has_promises {
-            let equal = partitions.iter().copied().filter(|partition| is_equal(partition));
-            let is_peer_verified =
-                |partition: &Partition| self.repair.has_verified_strong_keys(self.peer, *partition);
-            self.repair
-                .replica
-                .unverified
-                .confirm(equal.filter(is_peer_verified).collect::<Vec<_>>(), self.peer);
+            partitions.retain(|it| self.repair.has_verified_strong_keys(self.peer, *it));
+            trust.confirm_strong_keys(partitions, self.peer);
         }
         self.repair.record_in_sync(self.peer, trees, at);
         Ok(())

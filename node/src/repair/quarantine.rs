@@ -13,7 +13,7 @@
 //!   lost.
 //! - **At least one of them is verified.** Otherwise the key's value is unknown and "not found"
 //!   would be a guess. The key then stays quarantined and reads fail with the reason until an
-//!   operator accepts the loss ([`crate::replica::quarantine::Quarantine::accept_loss`]).
+//!   operator accepts the loss ([`crate::replica::trust::Trust::accept_loss`]).
 //! - The fetch started **after the deadline of any write** that counted the lost copy, whose other
 //!   copies may have been in flight until then. The data is therefore restored immediately, but the
 //!   key is released only after a minute.
@@ -83,15 +83,15 @@ pub(super) enum OwnerComparison {
 pub(crate) async fn recovery_loop(replica: Arc<LocalReplica>) {
     let mut pending: BTreeMap<Bytes, QuarantinedKey> = BTreeMap::new();
     loop {
-        let added = replica.quarantine.added.notified();
+        let added = replica.trust.key_quarantined();
         let peer_up = replica.cluster.failure_detector.peer_up.notified();
         let now = replica.clock.now();
         for (row, key) in &mut pending {
-            if replica.quarantine.is_accepted(row) {
+            if replica.trust.is_key_accepted(row) {
                 key.backoff.hasten(now + RETRY_DELAY);
             }
         }
-        update_pending(&mut pending, replica.quarantine.keys(), now);
+        update_pending(&mut pending, replica.trust.keys_to_repair(), now);
         let ready: Vec<Bytes> = pending
             .iter()
             .filter(|(_, key)| key.backoff.is_due(now))
@@ -142,21 +142,21 @@ async fn compare_all(
         {
             let started_at = replica.clock.now();
             in_flight.push(async move {
-                let compared = compare(replica, &row, replica.quarantine.is_accepted(&row)).await;
+                let compared = compare(replica, &row, replica.trust.is_key_accepted(&row)).await;
                 (compared, row, started_at)
             });
         }
         let Some((compared, row, started_at)) = in_flight.next().await else { return Ok(()) };
         let Some(key) = pending.get_mut(&row) else { continue };
-        let release_at = key.since + replica.unverified.recovery_delay;
+        let release_at = key.since + replica.trust.recovery_delay;
         let compared = compared?;
         match compared {
             OwnerComparison::Complete if started_at >= release_at => {
-                replica.quarantine.release(&row, key.corruption_id).await?;
+                replica.trust.release_key(&row, key.corruption_id).await?;
                 tracing::info!(row = %row.escape_ascii(), "corrupt record repaired");
             }
-            OwnerComparison::AllUnverified if replica.quarantine.is_accepted(&row) => {
-                replica.quarantine.release(&row, key.corruption_id).await?;
+            OwnerComparison::AllUnverified if replica.trust.is_key_accepted(&row) => {
+                replica.trust.release_key(&row, key.corruption_id).await?;
                 tracing::warn!(row = %row.escape_ascii(), "data loss accepted for a corrupt key");
             }
             OwnerComparison::Complete => key.backoff.retry_at = Some(release_at),

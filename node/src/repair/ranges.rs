@@ -41,6 +41,7 @@ use crate::{
         buckets::{bucket_of_row, gossip},
         fence,
         strong::{is_strong, owner},
+        trust::{Purpose, Rows},
     },
     request::failed,
     storage::{
@@ -178,19 +179,19 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
             origins.iter().map(|origin| (*origin, *found_at.get(origin).unwrap_or(&now))).collect();
         for range in &ranges {
             let Some(partition) = partition_of(&replica, &range.rows) else { continue };
-            if replica.quarantine.has_unverified_digests(&range.rows) {
+            if replica.trust.quarantined_ranges(&range.rows).iter().any(|it| it.loss.is_local()) {
                 continue;
             }
             let started_at = replica.clock.now();
             let retry = retries.entry(range.id).or_default();
-            let is_accepted = replica.quarantine.is_range_accepted(partition, range);
+            let is_accepted = replica.trust.is_range_accepted(partition, range);
             if is_accepted {
                 retry.hasten(started_at + RETRY_DELAY);
             }
             if !retry.is_due(started_at) {
                 continue;
             }
-            let final_from = found_at[&range.origin] + replica.unverified.recovery_delay;
+            let final_from = found_at[&range.origin] + replica.trust.recovery_delay;
             let is_final = started_at >= final_from;
             let pass =
                 RangeRepairPass { replica: &replica, partition, range, is_accepted, is_final };
@@ -375,7 +376,7 @@ impl RangeRepairPass<'_> {
             Ok(match quarantine::compare(self.replica, &row, self.is_accepted).await? {
                 OwnerComparison::Complete => true,
                 OwnerComparison::AllUnverified if self.is_accepted || !self.is_final => true,
-                OwnerComparison::AllUnverified => self.replica.quarantine.try_add(&row),
+                OwnerComparison::AllUnverified => self.replica.trust.try_quarantine_key(&row),
                 OwnerComparison::Incomplete => false,
             })
         });
@@ -454,12 +455,12 @@ async fn try_scan(
         (Partition(request.partition), SCAN_ROWS_MAX.min(request.limit.into()));
     let mut page = RowRange { after: request.after.clone(), last: request.through.clone() };
     // Sample these before the read, during which a repair may complete.
-    let mut ranges = replica.quarantine.overlapping(&page);
-    let is_unverified = replica.unverified.covers_partition(partition);
+    let mut ranges = replica.trust.quarantined_ranges(&page);
+    let recovery_status = replica.trust.status(Rows::Partition(partition), Purpose::Repair);
     let mut digests = BTreeMap::new();
     if limit > 0 {
         let (view, corruption) = (replica.cluster.view(), replica.corruption_generation());
-        let damaged = replica.quarantine.keys_of(partition, &page.after, limit);
+        let damaged = replica.trust.quarantined_keys_after(partition, &page.after, limit);
         let scan =
             RowScan::new(Keyspace::Data, &partition.0.to_be_bytes(), Some(page.after.clone()));
         let stored = replica.disk.read_page(RowScan { rows_max: limit, heads_only: true, ..scan });
@@ -509,11 +510,7 @@ async fn try_scan(
         damaged_copies: covering.filter_map(|range| range.loss.copies()).max().unwrap_or(0),
         last: if page.last == request.through { Bytes::new() } else { page.last },
         examined: 0,
-        recovery_status: if is_unverified {
-            RecoveryStatus::Recovering
-        } else {
-            RecoveryStatus::Verified
-        },
+        recovery_status,
         rows: ScanReply::encode_rows(&listed),
     })
 }
@@ -540,7 +537,7 @@ pub(super) async fn inherit(
             parts.filter_map(|partition| RowRange::for_partition(*partition).intersection(&rows))
         {
             let loss = RangeLoss::Keys { copies: page.damaged_copies };
-            let existing = replica.quarantine.overlapping(&part);
+            let existing = replica.trust.quarantined_ranges(&part);
             if !existing.iter().any(|range| range.rows == part && range.loss == loss) {
                 replica.disk.guard().quarantine(part, loss)?;
             }

@@ -379,7 +379,8 @@ impl MerkleExchange<'_> {
                 KeyRepairOutcome::Deferred
             };
         }
-        match Scope::Partition(partition).run(|| self.repair.replica.quarantine.try_add(row)) {
+        match Scope::Partition(partition).run(|| self.repair.replica.trust.try_quarantine_key(row))
+        {
             true => KeyRepairOutcome::WasInFlight, // Synced together with the other repairs.
             false => KeyRepairOutcome::Deferred,
         }

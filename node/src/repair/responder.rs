@@ -27,10 +27,11 @@ use crate::{
     replica::{
         LocalReplica, buckets, storage_failure,
         trees::{LEVEL_MAX, TreeName},
+        trust::{Purpose, Rows},
         verifying,
     },
     request::failed,
-    storage::{guard::RowRange, rows},
+    storage::rows,
     threads::Scope,
 };
 
@@ -77,11 +78,9 @@ fn compare_roots(
     let cells = CellBatch::decode(&request.roots.slice_ref(tail)).map_err(|_| malformed())?;
     let mut hidden = trees_with_hidden(&repair.replica, &shared, cells.width)?;
     // A tree that may not match its records is never reported as equal.
-    let is_unverified = |rows| repair.replica.quarantine.has_unverified_digests(&rows);
-    if is_unverified(RowRange::ALL) {
-        hidden.extend(
-            shared.iter().filter(|name| is_unverified(RowRange::for_partition(name.partition))),
-        );
+    let is_unverified = |rows| !repair.replica.trust.counts(rows, Purpose::Compare);
+    if is_unverified(Rows::All) {
+        hidden.extend(shared.iter().filter(|name| is_unverified(Rows::Partition(name.partition))));
     }
     let mut response = DifferingCells::default();
     let mut equal = Vec::new();
@@ -195,11 +194,11 @@ fn check_continuity(
 /// They are reported only in full-width comparisons, which nodes that may have lost data use; other
 /// nodes do not need them.
 fn hidden(replica: &LocalReplica, name: TreeName, width: HashWidth) -> Result<Vec<Bytes>, Failure> {
-    if width == HashWidth::Short || replica.quarantine.key_count() == 0 {
+    if width == HashWidth::Short {
         return Ok(Vec::new());
     }
     let mut hidden = Vec::new();
-    for row in replica.quarantine.keys_of(name.partition, &Bytes::new(), usize::MAX) {
+    for row in replica.trust.quarantined_keys(name.partition) {
         if !replica.trees.contains(name, buckets::bucket_of_row(&row)) {
             continue;
         }
@@ -216,14 +215,8 @@ fn trees_with_hidden(
     shared: &[TreeName],
     width: HashWidth,
 ) -> Result<BTreeSet<TreeName>, Failure> {
-    if width == HashWidth::Short {
-        return Ok(BTreeSet::new());
-    }
-    let quarantined = replica.quarantine.keys();
-    let partitions: BTreeSet<Partition> =
-        quarantined.iter().filter_map(|(row, _)| rows::partition_of_data(row)).collect();
     let mut trees = BTreeSet::new();
-    for name in shared.iter().copied().filter(|name| partitions.contains(&name.partition)) {
+    for name in shared.iter().copied() {
         if !hidden(replica, name, width)?.is_empty() {
             trees.insert(name);
         }
@@ -246,7 +239,7 @@ fn checked_tree(
         );
         return Err(Failure::refused(ErrorCode::StaleView, detail));
     };
-    if replica.quarantine.has_unverified_digests(&RowRange::for_partition(name.partition)) {
+    if !replica.trust.counts(Rows::Partition(name.partition), Purpose::Compare) {
         return Err(verifying(&replica.cluster));
     }
     Ok(name)

@@ -123,7 +123,7 @@ impl AntiEntropy {
             return false;
         }
         let is_designated = self.leads_designated_pair(peer, tree.partition);
-        let is_unverified = self.replica.unverified.covers_any_partition();
+        let is_unverified = self.has_lost_data();
         let (now, state) = (self.clock.now(), self.state.lock());
         let Some(peer_state) = state.peers.get(&peer).filter(|it| !it.is_forced) else {
             return false;
@@ -165,8 +165,7 @@ impl AntiEntropy {
         drop(state);
         is_recent(reconnected_at, DEFERRAL_MAX, now)
             && is_recent(latest, REPORT_DELAY, now)
-            && self.replica.unverified.to_compare_with(peer).is_empty()
-            && self.replica.lifecycle.recovery.is_waived_with(peer)
+            && self.replica.trust.counts_without(peer)
     }
 
     /// Returns true if recovery from a peer in another datacenter should wait, because this node

@@ -27,8 +27,7 @@ use std::{
 };
 
 use atoll_antientropy::Kind;
-use atoll_ring::NodeId;
-use atoll_ring::Replication;
+use atoll_ring::{NodeId, Replication};
 use atoll_wire::{
     AccessControl, AckLevel, BucketId, ErrorCode, Failure,
     bucket::{MinRevision, Registry, RegistryEntry},
@@ -282,6 +281,20 @@ impl BucketCatalog {
     /// Returns true if any bucket, including dropped ones, is strong.
     pub(crate) fn any_strong(&self) -> bool {
         self.any_strong.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if the bucket is strong.
+    pub(crate) fn is_strong(&self, bucket: BucketId) -> bool {
+        self.any_strong() && self.entry(bucket).is_some_and(|it| it.definition.kind == Kind::Strong)
+    }
+
+    /// Returns the distinct replications of all strong buckets.
+    pub(crate) fn strong_replications(&self) -> Vec<Replication> {
+        self.read(|state| {
+            let all = state.registry.entries().map(|(_, entry)| &entry.definition);
+            let strong = all.filter(|it| it.kind == Kind::Strong).map(|it| it.replication());
+            Vec::from_iter(strong.collect::<BTreeSet<_>>())
+        })
     }
 
     /// Returns the number that every new revision must exceed.

@@ -1,10 +1,10 @@
-//! The node's incarnation, and its knowledge of data loss since it started.
+//! The node's incarnation, and the history of its data directory.
 //!
 //! `membership/startup` determines these by querying the peers; this module holds the result.
 
 use std::sync::{
     Arc,
-    atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
+    atomic::{AtomicU32, AtomicU64, Ordering},
 };
 
 use atoll_antientropy::{Actor, ActorState};
@@ -15,10 +15,9 @@ use parking_lot::Mutex;
 
 use crate::{
     cluster::Cluster,
-    config::UnverifiedStart,
     mutation::{self, Mutation},
-    replica::{recovery::StartupRecovery, reservations::CounterReservations},
-    storage::{RowWrite, StoreError, commit::CommitQueue, meta, rows},
+    replica::reservations::CounterReservations,
+    storage::{StoreError, commit::CommitQueue, meta, rows},
     threads::{ReadMostly, Scope},
 };
 
@@ -43,7 +42,7 @@ pub(crate) struct BootInfo {
     pub(crate) previous: NodeStart,
     /// The stored voter ID, if it is still valid.
     pub(crate) voter: Option<u64>,
-    /// The witnesses recorded at the previous clean stop; see [`StartupRecovery`].
+    /// The witnesses recorded at the previous clean stop; see [`super::trust`].
     pub(crate) witnesses: Vec<NodeId>,
     /// All dot counters of this process are greater than this.
     pub(crate) first_counter: u64,
@@ -58,7 +57,7 @@ pub(crate) struct IncarnationState {
     pub(crate) reservations: CounterReservations,
 }
 
-/// The identity under which this node creates events, and whether its data is complete.
+/// The identity under which this node creates events.
 pub(crate) struct Lifecycle {
     cluster: Arc<Cluster>,
     disk: Arc<CommitQueue>,
@@ -69,11 +68,10 @@ pub(crate) struct Lifecycle {
     incarnation_state: ReadMostly<Option<Arc<IncarnationState>>>,
     /// The number of incarnations generated since startup.
     renewals: AtomicU32,
-    /// True if the node has detected a data loss since startup.
-    has_lost_data: AtomicBool,
+
     /// The sequence number of this start.
     start_number: AtomicU64,
-    pub(crate) recovery: StartupRecovery,
+
     /// A description of the current startup step.
     startup_status: Mutex<String>,
 }
@@ -85,22 +83,16 @@ impl Lifecycle {
         disk: Arc<CommitQueue>,
         boot_info: BootInfo,
         disk_history: DiskHistory,
-        unverified_start: UnverifiedStart,
     ) -> Self {
         Lifecycle {
             start_number: AtomicU64::new(boot_info.previous.number.saturating_add(1)),
-            recovery: StartupRecovery::new(
-                cluster.clone(),
-                unverified_start,
-                boot_info.witnesses.clone(),
-            ),
             cluster,
             disk,
             boot_info,
             disk_history,
             incarnation_state: ReadMostly::default(),
             renewals: AtomicU32::new(0),
-            has_lost_data: AtomicBool::new(false),
+
             startup_status: Mutex::new("initializing".into()),
         }
     }
@@ -175,17 +167,6 @@ impl Lifecycle {
         self.disk.piggyback(meta::write_numbers(Bytes::from_static(rows::START), &numbers));
     }
 
-    /// Records a data loss. Returns the write, if any, to include in the commit that persists it.
-    pub(crate) fn record_data_loss(&self) -> Option<RowWrite> {
-        self.has_lost_data.store(true, Ordering::Relaxed);
-        self.cluster.view_confirmation.record_data_loss()
-    }
-
-    /// Returns true if a data loss has been detected since startup.
-    pub(crate) fn has_lost_data(&self) -> bool {
-        self.has_lost_data.load(Ordering::Relaxed)
-    }
-
     /// Returns true if the data loss was known before any peer was contacted.
     pub(crate) fn knew_of_loss(&self) -> bool {
         matches!(self.disk_history, DiskHistory::Lost(_))
@@ -211,14 +192,5 @@ impl Lifecycle {
             Some(_) => String::new(),
             None => self.startup_status.lock().clone(),
         }
-    }
-
-    /// Returns true if the view may be older than one that this node once acknowledged. It might
-    /// then consider itself the owner of partitions that have moved away.
-    pub(crate) fn may_be_outdated(&self) -> bool {
-        !self.cluster.view_confirmation.is_confirmed()
-            && (self.cluster.view_confirmation.may_be_stale()
-                || !self.recovery.may_skip_unreachable())
-            && !mutation::is_on(Mutation::TrustView)
     }
 }

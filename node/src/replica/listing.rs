@@ -8,19 +8,19 @@ use std::collections::BTreeMap;
 use atoll_antientropy::Digest;
 use atoll_ring::Partition;
 use atoll_wire::{
-    BucketId, Envelope, ErrorCode, Failure, RecoveryStatus, Reply, ScanReply, ScanRequest,
-    ScannedRow, limits::SCAN_ROWS_MAX,
+    BucketId, Envelope, ErrorCode, Failure, Reply, ScanReply, ScanRequest, ScannedRow,
+    limits::SCAN_ROWS_MAX,
 };
 use bytes::Bytes;
 
-use super::{fence, quarantine};
+use super::{fence, trust::Purpose};
 use crate::{
     mutation::{self, Mutation},
     replica::{self, LocalReplica},
     request::failed,
     storage::{
         Keyspace, RowPage, RowScan, StoreError,
-        guard::{DamagedRange, RowRange},
+        guard::RowRange,
         record::{HEAD_BYTES, RecordHead},
         rows,
     },
@@ -85,9 +85,8 @@ async fn scan_page(
     let limit = usize::from(scan.limit).clamp(1, SCAN_ROWS_MAX);
     let prefix = rows::data(partition, bucket, &scan.prefix);
     let whole = RowRange::for_partition(partition);
-    let quarantined = replica.quarantine.keys_of(partition, &Bytes::new(), usize::MAX);
-    let damaged_ranges = replica.quarantine.overlapping(&whole);
-    let mut recovery_status = replica::recovery_status::for_bucket(replica, partition, bucket);
+    let purpose = if scan.by_token { Purpose::ListByToken } else { Purpose::List };
+    let status = replica.trust.before_scan(partition, bucket, &prefix, purpose);
 
     let after = whole.after.clone().max(scan.after.clone());
     let page = match scan.by_token {
@@ -103,8 +102,8 @@ async fn scan_page(
         let known = head.and_then(|head| Some((head.has_value(now_ms?)?, head.digest)));
         (row, known.unwrap_or(UNKNOWN))
     };
-    let quarantined = quarantined.into_iter().filter(|row| row.starts_with(&prefix));
-    let all = page.rows.into_iter().map(describe).chain(quarantined.map(|row| (row, UNKNOWN)));
+    let quarantined = status.damaged_keys.iter().map(|row| (row.clone(), UNKNOWN));
+    let all = page.rows.into_iter().map(describe).chain(quarantined);
     let mut found: BTreeMap<Bytes, (bool, Digest)> = all
         .map(|(row, description)| {
             (if scan.by_token { rows::digest(&row) } else { row }, description)
@@ -112,16 +111,13 @@ async fn scan_page(
         .filter(|(position, _)| covered.contains(position))
         .collect();
 
-    let copies = replica.buckets.replication(bucket).n;
-    let hides_keys = |range: &DamagedRange| match scan.by_token {
-        true => quarantine::affects(range, copies) || range.loss.is_local(),
-        false => quarantine::affects(range, copies) && range.rows.intersection(&covered).is_some(),
-    };
-    if mutation::is_on(Mutation::ListingSkipsDamage) {
+    let skips_damage = mutation::is_on(Mutation::ListingSkipsDamage);
+    if skips_damage {
         found.retain(|_, description| *description != UNKNOWN);
-    } else if damaged_ranges.iter().any(hides_keys) {
-        recovery_status = RecoveryStatus::Corrupt;
     }
+    let recovery_status = status.of_page(|range| {
+        !skips_damage && (scan.by_token || range.intersection(&covered).is_some())
+    });
     let found = found.into_iter().map(|(row, (alive, digest))| ScannedRow { row, alive, digest });
     let (mut found, mut last) = (Vec::from_iter(found), page.next.unwrap_or_default());
     if found.len() > limit {

@@ -5,10 +5,11 @@ use atoll_wire::{BucketId, RecoveryStatus};
 use bytes::Bytes;
 
 use super::{
-    LocalReplica, buckets, quarantine,
+    LocalReplica, buckets,
     record_writes::removal_writes,
-    recovery_status, row_of,
+    row_of,
     strong::{self, owner},
+    trust::{self, Purpose, Rows},
 };
 use crate::{
     mutation::{self, Mutation},
@@ -16,7 +17,6 @@ use crate::{
         Keyspace, StoreError,
         causal_cache::CausalSummary,
         record::{LocalNote, StoredRecord},
-        rows,
         summary::RecordSummary,
     },
 };
@@ -36,15 +36,14 @@ pub(crate) enum LocalCopy {
 }
 
 /// Reads the local record of a key. A corrupt record is quarantined and from then on reads as
-/// missing; [`Quarantine::covers`](super::quarantine::Quarantine::covers) reports that data may
-/// have been lost.
+/// missing; [`trust::Trust::is_quarantined`] reports that data may have been lost.
 pub(crate) fn read(
     replica: &LocalReplica,
     row: &Bytes,
 ) -> Result<Option<StoredRecord>, StoreError> {
     let value = replica.disk.get(Keyspace::Data, row)?;
     let has_digest = value.is_none() && replica.trees.summary(row)?.is_some();
-    if quarantine::verify(replica, row)? {
+    if trust::verify_digest(replica, row)? {
         return read(replica, row); // The record and its digest now agree.
     }
     match LocalCopy::decode(row, value.clone()) {
@@ -69,7 +68,7 @@ pub(crate) fn quarantine_record(
     let before = replica.trees.summary(row)?;
     replica.count_corrupt();
     tracing::warn!(row = %row.escape_ascii(), "corrupt record quarantined; refetching it from the other owners");
-    replica.quarantine.add(row, corrupt_bytes, || {
+    replica.trust.quarantine_key(row, corrupt_bytes, || {
         replica.watermarks.record_corruption();
         removal_writes(replica, row, before)
     })?;
@@ -121,13 +120,13 @@ pub(crate) fn key_state(
 ) -> Result<(KeyState, RecoveryStatus), StoreError> {
     let state = match read(replica, row)? {
         Some(record) => KeyState::State(record),
-        None if replica.quarantine.covers(row) => KeyState::Corrupt,
+        None if replica.trust.is_quarantined(row) => KeyState::Corrupt,
         None if mutation::is_on(Mutation::TrustEmptyReplica) => {
             return Ok((KeyState::Nothing, RecoveryStatus::Verified));
         }
         None => KeyState::Nothing,
     };
-    Ok((state, key_recovery_status(replica, row)))
+    Ok((state, replica.trust.status(Rows::Key(row), Purpose::Read)))
 }
 
 /// Like `key_state`, but returns `Same` if the local state has the given digest.
@@ -137,7 +136,7 @@ pub(super) fn key_state_if_different(
     remote_digest: Digest,
 ) -> Result<(KeyState, RecoveryStatus), StoreError> {
     if replica.disk.digest(row) == Some(remote_digest) {
-        return Ok((KeyState::Same, key_recovery_status(replica, row)));
+        return Ok((KeyState::Same, replica.trust.status(Rows::Key(row), Purpose::Read)));
     }
     let (state, recovery_status) = key_state(replica, row)?;
     let KeyState::State(record) = &state else { return Ok((state, recovery_status)) };
@@ -146,26 +145,6 @@ pub(super) fn key_state_if_different(
     // Later comparisons of this key can then skip the read.
     replica.disk.cache_causal_summary(row, causal_summary);
     Ok((if summary.digest == remote_digest { KeyState::Same } else { state }, recovery_status))
-}
-
-/// Returns the recovery status of a key, which shows whether this node may have lost some of its
-/// data.
-pub(crate) fn key_recovery_status(replica: &LocalReplica, row: &Bytes) -> RecoveryStatus {
-    match () {
-        () if replica.quarantine.covers(row) => RecoveryStatus::Corrupt,
-        () if mutation::is_on(Mutation::VoteAfterDataLoss)
-            && strong::is_strong(replica, buckets::bucket_of_row(row)) =>
-        {
-            RecoveryStatus::Verified
-        }
-        () if strong::is_barred_from_voting(replica, row) => RecoveryStatus::Recovering,
-        () => match rows::partition_of_data(row) {
-            Some(partition) => {
-                recovery_status::for_bucket(replica, partition, buckets::bucket_of_row(row))
-            }
-            None => RecoveryStatus::Verified,
-        },
-    }
 }
 
 impl LocalCopy {

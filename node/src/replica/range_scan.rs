@@ -15,8 +15,12 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
-    LocalReplica, deltas, fence, recovery_status, route::KeyRoute, storage_failure, strong,
-    value_index, watermarks::KeyWatermark,
+    LocalReplica, deltas, fence,
+    route::KeyRoute,
+    storage_failure,
+    trust::{Purpose, ScanStatus},
+    value_index,
+    watermarks::KeyWatermark,
 };
 use crate::{
     mutation::{self, Mutation},
@@ -117,9 +121,9 @@ impl OwnerScan<'_> {
     /// Reads the page. Repairs only improve the node's condition, so it is sampled first.
     async fn read(&self) -> Result<OwnerPage, StoreError> {
         let OwnerScan { replica, route, request, .. } = *self;
-        let mut damaged = replica.quarantine.keys_of(route.partition, &Bytes::new(), usize::MAX);
-        damaged.retain(|row| row.starts_with(&route.row));
-        let recovery_status = self.recovery_status(&damaged)?;
+        let status =
+            replica.trust.before_scan(route.partition, route.bucket, &route.row, Purpose::Scan);
+        let (recovery_status, damaged) = (self.recovery_status(&status)?, status.damaged_keys);
         let matches = |(rows, end): &ScannedRows| {
             end.is_none() && request.known_hash.is_some_and(|hash| hash == OwnerRow::hash_all(rows))
         };
@@ -147,29 +151,27 @@ impl OwnerScan<'_> {
         Ok(OwnerPage { header, rows: scanned.0 })
     }
 
-    fn recovery_status(&self, damaged: &[Bytes]) -> Result<RecoveryStatus, StoreError> {
-        let OwnerScan { replica, route, .. } = *self;
-        let has_damaged_range = |interval: &Interval| {
+    fn recovery_status(&self, status: &ScanStatus) -> Result<RecoveryStatus, StoreError> {
+        let OwnerScan { replica, route, request, intervals } = *self;
+        if mutation::is_on(Mutation::RangeSkipsDamage) {
+            return Ok(status.of_page(|_| false));
+        }
+        // The position of a damaged row in the index is unknown.
+        if request.by_value
+            && (value_index::is_being_rebuilt(replica, route.partition)?
+                || !status.damaged_keys.is_empty())
+        {
+            return Ok(RecoveryStatus::Corrupt);
+        }
+        let overlaps = |range: &RowRange, interval: &Interval| {
             let Interval { from, to } = self.stored_interval(interval);
             let last = to.or_else(|| Interval::prefix(&route.row).to).expect("a row key ends in 1");
-            let rows = RowRange { after: from.slice(..from.len() - 1), last };
-            replica.quarantine.has_range(&rows, route.bucket_n())
+            range.intersection(&RowRange { after: from.slice(..from.len() - 1), last }).is_some()
         };
-        let is_key_damaged = has_damaged_range(&Interval::default());
-        let hides_rows = match self.request.by_value {
-            // The position of a damaged row in the index is unknown.
-            true => is_key_damaged || !damaged.is_empty(),
-            false => is_key_damaged && self.intervals.list.iter().any(has_damaged_range),
-        };
-        let lacks_entries =
-            self.request.by_value && value_index::is_being_rebuilt(replica, route.partition)?;
-        Ok(if (hides_rows || lacks_entries) && !mutation::is_on(Mutation::RangeSkipsDamage) {
-            RecoveryStatus::Corrupt
-        } else if strong::is_barred_from_voting(replica, &route.row) {
-            RecoveryStatus::Recovering
-        } else {
-            recovery_status::for_bucket(replica, route.partition, route.bucket)
-        })
+        Ok(status.of_page(|range| match request.by_value {
+            true => overlaps(range, &Interval::default()),
+            false => intervals.list.iter().any(|interval| overlaps(range, interval)),
+        }))
     }
 
     fn stored_key(&self, position: &[u8]) -> Bytes {

@@ -14,6 +14,7 @@ use super::{
     failures::disk_timeout,
     fence, hints_full, overloaded, read, row_of, storage_failure,
     strong::owner,
+    trust::{Purpose, Rows},
     watermarks,
 };
 use crate::{
@@ -164,10 +165,9 @@ impl AcceptedWrite {
         match outcome {
             Ok(()) => {
                 let durable = ack == AckLevel::Durable && outbid.is_none();
-                let may_be_outdated = match may_vote {
-                    Some(may_vote) if !replica.lifecycle.has_lost_data() => !may_vote,
-                    _ => may_vote == Some(false) || replica.lifecycle.may_be_outdated(),
-                };
+                let purpose = if may_vote.is_some() { Purpose::Accept } else { Purpose::Write };
+                let may_be_outdated =
+                    may_vote == Some(false) || !replica.trust.counts(Rows::All, purpose);
                 Reply::Replicated(ReplicateReply {
                     durable,
                     trace: None,

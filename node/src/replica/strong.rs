@@ -10,16 +10,11 @@
 //!   watches.rs        the keys on which clients wait for a change
 //! ```
 
-use atoll_antientropy::{CrdtState, Kind, Lifetime, PaxosRecord};
+use atoll_antientropy::{CrdtState, Lifetime, PaxosRecord};
 use atoll_paxos::{RecordHeader, RegisterRecord, Stamp, Stamped};
-use atoll_ring::Partition;
 use atoll_wire::{BucketId, ErrorCode, Failure};
-use bytes::Bytes;
 
-use crate::{
-    replica::{LocalReplica, buckets::bucket_of_row},
-    storage::rows,
-};
+use crate::replica::LocalReplica;
 
 pub(crate) mod horizon;
 pub(crate) mod min_revision;
@@ -97,36 +92,5 @@ impl StrongState {
 
 /// Returns true if the bucket is strong.
 pub(crate) fn is_strong(replica: &LocalReplica, bucket: BucketId) -> bool {
-    replica.buckets.any_strong() && replica.kind_of(bucket) == Some(Kind::Strong)
-}
-
-/// Returns true if this node must not vote on the given strong key. After data loss, a node may
-/// vote again only when it has synchronized with enough other replicas.
-pub(crate) fn is_barred_from_voting(replica: &LocalReplica, row: &Bytes) -> bool {
-    if !is_strong(replica, bucket_of_row(row)) {
-        return false;
-    }
-    let Some(partition) = rows::partition_of_data(row) else { return true };
-    let replication = replica.buckets.replication(bucket_of_row(row));
-    !replica.unverified.has_enough_confirmations(
-        replica.cluster.id,
-        partition,
-        replica.cluster.view().owners(partition).of(replication),
-    )
-}
-
-/// Returns the partitions whose strong keys this node has lost and not yet recovered from enough
-/// other owners. It confirms nothing for them, because two nodes that lost the same data would
-/// otherwise confirm each other.
-pub(crate) fn unrecovered_partitions(replica: &LocalReplica) -> impl Iterator<Item = Partition> {
-    let (unconfirmed, view, me) =
-        (replica.unverified.unconfirmed(), replica.cluster.view(), replica.cluster.id);
-    let strong = if unconfirmed.is_empty() { Vec::new() } else { moves::replications(replica) };
-    unconfirmed.into_iter().filter(move |partition| {
-        strong.iter().any(|replication| {
-            let owners = view.owners(*partition).of(*replication);
-            owners.contains(me)
-                && !replica.unverified.has_enough_confirmations(me, *partition, owners)
-        })
-    })
+    replica.buckets.is_strong(bucket)
 }

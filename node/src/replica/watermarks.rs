@@ -65,7 +65,9 @@ impl KeyWatermark {
         let Some(shard) = shard_of(replica, row) else { return KeyWatermark::default() };
         let mut watermark = KeyWatermark::default();
         if let Some(current) = tables.current.get(&shard) {
-            match replica.quarantine.covers(row) && !mutation::is_on(Mutation::DamagedIsCollected) {
+            match replica.trust.is_quarantined(row)
+                && !mutation::is_on(Mutation::DamagedIsCollected)
+            {
                 true => watermark.awaited = current.clone(),
                 false => watermark.current = current.clone(),
             }

@@ -25,7 +25,7 @@ use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
-use super::{VoteCollector, fetch, is_verified};
+use super::{VoteCollector, fetch};
 use crate::{
     flow::Backoff,
     gc::catch_up::{self, CompareMode},
@@ -34,6 +34,7 @@ use crate::{
     replica::{
         self, LocalReplica, change_log,
         freshness::{POLL_INTERVAL_MAX, POLL_INTERVAL_MIN, PeerFreshness, PeerVotes},
+        trust::{Purpose, Rows},
     },
     threads::Scope,
 };
@@ -319,7 +320,7 @@ impl Poller {
             let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) =
                 view.owners(*partition);
             [replica.cluster.id, peer].iter().all(|owner| old.contains(owner))
-                && is_verified(replica, &view, *partition)
+                && replica.trust.counts(Rows::Partition(*partition), Purpose::BoundedVote)
                 && view.last_changed(*partition) <= cursor.epoch
                 && !cursor.excluded.contains(*partition)
         });

@@ -14,13 +14,14 @@ use atoll_wire::{
     limits::COMPARE_TAIL_BYTES_MAX,
 };
 
-use super::{VoteCollector, is_fully_verified, is_verified};
+use super::VoteCollector;
 use crate::{
     mutation::{self, Mutation},
     replica::{
         LocalReplica,
         change_log::{self, LogPage, LoggedChange},
         fence,
+        trust::{Purpose, Rows},
     },
     request::failed,
     storage::rows,
@@ -73,13 +74,14 @@ fn select(replica: &LocalReplica, peer: NodeId, change: &LoggedChange) -> Option
 /// Returns the partitions in which this node gives no vote to a peer at the epoch `planned`.
 fn excluded_partitions(replica: &LocalReplica, view: &View, planned: Epoch) -> PartitionBitmap {
     let is_current = planned >= view.epoch() || mutation::is_on(Mutation::SkipPollFence);
-    let is_trusted = is_fully_verified(replica) || mutation::is_on(Mutation::CountUnverifiedVote);
+    let counts = |rows| replica.trust.counts(rows, Purpose::BoundedVote);
+    let is_trusted = counts(Rows::All) || mutation::is_on(Mutation::CountUnverifiedVote);
     if is_current && is_trusted {
         return PartitionBitmap::default();
     }
     let is_excluded = |partition: &Partition| {
         (!is_current && view.last_changed(*partition) > planned)
-            || (!is_trusted && !is_verified(replica, view, *partition))
+            || (!is_trusted && !counts(Rows::Partition(*partition)))
     };
     view.partitions().all().filter(is_excluded).collect()
 }

@@ -482,9 +482,9 @@ impl<'a> MajorityRead<'a> {
              ({})",
             self.reports.describe_failures()
         );
-        let detail = match self.strong.replica.lifecycle.recovery.waits_for().is_empty() {
+        let detail = match self.strong.replica.trust.report().waits_for.is_empty() {
             true => detail,
-            false => format!("{detail}; {}", self.strong.replica.lifecycle.recovery.explain()),
+            false => format!("{detail}; {}", self.strong.replica.trust.explain()),
         };
         Failure::refused(code, detail)
     }
@@ -517,7 +517,7 @@ fn local_vote(
     replica.traces.record(ctx, TraceEvent::LocalRead);
     let (me, synced) = (replica.cluster.id, replica.disk.synced());
     let horizon = horizon::for_row(replica, row);
-    let is_damaged = local.is_none() && replica.quarantine.covers(row);
+    let is_damaged = local.is_none() && replica.trust.is_quarantined(row);
     async move {
         let vote = match (local, synced.done().await) {
             (Some(local), Ok(())) if local.is_copy() => {

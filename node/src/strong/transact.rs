@@ -193,7 +193,7 @@ async fn check_anchor(
         let is_owner = route.owners(route.bucket_n()).contains(strong.cluster.id);
         let load = || owner::load_for_voting(&strong.replica, &route.row).is_err();
         let is_unusable = is_owner && strong.replica.disk.run_step(ctx.deadline, load).await?;
-        Ok::<_, Failure>(is_unusable && strong.replica.quarantine.covers(&route.row))
+        Ok::<_, Failure>(is_unusable && strong.replica.trust.is_quarantined(&route.row))
     };
     if strong.cluster.scope_of(ctx.bucket, key).wrap(is_damaged_here).await? {
         Box::pin(read::agreed_record(strong, key.clone(), ctx)).await?;

@@ -140,7 +140,7 @@ pub(super) async fn write(
     }
     let failure = last_failure.unwrap_or_else(|| {
         let me = strong.cluster.id;
-        if strong.replica.quarantine.covers(&route.row) {
+        if strong.replica.trust.is_quarantined(&route.row) {
             let detail = format!("the key is corrupt on {me}, and no other owner can write it");
             return Failure::refused(ErrorCode::Corrupt, detail);
         }

@@ -18,7 +18,11 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use super::{EncodedState, FetchOutcome, QuorumRead, ReadTarget, encoded};
 use crate::{
     coordinate::{Coordinator, fallbacks::Fallbacks, response_tracker::may_still_respond},
-    replica::{self, fence, route::KeyRoute},
+    replica::{
+        self, fence,
+        route::KeyRoute,
+        trust::{Purpose, Rows},
+    },
     request::{HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR, RequestContext, trace::TraceHandle},
 };
 
@@ -323,11 +327,12 @@ impl QuorumRead {
                 }
             },
         );
-        let (lifecycle, is_owner) =
-            (self.coordinator.replica.lifecycle.clone(), matches!(target, ReadTarget::Owner(_)));
+        let (trust, is_owner) =
+            (self.coordinator.replica.trust.clone(), matches!(target, ReadTarget::Owner(_)));
         Box::pin(async move {
             let Ok(Some(ticket)) = repaired.await else { return (target, RepairOutcome::Failed) };
-            let counts = ticket.done().await.is_ok() && !(is_owner && lifecycle.may_be_outdated());
+            let counts = ticket.done().await.is_ok()
+                && (!is_owner || trust.counts(Rows::All, Purpose::Write));
             (target, RepairOutcome::from_success(counts))
         })
     }

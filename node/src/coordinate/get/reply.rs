@@ -245,7 +245,7 @@ impl QuorumRead {
         let mut message = String::new();
         if !unconfirmed.is_empty() {
             message += &match self.unconfirmed.contains(&self.coordinator.cluster.id) {
-                true => format!("; {}", self.coordinator.replica.lifecycle.recovery.explain()),
+                true => format!("; {}", self.coordinator.replica.trust.explain()),
                 false => format!(
                     "; {unconfirmed}: not synchronized with enough replicas since startup, so the \
                      response does not count (`atoll status` shows which are missing)"

@@ -60,7 +60,7 @@ pub(super) async fn highest_position(membership: &Membership) -> Result<LogPosit
             Err(voter) => missing.push(voter),
         }
     }
-    let may_skip = membership.lifecycle.recovery.may_skip_unreachable_voters()
+    let may_skip = membership.trust.may_skip_unreachable_voters()
         && missing.iter().all(|voter| cluster.failure_detector.is_unreachable(*voter))
         && others.len() - missing.len() >= view.voters().len() / 2;
     if !missing.is_empty() && !may_skip {

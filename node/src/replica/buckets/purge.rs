@@ -45,11 +45,7 @@ async fn purge(replica: &LocalReplica) -> Result<(), StoreError> {
             purge_value_index(replica, *bucket).await?;
         }
     }
-    for (row, corruption_id) in replica.quarantine.keys() {
-        if buckets.contains(&bucket_of_row(&row)) {
-            replica.quarantine.release(&row, corruption_id).await?;
-        }
-    }
+    replica.trust.discard_keys(|row| buckets.contains(&bucket_of_row(row))).await?;
     removed += purge_hints(replica, &buckets).await?;
     let marker = |bucket: &BucketId| meta::write_number(rows::purged(*bucket), damage_count);
     replica.disk.write(buckets.iter().map(marker).collect(), AckLevel::Durable).done().await?;

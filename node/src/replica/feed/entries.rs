@@ -115,7 +115,8 @@ pub(crate) fn update(
     let is_handed_off = !fence::stores_bucket(replica, record.partition, record.bucket)
         || replica.buckets.is_dropped(record.bucket);
     let skips_marker = mutation::is_on(Mutation::FeedNoMarkers)
-        || (mutation::is_on(Mutation::FeedNoMarkerAfterDamage) && replica.quarantine.covers(row));
+        || (mutation::is_on(Mutation::FeedNoMarkerAfterDamage)
+            && replica.trust.is_quarantined(row));
     if is_handed_off || skips_marker {
         return record.remove(writes);
     }

@@ -1,19 +1,20 @@
 //! Returns the entries of the feed index after a consumer's position.
 
-use atoll_ring::{NodeId, View};
+use atoll_ring::NodeId;
 use atoll_wire::{
-    BucketId, ErrorCode, Failure, RecoveryStatus,
-    feed::{FeedEntry, FeedFilter, FeedScan, FeedScanReply, FeedStamp},
+    BucketId, ErrorCode, Failure,
+    feed::{FeedEntry, FeedScan, FeedScanReply, FeedStamp},
     limits::ROWS_MAX,
 };
 
 use crate::{
-    replica::{LocalReplica, recovery_status, storage_failure, strong},
+    replica::{
+        LocalReplica, storage_failure,
+        trust::{Purpose, Rows},
+    },
     storage::{
         Keyspace, RowScan, StoreError,
         feed_rows::{self, FeedRowKind},
-        guard::RowRange,
-        rows,
     },
     threads,
 };
@@ -38,7 +39,12 @@ pub(crate) async fn scan(
     }
     // A recovery that ends during the scan may have added entries that the scan does not see.
     let mut reply = FeedScanReply { epoch: view.epoch().0, ..FeedScanReply::default() };
-    find_unverified(replica, &view, bucket, &request.filter, &mut reply);
+    if !replica.trust.counts(Rows::All, Purpose::Feed) {
+        let existing = request.filter.each_partition().filter(|at| view.partitions().contains(*at));
+        existing
+            .filter(|at| !replica.trust.counts(Rows::Bucket(*at, bucket), Purpose::Feed))
+            .for_each(|partition| reply.set_unverified(partition));
+    }
     let name = intact_name(replica)?;
     reply.end = feed.next_position();
     reply.index_end = reply.end.stamp;
@@ -104,33 +110,4 @@ async fn read_entries(
         stamp = feed_rows::stamp_of_entry(&next).unwrap_or(stamp);
     }
     Ok((entries, Some(stamp)))
-}
-
-/// Records the partitions in which this node may lack a write that it has acknowledged.
-fn find_unverified(
-    replica: &LocalReplica,
-    view: &View,
-    bucket: BucketId,
-    filter: &FeedFilter,
-    reply: &mut FeedScanReply,
-) {
-    use RecoveryStatus::{Partial, PartialRemotely, Verified};
-    let is_healthy = replica.lifecycle.recovery.is_complete()
-        && !replica.lifecycle.may_be_outdated()
-        && replica.unverified.partition_count(true) == 0
-        && replica.quarantine.range_count() == 0;
-    if is_healthy {
-        return;
-    }
-    let copies = replica.buckets.replication(bucket).n;
-    for partition in filter.each_partition().filter(|at| view.partitions().contains(*at)) {
-        let records = rows::data(partition, bucket, b"");
-        let status = recovery_status::for_bucket(replica, partition, bucket);
-        if !matches!(status, Verified | Partial | PartialRemotely)
-            || strong::is_barred_from_voting(replica, &records)
-            || replica.quarantine.has_range(&RowRange::for_prefix(&records), copies)
-        {
-            reply.set_unverified(partition);
-        }
-    }
 }

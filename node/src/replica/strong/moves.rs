@@ -13,7 +13,6 @@
 //! A former owner's remaining rows are not needed, because its successor has them. If it becomes an
 //! owner again, it deletes them no later than the commit that stores the new view.
 
-use atoll_antientropy::Kind;
 use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, Replication, View};
 use bytes::Bytes;
 
@@ -53,19 +52,6 @@ pub(crate) fn sources(
     }
 }
 
-/// Returns the distinct replications of all strong buckets.
-pub(crate) fn replications(replica: &LocalReplica) -> Vec<Replication> {
-    if !replica.buckets.any_strong() {
-        return Vec::new();
-    }
-    let registry = replica.buckets.registry();
-    let strong = registry.entries().filter(|(_, entry)| entry.definition.kind == Kind::Strong);
-    let mut all: Vec<_> = strong.map(|(_, entry)| entry.definition.replication()).collect();
-    all.sort_unstable();
-    all.dedup();
-    all
-}
-
 /// Deletes leftover strong keys which this node once owned and will own again in `next`. Returns
 /// the rows that it still owns in the current view; they must be deleted in the commit of `next`.
 /// The caller must prevent other view changes.
@@ -77,7 +63,8 @@ pub(crate) async fn clear_regained_partitions(
     replica: &LocalReplica,
     next: &View,
 ) -> Result<Vec<Bytes>, StoreError> {
-    let (strong, view, me) = (replications(replica), replica.cluster.view(), replica.cluster.id);
+    let (view, me) = (replica.cluster.view(), replica.cluster.id);
+    let strong = replica.buckets.strong_replications();
     let mut still_owned = Vec::new();
     let owns = |view: &View, partition: Partition, replication: Replication| {
         view.owners(partition).of(replication).contains(me)

@@ -13,7 +13,9 @@ use super::{StrongState, horizon};
 use crate::{
     mutation::{self, Mutation},
     replica::{
-        self, LocalReplica, PriorCopy, buckets, fence, record_writes::record_writes,
+        self, LocalReplica, PriorCopy, buckets, fence,
+        record_writes::record_writes,
+        trust::{Purpose, Rows},
         watermarks::KeyWatermark,
     },
     storage::{
@@ -33,7 +35,7 @@ pub(crate) enum AcceptOutcome {
 /// Returns true if this owner's vote on the key counts, i.e. it cannot have lost a record or a
 /// promise. Call this after reading the record, since the read may detect corruption.
 pub(crate) fn may_vote(replica: &LocalReplica, row: &Bytes) -> bool {
-    replica::key_recovery_status(replica, row) == RecoveryStatus::Verified
+    replica.trust.counts(Rows::Key(row), Purpose::Read)
 }
 
 /// Accepts a record from the proposer, from a read that spreads it to more owners, or from repair.
@@ -288,7 +290,7 @@ fn read_prior(
     from_causal_part: impl FnOnce(CausalPart) -> Option<CrdtState>,
 ) -> Result<Option<PriorCopy>, StoreError> {
     match replica::read_prior(replica, row, from_causal_part)? {
-        None if replica.quarantine.covers(row) => {
+        None if replica.trust.is_quarantined(row) => {
             Ok(replica::read(replica, row)?.map(PriorCopy::from))
         }
         local => Ok(local),
@@ -356,9 +358,9 @@ fn check_ownership(replica: &LocalReplica, row: &Bytes) -> Result<(), Failure> {
 
 /// Returns the error for an owner that may not vote. The other owners may still form a majority.
 pub(crate) fn unverified_failure(replica: &LocalReplica, row: &Bytes) -> Failure {
-    match replica::key_recovery_status(replica, row) {
+    match replica.trust.status(Rows::Key(row), Purpose::Read) {
         RecoveryStatus::Unconfirmed => {
-            Failure { detail: replica.lifecycle.recovery.explain(), ..lost_data(replica) }
+            Failure { detail: replica.trust.explain(), ..lost_data(replica) }
         }
         _ => lost_data(replica),
     }

@@ -6,81 +6,62 @@
 //! its data. A replica that has synchronized with all of them therefore holds it again.
 
 use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, Quorum, QuorumScope};
-use atoll_wire::{BucketId, RecoveryStatus};
+use atoll_wire::RecoveryStatus;
 
-use super::{LocalReplica, route::KeyRoute, strong::is_strong};
-use crate::mutation::{self, Mutation};
+use super::{Rows, Trust};
+use crate::{
+    mutation::{self, Mutation},
+    replica::route::KeyRoute,
+};
 
-/// Returns the recovery status of a bucket's keys in a partition, apart from corruption.
-pub(crate) fn for_bucket(
-    replica: &LocalReplica,
-    partition: Partition,
-    bucket: BucketId,
-) -> RecoveryStatus {
-    let status = match replica.unverified.covers_partition(partition) {
-        true => RecoveryStatus::Recovering,
-        false => since_start(replica, partition, bucket),
-    };
-    refine(replica, partition, bucket, status)
-}
-
-/// Returns the extent to which a bucket's keys in this partition have been verified since startup.
-fn since_start(replica: &LocalReplica, partition: Partition, bucket: BucketId) -> RecoveryStatus {
-    let recovery = &replica.lifecycle.recovery;
-    let is_outdated =
-        replica.lifecycle.may_be_outdated() && !mutation::is_on(Mutation::SkipRecovery);
-    if recovery.is_complete() && !is_outdated {
-        return RecoveryStatus::Verified;
-    }
-    let (view, is_strong) = (replica.cluster.view(), is_strong(replica, bucket));
-    let owners = view.owners(partition).of(replica.buckets.replication(bucket));
-    match recovery.status(partition, owners) {
-        _ if is_strong && !replica.lifecycle.has_lost_data() && recovery.is_witnessed(owners) => {
-            RecoveryStatus::Verified
+impl Trust {
+    /// Returns the status of a bucket's keys in a partition, apart from corruption.
+    pub(super) fn quorum_status(&self, rows: Rows<'_>) -> RecoveryStatus {
+        use RecoveryStatus::{
+            Partial, PartialRemotely, Recovering, RecoveringRemotely, Unconfirmed,
+            UnconfirmedRemotely, Verified,
+        };
+        let is_unverified = self.is_unverified(rows);
+        let is_outdated = self.may_be_outdated() && !mutation::is_on(Mutation::SkipRecovery);
+        if !is_unverified && !is_outdated && self.recovery.is_complete() {
+            return Verified;
         }
-        _ if is_outdated => RecoveryStatus::Unconfirmed,
-        RecoveryStatus::Partial if is_strong => RecoveryStatus::Verified,
-        recovery_status => recovery_status,
+        let Some((partition, owners)) = self.placement(rows) else { return Unconfirmed };
+        let is_strong = self.has_strong_keys(rows);
+        // The second status applies if only owners in other datacenters remain.
+        let (status, remotely) = match self.status_among(partition, owners) {
+            _ if is_unverified => (Recovering, RecoveringRemotely),
+            _ if is_strong && !self.has_lost_data() && self.is_witnessed(owners) => {
+                return Verified;
+            }
+            status if is_outdated || status == Unconfirmed => (Unconfirmed, UnconfirmedRemotely),
+            Partial if !is_strong => (Partial, PartialRemotely),
+            _ => return Verified,
+        };
+        if is_strong || !self.is_recovered_locally(partition, owners) {
+            return status;
+        }
+        if owners.datacenters().iter().count() == 1 { Verified } else { remotely }
     }
-}
 
-/// Returns the status of a bucket's keys in a partition, given their status with respect to all
-/// owners. The two differ if only owners in other datacenters remain to be synchronized with.
-fn refine(
-    replica: &LocalReplica,
-    partition: Partition,
-    bucket: BucketId,
-    status: RecoveryStatus,
-) -> RecoveryStatus {
-    let refined = match status {
-        RecoveryStatus::Recovering => RecoveryStatus::RecoveringRemotely,
-        RecoveryStatus::Unconfirmed => RecoveryStatus::UnconfirmedRemotely,
-        RecoveryStatus::Partial => RecoveryStatus::PartialRemotely,
-        _ => return status,
-    };
-    let (view, me) = (replica.cluster.view(), replica.cluster.id);
-    if !view.has_several_datacenters() || is_strong(replica, bucket) {
-        return status;
-    }
-    let owners = view.owners(partition).of(replica.buckets.replication(bucket));
-    let (PartitionOwners::One(owners), Some(datacenter)) = (owners, owners.datacenter_of(me))
-    else {
-        return status; // The partition is moving.
-    };
-    let local = owners.in_datacenter(datacenter);
-    let is_synchronized = |peer: NodeId| {
-        view.member(peer).is_some_and(|member| member.state != MemberState::Dead)
-            && replica.unverified.has_recovered_from(partition, peer)
-            && replica.lifecycle.recovery.has_synchronized(partition, peer)
-    };
-    let is_recovered = local.len() > 1
-        && local.iter().all(|owner| *owner == me || is_synchronized(*owner))
-        && (!replica.lifecycle.may_be_outdated()
-            || replica.cluster.view_confirmation.is_confirmed_locally(me, &view));
-    match is_recovered {
-        false => status,
-        true if local.len() == owners.len() => RecoveryStatus::Verified,
-        true => refined,
+    /// Returns true if the ring has several datacenters, and the replica has recovered from all
+    /// other `owners` in its own.
+    fn is_recovered_locally(&self, partition: Partition, owners: PartitionOwners) -> bool {
+        let (view, me) = (self.cluster.view(), self.cluster.id);
+        let (PartitionOwners::One(owners), Some(datacenter)) = (owners, owners.datacenter_of(me))
+        else {
+            return false; // The partition is moving.
+        };
+        let local = owners.in_datacenter(datacenter);
+        let is_synchronized = |peer: NodeId| {
+            view.member(peer).is_some_and(|member| member.state != MemberState::Dead)
+                && self.has_recovered_from(partition, peer)
+                && self.has_synchronized(partition, peer)
+        };
+        view.has_several_datacenters()
+            && local.len() > 1
+            && local.iter().all(|owner| *owner == me || is_synchronized(*owner))
+            && (!self.may_be_outdated() || self.view_confirmation.is_confirmed_locally(me, &view))
     }
 }
 
@@ -92,7 +73,7 @@ impl KeyRoute {
     }
 }
 
-fn status_for(bucket_n: u8, quorum: &Quorum, status: RecoveryStatus) -> RecoveryStatus {
+pub(super) fn status_for(bucket_n: u8, quorum: &Quorum, status: RecoveryStatus) -> RecoveryStatus {
     use RecoveryStatus::{
         Corrupt, Partial, PartialRemotely, Recovering, RecoveringRemotely, Unconfirmed,
         UnconfirmedRemotely, Verified,

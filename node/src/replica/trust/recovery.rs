@@ -21,16 +21,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
-use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, View};
+use atoll_ring::{Epoch, MemberState, NodeId, Partition, PartitionOwners, View};
 use atoll_wire::RecoveryStatus;
 use parking_lot::Mutex;
 
+use super::{Rows, Trust, before_move, live_peers};
 use crate::{
     cluster::Cluster,
     config::UnverifiedStart,
@@ -38,8 +36,7 @@ use crate::{
 };
 
 /// The progress of this node's recovery.
-pub(crate) struct StartupRecovery {
-    cluster: Arc<Cluster>,
+pub(super) struct StartupRecovery {
     mode: UnverifiedStart,
     /// The witnesses recorded by the previous process; empty unless it stopped cleanly.
     witnesses: Vec<NodeId>,
@@ -51,6 +48,7 @@ pub(crate) struct StartupRecovery {
 }
 
 /// The recovery of one partition.
+#[derive(Clone)]
 struct PartitionRecovery {
     /// The owners with which the replica has not synchronized.
     owners: BTreeSet<NodeId>,
@@ -63,14 +61,9 @@ impl PartitionRecovery {
     fn for_partition(view: &View, me: NodeId, partition: Partition) -> Option<PartitionRecovery> {
         // During a move every quorum includes one of the old owners. A joining owner therefore
         // starts its recovery when the move ends.
-        let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) =
-            view.owners(partition);
-        let mut owners: BTreeSet<NodeId> =
-            view.live_owners(PartitionOwners::One(old)).into_iter().collect();
-        let is_joining = !owners.remove(&me);
-        if is_joining {
-            owners.clear();
-        }
+        let old = before_move(view.owners(partition));
+        let is_joining = !view.live_owners(old).contains(&me);
+        let owners = if is_joining { BTreeSet::new() } else { live_peers(view, me, old) };
         let is_needed = view.owners(partition).contains(me) && (is_joining || !owners.is_empty());
         is_needed.then_some(PartitionRecovery { owners, is_waived: false })
     }
@@ -78,11 +71,7 @@ impl PartitionRecovery {
 
 impl StartupRecovery {
     /// Starts the recovery of every partition that the node owns.
-    pub(crate) fn new(
-        cluster: Arc<Cluster>,
-        mode: UnverifiedStart,
-        witnesses: Vec<NodeId>,
-    ) -> Self {
+    pub(super) fn new(cluster: &Cluster, mode: UnverifiedStart, witnesses: Vec<NodeId>) -> Self {
         let view = cluster.view();
         let pending = |partition| {
             Some((partition, PartitionRecovery::for_partition(&view, cluster.id, partition)?))
@@ -92,7 +81,6 @@ impl StartupRecovery {
             is_complete: partitions.is_empty().into(),
             partitions: Mutex::new(partitions),
             is_loss_accepted: false.into(),
-            cluster,
             mode,
             witnesses,
         }
@@ -104,9 +92,16 @@ impl StartupRecovery {
         self.is_complete.store(partitions.is_empty(), Ordering::Release);
     }
 
+    /// Returns true if the node has synchronized every partition with all other owners.
+    pub(super) fn is_complete(&self) -> bool {
+        self.is_complete.load(Ordering::Acquire)
+    }
+}
+
+impl Trust {
     /// Returns true with `unverified_start = "wait"`.
     pub(crate) fn waits(&self) -> bool {
-        self.mode == UnverifiedStart::Wait
+        self.recovery.mode == UnverifiedStart::Wait
     }
 
     /// Returns true if all witnesses have acknowledged this start. If one knew of a later start,
@@ -116,14 +111,16 @@ impl StartupRecovery {
             self.cluster.starts.is_acknowledged_by(*witness)
                 || mutation::is_on(Mutation::SkipWitnesses)
         };
-        self.waits() && !self.witnesses.is_empty() && self.witnesses.iter().all(has_acknowledged)
+        self.waits()
+            && !self.recovery.witnesses.is_empty()
+            && self.recovery.witnesses.iter().all(has_acknowledged)
     }
 
     /// Returns true if the witnesses prove that no vote on a strong key with these owners was lost.
     /// They must form a majority with this node, so that any recovery includes one of them.
-    pub(crate) fn is_witnessed(&self, owners: PartitionOwners) -> bool {
+    pub(super) fn is_witnessed(&self, owners: PartitionOwners) -> bool {
         let is_witness =
-            |owner: &&NodeId| **owner == self.cluster.id || self.witnesses.contains(owner);
+            |owner: &&NodeId| **owner == self.cluster.id || self.recovery.witnesses.contains(owner);
         self.has_witness_acks()
             && owners.sets().iter().all(|set| 2 * set.iter().filter(is_witness).count() > set.len())
     }
@@ -131,11 +128,11 @@ impl StartupRecovery {
     /// Returns the witnesses to record at a clean stop; none if this process is itself unverified.
     pub(crate) fn next_witnesses(&self) -> Vec<NodeId> {
         let mut peers = match self.waits()
-            && self.is_complete()
-            && self.cluster.view_confirmation.is_confirmed()
+            && self.recovery.is_complete()
+            && self.view_confirmation.is_confirmed()
         {
             true => self.cluster.others(),
-            false if self.has_witness_acks() => self.witnesses.clone(),
+            false if self.has_witness_acks() => self.recovery.witnesses.clone(),
             false => Vec::new(),
         };
         peers.retain(|peer| self.cluster.failure_detector.is_up(*peer));
@@ -144,22 +141,49 @@ impl StartupRecovery {
 
     /// Returns true if the node may proceed without peers that it cannot reach. A majority of its
     /// own datacenter is enough, so that a datacenter can restart its nodes while it is cut off.
-    pub(crate) fn may_skip_unreachable(&self) -> bool {
-        self.is_loss_accepted.load(Ordering::Relaxed)
-            || (self.mode == UnverifiedStart::Serve
+    pub(super) fn may_skip_unreachable(&self) -> bool {
+        self.recovery.is_loss_accepted.load(Ordering::Relaxed)
+            || (self.recovery.mode == UnverifiedStart::Serve
                 && (self.cluster.is_start_known_to_majority()
-                    || self.cluster.is_start_known_in_datacenter()))
+                    || self.is_start_known_in_datacenter()))
+    }
+
+    /// Returns true if this node and those that have acknowledged its start are a majority of the
+    /// members in its own datacenter, excluding those that were declared dead. A node is no such
+    /// majority by itself, because only a peer can detect that its disk was rolled back.
+    fn is_start_known_in_datacenter(&self) -> bool {
+        let (view, starts) = (self.cluster.view(), &self.cluster.starts);
+        let Some(me) = view.member(self.cluster.id) else { return false };
+        let local = view.members().iter().filter(|member| member.datacenter == me.datacenter);
+        let local = local.filter(|member| member.state != MemberState::Dead).map(|it| it.id);
+        let knows = |node: &NodeId| *node == me.id || starts.is_acknowledged_by(*node);
+        let informed = local.clone().filter(knows).count();
+        informed > 1 && 2 * informed > local.count()
     }
 
     /// Returns true if a majority of the voters is enough to verify the membership log.
     pub(crate) fn may_skip_unreachable_voters(&self) -> bool {
-        self.mode == UnverifiedStart::Serve || self.is_loss_accepted.load(Ordering::Relaxed)
+        self.recovery.mode == UnverifiedStart::Serve
+            || self.recovery.is_loss_accepted.load(Ordering::Relaxed)
+    }
+
+    /// Returns the status of the rows with respect to all owners of their partition.
+    pub(super) fn start_status(&self, rows: Rows<'_>) -> RecoveryStatus {
+        match rows.partition() {
+            _ if self.recovery.is_complete() => RecoveryStatus::Verified,
+            Some(partition) => self.status_among(partition, self.cluster.view().owners(partition)),
+            None => RecoveryStatus::Unconfirmed,
+        }
     }
 
     /// Returns the recovery status (verified, partial or unconfirmed) of a partition's keys that
     /// have these owners.
-    pub(crate) fn status(&self, partition: Partition, owners: PartitionOwners) -> RecoveryStatus {
-        let partitions = self.partitions.lock();
+    pub(super) fn status_among(
+        &self,
+        partition: Partition,
+        owners: PartitionOwners,
+    ) -> RecoveryStatus {
+        let partitions = self.recovery.partitions.lock();
         let Some(pending) = partitions.get(&partition) else { return RecoveryStatus::Verified };
         let (missing, mut done): (Vec<_>, Vec<_>) =
             owners.all().into_iter().partition(|owner| pending.owners.contains(owner));
@@ -176,91 +200,110 @@ impl StartupRecovery {
         if quorum.is_complete() { RecoveryStatus::Partial } else { RecoveryStatus::Unconfirmed }
     }
 
-    /// Returns true if the node has synchronized every partition with all other owners.
-    pub(crate) fn is_complete(&self) -> bool {
-        self.is_complete.load(Ordering::Acquire)
+    /// Returns true if some of the rows have yet to be synchronized with some owner.
+    pub(super) fn has_unsynchronized_owner(&self, rows: Rows<'_>) -> bool {
+        let partitions = self.recovery.partitions.lock();
+        let is_pending = |pending: &PartitionRecovery| !pending.owners.is_empty();
+        match rows.partition() {
+            Some(partition) => partitions.get(&partition).is_some_and(is_pending),
+            None => partitions.values().any(is_pending),
+        }
     }
 
-    /// Returns true if the partition has yet to be synchronized with some owner.
-    pub(crate) fn is_pending(&self, partition: Partition) -> bool {
-        self.partitions.lock().get(&partition).is_some_and(|pending| !pending.owners.is_empty())
+    /// Returns true if the node has announced its start to all members and has synchronized with
+    /// all other owners, so that a rollback before the start no longer matters.
+    pub(crate) fn is_recovered(&self) -> bool {
+        let (acknowledged, all) = self.cluster.start_acknowledgements();
+        acknowledged == all && !self.has_unsynchronized_owner(Rows::All)
     }
 
     /// Returns true if the partition has been synchronized with this owner.
-    pub(crate) fn has_synchronized(&self, partition: Partition, owner: NodeId) -> bool {
-        self.partitions
-            .lock()
-            .get(&partition)
-            .is_none_or(|pending| !pending.owners.contains(&owner))
+    pub(super) fn has_synchronized(&self, partition: Partition, owner: NodeId) -> bool {
+        let partitions = self.recovery.partitions.lock();
+        partitions.get(&partition).is_none_or(|pending| !pending.owners.contains(&owner))
     }
 
-    /// Returns the partitions that have yet to be synchronized with this peer.
-    pub(crate) fn pending_with(&self, peer: NodeId) -> BTreeSet<Partition> {
-        let partitions = self.partitions.lock();
+    /// Returns the partitions that can now be synchronized with a peer for recovery after the
+    /// start. A comparison counts only if it begins after the peer has moved its restart fence.
+    pub(crate) fn to_synchronize_with(&self, peer: NodeId) -> BTreeSet<Partition> {
+        if !self.cluster.starts.is_acknowledged_by(peer) {
+            return BTreeSet::new();
+        }
+        let partitions = self.recovery.partitions.lock();
         let shared = partitions.iter().filter(|(_, pending)| pending.owners.contains(&peer));
         shared.map(|(partition, _)| *partition).collect()
     }
 
-    /// Returns true if the replica counts in every partition that is pending with this peer.
-    pub(crate) fn is_waived_with(&self, peer: NodeId) -> bool {
-        let partitions = self.partitions.lock();
-        partitions.values().all(|pending| pending.is_waived || !pending.owners.contains(&peer))
+    /// Returns the reachable peers with which the node has not synchronized since its start. The
+    /// longer repair after a known data loss is reported separately.
+    pub(crate) fn unsynchronized_peers(&self) -> Vec<NodeId> {
+        let is_repairing = self.is_unverified(Rows::All);
+        let mut peers = self.cluster.others();
+        peers.retain(|peer| {
+            !self.cluster.failure_detector.is_unreachable(*peer)
+                && (!self.cluster.starts.is_acknowledged_by(*peer)
+                    || (!is_repairing && !self.to_synchronize_with(*peer).is_empty()))
+        });
+        peers
+    }
+
+    /// Returns true if no quorum waits for a comparison with this peer.
+    pub(crate) fn counts_without(&self, peer: NodeId) -> bool {
+        let waits =
+            |pending: &PartitionRecovery| !pending.is_waived && pending.owners.contains(&peer);
+        self.to_compare_with(peer).is_empty()
+            && !self.recovery.partitions.lock().values().any(waits)
     }
 
     /// Records that this node holds everything that `peer` held of these partitions at the
-    /// beginning of a comparison under the view of `epoch`.
-    pub(crate) fn synchronized(
+    /// beginning of a comparison under the view of `epoch`, and skips unreachable owners where
+    /// that is allowed. Returns false if the recovery was already complete.
+    pub(crate) fn record_synchronized(
         &self,
         peer: NodeId,
-        done: impl IntoIterator<Item = Partition>,
+        done: &[Partition],
         epoch: Epoch,
-    ) {
+    ) -> bool {
+        if self.recovery.is_complete() {
+            return false;
+        }
         let view = self.cluster.view();
-        self.update(|partitions| {
-            for partition in
-                done.into_iter().filter(|candidate| view.last_changed(*candidate) <= epoch)
-            {
-                let Some(pending) = partitions.get_mut(&partition) else { continue };
+        self.recovery.update(|partitions| {
+            for partition in done.iter().filter(|it| view.last_changed(**it) <= epoch) {
+                let Some(pending) = partitions.get_mut(partition) else { continue };
                 if pending.owners.remove(&peer) && pending.owners.is_empty() {
-                    partitions.remove(&partition);
+                    partitions.remove(partition);
                 }
             }
         });
+        if self.may_skip_unreachable() {
+            self.skip_unreachable(None);
+        }
+        true
     }
 
-    /// Lets the replica count in each partition whose remaining owners are unreachable, if the
-    /// setting or an operator allows that. It still synchronizes with them when they return.
-    pub(crate) fn skip_unreachable(&self) {
-        if self.is_complete() || !self.may_skip_unreachable() {
-            return;
-        }
+    /// Lets the replica count in one or each partition if its remaining owners are unreachable. It
+    /// still synchronizes with them when they return.
+    fn skip_unreachable(&self, only: Option<Partition>) {
         let is_unreachable = |owner: &NodeId| self.cluster.failure_detector.is_unreachable(*owner);
-        for pending in self.partitions.lock().values_mut() {
-            pending.is_waived |= pending.owners.iter().all(is_unreachable);
+        for (partition, pending) in self.recovery.partitions.lock().iter_mut() {
+            let is_selected = only.is_none_or(|only| only == *partition);
+            pending.is_waived |= is_selected && pending.owners.iter().all(is_unreachable);
         }
     }
 
     /// Stops waiting for unreachable peers, in one partition or altogether.
-    pub(crate) fn accept_loss(&self, partition: Option<Partition>) {
-        match partition {
-            None => self.is_loss_accepted.store(true, Ordering::Relaxed),
-            Some(partition) => {
-                if let Some(pending) = self.partitions.lock().get_mut(&partition) {
-                    let detector = &self.cluster.failure_detector;
-                    pending.is_waived |=
-                        pending.owners.iter().all(|owner| detector.is_unreachable(*owner));
-                }
-            }
-        }
-        self.skip_unreachable();
+    pub(super) fn stop_waiting(&self, only: Option<Partition>) {
+        self.recovery.is_loss_accepted.fetch_or(only.is_none(), Ordering::Relaxed);
+        self.skip_unreachable(only.filter(|_| !self.may_skip_unreachable()));
     }
 
     /// Follows a view change. A recovering partition whose owners changed starts over. While the
     /// view is unconfirmed, so does any changed partition: the node may have owned it before.
-    pub(crate) fn follow(&self, before: &View, next: &View) {
+    pub(crate) fn follow_view(&self, before: &View, next: &View) {
         let is_confirmed =
-            self.cluster.view_confirmation.is_confirmed() || mutation::is_on(Mutation::TrustView);
-        self.update(|partitions| {
+            self.view_confirmation.is_confirmed() || mutation::is_on(Mutation::TrustView);
+        self.recovery.update(|partitions| {
             for partition in next.partitions().all() {
                 let previous = partitions.remove(&partition);
                 let has_changed = before.last_changed(partition) != next.last_changed(partition);
@@ -287,25 +330,21 @@ impl StartupRecovery {
     }
 
     /// Returns the unreachable peers without which the node does not count in some partition.
-    pub(crate) fn waits_for(&self) -> BTreeSet<NodeId> {
+    pub(super) fn waits_for(&self) -> BTreeSet<NodeId> {
         let view = self.cluster.view();
-        let pending: Vec<_> = self
-            .partitions
-            .lock()
-            .iter()
-            .map(|(partition, recovery)| (*partition, recovery.owners.clone()))
-            .collect();
+        let pending = self.recovery.partitions.lock().clone();
         let blocked = pending.into_iter().filter(|(partition, _)| {
             let owners = view.owners(*partition);
             let local = owners.datacenter_of(self.cluster.id).map(|id| owners.in_datacenter(id));
             // A bucket may be pinned to this datacenter.
             std::iter::once(owners).chain(local).any(|owners| {
-                let is_blocked =
-                    |n| self.status(*partition, owners.first(n)) == RecoveryStatus::Unconfirmed;
+                let is_blocked = |n| {
+                    self.status_among(*partition, owners.first(n)) == RecoveryStatus::Unconfirmed
+                };
                 (1..=owners.max_len()).any(is_blocked)
             })
         });
-        let owners = blocked.flat_map(|(_, owners)| owners);
+        let owners = blocked.flat_map(|(_, pending)| pending.owners);
         owners.filter(|owner| self.cluster.failure_detector.is_unreachable(*owner)).collect()
     }
 

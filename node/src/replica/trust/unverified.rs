@@ -15,36 +15,26 @@
 //! ```
 //!
 //! For local consistency levels, the owners in its datacenter can suffice
-//! ([`super::recovery_status`]). Corrupt keys and ranges are tracked in [`super::quarantine`].
+//! ([`super::quorum`]). Corrupt keys and ranges are tracked in [`super::quarantine`].
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use atoll_paxos::AcceptorRecovery;
-use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, View};
+use atoll_ring::{NodeId, Partition, PartitionOwners, View};
 use atoll_wire::AckLevel;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::time::Instant;
 
+use super::{Check, Rows, Trust, before_move, live_peers};
 use crate::{
     mutation::{self, Mutation},
     storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows},
-    threads::{self, ReadMostly},
+    threads,
 };
 
 /// The partitions in which this node may have lost data.
-pub(crate) struct UnverifiedSet {
-    disk: Arc<CommitQueue>,
-    state: ReadMostly<UnverifiedState>,
-    /// A comparison that starts sooner than this after a loss does not end the recovery.
-    pub(crate) recovery_delay: Duration,
-}
-
 #[derive(Default)]
-struct UnverifiedState {
+pub(super) struct UnverifiedState {
     reason: String,
     /// For each unverified partition, the owners still to be compared with.
     partitions: BTreeMap<Partition, BTreeSet<NodeId>>,
@@ -59,60 +49,24 @@ struct UnverifiedState {
     owners_since: BTreeMap<Partition, Instant>,
 }
 
-impl UnverifiedSet {
-    /// Loads the unverified partitions from disk.
-    pub(crate) fn open(
-        disk: Arc<CommitQueue>,
-        now: Instant,
-        recovery_delay: Duration,
-    ) -> Result<Self, StoreError> {
-        let mut state = UnverifiedState { since: Some(now), ..UnverifiedState::default() };
-        for (row, value) in disk.scan(Keyspace::Meta, rows::UNVERIFIED, None, usize::MAX)? {
-            let value = meta::open(&row, &value)?;
-            match rows::partition_of_unverified(&row) {
-                Some(partition) => {
-                    state.partitions.insert(partition, decode_ids(&value));
-                }
-                None => state.reason = String::from_utf8_lossy(&value).into_owned(),
-            }
-        }
-        for (row, value) in disk.scan(Keyspace::Meta, rows::UNCONFIRMED, None, usize::MAX)? {
-            if let Some(partition) = rows::partition_of_unconfirmed(&row) {
-                state.unconfirmed.insert(partition, decode_ids(&meta::open(&row, &value)?));
-            }
-        }
-        Ok(UnverifiedSet { disk, state: ReadMostly::new(state), recovery_delay })
-    }
-
-    /// Returns true if the data row is in an unverified partition.
-    pub(crate) fn covers(&self, row: &Bytes) -> bool {
-        let state = self.state.read();
-        rows::partition_of_data(row)
-            .is_some_and(|partition| state.partitions.contains_key(&partition))
-    }
-
-    /// Returns true if the entire partition is unverified.
-    pub(crate) fn covers_partition(&self, partition: Partition) -> bool {
-        self.state.read().partitions.contains_key(&partition)
-    }
-
-    /// Returns true if any partition is unverified. Such a node never confirms that replicas are in
-    /// sync.
-    pub(crate) fn covers_any_partition(&self) -> bool {
-        !self.state.read().partitions.is_empty()
+impl Trust {
+    /// Returns true if some of the rows are in an unverified partition.
+    pub(super) fn is_unverified(&self, rows: Rows<'_>) -> bool {
+        let partitions = &self.unverified.read().partitions;
+        rows.partition().map_or(!partitions.is_empty(), |it| partitions.contains_key(&it))
     }
 
     /// Returns the partitions that must still be compared with this owner.
     pub(crate) fn to_compare_with(&self, owner: NodeId) -> BTreeSet<Partition> {
-        let state = self.state.read();
+        let state = self.unverified.read();
         let partitions = state.partitions.iter().filter(|(_, owners)| owners.contains(&owner));
         partitions.map(|(partition, _)| *partition).collect()
     }
 
     /// Returns true if the partition is verified, or was compared with this owner and the owner had
     /// lost no data itself.
-    pub(crate) fn has_recovered_from(&self, partition: Partition, owner: NodeId) -> bool {
-        let state = self.state.read();
+    pub(super) fn has_recovered_from(&self, partition: Partition, owner: NodeId) -> bool {
+        let state = self.unverified.read();
         let Some(pending) = state.partitions.get(&partition) else { return true };
         let unconfirmed = state.unconfirmed.get(&partition);
         !pending.contains(&owner)
@@ -120,45 +74,37 @@ impl UnverifiedSet {
                 || mutation::is_on(Mutation::RecoverFromUnverifiedNeighbor))
     }
 
-    /// Returns the number of unverified partitions. If `any_strong` is true, includes those in
-    /// which only strong keys are unverified.
-    pub(crate) fn partition_count(&self, any_strong: bool) -> usize {
-        let state = self.state.read();
+    /// Returns the number of partitions that are unverified, or whose strong keys are.
+    pub(crate) fn unverified_partitions(&self) -> usize {
+        let (any_strong, state) = (self.buckets.any_strong(), self.unverified.read());
         let strong_only =
             state.unconfirmed.keys().filter(|partition| !state.partitions.contains_key(partition));
         state.partitions.len() + if any_strong { strong_only.count() } else { 0 }
     }
 
-    /// Returns true if the partition is unverified, or if `any_strong` is true and its strong keys
-    /// are.
-    pub(crate) fn covers_any_of(&self, partition: Partition, any_strong: bool) -> bool {
-        let state = self.state.read();
-        state.partitions.contains_key(&partition)
-            || (any_strong && state.unconfirmed.contains_key(&partition))
-    }
-
     /// Returns a human-readable reason, or an empty string if no partition is unverified.
-    pub(crate) fn reason(&self) -> String {
-        let state = self.state.read();
+    pub(super) fn loss_reason(&self) -> String {
+        let state = self.unverified.read();
         if state.partitions.is_empty() { String::new() } else { state.reason.clone() }
     }
 
-    /// Marks each partition as unverified until it has been compared with the given owners. The
-    /// returned writes must be committed before any further response. A partition without other
-    /// owners cannot be compared and is skipped.
-    pub(crate) fn mark_unverified(
+    /// Marks those of `partitions` that the node owns in `view` as unverified until they have been
+    /// compared with the other owners. The returned writes must be committed before any further
+    /// response. A partition without other owners cannot be compared and is skipped.
+    pub(super) fn mark_unverified(
         &self,
         reason: &str,
-        partitions: impl IntoIterator<Item = (Partition, BTreeSet<NodeId>)>,
-        now: Instant,
+        view: &View,
+        partitions: impl IntoIterator<Item = Partition>,
     ) -> Vec<RowWrite> {
-        let mut state = self.state.write();
-        state.since = Some(now);
+        let mut state = self.unverified.write();
+        state.since = Some(self.cluster.clock.now());
         reason.clone_into(&mut state.reason);
         let mut writes =
             vec![meta::write(Bytes::from_static(rows::UNVERIFIED_REASON), reason.as_bytes())];
-        for (partition, owners) in partitions {
-            if !owners.is_empty() {
+        for partition in partitions {
+            let mut owners = BTreeSet::from_iter(view.live_owners(view.owners(partition)));
+            if owners.remove(&self.cluster.id) && !owners.is_empty() {
                 writes.push(partition_write(partition, &owners));
                 writes.push(node_ids_write(rows::unconfirmed(partition), &owners));
                 state.ending.retain(|(ending, _)| *ending != partition);
@@ -169,98 +115,99 @@ impl UnverifiedSet {
         writes
     }
 
-    /// Applies a new view, and returns the writes to commit with it.
+    /// Commits `writes`, which store the view `next`, together with the changes that the view
+    /// causes here. The caller must install the view without another await.
     ///
-    /// Partitions that this node no longer owns are dropped. A departed owner is replaced by its
-    /// successors, which have all its data. They are compared again even if they already were,
-    /// because they may not have had everything then. Dead owners are excluded; if that leaves
-    /// none, all live owners are used.
-    pub(crate) fn follow(
+    /// # Errors
+    /// The storage failed.
+    pub(crate) async fn commit_view(
         &self,
-        before: &View,
         next: &View,
-        me: NodeId,
-        now: Instant,
-    ) -> Vec<RowWrite> {
-        let mut state = self.state.write();
-        let mut writes = state.follow_unconfirmed(before, next, me);
-        for partition in state.partitions.keys().copied().collect::<Vec<_>>() {
-            let old_owners = before.owners(partition).all();
-            let new_owners = next.owners(partition).all();
-            if !new_owners.contains(&me) {
-                state.partitions.remove(&partition);
-                writes.push(partition_write(partition, &BTreeSet::new()));
-                continue;
+        mut writes: Vec<RowWrite>,
+    ) -> Result<(), StoreError> {
+        let mut has_marked_gained = mutation::is_on(Mutation::TrustView);
+        loop {
+            let (view, now) = (self.cluster.view(), self.cluster.clock.now());
+            writes.extend(self.unverified.write().follow(&view, next, self.cluster.id, now));
+            if self.view_confirmation.may_be_stale() && !has_marked_gained {
+                writes.extend(self.mark_gained_unverified(&view, next));
+                has_marked_gained = true;
             }
-            let alive = |owner: &NodeId| {
-                let state = next.member(*owner).map(|member| member.state);
-                *owner != me && state.is_some_and(|state| state != MemberState::Dead)
-            };
-            let pending = state.partitions[&partition].clone();
-            let mut next_pending = pending.clone();
-            next_pending.retain(|owner| new_owners.contains(owner) && alive(owner));
-            let is_new = |owner: &&NodeId| !old_owners.contains(owner);
-            next_pending.extend(new_owners.iter().filter(is_new).filter(|owner| alive(owner)));
-            if pending.iter().any(|owner| !new_owners.contains(owner)) {
-                let took_over = match before.owners(partition) {
-                    PartitionOwners::Joint { old, new } => {
-                        new.iter().copied().filter(|owner| !old.contains(owner)).collect()
-                    }
-                    PartitionOwners::One(_) => Vec::new(),
-                };
-                let is_live_owner = |owner: &NodeId| new_owners.contains(owner) && alive(owner);
-                next_pending.extend(took_over.into_iter().filter(is_live_owner));
+            if writes.is_empty() {
+                return Ok(());
             }
-            if next_pending.is_empty() {
-                next_pending.extend(new_owners.iter().copied().filter(alive));
-            }
-            if next_pending != pending {
-                state.ending.retain(|(ending, _)| *ending != partition);
-                state.owners_since.insert(partition, now);
-                writes.push(partition_write(partition, &next_pending));
-                match next_pending.is_empty() {
-                    // No other owner is left to compare with.
-                    true => drop(state.partitions.remove(&partition)),
-                    false => drop(state.partitions.insert(partition, next_pending)),
-                }
-            }
+            // During this write the node may detect a data loss and mark partitions as unverified
+            // under the old view, so loop again.
+            self.disk.write(std::mem::take(&mut writes), AckLevel::Durable).done().await?;
         }
-        writes
     }
 
-    /// Returns the partitions whose strong keys have not been confirmed by all owners since the
-    /// data loss.
-    pub(crate) fn unconfirmed(&self) -> Vec<Partition> {
-        self.state.read().unconfirmed.keys().copied().collect()
+    /// Marks the partitions that a recovering node gains in a newer view as unverified. The node
+    /// may have copied them before the loss and would count as an owner without the data.
+    fn mark_gained_unverified(&self, before: &View, next: &View) -> Vec<RowWrite> {
+        let me = self.cluster.id;
+        let is_gained = |partition: &Partition| {
+            next.live_owners(next.owners(*partition)).contains(&me)
+                && !before.owners(*partition).contains(me)
+        };
+        let gained: Vec<Partition> = next.partitions().all().filter(is_gained).collect();
+        match self.loss_reason().as_str() {
+            _ if gained.is_empty() => Vec::new(),
+            "" => self.mark_unverified("the node lost data earlier", next, gained),
+            reason => self.mark_unverified(reason, next, gained),
+        }
     }
 
-    /// Returns true if this node has synchronized with enough of these owners since its data loss
-    /// to know every value that they agreed on.
-    pub(crate) fn has_enough_confirmations(
-        &self,
-        me: NodeId,
-        partition: Partition,
-        owners: PartitionOwners,
-    ) -> bool {
-        let state = self.state.read();
-        let Some(unconfirmed) = state.unconfirmed.get(&partition) else { return true };
-        let mut recovery = AcceptorRecovery::new(me, owners);
-        let confirmed = owners.all().into_iter().filter(|owner| !unconfirmed.contains(owner));
+    /// Returns true if this node must not vote on some strong key among the rows. After a data
+    /// loss, it must first synchronize with enough owners to know every value that they agreed on.
+    pub(super) fn is_barred_from_voting(&self, rows: Rows<'_>, check: Check) -> bool {
+        if !self.has_strong_keys(rows) {
+            return false;
+        }
+        let state = self.unverified.read();
+        let Some(partition) = rows.partition() else { return !state.unconfirmed.is_empty() };
+        let Some(unconfirmed) = state.unconfirmed.get(&partition).cloned() else { return false };
+        drop(state);
+        let owners = match (self.placement(rows), check) {
+            (None, _) => return true,
+            (Some((_, owners)), Check::VotesBeforeMove) => before_move(owners),
+            (Some((_, owners)), _) => owners,
+        };
+        let mut confirmed = owners.all().into_iter().filter(|owner| !unconfirmed.contains(owner));
         if mutation::is_on(Mutation::VoteAfterOne) {
-            return confirmed.into_iter().any(|owner| owner != me);
+            return confirmed.all(|owner| owner == self.cluster.id);
         }
+        let mut recovery = AcceptorRecovery::new(self.cluster.id, owners);
         confirmed.for_each(|owner| recovery.copied(owner));
-        recovery.is_complete()
+        !recovery.is_complete()
+    }
+
+    /// Returns the partitions whose strong keys this node has lost and not yet recovered from
+    /// enough other owners. It confirms nothing for them, because two nodes that lost the same data
+    /// would otherwise confirm each other.
+    pub(crate) fn barred_partitions(&self) -> Vec<Partition> {
+        let mut partitions = Vec::from_iter(self.unverified.read().unconfirmed.keys().copied());
+        if !partitions.is_empty() {
+            let (view, strong) = (self.cluster.view(), self.buckets.strong_replications());
+            partitions.retain(|&partition| {
+                strong.iter().any(|&replication| {
+                    let rows = Rows::Strong(partition, replication);
+                    view.owners(partition).of(replication).contains(self.cluster.id)
+                        && self.is_barred_from_voting(rows, Check::Votes)
+                })
+            });
+        }
+        partitions
     }
 
     /// Records that this node has everything that the verified owner `from` has in these
     /// partitions.
-    pub(crate) fn confirm(&self, partitions: impl IntoIterator<Item = Partition>, from: NodeId) {
-        if self.state.read().unconfirmed.is_empty() {
+    pub(crate) fn confirm_strong_keys(&self, partitions: Vec<Partition>, from: NodeId) {
+        if self.unverified.read().unconfirmed.is_empty() {
             return;
         }
         threads::wait_for_steps(); // A record that made the trees equal may not be queued yet.
-        let mut state = self.state.write();
+        let mut state = self.unverified.write();
         for partition in partitions {
             let Some(pending) = state.unconfirmed.get_mut(&partition) else { continue };
             if !pending.remove(&from) {
@@ -293,7 +240,7 @@ impl UnverifiedSet {
         };
         threads::wait_for_steps(); // A record that made the trees equal may not be queued yet.
         let ticket = {
-            let mut state = self.state.write();
+            let mut state = self.unverified.write();
             if too_early(&state) {
                 return Ok(());
             }
@@ -306,7 +253,7 @@ impl UnverifiedSet {
             self.disk.write(vec![partition_write(partition, &pending)], AckLevel::Durable)
         };
         ticket.done().await?;
-        let mut state = self.state.write();
+        let mut state = self.unverified.write();
         if too_early(&state) {
             return Ok(()); // The partition was marked as unverified again.
         }
@@ -321,28 +268,80 @@ impl UnverifiedSet {
     }
 
     /// Records an operator's decision to accept the loss of this partition's strong keys.
-    pub(crate) fn accept_loss(&self, partition: Partition) {
-        if self.state.write().unconfirmed.remove(&partition).is_some() {
+    pub(super) fn accept_loss_of_votes(&self, partition: Partition) {
+        if self.unverified.write().unconfirmed.remove(&partition).is_some() {
             self.disk.piggyback(node_ids_write(rows::unconfirmed(partition), &BTreeSet::new()));
         }
     }
 }
 
 impl UnverifiedState {
+    /// Loads the unverified partitions from disk.
+    pub(super) fn load(disk: &CommitQueue, now: Instant) -> Result<Self, StoreError> {
+        let mut state = UnverifiedState { since: Some(now), ..UnverifiedState::default() };
+        for (row, value) in disk.scan(Keyspace::Meta, rows::UNVERIFIED, None, usize::MAX)? {
+            let value = meta::open(&row, &value)?;
+            match rows::partition_of_unverified(&row) {
+                Some(partition) => {
+                    state.partitions.insert(partition, decode_ids(&value));
+                }
+                None => state.reason = String::from_utf8_lossy(&value).into_owned(),
+            }
+        }
+        for (row, value) in disk.scan(Keyspace::Meta, rows::UNCONFIRMED, None, usize::MAX)? {
+            if let Some(partition) = rows::partition_of_unconfirmed(&row) {
+                state.unconfirmed.insert(partition, decode_ids(&meta::open(&row, &value)?));
+            }
+        }
+        Ok(state)
+    }
+
+    /// Applies a new view to the unverified partitions, and returns the writes to commit with it.
+    ///
+    /// Partitions that this node no longer owns are dropped. A departed owner is replaced by its
+    /// successors, which have all its data. They are compared again even if they already were,
+    /// because they may not have had everything then. Dead owners are excluded; if that leaves
+    /// none, all live owners are used.
+    fn follow(&mut self, before: &View, next: &View, me: NodeId, now: Instant) -> Vec<RowWrite> {
+        let mut writes = self.follow_unconfirmed(before, next, me);
+        self.partitions.retain(|&partition, pending| {
+            let (old_owners, new_owners) = (before.owners(partition), next.owners(partition));
+            if !new_owners.contains(me) {
+                writes.push(partition_write(partition, &BTreeSet::new()));
+                return false;
+            }
+            let live = live_peers(next, me, new_owners);
+            let has_departed = pending.iter().any(|owner| !new_owners.contains(*owner));
+            let mut next_pending = live.clone();
+            next_pending.retain(|owner| {
+                pending.contains(owner)
+                    || !old_owners.contains(*owner)
+                    || (has_departed && is_joining(old_owners, *owner))
+            });
+            if next_pending.is_empty() {
+                next_pending = live;
+            }
+            if next_pending != *pending {
+                self.ending.retain(|(ending, _)| *ending != partition);
+                self.owners_since.insert(partition, now);
+                writes.push(partition_write(partition, &next_pending));
+                *pending = next_pending;
+            }
+            !pending.is_empty() // Otherwise no other owner is left to compare with.
+        });
+        writes
+    }
+
     /// Replaces departed owners in the unconfirmed sets with their successors, which have all their
     /// data. Dead owners are removed.
     fn follow_unconfirmed(&mut self, before: &View, next: &View, me: NodeId) -> Vec<RowWrite> {
         let mut writes = Vec::new();
         self.unconfirmed.retain(|partition, unconfirmed| {
-            let live_owners = next.live_owners(next.owners(*partition));
-            let mut pending = unconfirmed.clone();
-            pending.retain(|owner| live_owners.contains(owner));
-            if pending.len() < unconfirmed.len()
-                && let PartitionOwners::Joint { old, new } = before.owners(*partition)
-            {
-                let took_over = new.iter().copied().filter(|owner| !old.contains(owner));
-                pending
-                    .extend(took_over.filter(|owner| *owner != me && live_owners.contains(owner)));
+            let live = live_peers(next, me, next.owners(*partition));
+            let mut pending = &*unconfirmed & &live;
+            if pending.len() < unconfirmed.len() {
+                let old_owners = before.owners(*partition);
+                pending.extend(live.into_iter().filter(|owner| is_joining(old_owners, *owner)));
             }
             if !next.owners(*partition).contains(me) {
                 pending.clear();
@@ -355,6 +354,10 @@ impl UnverifiedState {
         });
         writes
     }
+}
+
+fn is_joining(owners: PartitionOwners, node: NodeId) -> bool {
+    owners.contains(node) && !before_move(owners).contains(node)
 }
 
 fn partition_write(partition: Partition, pending: &BTreeSet<NodeId>) -> RowWrite {

@@ -14,17 +14,26 @@
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use atoll_ring::{Epoch, MemberState, NodeId, View};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows};
+use super::Trust;
+use crate::{
+    cluster::Cluster,
+    mutation::{self, Mutation},
+    storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows},
+};
 
 /// Tracks the epochs that peers have reported since startup, and whether the view needs confirming.
-pub(crate) struct ViewConfirmation {
+pub(super) struct ViewConfirmation {
+    disk: Arc<CommitQueue>,
     /// The highest epoch reported by each peer.
     peer_epochs: Mutex<BTreeMap<NodeId, Epoch>>,
     /// True if the node lost data, in this run or an earlier one, and had not confirmed its view
@@ -36,36 +45,43 @@ pub(crate) struct ViewConfirmation {
 }
 
 impl ViewConfirmation {
-    pub(crate) fn open(disk: &CommitQueue) -> Result<Self, StoreError> {
+    /// Loads the state, and subscribes to the epochs that peers report.
+    pub(super) fn open(cluster: &Cluster, disk: Arc<CommitQueue>) -> Result<Arc<Self>, StoreError> {
         let has_lost_data =
             disk.get(Keyspace::Meta, &Bytes::from_static(rows::OUTDATED))?.is_some();
-        Ok(ViewConfirmation {
+        let confirmation = Arc::new(ViewConfirmation {
+            disk,
             peer_epochs: Mutex::default(),
             has_lost_data: AtomicBool::new(has_lost_data),
             is_confirmed: AtomicBool::new(false),
-        })
+        });
+        let observer = confirmation.clone();
+        cluster.observe_epochs(Box::new(move |cluster, peer, epoch| {
+            observer.observe_epoch(cluster, peer, epoch);
+        }));
+        Ok(confirmation)
     }
 
     /// Records a data loss. Returns the write, if any, to include in the commit that persists it.
-    pub(crate) fn record_data_loss(&self) -> Option<RowWrite> {
+    pub(super) fn record_data_loss(&self) -> Option<RowWrite> {
         self.has_lost_data.store(true, Ordering::Relaxed);
         let is_needed = !self.is_confirmed.load(Ordering::Relaxed);
         is_needed.then(|| meta::write(Bytes::from_static(rows::OUTDATED), &[]))
     }
 
     /// Returns true if the current view may be older than one that was lost with the data.
-    pub(crate) fn may_be_stale(&self) -> bool {
+    pub(super) fn may_be_stale(&self) -> bool {
         self.has_lost_data.load(Ordering::Relaxed) && !self.is_confirmed()
     }
 
     /// Returns true if enough peers have confirmed the view.
-    pub(crate) fn is_confirmed(&self) -> bool {
+    pub(super) fn is_confirmed(&self) -> bool {
         self.is_confirmed.load(Ordering::Relaxed)
     }
 
     /// Returns true if every other member in this node's datacenter has reported an epoch no newer
     /// than `view`. A move that changed the owners in that datacenter is known to one of them.
-    pub(crate) fn is_confirmed_locally(&self, local_id: NodeId, view: &View) -> bool {
+    pub(super) fn is_confirmed_locally(&self, local_id: NodeId, view: &View) -> bool {
         let (peer_epochs, datacenter) = (self.peer_epochs.lock(), view.datacenter_of(local_id));
         let mut neighbors = view
             .members()
@@ -77,26 +93,40 @@ impl ViewConfirmation {
     }
 
     /// Records an epoch reported by a peer.
-    pub(crate) fn observe_epoch(&self, peer: NodeId, epoch: Epoch) {
+    fn observe_epoch(&self, cluster: &Cluster, peer: NodeId, epoch: Epoch) {
         if !self.is_confirmed() {
-            let mut peer_epochs = self.peer_epochs.lock();
-            let newest = peer_epochs.entry(peer).or_insert(epoch);
-            *newest = epoch.max(*newest);
+            let keep_newest = |newest: &mut Epoch| *newest = epoch.max(*newest);
+            self.peer_epochs.lock().entry(peer).and_modify(keep_newest).or_insert(epoch);
+            self.confirm(cluster);
         }
     }
 
-    /// Marks the view as confirmed if enough peers have reported an epoch no newer than `view`.
-    /// Returns the write, if any, that persists this. The write is not urgent.
-    pub(crate) fn confirm(&self, local_id: NodeId, view: &View) -> Option<RowWrite> {
+    fn confirm(&self, cluster: &Cluster) {
         if self.is_confirmed()
-            || !has_enough_confirmations(local_id, view, &self.peer_epochs.lock())
+            || !has_enough_confirmations(cluster.id, &cluster.view(), &self.peer_epochs.lock())
         {
-            return None;
+            return;
         }
         self.is_confirmed.store(true, Ordering::Relaxed);
-        let row = Bytes::from_static(rows::OUTDATED);
-        let was_needed = self.has_lost_data.load(Ordering::Relaxed);
-        was_needed.then_some(RowWrite { space: Keyspace::Meta, row, value: None })
+        if self.has_lost_data.load(Ordering::Relaxed) {
+            let row = Bytes::from_static(rows::OUTDATED);
+            self.disk.piggyback(RowWrite { space: Keyspace::Meta, row, value: None });
+        }
+    }
+}
+
+impl Trust {
+    /// Marks the view as confirmed if enough peers have reported an epoch that is no newer.
+    pub(crate) fn confirm_view(&self) {
+        self.view_confirmation.confirm(&self.cluster);
+    }
+
+    /// Returns true if the view may be older than one that this node once acknowledged. It might
+    /// then consider itself the owner of partitions that have moved away.
+    pub(super) fn may_be_outdated(&self) -> bool {
+        !self.view_confirmation.is_confirmed()
+            && (self.view_confirmation.may_be_stale() || !self.may_skip_unreachable())
+            && !mutation::is_on(Mutation::TrustView)
     }
 }
 
