@@ -42,7 +42,7 @@ use crate::{
     storage::{
         Keyspace, Store as _, StoreError,
         checkpoint::{self, CheckpointFile, ChecksumCache},
-        meta, rows,
+        meta, rows, scan_rows,
     },
     threads::Scope,
 };
@@ -173,7 +173,8 @@ impl Backups {
         }
         let queue = disk.clone();
         let take = move || {
-            let marks = queue.guard().scan(Keyspace::Meta, rows::QUARANTINED, None, usize::MAX)?;
+            let marks =
+                scan_rows(queue.guard(), Keyspace::Meta, rows::QUARANTINED, None, usize::MAX)?;
             let quarantined = marks.iter().map(|(row, _)| row.slice(rows::QUARANTINED.len()..));
             let (files, quarantined) = (queue.guard().checkpoint()?, quarantined.collect());
             Ok(Arc::new(NodeSnapshot { files, quarantined }))

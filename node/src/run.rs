@@ -399,7 +399,7 @@ fn storage_failed(store: Arc<dyn Store>, error: StoreError) -> NodeRunError {
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) fn stored_view(store: &dyn Store) -> Result<Option<View>, StoreError> {
-    let Some(sealed) = store.get(Keyspace::Meta, rows::VIEW)? else { return Ok(None) };
+    let Some(sealed) = store.read(Keyspace::Meta, rows::VIEW)? else { return Ok(None) };
     let bytes = meta::open(rows::VIEW, &sealed)?;
     postcard::from_bytes(&bytes)
         .map(Some)

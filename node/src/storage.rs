@@ -38,7 +38,7 @@ mod scan;
 pub mod summary;
 
 pub use damage::{StoreDamage, StoreReadError, VerifyProgress};
-pub use scan::{RowPage, RowScan, ScanDirection, StorePage};
+pub use scan::{RowPage, RowScan, ScanDirection, StorePage, scan_rows};
 
 /// One of the ordered maps in a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -119,32 +119,12 @@ pub trait Store: Send + Sync {
     /// Returns the value of a row.
     ///
     /// # Errors
-    /// The engine failed, or the row is corrupt.
-    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError>;
-
-    /// Returns up to `limit` rows whose key begins with `prefix`, in order, after the row `after`.
-    ///
-    /// # Errors
-    /// The engine failed, or the scanned range contains corruption.
-    fn scan(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError>;
-
-    /// Like [`Store::get`], but distinguishes corruption from a failure of the store.
-    ///
-    /// # Errors
     /// The row is or may be corrupt, or the store has failed.
-    fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
-        Ok(self.get(space, row)?)
-    }
+    fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError>;
 
-    /// Like [`Store::get`], but never waits for the disk. Returns `None` if the row is not cached
-    /// or cannot be read; `get` then reads it or reports the error.
-    fn get_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
+    /// Like [`Store::read`], but never waits for the disk. Returns `None` if the row is not cached
+    /// or cannot be read; `read` then loads it or reports the error.
+    fn read_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
         self.read(space, row).ok()
     }
 

@@ -263,7 +263,7 @@ fn store_benchmarks(dir: &Path, value: &Bytes) -> Vec<Microbenchmark> {
         ),
         Microbenchmark::new("store: read a record", Component::StoreGet, move || {
             read = (read + 7919) % KEYS; // A prime stride visits all keys in a scattered order.
-            store.get(Keyspace::Data, &row(read)).expect("the disk works").expect("it was written")
+            store.read(Keyspace::Data, &row(read)).expect("the disk works").expect("it was written")
         }),
         Microbenchmark::new("store: write a record and sync", Component::Sync, move || {
             write_one(1);

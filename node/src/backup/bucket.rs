@@ -30,7 +30,7 @@ use crate::{
     replica::strong::StrongState,
     storage::{
         Keyspace, Store as _, StoreError, engine::EngineStore, guard::RowRange,
-        record::StoredRecord, rows,
+        record::StoredRecord, rows, scan_rows,
     },
 };
 
@@ -277,7 +277,7 @@ impl BackupBucket {
         let (row, watermarks) = (rows::data(partition, self.id, key), self.watermarks(partition)?);
         let mut copies = Vec::new();
         for &node in watermarks.keys() {
-            let value = self.nodes[&node].store.get(Keyspace::Data, &row);
+            let value = self.nodes[&node].store.read(Keyspace::Data, &row);
             if let Some(value) = value.map_err(self.set.store_error(node))? {
                 copies.push(RangeRow { node, is_hint: false, state: self.decode(&row, &value) });
             }
@@ -295,7 +295,8 @@ impl BackupBucket {
         let row = rows::watermark(Shard::new(partition, replication, self.definition.kind));
         let owners = self.set.view().owners(partition).of(replication);
         let read = |(id, node): (&NodeId, &BackupNode)| {
-            let sealed = node.store.get(Keyspace::Meta, &row).map_err(self.set.store_error(*id))?;
+            let sealed =
+                node.store.read(Keyspace::Meta, &row).map_err(self.set.store_error(*id))?;
             let stored = sealed.and_then(|sealed| rows::read_watermark(&row, &sealed));
             Ok((*id, stored.map_or(GcWatermark::NONE, |(_, watermark)| watermark)))
         };
@@ -330,7 +331,7 @@ impl BackupBucket {
 /// Returns the owners for which a store has hints, with one seek for each.
 fn hint_targets(store: &EngineStore) -> Result<Vec<NodeId>, StoreError> {
     let (mut targets, mut after) = (Vec::new(), None);
-    while let Some((row, _)) = store.scan(Keyspace::Hints, b"", after.as_deref(), 1)?.pop() {
+    while let Some((row, _)) = scan_rows(store, Keyspace::Hints, b"", after.as_deref(), 1)?.pop() {
         let Some(target) = rows::target_of_hint(&row) else { break };
         targets.push(target);
         let Some(next) = target.0.checked_add(1) else { break };

@@ -44,7 +44,7 @@ use crate::{
         commit::CommitQueue,
         directory::{DataDirectory, DirectoryError, lock, raise_open_file_limit, set_aside_within},
         engine::EngineStore,
-        meta, rows,
+        meta, rows, scan_rows,
     },
 };
 
@@ -384,7 +384,7 @@ fn copy_files(
 fn removals(store: &EngineStore) -> Result<Vec<RowWrite>, StoreError> {
     let mut writes = Vec::new();
     for space in [Keyspace::Meta, Keyspace::Mirror] {
-        for (row, _) in store.scan(space, b"", None, usize::MAX)? {
+        for (row, _) in scan_rows(store, space, b"", None, usize::MAX)? {
             if space == Keyspace::Mirror || !rows::belongs_in_backup(&row) {
                 writes.push(RowWrite { space, row, value: None });
             }

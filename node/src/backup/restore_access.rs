@@ -38,7 +38,8 @@ pub fn read_replaced(set: &BackupSet, config: &NodeConfig) -> Option<ReplacedAcc
     let manifest = set.manifest();
     let directory = DataDirectory::open(&config.data, manifest.cluster, config.node, false).ok()?;
     let store = EngineStore::open(&directory.store()).ok()?;
-    let access = decode(store.get(Keyspace::Meta, &Bytes::from_static(rows::ACCESS)).ok()?).ok()?;
+    let access =
+        decode(store.read(Keyspace::Meta, &Bytes::from_static(rows::ACCESS)).ok()?).ok()?;
     // The identity file is rewritten whenever the node starts from another directory.
     let modified = fs::metadata(config.data.join("identity")).and_then(|file| file.modified());
     let is_continuous = directory.copied_from().is_none()
@@ -51,7 +52,7 @@ pub fn read_replaced(set: &BackupSet, config: &NodeConfig) -> Option<ReplacedAcc
 /// if there is none, for example because only the manifest was copied to this host.
 pub fn in_backup(set: &BackupSet) -> AccessControl {
     let read_from_node =
-        |node| decode(set.open_store(node).ok()?.get(Keyspace::Meta, rows::ACCESS).ok()?).ok();
+        |node| decode(set.open_store(node).ok()?.read(Keyspace::Meta, rows::ACCESS).ok()?).ok();
     set.view().members().iter().find_map(|member| read_from_node(member.id)).unwrap_or_default()
 }
 

@@ -265,8 +265,11 @@ impl BackupSet {
     }
 
     /// Returns a function that attributes the error of a store to a node's files.
-    pub(super) fn store_error(&self, node: NodeId) -> impl Fn(StoreError) -> BackupFileError {
-        move |source| BackupFileError::Store { path: self.node_dir(node), source }
+    pub(super) fn store_error<E: Into<StoreError>>(
+        &self,
+        node: NodeId,
+    ) -> impl Fn(E) -> BackupFileError {
+        move |source| BackupFileError::Store { path: self.node_dir(node), source: source.into() }
     }
 }
 

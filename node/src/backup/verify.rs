@@ -247,7 +247,7 @@ impl<'a> BackupContents<'a> {
                 && let Some(partition) = rows::partition_of_data(row)
                 && let Some(entry) = self.registry.entry(bucket)
                 && self.view.owners(partition).of(entry.definition.replication()).contains(node)
-                && let Some(value) = store.get(Keyspace::Data, row)?
+                && let Some(value) = store.read(Keyspace::Data, row)?
                 && let Some(record) = StoredRecord::decode(row, &value).ok().and_then(strong_record)
                 && record.stamp > newest.stamp
             {

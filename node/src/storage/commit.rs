@@ -223,7 +223,7 @@ impl CommitQueue {
         mark: Option<DurableMark>,
     ) -> Result<(Self, mpsc::UnboundedReceiver<QueuedBatch>), StoreError> {
         let store = GuardedStore::open(store)?;
-        let sequence = store.get(Keyspace::Meta, rows::SEQUENCE)?;
+        let sequence = store.read(Keyspace::Meta, rows::SEQUENCE)?;
         let sequence = sequence.map(|value| meta::open_numbers(rows::SEQUENCE, &value));
         let [last_commit, segment, slots, checksum] = sequence.transpose()?.unwrap_or_default();
         let behind =
@@ -275,13 +275,14 @@ impl CommitQueue {
         drop(pending);
         let CommitState { store, pool, .. } = &*self.shared;
         if !pool.is_simulated_miss(space, row)
-            && let Some(value) = store.get_cached(space, row)
+            && let Some(value) = store.read_cached(space, row)
         {
             return Ok(value);
         }
         steps::abandon(space, row)?;
         pool.count_blocking(space, row);
-        store.get(space, row).inspect_err(|error| self.shared.fail(error.clone()))
+        let value = store.read(space, row).map_err(StoreError::from);
+        value.inspect_err(|error| self.shared.fail(error.clone()))
     }
 
     /// Returns the applied rows whose key begins with `prefix`, after `after`. Queued writes are
@@ -301,7 +302,7 @@ impl CommitQueue {
             Scope::Node.assert_held();
             self.shared.pool.count_blocking(space, prefix);
         }
-        let rows = self.shared.store.scan(space, prefix, after, limit);
+        let rows = super::scan_rows(self.guard(), space, prefix, after, limit);
         rows.inspect_err(|error| self.shared.fail(error.clone()))
     }
 

@@ -15,8 +15,8 @@ use std::{
 };
 
 use atoll_engine::{
-    Engine, EngineDir, EngineError, EngineRows, EngineSettings, FilteredPrefix, OsDirectory,
-    RowChange, ScanOptions,
+    Engine, EngineDir, EngineError, EngineSettings, FilteredPrefix, OsDirectory, RowChange,
+    ScanOptions,
 };
 use atoll_ring::NodeId;
 use bytes::Bytes;
@@ -104,41 +104,14 @@ impl EngineStore {
     pub fn restore_redundancy(&self) {
         self.engine.restore_index_copies();
     }
-
-    fn entries(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        options: ScanOptions,
-    ) -> EngineRows {
-        let after = after.map(|after| engine_key(space, after));
-        let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        self.engine.scan(&engine_key(space, prefix), from, options)
-    }
 }
 
 impl Store for EngineStore {
-    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.read(space, row)?)
-    }
-
-    fn scan(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let rows = self.entries(space, prefix, after, ScanOptions::default());
-        rows.take(limit).map(|row| Ok(strip_keyspace(row)?)).collect()
-    }
-
     fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
         self.engine.get(&engine_key(space, row)).map_err(to_read_error)
     }
 
-    fn get_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
+    fn read_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
         let load = || self.engine.get_cached(&engine_key(space, row))?.ok();
         match space {
             Keyspace::Data => self.records.get_or_load(row, self.engine.damage_count(), load),
@@ -152,7 +125,9 @@ impl Store for EngineStore {
             heads_only: scan.heads_only,
             examined_max: Some(scan.examined_max),
         };
-        let mut rows = self.entries(scan.space, &scan.prefix, scan.after.as_deref(), options);
+        let after = scan.after.as_ref().map(|after| engine_key(scan.space, after));
+        let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut rows = self.engine.scan(&engine_key(scan.space, &scan.prefix), from, options);
         if scan.within != Default::default() {
             let to = scan.within.to.as_ref().map(|to| engine_key(scan.space, to));
             rows = rows.within(&engine_key(scan.space, &scan.within.from), to.as_deref());

@@ -3,7 +3,7 @@
 //! [`GuardedStore`] wraps a store. A read that encounters corruption records it, makes the store
 //! discard the corrupt data, and is retried. The read then returns whatever is left, so **a caller
 //! that draws a conclusion from data rows must consult the quarantine after the read**
-//! (`replica::quarantine`).
+//! (`replica::trust`).
 //!
 //! | corrupt keyspace | consequence |
 //! |---|---|
@@ -114,7 +114,7 @@ impl GuardedStore {
             changed: Notify::new(),
         };
         guard.check_metadata()?;
-        if let Some(sealed) = guard.get(Keyspace::Meta, rows::METADATA_LOST)? {
+        if let Some(sealed) = guard.read(Keyspace::Meta, rows::METADATA_LOST)? {
             let reason = meta::open(rows::METADATA_LOST, &sealed)?;
             guard.lost = Some(String::from_utf8_lossy(&reason).into_owned());
             guard.must_clear_loss = AtomicBool::new(true);
@@ -356,33 +356,18 @@ impl GuardedStore {
 }
 
 impl Store for GuardedStore {
-    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.retry(space, || match self.inner.read(space, row) {
+    fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
+        Ok(self.retry(space, || match self.inner.read(space, row) {
             Ok(value) => Ok(Some(value)),
             Err(StoreReadError::Damaged(_)) => Ok(None),
             Err(StoreReadError::Failed(error)) => Err(error),
-        })
+        })?)
     }
 
-    fn scan(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        if limit == 0 {
-            return Ok(Vec::new());
-        }
-        let (prefix, after) = (Bytes::copy_from_slice(prefix), after.map(Bytes::copy_from_slice));
-        let scan = RowScan { prefix, after, rows_max: limit, ..RowScan::unbounded(space) };
-        Ok(self.read_page(&scan)?.rows)
-    }
-
-    fn get_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
+    fn read_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
         // Metadata is stale while it is being repaired.
         let _repaired = (space == Keyspace::Meta).then(|| self.state.lock());
-        self.inner.get_cached(space, row)
+        self.inner.read_cached(space, row)
     }
 
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {

@@ -168,7 +168,7 @@ fn read_row(
     row: &[u8],
     checksum: &mut u64,
 ) -> Result<Option<Bytes>, StoreError> {
-    let value = store.get(Keyspace::Trees, row)?.filter(|value| xxh3_64(value) == *checksum);
+    let value = store.read(Keyspace::Trees, row)?.filter(|value| xxh3_64(value) == *checksum);
     Ok(value.and_then(|value| {
         *checksum = u64::from_be_bytes(*value.first_chunk()?);
         Some(value.slice(size_of::<u64>()..))

@@ -8,10 +8,7 @@
 //! ([`MemoryStore::lose_tail`]), loses everything ([`MemoryStore::wipe`]), or reverts to an older
 //! copy ([`MemoryStore::restore`]).
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    ops::Bound,
-};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -119,6 +116,28 @@ impl MemoryStore {
         };
     }
 
+    /// Returns the value of a row for inspection, even if it is reported as corrupt.
+    ///
+    /// # Errors
+    /// Never fails.
+    pub fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        Ok(self.state.lock().visible.get(&(space, Bytes::copy_from_slice(row))).cloned())
+    }
+
+    /// Like [`scan_rows`](super::scan_rows), but ignores reported corruption.
+    ///
+    /// # Errors
+    /// Never fails.
+    pub fn scan(
+        &self,
+        space: Keyspace,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        Ok(self.read_page(&RowScan::first(space, prefix, after, limit))?.rows)
+    }
+
     /// Returns the value of a row that would survive a power loss.
     pub fn synced_row(&self, space: Keyspace, row: &Bytes) -> Option<Bytes> {
         self.state.lock().synced.get(&(space, row.clone())).cloned()
@@ -189,32 +208,6 @@ impl MemoryStore {
 }
 
 impl Store for MemoryStore {
-    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.state.lock().visible.get(&(space, Bytes::copy_from_slice(row))).cloned())
-    }
-
-    fn scan(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let from = match after {
-            Some(row) => Bound::Excluded((space, Bytes::copy_from_slice(row))),
-            None => Bound::Included((space, Bytes::copy_from_slice(prefix))),
-        };
-        Ok(self
-            .state
-            .lock()
-            .visible
-            .range((from, Bound::Unbounded))
-            .take_while(|((at, row), _)| *at == space && row.starts_with(prefix))
-            .take(limit)
-            .map(|((_, row), value)| (row.clone(), value.clone()))
-            .collect())
-    }
-
     fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
         match Store::damage(self).into_iter().find(|damage| damage.covers(space, row)) {
             Some(damage) => Err(StoreReadError::Damaged(damage)),

@@ -3,7 +3,7 @@
 use atoll_wire::range::Interval;
 use bytes::Bytes;
 
-use super::{Keyspace, StoreDamage, StoreError, StoreReadError};
+use super::{Keyspace, Store, StoreDamage, StoreError, StoreReadError};
 
 /// The order in which a scan returns rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,6 +60,18 @@ impl RowScan {
         RowScan { rows_max, bytes_max, examined_max, ..RowScan::new(space, b"", None) }
     }
 
+    /// Creates a scan of the first `limit` rows that begin with `prefix` and follow `after`,
+    /// whatever their size. The limit is at least 1.
+    pub(super) fn first(
+        space: Keyspace,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> RowScan {
+        let (prefix, after) = (Bytes::copy_from_slice(prefix), after.map(Bytes::copy_from_slice));
+        RowScan { prefix, after, rows_max: limit, ..RowScan::unbounded(space) }
+    }
+
     /// Returns true if `row` comes after `position` in the direction of the scan.
     pub fn follows(&self, row: &[u8], position: &[u8]) -> bool {
         match self.direction {
@@ -100,7 +112,26 @@ impl RowScan {
     }
 }
 
-/// The result of [`Store::read_page`](super::Store::read_page).
+/// Returns up to `limit` rows whose key begins with `prefix`, in order, after the row `after`. The
+/// limit is at least 1.
+///
+/// # Errors
+/// The store has failed, or the scanned range contains corruption.
+pub fn scan_rows(
+    store: &dyn Store,
+    space: Keyspace,
+    prefix: &[u8],
+    after: Option<&[u8]>,
+    limit: usize,
+) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+    let page = store.read_page(&RowScan::first(space, prefix, after, limit))?;
+    match page.damage.into_iter().next() {
+        Some(damage) => Err(StoreReadError::Damaged(damage).into()),
+        None => Ok(page.rows),
+    }
+}
+
+/// The result of [`Store::read_page`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StorePage {
     /// Intact rows in the order of the scan.

@@ -23,7 +23,7 @@ use bytes::Bytes;
 
 use crate::storage::{
     Keyspace, RowWrite, Store as _, StoreError, directory, engine::EngineStore,
-    record::StoredRecord, rows,
+    record::StoredRecord, rows, scan_rows,
 };
 
 /// A record that was corrupted.
@@ -121,7 +121,8 @@ pub fn corrupt_records(
     let mut damaged = Vec::new();
     for CorruptionCandidate { rank, row } in chosen {
         let value = store
-            .get(Keyspace::Data, &row)?
+            .read(Keyspace::Data, &row)
+            .map_err(StoreError::from)?
             .expect("the directory is locked, so the row still exists");
         let byte_index = rank as usize % value.len();
         let mut bytes = value.to_vec();
@@ -186,7 +187,7 @@ fn choose(
     let mut chosen: BinaryHeap<CorruptionCandidate> = BinaryHeap::new();
     let mut after: Option<Bytes> = None;
     loop {
-        let page = store.scan(Keyspace::Data, &[], after.as_deref(), PAGE_ROWS)?;
+        let page = scan_rows(store, Keyspace::Data, &[], after.as_deref(), PAGE_ROWS)?;
         let Some((last, _)) = page.last() else { return Ok(chosen.into_sorted_vec()) };
         after = Some(last.clone());
         for (row, value) in page {
@@ -261,7 +262,7 @@ mod tests {
     /// Returns the number of records that fail to decode.
     fn count_corrupt(dir: &Path) -> usize {
         let store = EngineStore::open(&dir.join(STORE)).expect("the engine detects no corruption");
-        let rows = store.scan(Keyspace::Data, &[], None, usize::MAX).expect("scan succeeds");
+        let rows = scan_rows(&store, Keyspace::Data, &[], None, usize::MAX).expect("scan succeeds");
         rows.iter().filter(|(row, value)| StoredRecord::decode(row, value).is_err()).count()
     }
 

@@ -32,10 +32,9 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::{Condvar, Mutex};
-
 pub use atoll_wire::faults::MoveStep;
 use bytes::Bytes;
+use parking_lot::{Condvar, Mutex};
 
 use crate::storage::{
     DiskCapacity, Keyspace, RowScan, RowWrite, Store, StoreDamage, StoreError, StorePage,
@@ -181,26 +180,12 @@ impl FaultyStore {
 }
 
 impl Store for FaultyStore {
-    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.store.get(space, row)
-    }
-
-    fn scan(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        self.store.scan(space, prefix, after, limit)
-    }
-
     fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
         self.store.read(space, row)
     }
 
-    fn get_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
-        self.store.get_cached(space, row)
+    fn read_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
+        self.store.read_cached(space, row)
     }
 
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {

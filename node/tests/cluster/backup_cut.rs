@@ -13,7 +13,7 @@ use atoll_node::{
         writer::{BackupMetadata, BackupSetWriter},
     },
     membership::seeded::SeededLog,
-    storage::{Keyspace, RowWrite, Store as _, engine::EngineStore, meta, rows},
+    storage::{Keyspace, RowWrite, engine::EngineStore, meta, rows, scan_rows},
 };
 use atoll_paxos::ChangeCondition;
 use atoll_ring::{Epoch, MembershipCommand, MembershipEntry, NodeId, View};
@@ -127,7 +127,7 @@ pub(crate) async fn restore_node(set: &BackupSet, node: NodeId) -> Vec<RowWrite>
     RestorePlan::new(set, &config, RestoreScope::Cluster).unwrap().run(|_| ()).await.unwrap();
     let store = EngineStore::open(&config.data.join("store")).unwrap();
     let writes = |space| {
-        let rows = store.scan(space, b"", None, usize::MAX).unwrap().into_iter();
+        let rows = scan_rows(&store, space, b"", None, usize::MAX).unwrap().into_iter();
         rows.map(move |(row, value)| RowWrite { space, row, value: Some(value) })
     };
     Keyspace::ALL.into_iter().flat_map(writes).collect()

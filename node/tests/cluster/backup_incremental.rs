@@ -13,7 +13,7 @@ use atoll_node::{
         set::{BackupSet, BackupSetError, ManifestNode},
         writer::BackupSetWriter,
     },
-    storage::{Keyspace, RowWrite, Store, engine::EngineStore},
+    storage::{Keyspace, RowWrite, Store, engine::EngineStore, scan_rows},
 };
 use atoll_ring::NodeId;
 use atoll_wire::{BackupStep, ErrorCode, Failure};
@@ -102,7 +102,7 @@ impl EngineFixture {
     }
 
     fn rows(&self) -> Vec<(Bytes, Bytes)> {
-        self.store.scan(Keyspace::Data, b"", None, usize::MAX).unwrap()
+        scan_rows(&*self.store, Keyspace::Data, b"", None, usize::MAX).unwrap()
     }
 
     /// Returns the paths of the pieces of WAL segments in a backup, in order.

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use atoll_antientropy::{
     CrdtState, FieldChange, Increment, Kind, MapField, Operation, ReadValue, Sibling,
 };
-use atoll_node::storage::{Keyspace, Store as _, record::StoredRecord, rows};
+use atoll_node::storage::{Keyspace, record::StoredRecord, rows};
 use atoll_ring::{NodeId, Token, View};
 use atoll_wire::{
     BucketChange, BucketId, Failure, GetRequest, ReadResponse, RegistryChange, Reply, Request,

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use atoll_node::storage::{Keyspace, Store as _, rows};
+use atoll_node::storage::{Keyspace, rows};
 use atoll_ring::{
     ConsistencyLevel, Epoch, MembershipCommand, MembershipEntry, NodeId, Partition, Token,
     TopologyChange,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent, Kind};
 use atoll_node::{
     UnverifiedStart,
-    storage::{Keyspace, Store as _, rows},
+    storage::{Keyspace, rows},
     testing::faulty_store::MoveStep,
 };
 use atoll_ring::{

@@ -4,10 +4,7 @@
 use std::time::Duration;
 
 use atoll_antientropy::{ELEMENTS_MAX, Kind, Operation, ReadValue};
-use atoll_node::{
-    HintLimits,
-    storage::{Keyspace, Store as _},
-};
+use atoll_node::{HintLimits, storage::Keyspace};
 use atoll_transport::{memory::LinkConditions, rng::SeededRng};
 use atoll_wire::{ErrorCode, WriteEffect};
 use bytes::Bytes;

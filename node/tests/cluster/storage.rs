@@ -5,6 +5,7 @@ use atoll_node::storage::{
     checkpoint::{CheckpointFile, ReadOnlyFile, open_read_only},
     engine::EngineStore,
     memory::MemoryStore,
+    scan_rows,
 };
 use bytes::Bytes;
 
@@ -15,8 +16,7 @@ fn write(row: &'static str, value: Option<&'static str>) -> RowWrite {
 
 fn rows(store: &dyn Store, prefix: &str, after: Option<&str>, limit: usize) -> Vec<String> {
     let after = after.map(str::as_bytes);
-    let rows = store
-        .scan(Keyspace::Data, prefix.as_bytes(), after, limit)
+    let rows = scan_rows(store, Keyspace::Data, prefix.as_bytes(), after, limit)
         .expect("the store operation succeeds");
     let text = |bytes: Bytes| String::from_utf8(bytes.to_vec()).expect("text");
     rows.into_iter().map(|(row, value)| text(row) + "=" + &text(value)).collect()
@@ -42,7 +42,8 @@ fn fill(store: &dyn Store) {
 
 /// Checks that a checkpoint is unaffected by later writes and deletes.
 fn check_snapshot(store: &dyn Store) {
-    let rows = |store: &dyn Store| store.scan(Keyspace::Data, b"", None, 9).expect("readable");
+    let rows =
+        |store: &dyn Store| scan_rows(store, Keyspace::Data, b"", None, 9).expect("readable");
     let (checkpoint, before) = (store.checkpoint().expect("the store is intact"), rows(store));
     assert_eq!(before.len(), 3);
     let writes = [write("a", Some("changed")), write("b", None), write("z", Some("new"))];
@@ -86,11 +87,11 @@ fn check(store: &dyn Store) {
     assert_eq!(rows(store, "b", Some("b"), 9), ["b/1=2"]);
     assert_eq!(rows(store, "", None, 2), ["a=3", "b=4"]);
     assert_eq!(
-        store.get(Keyspace::Data, b"a").expect("the store operation succeeds").as_deref(),
+        store.read(Keyspace::Data, b"a").expect("the store operation succeeds").as_deref(),
         Some(&b"3"[..])
     );
-    assert_eq!(store.get(Keyspace::Data, b"c").expect("the store operation succeeds"), None);
-    assert_eq!(store.get(Keyspace::Data, b"d").expect("the store operation succeeds"), None);
+    assert_eq!(store.read(Keyspace::Data, b"c").expect("the store operation succeeds"), None);
+    assert_eq!(store.read(Keyspace::Data, b"d").expect("the store operation succeeds"), None);
 }
 
 #[test]

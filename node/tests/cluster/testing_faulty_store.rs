@@ -40,7 +40,7 @@ fn nth_operation_and_all_later_ones_fail() {
             assert_eq!(store.apply(&row("later")), Err(error.clone()));
             assert_eq!(store.sync(), Err(error));
             let holds = |name: &str| {
-                store.get(Keyspace::Data, name.as_bytes()).expect("reads still work").is_some()
+                store.read(Keyspace::Data, name.as_bytes()).expect("reads still work").is_some()
             };
             assert_eq!((holds("before"), holds("later")), (n > 1, false));
             assert_eq!(holds("n-th"), operation == StoreOperation::Sync, "{operation} {n}");
@@ -58,7 +58,7 @@ fn removing_the_sync_delay_ends_a_delay_in_progress() {
     faults.set_sync_delay(Duration::from_secs(86_400));
     std::thread::scope(|scope| {
         let syncing = scope.spawn(|| store.apply(&row("b")).and_then(|()| store.sync()));
-        while store.get(Keyspace::Data, b"b").expect("the store is intact").is_none() {
+        while store.read(Keyspace::Data, b"b").expect("the store is intact").is_none() {
             std::thread::yield_now();
         }
         assert_eq!(faults.count(StoreOperation::Sync), 1, "the second sync is delayed");

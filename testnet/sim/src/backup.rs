@@ -221,7 +221,7 @@ fn resolve(
         let (name, owners) = (cluster.row(key), view.owners(cluster.partition(key)));
         let owners = owners.of(cluster.replication(key)).all();
         let read = |store: &EngineStore| {
-            let value = store.get(Keyspace::Data, &name).expect("the store was verified")?;
+            let value = store.read(Keyspace::Data, &name).expect("the store was verified")?;
             StoredRecord::decode(&name, &value).ok()
         };
         let copies: Vec<_> = owners.iter().filter_map(|owner| read(stores.get(owner)?)).collect();

@@ -15,7 +15,7 @@ use atoll_node::{
     DiskHistory, HintLimits, Node, NodeParts, SCRUB_PERIOD, SimulatedClock, UnverifiedStart,
     membership::seeded::SeededLog,
     storage::{
-        Keyspace, Store as _, StoreError,
+        Keyspace, StoreError,
         commit::{ColdReads, CommitQueue, SyncLatency},
         mark::DurableMark,
         memory::MemoryStore,

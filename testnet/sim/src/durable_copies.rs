@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use atoll_antientropy::{CrdtState, Dot, GcWatermark, WatermarkedState};
-use atoll_node::storage::{Keyspace, Store as _, memory::MemoryStore, rows};
+use atoll_node::storage::{Keyspace, memory::MemoryStore, rows};
 use atoll_ring::{NodeId, PartitionOwners};
 use atoll_wire::Shard;
 use bytes::Bytes;

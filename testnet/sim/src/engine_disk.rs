@@ -335,22 +335,6 @@ impl CheckedStore {
 }
 
 impl Store for CheckedStore {
-    fn get(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.read(space, row)?)
-    }
-
-    fn scan(
-        &self,
-        space: Keyspace,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        limit: usize,
-    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let rows = self.with_engine(|engine| engine.scan(space, prefix, after, limit))?;
-        self.check(rows == self.model.scan(space, prefix, after, limit)?, space, prefix);
-        Ok(rows)
-    }
-
     fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
         let value = self.with_engine(|engine| engine.read(space, row))?;
         self.check(value == self.model.get(space, row)?, space, row);

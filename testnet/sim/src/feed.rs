@@ -23,7 +23,7 @@ use atoll_check::{
     history::strong::{StrongOperation, StrongResult},
 };
 use atoll_client::{ChangesPage, Client, ErrorCode, Filter, Follower, Options, RequestError};
-use atoll_node::storage::{Keyspace, Store as _};
+use atoll_node::storage::Keyspace;
 use atoll_transport::rng::SeededRng;
 use atoll_wire::bucket::Definition;
 use atoll_workload::{keys::QUEUE_KEYS, record::History as _};

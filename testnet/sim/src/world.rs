@@ -9,7 +9,7 @@ use atoll_antientropy::{Actor, CrdtState, Dot, GcWatermark, Kind};
 use atoll_check::{
     HistoryEvent, Op, RegisterReplica, ValueCodec, convert, history::kinds::CrdtReplicaState,
 };
-use atoll_node::storage::{Keyspace, Store as _, rows};
+use atoll_node::storage::{Keyspace, rows};
 use atoll_ring::{NodeId, Partition, PartitionOwners};
 use atoll_wire::DotParts;
 use bytes::Bytes;

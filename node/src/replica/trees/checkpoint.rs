@@ -264,7 +264,7 @@ impl MerkleTrees {
         let store = self.disk.guard();
         let (mut owned, mut replayed, mut stored) = (Vec::new(), Vec::new(), Vec::new());
         for (partition, layout) in self.partitions.all().zip(layouts) {
-            let checkpoint = store.get(Keyspace::Trees, &checkpoint_row(partition))?;
+            let checkpoint = store.read(Keyspace::Trees, &checkpoint_row(partition))?;
             stored.extend(checkpoint.is_some().then_some(partition));
             let decoded = checkpoint.and_then(|checkpoint| self.decode(partition, &checkpoint));
             replayed.push(decoded.filter(|decoded| Some(decoded.layout) == layout));

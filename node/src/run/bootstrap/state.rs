@@ -22,9 +22,10 @@ use crate::{
     membership::bootstrap::{Contact, Proposal, Ticket},
     run::NodeRunError,
     storage::{
-        Keyspace, Store as _,
+        Keyspace,
         directory::{BOOTSTRAP_STATE, DataDirectory, DirectoryError, SUPERSEDED_MARKER},
         engine::EngineStore,
+        scan_rows,
     },
 };
 
@@ -74,7 +75,7 @@ fn holds_client_data(data: &Path) -> Result<bool, NodeRunError> {
     let store = EngineStore::open(&path)
         .map_err(|source| NodeRunError::Engine { store: path.clone(), source })?;
     // Unreadable rows count as data.
-    let is_empty = |space| store.scan(space, &[], None, 1).is_ok_and(|rows| rows.is_empty());
+    let is_empty = |space| scan_rows(&store, space, &[], None, 1).is_ok_and(|rows| rows.is_empty());
     Ok(![Keyspace::Data, Keyspace::Hints, Keyspace::Quarantine].into_iter().all(is_empty))
 }
 

@@ -161,7 +161,7 @@ impl CommitState {
     pub(super) fn load(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
         self.pool.pooled.fetch_add(1, Ordering::Relaxed);
         self.pool.simulate_caching(space, row);
-        self.store.get(space, row)
+        Ok(self.store.read(space, row)?)
     }
 }
 

@@ -112,7 +112,7 @@ impl CommitQueue {
     pub(crate) async fn prefetch_uncached(&self, mut rows: Vec<(Keyspace, Bytes)>) {
         rows.retain(|(space, row)| {
             self.shared.pool.is_simulated_miss(*space, row)
-                || self.shared.store.get_cached(*space, row).is_none()
+                || self.shared.store.read_cached(*space, row).is_none()
         });
         self.prefetch_rows(rows).await;
     }
@@ -129,7 +129,7 @@ impl CommitQueue {
             self.run_on_pool(IoClass::Prefetch, move |shared| {
                 for (space, row) in rows {
                     if shared.pool.is_simulated_miss(space, &row)
-                        || shared.store.get_cached(space, &row).is_none()
+                        || shared.store.read_cached(space, &row).is_none()
                     {
                         drop(shared.load(space, &row));
                     }

@@ -177,7 +177,7 @@ impl Image {
                 }
                 Err(_) => return OpenOutcome::EngineRefuses,
             };
-            let Ok(digest) = store.get(Keyspace::Digests, row) else {
+            let Ok(digest) = store.read(Keyspace::Digests, row) else {
                 return OpenOutcome::EngineRefuses;
             };
             outcome = outcome.max(match stored {

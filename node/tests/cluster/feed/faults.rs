@@ -8,7 +8,7 @@ use std::time::Duration;
 use atoll_antientropy::Kind;
 use atoll_node::{
     RECOVERY_DELAY,
-    storage::{Keyspace, Store as _, rows},
+    storage::{Keyspace, rows},
 };
 use atoll_paxos::TransactionPhase;
 use atoll_ring::{NodeId, TopologyChange};

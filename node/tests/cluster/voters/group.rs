@@ -147,7 +147,7 @@ impl RaftGroup {
     }
 
     fn stored_view(&self, id: NodeId) -> Option<View> {
-        use atoll_node::storage::{Keyspace, Store as _, meta, rows};
+        use atoll_node::storage::{Keyspace, meta, rows};
         let sealed = self.stores[&id]
             .get(Keyspace::Meta, rows::VIEW)
             .expect("the in-memory store does not fail")?;

@@ -6,7 +6,7 @@
 
 use atoll_node::{
     DiskHistory,
-    storage::{Keyspace, Store as _, memory::MemoryStore},
+    storage::{Keyspace, memory::MemoryStore},
 };
 use atoll_ring::NodeId;
 use bytes::Bytes;

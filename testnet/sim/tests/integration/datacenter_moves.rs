@@ -7,7 +7,7 @@ use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent, Kind, Operati
 use atoll_node::{
     RECOVERY_DELAY, UnverifiedStart,
     mutation::{self, Mutation},
-    storage::{Keyspace, Store as _, rows},
+    storage::{Keyspace, rows},
     testing::faulty_store::MoveStep,
 };
 use atoll_ring::{
