@@ -287,24 +287,17 @@ async fn create(client: &Client, args: BucketCreateArgs) -> CliResult<Report> {
 impl BucketAlterArgs {
     /// Validates the arguments without contacting the cluster.
     fn check(&self) -> CliResult<()> {
-        let immutable = |property: &str| {
-            let name = &self.name;
+        let immutable = [
+            ("kind", self.kind.is_some()),
+            ("N", self.n.is_some()),
+            ("layout", self.sorted || self.feed || self.index.is_some()),
+            ("datacenters", self.datacenters.is_some()),
+        ];
+        if let Some((property, _)) = immutable.into_iter().find(|(_, is_given)| *is_given) {
             let message =
                 format!("cannot change the {property} of a bucket after it has been created");
-            CliError::refused(message)
-                .hint(format!("create a new bucket and copy the data from `{name}`"))
-        };
-        if self.kind.is_some() {
-            return Err(immutable("kind"));
-        }
-        if self.n.is_some() {
-            return Err(immutable("N"));
-        }
-        if self.sorted || self.feed || self.index.is_some() {
-            return Err(immutable("layout"));
-        }
-        if self.datacenters.is_some() {
-            return Err(immutable("datacenters"));
+            let hint = format!("create a new bucket and copy the data from `{}`", self.name);
+            return Err(CliError::refused(message).hint(hint));
         }
         if self.unset.is_empty() && self.properties.properties() == Properties::default() {
             let message = "no properties to alter were specified";

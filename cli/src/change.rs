@@ -145,14 +145,11 @@ pub async fn commit_plan(
 /// The maximum number of planning attempts. Automatic ring changes are rare and brief.
 const PLAN_ATTEMPTS_MAX: usize = 5;
 
-/// Appends a command to the membership log.
+/// Appends a command to the membership log. Returns its epoch once a member has reported it.
 pub async fn propose(client: &Arc<Client>, command: &MembershipCommand) -> CliResult<Epoch> {
-    client.propose(command, PROPOSE_TIMEOUT).await.map_err(|error| proposal_error(&error))
-}
-
-/// Waits until a member reports the view of a committed change.
-pub async fn wait_for_view(client: &Arc<Client>, epoch: Epoch) -> CliResult<Arc<View>> {
-    client.wait_for_epoch(epoch, VIEW_TIMEOUT).await.ok_or_else(|| {
+    let proposed = client.propose(command, PROPOSE_TIMEOUT).await;
+    let epoch = proposed.map_err(|error| proposal_error(&error))?;
+    client.wait_for_epoch(epoch, VIEW_TIMEOUT).await.map(|_| epoch).ok_or_else(|| {
         let message = format!("epoch {epoch} is committed, but no member has reported it yet");
         CliError::new(Exit::Timeout, message).hint("atoll status")
     })

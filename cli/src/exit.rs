@@ -46,14 +46,6 @@ pub enum Exit {
     Interrupted = 130,
 }
 
-impl Exit {
-    /// Returns true if a command that follows a key or log must end instead of trying again.
-    #[must_use]
-    pub fn is_permanent(self) -> bool {
-        matches!(self, Exit::Refused | Exit::PositionLost | Exit::PositionTrimmed)
-    }
-}
-
 /// An error to report to the user: the exit code, the message and a suggested next step.
 #[derive(Debug)]
 pub struct CliError {

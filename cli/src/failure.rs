@@ -9,7 +9,7 @@ use atoll_client::{
 };
 
 use crate::{
-    CliError, Exit,
+    CliError, CliResult, Exit, output,
     receipt::{RequestClass, line, names},
     steps,
 };
@@ -41,6 +41,23 @@ pub fn failure(request_class: RequestClass, error: &RequestError) -> CliError {
 /// Converts a failed read-only request into a user-facing error.
 pub fn read_error(error: RequestError) -> CliError {
     failure(RequestClass::Read, &error)
+}
+
+/// Decides whether a command that follows a key, a log or a feed may try again after a failed
+/// request. If so, and if `warning` is given, prints that with the cause.
+///
+/// # Errors
+/// Returns `failed` if another attempt cannot succeed.
+pub fn check_retry(error: &RequestError, failed: CliError, warning: Option<&str>) -> CliResult<()> {
+    if matches!(failed.exit, Exit::Refused | Exit::PositionLost | Exit::PositionTrimmed)
+        || error.is_access_denied()
+    {
+        return Err(failed);
+    }
+    if let Some(warning) = warning {
+        output::warn(format!("{warning}: {}", failed.message));
+    }
+    Ok(())
 }
 
 /// Returns the error for a user who lacks the operator role.

@@ -17,8 +17,9 @@ use indicatif::ProgressBar;
 use rustix::fs::Access;
 
 use crate::{
-    CliError, CliResult, Context, Report, name::ByteName, output, output::OutputFormat,
-    pipeline::unblocked, pki::files, reading, receipt, receipt::RequestClass, stdio,
+    CliError, CliResult, Context, Report, failure::check_retry, name::ByteName, output,
+    output::OutputFormat, pipeline::unblocked, pki::files, reading, receipt, receipt::RequestClass,
+    stdio,
 };
 
 /// Print the rows of a bucket that have changed.
@@ -119,12 +120,10 @@ async fn print_pages(
                 {
                     failed = failed.hint("see `atoll changes --help`");
                 }
-                if !args.follow || failed.exit.is_permanent() || error.is_access_denied() {
+                if !args.follow {
                     return Err(failed);
                 }
-                if was_live {
-                    output::warn(format_args!("retrying: {}", failed.message));
-                }
+                check_retry(&error, failed, was_live.then_some("retrying"))?;
                 continue;
             }
         };

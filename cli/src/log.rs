@@ -5,8 +5,8 @@ use atoll_output::{log, options::parse_operation};
 use clap::{Args, Subcommand};
 
 use crate::{
-    CliError, CliResult, Context, Report, output, output::OutputFormat, reading, receipt,
-    receipt::RequestClass, request::read_value, stdio,
+    CliError, CliResult, Context, Report, failure::check_retry, output, output::OutputFormat,
+    reading, receipt, receipt::RequestClass, request::read_value, stdio,
 };
 
 /// Append to and read totally ordered logs.
@@ -145,15 +145,10 @@ async fn follow(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliRes
                 (after, remaining) = (Some(page.after), remaining - page.entries.len() as u64);
             }
             Err(error) => {
-                let is_denied = error.is_access_denied();
-                let failed = strong_read_error(error);
-                if failed.exit.is_permanent() || is_denied {
-                    return Err(failed);
-                }
-                if std::mem::replace(&mut is_following, false) {
-                    let message = &failed.message;
-                    output::warn(format_args!("cannot follow the log, retrying: {message}"));
-                }
+                let failed = receipt::failure(RequestClass::StrongRead, &error);
+                let was_following = std::mem::replace(&mut is_following, false);
+                let warning = was_following.then_some("cannot follow the log, retrying");
+                check_retry(&error, failed, warning)?;
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }

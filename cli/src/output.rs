@@ -1,7 +1,7 @@
 //! The output formats: tables for people, and JSON and plain lines for scripts.
 //!
-//! A command returns a [`Report`] that has all three: a document ([`object!`]) together with a
-//! short message or rows ([`cells!`]). The functions here print the parts of streamed output.
+//! A command returns a [`Report`](crate::Report) that has all three: a document ([`object!`]) with
+//! a short message or rows ([`cells!`]). The functions here print the parts of streamed output.
 
 use std::{
     fmt::Display,
@@ -13,7 +13,7 @@ use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
 
-use crate::{Report, stdio::sanitize};
+use crate::stdio::sanitize;
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -25,17 +25,6 @@ pub enum OutputFormat {
     Json,
     /// Tab-separated, without headings.
     Plain,
-}
-
-/// Prints a tabular result. `footer` follows the table and may be empty.
-pub fn table(
-    format: OutputFormat,
-    document: &impl Serialize,
-    headings: &[&'static str],
-    rows: impl IntoIterator<Item = Vec<String>>,
-    footer: &str,
-) {
-    Report::table(document, headings, rows, footer).print(format);
 }
 
 /// Builds a table row from the `Display` output of each cell.

@@ -247,9 +247,10 @@ pub fn names(nodes: &[u32]) -> String {
 }
 
 /// The class of a request, which determines the retry advice in its error message.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RequestClass {
     /// A read.
+    #[default]
     Read,
     /// A read of a strong key, whose quorum cannot be changed.
     StrongRead,

@@ -280,11 +280,6 @@ pub fn with_env_seeds(mut profile: Profile) -> CliResult<Profile> {
     Ok(profile)
 }
 
-/// Connects to the selected cluster.
-pub async fn connect(cluster: Option<&str>) -> CliResult<Client> {
-    connect_as(&profile(cluster)?).await
-}
-
 /// Connects using the given profile.
 pub async fn connect_as(profile: &Profile) -> CliResult<Client> {
     let client = Client::connect(profile).await;

@@ -10,6 +10,7 @@ use tokio::{io::AsyncWriteExt as _, process::ChildStdin};
 
 use crate::{
     CliError, CliResult, Context, Exit, Report,
+    failure::check_retry,
     name::{ByteName, RowName},
     output,
     output::OutputFormat,
@@ -115,15 +116,8 @@ pub async fn run(args: WatchKeysArgs, cx: &Context) -> CliResult<Report> {
             }
             Err(error) => {
                 let failed = receipt::failure(RequestClass::StrongRead, error);
-                if failed.exit.is_permanent() || error.is_access_denied() {
-                    return Err(failed);
-                }
-                if was_live {
-                    output::warn(format_args!(
-                        "cannot watch `{key}`, retrying: {}",
-                        failed.message
-                    ));
-                }
+                let warning = format!("cannot watch `{key}`, retrying");
+                check_retry(error, failed, was_live.then_some(warning.as_str()))?;
             }
         }
         if remaining == Some(0) || !stdio::is_open().await {

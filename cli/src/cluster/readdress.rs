@@ -8,7 +8,7 @@ use atoll_ring::{Address, MembershipCommand};
 
 use crate::{
     CliError, CliResult, Context, Report,
-    change::{confirm, is_reachable, propose, statuses, wait_for_view},
+    change::{confirm, is_reachable, propose, statuses},
     object,
 };
 
@@ -37,7 +37,6 @@ pub async fn run(node: NodeId, address: Address, yes: bool, cx: &Context) -> Cli
     }
     let epoch =
         propose(&client, &MembershipCommand::Readdress { node, address: address.clone() }).await?;
-    wait_for_view(&client, epoch).await?;
     let document = object! {
         schema: "atoll.cluster-readdress/v1",
         node: node.to_string(),

@@ -39,7 +39,6 @@ use crate::{
     CliError, CliResult, Context, Report,
     change::{NODE_TIMEOUT, is_reachable, plan::format_bytes, statuses},
     object, output,
-    output::OutputFormat,
     pki::credentials::user_profile,
     program,
 };
@@ -130,18 +129,13 @@ pub async fn run(args: RestoreArgs, cx: &Context) -> CliResult<Report> {
         return restore_bucket::run(set, name, &args.one_bucket, highest, cx).await;
     }
     match &args.config {
-        Some(config) => restore_one_node(&args, &set, config, cx).await,
+        Some(config) => restore_one_node(&args, &set, config).await,
         None => Err(program::exec_tools()),
     }
 }
 
 /// Restores the node on this host.
-async fn restore_one_node(
-    args: &RestoreArgs,
-    set: &BackupSet,
-    path: &Path,
-    cx: &Context,
-) -> CliResult<Report> {
+async fn restore_one_node(args: &RestoreArgs, set: &BackupSet, path: &Path) -> CliResult<Report> {
     let mut config = NodeConfig::load(path).map_err(|error| {
         refused(error.to_string()).hint("pass the node's configuration file with --config")
     })?;
@@ -173,19 +167,12 @@ async fn restore_one_node(
         mark_restoring(&config)?;
     }
     let restored = restore(set, &config, scope, args, &access).await?;
-    let data = config.data.clone();
-    let results = vec![(config, restored)];
-    print_result(set, None, &results, cx.format);
-    if cx.format == OutputFormat::Table {
-        let start = format!("atolld run --config {} --data {}", path.display(), data.display());
-        match scope {
-            RestoreScope::OneNode => println!("Start the node as usual: {start}"),
-            RestoreScope::Cluster => {
-                println!("Restore the other nodes the same way, then start all of them: {start}")
-            }
-        }
-    }
-    Ok(Report::default())
+    let start = format!("atolld run --config {} --data {}", path.display(), config.data.display());
+    let next_step = match scope {
+        RestoreScope::OneNode => "Start the node as usual",
+        RestoreScope::Cluster => "Restore the other nodes the same way, then start all of them",
+    };
+    Ok(report(set, None, &[(config, restored)], &format!("{next_step}: {start}")))
 }
 
 /// Checks the state of the other nodes, connecting as the restored node. Returns their access
@@ -316,13 +303,13 @@ pub async fn restore(
     restored.map_err(|error| restore_error(node, &error))
 }
 
-/// Prints the result of a restore.
-pub fn print_result(
+/// Returns the result of a restore. `next_step` ends its summary.
+pub fn report(
     set: &BackupSet,
     testnet: Option<&str>,
     results: &[(NodeConfig, RestoreResult)],
-    format: OutputFormat,
-) {
+    next_step: &str,
+) -> Report {
     let manifest = set.manifest();
     let nodes = results.iter().map(|(config, restored)| {
         object! {
@@ -363,8 +350,8 @@ pub fn print_result(
     };
     let summary =
         access.iter().fold(summary, |summary, access| format!("{summary}\n{}", access.lines()));
-    Report::new(&document, names.join("\n"), summary).print(format);
-    access.iter().for_each(AccessReport::warn_if_suspended);
+    Report::new(&document, names.join("\n"), format!("{summary}\n{next_step}"))
+        .warnings(access.as_ref().and_then(AccessReport::warning))
 }
 
 /// Returns an error that states that nothing was restored.

@@ -13,7 +13,7 @@ use clap::{Args, ValueHint};
 use serde::Serialize;
 
 use super::{removals, restore::refused};
-use crate::{CliResult, output, request::profile};
+use crate::{CliResult, request::profile};
 
 /// The options of `cluster restore` that concern access.
 #[derive(Args)]
@@ -125,14 +125,12 @@ impl AccessReport {
         format!("  grants:  {grants}\n  revoked: {revoked}\n  users:   {users}")
     }
 
-    /// Warns if the operator has to confirm the grants.
-    pub fn warn_if_suspended(&self) {
-        if self.suspended {
-            output::warn(
-                "access removed after the backup may have been restored, so only operators are \
-                 served. After starting the cluster, repeat any missing `revoke` and `ungrant` \
-                 (those of operators first), then run: atoll cluster grants --confirm",
-            );
-        }
+    /// Returns a warning if the operator has to confirm the grants.
+    pub fn warning(&self) -> Option<&'static str> {
+        self.suspended.then_some(
+            "access removed after the backup may have been restored, so only operators are served. \
+             After starting the cluster, repeat any missing `revoke` and `ungrant` (those of \
+             operators first), then run: atoll cluster grants --confirm",
+        )
     }
 }

@@ -25,6 +25,7 @@ const ALIGNED_BYTES: usize = 1 << 20;
 const CONSECUTIVE_FAILURES_MAX: u64 = 1000;
 
 /// The output of one command: a table, plain lines or a single JSON document.
+#[derive(Default)]
 pub struct KeyReport {
     options: OutputOptions,
     class: RequestClass,
@@ -54,22 +55,7 @@ impl KeyReport {
         schema: &'static str,
         heading: &'static str,
     ) -> KeyReport {
-        KeyReport {
-            options,
-            class,
-            schema,
-            heading,
-            has_sort_keys: false,
-            rows: Vec::new(),
-            json: String::new(),
-            receipts: Vec::new(),
-            has_printed: false,
-            keys: 0,
-            failed: 0,
-            consecutive_failures: 0,
-            has_given_up: false,
-            exit: None,
-        }
+        KeyReport { options, class, schema, heading, ..KeyReport::default() }
     }
 
     /// Adds the outcome of one key, calling only the function that the output format needs.

@@ -9,7 +9,7 @@ use clap::Args;
 use crate::{
     CliResult, Context, Report, cells, change,
     change::{
-        NODE_TIMEOUT, confirm, plan as plan_output, propose, rejected, wait_for_view, watch,
+        NODE_TIMEOUT, confirm, plan as plan_output, propose, rejected, watch,
         watch::remaining_moves,
     },
     object,
@@ -127,10 +127,9 @@ pub async fn cancel(args: CancelArgs, cx: &Context) -> CliResult<Report> {
         confirm("Cancel these moves?")?;
     }
     let epoch = propose(&client, &MembershipCommand::Cancel).await?;
-    let new_view = wait_for_view(&client, epoch).await?;
     let document = object! {
         schema: "atoll.ring-cancel/v1",
-        cluster: new_view.cluster().to_string(),
+        cluster: view.cluster().to_string(),
         epoch: epoch.0,
         moving,
         waiting,

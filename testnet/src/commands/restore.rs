@@ -1,15 +1,15 @@
 //! `atoll cluster restore` without `--config`: restores a whole testnet from a backup.
 
 use atoll_cli::{
+    Report,
     cluster::{
         restore::{
-            RestoreArgs, check, check_data, mark_restoring, print_result, refused, restore,
+            RestoreArgs, check, check_data, mark_restoring, refused, report, restore,
             set_aside_existing_data, verify,
         },
         restore_access::AccessSinceBackup,
     },
     exit::{CliError, CliResult},
-    output::OutputFormat,
 };
 use atoll_client::NodeId;
 use atoll_node::{
@@ -20,7 +20,7 @@ use atoll_node::{
 use crate::{Launcher, StateDir, Testnet, TestnetNode};
 
 /// Restores all nodes of a testnet, and creates the testnet first if it does not exist.
-pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
+pub async fn run(args: &RestoreArgs) -> CliResult<Report> {
     let set = &BackupSet::open(&args.backup)?;
     let state_dir = StateDir::find()?;
     let name = args.testnet.as_deref().or(set.manifest().testnet.as_deref());
@@ -75,11 +75,8 @@ pub async fn run(args: &RestoreArgs, format: OutputFormat) -> CliResult<()> {
              restore completes";
         CliError { message, ..failed }.hint(retry_hint)
     })?;
-    print_result(set, Some(name), &results, format);
-    if format == OutputFormat::Table {
-        println!("Now start it: atoll testnet up --name {name}");
-    }
-    Ok(())
+    let next_step = format!("Now start it: atoll testnet up --name {name}");
+    Ok(report(set, Some(name), &results, &next_step))
 }
 
 /// Returns the configurations of all nodes, after checking that each can be restored or start

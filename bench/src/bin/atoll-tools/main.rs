@@ -9,8 +9,8 @@ extern crate atoll_cli; // `print!` and its relatives, which do not panic on a c
 use std::process::ExitCode;
 
 use atoll_cli::{
-    Cli, cluster::restore::RestoreArgs, exit, failure, output, program, receipt, request, shell,
-    stdio,
+    Cli, Context, Report, cluster::restore::RestoreArgs, exit, failure, output, program, receipt,
+    request, shell, stdio,
 };
 use atoll_testnet::commands::{self as testnet, TestnetCommand};
 use clap::{Args as _, Subcommand};
@@ -63,21 +63,21 @@ async fn run(cli: Cli<ToolsCommand>) -> exit::CliResult<()> {
         cli.reject_cluster()
             .map_err(|error| error.hint("omit --cluster; to select a testnet, use --name"))?;
     }
-    let Cli { output, cluster, command, .. } = cli;
-    let cluster = cluster.as_deref();
-    match command {
-        ToolsCommand::Testnet(command) => {
-            let cx = atoll_cli::Context::new(cluster.map(str::to_owned), output);
-            cx.finish(testnet::run(command, &cx).await).await
+    let cx = Context::new(cli.cluster, cli.output);
+    let streamed = |result: exit::CliResult<()>| result.map(|()| Report::default());
+    let result = match cli.command {
+        ToolsCommand::Testnet(command) => testnet::run(command, &cx).await,
+        ToolsCommand::Bench(command) => {
+            streamed(bench::run(command, cx.cluster(), cx.format).boxed_local().await)
         }
-        ToolsCommand::Bench(command) => bench::run(command, cluster, output).boxed_local().await,
-        ToolsCommand::Tune(args) => tune::run(args, cluster, output).boxed_local().await,
+        ToolsCommand::Tune(args) => streamed(tune::run(args, &cx).boxed_local().await),
         ToolsCommand::Cluster(ToolsClusterCommand::Restore(args)) => {
-            testnet::restore::run(&args, output).boxed_local().await
+            testnet::restore::run(&args).boxed_local().await
         }
-        ToolsCommand::Completions(args) => shell::completions(args, all_commands()),
-        ToolsCommand::Man(args) => shell::man(args, all_commands()),
-    }
+        ToolsCommand::Completions(args) => streamed(shell::completions(args, all_commands())),
+        ToolsCommand::Man(args) => streamed(shell::man(args, all_commands())),
+    };
+    cx.finish(result).await
 }
 
 /// Returns the command tree of `atoll` with the subcommands and options of the tools filled in.

@@ -23,10 +23,10 @@ use serde::{Serialize, Serializer};
 use tokio::task::spawn_blocking;
 
 use crate::{
+    Context,
     exit::{CliError, CliResult, Exit},
     failure::read_error,
     output::{self, OutputFormat},
-    request::connect,
     stdio,
 };
 
@@ -192,14 +192,12 @@ impl fmt::Display for TunedSetting {
 }
 
 /// Runs the command.
-pub async fn run(args: TuneArgs, cluster: Option<&str>, format: OutputFormat) -> CliResult<()> {
-    let client = Arc::new(connect(cluster).await?);
-    let result = match args.watch {
-        None => once(&args, &client, format).await,
-        Some(every) => watch(&args, &client, every, format).await,
-    };
-    client.close().await;
-    result
+pub async fn run(args: TuneArgs, cx: &Context) -> CliResult<()> {
+    let client = cx.connect().await?;
+    match args.watch {
+        None => once(&args, &client, cx.format).await,
+        Some(every) => watch(&args, &client, every, cx.format).await,
+    }
 }
 
 async fn once(args: &TuneArgs, client: &Arc<Client>, format: OutputFormat) -> CliResult<()> {

@@ -11,8 +11,9 @@ use clap::Args;
 
 use super::{print, report_file::ReportFile};
 use crate::{
+    Report,
     exit::{CliError, Exit},
-    output::{self, OutputFormat},
+    output::OutputFormat,
 };
 
 /// Arguments of `bench show`.
@@ -94,7 +95,7 @@ fn compare(
         };
         table.rows = diff.metrics.iter().map(row).collect();
     }
-    output::table(format, &diff, &table.headings, table.rows, "");
+    Report::table(&diff, &table.headings, table.rows, "").print(format);
     let violations: Vec<String> = limits.iter().flat_map(|limit| diff.violations(limit)).collect();
     match violations.is_empty() {
         true => Ok(()),
