@@ -12,9 +12,8 @@ use std::{
 use atoll_antientropy::ClusterSecret;
 use atoll_ring::{Epoch, MemberState, NodeId, Partitions, View};
 use atoll_transport::Transport;
-use atoll_wire::{BucketId, Envelope, Request, Role, limits::TIMEOUT_MS_MAX};
+use atoll_wire::{BucketId, Request, messages::MessageScope};
 use parking_lot::RwLock;
-use tokio::time::Instant;
 
 use crate::{
     clock::Clock,
@@ -26,6 +25,7 @@ use crate::{
 pub(crate) mod access_barrier;
 pub(crate) mod authorization;
 pub(crate) mod batch;
+pub(crate) mod call;
 pub(crate) mod catch_up;
 pub(crate) mod distance;
 pub(crate) mod failure_detector;
@@ -35,6 +35,7 @@ pub(crate) mod restart_fence;
 pub(crate) mod starts;
 pub(crate) mod time;
 
+use access_barrier::AccessBarrier;
 use authorization::IsolationTracker;
 use batch::BatchQueues;
 use catch_up::CatchUp;
@@ -55,7 +56,9 @@ pub(crate) struct Cluster {
     pub(crate) id: NodeId,
     pub(crate) secret: ClusterSecret,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) transport: Arc<dyn Transport>,
+    /// Used only by [`call`].
+    transport: Arc<dyn Transport>,
+    pub(crate) access_barrier: AccessBarrier,
     pub(crate) tasks: Arc<Tasks>,
     disk: Arc<CommitQueue>,
     /// Each thread has its own copy, because a request takes many references to it.
@@ -100,6 +103,7 @@ impl Cluster {
             probe_schedule: ProbeSchedule::new(clock.now()),
             time: ClusterTime::new(clock.clone(), clock_bound, view.members().len() - 1),
             clock,
+            access_barrier: AccessBarrier::new(transport.clone(), view.bucket_n()),
             transport,
             tasks,
             partitions: view.partitions(),
@@ -178,7 +182,8 @@ impl Cluster {
         if let Some(observer) = self.epoch_observer.get() {
             observer(self, peer, epoch);
         }
-        if epoch > self.view().epoch() && authorization::is_trusted_view_source(self, peer) {
+        if epoch > self.with_view(View::epoch) && authorization::is_trusted_view_source(self, peer)
+        {
             self.catch_up.on_newer_epoch(peer, epoch);
         }
     }
@@ -190,52 +195,10 @@ impl Cluster {
 
     /// Returns the scope that a request's handler must hold.
     pub(crate) fn scope_of_request(&self, bucket: BucketId, request: &Request) -> Scope {
-        match request {
-            Request::Get(body) => self.scope_of(bucket, &body.key),
-            Request::Range(body) => self.scope_of(bucket, &body.key),
-            Request::RangeScan(body) => self.scope_of(bucket, &body.key),
-            Request::Write(body) | Request::Restore(body) => self.scope_of(bucket, &body.key),
-            Request::StrongWrite(body) => self.scope_of(bucket, &body.write.key),
-            Request::Fetch(body) => self.scope_of(bucket, &body.key),
-            Request::Replicate(body) => self.scope_of(bucket, &body.key),
-            Request::Relay(body) => self.scope_of(bucket, &body.write.key),
-            // Each of their keys enters its own scope.
-            Request::Batch(_) | Request::Many(_) | Request::Transact(_) => Scope::Shared,
-            // These are read-only and can be sent by any peer at any rate.
-            Request::View(_) | Request::Status(_) | Request::HopLatencies(_) => Scope::Shared,
-            Request::History(_) => Scope::Shared,
-            Request::Changes(_) | Request::Proof(_) => Scope::Shared,
-            Request::Feed(_)
-            | Request::FeedScan(_)
-            | Request::FeedNotify(_)
-            | Request::Markers(_) => Scope::Shared,
-            Request::List(_) | Request::Scan(_) | Request::Dump(_) => Scope::Shared,
-            _ => Scope::Background,
-        }
-    }
-
-    /// Returns an envelope for an internode request on the default bucket.
-    pub(crate) fn envelope(&self, deadline: Instant, operation: u128) -> Envelope {
-        let bucket = BucketId::default_bucket(self.view().bucket_n());
-        self.envelope_for(deadline, operation, bucket)
-    }
-
-    /// Returns an envelope for an internode request, with the time remaining until `deadline`.
-    pub(crate) fn envelope_for(
-        &self,
-        deadline: Instant,
-        operation: u128,
-        bucket: BucketId,
-    ) -> Envelope {
-        let remaining = deadline.saturating_duration_since(self.clock.now());
-        Envelope {
-            epoch: self.view().epoch(),
-            remaining_ms: u32::try_from(remaining.as_millis()).unwrap_or(TIMEOUT_MS_MAX),
-            operation,
-            bucket,
-            trace: false,
-            role: Role::Node,
-            may_release: false,
+        match request.scope() {
+            MessageScope::Key(key) => self.scope_of(bucket, key),
+            MessageScope::Shared => Scope::Shared,
+            MessageScope::Background => Scope::Background,
         }
     }
 

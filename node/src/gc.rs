@@ -26,7 +26,7 @@ use std::{
 use atoll_antientropy::GcWatermark;
 use atoll_ring::{NodeId, Partition};
 use atoll_wire::{
-    Channel, GcBlocker, GcReply, GcRequest, GcStep, Reply, Request, Shard, ShardWatermarks,
+    GcBlocker, GcReply, GcRequest, GcStep, Shard, ShardWatermarks,
     gc::{decode_watermarks, encode_watermarks},
     limits::{BUCKET_N_MAX, ROUND_PARTITIONS_MAX, SHARDS_MAX},
 };
@@ -36,10 +36,13 @@ use tokio::time::Instant;
 
 use crate::{
     clock::Clock,
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        call::{self, CallFailure, Policy},
+    },
     coordinate::Coordinator,
     repair::AntiEntropy,
-    replica::{LocalReplica, fence},
+    replica::LocalReplica,
     tasks::Tasks,
 };
 
@@ -241,34 +244,19 @@ async fn call_member(
     member: NodeId,
     request: GcRequest,
 ) -> Result<(GcReply, ShardWatermarks), GcStepError> {
-    let deadline = collector.clock.now() + CALL_TIMEOUT;
-    let envelope = collector.cluster.envelope(deadline, 0);
-    let reply = if member == collector.cluster.id {
-        member::handle_step(collector.clone(), envelope.epoch, request).await
+    let cluster = &collector.cluster;
+    let result = if member == cluster.id {
+        let reply = member::handle_step(collector.clone(), cluster.view().epoch(), request).await;
+        call::unwrap_reply::<GcRequest>(reply)
     } else {
-        let call = collector.cluster.transport.call(
-            member,
-            Channel::Bulk,
-            envelope,
-            Request::Collect(request),
-        );
-        let Ok(Ok((epoch, reply))) = tokio::time::timeout_at(deadline, call).await else {
-            return Err(GcStepError::NoResponse(member));
-        };
-        fence::catch_up(&collector.cluster, member, epoch, deadline).await;
-        if collector.cluster.view().epoch() < epoch {
-            return Err(GcStepError::Refused(member, RING_CHANGING.into()));
-        }
-        reply
+        cluster.call(member, request, Policy::BULK_IN_VIEW.within(CALL_TIMEOUT)).await
     };
-    match reply {
-        Reply::Collected(response)
-            if let Some(watermarks) =
-                parse_watermarks(&collector.cluster, &response.watermarks) =>
-        {
-            Ok((response, watermarks))
+    match result {
+        Ok(reply) if let Some(watermarks) = parse_watermarks(cluster, &reply.watermarks) => {
+            Ok((reply, watermarks))
         }
-        Reply::Failed(failure) => Err(GcStepError::Refused(member, failure.detail)),
+        Err(CallFailure::Outdated(..)) => Err(GcStepError::Refused(member, RING_CHANGING.into())),
+        Err(CallFailure::Refused(failure)) => Err(GcStepError::Refused(member, failure.detail)),
         _ => Err(GcStepError::NoResponse(member)),
     }
 }

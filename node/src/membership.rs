@@ -13,14 +13,15 @@ use atoll_ring::{
     Epoch, MembershipCommand, MembershipEntry, NodeId, Rejected, TopologyChange, View,
 };
 use atoll_transport::{BoxFuture, Caller};
-use atoll_wire::{
-    Channel, ErrorCode, Failure, ProposeReply, ProposeRequest, Reply, Request, Role, WriteEffect,
-};
+use atoll_wire::{ErrorCode, Failure, ProposeReply, ProposeRequest, Reply, Role, WriteEffect};
 use bytes::Bytes;
 
 use crate::{
     clock::Clock,
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        call::{CallFailure, Policy},
+    },
     replica::{LocalReplica, buckets::BucketCatalog, lifecycle::Lifecycle, trust::Trust},
     request::failed,
     storage::{RowWrite, StoreError, commit::CommitQueue},
@@ -210,26 +211,25 @@ pub(crate) async fn propose(
 
 /// Sends this node's own proposal to each voter, starting with the reported leader, until one
 /// handles it.
-async fn forward_to_voters(cluster: &Cluster, leader: NodeId, proposal: &ProposeRequest) -> Reply {
+async fn forward_to_voters(
+    cluster: &Arc<Cluster>,
+    leader: NodeId,
+    proposal: &ProposeRequest,
+) -> Reply {
     let view = cluster.view();
     let others = view.voters().iter().copied().filter(|voter| *voter != leader);
     let mut last_reply = frozen_reply("no other voter is available".into());
     for voter in [leader].into_iter().chain(others).filter(|voter| *voter != cluster.id) {
-        let (envelope, request) = (
-            cluster.envelope(cluster.clock.now() + FORWARD_TIMEOUT, 0),
-            Request::Propose(proposal.clone()),
-        );
-        let call = cluster.transport.call(voter, Channel::Control, envelope, request);
-        last_reply = match tokio::time::timeout(FORWARD_TIMEOUT, call).await {
-            Ok(Ok((epoch, reply))) => {
-                cluster.on_peer_epoch(voter, epoch);
-                reply
+        let terms = Policy::CONTROL.within(FORWARD_TIMEOUT);
+        last_reply = match cluster.call(voter, proposal.clone(), terms).await {
+            Ok(reply) => Reply::Proposed(reply),
+            Err(CallFailure::Refused(failure) | CallFailure::Outdated(_, failure)) => {
+                Reply::Failed(failure)
             }
-            Ok(Err(error)) if error.not_sent() => {
+            Err(CallFailure::Unreachable(error)) if error.not_sent() => {
                 frozen_reply(format!("cannot reach {voter}: {error}"))
             }
-            Ok(Err(error)) => unknown_outcome_reply(format!("{voter} did not respond: {error}")),
-            Err(_) => unknown_outcome_reply(format!("{voter} did not respond")),
+            Err(error) => unknown_outcome_reply(format!("{voter} did not respond: {error}")),
         };
         let should_continue =
             matches!(&last_reply, Reply::Failed(reason) if reason.code == ErrorCode::RingFrozen);

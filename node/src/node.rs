@@ -26,7 +26,7 @@ use crate::{
     audit::AuditLog,
     backup::Backups,
     clock::Clock,
-    cluster::{Cluster, access_barrier::AccessBarrier, probe_schedule},
+    cluster::{Cluster, probe_schedule},
     config::{HintLimits, UnverifiedStart},
     coordinate::Coordinator,
     flow::Pacer,
@@ -114,7 +114,6 @@ pub struct Node {
     cluster: Arc<Cluster>,
     replica: Arc<LocalReplica>,
     permissions: Arc<Permissions>,
-    access_barrier: AccessBarrier,
     membership: Arc<Membership>,
     strong: Arc<StrongCoordinator>,
     coordinator: Arc<Coordinator>,
@@ -178,13 +177,12 @@ impl Node {
         let load_shedder = Arc::new(LoadShedder::new(&*clock));
 
         // Each subsystem is built from the ones before it.
-        let access_barrier = AccessBarrier::new(transport, view.bucket_n());
         let cluster = Arc::new(Cluster::open(
             id,
             boot_info.id,
             view,
             secret,
-            Arc::new(access_barrier.clone()),
+            transport,
             disk.clone(),
             clock.clone(),
             parts.clock_bound,
@@ -202,7 +200,7 @@ impl Node {
             parts.unverified_start,
             parts.recovery_delay,
         )?);
-        replica.buckets.attach(access_barrier.clone());
+        replica.buckets.attach(cluster.access_barrier.clone());
         if replica.lifecycle.knew_of_loss() && !cluster.others().is_empty() {
             replica.buckets.distrust_access();
         }
@@ -238,7 +236,6 @@ impl Node {
             cluster,
             replica,
             permissions,
-            access_barrier,
             strong,
             coordinator,
             backups,

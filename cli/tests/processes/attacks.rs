@@ -11,12 +11,14 @@ use atoll_ring::{Epoch, MembershipCommand, NodeId, QuorumRequest};
 use atoll_transport::{Authority, ExpectedPeer, Identity, Link, Quic, rng::SeededRng};
 use atoll_wire::{
     AccessChange, AccessControl, AckLevel, BackupRequest, BackupStep, BucketChange, BucketId,
-    Channel, CompareRequest, CompareRootsRequest, CopyRequest, CoverageRequest, DumpRequest,
-    EntriesRequest, Envelope, ErrorCode, ExplainRequest, FaultsRequest, FetchRequest, GetRequest,
-    Grant, InternodeBatch, ListRequest, ManyRequest, MovesQuery, Privilege, ProposeRequest,
-    RaftRequest, ReadRepairMode, RecallRequest, RegistryChange, RepairQuery, RepairRun,
-    ReplicateRequest, Reply, Request, Right, Role, ScanRequest, ViewQuery, WriteRequest,
+    Channel, CompareRequest, CompareRootsRequest, CopyRequest, CopyRows, CoverageRequest,
+    DumpRequest, EntriesRequest, Envelope, ErrorCode, ExplainRequest, FaultsRequest, FetchRequest,
+    GetRequest, Grant, InternodeBatch, ListRequest, ManyRequest, MovesQuery, Privilege,
+    ProposeRequest, RaftRequest, ReadRepairMode, RecallRequest, RegistryChange, RepairQuery,
+    RepairRun, ReplicateRequest, Reply, Request, Right, Role, ScanRequest, ViewQuery, WriteRequest,
     bucket::{BucketSpec, Kind, Properties, Registry},
+    keys::RepairScan,
+    membership::InquiryMessage,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -142,18 +144,23 @@ fn malicious_requests(node: u16) -> Vec<Request> {
         Request::FeedNotify(Default::default()),
         Request::Markers(Default::default()),
         Request::Proof(Default::default()),
+        Request::RepairScan(RepairScan {
+            partition: 1,
+            after: empty(),
+            through: "z".into(),
+            limit: 9,
+        }),
         Request::Scan(ScanRequest {
             partition: 1,
             after: empty(),
             limit: 9,
-            through: empty(),
             prefix: Bytes::new(),
             by_token: false,
         }),
         Request::Copy(CopyRequest {
             partition: 1,
             session: 1,
-            tokens: (0, u64::MAX),
+            rows: CopyRows::AllRecords,
             bytes_max: u32::MAX,
             after: empty(),
         }),
@@ -223,18 +230,23 @@ fn random_request(rng: &mut SeededRng) -> Request {
             known_digest: Some([7; 16]),
             ballot: None,
         }),
-        6 => Request::Scan(ScanRequest {
+        6 if number % 2 == 0 => Request::Scan(ScanRequest {
             partition,
-            through: tail.slice(tail.len() / 2..),
             prefix: Bytes::new(),
             by_token: false,
+            after: tail,
+            limit: u16::MAX,
+        }),
+        6 => Request::RepairScan(RepairScan {
+            partition,
+            through: tail.slice(tail.len() / 2..),
             after: tail,
             limit: u16::MAX,
         }),
         7 => Request::Copy(CopyRequest {
             partition,
             session: number,
-            tokens: (number, number ^ 7),
+            rows: CopyRows::Tokens(number, number ^ 7),
             bytes_max: partition.into(),
             after: tail,
         }),
@@ -242,6 +254,7 @@ fn random_request(rng: &mut SeededRng) -> Request {
         9 => Request::CompareRoots(CompareRootsRequest { roots: tail }),
         10 => Request::Compare(CompareRequest { partition, n, level, hashes: tail }),
         11 => Request::Entries(EntriesRequest { partition, n, level, fingerprints: tail }),
+        12 if number % 2 == 0 => Request::Inquire(InquiryMessage { message: tail }),
         12 => Request::Raft(RaftRequest { message: tail }),
         15 => Request::Batch(InternodeBatch { requests: tail }),
         13 => Request::Propose(ProposeRequest { command: tail }),

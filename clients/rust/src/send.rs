@@ -22,6 +22,7 @@ use atoll_transport::CallError;
 use atoll_wire::{
     Channel, Envelope, ErrorCode, Failure, FrameError, GetRequest, ReplicaOutcome, ReplicaReport,
     Reply, Request, Role, ViewQuery, WriteEffect,
+    messages::{Admission, ClientOperation, Effect},
 };
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -407,53 +408,17 @@ async fn until_silent(link: &NodeLink, envelope: &Envelope, probe_after: Duratio
 /// Returns the channel for a request, and whether it may be retried even if it may have been
 /// executed.
 fn channel_and_retry_policy(request: &Request) -> (Channel, bool) {
-    match request {
-        // A watch may wait for a long time. That must neither trigger a retry nor block other
-        // requests.
-        Request::Get(get) if get.newer_than.is_some() => (Channel::Bulk, false),
-        Request::Feed(_) => (Channel::Bulk, true),
-        Request::Get(_)
-        | Request::List(_)
-        | Request::Range(_)
-        | Request::Explain(_)
-        | Request::Restore(_) => (Channel::Request, true),
-        Request::Write(_) | Request::StrongWrite(_) | Request::Many(_) | Request::Transact(_) => {
-            (Channel::Request, false)
+    let may_retry = request.kind().rules().effect != Effect::Once;
+    match request.admission() {
+        // A watch may wait for a long time. That must not block other requests, nor trigger the
+        // retry of a get.
+        Admission::Client(ClientOperation::Watch) => {
+            (Channel::Bulk, matches!(request, Request::Feed(_)))
         }
-        Request::Hello(_)
-        | Request::Ping(_)
-        | Request::View(_)
-        | Request::Status(_)
-        | Request::RepairStatus(_)
-        | Request::RepairRun(_)
-        | Request::Dump(_)
-        | Request::Faults(_)
-        | Request::Backup(_)
-        | Request::Replicate(_)
-        | Request::Relay(_)
-        | Request::Fetch(_)
-        | Request::Recall(_)
-        | Request::CompareRoots(_)
-        | Request::Compare(_)
-        | Request::Entries(_)
-        | Request::Moves(_)
-        | Request::HopLatencies(_)
-        | Request::History(_)
-        | Request::BucketChange(_)
-        | Request::Buckets(_)
-        | Request::Copy(_)
-        | Request::Covered(_)
-        | Request::Changes(_)
-        | Request::Proof(_)
-        | Request::FeedScan(_)
-        | Request::FeedNotify(_)
-        | Request::Markers(_)
-        | Request::Collect(_)
-        | Request::Residual(_)
-        | Request::Batch(_)
-        | Request::RangeScan(_)
-        | Request::Scan(_) => (Channel::Control, true),
-        Request::Propose(_) | Request::Raft(_) => (Channel::Control, false),
+        Admission::Client(_) | Admission::Replica => (Channel::Request, may_retry),
+        Admission::Startup | Admission::Control | Admission::Operator | Admission::Direct => {
+            (Channel::Control, may_retry)
+        }
     }
 }
 

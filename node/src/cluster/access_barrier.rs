@@ -10,7 +10,6 @@
 
 use std::{
     collections::BTreeMap,
-    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -18,17 +17,20 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Address, Epoch, NodeId};
-use atoll_transport::{BoxFuture, ByteCounts, CallError, Transport};
+use atoll_ring::NodeId;
+use atoll_transport::{CallError, Transport};
 use atoll_wire::{
-    AccessControl, BucketChange, Channel, Envelope, ErrorCode, Failure, RegistryChange, Reply,
-    Request, Role, WriteEffect, bucket::Registry,
+    AccessControl, BucketChange, Channel, Envelope, ErrorCode, Failure, Message as _,
+    RegistryChange, Reply, WriteEffect, bucket::Registry,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::sync::Semaphore;
 
-use crate::mutation::{self, Mutation};
+use crate::{
+    cluster::call::node_envelope,
+    mutation::{self, Mutation},
+};
 
 /// Time limit of one attempt to push the access state.
 const PUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,7 +38,7 @@ const PUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Pause between attempts while a reply waits for the connection back to its requester.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// A [`Transport`] that pushes the access state to a peer before any data.
+/// Pushes the access state to a peer before any data.
 #[derive(Clone)]
 pub(crate) struct AccessBarrier(Arc<BarrierInner>);
 
@@ -70,23 +72,6 @@ impl BarrierState {
         let new_peer = || BarrierPeer { version: 0, pushing: Arc::new(Semaphore::new(1)) };
         self.peers.entry(peer).or_insert_with(new_peer)
     }
-}
-
-/// Returns true if a request between nodes, or its reply, may contain keys or values.
-pub(crate) fn carries_data(request: &Request) -> bool {
-    !matches!(
-        request,
-        Request::Hello(_)
-            | Request::Ping(_)
-            | Request::View(_)
-            | Request::Status(_)
-            | Request::Recall(_)
-            | Request::Raft(_)
-            | Request::Propose(_)
-            | Request::Moves(_)
-            | Request::Buckets(_)
-            | Request::BucketChange(_)
-    )
 }
 
 impl AccessBarrier {
@@ -154,24 +139,17 @@ impl AccessBarrier {
     }
 
     /// Sends the access state until the peer has the current one.
-    async fn push(&self, peer: NodeId, template: &Envelope) -> Result<(), CallError> {
+    pub(super) async fn push(&self, peer: NodeId, template: &Envelope) -> Result<(), CallError> {
         let pushing = self.0.state.lock().peer(peer).pushing.clone();
         let _permit = pushing.acquire().await.expect("the semaphore is never closed");
-        let remaining_ms = PUSH_TIMEOUT.as_millis().try_into().expect("the timeout is short");
-        let envelope =
-            Envelope { remaining_ms, operation: 0, trace: false, role: Role::Node, ..*template };
+        let envelope = node_envelope(template.epoch, template.bucket, PUSH_TIMEOUT);
         while self.blocks(peer) {
             let (version, registry) = {
                 let state = self.0.state.lock();
                 (state.version, state.registry.clone())
             };
             let join = BucketChange { change: RegistryChange::Join, requested_ms: 0, registry };
-            let call = self.0.transport.call(
-                peer,
-                Channel::Control,
-                envelope.clone(),
-                Request::BucketChange(join),
-            );
+            let call = self.0.transport.call(peer, Channel::Control, envelope.clone(), join.wrap());
             match tokio::time::timeout(PUSH_TIMEOUT, call).await {
                 Ok(Ok((_, Reply::BucketChanged(_)))) => {
                     self.0.state.lock().peer(peer).version = version;
@@ -186,52 +164,5 @@ impl AccessBarrier {
             }
         }
         Ok(())
-    }
-}
-
-impl Transport for AccessBarrier {
-    fn call(
-        &self,
-        to: NodeId,
-        channel: Channel,
-        envelope: Envelope,
-        request: Request,
-    ) -> BoxFuture<Result<(Epoch, Reply), CallError>> {
-        if !carries_data(&request) || !self.blocks(to) {
-            return self.0.transport.call(to, channel, envelope, request);
-        }
-        let barrier = self.clone();
-        Box::pin(async move {
-            barrier.push(to, &envelope).await?;
-            barrier.0.transport.call(to, channel, envelope, request).await
-        })
-    }
-
-    fn link_changed(&self, node: NodeId) -> BoxFuture<()> {
-        self.0.transport.link_changed(node)
-    }
-
-    fn round_trip_time(&self, node: NodeId) -> Option<std::time::Duration> {
-        self.0.transport.round_trip_time(node)
-    }
-
-    fn on_peer_activity(&self, node: NodeId) {
-        self.0.transport.on_peer_activity(node);
-    }
-
-    fn add_provisional_peer(&self, node: NodeId, address: SocketAddr) {
-        self.0.transport.add_provisional_peer(node, address);
-    }
-
-    fn last_progress(&self, node: NodeId, operation: u128) -> Option<Instant> {
-        self.0.transport.last_progress(node, operation)
-    }
-
-    fn bytes_exchanged(&self, node: NodeId) -> ByteCounts {
-        self.0.transport.bytes_exchanged(node)
-    }
-
-    fn set_members(&self, members: &[(NodeId, Address)]) {
-        self.0.transport.set_members(members);
     }
 }

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use atoll_ring::{Epoch, NodeId, View};
 use atoll_transport::Caller;
-use atoll_wire::{Envelope, ErrorCode, Failure, Request, Role};
+use atoll_wire::{Envelope, ErrorCode, Failure, Request, Role, messages::Admission};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -57,7 +57,7 @@ pub(crate) enum AuthorizationDecision {
 
 /// Authorizes a request against the local view. Users are always allowed here, because their
 /// permissions do not depend on the view. The gateway inside a node is allowed only while that node
-/// is a member.
+/// is a member. The handler of a startup message checks the sender itself.
 pub(crate) fn authorize(
     cluster: &Cluster,
     caller: &Caller,
@@ -65,7 +65,8 @@ pub(crate) fn authorize(
     request: &Request,
 ) -> AuthorizationDecision {
     let host = caller.holder.host;
-    if envelope.role != Role::Node && host.is_none() {
+    if request.admission() == Admission::Startup || (envelope.role != Role::Node && host.is_none())
+    {
         return AuthorizationDecision::Allowed;
     }
     let refused = |code, detail| AuthorizationDecision::Refused(Failure::refused(code, detail));

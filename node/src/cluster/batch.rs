@@ -12,7 +12,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use atoll_ring::{Epoch, NodeId};
+use atoll_ring::NodeId;
 use atoll_transport::{BoxFuture, CallError};
 use atoll_wire::{
     AckLevel, Channel, Envelope, InternodeBatch, Reply, Request,
@@ -24,12 +24,10 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, call::Response},
     fast_paths,
     threads::{PerThread, Scope},
 };
-
-type BatchCallResult = Result<(Epoch, Reply), CallError>;
 
 /// The requests waiting for each thread's next flush; `None` once the node has stopped.
 pub(crate) struct BatchQueues(PerThread<Mutex<Option<QueuedByPeer>>>);
@@ -86,33 +84,23 @@ impl BatchClass {
 struct QueuedRequest {
     envelope: Envelope,
     request: Request,
-    reply_sender: oneshot::Sender<BatchCallResult>,
+    reply_sender: oneshot::Sender<Response>,
 }
 
 impl Cluster {
-    /// Sends a single-key request to another node, batching it if possible.
-    pub(crate) fn call_batched(
+    /// Sends a request to another node, batching it if possible.
+    pub(super) fn send_batched(
         self: &Arc<Self>,
-        to: NodeId,
-        envelope: Envelope,
-        request: Request,
-    ) -> BoxFuture<BatchCallResult> {
-        self.call_batched_on(Channel::Request, to, envelope, request)
-    }
-
-    /// Like [`Cluster::call_batched`], on any channel.
-    pub(crate) fn call_batched_on(
-        self: &Arc<Self>,
-        channel: Channel,
         node: NodeId,
+        channel: Channel,
         envelope: Envelope,
         request: Request,
-    ) -> BoxFuture<BatchCallResult> {
+    ) -> BoxFuture<Response> {
         if matches!(request, Request::Replicate(_) | Request::Relay(_)) {
             self.count_copy(node);
         }
         let Some(class) = BatchClass::for_request(&envelope, &request) else {
-            return self.transport.call(node, channel, envelope, request);
+            return self.send(node, channel, envelope, request);
         };
         let to = (node, channel);
         let (reply_sender, reply_receiver) = oneshot::channel();
@@ -161,7 +149,7 @@ impl Cluster {
         envelope.remaining_ms =
             requests.iter().map(|queued| queued.envelope.remaining_ms).max().unwrap_or(0);
         let batch = Request::Batch(InternodeBatch::new(&frames));
-        let result = self.transport.call(to.0, to.1, envelope, batch).await;
+        let result = self.send(to.0, to.1, envelope, batch).await;
         let mut requests: Vec<Option<QueuedRequest>> = requests.into_iter().map(Some).collect();
         match result {
             Ok((_, Reply::Batched(batched))) => {
@@ -192,7 +180,7 @@ impl Cluster {
     ) {
         let calls = requests.into_iter().map(
             |QueuedRequest { envelope, request, reply_sender }| async move {
-                let call = self.transport.call(to, channel, envelope, request);
+                let call = self.send(to, channel, envelope, request);
                 let _ = reply_sender.send(call.await);
             },
         );

@@ -1,20 +1,24 @@
 //! View propagation. Every message carries its sender's epoch, and a node that is behind fetches
 //! the missing changes from the sender. At most one fetch is in progress at a time.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use atoll_ring::{Epoch, MembershipEntry, NodeId, View, ViewUpdate};
-use atoll_wire::{Channel, Reply, Request, ViewQuery};
+use atoll_wire::ViewQuery;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, call::Policy},
     storage::{Keyspace, meta, rows},
 };
 
 /// The timeout for fetching a view update.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum time that a request waits for this node to fetch a newer view. It is longer than a view
+/// normally takes to arrive, and half of the default request timeout.
+const BRIEF_WAIT: Duration = Duration::from_millis(500);
 
 /// Tracks the peer with the newest known epoch.
 #[derive(Default)]
@@ -38,18 +42,15 @@ impl CatchUp {
 
 /// Waits until a peer is ahead and fetches its view. Returns the view and, if the peer sent them,
 /// the log entries that led to it.
-pub(crate) async fn next_view(cluster: &Cluster) -> (View, Vec<MembershipEntry>) {
+pub(crate) async fn next_view(cluster: &Arc<Cluster>) -> (View, Vec<MembershipEntry>) {
     loop {
         let ahead = cluster.catch_up.ahead.lock().take();
         let Some((epoch, peer)) = ahead.filter(|(epoch, _)| *epoch > cluster.view().epoch()) else {
             cluster.catch_up.peer_ahead.notified().await;
             continue;
         };
-        let envelope = cluster.envelope(cluster.clock.now() + FETCH_TIMEOUT, 0);
-        let request = Request::View(ViewQuery { known_epoch: cluster.view().epoch().0 });
-        let call = cluster.transport.call(peer, Channel::Control, envelope, request);
-        let Ok(Ok((_, Reply::View(reply)))) = tokio::time::timeout(FETCH_TIMEOUT, call).await
-        else {
+        let query = ViewQuery { known_epoch: cluster.view().epoch().0 };
+        let Ok(reply) = cluster.call(peer, query, Policy::PROBE.within(FETCH_TIMEOUT)).await else {
             continue; // The peer's next message triggers another attempt.
         };
         let Ok(update) = postcard::from_bytes::<ViewUpdate>(&reply.view) else {
@@ -91,4 +92,9 @@ pub(crate) async fn wait_for_epoch(cluster: &Cluster, epoch: Epoch, deadline: In
             return false;
         }
     }
+}
+
+/// Like [`wait_for_epoch`], for a request that can also go on without the view.
+pub(crate) async fn wait_briefly(cluster: &Cluster, epoch: Epoch, deadline: Instant) -> bool {
+    wait_for_epoch(cluster, epoch, deadline.min(cluster.clock.now() + BRIEF_WAIT)).await
 }

@@ -138,7 +138,7 @@ impl Cluster {
                 continue;
             }
             let link = self.link_to(entry.id);
-            let bytes = || nodes.iter().map(|node| self.transport.bytes_exchanged(*node));
+            let bytes = || nodes.iter().map(|node| self.bytes_exchanged(*node));
             let backlog = link.backlog_since.lock().map(|since| millis(self.clock.now() - since));
             all.push(DatacenterTraffic {
                 datacenter: entry.name,

@@ -11,12 +11,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_ring::{Epoch, NodeId};
+use atoll_ring::NodeId;
 use atoll_transport::{CallError, peers::REPLACED};
 use atoll_wire::{ErrorCode, LivenessNews, PeerStatus, ReplicaHealth, Reply};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
+use super::call::Response;
 use crate::threads::{PerThread, ReadMostly};
 
 /// The number of pings and pongs that carry an observation: those of about three seconds.
@@ -285,9 +286,11 @@ impl FailureDetector {
 
     /// Records the result of a call. A node that is starting responds but serves no requests, so it
     /// counts as down.
-    pub(crate) fn record_result(&self, node: NodeId, result: &Result<(Epoch, Reply), CallError>) {
+    pub(super) fn record_result(&self, node: NodeId, result: &Response) {
         match result {
-            Ok((_, reply)) if is_starting(reply) => self.record_failure(node, STARTING),
+            Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Starting => {
+                self.record_failure(node, STARTING)
+            }
             Ok(_) => self.record_response(node, None),
             Err(CallError::Lost(reason)) if reason == REPLACED => {}
             Err(CallError::Down(reason) | CallError::Lost(reason)) => {
@@ -314,11 +317,6 @@ impl FailureDetector {
             })
             .collect()
     }
-}
-
-/// Returns true if the reply reports that the node is still starting.
-pub(crate) fn is_starting(reply: &Reply) -> bool {
-    matches!(reply, Reply::Failed(failure) if failure.code == ErrorCode::Starting)
 }
 
 /// The reason recorded for a node that is down because it is starting.

@@ -11,14 +11,17 @@
 use std::{future::pending, pin::Pin, sync::Arc, time::Duration};
 
 use atoll_ring::NodeId;
-use atoll_wire::{Channel, ErrorCode, Failure, Request, ViewQuery, WriteEffect};
+use atoll_wire::{ErrorCode, Failure, ViewQuery, WriteEffect};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{
     sync::Notify,
-    time::{sleep, timeout, timeout_at},
+    time::{sleep, timeout},
 };
 
-use super::Cluster;
+use super::{
+    Cluster,
+    call::{Policy, has_replied},
+};
 use crate::{
     mutation::{self, Mutation},
     request::RequestContext,
@@ -102,17 +105,14 @@ impl Cluster {
     }
 
     /// Returns true if this node has peers and the most promising of them do not respond.
-    async fn is_isolated(&self) -> bool {
+    async fn is_isolated(self: &Arc<Self>) -> bool {
         let (detector, mut peers) = (&self.failure_detector, self.others());
         peers.sort_by_key(|peer| detector.rank(*peer));
         peers.truncate(PROBED_PEERS);
         let probe = |peer: NodeId| {
             // The transport's estimate is the first to rise when a link becomes slow.
-            let round_trip = self.transport.round_trip_time(peer).unwrap_or_default();
-            self.responds_within(
-                peer,
-                PROBE_TIMEOUT + 2 * round_trip.max(detector.round_trip(peer)),
-            )
+            let round_trip = self.link_round_trip(peer).max(detector.round_trip(peer));
+            self.responds_within(peer, PROBE_TIMEOUT + 2 * round_trip)
         };
         let mut probes: FuturesUnordered<_> = peers.iter().copied().map(probe).collect();
         while let Some(has_responded) = probes.next().await {
@@ -126,10 +126,8 @@ impl Cluster {
     }
 
     /// Returns true if a node responds to a control request within the given time.
-    pub(crate) async fn responds_within(&self, node: NodeId, within: Duration) -> bool {
-        let until = self.clock.now() + within;
-        let probe = Request::View(ViewQuery { known_epoch: self.view().epoch().0 });
-        let call = self.transport.call(node, Channel::Control, self.envelope(until, 0), probe);
-        matches!(timeout_at(until, call).await, Ok(Ok(_)))
+    pub(crate) async fn responds_within(self: &Arc<Self>, node: NodeId, within: Duration) -> bool {
+        let probe = ViewQuery { known_epoch: self.view().epoch().0 };
+        has_replied(&self.call(node, probe, Policy::PROBE.within(within)).await)
     }
 }

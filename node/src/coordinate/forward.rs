@@ -9,14 +9,13 @@
 //! in that datacenter is never forwarded to another.
 
 use atoll_ring::{NodeId, QuorumRequest};
-use atoll_wire::{
-    Channel, ErrorCode, Failure, Reply, Request, TraceEvent, WriteEffect, WriteRequest,
-};
+use atoll_wire::{ErrorCode, Failure, Reply, Request, TraceEvent, WriteEffect, WriteRequest};
 
 use super::{fallbacks::Fallbacks, write::PlannedWrite};
 use crate::{
-    replica::{self, LocalReplica, fence, route::KeyRoute},
-    request::{HOP_TIMEOUT, RequestContext},
+    cluster::call::{CallFailure, Policy},
+    replica::{self, LocalReplica, route::KeyRoute},
+    request::RequestContext,
 };
 
 /// Maximum number of times that a request is forwarded. More than once happens only while views
@@ -160,38 +159,30 @@ async fn try_forward(
     ctx: RequestContext,
     attempts: &mut ForwardAttempts,
 ) -> Result<Option<Reply>, Failure> {
-    let envelope = route.envelope(&replica.cluster, ctx);
     replica.traces.record_with_peer(ctx, TraceEvent::Forwarded, to);
     replica.cluster.count_copy(to);
-    let call = replica.cluster.transport.call(to, Channel::Request, envelope, request.clone());
-    let limit = ctx.deadline.min(replica.clock.now() + HOP_TIMEOUT);
-    match tokio::time::timeout_at(limit, call).await {
-        Ok(response) => {
-            replica.cluster.failure_detector.record_result(to, &response);
-            replica.traces.record_with_peer(ctx, TraceEvent::ForwardReturned, to);
-            match response {
-                Ok((epoch, Reply::Failed(failure))) if is_stale(&failure) => {
-                    fence::catch_up(&replica.cluster, to, epoch, ctx.deadline).await;
-                    if route.is_stale(&replica.cluster) {
-                        return Err(*failure); // The rest of this plan is stale too.
-                    }
-                    attempts.refused(*failure);
-                    Ok(None)
-                }
-                Ok((_, Reply::Failed(failure))) if is_node_specific_refusal(&failure) => {
-                    attempts.refused(*failure);
-                    Ok(None)
-                }
-                Ok((_, reply)) => Ok(Some(reply)),
-                Err(error) if error.not_sent() => {
-                    attempts.unreachable(to, error);
-                    Ok(None)
-                }
-                Err(error) => Err(unknown_outcome(to, &error.to_string())),
-            }
-        }
-        Err(_) => Err(unknown_outcome(to, "timed out")),
+    let result = replica.cluster.call(to, request.clone(), route.terms(Policy::FORWARD, ctx)).await;
+    if !matches!(result, Err(CallFailure::TimedOut)) {
+        replica.traces.record_with_peer(ctx, TraceEvent::ForwardReturned, to);
     }
+    match result {
+        Ok(reply) => return Ok(Some(reply)),
+        Err(CallFailure::Refused(failure) | CallFailure::Outdated(_, failure)) => {
+            if is_stale(&failure) && route.is_stale(&replica.cluster) {
+                return Err(*failure); // The rest of this plan is stale too.
+            }
+            if !is_stale(&failure) && !is_node_specific_refusal(&failure) {
+                return Ok(Some(Reply::Failed(failure)));
+            }
+            attempts.refused(*failure);
+        }
+        Err(CallFailure::Unreachable(error)) if error.not_sent() => attempts.unreachable(to, error),
+        Err(CallFailure::Unreachable(error)) => {
+            return Err(unknown_outcome(to, &error.to_string()));
+        }
+        Err(CallFailure::TimedOut) => return Err(unknown_outcome(to, "timed out")),
+    }
+    Ok(None)
 }
 
 /// Returns true if a node did not apply the request because the ring changed while it was planning.

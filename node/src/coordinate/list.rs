@@ -17,8 +17,8 @@ use std::{
 
 use atoll_ring::{NodeId, Partition, Quorum};
 use atoll_wire::{
-    Channel, ErrorCode, Failure, ListReply, ListRequest, PageToken, ReadRepairMode, RecoveryStatus,
-    Reply, Request, ScanReply, ScanRequest, ScannedRow, limits::LIST_KEYS_MAX, row_key,
+    ErrorCode, Failure, ListReply, ListRequest, PageToken, ReadRepairMode, RecoveryStatus, Reply,
+    ScanReply, ScanRequest, ScannedRow, limits::LIST_KEYS_MAX, row_key,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -31,6 +31,7 @@ use super::{
     scan_quorum::{ScanResponse, all_owners_responded, is_counted, scan_quorum},
 };
 use crate::{
+    cluster::call::Policy,
     replica::{LocalReplica, freshness::Rows, listing::scan, route::KeyRoute},
     request::{RequestContext, failed},
     storage::rows,
@@ -190,7 +191,6 @@ async fn scan_partition(
         partition: cursor.partition,
         after: cursor.after.clone(),
         limit: list.limit.max(SCAN_ROWS_MIN),
-        through: Bytes::new(),
         prefix: list.prefix.clone(),
         by_token: cursor.by_token,
     };
@@ -207,7 +207,7 @@ async fn scan_partition(
     let counted = responses.values().filter(|response| counts(response)).count();
     for response in responses.into_values() {
         let counts = counts(&response);
-        let rows = response.decode_rows().ok_or_else(|| {
+        let rows = ScannedRow::decode_all(&response.rows).ok_or_else(|| {
             Failure::refused(ErrorCode::Internal, "an owner returned malformed rows")
         })?;
         for row in rows {
@@ -277,24 +277,10 @@ async fn scan_owner(
     request: &ScanRequest,
     ctx: RequestContext,
 ) -> Option<ScanReply> {
-    let envelope = route.envelope(&replica.cluster, ctx);
-    let reply = match owner == replica.cluster.id {
-        true => scan(replica, &envelope, request).await,
-        false if replica.cluster.failure_detector.is_down(owner) => return None,
-        false => {
-            let call = replica.cluster.transport.call(
-                owner,
-                Channel::Bulk,
-                envelope,
-                Request::Scan(request.clone()),
-            );
-            let response = tokio::time::timeout_at(ctx.deadline, call).await.ok()?;
-            replica.cluster.failure_detector.record_result(owner, &response);
-            response.ok()?.1
-        }
-    };
-    match reply {
-        Reply::Scanned(scanned) => Some(scanned),
-        _ => None,
+    let cluster = &replica.cluster;
+    match owner == cluster.id {
+        true => scan(replica, &route.envelope(cluster, ctx), request).await.ok(),
+        false if cluster.failure_detector.is_down(owner) => None,
+        false => cluster.call(owner, request.clone(), route.terms(Policy::BULK, ctx)).await.ok(),
     }
 }

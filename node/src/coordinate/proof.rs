@@ -12,7 +12,7 @@ use atoll_ring::{
     ReplicaVote,
 };
 use atoll_wire::{
-    BucketId, Channel, ErrorCode, Failure, Reply, Request, Staleness,
+    BucketId, ErrorCode, Failure, Staleness,
     changes::{ProofReply, ProofRequest},
     limits::STALENESS_MS_MAX,
 };
@@ -22,6 +22,7 @@ use tokio::time::timeout;
 
 use super::is_distant;
 use crate::{
+    cluster::call::Policy,
     mutation::{self, Mutation},
     replica::{
         LocalReplica,
@@ -95,19 +96,21 @@ impl<'a> BoundedRead<'a> {
             return None;
         }
         owners.retain(|owner| *owner != cluster.id && !is_distant(route, *owner) && is_up(owner));
-        let request = Request::Proof(ProofRequest {
+        let request = ProofRequest {
             partition: route.partition.0,
             key: route.key.clone(),
             is_prefix: self.rows == Rows::WithPrefix,
             quorum: self.request,
             bound_ms: self.bound_ms,
-        });
+        };
         let ask = |owner| {
-            let envelope = route.envelope(cluster, ctx);
-            let call = cluster.transport.call(owner, Channel::Request, envelope, request.clone());
+            let call = cluster.call(owner, request.clone(), route.terms(Policy::REQUEST, ctx));
             async move {
-                let Ok((_, Reply::Proof(reply))) = call.await else { return None };
-                Some(Proof { owner, epoch: route.epoch(), age_micros: reply.age_micros? })
+                Some(Proof {
+                    owner,
+                    epoch: route.epoch(),
+                    age_micros: call.await.ok()?.age_micros?,
+                })
             }
         };
         let replies: FuturesUnordered<_> = owners.into_iter().map(ask).collect();

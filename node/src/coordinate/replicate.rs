@@ -504,7 +504,7 @@ impl Replication {
         let has_more_time = |node| {
             let remote = self.remote.as_deref();
             let sent_at = remote.and_then(|it| it.contacted_at(node)).unwrap_or(self.sent_at);
-            let progress = cluster.transport.last_progress(node, self.ctx.operation);
+            let progress = cluster.last_progress(node, self.ctx.operation);
             let expected =
                 cluster.transfer_time(node, self.state.len()) + self.response_timeout / 2;
             node == local_id

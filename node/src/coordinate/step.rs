@@ -5,18 +5,19 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_ring::NodeId;
-use atoll_transport::{BoxFuture, CallError};
+use atoll_transport::BoxFuture;
 use atoll_wire::{
-    AckLevel, Envelope, ErrorCode, RelayReply, RelayRequest, RelayedVote, ReplicaOutcome,
-    ReplicateRequest, Reply, Request,
+    AckLevel, ErrorCode, RelayReply, RelayRequest, RelayedVote, ReplicaOutcome, ReplicateRequest,
 };
 use tokio::sync::oneshot;
 
 use super::Coordinator;
 use crate::{
+    cluster::{
+        call::{CallFailure, Policy, Terms},
+        catch_up,
+    },
     replica::{
-        fence,
-        relay::vote_of,
         route::KeyRoute,
         trust::{Purpose, Rows},
     },
@@ -67,6 +68,19 @@ pub(super) enum ReplicaRefusal {
     Stale,
 }
 
+impl From<CallFailure> for ReplicaRefusal {
+    fn from(failure: CallFailure) -> Self {
+        match (&failure, failure.code()) {
+            (CallFailure::Outdated(..), _) => ReplicaRefusal::Stale,
+            (_, Some(ErrorCode::HintsFull)) => ReplicaRefusal::HintsFull,
+            (_, Some(ErrorCode::Stopping | ErrorCode::Starting) | None) => {
+                ReplicaRefusal::Unreachable
+            }
+            (_, Some(_)) => ReplicaRefusal::Refused,
+        }
+    }
+}
+
 impl ReplicaRefusal {
     pub(super) fn outcome(&self) -> ReplicaOutcome {
         match self {
@@ -93,7 +107,7 @@ pub(super) fn await_local_commit(
     })
 }
 
-/// Sends the write to a remote replica, and updates the failure detector and latency statistics.
+/// Sends the write to a remote replica, and updates the latency statistics.
 pub(super) fn send_to_replica(
     coordinator: &Arc<Coordinator>,
     target: WriteTarget,
@@ -103,44 +117,19 @@ pub(super) fn send_to_replica(
 ) -> BoxFuture<ReplicaResponse> {
     let requested_ack = replicate.ack;
     let (WriteTarget::Owner(to) | WriteTarget::Fallback(to, _) | WriteTarget::Hint(to)) = target;
-    let coordinator = coordinator.clone();
-    let envelope = route.envelope(&coordinator.cluster, ctx);
-    let (planned, sent) = (route.epoch(), coordinator.clock.now());
-    let call = coordinator.cluster.call_batched(to, envelope, Request::Replicate(replicate));
+    let (coordinator, sent) = (coordinator.clone(), coordinator.clock.now());
+    let call = coordinator.cluster.call(to, replicate, route.terms(Policy::QUORUM, ctx));
     Box::pin(async move {
-        let response = call.await;
-        coordinator.cluster.failure_detector.record_result(to, &response);
-        let outcome = match response {
-            Ok((_, Reply::Replicated(ack)))
-                if ack.durable || requested_ack == AckLevel::Written =>
-            {
+        let outcome = match call.await {
+            Ok(ack) if ack.durable || requested_ack == AckLevel::Written => {
                 let now = coordinator.clock.now();
-                coordinator.cluster.restart_fence.observe(to, ack.fence);
                 coordinator.peer_latencies.add(to, Hop::from(requested_ack), now - sent);
                 coordinator.cluster.failure_detector.record_write_ack(to, now);
                 coordinator.traces.merge_remote(ctx, ack.trace);
                 Ok(StoredAs::new(ack.may_be_outdated))
             }
-            // A rejection from a replica with an older view is handled as an ordinary failure
-            // below.
-            Ok((epoch, Reply::Failed(failure)))
-                if failure.code == ErrorCode::StaleView && epoch > planned =>
-            {
-                fence::catch_up(&coordinator.cluster, to, epoch, ctx.deadline).await;
-                Err(ReplicaRefusal::Stale)
-            }
-            Ok((_, Reply::Failed(failure))) => Err(match failure.code {
-                ErrorCode::HintsFull => ReplicaRefusal::HintsFull,
-                ErrorCode::Stopping | ErrorCode::Starting => ReplicaRefusal::Unreachable,
-                _ => ReplicaRefusal::Refused,
-            }),
             Ok(_) => Err(ReplicaRefusal::Refused),
-            Err(
-                CallError::Down(_)
-                | CallError::Lost(_)
-                | CallError::Overloaded
-                | CallError::Unsendable(_),
-            ) => Err(ReplicaRefusal::Unreachable),
+            Err(failure) => Err(failure.into()),
         };
         ReplicaResponse { target, requested_ack, outcome }
     })
@@ -161,33 +150,21 @@ pub(super) fn send_to_relay(
     request: RelayRequest,
     ctx: RequestContext,
 ) -> BoxFuture<RelayResponse> {
-    let (cluster, planned, ack) = (coordinator.cluster.clone(), route.epoch(), request.write.ack);
-    let envelope = Envelope { trace: false, ..route.envelope(&cluster, ctx) };
-    let sent = cluster.clock.now();
-    let call = cluster.call_batched(relay, envelope, Request::Relay(request));
+    let (cluster, sent) = (coordinator.cluster.clone(), coordinator.clock.now());
+    let call =
+        cluster.call(relay, request, Terms { trace: false, ..route.terms(Policy::QUORUM, ctx) });
     Box::pin(async move {
-        let response = call.await;
+        let outcome = call.await.map_err(ReplicaRefusal::from);
         let now = cluster.clock.now();
-        cluster.failure_detector.record_result(relay, &response);
-        let outcome = match response {
-            Ok((_, Reply::Relayed(reply))) => {
-                cluster.failure_detector.record_write_ack(relay, now);
-                for &(owner, vote) in &reply.votes {
-                    if let RelayedVote::Stale(epoch) = vote {
-                        fence::catch_up(&cluster, owner, epoch, ctx.deadline).await;
-                    }
+        if let Ok(reply) = &outcome {
+            cluster.failure_detector.record_write_ack(relay, now);
+            for &(owner, vote) in &reply.votes {
+                if let RelayedVote::Stale(epoch) = vote {
+                    cluster.on_peer_epoch(owner, epoch);
+                    catch_up::wait_briefly(&cluster, epoch, ctx.deadline).await;
                 }
-                Ok(reply)
             }
-            other => Err(match vote_of(&other, planned, ack) {
-                RelayedVote::Stale(epoch) => {
-                    fence::catch_up(&cluster, relay, epoch, ctx.deadline).await;
-                    ReplicaRefusal::Stale
-                }
-                RelayedVote::Unreachable => ReplicaRefusal::Unreachable,
-                RelayedVote::Stored { .. } | RelayedVote::Refused => ReplicaRefusal::Refused,
-            }),
-        };
+        }
         RelayResponse { relay, latency: now - sent, outcome }
     })
 }

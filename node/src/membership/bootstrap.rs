@@ -3,11 +3,7 @@
 //! Such a host is a *candidate*. [`decide`] contains its logic, and `run/bootstrap` performs the
 //! I/O. `docs/internals/membership.md` describes the protocol.
 //!
-//! The messages are carried like those of Raft, but any node certificate may send them:
-//!
-//! ```text
-//!   version u8 = 3 | postcard(Inquiry)          response: postcard(Response)
-//! ```
+//! Any node certificate may send them. They are the tail of an [`InquiryMessage`], in postcard.
 
 use std::sync::Arc;
 
@@ -16,7 +12,7 @@ use atoll_ring::{
     ReplicaCounts, Replicas, View,
 };
 use atoll_transport::{Caller, holder::CANDIDATE};
-use atoll_wire::{RaftReply, RaftRequest, Reply, Request};
+use atoll_wire::{ErrorCode, Failure, Reply, Request, membership::InquiryMessage};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -25,9 +21,6 @@ use crate::membership::Membership;
 pub(crate) mod decide;
 #[cfg(test)]
 mod model;
-
-/// The first byte of these messages.
-const VERSION: u8 = 3;
 
 /// A random number that stands for one candidate's offer to found a cluster. A candidate promises
 /// at most one proposal per ticket. A restart without a promise, a wipe or a withdrawal replaces
@@ -166,22 +159,22 @@ pub(crate) enum Response {
 }
 
 impl Inquiry {
-    pub(crate) fn to_request(&self) -> Request {
-        let message = postcard::to_extend(self, vec![VERSION]).expect("serialization cannot fail");
-        Request::Raft(RaftRequest { message: message.into() })
+    pub(crate) fn encode(&self) -> InquiryMessage {
+        InquiryMessage {
+            message: postcard::to_stdvec(self).expect("serialization cannot fail").into(),
+        }
     }
 
-    /// Returns `None` for a request of another protocol, and for a malformed one.
-    pub(crate) fn from_request(request: &Request) -> Option<Inquiry> {
-        let Request::Raft(RaftRequest { message }) = request else { return None };
-        postcard::from_bytes(message.strip_prefix(&[VERSION])?).ok()
+    pub(crate) fn decode(request: &InquiryMessage) -> Result<Inquiry, Failure> {
+        postcard::from_bytes(&request.message)
+            .map_err(|_| Failure::refused(ErrorCode::Malformed, "cannot decode the inquiry"))
     }
 }
 
 impl Response {
     pub(crate) fn to_reply(&self) -> Reply {
         let message = postcard::to_stdvec(self).expect("serialization cannot fail");
-        Reply::Raft(RaftReply { message: message.into() })
+        Reply::Inquired(InquiryMessage { message: message.into() })
     }
 }
 
@@ -231,7 +224,7 @@ pub fn registration_request(
 ) -> Request {
     let (node, datacenter) = (Some(node), Some(datacenter));
     let host = Host { ticket: 0, node, address, client_address: None, datacenter, zone, weight: 1 };
-    Inquiry::Register(host).to_request()
+    Request::Inquire(Inquiry::Register(host).encode())
 }
 
 /// Registers a host. A repeated request cannot add a second member, because the log accepts each

@@ -11,15 +11,22 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_ring::{Address, Epoch, MemberState, NodeId, View};
-use atoll_transport::{ExpectedPeer, HandlerReply, Identity, Link, Quic};
+use atoll_ring::{Address, MemberState, NodeId, View};
+use atoll_transport::{ExpectedPeer, Identity, Quic};
 use atoll_wire::{
-    BucketId, Channel, Envelope, NodeStart, RecallReply, RecallRequest, Reply, Request, Role,
+    Ping, Reply, Role,
+    messages::{DuplicateQuery, DuplicateReply},
 };
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout_at};
 
-use crate::{cluster::Cluster, config::NodeConfig};
+use crate::{
+    cluster::{
+        Cluster,
+        call::{Policy, call_before_start, has_replied},
+    },
+    config::NodeConfig,
+};
 
 /// The time to wait if no member responds.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,7 +56,10 @@ pub(crate) async fn find(view: &View, config: &NodeConfig, identity: &Identity) 
     let query = async |(address, expected): (&Address, ExpectedPeer)| {
         let link = quic.dial(address, expected, Role::Node, Some(me)).await.ok();
         let link = link.filter(|link| link.cluster() == view.cluster())?;
-        let is_duplicate = link.node() == me || reaches_other_process(&link, me).await;
+        let is_duplicate = link.node() == me || {
+            let reply = call_before_start(&link, DuplicateQuery {}, TIMEOUT).await;
+            reply.is_ok_and(|reply| reply.is_duplicate)
+        };
         Some((link.node(), expected, is_duplicate))
     };
     let mut queries: FuturesUnordered<_> = members.chain(seeds).map(query).collect();
@@ -69,35 +79,11 @@ pub(crate) async fn find(view: &View, config: &NodeConfig, identity: &Identity) 
     witness
 }
 
-async fn reaches_other_process(link: &Link, me: NodeId) -> bool {
-    let envelope = Envelope {
-        epoch: Epoch(0),
-        remaining_ms: 2000,
-        operation: 0,
-        bucket: BucketId([0; 16]),
-        trace: false,
-        role: Role::Node,
-        may_release: false,
-    };
-    let request = Request::Recall(RecallRequest { node: me.0, start: NodeStart::default() });
-    let reply = link.call(Channel::Control, &envelope, &request).await;
-    matches!(reply, Ok((_, Reply::Recalled(reply))) if reply.is_duplicate)
-}
-
-/// Answers the query of a starting process: the announcement of "no start". Any process that
-/// responds to `ping` is another one, because the caller does not listen yet.
-pub(crate) fn handle_query(
-    cluster: Arc<Cluster>,
-    peer: NodeId,
-    ping: impl FnOnce() -> Request + Send + 'static,
-) -> HandlerReply {
-    HandlerReply::Deferred(Box::pin(async move {
-        let is_duplicate = !cluster.failure_detector.is_unreachable(peer) && {
-            let envelope = cluster.envelope(cluster.clock.now() + PING_TIMEOUT, 0);
-            let call = cluster.transport.call(peer, Channel::Control, envelope, ping());
-            // A process that is still starting responds with a failure.
-            matches!(tokio::time::timeout(PING_TIMEOUT, call).await, Ok(Ok(_)))
-        };
-        Reply::Recalled(RecallReply { is_duplicate, start: NodeStart::default(), round: 0 })
-    }))
+/// Answers the query of a starting process. Any process that responds to `ping` is another one,
+/// because the caller does not listen yet.
+pub(crate) async fn handle_query(cluster: Arc<Cluster>, peer: NodeId, ping: Ping) -> Reply {
+    // A process that is still starting responds with a failure.
+    let is_duplicate = !cluster.failure_detector.is_unreachable(peer)
+        && has_replied(&cluster.call(peer, ping, Policy::PROBE.within(PING_TIMEOUT)).await);
+    Reply::Duplicate(DuplicateReply { is_duplicate })
 }

@@ -21,13 +21,17 @@ use atoll_antientropy::Actor;
 use atoll_ring::{NodeId, View};
 use atoll_transport::{CallError, HandlerReply};
 use atoll_wire::{
-    AckLevel, BucketsQuery, Channel, NodeStart, RecallReply, RecallRequest, Reply, Request,
+    AckLevel, BucketsQuery, Message, NodeStart, Ping, RecallReply, RecallRequest, Reply,
 };
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::future::join_all;
 
 use crate::{
-    cluster::{Cluster, failure_detector::STARTING},
+    cluster::{
+        Cluster,
+        call::{CallFailure, Policy},
+        failure_detector::STARTING,
+    },
     mutation::{self, Mutation},
     replica::{
         LocalReplica,
@@ -162,9 +166,7 @@ pub(crate) async fn announce_start(
         DiskHistory::None | DiskHistory::Intact => None,
     };
     for (peer, reply) in &responses {
-        if let Reply::Recalled(recalled) = reply {
-            lost = lost.or(apply_reply(replica, *peer, recalled)?);
-        }
+        lost = lost.or(apply_reply(replica, *peer, reply)?);
     }
     if let Some(reason) = &lost
         && others.is_empty()
@@ -214,8 +216,8 @@ pub(crate) async fn announce_start(
     Ok(actor)
 }
 
-fn announcement(replica: &LocalReplica) -> Request {
-    Request::Recall(RecallRequest { node: replica.cluster.id.0, start: replica.lifecycle.start() })
+fn announcement(replica: &LocalReplica) -> RecallRequest {
+    RecallRequest { node: replica.cluster.id.0, start: replica.lifecycle.start() }
 }
 
 /// Applies a peer's reply to the announcement. Returns a description of the loss if the peer knows
@@ -281,24 +283,15 @@ fn duplicate_process_error(node: NodeId, peer: NodeId) -> StoreError {
 /// Fetches the bucket definitions from the peers, so that an empty node does not serve without
 /// them. Unreachable peers are synchronized later, and an unknown bucket is looked up on demand.
 async fn learn_buckets(replica: &LocalReplica, others: &[NodeId]) {
-    let digest = replica.buckets.digest();
-    for (peer, reply) in call_all(
-        &replica.cluster,
-        others,
-        Request::Buckets(BucketsQuery { known_digest: digest, tokens: None }),
-    )
-    .await
-    {
-        if let Reply::Buckets(response) = reply {
-            gossip::merge_registry(replica, peer, &response).await;
-        }
+    let query = BucketsQuery { known_digest: replica.buckets.digest(), tokens: None };
+    for (peer, reply) in call_all(&replica.cluster, others, query).await {
+        gossip::merge_registry(replica, peer, &reply).await;
     }
 }
 
 /// Returns the peers that currently respond to a request.
 pub(crate) async fn responsive_peers(replica: &LocalReplica, peers: &[NodeId]) -> Vec<NodeId> {
-    let query =
-        Request::Buckets(BucketsQuery { known_digest: replica.buckets.digest(), tokens: None });
+    let query = BucketsQuery { known_digest: replica.buckets.digest(), tokens: None };
     call_all(&replica.cluster, peers, query).await.into_iter().map(|(peer, _)| peer).collect()
 }
 
@@ -309,7 +302,7 @@ pub(crate) async fn responsive_peers(replica: &LocalReplica, peers: &[NodeId]) -
 pub(crate) fn handle_announcement(
     replica: Arc<LocalReplica>,
     announcement_request: RecallRequest,
-    ping: impl FnOnce() -> Request + Send + 'static,
+    ping: impl FnOnce() -> Ping + Send + 'static,
 ) -> HandlerReply {
     let (peer, start_id) = (NodeId(announcement_request.node), announcement_request.start.id);
     let record_and_reply = move |replica: &LocalReplica| {
@@ -330,15 +323,10 @@ pub(crate) fn handle_announcement(
         let ping = ping();
         let (_, round_trip_micros) = replica.cluster.failure_detector.health(peer);
         let limit = DUPLICATE_PROBE_TIMEOUT + Duration::from_micros(round_trip_micros.into());
-        let envelope = replica.cluster.envelope(replica.clock.now() + limit, 0);
-        let call = replica.cluster.transport.call(peer, Channel::Control, envelope, ping);
         // A node that is not serving yet does not respond to pings.
-        let is_duplicate = match tokio::time::timeout(limit, call).await {
-            Ok(Ok((_, Reply::Pong(pong)))) => {
-                pong.start_id != start_id && !mutation::is_on(Mutation::TwoProcesses)
-            }
-            Ok(Ok(_) | Err(_)) | Err(_) => false,
-        };
+        let pong = replica.cluster.call(peer, ping, Policy::PROBE.within(limit)).await;
+        let is_duplicate = pong.is_ok_and(|pong| pong.start_id != start_id)
+            && !mutation::is_on(Mutation::TwoProcesses);
         Reply::Recalled(match is_duplicate {
             true => RecallReply { is_duplicate, start: NodeStart::default(), round: 0 },
             false => record_and_reply(&replica),
@@ -348,46 +336,34 @@ pub(crate) fn handle_announcement(
 
 /// Sends a request to the peers concurrently and returns the replies that arrive in time.
 /// Unreachable peers cause only a short delay.
-async fn call_all(cluster: &Cluster, peers: &[NodeId], request: Request) -> Vec<(NodeId, Reply)> {
-    let mut calls: FuturesUnordered<_> =
-        peers.iter().map(|peer| call_with_retry(cluster, *peer, request.clone())).collect();
-    let mut responses = Vec::new();
-    while let Some(response) = calls.next().await {
-        responses.extend(response);
-    }
-    responses.sort_by_key(|(peer, _)| *peer);
-    responses
+async fn call_all<M: Message + Clone>(
+    cluster: &Arc<Cluster>,
+    peers: &[NodeId],
+    request: M,
+) -> Vec<(NodeId, M::Reply)> {
+    let calls = peers.iter().map(|peer| call_with_retry(cluster, *peer, request.clone()));
+    let replies = peers.iter().zip(join_all(calls).await);
+    replies.filter_map(|(peer, reply)| Some((*peer, reply?))).collect()
 }
 
-async fn call_with_retry(
-    cluster: &Cluster,
+async fn call_with_retry<M: Message + Clone>(
+    cluster: &Arc<Cluster>,
     peer: NodeId,
-    request: Request,
-) -> Option<(NodeId, Reply)> {
+    request: M,
+) -> Option<M::Reply> {
     let (started_at, view) = (cluster.clock.now(), cluster.view());
     let is_remote = view.datacenter_of(peer) != view.datacenter_of(cluster.id);
     let allowance = if is_remote { WAN_ALLOWANCE } else { Duration::ZERO };
-    let request_future = async {
-        loop {
-            let envelope = cluster.envelope(cluster.clock.now() + RESPONSE_TIMEOUT, 0);
-            let call = cluster.transport.call(peer, Channel::Control, envelope, request.clone());
-            match call.await {
-                Ok((_, Reply::Failed(_))) => return None,
-                Ok((epoch, reply)) => {
-                    cluster.on_peer_epoch(peer, epoch);
-                    return Some((peer, reply));
-                }
-                Err(CallError::Unsendable(_)) => return None,
-                Err(CallError::Down(_) | CallError::Lost(_) | CallError::Overloaded) => {
-                    if cluster.clock.now() - started_at >= CONNECT_TIMEOUT + allowance {
-                        return None;
-                    }
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-            }
+    let terms = Policy::CONTROL.until(started_at + RESPONSE_TIMEOUT + allowance);
+    loop {
+        match cluster.call(peer, request.clone(), terms).await {
+            Err(CallFailure::Unreachable(error))
+                if !matches!(error, CallError::Unsendable(_))
+                    && cluster.clock.now() - started_at < CONNECT_TIMEOUT + allowance => {}
+            result => return result.ok(),
         }
-    };
-    tokio::time::timeout(RESPONSE_TIMEOUT + allowance, request_future).await.ok().flatten()
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
 }
 
 /// Announces the start to a peer that was unreachable when this node began to serve.
@@ -396,7 +372,7 @@ pub(crate) async fn announce_to(replica: &LocalReplica, peer: NodeId) {
         return;
     }
     let reply = call_with_retry(&replica.cluster, peer, announcement(replica)).await;
-    let Some((_, Reply::Recalled(reply))) = reply else { return };
+    let Some(reply) = reply else { return };
     // No request may see the acknowledgement without the promises or the loss that it reports.
     let outcome = Scope::Node.run(|| match apply_reply(replica, peer, &reply)? {
         Some(reason) if !replica.trust.has_lost_data() => {

@@ -4,15 +4,15 @@ use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll};
 
 use atoll_transport::{BoxFuture, Caller, HandlerReply};
 use atoll_wire::{
-    AccessControl, BucketId, Envelope, Failure, KeyRequest, ManyRequest, Reply, Request, Right,
-    Role, WriteEffect,
+    AccessControl, BucketId, Failure, KeyRequest, ManyRequest, Reply, Request, Right, Role,
+    WriteEffect,
 };
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
-use super::Node;
+use super::{Node, requests::Incoming};
 use crate::{
-    cluster::access_barrier::carries_data,
+    audit,
     mutation::{self, Mutation},
     replica::permissions,
     request::failed,
@@ -20,42 +20,27 @@ use crate::{
     threads::Scope,
 };
 
-/// The permission that a client's request needs for as long as it runs.
-enum RequiredPermission {
-    /// A certificate that is not revoked.
-    Certificate,
-    /// Also this right to the bucket.
-    Right(Right),
-    /// Also the rights for all parts of this request, which is parsed only if the grants change.
+/// The right that a client's request needs for as long as it runs.
+enum RequiredRight {
+    Fixed(Option<Right>),
+    /// The rights for all parts of this request, which is parsed only if the grants change.
     Many(ManyRequest),
 }
 
-impl RequiredPermission {
-    fn for_request(request: &Request) -> RequiredPermission {
+impl RequiredRight {
+    fn for_request(request: &Request) -> RequiredRight {
         match request {
-            Request::Get(_)
-            | Request::List(_)
-            | Request::Feed(_)
-            | Request::Range(_)
-            | Request::Explain(_) => RequiredPermission::Right(Right::Read),
-            Request::Write(_)
-            | Request::Restore(_)
-            | Request::StrongWrite(_)
-            | Request::Transact(_) => RequiredPermission::Right(Right::Write),
-            Request::Many(many) => RequiredPermission::Many(many.clone()),
-            _ => RequiredPermission::Certificate,
+            Request::Many(many) => RequiredRight::Many(many.clone()),
+            _ => RequiredRight::Fixed(request.kind().rules().right),
         }
     }
 
     fn right(&self) -> Option<Right> {
         match self {
-            RequiredPermission::Certificate => None,
-            RequiredPermission::Right(right) => Some(*right),
-            RequiredPermission::Many(many) => {
-                let writes = many
-                    .decode_items()?
-                    .iter()
-                    .any(|item| matches!(item.request, KeyRequest::Write(_)));
+            RequiredRight::Fixed(right) => *right,
+            RequiredRight::Many(many) => {
+                let items = many.decode_items()?;
+                let writes = items.iter().any(|item| matches!(item.request, KeyRequest::Write(_)));
                 Some(if writes { Right::Write } else { Right::Read })
             }
         }
@@ -69,64 +54,76 @@ impl Node {
         self.replica.buckets.join_access(&recorded.removals()).done().await
     }
 
-    /// Handles a request with `serve`, and withholds the reply if the caller loses access first.
-    /// Must be called in `scope`, in which a deferred reply is also polled.
-    pub(super) fn with_access_checks(
-        self: &Arc<Self>,
+    /// Serves a request, and withholds the reply if the caller loses access first or, being a node,
+    /// lacks the current grants. Must be called in `scope`, in which a deferred reply is polled.
+    pub(super) fn serve_while_permitted(
+        self: Arc<Self>,
         scope: Scope,
-        caller: Caller,
-        envelope: Envelope,
-        request: Request,
-        serve: impl FnOnce(Caller, Envelope, Request) -> HandlerReply,
+        incoming: Incoming,
     ) -> HandlerReply {
-        if let Err(refusal) = permissions::check_certificate(&self.permissions, &caller) {
-            return HandlerReply::Ready(failed(refusal));
+        let Incoming { caller, envelope, request, .. } = &incoming;
+        if let Err(refusal) = permissions::check_certificate(&self.permissions, caller) {
+            return refusal.into();
         }
-        if envelope.role == Role::Node {
-            let peer = caller.node.filter(|_| carries_data(&request));
-            return match (serve(caller, envelope.clone(), request), peer) {
-                (HandlerReply::Ready(reply), Some(peer)) if self.access_barrier.blocks(peer) => {
-                    let barrier = self.access_barrier.clone();
-                    HandlerReply::Deferred(Box::pin(barrier.release(peer, envelope, reply)))
+        if envelope.role == Role::Node
+            && request.kind().rules().carries_data
+            && let Some(peer) = caller.node
+        {
+            let (barrier, envelope) = (self.cluster.access_barrier.clone(), envelope.clone());
+            return match self.serve_and_audit(incoming) {
+                HandlerReply::Ready(reply) if !barrier.blocks(peer) => reply.into(),
+                HandlerReply::Ready(reply) => {
+                    HandlerReply::defer(barrier.release(peer, envelope, reply))
                 }
-                (HandlerReply::Ready(reply), _) => HandlerReply::Ready(reply),
-                (HandlerReply::Deferred(reply), None) => {
-                    HandlerReply::Deferred(Box::pin(scope.wrap(reply)))
-                }
-                (HandlerReply::Deferred(reply), Some(peer)) => {
-                    let barrier = self.access_barrier.clone();
-                    HandlerReply::Deferred(Box::pin(async move {
-                        let reply = scope.wrap(reply).await;
-                        match barrier.blocks(peer) {
-                            true => Box::pin(barrier.release(peer, envelope, reply)).await,
-                            false => reply,
-                        }
-                    }))
-                }
+                HandlerReply::Deferred(reply) => HandlerReply::defer(async move {
+                    let reply = scope.wrap(reply).await;
+                    match barrier.blocks(peer) {
+                        true => Box::pin(barrier.release(peer, envelope, reply)).await,
+                        false => reply,
+                    }
+                }),
             };
         }
-        let changes = self.replica.buckets.access().subscribe();
         // Bucket and ring changes take effect immediately and must then be announced to all nodes,
         // so they are never interrupted.
         let is_immediate = matches!(request, Request::BucketChange(_) | Request::Propose(_));
-        let (required, bucket) = (RequiredPermission::for_request(&request), envelope.bucket);
-        match serve(caller.clone(), envelope, request) {
-            HandlerReply::Ready(reply) => HandlerReply::Ready(reply),
-            HandlerReply::Deferred(reply) if is_immediate => {
-                HandlerReply::Deferred(Box::pin(scope.wrap(reply)))
-            }
-            HandlerReply::Deferred(reply) => {
-                let node = self.clone();
-                let check = move || node.check_again(&caller, &required, bucket);
-                HandlerReply::Deferred(Box::pin(scope.wrap(while_permitted(changes, check, reply))))
+        let recheck = (envelope.role != Role::Node && !is_immediate).then(|| {
+            let (node, caller, bucket) = (self.clone(), caller.clone(), envelope.bucket);
+            let required = RequiredRight::for_request(request);
+            let check = move || node.check_again(&caller, &required, bucket);
+            (self.replica.buckets.access().subscribe(), check)
+        });
+        match (self.serve_and_audit(incoming), recheck) {
+            (HandlerReply::Ready(reply), _) => reply.into(),
+            (HandlerReply::Deferred(reply), None) => HandlerReply::defer(scope.wrap(reply)),
+            (HandlerReply::Deferred(reply), Some((changes, check))) => {
+                HandlerReply::defer(scope.wrap(while_permitted(changes, check, reply)))
             }
         }
+    }
+
+    /// Serves a request, and records an operator's action in the audit log. Denials are logged
+    /// where they occur.
+    fn serve_and_audit(self: Arc<Self>, incoming: Incoming) -> HandlerReply {
+        let Incoming { caller, envelope, request, .. } = &incoming;
+        let lookup = |bucket| self.replica.buckets.entry(bucket);
+        let audited = self
+            .permissions
+            .audit()
+            .and_then(|_| audit::describe_action(envelope, request, lookup));
+        let Some(action) = audited else { return self.serve(incoming).unwrap_or_else(Into::into) };
+        let (caller, permissions) = (caller.clone(), self.permissions.clone());
+        self.serve(incoming).unwrap_or_else(Into::into).inspect(move |reply| {
+            if let Some(log) = permissions.audit() {
+                log.record_request(&caller.holder, caller.address, &action, reply);
+            }
+        })
     }
 
     fn check_again(
         &self,
         caller: &Caller,
-        required: &RequiredPermission,
+        required: &RequiredRight,
         bucket: BucketId,
     ) -> Result<(), Failure> {
         if mutation::is_on(Mutation::CheckAccessOnce) {

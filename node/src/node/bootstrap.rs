@@ -6,25 +6,16 @@ use futures_util::FutureExt as _;
 use tokio::sync::watch;
 
 use super::Node;
-use crate::{
-    membership::{
-        bootstrap::{self, Contact, Inquiry},
-        identity,
-    },
-    replica::permissions,
-    request::failed,
-    threads::Scope,
+use crate::membership::{
+    bootstrap::{self, Contact, Inquiry},
+    identity,
 };
 
 impl Node {
     pub(super) fn handle_inquiry(&self, caller: Caller, inquiry: Inquiry) -> HandlerReply {
-        let check = || permissions::check_certificate(&self.permissions, &caller);
-        if let Err(refusal) = Scope::Shared.run(check) {
-            return HandlerReply::Ready(failed(refusal));
-        }
         let (membership, older_cluster) = (self.membership.clone(), self.older_cluster.clone());
         let answer = bootstrap::answer(membership, older_cluster, caller, inquiry);
-        HandlerReply::Deferred(Box::pin(Scope::Background.wrap(answer).map(|it| it.to_reply())))
+        HandlerReply::defer(answer.map(|response| response.to_reply()))
     }
 
     /// Subscribes to the report of an older cluster that expects a member at this node's address.

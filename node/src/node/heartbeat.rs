@@ -9,13 +9,14 @@ use std::{sync::Arc, time::Duration};
 
 use atoll_ring::NodeId;
 use atoll_transport::BoxFuture;
-use atoll_wire::{Channel, LivenessNews, NodeStart, Ping, Reply, Request};
+use atoll_wire::{ErrorCode, LivenessNews, NodeStart, Ping, Reply, Request};
 use tokio::time::{Instant, timeout};
 
 use super::Node;
 use crate::{
     cluster::{
-        failure_detector::{STARTING, is_starting},
+        call::{CallFailure, Policy, has_replied},
+        failure_detector::STARTING,
         probe_schedule::{self, PING_INTERVAL},
     },
     membership::startup,
@@ -35,8 +36,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 const SUSPECT_AFTER: Duration = Duration::from_millis(250);
 
 /// Builds the ping for a peer.
-pub(super) fn ping(node: &Node, peer: NodeId) -> Request {
-    Request::Ping(Ping {
+pub(super) fn ping(node: &Node, peer: NodeId) -> Ping {
+    Ping {
         node: node.cluster.id.0,
         // Sending the new start earlier could overwrite the previous start that the peer must
         // report.
@@ -48,7 +49,7 @@ pub(super) fn ping(node: &Node, peer: NodeId) -> Request {
         buckets: node.replica.buckets.digest(),
         needs_gc: node.collector.needs_round(),
         news: news(node),
-    })
+    }
 }
 
 /// Returns the observations for a ping or pong. The nodes of a small cluster need none.
@@ -62,8 +63,7 @@ pub(super) fn news(node: &Node) -> LivenessNews {
 /// Verifies the observations of another node that contradict this node's.
 pub(super) fn on_news(node: &Node, news: &LivenessNews) {
     for peer in node.cluster.failure_detector.disputed(news) {
-        node.cluster.transport.on_peer_activity(peer);
-        node.cluster.failure_detector.request_probe(peer);
+        node.cluster.recheck(peer);
     }
 }
 
@@ -72,34 +72,36 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
     while node.cluster.view().member(peer).is_some() {
         let ping = ping(&node, peer);
         let sent_at: Instant = node.clock.now();
-        let envelope = node.cluster.envelope(sent_at + PING_TIMEOUT, 0);
-        let mut link_changed = node.cluster.transport.link_changed(peer);
-        let call = node.cluster.transport.call(peer, Channel::Control, envelope, ping);
+        let mut link_changed = node.cluster.link_changed(peer);
+        let terms = Policy::CONTROL.until(sent_at + PING_TIMEOUT);
+        let call = Box::pin(node.cluster.call_with_epoch(peer, Request::Ping(ping), terms));
         let was_up = node.cluster.failure_detector.is_up(peer);
         let is_large = node.cluster.is_large();
         let result = tokio::select! { biased;
-            result = timeout(PING_TIMEOUT, suspect_if_overdue(&node, peer, call)) => result,
+            result = suspect_if_overdue(&node, peer, call) => result,
             // The ping may be stuck on a link that has stalled, and says nothing about the new one.
             () = &mut link_changed, if !is_large => {
-                node.access_barrier.forget(peer);
+                node.cluster.access_barrier.forget(peer);
                 continue;
             }
         };
-        if matches!(result, Ok(Ok(_))) || (result.is_err() && was_up) {
+        if has_replied(&result) || (matches!(result, Err(CallFailure::TimedOut)) && was_up) {
             node.cluster.probe_schedule.record_ping(node.clock.now() - sent_at >= PING_TIMEOUT / 2);
         }
+        let detector = &node.cluster.failure_detector;
         match result {
-            Ok(Ok((epoch, reply))) if is_starting(&reply) => {
-                node.cluster.on_peer_epoch(peer, epoch);
-                node.cluster.failure_detector.record_failure(peer, STARTING);
+            Err(CallFailure::TimedOut) => detector.record_failure(peer, "ping timed out"),
+            Err(CallFailure::Unreachable(error)) => {
+                detector.record_failure(peer, &error.to_string())
             }
-            Ok(Ok((epoch, reply))) => {
-                node.cluster.on_peer_epoch(peer, epoch);
+            Err(failure) if failure.code() == Some(ErrorCode::Starting) => {
+                detector.record_failure(peer, STARTING)
+            }
+            reply => {
                 let round_trip = node.clock.now() - sent_at;
-                node.cluster.failure_detector.record_response(peer, Some(round_trip));
-                if let Reply::Pong(pong) = reply {
+                detector.record_response(peer, Some(round_trip));
+                if let Ok((epoch, Reply::Pong(pong))) = reply {
                     node.cluster.time.record_sample(peer, pong.wall_ms, pong.time_ms, round_trip);
-                    node.cluster.restart_fence.observe(peer, pong.fence);
                     node.replica.paxos.observe_peer_min_round(pong.min_round);
                     node.repair.on_peer_roots(peer, pong.roots, epoch);
                     buckets::gossip::on_peer_digest(&node.replica, peer, pong.buckets);
@@ -107,16 +109,12 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
                 }
                 startup::announce_to(&node.replica, peer).await;
             }
-            Ok(Err(error)) => {
-                node.cluster.failure_detector.record_failure(peer, &error.to_string())
-            }
-            Err(_) => node.cluster.failure_detector.record_failure(peer, "ping timed out"),
         }
         node.repair.advance_recovery(peer);
         let pause = if node.cluster.failure_detector.is_up(peer) {
             PING_INTERVAL
         } else {
-            node.access_barrier.forget(peer);
+            node.cluster.access_barrier.forget(peer);
             PING_INTERVAL_WHILE_DOWN
         };
         tokio::select! { biased;
@@ -165,7 +163,7 @@ async fn wait_for_next_ping(
     };
     tokio::select! { biased;
         // The peer may have restarted with an older disk.
-        () = link_changed => node.access_barrier.forget(peer),
+        () = link_changed => node.cluster.access_barrier.forget(peer),
         () = tokio::time::sleep_until(regular_at) => {}
         () = extra => {}
     }

@@ -1,20 +1,23 @@
 //! Request routing: dispatches each request to a subsystem, or rejects it before any work is done.
+//!
+//! [`Node::serve`] is the path of every request. The table in `node/wire/src/messages.rs` says
+//! which of its steps apply to a message.
 
 use std::{net::SocketAddr, sync::Arc};
 
 use atoll_ring::{Address, ClusterId, ConsistencyLevel, Epoch, NodeId, Partition};
 use atoll_transport::{Caller, CertificateHolder, Drain, Handler, HandlerReply};
 use atoll_wire::{
-    AccessControl, BucketChange, Envelope, ErrorCode, Failure, GetRequest, Ping, Pong, RaftReply,
-    RaftRequest, RegistryChange as BucketChangeKind, Reply, Request, Right, Role, RootsDigest,
-    TraceEvent, ViewReply,
+    AccessControl, Envelope, ErrorCode, Failure, GetRequest, Ping, Pong, RaftReply, RaftRequest,
+    ReplicateRequest, Reply, Request, Role, RootsDigest, TraceEvent, ViewReply, WriteRequest,
+    messages::{Admission, MessageScope},
 };
 use futures_util::FutureExt as _;
 use tokio::sync::{oneshot, watch};
 
 use super::{Node, heartbeat};
 use crate::{
-    audit, backup,
+    backup,
     cluster::{
         authorization::{self, AuthorizationDecision},
         catch_up,
@@ -25,21 +28,41 @@ use crate::{
     },
     fast_paths,
     gc::{member, residual},
-    membership::{self, duplicate, startup},
+    membership::{self, bootstrap::Inquiry, duplicate, startup},
     rebalance,
-    repair::{self, dump},
-    replica::{self, buckets, feed, fence, permissions, strong::min_revision},
+    repair::{dump, ranges, responder},
+    replica::{self, buckets, feed, permissions, relay::relay, strong::min_revision},
     request::{
         RequestContext, failed,
-        fair_share::{Admission, UserPermit},
+        fair_share::{self, UserPermit},
         load_shedding::AdmissionPermit,
-        time_left,
         trace::{TraceGuard, TraceHandle},
     },
     staleness::responder::handle_poll,
-    strong::{self, transact::transact},
+    strong::{self, transact::transact, watch::wait_for_newer},
     testing::faults,
 };
+
+/// A request on its way to its handler.
+pub(super) struct Incoming {
+    pub(super) caller: Caller,
+    pub(super) envelope: Envelope,
+    pub(super) request: Request,
+    ctx: RequestContext,
+    /// The last step for which the request has waited. No step waits twice.
+    waited: Waited,
+    /// The user's share of the node, until the permit takes it over.
+    share: Option<UserPermit>,
+    permit: Option<AdmissionPermit>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Waited {
+    No,
+    ForSender,
+    ForShare,
+    ForCatchUp,
+}
 
 impl Handler for Node {
     fn node(&self) -> NodeId {
@@ -95,367 +118,369 @@ impl Handler for Node {
         envelope: Envelope,
         request: Request,
     ) -> HandlerReply {
-        if let Some(inquiry) = membership::bootstrap::Inquiry::from_request(&request) {
-            return self.handle_inquiry(caller, inquiry);
-        }
-        let scope = self.cluster.scope_of_request(envelope.bucket, &request);
         let measured = self.request_outcomes.begin(&envelope, &request);
-        let counted = |reply| match measured {
-            Some(measured) => measured.finish(reply),
-            None => reply,
+        let (accepted, reply) = match self.accept_unless_draining(envelope.role, &request) {
+            Ok(accepted) => {
+                let scope = self.cluster.scope_of_request(envelope.bucket, &request);
+                let (ctx, waited) = (RequestContext::new(&envelope, self.clock.now()), Waited::No);
+                let incoming =
+                    Incoming { caller, envelope, request, ctx, waited, share: None, permit: None };
+                let reply = scope.run(|| {
+                    self.observe_caller(&incoming);
+                    self.serve_while_permitted(scope, incoming)
+                });
+                (accepted, reply)
+            }
+            Err(refusal) => (None, refusal.into()),
         };
-        let accepted = match self.accept_unless_draining(envelope.role, &request) {
-            Ok(accepted) => accepted,
-            Err(refusal) => return counted(HandlerReply::Ready(failed(refusal))),
-        };
-        let reply = scope.run(|| {
-            self.observe_caller(&caller, &envelope);
-            let node = self.clone();
-            self.with_access_checks(
-                scope,
-                caller,
-                envelope,
-                request,
-                |caller, envelope, request| match node.permissions.audit() {
-                    None => node.authorize(caller, envelope, request),
-                    Some(_) => node.authorize_and_audit(caller, envelope, request),
-                },
-            )
-        });
-        counted(super::restart::hold_until_reply(accepted, reply))
+        if accepted.is_none() && measured.is_none() {
+            return reply;
+        }
+        reply.inspect(move |reply| {
+            drop(accepted);
+            if let Some(measured) = measured {
+                measured.record(reply);
+            }
+        })
     }
 }
 
 impl Node {
-    fn authorize(
-        self: Arc<Self>,
-        caller: Caller,
-        envelope: Envelope,
-        request: Request,
-    ) -> HandlerReply {
-        match authorization::authorize(&self.cluster, &caller, &envelope, &request) {
-            AuthorizationDecision::Allowed => self.serve(caller, envelope, request),
+    /// Takes a request through all checks to its handler. This neither waits nor allocates: a step
+    /// that must wait returns a future, which calls this function again afterwards.
+    pub(super) fn serve(self: Arc<Self>, mut incoming: Incoming) -> Result<HandlerReply, Failure> {
+        let Incoming { caller, envelope, request, ctx, waited, share, permit } = &mut incoming;
+        let (admission, now) = (request.admission(), self.clock.now());
+
+        // 1. Authenticate. The transport has checked the certificate and the role.
+        match authorization::authorize(&self.cluster, caller, envelope, request) {
+            AuthorizationDecision::Allowed => {}
+            AuthorizationDecision::AfterCatchUp if *waited == Waited::No => {
+                return Ok(HandlerReply::defer(self.wait_for_sender(incoming)));
+            }
+            AuthorizationDecision::AfterCatchUp => return Err(deadline_failure()),
             AuthorizationDecision::Refused(failure) => {
                 let kind = format!("{:?}", request.kind()).to_lowercase();
-                self.permissions.audit_denial(&caller, &kind, &failure);
-                HandlerReply::Ready(failed(failure))
+                self.permissions.audit_denial(caller, &kind, &failure);
+                return Err(failure);
             }
-            AuthorizationDecision::AfterCatchUp => HandlerReply::Deferred(Box::pin(
-                self.serve_after_catch_up(caller, envelope, request),
-            )),
         }
-    }
 
-    /// Like `authorize`, and also records operator actions in the audit log. Denials are logged
-    /// where they occur.
-    fn authorize_and_audit(
-        self: Arc<Self>,
-        caller: Caller,
-        envelope: Envelope,
-        request: Request,
-    ) -> HandlerReply {
-        let Some(action) = audit::describe_action(&envelope, &request, |bucket| {
-            self.replica.buckets.entry(bucket)
-        }) else {
-            return self.authorize(caller, envelope, request);
-        };
-        let (holder, from, node) = (caller.holder.clone(), caller.address, self.clone());
-        let audit_reply = move |reply: &Reply| {
-            if let Some(log) = node.permissions.audit() {
-                log.record_request(&holder, from, &action, reply);
-            }
-        };
-        match self.authorize(caller, envelope, request) {
-            HandlerReply::Ready(reply) => {
-                audit_reply(&reply);
-                HandlerReply::Ready(reply)
-            }
-            HandlerReply::Deferred(reply) => HandlerReply::Deferred(Box::pin(async move {
-                let reply = reply.await;
-                audit_reply(&reply);
-                reply
-            })),
+        // 2. Admit.
+        let needs_start = !matches!(admission, Admission::Startup | Admission::Control);
+        if needs_start && self.replica.lifecycle.actor().is_none() {
+            return Err(self.starting_failure());
         }
-    }
-
-    /// Serves a caller that may be known only to a newer view, after fetching that view.
-    async fn serve_after_catch_up(
-        self: Arc<Self>,
-        caller: Caller,
-        mut envelope: Envelope,
-        request: Request,
-    ) -> Reply {
-        let deadline = self.clock.now() + time_left(&envelope);
-        catch_up::wait_for_epoch(&self.cluster, envelope.epoch, deadline).await;
-        let remaining = deadline.saturating_duration_since(self.clock.now());
-        envelope.remaining_ms = u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX);
-        let response = match authorization::authorize(&self.cluster, &caller, &envelope, &request) {
-            AuthorizationDecision::Allowed => self.serve(caller, envelope, request),
-            AuthorizationDecision::Refused(failure) => {
-                let kind = format!("{:?}", request.kind()).to_lowercase();
-                self.permissions.audit_denial(&caller, &kind, &failure);
-                return failed(failure);
-            }
-            AuthorizationDecision::AfterCatchUp => return failed(deadline_failure()),
-        };
-        match response {
-            HandlerReply::Ready(reply) => reply,
-            HandlerReply::Deferred(reply) => reply.await,
-        }
-    }
-
-    /// Dispatches an authorized request to the subsystem that handles it.
-    fn serve(
-        self: Arc<Self>,
-        caller: Caller,
-        envelope: Envelope,
-        request: Request,
-    ) -> HandlerReply {
-        let (me, now) = (self.cluster.id, self.clock.now());
-        let ctx = RequestContext::new(&envelope, now);
-        let allowed_while_starting = is_allowed_while_starting(&request);
-        if !allowed_while_starting && self.replica.lifecycle.actor().is_none() {
-            return HandlerReply::Ready(failed(self.starting_failure()));
-        }
-        // Internal requests have no operation ID, and monitoring requests do not count as client
-        // load.
-        if envelope.operation != 0
-            && !allowed_while_starting
-            && !matches!(request, Request::Backup(_) | Request::Residual(_))
-        {
+        let is_load = needs_start && admission != Admission::Operator && envelope.operation != 0;
+        if is_load && *waited < Waited::ForShare {
             self.replica.pacer.record_request(now);
         }
-        match request {
-            // Client requests, subject to admission control.
-            Request::Write(_)
-            | Request::Restore(_)
-            | Request::StrongWrite(_)
-            | Request::Get(_)
-            | Request::Many(_)
-            | Request::Transact(_)
-            | Request::Feed(_)
-            | Request::Range(_)
-            | Request::List(_) => {
-                if envelope.role == Role::Node {
-                    return self.admit_and_serve(None, caller, envelope, request, ctx);
-                }
+        if matches!(admission, Admission::Client(_)) && permit.is_none() {
+            if envelope.role != Role::Node && share.is_none() {
                 let keeps_up = self.load_shedder.keeps_up();
-                let admission =
-                    match self.fair_shares.local().request(caller.holder.id, keeps_up, now) {
-                        Admission::Now(share) => {
-                            return self.admit_and_serve(
-                                Some(share),
-                                caller,
-                                envelope,
-                                request,
-                                ctx,
-                            );
-                        }
-                        admission => admission,
-                    };
-                HandlerReply::Deferred(Box::pin(async move {
-                    let Some(share) = admission.wait(ctx.deadline).await else {
-                        return failed(deadline_failure());
-                    };
-                    match self.admit_and_serve(Some(share), caller, envelope, request, ctx) {
-                        HandlerReply::Ready(reply) => reply,
-                        HandlerReply::Deferred(reply) => reply.await,
-                    }
-                }))
-            }
-            // Replica requests from a coordinator that has already admitted the client request.
-            Request::Replicate(args) => {
-                let owner = args.hint_for.map_or(me, NodeId);
-                let key = args.key.clone();
-                self.serve_key_request(envelope, owner, &key, ctx, move |node, envelope, ctx| {
-                    HandlerReply::Deferred(Box::pin(async move {
-                        replica::replicate(&node.replica, &envelope, &args, ctx).await
-                    }))
-                })
-            }
-            Request::Relay(args) => {
-                let key = args.write.key.clone();
-                self.serve_key_request(envelope, me, &key, ctx, move |node, envelope, ctx| {
-                    let reply = replica::relay::relay(node.replica.clone(), envelope, args, ctx);
-                    HandlerReply::Deferred(Box::pin(reply))
-                })
-            }
-            Request::Fetch(args) => {
-                let key = args.key.clone();
-                self.serve_key_request(envelope, me, &key, ctx, move |node, envelope, ctx| {
-                    replica::handle_fetch(&node.replica, envelope, args, ctx)
-                })
-            }
-            Request::RangeScan(args) => {
-                let key = args.key.clone();
-                self.serve_key_request(envelope, me, &key, ctx, move |node, envelope, _| {
-                    HandlerReply::Deferred(Box::pin(async move {
-                        replica::range_scan::handle_scan(&node.replica, &envelope, &args).await
-                    }))
-                })
-            }
-            Request::Batch(args) => replica::batch::handle_batch(&self.replica, &args),
-            Request::Scan(args) => HandlerReply::Deferred(Box::pin(async move {
-                match args.through.is_empty() {
-                    true => replica::listing::scan(&self.replica, &envelope, &args).await,
-                    false => repair::ranges::handle_scan(&self.replica, caller.node, &args).await,
+                match self.fair_shares.local().request(caller.holder.id, keeps_up, now) {
+                    fair_share::Admission::Now(granted) => *share = Some(granted),
+                    turn => return Ok(HandlerReply::defer(self.wait_for_share(turn, incoming))),
                 }
-            })),
+            }
+            let waiting_reads = self.replica.disk.waiting_reads();
+            *permit = Some(self.load_shedder.admit(share.take(), waiting_reads, &*self.clock)?);
+        }
+
+        // 3. Catch up with the bucket and the view. A traced request begins its trace there.
+        if matches!(admission, Admission::Client(_) | Admission::Replica)
+            && *waited < Waited::ForCatchUp
+        {
+            if envelope.remaining_ms == 0 {
+                return Err(deadline_failure());
+            }
+            if envelope.trace
+                || self.replica.buckets.is_unknown(envelope.bucket)
+                || self.is_behind(envelope, request)
+            {
+                return Ok(HandlerReply::defer(self.catch_up(incoming)));
+            }
+        }
+
+        // 4. Check the right.
+        if let Some(right) = request.kind().rules().right {
+            permissions::check_right(&self.permissions, caller, right, ctx.bucket)?;
+        }
+
+        // 5. Dispatch.
+        self.dispatch(incoming)
+    }
+
+    /// Passes a request to the subsystem that handles it.
+    fn dispatch(self: Arc<Self>, incoming: Incoming) -> Result<HandlerReply, Failure> {
+        let Incoming { caller, envelope, request, ctx, permit, .. } = incoming;
+        let me = self.cluster.id;
+        Ok(match request {
+            // Requests that this node coordinates under its own view, regardless of the client's.
+            Request::Write(args) => {
+                self.write(permit, &caller, WriteRequest { is_restore: false, ..args }, ctx)
+            }
+            Request::Restore(args) => {
+                self.write(permit, &caller, WriteRequest { is_restore: true, ..args }, ctx)
+            }
+            Request::StrongWrite(args) => holding(permit, async move {
+                strong::write::handle_write(&self.strong, args, ctx).await
+            }),
+            // A request that waits for a change holds no permit.
+            Request::Get(args) if let Some(revision) = args.newer_than => {
+                HandlerReply::defer(wait_for_newer(self.strong.clone(), args, revision, ctx))
+            }
+            Request::Get(args) => {
+                let reply = holding(permit, get(self.coordinator.clone(), args, ctx));
+                if self.reads_inline() { reply.poll_once() } else { reply }
+            }
+            Request::Feed(args) => {
+                let permit = permit.filter(|_| args.wait_ms == 0);
+                holding(permit, changes(self.coordinator.clone(), args, ctx))
+            }
+            Request::Range(args) => holding(permit, range(self.coordinator.clone(), args, ctx)),
+            Request::Many(args) => holding(permit, async move {
+                many(&self.coordinator, caller, args, ctx, envelope.trace).await
+            }),
+            Request::Transact(args) => holding(permit, transact(self.strong.clone(), args, ctx)),
+            Request::List(args) => {
+                holding(permit, async move { list(&self.coordinator, &args, ctx).await })
+            }
+
+            // Requests from a coordinator that has already admitted the client's request.
+            Request::Replicate(args) => HandlerReply::defer(async move {
+                replica::replicate(&self.replica, &envelope, &args, ctx).await
+            }),
+            Request::Relay(args) => {
+                HandlerReply::defer(relay(self.replica.clone(), envelope, args, ctx))
+            }
+            Request::Fetch(args) => replica::handle_fetch(&self.replica, envelope, args, ctx),
+            Request::RangeScan(args) => HandlerReply::defer(async move {
+                replica::range_scan::handle_scan(&self.replica, &envelope, &args).await
+            }),
+            Request::Batch(args) => replica::batch::handle_batch(&self.replica, &args),
+            Request::Scan(args) => HandlerReply::defer(async move {
+                let scanned = replica::listing::scan(&self.replica, &envelope, &args);
+                scanned.await.map_or_else(failed, Reply::Scanned)
+            }),
+            Request::Proof(args) => {
+                Reply::Proof(proof::handle_request(&self.replica, ctx.bucket, &args)?).into()
+            }
+            Request::Changes(args) => handle_poll(&self.votes, &caller, &envelope, &args).into(),
+
             // The change feed.
-            Request::FeedScan(args) => HandlerReply::Deferred(Box::pin(async move {
-                let scanned =
-                    feed::scan::scan(&self.replica, caller.node.unwrap_or(me), ctx.bucket, &args);
+            Request::FeedScan(args) => HandlerReply::defer(async move {
+                let sender = caller.node.unwrap_or(me);
+                let scanned = feed::scan::scan(&self.replica, sender, ctx.bucket, &args);
                 scanned.await.map_or_else(failed, Reply::FeedScanned)
-            })),
+            }),
             Request::FeedNotify(filter) => {
                 self.replica.feed.notifications.wake(ctx.bucket, filter);
-                HandlerReply::Ready(Reply::FeedNotified(Default::default()))
+                Reply::FeedNotified(Default::default()).into()
             }
-            Request::Markers(args) => HandlerReply::Deferred(Box::pin(async move {
-                feed::markers::scan(&self.replica, ctx.bucket, &args)
-                    .await
-                    .map_or_else(failed, Reply::Markers)
-            })),
+            Request::Markers(args) => HandlerReply::defer(async move {
+                let scanned = feed::markers::scan(&self.replica, ctx.bucket, &args);
+                scanned.await.map_or_else(failed, Reply::Markers)
+            }),
 
             // Diagnostics.
             Request::Explain(args) => {
-                let key = args.key.clone();
-                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
-                    match node.check_right(&caller, Right::Read, ctx) {
-                        Ok(()) => {
-                            let is_recovering = |peer| node.repair.is_recovering(peer);
-                            HandlerReply::Ready(explain(
-                                &node.coordinator,
-                                &args,
-                                ctx,
-                                is_recovering,
-                            ))
-                        }
-                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
-                    }
-                })
+                explain(&self.coordinator, &args, ctx, |peer| self.repair.is_recovering(peer))
+                    .into()
             }
-            // A node whose process is about to exit must not appear ready.
-            Request::Status(_) => HandlerReply::Ready(match self.replica.disk.check_writable() {
-                Ok(()) => {
-                    Reply::Status(Box::new(permissions::visible_status(&caller, self.status())))
-                }
-                Err(error) => failed(replica::storage_failure(&error)),
-            }),
+            Request::Status(_) => {
+                // A node whose process is about to exit must not appear ready.
+                self.replica.disk.check_writable().map_err(|it| replica::storage_failure(&it))?;
+                Reply::Status(Box::new(permissions::visible_status(&caller, self.status()))).into()
+            }
             Request::HopLatencies(_) => {
-                HandlerReply::Ready(Reply::HopLatencies(self.coordinator.peer_latencies.report()))
+                Reply::HopLatencies(self.coordinator.peer_latencies.report()).into()
             }
-            Request::History(query) => {
-                HandlerReply::Ready(Reply::History(self.history_report(&query)))
-            }
+            Request::History(query) => Reply::History(self.history_report(&query)).into(),
+
             // Cluster control.
-            Request::Hello(_) => refused(
-                ErrorCode::Malformed,
-                "a hello message is valid only at the start of a channel",
-            ),
-            Request::Ping(ping) => HandlerReply::Ready(self.pong(&caller, &envelope, ping)),
-            Request::Recall(args) if self.is_from_member(&caller, args.node) => {
-                let (replica, peer) = (self.replica.clone(), NodeId(args.node));
-                if args.start == atoll_wire::NodeStart::default() {
-                    let ping = move || heartbeat::ping(&self, peer);
-                    return duplicate::handle_query(replica.cluster.clone(), peer, ping);
-                }
+            Request::Hello(_) => {
+                let detail = "a hello message is valid only at the start of a channel";
+                return Err(Failure::refused(ErrorCode::Malformed, detail));
+            }
+            Request::Ping(ping) => self.pong(&caller, &envelope, ping).into(),
+            Request::Inquire(args) => self.handle_inquiry(caller, Inquiry::decode(&args)?),
+            Request::Duplicate(_) => {
+                let peer = self.starting_member(&caller, caller.node)?;
+                let ping = heartbeat::ping(&self, peer);
+                HandlerReply::defer(duplicate::handle_query(self.cluster.clone(), peer, ping))
+            }
+            Request::Recall(args) => {
+                let peer = self.starting_member(&caller, Some(NodeId(args.node)))?;
                 self.repair.note_restart(peer);
                 // No ping may have noticed that the peer was down.
-                self.access_barrier.forget(peer);
+                self.cluster.access_barrier.forget(peer);
                 self.cluster.failure_detector.request_probe(peer);
+                let replica = self.replica.clone();
                 startup::handle_announcement(replica, args, move || heartbeat::ping(&self, peer))
             }
-            Request::Recall(_) => {
-                refused(ErrorCode::NotPermitted, "a member may announce only its own start")
-            }
-            Request::View(query) => {
-                let (cluster, known_epoch) = (self.cluster.clone(), Epoch(query.known_epoch));
-                let update = self
-                    .replica
-                    .disk
-                    .start_step(ctx.deadline, move || catch_up::update(&cluster, known_epoch));
-                let reply = update.map(|update| match update {
-                    Ok(update) => {
-                        let view =
-                            postcard::to_stdvec(&update).expect("serializing a view cannot fail");
-                        Reply::View(ViewReply { view: view.into() })
-                    }
-                    Err(timeout) => failed(timeout.into()),
-                });
-                HandlerReply::Deferred(Box::pin(reply)).poll_once()
-            }
-            Request::Propose(proposal) => {
-                let reply = membership::propose(self.membership.clone(), caller, proposal);
-                HandlerReply::Deferred(Box::pin(reply))
+            Request::View(query) => self.send_view(Epoch(query.known_epoch), ctx),
+            Request::Propose(args) => {
+                HandlerReply::defer(membership::propose(self.membership.clone(), caller, args))
             }
             Request::Raft(raft) => self.handle_raft_message(&caller, raft),
             Request::Buckets(query) => {
-                HandlerReply::Ready(buckets::handlers::list(&self.replica, &query, &caller))
+                buckets::handlers::list(&self.replica, &query, &caller).into()
             }
             Request::BucketChange(args) => {
                 let (replica, permissions) = (self.replica.clone(), self.permissions.clone());
                 let change =
                     buckets::handlers::change(replica, permissions, caller, args, ctx.deadline);
-                HandlerReply::Deferred(Box::pin(change))
+                HandlerReply::defer(change)
             }
+
             // Partition moves. The reply's epoch is read after this step, so a report from the
             // previous view could otherwise be attributed to the new one.
             Request::Moves(_) if envelope.role == Role::Node && envelope.epoch > self.epoch() => {
-                refused(ErrorCode::StaleView, "this node has not received that view yet")
+                let detail = "this node has not received that view yet";
+                return Err(Failure::refused(ErrorCode::StaleView, detail));
             }
-            Request::Moves(_) => {
-                HandlerReply::Ready(Reply::Moves(rebalance::report(&self.rebalance)))
-            }
+            Request::Moves(_) => Reply::Moves(rebalance::report(&self.rebalance)).into(),
             Request::Copy(copy) => rebalance::send_page(&self.rebalance, caller, &copy),
             Request::Covered(args) => rebalance::covers(&self.rebalance, caller, &args),
-            // Anti-entropy.
+
+            // Repair and collection.
             Request::CompareRoots(_) | Request::Compare(_) | Request::Entries(_) => {
-                let repair = self.repair.clone();
-                HandlerReply::Deferred(Box::pin(async move {
-                    repair::responder::handle_request(&repair, caller, &envelope, &request).await
-                }))
+                HandlerReply::defer(async move {
+                    responder::handle_request(&self.repair, caller, &envelope, &request).await
+                })
             }
-            Request::Proof(args) => HandlerReply::Ready(
-                proof::handle_request(&self.replica, ctx.bucket, &args)
-                    .map_or_else(failed, Reply::Proof),
-            ),
-            Request::Changes(args) => {
-                HandlerReply::Ready(handle_poll(&self.votes, &caller, &envelope, &args))
-            }
-            Request::Collect(args) => {
-                let collector = self.collector.clone();
-                HandlerReply::Deferred(Box::pin(member::handle_step(
-                    collector,
-                    envelope.epoch,
-                    args,
-                )))
-            }
+            Request::RepairScan(args) => HandlerReply::defer(async move {
+                let scanned = ranges::handle_scan(&self.replica, caller.node, &args);
+                scanned.await.map_or_else(failed, Reply::RepairScanned)
+            }),
+            Request::Collect(args) => HandlerReply::defer(member::handle_step(
+                self.collector.clone(),
+                envelope.epoch,
+                args,
+            )),
+
             // Operator requests.
             Request::Residual(args) => {
-                let query = residual::handle_query(self.replica.clone(), envelope.bucket, args);
-                HandlerReply::Deferred(Box::pin(query))
+                HandlerReply::defer(residual::handle_query(self.replica.clone(), ctx.bucket, args))
             }
             Request::Faults(args) => {
-                let active = self.active_faults.get().map(Arc::as_ref);
-                HandlerReply::Ready(faults::handle_request(me, active, &args))
+                faults::handle_request(me, self.active_faults.get().map(Arc::as_ref), &args).into()
             }
             Request::Backup(args) => {
-                HandlerReply::Deferred(Box::pin(backup::handle_step(self.backups.clone(), args)))
+                HandlerReply::defer(backup::handle_step(self.backups.clone(), args))
             }
             Request::Dump(args) => {
-                HandlerReply::Deferred(Box::pin(
-                    async move { dump::dump(&self.replica, &args).await },
-                ))
+                HandlerReply::defer(async move { dump::dump(&self.replica, &args).await })
             }
-            Request::RepairStatus(_) => {
-                HandlerReply::Ready(Reply::RepairStatus(self.repair.report()))
-            }
+            Request::RepairStatus(_) => Reply::RepairStatus(self.repair.report()).into(),
             Request::RepairRun(run) if run.accept_loss => self.accept_loss(run.partition, ctx),
             Request::RepairRun(run) => {
-                HandlerReply::Ready(Reply::RepairRun(self.repair.run(run.partition.map(Partition))))
+                Reply::RepairRun(self.repair.run(run.partition.map(Partition))).into()
             }
+        })
+    }
+
+    /// Waits for the newer view that may contain an unknown sender.
+    async fn wait_for_sender(self: Arc<Self>, mut incoming: Incoming) -> Reply {
+        let (envelope, deadline) = (&mut incoming.envelope, incoming.ctx.deadline);
+        catch_up::wait_for_epoch(&self.cluster, envelope.epoch, deadline).await;
+        let remaining = deadline.saturating_duration_since(self.clock.now());
+        envelope.remaining_ms = u32::try_from(remaining.as_millis()).unwrap_or(u32::MAX);
+        self.resume(incoming, Waited::ForSender).wait().await
+    }
+
+    /// Waits until it is the turn of the user's request.
+    async fn wait_for_share(
+        self: Arc<Self>,
+        turn: fair_share::Admission,
+        mut incoming: Incoming,
+    ) -> Reply {
+        incoming.share = turn.wait(incoming.ctx.deadline).await;
+        match incoming.share {
+            Some(_) => self.resume(incoming, Waited::ForShare).wait().await,
+            None => failed(deadline_failure()),
         }
+    }
+
+    /// Looks up an unknown bucket and fetches a newer view, as far as the request needs them.
+    async fn catch_up(self: Arc<Self>, mut incoming: Incoming) -> Reply {
+        let Incoming { envelope, request, ctx, .. } = &mut incoming;
+        // Each key of a multi-key request has its own trace.
+        let is_traced = envelope.trace && !matches!(request, Request::Many(_));
+        let tracing = is_traced.then(|| TraceGuard::begin(&self.traces, self.clock.now()));
+        ctx.traced = tracing.as_ref().map_or(TraceHandle::Off, TraceGuard::traced);
+        let is_unknown_bucket = self.replica.buckets.is_unknown(envelope.bucket);
+        let is_behind = self.is_behind(envelope, request);
+        if is_unknown_bucket {
+            buckets::gossip::look_up(&self.replica, envelope.bucket, ctx.deadline).await;
+        }
+        if is_behind {
+            catch_up::wait_briefly(&self.cluster, envelope.epoch, ctx.deadline).await;
+        }
+        if is_unknown_bucket || is_behind {
+            self.traces.record(*ctx, TraceEvent::CaughtUp);
+        }
+        let reply = self.resume(incoming, Waited::ForCatchUp).wait().await;
+        match tracing {
+            Some(tracing) => tracing.end(reply),
+            None => reply,
+        }
+    }
+
+    fn resume(self: Arc<Self>, incoming: Incoming, waited: Waited) -> HandlerReply {
+        self.serve(Incoming { waited, ..incoming }).unwrap_or_else(Into::into)
+    }
+
+    /// Returns true if this node needs the view under which a request for a key was planned.
+    fn is_behind(&self, envelope: &Envelope, request: &Request) -> bool {
+        let owner = match request {
+            Request::Replicate(ReplicateRequest { hint_for: Some(owner), .. }) => NodeId(*owner),
+            _ => self.cluster.id,
+        };
+        matches!(request.scope(), MessageScope::Key(key) if self.replica.is_behind(envelope, owner, key))
+    }
+
+    /// Records what an incoming request reveals about a peer: its liveness, address and epoch.
+    fn observe_caller(&self, Incoming { caller, envelope, request, .. }: &Incoming) {
+        let Some(peer) = caller.node.filter(|_| request.admission() != Admission::Startup) else {
+            return;
+        };
+        if !self.cluster.failure_detector.is_up(peer) {
+            self.cluster.recheck(peer);
+        }
+        if envelope.epoch > self.epoch()
+            && let Some(address) = caller.address
+            && authorization::is_trusted_view_source(&self.cluster, peer)
+        {
+            // Otherwise the newer view could not be fetched from this peer.
+            self.cluster.add_provisional_peer(peer, address);
+        }
+        self.cluster.on_peer_epoch(peer, envelope.epoch);
+    }
+
+    fn write(
+        &self,
+        permit: Option<AdmissionPermit>,
+        caller: &Caller,
+        args: WriteRequest,
+        ctx: RequestContext,
+    ) -> HandlerReply {
+        holding(permit, write(self.coordinator.clone(), permissions::with_user(caller, args), ctx))
+    }
+
+    /// Returns the update from a known epoch to this node's view.
+    fn send_view(&self, known_epoch: Epoch, ctx: RequestContext) -> HandlerReply {
+        let cluster = self.cluster.clone();
+        let update = move || catch_up::update(&cluster, known_epoch);
+        let reply = self.replica.disk.start_step(ctx.deadline, update).map(|update| match update {
+            Ok(update) => {
+                let view = postcard::to_stdvec(&update).expect("serializing a view cannot fail");
+                Reply::View(ViewReply { view: view.into() })
+            }
+            Err(timeout) => failed(timeout.into()),
+        });
+        HandlerReply::defer(reply).poll_once()
     }
 
     /// Accepts the loss of data in one partition, or in all, and treats the remaining data as
@@ -476,244 +501,11 @@ impl Node {
             reply.map(|reply| reply.unwrap_or_else(|_| failed(deadline_failure()))),
         ))
     }
-}
-
-/// Returns true for requests that a node handles while it is still starting. Others are rejected
-/// until it serves.
-fn is_allowed_while_starting(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Hello(_)
-            | Request::Ping(_)
-            | Request::View(_)
-            | Request::Status(_)
-            | Request::HopLatencies(_)
-            | Request::History(_)
-            | Request::Recall(_)
-            | Request::Raft(_)
-            | Request::Faults(_)
-            | Request::Propose(_)
-            | Request::Moves(_)
-            | Request::Buckets(_)
-            | Request::BucketChange(BucketChange { change: BucketChangeKind::Join, .. })
-    )
-}
-
-/// Holds the admission permit until the reply is ready.
-fn hold_until_reply(
-    permit: AdmissionPermit,
-    response: impl Future<Output = Reply> + Send + 'static,
-) -> HandlerReply {
-    // Not `async move`: that would store the reply future twice, and it is most of a request's
-    // memory.
-    HandlerReply::Deferred(Box::pin(response.map(move |reply| {
-        drop(permit);
-        reply
-    })))
-}
-
-impl Node {
-    /// Records what an incoming request reveals about a peer: its liveness, address and epoch.
-    fn observe_caller(self: &Arc<Self>, caller: &Caller, envelope: &Envelope) {
-        let Some(peer) = caller.node else { return };
-        if !self.cluster.failure_detector.is_up(peer) {
-            self.cluster.transport.on_peer_activity(peer);
-            self.cluster.failure_detector.request_probe(peer);
-        }
-        if envelope.epoch > self.epoch()
-            && let Some(address) = caller.address
-            && authorization::is_trusted_view_source(&self.cluster, peer)
-        {
-            // Otherwise the newer view could not be fetched from this peer.
-            self.cluster.transport.add_provisional_peer(peer, address);
-        }
-        self.cluster.on_peer_epoch(peer, envelope.epoch);
-    }
-
-    /// Admits and serves a client request, unless the node is overloaded.
-    fn admit_and_serve(
-        self: Arc<Self>,
-        share: Option<UserPermit>,
-        caller: Caller,
-        envelope: Envelope,
-        request: Request,
-        ctx: RequestContext,
-    ) -> HandlerReply {
-        match self.load_shedder.admit(share, self.replica.disk.waiting_reads(), &*self.clock) {
-            Ok(permit) => self.serve_client(permit, caller, envelope, request, ctx),
-            Err(refusal) => HandlerReply::Ready(failed(refusal)),
-        }
-    }
-
-    /// Coordinates a client request using this node's view, regardless of the client's.
-    fn serve_client(
-        self: Arc<Self>,
-        permit: AdmissionPermit,
-        caller: Caller,
-        envelope: Envelope,
-        request: Request,
-        ctx: RequestContext,
-    ) -> HandlerReply {
-        let me = self.cluster.id;
-        if envelope.remaining_ms == 0 {
-            return HandlerReply::Ready(failed(deadline_failure()));
-        }
-        let is_restore = matches!(request, Request::Restore(_));
-        match request {
-            Request::Write(mut args) | Request::Restore(mut args) => {
-                args.is_restore = is_restore;
-                let args = permissions::with_user(&caller, args);
-                let key = args.key.clone();
-                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
-                    match node.check_right(&caller, Right::Write, ctx) {
-                        Ok(()) => {
-                            hold_until_reply(permit, write(node.coordinator.clone(), args, ctx))
-                        }
-                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
-                    }
-                })
-            }
-            Request::StrongWrite(args) => {
-                let key = args.write.key.clone();
-                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
-                    match node.check_right(&caller, Right::Write, ctx) {
-                        Ok(()) => hold_until_reply(permit, async move {
-                            strong::write::handle_write(&node.strong, args, ctx).await
-                        }),
-                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
-                    }
-                })
-            }
-            Request::Get(args) => {
-                let key = args.key.clone();
-                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
-                    match node.check_right(&caller, Right::Read, ctx) {
-                        // A waiting watch does not hold an admission permit.
-                        Ok(()) if let Some(revision) = args.newer_than => {
-                            HandlerReply::Deferred(Box::pin(strong::watch::wait_for_newer(
-                                node.strong.clone(),
-                                args,
-                                revision,
-                                ctx,
-                            )))
-                        }
-                        Ok(()) if node.reads_inline() => {
-                            hold_until_reply(permit, get(node.coordinator.clone(), args, ctx))
-                                .poll_once()
-                        }
-                        Ok(()) => {
-                            hold_until_reply(permit, get(node.coordinator.clone(), args, ctx))
-                        }
-                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
-                    }
-                })
-            }
-            Request::Range(args) => {
-                let key = args.key.clone();
-                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
-                    match node.check_right(&caller, Right::Read, ctx) {
-                        Ok(()) => {
-                            hold_until_reply(permit, range(node.coordinator.clone(), args, ctx))
-                        }
-                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
-                    }
-                })
-            }
-            Request::Many(args) => hold_until_reply(permit, async move {
-                many(&self.coordinator, caller, args, ctx, envelope.trace).await
-            }),
-            Request::Transact(args) => {
-                let first = args.decode_parts().and_then(|parts| parts.into_iter().next());
-                let key = first.map(|part| part.key).unwrap_or_default();
-                self.serve_key_request(envelope, me, &key, ctx, move |node, _, ctx| {
-                    match node.check_right(&caller, Right::Write, ctx) {
-                        Ok(()) => {
-                            hold_until_reply(permit, transact(node.strong.clone(), args, ctx))
-                        }
-                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
-                    }
-                })
-            }
-            Request::List(args) => match self.check_right(&caller, Right::Read, ctx) {
-                Ok(()) => {
-                    let reply = async move { list(&self.coordinator, &args, ctx).await };
-                    hold_until_reply(permit, reply)
-                }
-                Err(refusal) => HandlerReply::Ready(failed(refusal)),
-            },
-            Request::Feed(args) => {
-                self.serve_key_request(envelope, me, b"", ctx, move |node, _, ctx| {
-                    let waits = args.wait_ms > 0;
-                    let page = changes(node.coordinator.clone(), args, ctx);
-                    match node.check_right(&caller, Right::Read, ctx) {
-                        // Waiting requests have their own limit.
-                        Ok(()) if waits => HandlerReply::Deferred(Box::pin(page)),
-                        Ok(()) => hold_until_reply(permit, page),
-                        Err(refusal) => HandlerReply::Ready(failed(refusal)),
-                    }
-                })
-            }
-            _ => unreachable!("only client requests are passed to serve_client"),
-        }
-    }
-
-    /// Checks that the caller has a right to the bucket of the request.
-    fn check_right(
-        &self,
-        caller: &Caller,
-        right: Right,
-        ctx: RequestContext,
-    ) -> Result<(), Failure> {
-        permissions::check_right(&self.permissions, caller, right, ctx.bucket)
-    }
 
     /// Returns true if a read starts inline instead of in its own task. A task is queued, which
     /// lets the node measure and shed excess load.
     fn reads_inline(&self) -> bool {
         fast_paths::are_on() && self.load_shedder.keeps_up()
-    }
-
-    /// Serves a request for a key. If this node does not know the bucket or is behind the view that
-    /// the request was planned under, it catches up first. `owner` is the owner whose replica the
-    /// request addresses.
-    fn serve_key_request(
-        self: Arc<Self>,
-        envelope: Envelope,
-        owner: NodeId,
-        key: &[u8],
-        ctx: RequestContext,
-        serve: impl FnOnce(Arc<Self>, Envelope, RequestContext) -> HandlerReply + Send + 'static,
-    ) -> HandlerReply {
-        if envelope.remaining_ms == 0 {
-            return HandlerReply::Ready(failed(deadline_failure()));
-        }
-        if self.replica.can_serve_now(&envelope, owner, key) && !envelope.trace {
-            return serve(self, envelope, ctx);
-        }
-        let is_unknown_bucket = self.replica.buckets.is_unknown(envelope.bucket);
-        let is_behind = self.replica.is_behind(&envelope, owner, key);
-        HandlerReply::Deferred(Box::pin(async move {
-            let tracing = envelope.trace.then(|| TraceGuard::begin(&self.traces, self.clock.now()));
-            let traced = tracing.as_ref().map_or(TraceHandle::Off, TraceGuard::traced);
-            let ctx = RequestContext { traced, ..ctx };
-            if is_unknown_bucket {
-                buckets::gossip::look_up(&self.replica, envelope.bucket, ctx.deadline).await;
-            }
-            if is_behind {
-                fence::wait_for(&self.cluster, envelope.epoch, ctx.deadline).await;
-            }
-            if is_unknown_bucket || is_behind {
-                self.traces.record(ctx, TraceEvent::CaughtUp);
-            }
-            let reply = match serve(self, envelope, ctx) {
-                HandlerReply::Ready(reply) => reply,
-                HandlerReply::Deferred(reply) => reply.await,
-            };
-            match tracing {
-                Some(tracing) => tracing.end(reply),
-                None => reply,
-            }
-        }))
     }
 
     /// Builds the reply to a ping, which summarizes this node's state.
@@ -752,7 +544,7 @@ impl Node {
     fn handle_raft_message(&self, caller: &Caller, raft: RaftRequest) -> HandlerReply {
         let Some(peer) = caller.node else {
             let detail = "Raft messages are accepted only from voters that identify themselves";
-            return refused(ErrorCode::NotPermitted, detail);
+            return Failure::refused(ErrorCode::NotPermitted, detail).into();
         };
         let response = self.membership.log.handle_message(peer, raft.message);
         HandlerReply::Deferred(Box::pin(async move {
@@ -770,15 +562,27 @@ impl Node {
         Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::Starting, detail) }
     }
 
-    /// Returns true if the caller is the given node and is another member of the cluster.
-    fn is_from_member(&self, caller: &Caller, node: u32) -> bool {
-        let node = NodeId(node);
-        caller.node == Some(node) && node != self.cluster.id && self.view().member(node).is_some()
+    /// Checks that the caller is the node whose start it reports, and is another member.
+    fn starting_member(&self, caller: &Caller, node: Option<NodeId>) -> Result<NodeId, Failure> {
+        let is_other_member =
+            |node: &NodeId| *node != self.cluster.id && self.view().member(*node).is_some();
+        node.filter(|_| node == caller.node).filter(is_other_member).ok_or_else(|| {
+            Failure::refused(ErrorCode::NotPermitted, "a member may announce only its own start")
+        })
     }
 }
 
-fn refused(code: ErrorCode, detail: impl Into<String>) -> HandlerReply {
-    HandlerReply::Ready(failed(Failure::refused(code, detail)))
+/// Holds the admission permit until the reply is ready.
+fn holding(
+    permit: Option<AdmissionPermit>,
+    response: impl Future<Output = Reply> + Send + 'static,
+) -> HandlerReply {
+    // Not `async move`: that would store the reply future twice, and it is most of a request's
+    // memory.
+    HandlerReply::defer(response.map(move |reply| {
+        drop(permit);
+        reply
+    }))
 }
 
 fn deadline_failure() -> Failure {

@@ -20,13 +20,17 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_transport::{Drain, HandlerReply, peers::NOT_CONNECTED_YET};
-use atoll_wire::{Channel, ErrorCode, Failure, ReplicaHealth, Reply, Request, Role, StatusQuery};
-use futures_util::{FutureExt as _, future::join_all};
+use atoll_transport::{Drain, peers::NOT_CONNECTED_YET};
+use atoll_wire::{ErrorCode, Failure, ReplicaHealth, Request, Right, Role, StatusQuery};
+use futures_util::future::join_all;
 use tokio::time::{sleep, timeout_at};
 
 use super::Node;
-use crate::{cluster::probe_schedule, tasks::AcceptedWork, threads::Scope};
+use crate::{
+    cluster::{call::Policy, probe_schedule},
+    tasks::AcceptedWork,
+    threads::Scope,
+};
 
 /// The interval at which a draining node checks whether its accepted work has ended.
 const WORK_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -124,7 +128,7 @@ impl Node {
         // `Draining` tells a client that nothing was started. A peer must not pass that code on,
         // because it may have started the request itself.
         let code = match (role, request) {
-            (Role::Node, Request::Write(_) | Request::Restore(_) | Request::StrongWrite(_)) => {
+            (Role::Node, _) if request.kind().rules().right == Some(Right::Write) => {
                 ErrorCode::Stopping
             }
             (Role::Node, _) | (_, Request::Status(_)) => return Ok(None),
@@ -159,14 +163,8 @@ impl Node {
         let (cluster, deadline) = (&self.cluster, self.clock.now() + SEEN_TIMEOUT);
         let seen_by = |peer: NodeId| async move {
             while !cluster.failure_detector.is_unreachable(peer) {
-                let (envelope, query) = (cluster.envelope(deadline, 0), StatusQuery {});
-                let call = cluster.transport.call(
-                    peer,
-                    Channel::Control,
-                    envelope,
-                    Request::Status(query),
-                );
-                let Ok((_, Reply::Status(status))) = call.await else { return };
+                let call = cluster.call(peer, StatusQuery {}, Policy::CONTROL.until(deadline));
+                let Ok(status) = call.await else { return };
                 if !status.peers.iter().any(|seen| seen.node == cluster.id.0 && !seen.up) {
                     return;
                 }
@@ -174,21 +172,5 @@ impl Node {
             }
         };
         let _ = timeout_at(deadline, join_all(cluster.others().into_iter().map(seen_by))).await;
-    }
-}
-
-/// Holds the guard of an accepted request until its reply is ready.
-pub(super) fn hold_until_reply(
-    accepted: Option<AcceptedWork>,
-    reply: HandlerReply,
-) -> HandlerReply {
-    match (accepted, reply) {
-        (Some(accepted), HandlerReply::Deferred(reply)) => {
-            HandlerReply::Deferred(Box::pin(reply.map(move |reply| {
-                drop(accepted);
-                reply
-            })))
-        }
-        (_, reply) => reply,
     }
 }

@@ -141,7 +141,7 @@ impl Node {
         crate::replica::feed::follow_view(&self.replica, &before, &next);
         let members: Vec<_> =
             next.members().iter().map(|member| (member.id, member.address.clone())).collect();
-        self.cluster.transport.set_members(&members);
+        self.cluster.set_addresses(&members);
         self.coordinator.peer_latencies.follow(|node| next.member(node).is_some());
         let others: Vec<NodeId> =
             members.iter().map(|(id, _)| *id).filter(|id| *id != self.cluster.id).collect();

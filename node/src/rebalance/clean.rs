@@ -10,7 +10,7 @@
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
 use atoll_ring::{Epoch, NodeId, Partition, Replication};
-use atoll_wire::{AckLevel, Channel, CoverageRequest, ReplicateRequest, Reply, Request};
+use atoll_wire::{AckLevel, CoverageRequest, ReplicateRequest};
 use bytes::Bytes;
 use futures_util::{
     future::select,
@@ -18,7 +18,7 @@ use futures_util::{
 };
 
 use crate::{
-    cluster::Cluster,
+    cluster::call::Policy,
     mutation::{self, Mutation},
     rebalance::{Rebalance, distance},
     replica::{
@@ -297,11 +297,9 @@ async fn hand_off_page(
     }
     let Some(owner) = handoff_target(rebalance, partition, replication) else { return Ok(false) };
     let rows = page.iter().map(|(row, digest)| (&row[..], *digest));
-    let request = Request::Covered(CoverageRequest::new(partition.0, rows));
-    let envelope = rebalance.cluster.envelope(rebalance.clock.now() + CALL_TIMEOUT, 0);
-    let Some(Reply::Covering(coverage)) =
-        call_owner(&rebalance.cluster, owner, envelope, request).await
-    else {
+    let request = CoverageRequest::new(partition.0, rows);
+    let terms = Policy::BULK.within(CALL_TIMEOUT);
+    let Ok(coverage) = rebalance.cluster.call(owner, request, terms).await else {
         return Ok(false);
     };
     if coverage.flags.len() != page.len() {
@@ -341,11 +339,9 @@ async fn send(
     };
     let Some((bucket, key)) = rows::bucket_and_key(&row) else { return Ok(false) };
     let replicate = ReplicateRequest::durable(key, record.bytes);
-    let deadline = rebalance.clock.now() + CALL_TIMEOUT;
-    let envelope = rebalance.cluster.envelope_for(deadline, 0, bucket);
-    let response =
-        call_owner(&rebalance.cluster, owner, envelope, Request::Replicate(replicate)).await;
-    let is_durable = matches!(response, Some(Reply::Replicated(ack)) if ack.durable);
+    let terms = Policy::BULK.within(CALL_TIMEOUT).bucket(bucket);
+    let is_durable =
+        rebalance.cluster.call(owner, replicate, terms).await.is_ok_and(|ack| ack.durable);
     // An acknowledgement does not count if the node is no longer an owner.
     if is_durable && fence::node_stores_bucket(&rebalance.replica, owner, partition, bucket) {
         delete_orphans(&rebalance.replica, partition, &[(row, digest)]).await?;
@@ -409,21 +405,4 @@ fn handoff_target(
         (Some(*owner) != successor, is_remote, rebalance.cluster.failure_detector.rank(*owner))
     });
     up.first().copied()
-}
-
-async fn call_owner(
-    cluster: &Cluster,
-    owner: NodeId,
-    envelope: atoll_wire::Envelope,
-    request: Request,
-) -> Option<Reply> {
-    let call = cluster.transport.call(owner, Channel::Bulk, envelope, request);
-    let result = tokio::time::timeout(CALL_TIMEOUT, call).await.ok()?;
-    cluster.failure_detector.record_result(owner, &result);
-    let (epoch, reply) = result.ok()?;
-    cluster.on_peer_epoch(owner, epoch);
-    if let Reply::Failed(failure) = &reply {
-        tracing::debug!(%owner, %failure, "cannot hand off a row");
-    }
-    Some(reply)
 }

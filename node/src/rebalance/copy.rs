@@ -19,7 +19,7 @@ use std::{
 };
 
 use atoll_ring::{NodeId, Partition};
-use atoll_wire::CopyRequest;
+use atoll_wire::{CopyRequest, CopyRows};
 use bytes::Bytes;
 use futures_util::{
     future::{AbortHandle, abortable},
@@ -141,8 +141,8 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
         let tokens = new.iter().filter_map(|(row, _)| Some(rows::token_of_data(row)?.0));
         let tokens: BTreeSet<u64> = tokens.collect();
         for (_, remaining) in &mut all {
-            remaining.parts =
-                Some(tokens.iter().map(|token| RangeCopy::new((*token, *token))).collect());
+            let part = |token: &u64| RangeCopy::new(CopyRows::Tokens(*token, *token));
+            remaining.parts = Some(tokens.iter().map(part).collect());
         }
         known_corrupt.extend(new);
     }
@@ -208,7 +208,7 @@ async fn copy_from(
         remaining.corrupt_tokens = remote_corrupt_tokens(replica, job, source).await?;
         let skips_comparison = mutation::is_on(Mutation::SkipBarrier);
         let mut ranges = match skips_comparison {
-            true => vec![CopyRequest::ALL_RECORDS],
+            true => vec![(0, u64::MAX)],
             false => differing_ranges(replica, job, source).await?,
         };
         if !remaining.is_streamed && is_most_of_partition(replica, &ranges) {
@@ -219,12 +219,10 @@ async fn copy_from(
                 ranges = differing_ranges(replica, job, source).await?;
             }
         }
-        if ranges == [CopyRequest::ALL_RECORDS] {
-            ranges = vec![(0, u64::MAX / 2), (u64::MAX / 2 + 1, u64::MAX)]; // Read via the digests.
-        }
         // A key that the source has quarantined in the meantime was missing from its tree.
         remaining.corrupt_tokens.extend(remote_corrupt_tokens(replica, job, source).await?);
-        remaining.parts = Some(ranges.into_iter().map(RangeCopy::new).collect());
+        let part = |(first, last)| RangeCopy::new(CopyRows::Tokens(first, last));
+        remaining.parts = Some(ranges.into_iter().map(part).collect());
     }
     let parts = remaining.parts.as_mut().expect("the ranges were computed above");
     let copies: Vec<_> = parts.iter_mut().map(|it| copy_part(rebalance, job, source, it)).collect();
@@ -240,7 +238,8 @@ async fn copy_from(
     }
     // Retry the corrupt rows later, when they may have been repaired.
     let corrupt_tokens = std::mem::take(&mut remaining.corrupt_tokens);
-    parts.extend(corrupt_tokens.into_iter().map(|token| RangeCopy::new((token, token))));
+    let part = |token| RangeCopy::new(CopyRows::Tokens(token, token));
+    parts.extend(corrupt_tokens.into_iter().map(part));
     Err(CopyInterruption::WaitFor(source))
 }
 
@@ -277,8 +276,8 @@ async fn remote_corrupt_tokens(
     let mut corrupt_tokens = BTreeSet::new();
     let mut after = Bytes::new();
     loop {
-        let (tokens, bytes_max) = (CopyRequest::QUARANTINED, CopyRequest::PAGE_BYTES_MAX);
-        let (rows, more) = fetch_page(replica, job, source, tokens, &after, bytes_max).await?;
+        let (selection, bytes_max) = (CopyRows::Quarantined, CopyRequest::PAGE_BYTES_MAX);
+        let (rows, more) = fetch_page(replica, job, source, selection, &after, bytes_max).await?;
         corrupt_tokens
             .extend(rows.iter().filter_map(|dumped| Some(rows::token_of_data(&dumped.row)?.0)));
         match rows.last() {

@@ -7,7 +7,7 @@
 
 use atoll_antientropy::merkle::{CellBatch, CellId, DifferingCells, HashWidth};
 use atoll_ring::NodeId;
-use atoll_wire::{CompareRequest, Reply, Request};
+use atoll_wire::CompareRequest;
 use futures_util::future::try_join_all;
 
 use super::{copy::CopyInterruption, job::CopyJob, pages::call_source};
@@ -74,11 +74,7 @@ async fn differing_in(
             let TreeName { partition, n, .. } = name;
             let request =
                 CompareRequest { partition: partition.0, n, level, hashes: hashes.into() };
-            let Reply::Differing(response) =
-                call_source(&replica.cluster, source, Request::Compare(request)).await?
-            else {
-                return Err(CopyInterruption::WaitFor(source));
-            };
+            let response = call_source(&replica.cluster, source, request).await?;
             let response = DifferingCells::decode(&response.which, chunk.len(), false);
             let response = response.map_err(|_| CopyInterruption::WaitFor(source))?;
             for ((path, local), differing) in local.iter().zip(&response.children) {

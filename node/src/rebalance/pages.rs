@@ -10,15 +10,15 @@
 //!   meta   copy/<partition>   session u64 | the last data row that was joined
 //! ```
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use atoll_ring::NodeId;
-use atoll_wire::{AckLevel, Channel, CopyRequest, DumpedRow, Reply, Request};
+use atoll_wire::{AckLevel, CopyRequest, CopyRows, DumpedRow, Message};
 use bytes::Bytes;
 
-use super::{Rebalance, copy::CopyInterruption, diff::TokenInterval, job::CopyJob, join::join};
+use super::{Rebalance, copy::CopyInterruption, job::CopyJob, join::join};
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, call::Policy},
     replica::{
         LocalReplica,
         buckets::{bucket_of_row, gossip},
@@ -40,7 +40,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A token range and the progress of copying it.
 pub(super) struct RangeCopy {
-    tokens: TokenInterval,
+    selection: CopyRows,
     after: Bytes,
     pub(super) ended: bool,
     pub(super) corrupt_tokens: Vec<u64>,
@@ -51,9 +51,9 @@ pub(super) struct RangeCopy {
 }
 
 impl RangeCopy {
-    pub(super) fn new(tokens: TokenInterval) -> RangeCopy {
+    pub(super) fn new(selection: CopyRows) -> RangeCopy {
         RangeCopy {
-            tokens,
+            selection,
             after: Bytes::new(),
             ended: false,
             corrupt_tokens: Vec::new(),
@@ -76,7 +76,7 @@ pub(super) async fn stream_records(
     let stored = disk.get(Keyspace::Meta, &row).ok().flatten();
     let mut is_stored = stored.is_some();
     let position = stored.and_then(|sealed| meta::open(&row, &sealed).ok());
-    let mut part = RangeCopy::new(CopyRequest::ALL_RECORDS);
+    let mut part = RangeCopy::new(CopyRows::AllRecords);
     if let Some(position) = position.filter(|position| position.starts_with(&session)) {
         part.after = position.slice(session.len()..);
     }
@@ -136,7 +136,7 @@ async fn copy_page(
         rebalance.hold(job.partition, MoveStep::Page).await;
     }
     let bytes_max = permit.bytes as u32;
-    let fetched = fetch_page(replica, job, source, part.tokens, &part.after, bytes_max).await;
+    let fetched = fetch_page(replica, job, source, part.selection, &part.after, bytes_max).await;
     permit.record_response(fetched.is_ok());
     let (page, more) = fetched?;
     join_page(replica, job, source, &page).await?;
@@ -201,7 +201,7 @@ pub(super) async fn fetch_page(
     replica: &LocalReplica,
     job: &CopyJob,
     source: NodeId,
-    tokens: TokenInterval,
+    selection: CopyRows,
     after: &Bytes,
     bytes_max: u32,
 ) -> Result<(Vec<DumpedRow>, bool), CopyInterruption> {
@@ -209,16 +209,14 @@ pub(super) async fn fetch_page(
         return Err(CopyInterruption::Cancelled);
     }
     let (partition, session) = (job.partition.0, job.session.0);
-    let request = CopyRequest { partition, session, tokens, bytes_max, after: after.clone() };
-    let Reply::Copied(page) = call_source(&replica.cluster, source, Request::Copy(request)).await?
-    else {
-        return Err(CopyInterruption::WaitFor(source));
-    };
+    let request =
+        CopyRequest { partition, session, rows: selection, bytes_max, after: after.clone() };
+    let page = call_source(&replica.cluster, source, request).await?;
     let rows = page.decode_rows().ok_or(CopyInterruption::WaitFor(source))?;
-    let should_continue = match (rows.last(), tokens) {
+    let should_continue = match (rows.last(), selection) {
         (None, _) => bytes_max < CopyRequest::PAGE_BYTES_MAX,
-        (Some(last), CopyRequest::ALL_RECORDS | CopyRequest::QUARANTINED) => last.row > *after,
-        (Some(last), _) => rows::digest(&last.row) > rows::digest(after),
+        (Some(last), CopyRows::AllRecords | CopyRows::Quarantined) => last.row > *after,
+        (Some(last), CopyRows::Tokens(..)) => rows::digest(&last.row) > rows::digest(after),
     };
     match should_continue || !page.more {
         true => Ok((rows, page.more)),
@@ -227,25 +225,14 @@ pub(super) async fn fetch_page(
 }
 
 /// Sends a request to a source.
-pub(super) async fn call_source(
-    cluster: &Cluster,
+pub(super) async fn call_source<M: Message>(
+    cluster: &Arc<Cluster>,
     source: NodeId,
-    request: Request,
-) -> Result<Reply, CopyInterruption> {
-    let envelope = cluster.envelope(cluster.clock.now() + CALL_TIMEOUT, 0);
-    let call = cluster.transport.call(source, Channel::Bulk, envelope, request);
-    let Ok(result) = tokio::time::timeout(CALL_TIMEOUT, call).await else {
-        return Err(CopyInterruption::WaitFor(source));
-    };
-    cluster.failure_detector.record_result(source, &result);
-    match result {
-        Ok((epoch, reply)) => {
-            cluster.on_peer_epoch(source, epoch);
-            if let Reply::Failed(failure) = &reply {
-                tracing::debug!(%source, %failure, "the source rejected a copy request; will retry");
-            }
-            Ok(reply)
-        }
-        Err(_) => Err(CopyInterruption::WaitFor(source)),
-    }
+    request: M,
+) -> Result<M::Reply, CopyInterruption> {
+    let call = cluster.call(source, request, Policy::BULK.within(CALL_TIMEOUT));
+    call.await.map_err(|failure| {
+        tracing::debug!(%source, %failure, "a copy request has failed; will retry");
+        CopyInterruption::WaitFor(source)
+    })
 }

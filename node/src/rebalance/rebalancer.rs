@@ -18,12 +18,12 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use atoll_ring::{
     Epoch, MemberState, MembershipCommand, MoveLimits, NodeId, Partition, next_moves, voters,
 };
-use atoll_wire::{Channel, MovesQuery, MovesReport, Reply, Request};
+use atoll_wire::{MovesQuery, MovesReport, Reply, Request};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, call::Policy},
     flow::Backoff,
     membership::MembershipProposeError,
     rebalance::{self, Rebalance, distance, job},
@@ -239,20 +239,10 @@ async fn fetch_report(rebalance: &Rebalance, member: NodeId) -> Option<MovesRepo
         return Some(rebalance::report(rebalance));
     }
     let newest = rebalance.cluster.view().epoch();
-    let envelope = rebalance.cluster.envelope(rebalance.clock.now() + RESPONSE_TIMEOUT, 0);
-    let call = rebalance.cluster.transport.call(
-        member,
-        Channel::Control,
-        envelope,
-        Request::Moves(MovesQuery {}),
-    );
-    match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
-        Ok(Ok((epoch, reply))) => {
-            rebalance.cluster.on_peer_epoch(member, epoch);
-            let Reply::Moves(report) = reply else { return None };
-            (epoch >= newest).then_some(report)
-        }
-        Ok(Err(_)) | Err(_) => None,
+    let (query, terms) = (Request::Moves(MovesQuery {}), Policy::CONTROL.within(RESPONSE_TIMEOUT));
+    match rebalance.cluster.call_with_epoch(member, query, terms).await {
+        Ok((epoch, Reply::Moves(report))) if epoch >= newest => Some(report),
+        _ => None,
     }
 }
 

@@ -13,7 +13,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use atoll_ring::{NodeId, Partition, Replication};
 use atoll_transport::{Caller, HandlerReply};
 use atoll_wire::{
-    BucketId, CopyRequest, DumpReply, DumpedRow, ErrorCode, Failure, RecoveryStatus, Reply,
+    BucketId, CopyRequest, CopyRows, DumpReply, DumpedRow, ErrorCode, Failure, RecoveryStatus,
+    Reply,
     limits::{DUMP_ROWS_MAX, RECORD_KEY_BYTES_MAX},
 };
 use bytes::Bytes;
@@ -193,12 +194,13 @@ impl<'a> CopyPage<'a> {
             full: false,
         };
         let from = view.owners(partition).min_n(peer).unwrap_or(u8::MAX);
-        match request.tokens {
+        match request.rows {
             // In most clusters, no bucket uses a newly added slot.
             _ if !replica.buckets.any_with_copies(from..u8::MAX) => {}
-            CopyRequest::ALL_RECORDS => page.add_all_records().await?,
-            (first, last) if first <= last => page.add_token_range(first, last).await?,
-            _ => {
+            CopyRows::AllRecords => page.add_all_records().await?,
+            CopyRows::Tokens(first, last) if first > last => {}
+            CopyRows::Tokens(first, last) => page.add_token_range(first, last).await?,
+            CopyRows::Quarantined => {
                 let keys =
                     replica.trust.quarantined_keys_after(partition, &request.after, usize::MAX);
                 page.add_keys(keys).await?;

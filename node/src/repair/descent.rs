@@ -14,9 +14,7 @@ use atoll_antientropy::merkle::{
     CellBatch, CellId, DifferingCells, HashWidth, LeafFingerprints as Fingerprints,
     UnmatchedKeys as Keys,
 };
-use atoll_wire::{
-    BucketId, CompareRequest, EntriesRequest, Reply, Request, limits::COMPARE_TAIL_BYTES_MAX,
-};
+use atoll_wire::{BucketId, CompareRequest, EntriesRequest, limits::COMPARE_TAIL_BYTES_MAX};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 use tokio::sync::Semaphore;
@@ -159,9 +157,7 @@ impl MerkleExchange<'_> {
         CellBatch::new(width, children.map_err(failed)?).encode_into(&mut hashes);
         let (partition, n, sent) = (tree.partition.0, tree.n, hashes.len());
         let request = CompareRequest { partition, n, level, hashes: hashes.into() };
-        let Reply::Differing(response) = self.call(Request::Compare(request)).await? else {
-            return Err(invalid_response());
-        };
+        let response = self.call(request).await?;
         self.count_bytes(tree.partition, sent + response.which.len());
         let response = DifferingCells::decode(&response.which, paths.len(), false);
         let mut next = Vec::new();
@@ -262,9 +258,7 @@ impl MerkleExchange<'_> {
         let sent = fingerprints.len();
         let bucket = BucketId::default_bucket(self.repair.cluster.view().bucket_n());
         let entries = EntriesRequest { partition: partition.0, n, level, fingerprints };
-        let Reply::Unmatched(response) = self.call(Request::Entries(entries)).await? else {
-            return Err(invalid_response());
-        };
+        let response = self.call(entries).await?;
         self.count_bytes(partition, sent + response.entries.len());
         let unmatched = Keys::decode(&response.entries, &bucket.0, request.fingerprints.len());
         unmatched.map_err(|_| invalid_response())

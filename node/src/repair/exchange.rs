@@ -20,12 +20,17 @@ use std::{
 
 use atoll_antientropy::merkle::{CellBatch, CellId, DifferingCells, HashWidth, MerkleTree};
 use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, changed_slots};
-use atoll_wire::{BucketId, Channel, CompareRootsRequest, Reply, Request};
+use atoll_wire::{BucketId, CompareRootsRequest, ErrorCode, Message};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::{AntiEntropy, ExchangeOutcome, descent::TreeDiff};
-use crate::{cluster::Cluster, flow::Window, replica::trees::TreeName, threads};
+use crate::{
+    cluster::{Cluster, call::Policy},
+    flow::Window,
+    replica::trees::TreeName,
+    threads,
+};
 
 /// Timeout for one request to the peer.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(4);
@@ -265,10 +270,7 @@ impl<'a> MerkleExchange<'a> {
                 };
                 let mut tail = vec![level];
                 CellBatch::new(self.width, chunk.iter().map(children)).encode_into(&mut tail);
-                let request = Request::CompareRoots(CompareRootsRequest { roots: tail.into() });
-                let Reply::Differing(response) = self.call(request).await? else {
-                    return Err(invalid_response());
-                };
+                let response = self.call(CompareRootsRequest { roots: tail.into() }).await?;
                 let response = DifferingCells::decode(&response.which, chunk.len(), roots);
                 let response = response.map_err(|_| invalid_response())?;
                 for (path, children) in chunk.iter().zip(&response.children) {
@@ -284,29 +286,26 @@ impl<'a> MerkleExchange<'a> {
         paths.into_iter().zip(depths).map(|(path, depth)| Ok((tree(path)?, depth))).collect()
     }
 
-    pub(super) async fn call(&self, request: Request) -> Result<Reply, ExchangeError> {
-        let bucket = BucketId::default_bucket(self.repair.cluster.view().bucket_n());
-        match self.call_for_bucket(bucket, request).await? {
-            Reply::Failed(failure) => Err(ExchangeError(failure.to_string())),
-            reply => Ok(reply),
-        }
+    /// Sends a comparison to the peer.
+    pub(super) async fn call<M: Message>(&self, request: M) -> Result<M::Reply, ExchangeError> {
+        let call = self.repair.cluster.call(self.peer, request, Policy::BULK.within(CALL_TIMEOUT));
+        call.await.map_err(|failure| ExchangeError(failure.to_string()))
     }
 
-    /// Sends a request for the given bucket, batched if possible. A failure reply is returned as
-    /// `Ok`.
-    pub(super) async fn call_for_bucket(
+    /// Sends a request about one key, batched if possible. A refusal concerns only that key, so it
+    /// is returned as the inner error.
+    pub(super) async fn call_for_bucket<M: Message>(
         &self,
         bucket: BucketId,
-        request: Request,
-    ) -> Result<Reply, ExchangeError> {
-        let envelope =
-            self.repair.cluster.envelope_for(self.repair.clock.now() + CALL_TIMEOUT, 0, bucket);
-        let call = self.repair.cluster.call_batched_on(Channel::Bulk, self.peer, envelope, request);
-        let Ok(result) = tokio::time::timeout(CALL_TIMEOUT, call).await else {
-            return Err(ExchangeError("the request timed out".into()));
-        };
-        self.repair.cluster.failure_detector.record_result(self.peer, &result);
-        result.map(|(_, reply)| reply).map_err(|error| ExchangeError(error.to_string()))
+        request: M,
+    ) -> Result<Result<M::Reply, ErrorCode>, ExchangeError> {
+        let terms = Policy::BULK_BATCHED.within(CALL_TIMEOUT).bucket(bucket);
+        match self.repair.cluster.call(self.peer, request, terms).await {
+            Ok(reply) => Ok(Ok(reply)),
+            Err(failure) => {
+                failure.code().map(Err).ok_or_else(|| ExchangeError(failure.to_string()))
+            }
+        }
     }
 
     pub(super) fn count_bytes(&self, partition: Partition, bytes: usize) {

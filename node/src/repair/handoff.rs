@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Epoch, NodeId};
+use atoll_ring::NodeId;
 use atoll_transport::CallError;
 use atoll_wire::{
-    AckLevel, BucketId, Channel, ErrorCode, ReplicateRequest, Reply, Request,
+    AckLevel, BucketId, ErrorCode, ReplicateRequest,
     relay::{describe_hint_target, hint_target, hinted_datacenter},
 };
 use bytes::Bytes;
@@ -18,7 +18,10 @@ use tokio::time::Instant;
 
 use crate::{
     clock::sleep_until,
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        call::{CallFailure, Policy},
+    },
     flow::{Backoff, Window},
     mutation::{self, Mutation},
     repair::AntiEntropy,
@@ -306,33 +309,31 @@ async fn send_to_others(
 /// Sends one hint to an owner and waits until it is fsynced there.
 async fn send(cluster: &Arc<Cluster>, to: NodeId, hint: &Hint, timeout: Duration) -> Delivery {
     let replicate = ReplicateRequest::durable(hint.key.clone(), hint.state.clone());
-    let envelope = cluster.envelope_for(cluster.clock.now() + timeout, 0, hint.bucket);
-    let call = cluster.call_batched_on(Channel::Bulk, to, envelope, Request::Replicate(replicate));
-    let Ok(result) = tokio::time::timeout(timeout, call).await else {
-        return Delivery::Unreachable;
-    };
-    cluster.failure_detector.record_result(to, &result);
-    match result {
-        Ok((_, Reply::Replicated(ack))) if ack.durable => Delivery::Done,
-        _ => classify_failure(&result),
+    match cluster
+        .call(to, replicate, Policy::BULK_BATCHED.within(timeout).bucket(hint.bucket))
+        .await
+    {
+        Ok(ack) if ack.durable => Delivery::Done,
+        Ok(_) => Delivery::Unreachable,
+        Err(failure) => classify_failure(&failure),
     }
 }
 
-/// Classifies a result that is not an acknowledgement.
-fn classify_failure(result: &Result<(Epoch, Reply), CallError>) -> Delivery {
-    match result {
-        Ok((_, Reply::Failed(failure))) => match failure.code {
-            ErrorCode::BucketDropped => Delivery::Done,
+/// Classifies the failure of a delivery.
+fn classify_failure(failure: &CallFailure) -> Delivery {
+    match failure.code() {
+        Some(ErrorCode::BucketDropped) => Delivery::Done,
+        None if matches!(failure, CallFailure::Unreachable(CallError::Unsendable(_))) => {
+            Delivery::Rejected
+        }
+        None
+        | Some(
             ErrorCode::Overloaded
             | ErrorCode::Stopping
             | ErrorCode::Starting
             | ErrorCode::ReadOnly
-            | ErrorCode::DeadlinePassed => Delivery::Unreachable,
-            _ => Delivery::Rejected,
-        },
-        Err(CallError::Unsendable(_)) => Delivery::Rejected,
-        Ok(_) | Err(CallError::Down(_) | CallError::Overloaded | CallError::Lost(_)) => {
-            Delivery::Unreachable
-        }
+            | ErrorCode::DeadlinePassed,
+        ) => Delivery::Unreachable,
+        Some(_) => Delivery::Rejected,
     }
 }

@@ -23,7 +23,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use atoll_antientropy::{CrdtState, WatermarkedState};
 use atoll_ring::{NodeId, PartitionOwners};
 use atoll_transport::BoxFuture;
-use atoll_wire::{BucketId, Channel, ErrorCode, FetchRequest, RecoveryStatus, Reply, Request};
+use atoll_wire::{BucketId, ErrorCode, FetchRequest, RecoveryStatus};
 use bytes::Bytes;
 use futures_util::{
     future::join_all,
@@ -33,6 +33,7 @@ use tokio::time::Instant;
 
 use crate::{
     clock::sleep_until,
+    cluster::call::Policy,
     flow::Backoff,
     replica::{self, LocalReplica},
     storage::{StoreError, rows, summary::RecordSummary},
@@ -278,24 +279,20 @@ fn fetch_from_owner(
     if replica.cluster.failure_detector.is_down(owner) {
         return Box::pin(async { OwnerResponse::NoResponse });
     }
-    let fetch = Request::Fetch(FetchRequest {
+    let fetch = FetchRequest {
         key,
         durable: true,
         hints: false,
         bytes_max: 0,
         known_digest: known.map(|state| RecordSummary::from_state(state).digest.0),
         ballot: None,
-    });
-    let envelope = replica.cluster.envelope_for(replica.clock.now() + FETCH_TIMEOUT, 0, bucket);
-    let call = replica.cluster.transport.call(owner, Channel::Bulk, envelope, fetch);
+    };
+    let call =
+        replica.cluster.call(owner, fetch, Policy::BULK.within(FETCH_TIMEOUT).bucket(bucket));
     let (replica, known) = (replica.clone(), known.cloned());
     Box::pin(async move {
-        let Ok(response) = tokio::time::timeout(FETCH_TIMEOUT, call).await else {
-            return OwnerResponse::NoResponse;
-        };
-        replica.cluster.failure_detector.record_result(owner, &response);
-        match response {
-            Ok((_, Reply::Fetched(fetched))) => {
+        match call.await {
+            Ok(fetched) => {
                 let is_unverified = fetched.recovery_status != RecoveryStatus::Verified;
                 let remote = match fetched.digest_matches {
                     true => {
@@ -306,10 +303,8 @@ fn fetch_from_owner(
                 remote
                     .map_or(OwnerResponse::NoResponse, |it| OwnerResponse::State(it, is_unverified))
             }
-            Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Corrupt => {
-                OwnerResponse::Corrupt
-            }
-            Ok(_) | Err(_) => OwnerResponse::NoResponse,
+            Err(failure) if failure.code() == Some(ErrorCode::Corrupt) => OwnerResponse::Corrupt,
+            Err(_) => OwnerResponse::NoResponse,
         }
     })
 }

@@ -22,8 +22,9 @@ use std::{
 use atoll_antientropy::Digest;
 use atoll_ring::{NodeId, Partition, PartitionOwners, Replication};
 use atoll_wire::{
-    Channel, ErrorCode, Failure, RecoveryStatus, Reply, Request, ScanReply, ScanRequest,
-    ScannedRow, limits::SCAN_ROWS_MAX,
+    ErrorCode, Failure, RecoveryStatus, ScannedRow,
+    keys::{RepairScan, RepairScanReply},
+    limits::SCAN_ROWS_MAX,
 };
 use bytes::Bytes;
 use futures_util::{
@@ -35,6 +36,7 @@ use tokio::time::Instant;
 use super::quarantine::{self, FETCH_TIMEOUT, OwnerComparison, RETRY_DELAY, RETRY_DELAY_MAX};
 use crate::{
     clock::sleep_until,
+    cluster::call::Policy,
     flow::Backoff,
     replica::{
         self, LocalReplica,
@@ -43,7 +45,6 @@ use crate::{
         strong::{is_strong, owner},
         trust::{Purpose, Rows},
     },
-    request::failed,
     storage::{
         Keyspace, RowScan, StoreError,
         guard::{DamagedRange, RangeLoss, RowRange},
@@ -293,9 +294,7 @@ impl RangeRepairPass<'_> {
         let Some(responses) = responses.into_iter().collect::<Option<Vec<_>>>() else {
             return Ok(None);
         };
-        let Reply::Scanned(local) = handle_scan(replica, None, &request).await else {
-            return Ok(None);
-        };
+        let Ok(local) = handle_scan(replica, None, &request).await else { return Ok(None) };
 
         let ends =
             responses.iter().chain([&local]).map(|page| &page.last).filter(|end| !end.is_empty());
@@ -314,7 +313,7 @@ impl RangeRepairPass<'_> {
         let mut digests: BTreeMap<Bytes, BTreeMap<NodeId, Digest>> = BTreeMap::new();
         for (node, response) in peers.iter().zip(&responses).chain([(&replica.cluster.id, &local)])
         {
-            let Some(mut listed) = response.decode_rows() else { return Ok(None) };
+            let Some(mut listed) = ScannedRow::decode_all(&response.rows) else { return Ok(None) };
             listed.retain(|scanned| scanned.row <= last && rest.contains(&scanned.row));
             let is_unknown =
                 |scanned: &ScannedRow| replica.buckets.is_unknown(bucket_of_row(&scanned.row));
@@ -403,54 +402,34 @@ struct RepairedPage {
     strong_rows: Vec<Bytes>,
 }
 
-fn scan_request(partition: Partition, range: &RowRange, limit: usize) -> ScanRequest {
+fn scan_request(partition: Partition, range: &RowRange, limit: usize) -> RepairScan {
     let (after, through) = (range.after.clone(), range.last.clone());
-    ScanRequest {
-        partition: partition.0,
-        after,
-        limit: u16::try_from(limit).expect("the limit fits in u16"),
-        through,
-        prefix: Bytes::new(),
-        by_token: false,
-    }
+    let limit = u16::try_from(limit).expect("the limit fits in u16");
+    RepairScan { partition: partition.0, after, through, limit }
 }
 
 async fn scan_peer(
     replica: &LocalReplica,
     peer: NodeId,
-    request: ScanRequest,
-) -> Option<ScanReply> {
+    request: RepairScan,
+) -> Option<RepairScanReply> {
     if replica.cluster.failure_detector.is_down(peer) {
         return None;
     }
-    let envelope = replica.cluster.envelope(replica.clock.now() + FETCH_TIMEOUT, 0);
     let after = request.after.clone();
-    let call =
-        replica.cluster.transport.call(peer, Channel::Bulk, envelope, Request::Scan(request));
-    let response = tokio::time::timeout(FETCH_TIMEOUT, call).await.ok()?;
-    replica.cluster.failure_detector.record_result(peer, &response);
-    match response.ok()?.1 {
-        Reply::Scanned(page) if page.last.is_empty() || page.last > after => Some(page),
-        _ => None,
-    }
+    let page =
+        replica.cluster.call(peer, request, Policy::BULK.within(FETCH_TIMEOUT)).await.ok()?;
+    (page.last.is_empty() || page.last > after).then_some(page)
 }
 
-/// Handles a [`ScanRequest`] for a range: returns the keys of all buckets with their digests,
-/// except those that are pinned to datacenters other than the caller's. The page ends at the next
-/// boundary of a quarantined range, so that [`ScanReply::damaged_copies`] holds for all of it.
+/// Handles a [`RepairScan`]: returns the keys of all buckets with their digests, except those that
+/// are pinned to datacenters other than the caller's. The page ends at the next boundary of a
+/// quarantined range, so that [`RepairScanReply::damaged_copies`] holds for all of it.
 pub(crate) async fn handle_scan(
     replica: &LocalReplica,
     caller: Option<NodeId>,
-    request: &ScanRequest,
-) -> Reply {
-    try_scan(replica, caller, request).await.map_or_else(failed, Reply::Scanned)
-}
-
-async fn try_scan(
-    replica: &LocalReplica,
-    caller: Option<NodeId>,
-    request: &ScanRequest,
-) -> Result<ScanReply, Failure> {
+    request: &RepairScan,
+) -> Result<RepairScanReply, Failure> {
     let (partition, limit) =
         (Partition(request.partition), SCAN_ROWS_MAX.min(request.limit.into()));
     let mut page = RowRange { after: request.after.clone(), last: request.through.clone() };
@@ -506,12 +485,11 @@ async fn try_scan(
     let listed = digests.into_iter().filter(|(row, _)| page.contains(row) && is_shared(row));
     let listed: Vec<_> =
         listed.map(|(row, digest)| ScannedRow { row, alive: false, digest }).collect();
-    Ok(ScanReply {
+    Ok(RepairScanReply {
         damaged_copies: covering.filter_map(|range| range.loss.copies()).max().unwrap_or(0),
         last: if page.last == request.through { Bytes::new() } else { page.last },
-        examined: 0,
         recovery_status,
-        rows: ScanReply::encode_rows(&listed),
+        rows: ScannedRow::encode_all(&listed),
     })
 }
 

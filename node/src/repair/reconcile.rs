@@ -15,8 +15,7 @@ use atoll_antientropy::{CrdtState, GcWatermark, Kind, WatermarkedState};
 use atoll_paxos::Ballot;
 use atoll_ring::Partition;
 use atoll_wire::{
-    AckLevel, BucketId, ErrorCode, FetchRequest, ReplicateRequest, Reply, Request,
-    limits::BATCH_MAX,
+    AckLevel, BucketId, ErrorCode, FetchRequest, ReplicateRequest, limits::BATCH_MAX,
 };
 use bytes::Bytes;
 use futures_util::{
@@ -262,25 +261,24 @@ impl MerkleExchange<'_> {
             ballot: None,
         };
         let sent_at = self.repair.clock.now();
-        let reply = self.call_for_bucket(bucket, Request::Fetch(fetch)).await?;
+        let reply = self.call_for_bucket(bucket, fetch).await?;
         self.window.record_latency(sent_at.elapsed());
         let (remote, fetched) = match reply {
-            Reply::Fetched(fetched) if fetched.digest_matches => {
+            Ok(fetched) if fetched.digest_matches => {
                 return Ok((KeyRepairOutcome::WasInFlight, 0));
             }
-            Reply::Fetched(fetched) if fetched.omitted_bytes > 0 => {
+            Ok(fetched) if fetched.omitted_bytes > 0 => {
                 let size = bytes_max.max(fetched.omitted_bytes as usize);
                 return Ok((KeyRepairOutcome::TooLarge(size), 0));
             }
-            Reply::Fetched(fetched) => match self.repair.replica.decode_fetched(bucket, &fetched) {
+            Ok(fetched) => match self.repair.replica.decode_fetched(bucket, &fetched) {
                 Some(remote) => (remote, fetched.state.len()),
                 None => return Err(ExchangeError("the peer sent an invalid state".into())),
             },
-            Reply::Failed(failure) if failure.code == ErrorCode::Corrupt => {
+            Err(ErrorCode::Corrupt) => {
                 return Ok((self.handle_corrupt_remote(partition, &row), 0));
             }
-            Reply::Failed(_) => return Ok((KeyRepairOutcome::Deferred, 0)),
-            _ => return Err(ExchangeError("unexpected reply to a fetch".into())),
+            Err(_) => return Ok((KeyRepairOutcome::Deferred, 0)),
         };
         let join = || self.join_locally(partition, &row, kind, &remote);
         let joined = match self.repair.replica.disk.in_partition(&row, join).await? {
@@ -300,9 +298,9 @@ impl MerkleExchange<'_> {
             watermark: joined.watermark,
             ..ReplicateRequest::durable(key.clone(), state)
         };
-        match self.call_for_bucket(bucket, Request::Replicate(replicate)).await? {
-            Reply::Replicated(ack) if ack.durable => Ok((KeyRepairOutcome::Repaired, bytes)),
-            Reply::Replicated(ack) => {
+        match self.call_for_bucket(bucket, replicate).await? {
+            Ok(ack) if ack.durable => Ok((KeyRepairOutcome::Repaired, bytes)),
+            Ok(ack) => {
                 if let Some(promised) = ack.promised {
                     self.finish_paxos_round(kind, bucket, &key, promised);
                 }

@@ -18,7 +18,6 @@ use atoll_wire::{
     frame::{EncodedFrame, encode_reply},
     limits::MANY_TAIL_BYTES_MAX,
 };
-
 use futures_util::future::join_all;
 
 use super::{AcceptedWrite, LocalReplica, accept_write, fetch};
@@ -69,10 +68,7 @@ pub(crate) fn handle_batch(replica: &Arc<LocalReplica>, batch: &InternodeBatch) 
         for (id, outcome) in join_all(uncached).await {
             replies.record(id, outcome);
         }
-        match replies.finish() {
-            HandlerReply::Ready(reply) => reply,
-            HandlerReply::Deferred(reply) => reply.await,
-        }
+        replies.finish().wait().await
     }))
 }
 
@@ -139,10 +135,7 @@ impl BatchReplies {
                 let reply = reply.await;
                 self.add(MessageKind::Fetch, id, &reply);
             }
-            match self.finish_writes() {
-                HandlerReply::Ready(reply) => reply,
-                HandlerReply::Deferred(reply) => reply.await,
-            }
+            self.finish_writes().wait().await
         }))
     }
 

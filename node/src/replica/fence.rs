@@ -8,21 +8,14 @@
 //!
 //! Changes to other partitions do not invalidate a plan.
 
-use std::time::Duration;
-
 use atoll_ring::{DatacenterSet, Epoch, MemberState, NodeId, Partition};
 use atoll_wire::{BucketId, ErrorCode, Failure};
-use tokio::time::Instant;
 
 use crate::{
-    cluster::{Cluster, catch_up},
+    cluster::Cluster,
     mutation::{self, Mutation},
     replica::LocalReplica,
 };
-
-/// Maximum time that a request waits for this node to fetch a newer view. It is longer than a view
-/// normally takes to arrive, and half of the default request timeout.
-const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Rejects a request that another node planned before the partition last changed. Only clients may
 /// omit the epoch; replica requests always carry one.
@@ -165,18 +158,6 @@ pub(crate) fn require_not_leaving(cluster: &Cluster) -> Result<(), Failure> {
             view.epoch()
         ))),
     }
-}
-
-/// Waits briefly, and never past the deadline, to fetch a newer view that `peer` has reported.
-pub(crate) async fn catch_up(cluster: &Cluster, peer: NodeId, epoch: Epoch, deadline: Instant) {
-    cluster.on_peer_epoch(peer, epoch);
-    wait_for(cluster, epoch, deadline).await;
-}
-
-/// Like [`catch_up()`], for an epoch whose source has already been recorded.
-pub(crate) async fn wait_for(cluster: &Cluster, epoch: Epoch, deadline: Instant) {
-    let limit = deadline.min(cluster.clock.now() + CATCH_UP_TIMEOUT);
-    catch_up::wait_for_epoch(cluster, epoch, limit).await;
 }
 
 fn stale(detail: String) -> Failure {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use atoll_antientropy::Digest;
 use atoll_ring::Partition;
 use atoll_wire::{
-    BucketId, Envelope, ErrorCode, Failure, Reply, ScanReply, ScanRequest, ScannedRow,
+    BucketId, Envelope, ErrorCode, Failure, ScanReply, ScanRequest, ScannedRow,
     limits::SCAN_ROWS_MAX,
 };
 use bytes::Bytes;
@@ -17,7 +17,6 @@ use super::{fence, trust::Purpose};
 use crate::{
     mutation::{self, Mutation},
     replica::{self, LocalReplica},
-    request::failed,
     storage::{
         Keyspace, RowPage, RowScan, StoreError,
         guard::RowRange,
@@ -39,19 +38,12 @@ const SORTED_ROWS_MAX: usize = 512;
 const UNKNOWN: (bool, Digest) = (false, ScannedRow::DAMAGED);
 
 /// Handles a scan on an owner: returns a bucket's rows in a partition, starting after a given row.
-pub(crate) async fn scan(replica: &LocalReplica, envelope: &Envelope, scan: &ScanRequest) -> Reply {
-    match try_scan(replica, envelope.bucket, envelope, scan).await {
-        Ok(scanned) => Reply::Scanned(scanned),
-        Err(failure) => failed(failure),
-    }
-}
-
-async fn try_scan(
+pub(crate) async fn scan(
     replica: &LocalReplica,
-    bucket: BucketId,
     envelope: &Envelope,
     scan: &ScanRequest,
 ) -> Result<ScanReply, Failure> {
+    let bucket = envelope.bucket;
     let partition = Partition(scan.partition);
     if !replica.cluster.view().partitions().contains(partition) {
         let detail = format!("partition {partition} does not exist");
@@ -128,8 +120,7 @@ async fn scan_page(
         last,
         examined: u32::try_from(found.len()).expect("the limit fits in u32"),
         recovery_status,
-        damaged_copies: 0,
-        rows: ScanReply::encode_rows(&found),
+        rows: ScannedRow::encode_all(&found),
     })
 }
 

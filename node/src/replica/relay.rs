@@ -10,18 +10,25 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::{Actor, Dot};
-use atoll_ring::{Epoch, NodeId, OwnerSet, Partition};
-use atoll_transport::{BoxFuture, CallError};
+use atoll_ring::{NodeId, OwnerSet, Partition};
+use atoll_transport::BoxFuture;
 use atoll_wire::{
-    AckLevel, Channel, Envelope, ErrorCode, Failure, RelayReply, RelayRequest, RelayedVote,
-    ReplicateRequest, Reply, Request,
+    AckLevel, Envelope, ErrorCode, Failure, RelayReply, RelayRequest, RelayedVote, ReplicateReply,
+    ReplicateRequest, Reply,
 };
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use futures_util::{
+    FutureExt as _,
+    stream::{FuturesUnordered, StreamExt as _},
+};
 use tokio::time::timeout_at;
 
 use super::{LocalReplica, fence, row_of, strong, watermarks};
 use crate::{
+    cluster::{
+        call::{self, CallFailure, Policy, Terms},
+        catch_up,
+    },
     mutation::{self, Mutation},
     request::{HOP_TIMEOUT, RequestContext, failed},
     threads::Scope,
@@ -41,7 +48,7 @@ pub(crate) async fn relay(
     forward_to.dedup();
     forward_to.retain(|owner| *owner != me);
     if forward_to.iter().any(|owner| replica.is_behind(&envelope, *owner, &write.key)) {
-        fence::wait_for(&cluster, envelope.epoch, reply_at).await;
+        catch_up::wait_briefly(&cluster, envelope.epoch, reply_at).await;
     }
     let (partition, row) = row_of(&cluster, envelope.bucket, &write.key);
     if let Err(failure) = check(&replica, &envelope, &write, partition) {
@@ -96,28 +103,26 @@ impl RelayedWrite {
     fn start(&mut self, envelope: Envelope) {
         let (planned, ack, ctx) = (envelope.epoch, self.write.ack, self.ctx);
         let cluster = &self.replica.cluster;
-        let channel = if self.write.event.is_some() { Channel::Request } else { Channel::Bulk };
-        let forwarded = cluster.envelope_for(ctx.deadline, ctx.operation, ctx.bucket);
-        let forwarded = Envelope { epoch: planned, ..forwarded };
+        let policy = if self.write.event.is_some() { Policy::RELAY } else { Policy::RELAY_HINT };
+        let terms = policy.until(ctx.deadline).bucket(ctx.bucket).planned(planned);
+        let terms = Terms { operation: ctx.operation, ..terms };
         for &owner in &self.others {
             if cluster.failure_detector.is_down(owner) {
                 self.votes.push((owner, RelayedVote::Unreachable));
                 continue;
             }
-            let request = Request::Replicate(self.write.clone());
-            let call = cluster.call_batched_on(channel, owner, forwarded.clone(), request);
-            let cluster = cluster.clone();
-            self.responses.push(Box::pin(async move {
-                let response = call.await;
-                cluster.failure_detector.record_result(owner, &response);
-                (owner, vote_of(&response, planned, ack))
-            }));
+            let call = cluster.call(owner, self.write.clone(), terms);
+            self.responses.push(Box::pin(call.map(move |result| (owner, vote_of(result, ack)))));
         }
         let (replica, write) = (self.replica.clone(), self.write.clone());
         self.responses.push(Box::pin(async move {
-            let reply = super::replicate(&replica, &envelope, &write, ctx).await;
-            let response = Ok((replica.cluster.view().epoch(), reply));
-            (replica.cluster.id, vote_of(&response, planned, ack))
+            let result = match super::replicate(&replica, &envelope, &write, ctx).await {
+                Reply::Failed(failure) => {
+                    Err(CallFailure::new(failure, replica.cluster.view().epoch(), planned))
+                }
+                reply => call::unwrap_reply::<ReplicateRequest>(reply),
+            };
+            (replica.cluster.id, vote_of(result, ack))
         }));
     }
 
@@ -189,22 +194,17 @@ impl RelayedWrite {
     }
 }
 
-/// Converts the response to a write that was planned in the given epoch to a vote.
-pub(crate) fn vote_of(
-    response: &Result<(Epoch, Reply), CallError>,
-    planned: Epoch,
-    requested: AckLevel,
-) -> RelayedVote {
-    match response {
-        Ok((_, Reply::Replicated(ack))) if ack.durable || requested == AckLevel::Written => {
+/// Converts an owner's response to a vote.
+fn vote_of(result: Result<ReplicateReply, CallFailure>, requested: AckLevel) -> RelayedVote {
+    match result {
+        Ok(ack) if ack.durable || requested == AckLevel::Written => {
             RelayedVote::Stored { may_be_outdated: ack.may_be_outdated, fence: ack.fence }
         }
-        Ok((epoch, Reply::Failed(failure))) => match failure.code {
-            ErrorCode::StaleView if *epoch > planned => RelayedVote::Stale(*epoch),
-            ErrorCode::Stopping | ErrorCode::Starting => RelayedVote::Unreachable,
-            _ => RelayedVote::Refused,
-        },
         Ok(_) => RelayedVote::Refused,
-        Err(_) => RelayedVote::Unreachable,
+        Err(CallFailure::Outdated(epoch, _)) => RelayedVote::Stale(epoch),
+        Err(failure) => match failure.code() {
+            Some(ErrorCode::Stopping | ErrorCode::Starting) | None => RelayedVote::Unreachable,
+            Some(_) => RelayedVote::Refused,
+        },
     }
 }

@@ -13,7 +13,10 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use crate::{
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        call::{Policy, Terms},
+    },
     mutation::{self, Mutation},
     replica::LocalReplica,
     request::{RequestContext, trace::TraceHandle},
@@ -140,14 +143,16 @@ impl KeyRoute {
         self.epoch() < cluster.with_view(|view| view.last_changed(self.partition))
     }
 
-    /// Returns the envelope for a message planned with this route.
+    /// Returns the terms of a call that is planned with this route.
+    pub(crate) fn terms(&self, policy: Policy, ctx: RequestContext) -> Terms {
+        let terms = policy.until(ctx.deadline).bucket(self.bucket).planned(self.epoch());
+        let trace = matches!(ctx.traced, TraceHandle::Active(_));
+        Terms { operation: ctx.operation, trace, ..terms }
+    }
+
+    /// Returns the envelope with which this node passes such a request to its own replica.
     pub(crate) fn envelope(&self, cluster: &Cluster, ctx: RequestContext) -> Envelope {
-        let envelope = cluster.envelope_for(ctx.deadline, ctx.operation, self.bucket);
-        Envelope {
-            epoch: self.epoch(),
-            trace: matches!(ctx.traced, TraceHandle::Active(_)),
-            ..envelope
-        }
+        cluster.envelope(self.terms(Policy::REQUEST, ctx))
     }
 
     /// Returns the key's position on the ring.

@@ -9,26 +9,15 @@ use std::sync::{
 };
 
 use atoll_metrics::{Histogram, Samples};
-use atoll_transport::HandlerReply;
-use atoll_wire::{Envelope, ErrorCode, Reply, Request, Role};
-use futures_util::FutureExt as _;
+use atoll_wire::{
+    Envelope, ErrorCode, Reply, Request, Role,
+    messages::{Admission, ClientOperation},
+};
 use tokio::time::Instant;
 
 /// The values of the label `op`, in the order of [`ClientOperation`].
 const OPERATIONS: [&str; 8] =
     ["read", "write", "strong_write", "transaction", "list", "range", "batch", "watch"];
-
-#[derive(Clone, Copy)]
-enum ClientOperation {
-    Read,
-    Write,
-    StrongWrite,
-    Transaction,
-    List,
-    Range,
-    Batch,
-    Watch,
-}
 
 /// The values of the label `outcome`, in the order of [`Outcome`].
 const OUTCOMES: [&str; 8] =
@@ -88,19 +77,10 @@ impl RequestOutcomes {
         envelope: &Envelope,
         request: &Request,
     ) -> Option<PendingOutcome> {
-        let operation = match request {
-            _ if envelope.role == Role::Node => return None,
-            Request::Get(get) if get.newer_than.is_some() => ClientOperation::Watch,
-            Request::Feed(_) => ClientOperation::Watch,
-            Request::Get(_) => ClientOperation::Read,
-            Request::Write(_) => ClientOperation::Write,
-            Request::StrongWrite(_) => ClientOperation::StrongWrite,
-            Request::Transact(_) => ClientOperation::Transaction,
-            Request::List(_) => ClientOperation::List,
-            Request::Range(_) => ClientOperation::Range,
-            Request::Many(_) => ClientOperation::Batch,
-            _ => return None,
-        };
+        let Admission::Client(operation) = request.admission() else { return None };
+        if envelope.role == Role::Node || matches!(request, Request::Restore(_)) {
+            return None;
+        }
         Some(PendingOutcome { outcomes: self.clone(), operation, arrived: Instant::now() })
     }
 
@@ -122,20 +102,8 @@ impl RequestOutcomes {
 }
 
 impl PendingOutcome {
-    /// Counts the request when its reply is ready.
-    pub(crate) fn finish(self, reply: HandlerReply) -> HandlerReply {
-        match reply {
-            HandlerReply::Ready(reply) => {
-                self.record(&reply);
-                HandlerReply::Ready(reply)
-            }
-            HandlerReply::Deferred(reply) => {
-                HandlerReply::Deferred(Box::pin(reply.inspect(move |reply| self.record(reply))))
-            }
-        }
-    }
-
-    fn record(self, reply: &Reply) {
+    /// Counts the request, whose reply is ready.
+    pub(crate) fn record(self, reply: &Reply) {
         let outcome = match reply {
             Reply::Failed(failure) => Outcome::of_failure(failure.code),
             _ => Outcome::Ok,

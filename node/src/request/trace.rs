@@ -163,41 +163,6 @@ fn trace_slot(reply: &mut Reply) -> Option<&mut Option<Box<Trace>>> {
         Reply::Replicated(replicated) => Some(&mut replicated.trace),
         Reply::Fetched(fetched) => Some(&mut fetched.trace),
         Reply::Failed(failure) => failure.receipt.as_mut().map(|receipt| &mut receipt.trace),
-        Reply::Welcome(_)
-        | Reply::Pong(_)
-        | Reply::View(_)
-        | Reply::Status(_)
-        | Reply::Many(_)
-        | Reply::Listed(_)
-        | Reply::RangeScanned(_)
-        | Reply::Explained(_)
-        | Reply::HopLatencies(_)
-        | Reply::History(_)
-        | Reply::RepairStatus(_)
-        | Reply::RepairRun(_)
-        | Reply::Dumped(_)
-        | Reply::BackedUp(_)
-        | Reply::Faults(_)
-        | Reply::Proposed(_)
-        | Reply::Moves(_)
-        | Reply::BucketChanged(_)
-        | Reply::Buckets(_)
-        | Reply::Raft(_)
-        | Reply::Copied(_)
-        | Reply::Covering(_)
-        | Reply::Changes(_)
-        | Reply::Proof(_)
-        | Reply::Feed(_)
-        | Reply::FeedScanned(_)
-        | Reply::FeedNotified(_)
-        | Reply::Markers(_)
-        | Reply::Relayed(_)
-        | Reply::Collected(_)
-        | Reply::Residual(_)
-        | Reply::Scanned(_)
-        | Reply::Batched(_)
-        | Reply::Recalled(_)
-        | Reply::Differing(_)
-        | Reply::Unmatched(_) => None,
+        _ => None,
     }
 }

@@ -6,11 +6,12 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_wire::{AckLevel, FetchReply, FetchRequest, RecoveryStatus, Reply, Request};
+use atoll_wire::{AckLevel, FetchReply, FetchRequest, RecoveryStatus};
 use bytes::Bytes;
 
 use super::VoteCollector;
 use crate::{
+    cluster::call::Policy,
     mutation::{self, Mutation},
     replica::{
         self,
@@ -131,10 +132,9 @@ async fn call(
 ) -> Option<FetchReply> {
     let (replica, bucket) = (&collector.replica, replica::buckets::bucket_of_row(row));
     replica.freshness.counters.fetches.fetch_add(1, Ordering::Relaxed);
-    let envelope = replica.cluster.envelope_for(replica.clock.now() + FETCH_TIMEOUT, 0, bucket);
-    let call = replica.cluster.call_batched(peer, envelope, Request::Fetch(request));
-    match tokio::time::timeout(FETCH_TIMEOUT, call).await {
-        Ok(Ok((_, Reply::Fetched(fetched)))) => Some(fetched),
-        Ok(_) | Err(_) => None,
-    }
+    replica
+        .cluster
+        .call(peer, request, Policy::REQUEST.within(FETCH_TIMEOUT).bucket(bucket))
+        .await
+        .ok()
 }

@@ -17,16 +17,14 @@ use std::{
 
 use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners};
 use atoll_transport::BoxFuture;
-use atoll_wire::{
-    Channel, Reply, Request,
-    changes::{ChangesReply, ChangesRequest, PartitionBitmap},
-};
+use atoll_wire::changes::{ChangesReply, ChangesRequest, PartitionBitmap};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 use super::{VoteCollector, fetch};
 use crate::{
+    cluster::call::Policy,
     flow::Backoff,
     gc::catch_up::{self, CompareMode},
     mutation::{self, Mutation},
@@ -204,30 +202,23 @@ impl Poller {
         }
         self.collector.replica.freshness.counters.polls.fetch_add(1, Ordering::Relaxed);
         self.polls_sent += 1;
-        let request = Request::Changes(ChangesRequest {
+        let request = ChangesRequest {
             log: self.cursor.as_ref().map(|cursor| cursor.log),
             cursor: self.cursor.as_ref().map_or(0, |cursor| cursor.position),
             is_pipelined: !self.polls.is_empty() && self.polls_sent != self.resend_poll,
-        });
-        let envelope = cluster.envelope(now + POLL_TIMEOUT, 0);
-        let (number, sent_at) = (self.polls_sent, cluster.clock.uptime());
-        let poll = SentPoll { number, sent_at, epoch: envelope.epoch };
-        let call = cluster.transport.call(peer, Channel::Request, envelope, request);
-        self.polls.push(Box::pin(async move {
-            match tokio::time::timeout(POLL_TIMEOUT, call).await {
-                Ok(Ok((_, Reply::Changes(reply)))) => (poll, Some(reply)),
-                Ok(_) | Err(_) => (poll, None),
-            }
-        }));
+        };
+        let (sent_at, epoch) = (cluster.clock.uptime(), cluster.view().epoch());
+        let poll = SentPoll { number: self.polls_sent, sent_at, epoch };
+        let call =
+            cluster.call(peer, request, Policy::REQUEST.until(now + POLL_TIMEOUT).planned(epoch));
+        self.polls.push(Box::pin(async move { (poll, call.await.ok()) }));
         now + interval
     }
 
     fn on_reply(&mut self, poll: SentPoll, reply: ChangesReply) {
         let replica = self.collector.replica.clone();
         let peer_epoch = Epoch(reply.epoch);
-        if peer_epoch > poll.epoch {
-            replica.cluster.on_peer_epoch(self.peer, peer_epoch);
-        }
+
         if !reply.is_complete && self.collector.repair.is_catching_up(self.peer) {
             // Repair transfers a large backlog once and at a limited rate. Following it would make
             // every pair of owners list and fetch each of its rows.

@@ -13,7 +13,7 @@ use atoll_paxos::{
 use atoll_ring::NodeId;
 use atoll_transport::BoxFuture;
 use atoll_wire::{
-    AckLevel, Channel, ConsensusResult, ErrorCode, Failure, FetchRequest, GetRequest, ReadResponse,
+    AckLevel, ConsensusResult, ErrorCode, Failure, FetchRequest, GetRequest, ReadResponse,
     ReplicaOutcome, ReplicateRequest, Request, TraceEvent,
 };
 use bytes::Bytes;
@@ -26,7 +26,10 @@ use super::{
     write,
 };
 use crate::{
-    cluster::restart_fence::FenceMark,
+    cluster::{
+        call::{CallFailure, Policy},
+        restart_fence::FenceMark,
+    },
     flow::Backoff,
     mutation::{self, Mutation},
     replica::{
@@ -162,13 +165,12 @@ pub(super) async fn force_new_round(
             newer_than: None,
             max_staleness_ms: None,
         };
-        let envelope = route.envelope(cluster, ctx);
-        let call = cluster.transport.call(owner, Channel::Request, envelope, Request::Get(get));
         tokio::select! { biased;
-            answer = tokio::time::timeout_at(ctx.deadline, call) => match answer {
-                Ok(Err(_)) => {} // The connection has failed.
-                Ok(Ok(_)) | Err(_) => return,
-            },
+            answer = cluster.call(owner, get, route.terms(Policy::REQUEST, ctx)) => {
+                if !matches!(answer, Err(CallFailure::Unreachable(_))) {
+                    return;
+                }
+            }
             () = write::until_silent(cluster, owner, write::FIRST_PASS_PROBE_MAX, ctx) => {}
         }
     }

@@ -11,9 +11,11 @@ use tokio::time::Instant;
 
 use super::{ReplicaReports, StrongCoordinator};
 use crate::{
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        call::{CallFailure, Policy},
+    },
     replica::{
-        fence,
         route::KeyRoute,
         strong::{StrongState, horizon},
     },
@@ -130,7 +132,7 @@ pub(super) fn drain_votes(
     }
 }
 
-/// Sends a request to an owner, converts its reply to a vote and updates the failure detector.
+/// Sends a request to an owner and converts its reply to a vote.
 pub(super) fn request_vote(
     strong: &Arc<StrongCoordinator>,
     to: NodeId,
@@ -139,18 +141,15 @@ pub(super) fn request_vote(
     ctx: RequestContext,
 ) -> BoxFuture<(NodeId, OwnerVote)> {
     let (strong, row, bucket) = (strong.clone(), route.row.clone(), route.bucket);
-    let (envelope, planned_epoch) = (route.envelope(&strong.cluster, ctx), route.epoch());
-    let call = strong.cluster.call_batched(to, envelope, request);
+    let call = strong.cluster.call(to, request, route.terms(Policy::QUORUM, ctx));
     Box::pin(async move {
         let answer = call.await;
-        strong.cluster.failure_detector.record_result(to, &answer);
         let outbid = |promised| {
             strong.proposers.outbid(&row, promised);
             OwnerVote::Preempted
         };
         let vote = match answer {
-            Ok((_, Reply::Replicated(replicated))) => {
-                strong.cluster.restart_fence.observe(to, replicated.fence);
+            Ok(Reply::Replicated(replicated)) => {
                 strong.traces.merge_remote(ctx, replicated.trace);
                 match replicated.promised {
                     Some(promised) => outbid(promised),
@@ -160,8 +159,7 @@ pub(super) fn request_vote(
                     None => OwnerVote::Accepted,
                 }
             }
-            Ok((_, Reply::Fetched(fetched))) => {
-                strong.cluster.restart_fence.observe(to, fetched.fence);
+            Ok(Reply::Fetched(fetched)) => {
                 strong.traces.merge_remote(ctx, fetched.trace);
                 let make_vote =
                     if fetched.copied { OwnerVote::Copied } else { OwnerVote::Promised };
@@ -184,13 +182,11 @@ pub(super) fn request_vote(
                     (None, _) => OwnerVote::Refused(ReplicaOutcome::Unverified),
                 }
             }
-            Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Overloaded => {
+            Ok(_) => OwnerVote::Refused(ReplicaOutcome::Corrupt),
+            Err(CallFailure::Refused(failure)) if failure.code == ErrorCode::Overloaded => {
                 OwnerVote::Preempted
             }
-            Ok((epoch, Reply::Failed(failure))) => {
-                if failure.code == ErrorCode::StaleView && epoch > planned_epoch {
-                    fence::catch_up(&strong.cluster, to, epoch, ctx.deadline).await;
-                }
+            Err(CallFailure::Refused(failure) | CallFailure::Outdated(_, failure)) => {
                 OwnerVote::Refused(match failure.code {
                     ErrorCode::Corrupt if failure.retry_after_ms == 0 => ReplicaOutcome::Corrupt,
                     ErrorCode::Corrupt => ReplicaOutcome::Unverified,
@@ -198,8 +194,7 @@ pub(super) fn request_vote(
                     _ => ReplicaOutcome::Refused,
                 })
             }
-            Ok(_) => OwnerVote::Refused(ReplicaOutcome::Corrupt),
-            Err(CallError::Overloaded) => OwnerVote::Preempted,
+            Err(CallFailure::Unreachable(CallError::Overloaded)) => OwnerVote::Preempted,
             Err(_) => OwnerVote::Refused(ReplicaOutcome::Down),
         };
         strong.traces.record_with_peer(

@@ -20,8 +20,8 @@ use atoll_paxos::{
 };
 use atoll_ring::NodeId;
 use atoll_wire::{
-    Channel, ConsensusResult, ErrorCode, Failure, Receipt, Reply, StrongWrite, TraceEvent,
-    WriteEffect, WriteResponse, bucket::MinRevision,
+    ConsensusResult, ErrorCode, Failure, Receipt, Reply, StrongWrite, TraceEvent, WriteEffect,
+    WriteResponse, bucket::MinRevision,
 };
 use bytes::Bytes;
 
@@ -31,14 +31,17 @@ use super::{
     read, reject_quorum_options, transact,
 };
 use crate::{
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        call::{CallFailure, Policy},
+    },
     mutation::{self, Mutation},
     replica::{
-        LocalReplica, fence,
+        LocalReplica,
         route::{KeyRoute, check_value},
         strong::{StrongState, horizon, is_strong, owner::supports_removals, steps::PaxosCounters},
     },
-    request::{HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed},
+    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed},
 };
 
 /// The maximum number of times a request is forwarded. The second hop is for a node that has just
@@ -407,11 +410,9 @@ async fn forward(
     probe_max: Duration,
     ctx: RequestContext,
 ) -> Result<Reply, Failure> {
-    let envelope = route.envelope(&replica.cluster, ctx);
     replica.traces.record_with_peer(ctx, TraceEvent::Forwarded, to);
-    let request = request.clone().into_request();
-    let call = replica.cluster.transport.call(to, Channel::Request, envelope, request);
-    let limit = ctx.deadline.min(replica.clock.now() + HOP_TIMEOUT);
+    let call =
+        replica.cluster.call(to, request.clone().into_request(), route.terms(Policy::FORWARD, ctx));
     let forward_failure = |effect, reason: String| {
         let detail = format!("forwarded to {to}: {reason}");
         Failure { effect, ..Failure::refused(ErrorCode::NoOwnerReachable, detail) }
@@ -420,33 +421,28 @@ async fn forward(
     // will find any change that it made.
     let answer = tokio::select! {
         biased;
-        answer = tokio::time::timeout_at(limit, call) => answer.ok(),
-        () = until_silent(&replica.cluster, to, probe_max, ctx) => None,
+        answer = call => answer,
+        () = until_silent(&replica.cluster, to, probe_max, ctx) => Err(CallFailure::TimedOut),
     };
-    let Some(answer) = answer else {
-        return Err(forward_failure(WriteEffect::Unknown, "timed out waiting for a reply".into()));
-    };
-    replica.cluster.failure_detector.record_result(to, &answer);
-    replica.traces.record_with_peer(ctx, TraceEvent::ForwardReturned, to);
-    match answer {
-        Ok((epoch, Reply::Failed(failure))) => {
-            if failure.code == ErrorCode::StaleView {
-                fence::catch_up(&replica.cluster, to, epoch, ctx.deadline).await;
-            }
-            Err(*failure)
-        }
-        Ok((_, reply)) => Ok(reply),
-        Err(error) if error.not_sent() => {
-            Err(forward_failure(WriteEffect::NotApplied, error.to_string()))
-        }
-        Err(error) => Err(forward_failure(WriteEffect::Unknown, error.to_string())),
+    if !matches!(answer, Err(CallFailure::TimedOut)) {
+        replica.traces.record_with_peer(ctx, TraceEvent::ForwardReturned, to);
     }
+    answer.map_err(|failure| match failure {
+        CallFailure::Refused(failure) | CallFailure::Outdated(_, failure) => *failure,
+        CallFailure::Unreachable(error) if error.not_sent() => {
+            forward_failure(WriteEffect::NotApplied, error.to_string())
+        }
+        CallFailure::Unreachable(error) => forward_failure(WriteEffect::Unknown, error.to_string()),
+        CallFailure::TimedOut => {
+            forward_failure(WriteEffect::Unknown, "timed out waiting for a reply".into())
+        }
+    })
 }
 
 /// Probes an owner while a request waits for it. If a probe gets no reply, marks the owner as
 /// unresponsive and returns.
 pub(super) async fn until_silent(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     owner: NodeId,
     probe_max: Duration,
     ctx: RequestContext,

@@ -1,4 +1,5 @@
-//! Checks that each top-level module of `node/src` imports only from lower layers.
+//! Checks that each top-level module of `node/src` imports only from lower layers, and that peers
+//! are called in one place.
 //!
 //! Comments and unit test modules are exempt: documentation may link to any module, and a unit
 //! test may use the fault injection in `testing`.
@@ -44,6 +45,41 @@ fn modules_import_only_from_lower_layers() {
         }
     }
     assert!(violations.is_empty(), "imports that break the layering:\n{}", violations.join("\n"));
+}
+
+/// Any other file must use `Cluster::call`, which informs the failure detector and the fences.
+#[test]
+fn only_the_call_module_and_the_access_barrier_use_the_transport() {
+    let source = source_directory();
+    let mut users = rust_files(&source);
+    users.retain(|file| uses_transport(&read(file)));
+    users.sort();
+    assert_eq!(users, ["cluster/access_barrier.rs", "cluster/call.rs"].map(|it| source.join(it)));
+}
+
+#[test]
+fn every_form_of_transport_use_is_reported() {
+    for code in [
+        "cluster.transport.call(peer, channel, envelope, request)",
+        "let handle = self\n.transport\n.clone();",
+        "link.call(Channel::Control, &envelope, &request)",
+        "Transport::call(&*peers, peer, channel, envelope, request)",
+    ] {
+        assert!(uses_transport(code), "{code}");
+    }
+    assert!(!uses_transport("cluster.call(peer, request, terms) // self.transport.call()"));
+}
+
+/// Returns true if the code reads a field that holds the transport, or sends over a link.
+fn uses_transport(code: &str) -> bool {
+    tokens(code).windows(3).any(|window| {
+        matches!(
+            window,
+            [".", "transport", "." | ")" | "," | ";"]
+                | ["transport" | "link" | "peers", ".", "call"]
+                | ["Transport" | "Link", "::", "call"]
+        )
+    })
 }
 
 #[test]

@@ -215,5 +215,5 @@ async fn malformed_multi_key_request_is_rejected() {
     let many = Request::Many(ManyRequest { requests: Bytes::from_static(b"\xff\xff\xff") });
     let failure = bucket.client().call(NodeId(1), many, 1000).await.expect_err("malformed");
     assert_eq!((failure.code, failure.effect), (ErrorCode::Malformed, WriteEffect::NotApplied));
-    assert_eq!(ManyReply::new().decode_replies(), Some(Vec::new()));
+    assert_eq!(ManyReply::default().decode_replies(), Some(Vec::new()));
 }

@@ -194,8 +194,8 @@ impl RebalanceFixture {
             may_release: false,
         };
         let (partition, after) = (self.partition.0, Bytes::new());
-        let (tokens, bytes_max) = (CopyRequest::ALL_RECORDS, CopyRequest::PAGE_BYTES_MAX);
-        let request = Request::Copy(CopyRequest { partition, session, tokens, bytes_max, after });
+        let (rows, bytes_max) = (atoll_wire::CopyRows::AllRecords, CopyRequest::PAGE_BYTES_MAX);
+        let request = Request::Copy(CopyRequest { partition, session, rows, bytes_max, after });
         let port = self.cluster.network.port(self.nodes[by]);
         match port
             .call(self.nodes[from], Channel::Bulk, envelope, request)

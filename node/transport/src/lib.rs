@@ -32,7 +32,7 @@ use std::{
 };
 
 use atoll_ring::{Address, ClusterId, Epoch, NodeId};
-use atoll_wire::{AccessControl, Channel, Envelope, FrameError, Reply, Request};
+use atoll_wire::{AccessControl, Channel, Envelope, Failure, FrameError, Reply, Request};
 use tokio::{sync::watch, time::Instant};
 
 mod address_book;
@@ -193,7 +193,48 @@ pub enum HandlerReply {
     Deferred(BoxFuture<Reply>),
 }
 
+impl From<Reply> for HandlerReply {
+    fn from(reply: Reply) -> Self {
+        HandlerReply::Ready(reply)
+    }
+}
+
+impl From<Failure> for HandlerReply {
+    fn from(failure: Failure) -> Self {
+        HandlerReply::Ready(Reply::Failed(Box::new(failure)))
+    }
+}
+
 impl HandlerReply {
+    /// Creates a reply that requires waiting.
+    pub fn defer(reply: impl Future<Output = Reply> + Send + 'static) -> HandlerReply {
+        HandlerReply::Deferred(Box::pin(reply))
+    }
+
+    /// Waits for the reply.
+    pub async fn wait(self) -> Reply {
+        match self {
+            HandlerReply::Ready(reply) => reply,
+            HandlerReply::Deferred(reply) => reply.await,
+        }
+    }
+
+    /// Calls `observe` when the reply is ready.
+    #[must_use]
+    pub fn inspect(self, observe: impl FnOnce(&Reply) + Send + 'static) -> HandlerReply {
+        match self {
+            HandlerReply::Ready(reply) => {
+                observe(&reply);
+                HandlerReply::Ready(reply)
+            }
+            HandlerReply::Deferred(reply) => HandlerReply::defer(async move {
+                let reply = reply.await;
+                observe(&reply);
+                reply
+            }),
+        }
+    }
+
     /// Polls a deferred reply once, as a fast path. A request that completes immediately, such as a
     /// local read, then needs no task and leaves the CPU cache warm for the next one. Both paths
     /// run the same future, so no logic is duplicated.

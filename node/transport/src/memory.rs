@@ -22,6 +22,7 @@ use atoll_ring::{Address, Epoch, NodeId};
 use atoll_wire::{
     Channel, Envelope, Frame, MessageKind, Reply, Request, Role,
     frame::{EncodedFrame, encode_reply, encode_request},
+    messages::{Admission, ClientOperation, Effect},
 };
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -337,56 +338,14 @@ impl Future for PausableReply {
     }
 }
 
-/// Returns true if a request can safely be delivered twice.
+/// Returns true if a request between nodes can safely be delivered twice. A forwarded request would
+/// be coordinated twice, which only the owners of a strong key detect.
 fn is_idempotent(envelope: &Envelope, request: &Request) -> bool {
-    let between_nodes = envelope.role == Role::Node;
-    between_nodes
-        && match request {
-            Request::Ping(_)
-            | Request::Replicate(_)
-            | Request::Relay(_)
-            | Request::Fetch(_)
-            | Request::Batch(_)
-            | Request::Recall(_)
-            | Request::CompareRoots(_)
-            | Request::Compare(_)
-            | Request::Entries(_)
-            | Request::Moves(_)
-            | Request::BucketChange(_)
-            | Request::Buckets(_)
-            | Request::Copy(_)
-            | Request::Covered(_)
-            | Request::Changes(_)
-            | Request::Proof(_)
-            | Request::FeedScan(_)
-            | Request::FeedNotify(_)
-            | Request::Markers(_)
-            | Request::Collect(_)
-            | Request::StrongWrite(_)
-            | Request::RangeScan(_)
-            | Request::Scan(_) => true,
-            Request::Hello(_)
-            | Request::View(_)
-            | Request::Status(_)
-            | Request::Write(_)
-            | Request::Restore(_)
-            | Request::Get(_)
-            | Request::Many(_)
-            | Request::Transact(_)
-            | Request::List(_)
-            | Request::Range(_)
-            | Request::Feed(_)
-            | Request::Explain(_)
-            | Request::HopLatencies(_)
-            | Request::History(_)
-            | Request::RepairStatus(_)
-            | Request::RepairRun(_)
-            | Request::Dump(_)
-            | Request::Residual(_)
-            | Request::Backup(_)
-            | Request::Faults(_)
-            | Request::Propose(_)
-            | Request::Raft(_) => false,
+    let rules = request.kind().rules();
+    envelope.role == Role::Node
+        && match rules.admission {
+            Admission::Client(operation) => operation == ClientOperation::StrongWrite,
+            _ => rules.effect != Effect::Once,
         }
 }
 

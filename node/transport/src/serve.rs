@@ -20,6 +20,7 @@ use atoll_wire::{
     PROTOCOL, Reply, Request, WriteEffect,
     frame::{EncodedFrame, FramePrefix, encode_reply},
     limits::TIMEOUT_MS_MAX,
+    messages::Effect,
 };
 use parking_lot::Mutex;
 use rustls::pki_types::CertificateDer;
@@ -558,52 +559,9 @@ impl InboundConnection {
         if let Some(memory) = self.connection_permit.try_reserve_reply(channel::size(&reply)) {
             return (reply, memory);
         }
-        let effect = match kind {
-            MessageKind::Hello
-            | MessageKind::Ping
-            | MessageKind::View
-            | MessageKind::Status
-            | MessageKind::RepairStatus
-            | MessageKind::RepairRun
-            | MessageKind::Dump
-            | MessageKind::Backup
-            | MessageKind::Get
-            | MessageKind::Fetch
-            | MessageKind::Recall
-            | MessageKind::CompareRoots
-            | MessageKind::Compare
-            | MessageKind::Entries
-            | MessageKind::Moves
-            | MessageKind::Buckets
-            | MessageKind::Copy
-            | MessageKind::Covered
-            | MessageKind::Changes
-            | MessageKind::Proof
-            | MessageKind::Feed
-            | MessageKind::FeedScan
-            | MessageKind::FeedNotify
-            | MessageKind::Markers
-            | MessageKind::Residual
-            | MessageKind::List
-            | MessageKind::Range
-            | MessageKind::RangeScan
-            | MessageKind::Explain
-            | MessageKind::HopLatencies
-            | MessageKind::History
-            | MessageKind::Scan => WriteEffect::NotApplied,
-            MessageKind::Write
-            | MessageKind::Restore
-            | MessageKind::StrongWrite
-            | MessageKind::Transact
-            | MessageKind::Many
-            | MessageKind::Replicate
-            | MessageKind::Relay
-            | MessageKind::Batch
-            | MessageKind::Collect
-            | MessageKind::BucketChange
-            | MessageKind::Faults
-            | MessageKind::Propose
-            | MessageKind::Raft => WriteEffect::Unknown,
+        let effect = match kind.rules().effect {
+            Effect::Reads => WriteEffect::NotApplied,
+            Effect::Repeatable | Effect::Once => WriteEffect::Unknown,
         };
         let detail = "too many unread replies; read them, or send fewer requests at a time";
         let failure = Failure {
@@ -629,5 +587,5 @@ enum LargeRequest {
 const RETRY_AFTER_MS: u32 = 100;
 
 fn refuse(code: ErrorCode, detail: String) -> HandlerReply {
-    HandlerReply::Ready(Reply::Failed(Box::new(Failure::refused(code, detail))))
+    Failure::refused(code, detail).into()
 }

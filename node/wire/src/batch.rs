@@ -10,6 +10,7 @@ use crate::{
     Frame,
     frame::{EncodedFrame, peek_length},
     limits::BATCH_MAX,
+    list,
 };
 
 /// The [replicate](crate::ReplicateRequest) or [fetch](crate::FetchRequest) requests that a node
@@ -58,14 +59,8 @@ fn concat_frames(frames: &[EncodedFrame]) -> Bytes {
 }
 
 fn split_frames(bytes: &Bytes) -> Option<Vec<Frame>> {
-    let mut remaining = bytes.clone();
-    let mut frames = Vec::new();
-    while !remaining.is_empty() {
-        let length = peek_length(&remaining).ok()??;
-        if frames.len() == BATCH_MAX || length > remaining.len() {
-            return None;
-        }
-        frames.push(Frame::parse(&remaining.split_to(length)).ok()?);
-    }
-    Some(frames)
+    list::decode(bytes, BATCH_MAX, |item| {
+        let length = peek_length(&item.0).ok()??;
+        Frame::parse(&item.raw(length)?).ok()
+    })
 }

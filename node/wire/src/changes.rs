@@ -9,10 +9,10 @@
 //! ```
 
 use atoll_ring::{Partition, QuorumRequest};
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{BucketId, limits::RECORD_KEY_BYTES_MAX};
+use crate::{BucketId, limits::RECORD_KEY_BYTES_MAX, list};
 
 /// The maximum number of changes in one reply.
 pub const CHANGES_MAX: usize = 8192;
@@ -118,43 +118,33 @@ pub struct KeyChange {
 /// # Panics
 /// Panics if a key is longer than [`RECORD_KEY_BYTES_MAX`].
 pub fn encode_changes(changes: impl IntoIterator<Item = KeyChange>) -> Bytes {
-    let (mut out, mut previous) = (Vec::new(), None);
-    for KeyChange { bucket, key, fingerprint } in changes {
+    let mut previous = None;
+    list::encode(changes, |out, KeyChange { bucket, key, fingerprint }| {
         assert!(key.len() <= RECORD_KEY_BYTES_MAX, "a stored key is within the limit");
         let length = u16::try_from(key.len()).expect("the key limit fits in u16");
-        if previous.replace(bucket) == Some(bucket) {
-            out.put_u16(length);
-        } else {
-            out.put_u16(length | HAS_BUCKET);
-            out.put_slice(&bucket.0);
-        }
-        out.put_u64(fingerprint);
-        out.put_slice(&key);
-    }
-    out.into()
+        let out = match previous.replace(bucket) == Some(bucket) {
+            true => out.raw(&length.to_be_bytes()),
+            false => out.raw(&(length | HAS_BUCKET).to_be_bytes()).raw(&bucket.0),
+        };
+        out.raw(&fingerprint.to_be_bytes()).raw(&key)
+    })
 }
 
 impl ChangesReply {
     /// Decodes the changes, oldest first. Returns `None` if they are malformed or more than
     /// [`CHANGES_MAX`].
     pub fn decode_changes(&self) -> Option<Vec<KeyChange>> {
-        let (mut remaining, mut changes, mut bucket) = (self.changes.clone(), Vec::new(), None);
-        while !remaining.is_empty() {
-            let header = remaining.try_get_u16().ok()?;
+        let mut bucket = None;
+        list::decode(&self.changes, CHANGES_MAX, |item| {
+            let header = u16::from_be_bytes(item.array()?);
             if header & HAS_BUCKET != 0 {
-                bucket = Some(BucketId(remaining.try_get_u128().ok()?.to_be_bytes()));
+                bucket = Some(BucketId(item.array()?));
             }
-            let fingerprint = remaining.try_get_u64().ok()?;
-            let length = usize::from(header & !HAS_BUCKET);
-            if !(1..=RECORD_KEY_BYTES_MAX.min(remaining.len())).contains(&length)
-                || changes.len() == CHANGES_MAX
-            {
-                return None;
-            }
-            let key = remaining.split_to(length);
-            changes.push(KeyChange { bucket: bucket?, key, fingerprint });
-        }
-        Some(changes)
+            let fingerprint = u64::from_be_bytes(item.array()?);
+            let key = item.raw(usize::from(header & !HAS_BUCKET))?;
+            let is_valid = (1..=RECORD_KEY_BYTES_MAX).contains(&key.len());
+            is_valid.then_some(KeyChange { bucket: bucket?, key, fingerprint })
+        })
     }
 }
 

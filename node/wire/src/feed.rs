@@ -10,7 +10,10 @@ use atoll_ring::Partition;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{limits::ROWS_MAX, parts};
+use crate::{
+    limits::ROWS_MAX,
+    list::{self, Reader, Writer},
+};
 
 mod cursor;
 
@@ -73,24 +76,16 @@ pub struct FeedRow {
 impl FeedRow {
     /// Appends the row to a tail.
     pub fn encode_into(&self, out: Vec<u8>) -> Vec<u8> {
-        let out = parts::write(&(self.deleted, self.expires_ms), out);
-        let out = out.expect("serializing to memory cannot fail");
-        let fields = [&self.key, &self.context, &self.reading];
-        fields.into_iter().fold(out, |out, field| parts::append(field, out))
+        let out = Writer(out).part((self.deleted, self.expires_ms));
+        out.bytes(&self.key).bytes(&self.context).bytes(&self.reading).0
     }
 
     /// Decodes a tail. Returns `None` if it is malformed or has too many rows.
     pub fn decode_all(tail: &Bytes) -> Option<Vec<FeedRow>> {
-        parts::take_all(tail, ROWS_MAX, |remaining| {
-            let (deleted, expires_ms) = parts::take(remaining)?;
-            let mut field = || parts::take_raw(remaining);
-            Some(FeedRow {
-                deleted,
-                expires_ms,
-                key: field()?,
-                context: field()?,
-                reading: field()?,
-            })
+        list::decode(tail, ROWS_MAX, |item| {
+            let (deleted, expires_ms) = item.part()?;
+            let (key, context, reading) = (item.bytes()?, item.bytes()?, item.bytes()?);
+            Some(FeedRow { deleted, expires_ms, key, context, reading })
         })
     }
 }
@@ -208,18 +203,14 @@ pub struct FeedEntry {
 impl FeedEntry {
     /// Encodes entries as a tail.
     pub fn encode_all(entries: &[FeedEntry]) -> Bytes {
-        let write = |out, entry: &FeedEntry| {
-            let out = parts::write(&(entry.stamp, entry.digest), out);
-            parts::append(&entry.key, out.expect("serializing to memory cannot fail"))
-        };
-        entries.iter().fold(Vec::new(), write).into()
+        list::encode(entries, |out, entry| out.part((entry.stamp, entry.digest)).bytes(&entry.key))
     }
 
     /// Decodes a tail. Returns `None` if it is malformed or has too many entries.
     pub fn decode_all(tail: &Bytes) -> Option<Vec<FeedEntry>> {
-        parts::take_all(tail, ROWS_MAX, |remaining| {
-            let (stamp, digest) = parts::take(remaining)?;
-            Some(FeedEntry { stamp, digest, key: parts::take_raw(remaining)? })
+        list::decode(tail, ROWS_MAX, |item| {
+            let (stamp, digest) = item.part()?;
+            Some(FeedEntry { stamp, digest, key: item.bytes()? })
         })
     }
 }
@@ -251,11 +242,11 @@ pub struct MarkerScanReply {
 impl MarkerScanReply {
     /// Encodes at most [`ROWS_MAX`] record keys as a tail.
     pub fn encode_keys(keys: &[Bytes]) -> Bytes {
-        keys.iter().fold(Vec::new(), |out, key| parts::append(key, out)).into()
+        list::encode(keys, |out, key| out.bytes(key))
     }
 
     /// Decodes the tail. Returns `None` if it is malformed or has too many keys.
     pub fn decode_keys(&self) -> Option<Vec<Bytes>> {
-        parts::take_all(&self.keys, ROWS_MAX, parts::take_raw)
+        list::decode(&self.keys, ROWS_MAX, Reader::bytes)
     }
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     limits::{ROUND_PARTITIONS_MAX, SHARDS_MAX},
-    parts,
+    list::{self, Reader, Writer},
 };
 
 /// The keys that share a GC watermark: those of one partition in buckets with the same N and
@@ -139,23 +139,14 @@ pub struct GcReply {
 
 /// Encodes each shard and its watermark as one part, in ascending order.
 pub fn encode_watermarks(watermarks: &ShardWatermarks) -> Bytes {
-    let append = |out, row| parts::write(&row, out).expect("serializing to memory cannot fail");
-    watermarks.iter().fold(Vec::new(), append).into()
+    list::encode(watermarks, Writer::part)
 }
 
 /// Decodes the output of [`encode_watermarks`]. Returns `None` if it is malformed or has more than
 /// [`SHARDS_MAX`] shards.
 pub fn decode_watermarks(tail: &Bytes) -> Option<ShardWatermarks> {
-    let (mut remaining, mut watermarks) = (tail.clone(), ShardWatermarks::new());
-    while !remaining.is_empty() {
-        let (shard, watermark): (Shard, GcWatermark) = parts::take(&mut remaining)?;
-        let is_next = watermarks.last_key_value().is_none_or(|(last, _)| *last < shard);
-        if !is_next || watermarks.len() == SHARDS_MAX {
-            return None;
-        }
-        watermarks.insert(shard, watermark);
-    }
-    Some(watermarks)
+    let precedes = |a: &(Shard, GcWatermark), b: &(Shard, GcWatermark)| a.0 < b.0;
+    Some(list::decode_sorted(tail, SHARDS_MAX, Reader::part, precedes)?.into_iter().collect())
 }
 
 /// Queries a node for the rows of one key, or for counts of deleted data, in the envelope's bucket.

@@ -5,18 +5,15 @@
 //! budget is spent. Each page ends with a [`PageToken`] for the next one. The token contains no
 //! secrets and is valid for as long as the bucket exists.
 
-use atoll_ring::ClusterId;
+use atoll_antientropy::Digest;
+use atoll_ring::{ClusterId, QuorumRequest};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-
-use atoll_antientropy::Digest;
-use atoll_ring::QuorumRequest;
 
 use crate::{
     BucketId, RecoveryStatus,
     limits::{LIST_KEYS_MAX, RECORD_KEY_BYTES_MAX, SCAN_ROWS_MAX},
-    parts,
-    tails::take_bytes,
+    list,
 };
 
 /// Lists the keys that have a value in the envelope's bucket.
@@ -54,27 +51,14 @@ pub struct ListReply {
 impl ListReply {
     /// Encodes keys as a tail.
     pub fn encode_keys(keys: &[Bytes]) -> Bytes {
-        let mut out = Vec::new();
-        for key in keys {
-            let length = u32::try_from(key.len()).expect("a key is short");
-            out = parts::write(&length, out).expect("serializing to memory cannot fail");
-            out.extend_from_slice(key);
-        }
-        out.into()
+        list::encode(keys, |out, key| out.bytes(key))
     }
 
     /// Decodes the keys. Returns `None` if they are malformed or too many.
     pub fn decode_keys(&self) -> Option<Vec<Bytes>> {
-        let mut remaining = self.keys.clone();
-        let mut keys = Vec::new();
-        while !remaining.is_empty() {
-            let length: u32 = parts::take(&mut remaining)?;
-            if keys.len() == LIST_KEYS_MAX || length as usize > RECORD_KEY_BYTES_MAX {
-                return None;
-            }
-            keys.push(take_bytes(&mut remaining, length)?);
-        }
-        Some(keys)
+        list::decode(&self.keys, LIST_KEYS_MAX, |item| {
+            item.bytes().filter(|key| key.len() <= RECORD_KEY_BYTES_MAX)
+        })
     }
 }
 
@@ -87,13 +71,9 @@ pub struct ScanRequest {
     pub after: Bytes,
     /// The maximum number of rows, up to [`SCAN_ROWS_MAX`].
     pub limit: u16,
-    /// Empty for a listing. Otherwise the last row (inclusive) of a range that is being repaired:
-    /// the reply then covers all buckets and leaves [`ScannedRow::alive`] false. With a `limit`
-    /// of 0 it only reports quarantined ranges, of any partition.
-    pub through: Bytes,
-    /// For a listing: only keys with this prefix are returned.
+    /// Only keys with this prefix are returned.
     pub prefix: Bytes,
-    /// For a listing: orders the rows by ring token instead of by key. All positions and rows are
+    /// If true, orders the rows by ring token instead of by key. All positions and rows are
     /// then digest row keys.
     pub by_token: bool,
 }
@@ -107,10 +87,36 @@ pub struct ScanReply {
     pub examined: u32,
     /// Indicates whether the owner may have lost data in this partition.
     pub recovery_status: RecoveryStatus,
-    /// For a [range scan](ScanRequest::through): the rows up to `last` are quarantined on this
-    /// owner for buckets whose replication factor is at most this value.
+    /// Tail: the encoded [`ScannedRow`]s.
+    #[serde(skip)]
+    pub rows: Bytes,
+}
+
+/// Scans an owner's rows of all buckets in a range that is being repaired.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepairScan {
+    /// The partition.
+    pub partition: u16,
+    /// The row after which the range begins.
+    pub after: Bytes,
+    /// The last row of the range, inclusive.
+    pub through: Bytes,
+    /// The maximum number of rows, up to [`SCAN_ROWS_MAX`]. With 0, the reply only reports
+    /// quarantined ranges, of any partition.
+    pub limit: u16,
+}
+
+/// The result of a [`RepairScan`], in row order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepairScanReply {
+    /// The last row examined if more may follow; empty at the end of the range.
+    pub last: Bytes,
+    /// Indicates whether the owner may have lost data in this partition.
+    pub recovery_status: RecoveryStatus,
+    /// The rows up to `last` are quarantined on this owner for buckets whose replication factor is
+    /// at most this value.
     pub damaged_copies: u8,
-    /// The encoded [`ScannedRow`]s; see [`ScanReply::decode_rows`].
+    /// Tail: the encoded [`ScannedRow`]s, in which `alive` is always false.
     #[serde(skip)]
     pub rows: Bytes,
 }
@@ -129,38 +135,20 @@ pub struct ScannedRow {
 impl ScannedRow {
     /// The digest of a key that is quarantined on the owner.
     pub const DAMAGED: Digest = Digest([0; 16]);
-}
 
-impl ScanReply {
-    /// Encodes rows as a tail.
-    pub fn encode_rows(rows: &[ScannedRow]) -> Bytes {
-        assert!(rows.len() <= SCAN_ROWS_MAX, "at most {SCAN_ROWS_MAX} rows");
-        let mut out = Vec::new();
-        for ScannedRow { row, alive, digest } in rows {
-            let length = u32::try_from(row.len()).expect("a storage key is short");
-            out = parts::write(&(length, alive, digest), out)
-                .expect("serializing to memory cannot fail");
-            out.extend_from_slice(row);
-        }
-        out.into()
+    /// Decodes a tail. Returns `None` if the rows are malformed, out of order or too many.
+    pub fn decode_all(tail: &Bytes) -> Option<Vec<ScannedRow>> {
+        let read = |item: &mut list::Reader| {
+            let (alive, digest) = item.part()?;
+            Some(ScannedRow { alive, digest, row: item.bytes()? })
+        };
+        list::decode_sorted(tail, SCAN_ROWS_MAX, read, |a, b| a.row < b.row)
     }
 
-    /// Decodes the rows. Returns `None` if they are malformed, out of order or too many.
-    pub fn decode_rows(&self) -> Option<Vec<ScannedRow>> {
-        let mut remaining = self.rows.clone();
-        let mut rows: Vec<ScannedRow> = Vec::new();
-        while !remaining.is_empty() {
-            let (length, alive, digest): (u32, bool, Digest) = parts::take(&mut remaining)?;
-            if rows.len() == SCAN_ROWS_MAX {
-                return None;
-            }
-            let row = take_bytes(&mut remaining, length)?;
-            if rows.last().is_some_and(|last| last.row >= row) {
-                return None;
-            }
-            rows.push(ScannedRow { row, alive, digest });
-        }
-        Some(rows)
+    /// Encodes rows as a tail.
+    pub fn encode_all(rows: &[ScannedRow]) -> Bytes {
+        assert!(rows.len() <= SCAN_ROWS_MAX, "at most {SCAN_ROWS_MAX} rows");
+        list::encode(rows, |out, row| out.part((row.alive, row.digest)).bytes(&row.row))
     }
 }
 

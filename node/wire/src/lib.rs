@@ -14,7 +14,7 @@
 //! - [`changes`]: polls of a change log, for reads with a staleness bound
 //! - [`explain`], [`trace`]: the plan of a request and the trace of its execution
 //! - [`hop_latencies`], [`histogram`]: latency measurements
-//! - [`tails`]: encoding of long lists
+//! - [`tails`]: repair reports and pages of raw states
 //! - [`faults`]: fault injection
 //!
 //! Adjacent versions are compatible. A message may gain fields at its end (`parts.rs`). A new
@@ -39,6 +39,7 @@ pub mod history;
 pub mod hop_latencies;
 pub mod keys;
 pub mod limits;
+mod list;
 pub mod many;
 pub mod membership;
 pub mod messages;
@@ -83,16 +84,16 @@ pub use hop_latencies::{
 pub use keys::{ListReply, ListRequest, PageError, PageToken, ScanReply, ScanRequest, ScannedRow};
 pub use many::{KeyRequest, ManyItem, ManyReply, ManyRequest};
 pub use membership::{
-    CopyRequest, CoverageReply, CoverageRequest, MoveReport, MovesQuery, MovesReport, ProposeReply,
-    ProposeRequest, RaftReply, RaftRequest,
+    CopyRequest, CopyRows, CoverageReply, CoverageRequest, MoveReport, MovesQuery, MovesReport,
+    ProposeReply, ProposeRequest, RaftReply, RaftRequest,
 };
-pub use messages::{MessageKind, Request};
+pub use messages::{Message, MessageKind, Reply, Request};
 pub use receipt::Shortfall;
 pub use relay::{DatacenterTraffic, RelayReply, RelayRequest, RelayedVote};
 pub use reply::{
     BucketChangeReply, BucketsReply, CompareReply, ConsensusResult, DotParts, EntriesReply,
     FetchReply, Guarantee, HelloReply, NodeStatus, PeerStatus, Pong, ReadResponse, RecallReply,
-    Receipt, RecoveryStatus, RepairStarted, ReplicaOutcome, ReplicaReport, ReplicateReply, Reply,
+    Receipt, RecoveryStatus, RepairStarted, ReplicaOutcome, ReplicaReport, ReplicateReply,
     ReturnedValue, Staleness, ViewReply, WriteResponse,
 };
 pub use request::{
@@ -113,4 +114,4 @@ pub const PROTOCOL: u16 = 5;
 
 /// The ALPN protocol name. It changes only when adjacent versions become incompatible. The TLS
 /// handshake rejects a peer that offers no common name.
-pub const ALPN: &[u8] = b"atoll/10";
+pub const ALPN: &[u8] = b"atoll/11";

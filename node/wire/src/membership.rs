@@ -6,7 +6,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::parts;
+use crate::{
+    limits::COMPARE_TAIL_BYTES_MAX,
+    list::{self, Reader, Writer},
+};
 
 /// Proposes a ring change. A node that is not the Raft leader replies with the leader's ID.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +88,15 @@ pub struct RaftReply {
     pub message: Bytes,
 }
 
+/// A request or a response of the bootstrap protocol, which `node/src/membership/bootstrap.rs`
+/// defines.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InquiryMessage {
+    /// Tail: the inquiry or the response in postcard.
+    #[serde(skip)]
+    pub message: Bytes,
+}
+
 /// A joining owner's request for a page of a leaving owner's rows. The receiver rejects it unless
 /// its own view contains the same move, so a reply proves that the receiver has fenced off earlier
 /// epochs. The reply is a [`crate::DumpReply`].
@@ -95,9 +107,8 @@ pub struct CopyRequest {
     /// The epoch in which the partition entered joint ownership, or
     /// [`CopyRequest::REBUILD_SESSION`].
     pub session: u64,
-    /// The first and last token of the range, whose rows are sent in token order.
-    /// [`CopyRequest::ALL_RECORDS`] and [`CopyRequest::QUARANTINED`] select rows in key order.
-    pub tokens: (u64, u64),
+    /// The rows to send.
+    pub rows: CopyRows,
     /// The maximum size of the page's rows in bytes. If the first row is larger, the page is empty
     /// and not the last, unless this is at least [`CopyRequest::PAGE_BYTES_MAX`].
     pub bytes_max: u32,
@@ -110,10 +121,17 @@ impl CopyRequest {
     pub const PAGE_BYTES_MAX: u32 = 1 << 20;
     /// The session of an owner that refills a partition after data loss, outside any move.
     pub const REBUILD_SESSION: u64 = u64::MAX;
-    /// Selects every readable record. Lost and corrupt records are not reported.
-    pub const ALL_RECORDS: (u64, u64) = (0, u64::MAX);
-    /// Selects only the quarantined keys, as does every inverted range.
-    pub const QUARANTINED: (u64, u64) = (u64::MAX, 0);
+}
+
+/// The rows that a [`CopyRequest`] selects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum CopyRows {
+    /// Every readable record, in key order. Lost and corrupt records are not reported.
+    AllRecords,
+    /// The rows from the first to the last of these tokens, in token order.
+    Tokens(u64, u64),
+    /// The quarantined keys, in key order.
+    Quarantined,
 }
 
 /// Sent by a former owner of a partition to check which of these rows a current owner has durably
@@ -138,26 +156,14 @@ pub struct CoverageReply {
 impl MovesReport {
     /// Returns this report with the given moves encoded in its tail.
     pub fn with_moves(self, moves: &[MoveReport]) -> Self {
-        let mut out = Vec::new();
-        for report in moves {
-            out = parts::write(report, out).expect("serializing to memory cannot fail");
-        }
-        MovesReport { moves: out.into(), ..self }
+        MovesReport { moves: list::encode(moves, Writer::part), ..self }
     }
 
     /// Decodes the moves. Returns `None` if they are malformed or not in strictly ascending
     /// partition order.
     pub fn decode_moves(&self) -> Option<Vec<MoveReport>> {
-        let mut remaining = self.moves.clone();
-        let mut moves: Vec<MoveReport> = Vec::new();
-        while !remaining.is_empty() {
-            let next: MoveReport = parts::take(&mut remaining)?;
-            if moves.last().is_some_and(|last| last.partition >= next.partition) {
-                return None;
-            }
-            moves.push(next);
-        }
-        Some(moves)
+        let precedes = |a: &MoveReport, b: &MoveReport| a.partition < b.partition;
+        list::decode_sorted(&self.moves, list::PARTITIONS_MAX, Reader::part, precedes)
     }
 }
 
@@ -165,31 +171,20 @@ impl CoverageRequest {
     /// Creates a request from storage keys and the digests of their values. Each key must be
     /// shorter than 65,536 bytes.
     pub fn new<'a>(partition: u16, rows: impl IntoIterator<Item = (&'a [u8], [u8; 16])>) -> Self {
-        let mut out = Vec::new();
-        for (row, digest) in rows {
+        let rows = list::encode(rows, |out, (row, digest)| {
             let length = u16::try_from(row.len()).expect("a storage key is shorter than 64 KiB");
-            out.extend_from_slice(&length.to_be_bytes());
-            out.extend_from_slice(row);
-            out.extend_from_slice(&digest);
-        }
-        CoverageRequest { partition, rows: out.into() }
+            out.raw(&length.to_be_bytes()).raw(row).raw(&digest)
+        });
+        CoverageRequest { partition, rows }
     }
 
     /// Decodes the storage keys, as slices of the frame, and their digests. Returns `None` if the
     /// tail is malformed.
     pub fn decode_rows(&self) -> Option<Vec<(Bytes, [u8; 16])>> {
-        let mut remaining = self.rows.clone();
-        let mut rows = Vec::new();
-        while !remaining.is_empty() {
-            let length = usize::from(u16::from_be_bytes(*remaining.first_chunk()?));
-            if remaining.len() < 2 + length + 16 {
-                return None;
-            }
-            drop(remaining.split_to(2));
-            let row = remaining.split_to(length);
-            let digest = remaining.split_to(16);
-            rows.push((row, *digest.first_chunk().expect("sixteen bytes")));
-        }
-        Some(rows)
+        // A row takes at least 18 bytes.
+        list::decode(&self.rows, COMPARE_TAIL_BYTES_MAX / 18, |item| {
+            let length = u16::from_be_bytes(item.array()?);
+            Some((item.raw(length.into())?, item.array()?))
+        })
     }
 }

@@ -18,7 +18,6 @@
 
 use std::ops::DerefMut;
 
-use bytes::{Buf as _, Bytes};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// The size of the length prefix.
@@ -42,14 +41,6 @@ where
     Ok(out)
 }
 
-/// Appends a part that is already encoded.
-pub(crate) fn append(part: &[u8], mut out: Vec<u8>) -> Vec<u8> {
-    let length = u32::try_from(part.len()).expect("a part is below 4 GiB");
-    out.extend_from_slice(&length.to_le_bytes());
-    out.extend_from_slice(part);
-    out
-}
-
 /// Decodes a part, without its length prefix, that was written by this or another version.
 pub(crate) fn read<T: DeserializeOwned>(part: &[u8]) -> Result<T, postcard::Error> {
     match postcard::from_bytes(part) {
@@ -66,39 +57,13 @@ pub(crate) fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }
 
-/// Returns the first part without decoding or copying it, and advances the buffer past it.
-pub(crate) fn take_raw(remaining: &mut Bytes) -> Option<Bytes> {
-    let length = split(remaining)?.0.len();
-    remaining.advance(LENGTH_BYTES);
-    Some(remaining.split_to(length))
-}
-
-/// Decodes a tail as a list. Returns `None` if an item is malformed or there are too many.
-pub(crate) fn take_all<T>(
-    tail: &Bytes,
-    items_max: usize,
-    take_item: impl Fn(&mut Bytes) -> Option<T>,
-) -> Option<Vec<T>> {
-    let (mut remaining, mut items) = (tail.clone(), Vec::new());
-    while !remaining.is_empty() && items.len() < items_max {
-        items.push(take_item(&mut remaining)?);
-    }
-    remaining.is_empty().then_some(items)
-}
-
-/// Decodes the first part and advances the buffer past it.
-pub(crate) fn take<T: DeserializeOwned>(remaining: &mut Bytes) -> Option<T> {
-    let (part, rest) = split(remaining)?;
-    let (value, consumed) = (read(part).ok()?, remaining.len() - rest.len());
-    remaining.advance(consumed);
-    Some(value)
-}
-
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use serde::Deserialize;
 
     use super::*;
+    use crate::list::Reader;
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
     struct OldMessage {
@@ -133,12 +98,12 @@ mod tests {
             list: vec![(1, "b".into())],
             id: [7; 16],
         };
-        let mut both: Bytes = [encoded(&after), encoded(&before())].concat().into();
-        assert_eq!(take(&mut both), Some(before()));
+        let mut both = Reader([encoded(&after), encoded(&before())].concat().into());
+        assert_eq!(both.part(), Some(before()));
         let absent =
             NewMessage { is_new: false, since: None, list: Vec::new(), id: [0; 16], ..after };
-        assert_eq!(take(&mut both), Some(absent));
-        assert!(both.is_empty());
+        assert_eq!(both.part(), Some(absent));
+        assert!(both.0.is_empty());
     }
 
     /// A truncated part is rejected even if zero padding would make it decodable.
@@ -146,7 +111,7 @@ mod tests {
     fn truncated_part_is_rejected() {
         let complete = encoded(&OldMessage { number: 300, name: "abc".into() });
         for length in 0..complete.len() {
-            assert_eq!(take::<OldMessage>(&mut complete.slice(..length)), None, "{length}");
+            assert_eq!(Reader(complete.slice(..length)).part::<OldMessage>(), None, "{length}");
         }
     }
 }

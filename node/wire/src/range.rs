@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     BucketId, ErrorCode, Failure, ReadRepairMode, Receipt, RecoveryStatus,
     limits::{RANGE_SCAN_ROWS_MAX, RECORD_KEY_BYTES_MAX, ROWS_MAX},
-    parts,
+    list::{self, Writer},
 };
 
 mod intervals;
@@ -134,17 +134,19 @@ pub struct RangeRow {
 impl RangeRow {
     /// Appends the row to a tail.
     pub fn encode_into(&self, out: Vec<u8>) -> Vec<u8> {
-        let out = parts::write(&self.expires_ms, out).expect("serializing to memory cannot fail");
-        let fields = [&self.sort_key, &self.context, &self.reading];
-        fields.into_iter().fold(out, |out, field| parts::append(field, out))
+        Writer(out)
+            .part(self.expires_ms)
+            .bytes(&self.sort_key)
+            .bytes(&self.context)
+            .bytes(&self.reading)
+            .0
     }
 
     /// Decodes a tail. Returns `None` if it is malformed or has too many rows.
     pub fn decode_all(tail: &Bytes) -> Option<Vec<RangeRow>> {
-        parts::take_all(tail, ROWS_MAX, |remaining| {
-            let expires_ms = parts::take(remaining)?;
-            let mut field = || parts::take_raw(remaining);
-            Some(RangeRow { expires_ms, sort_key: field()?, context: field()?, reading: field()? })
+        list::decode(tail, ROWS_MAX, |item| {
+            let (expires_ms, sort_key) = (item.part()?, item.bytes()?);
+            Some(RangeRow { expires_ms, sort_key, context: item.bytes()?, reading: item.bytes()? })
         })
     }
 }
@@ -204,30 +206,24 @@ pub struct OwnerRow {
 impl OwnerRow {
     /// Returns a hash of the positions and digests of the rows.
     pub fn hash_all(rows: &[OwnerRow]) -> [u8; 16] {
-        let mut input = Vec::with_capacity(48 * rows.len());
-        for row in rows {
-            input = parts::append(&row.position, input);
-            input.extend(row.digest.map_or([0; 16], |digest| digest.0));
-        }
-        *blake3::hash(&input).as_bytes().first_chunk().expect("a hash has 32 bytes")
+        let input = rows.iter().fold(Writer(Vec::with_capacity(48 * rows.len())), |out, row| {
+            out.bytes(&row.position).raw(&row.digest.map_or([0; 16], |digest| digest.0))
+        });
+        *blake3::hash(&input.0).as_bytes().first_chunk().expect("a hash has 32 bytes")
     }
 
     /// Encodes rows as a tail.
     pub fn encode_all(rows: &[OwnerRow]) -> Bytes {
-        let write = |out, row: &OwnerRow| {
-            let out = parts::write(&(row.digest, row.has_value), out);
-            let out = out.expect("serializing to memory cannot fail");
-            parts::append(&row.state, parts::append(&row.position, out))
-        };
-        rows.iter().fold(Vec::new(), write).into()
+        list::encode(rows, |out, row| {
+            out.part((row.digest, row.has_value)).bytes(&row.position).bytes(&row.state)
+        })
     }
 
     /// Decodes a tail. Returns `None` if it is malformed or has too many rows.
     pub fn decode_all(tail: &Bytes) -> Option<Vec<OwnerRow>> {
-        parts::take_all(tail, RANGE_SCAN_ROWS_MAX, |remaining| {
-            let (digest, has_value) = parts::take(remaining)?;
-            let mut field = || parts::take_raw(remaining);
-            Some(OwnerRow { digest, has_value, position: field()?, state: field()? })
+        list::decode(tail, RANGE_SCAN_ROWS_MAX, |item| {
+            let (digest, has_value) = item.part()?;
+            Some(OwnerRow { digest, has_value, position: item.bytes()?, state: item.bytes()? })
         })
     }
 }

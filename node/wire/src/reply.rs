@@ -1,7 +1,7 @@
 //! Reply messages.
 //!
-//! A reply carries the sender's epoch and either the body for the request's kind or a [`Failure`].
-//! Fields marked "Tail" are sent as raw bytes after the header.
+//! A reply carries the sender's epoch and either the body for the request's kind or a
+//! [`Failure`](crate::Failure). Fields marked "Tail" are sent as raw bytes after the header.
 
 use atoll_antientropy::GcWatermark;
 use atoll_paxos::Ballot;
@@ -9,105 +9,12 @@ use atoll_ring::{Address, Datacenter, Epoch, NodeId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::limits::HELLO_ADDRESSES_MAX;
 use crate::{
-    BackupPage, BatchReply, BucketId, CoverageReply, DumpReply, ExplainReply, Failure,
-    FaultsReport, GcReply, HopLatencyReport, ListReply, ManyReply, MovesReport, NodeStart,
-    ProposeReply, RaftReply, RepairReport, ResidualReport, Role, RootsDigest, ScanReply,
-    SparseHistogram, Trace,
+    BucketId, NodeStart, Role, RootsDigest, SparseHistogram, Trace, limits::HELLO_ADDRESSES_MAX,
 };
 
 /// The wire form of a dot: the actor's node and incarnation, and the counter.
 pub type DotParts = (u32, u32, u64);
-
-/// A reply to a request.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply {
-    /// Reply to `Hello`.
-    Welcome(HelloReply),
-    /// Reply to `Ping`.
-    Pong(Pong),
-    /// Reply to a view query.
-    View(ViewReply),
-    /// Reply to a status query.
-    Status(Box<NodeStatus>),
-    /// Reply to a write.
-    Written(WriteResponse),
-    /// Reply to a get.
-    Found(ReadResponse),
-    /// Reply to a multi-key request or a transaction.
-    Many(ManyReply),
-    /// Reply to a list request.
-    Listed(ListReply),
-    /// Reply to a range read.
-    Range(crate::range::RangeReply),
-    /// Reply to an explain request.
-    Explained(Box<ExplainReply>),
-    /// Reply to a hop latency query.
-    HopLatencies(HopLatencyReport),
-    /// Reply to a history query.
-    History(crate::history::HistoryReport),
-    /// Reply to a replicate request.
-    Replicated(ReplicateReply),
-    /// Reply to a relayed write.
-    Relayed(crate::RelayReply),
-    /// Reply to a fetch.
-    Fetched(FetchReply),
-    /// Reply to a batch.
-    Batched(BatchReply),
-    /// Reply to a repair status query.
-    RepairStatus(RepairReport),
-    /// Reply to a request to start a repair.
-    RepairRun(RepairStarted),
-    /// Reply to a dump request.
-    Dumped(DumpReply),
-    /// Reply to a backup step.
-    BackedUp(BackupPage),
-    /// Reply to a query or replacement of the fault list.
-    Faults(Box<FaultsReport>),
-    /// Reply to a ring change proposal.
-    Proposed(ProposeReply),
-    /// Reply to a query for partition moves.
-    Moves(MovesReport),
-    /// Reply to a bucket change.
-    BucketChanged(BucketChangeReply),
-    /// Reply to a query for the bucket registry.
-    Buckets(BucketsReply),
-    /// Reply to a Raft message.
-    Raft(RaftReply),
-    /// Reply to a copy request: a page of rows.
-    Copied(DumpReply),
-    /// Reply to a coverage request.
-    Covering(CoverageReply),
-    /// Reply to a poll for changes.
-    Changes(crate::changes::ChangesReply),
-    /// Reply to a tombstone GC step.
-    Collected(GcReply),
-    /// Reply to a query for residual records.
-    Residual(ResidualReport),
-    /// Reply to a scan.
-    Scanned(ScanReply),
-    /// Reply to a range scan.
-    RangeScanned(crate::range::RangeScanReply),
-    /// Reply to a request for a page of a change feed.
-    Feed(crate::feed::FeedReply),
-    /// Reply to a scan of a feed index.
-    FeedScanned(crate::feed::FeedScanReply),
-    /// Reply to the notification of a change.
-    FeedNotified(crate::feed::FeedNotified),
-    /// Reply to a request for delete markers.
-    Markers(crate::feed::MarkerScanReply),
-    /// Reply to a request for a proof of freshness.
-    Proof(crate::changes::ProofReply),
-    /// Reply to a start announcement.
-    Recalled(RecallReply),
-    /// Reply to a comparison of Merkle roots or cells.
-    Differing(CompareReply),
-    /// Reply to a comparison of Merkle leaf entries.
-    Unmatched(EntriesReply),
-    /// A failure, which can be the reply to any request.
-    Failed(Box<Failure>),
-}
 
 /// Confirms that a channel is open.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

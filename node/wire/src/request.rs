@@ -3,8 +3,7 @@
 //! Every request has an [`Envelope`] with the common fields. Fields marked "Tail" are sent as raw
 //! bytes after the header and are never copied by the codec.
 
-use atoll_antientropy::GcWatermark;
-use atoll_antientropy::Operation;
+use atoll_antientropy::{GcWatermark, Operation};
 use atoll_paxos::{Ballot, ChangeCondition};
 use atoll_ring::{Address, Epoch, QuorumRequest};
 use bytes::Bytes;
@@ -413,8 +412,7 @@ pub struct DumpRequest {
 pub struct RecallRequest {
     /// The sender.
     pub node: u32,
-    /// The sender's current start. With the default value, the receiver changes nothing and only
-    /// reports whether it reaches another process with the sender's ID.
+    /// The sender's current start.
     pub start: NodeStart,
 }
 

@@ -28,7 +28,7 @@ impl Role {
     /// Returns true if the message table ([`crate::messages`]) allows this role to send this kind.
     /// [`Role::may_send_request`] applies further checks to bucket changes.
     pub fn may_send(self, kind: MessageKind) -> bool {
-        kind.senders().contains(&self)
+        kind.rules().senders.contains(&self)
     }
 
     /// Returns true if this role may send the decoded request. For a bucket change, this depends on

@@ -11,7 +11,7 @@ use crate::{
     ErrorCode, Failure,
     bucket::{Definition, Kind},
     limits::{ROW_BATCH_BYTES_MAX, ROWS_MAX},
-    parts,
+    list,
 };
 
 /// One row of a batch.
@@ -27,15 +27,13 @@ pub struct BatchRow {
 
 /// Encodes rows as a tail.
 pub fn encode(rows: &[BatchRow]) -> Bytes {
-    let fields = rows.iter().flat_map(|row| [&row.sort_key, &row.context, &row.change]);
-    fields.fold(Vec::new(), |out, field| parts::append(field, out)).into()
+    list::encode(rows, |out, row| out.bytes(&row.sort_key).bytes(&row.context).bytes(&row.change))
 }
 
 /// Decodes a tail. Returns `None` if it is malformed or has more than [`ROWS_MAX`] rows.
 pub fn decode(tail: &Bytes) -> Option<Vec<BatchRow>> {
-    parts::take_all(tail, ROWS_MAX, |remaining| {
-        let mut field = || parts::take_raw(remaining);
-        Some(BatchRow { sort_key: field()?, context: field()?, change: field()? })
+    list::decode(tail, ROWS_MAX, |item| {
+        Some(BatchRow { sort_key: item.bytes()?, context: item.bytes()?, change: item.bytes()? })
     })
 }
 

@@ -7,7 +7,7 @@ use atoll_paxos::{ChangeCondition, TransactionPhase};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Request, WriteRequest, limits::TRANSACTION_KEYS_MAX, parts, tails::take_bytes};
+use crate::{Request, WriteRequest, limits::TRANSACTION_KEYS_MAX, list};
 
 /// The prefix of the strong keys in which clients record operation IDs. These keys are omitted from
 /// listings and are exempt from their bucket's limit on values.
@@ -67,27 +67,16 @@ impl TransactRequest {
     /// Encodes a transaction with at most [`TRANSACTION_KEYS_MAX`] parts.
     pub fn new(context: Bytes, is_retry: bool, items: &[TransactionPart]) -> Self {
         assert!(items.len() <= TRANSACTION_KEYS_MAX, "at most {TRANSACTION_KEYS_MAX} keys");
-        let mut out = Vec::new();
-        for part in items {
-            let bytes = u32::try_from(part.operation.len()).expect("a frame is below 4 GiB");
-            out = parts::write(&(bytes, part), out).expect("serializing to memory cannot fail");
-            out.extend_from_slice(&part.operation);
-        }
-        TransactRequest { context, is_retry, in_order: false, parts: out.into() }
+        let parts = list::encode(items, |out, part| out.part(part).bytes(&part.operation));
+        TransactRequest { context, is_retry, in_order: false, parts }
     }
 
     /// Decodes the parts. Returns `None` if they are malformed or too many.
     pub fn decode_parts(&self) -> Option<Vec<TransactionPart>> {
-        let mut remaining = self.parts.clone();
-        let mut items = Vec::new();
-        while !remaining.is_empty() {
-            if items.len() == TRANSACTION_KEYS_MAX {
-                return None;
-            }
-            let (bytes, part): (u32, TransactionPart) = parts::take(&mut remaining)?;
-            items.push(TransactionPart { operation: take_bytes(&mut remaining, bytes)?, ..part });
-        }
-        Some(items)
+        list::decode(&self.parts, TRANSACTION_KEYS_MAX, |item| {
+            let part: TransactionPart = item.part()?;
+            Some(TransactionPart { operation: item.bytes()?, ..part })
+        })
     }
 }
 

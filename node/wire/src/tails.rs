@@ -1,8 +1,4 @@
-//! Lists that are too long for a header and are sent as consecutive rows in the tail.
-//!
-//! A tail can be a thousand times larger than a header, so the memory needed to decode it is
-//! bounded here: the number of rows is limited, and byte strings are slices of the frame instead of
-//! copies.
+//! Repair reports and pages of raw states, which are sent as lists in the tail.
 //!
 //! ```text
 //!  a page of a dump, per row
@@ -15,7 +11,10 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{limits::DUMP_ROWS_MAX, parts};
+use crate::{
+    limits::DUMP_ROWS_MAX,
+    list::{self, Reader, Writer},
+};
 
 /// The anti-entropy repair status of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,26 +48,14 @@ impl RepairReport {
     pub fn new(partitions: &[PartitionRepair]) -> Self {
         let in_order = |pair: &[PartitionRepair]| pair[0].partition < pair[1].partition;
         assert!(partitions.windows(2).all(in_order), "one row per partition, in order");
-        let mut out = Vec::new();
-        for partition in partitions {
-            out = parts::write(partition, out).expect("serializing to memory cannot fail");
-        }
-        RepairReport { partitions: out.into() }
+        RepairReport { partitions: list::encode(partitions, Writer::part) }
     }
 
     /// Decodes the entries. Returns `None` if they are malformed. Partitions must be strictly
     /// ascending, which limits the count to 65,536.
     pub fn decode_partitions(&self) -> Option<Vec<PartitionRepair>> {
-        let mut remaining = self.partitions.clone();
-        let mut partitions: Vec<PartitionRepair> = Vec::new();
-        while !remaining.is_empty() {
-            let next: PartitionRepair = parts::take(&mut remaining)?;
-            if partitions.last().is_some_and(|last| last.partition >= next.partition) {
-                return None;
-            }
-            partitions.push(next);
-        }
-        Some(partitions)
+        let precedes = |a: &PartitionRepair, b: &PartitionRepair| a.partition < b.partition;
+        list::decode_sorted(&self.partitions, list::PARTITIONS_MAX, Reader::part, precedes)
     }
 }
 
@@ -111,52 +98,31 @@ impl DumpReply {
     /// Creates a page of at most [`DUMP_ROWS_MAX`] rows.
     pub fn new(rows: &[DumpedRow], more: bool) -> Self {
         assert!(rows.len() <= DUMP_ROWS_MAX, "a page has at most {DUMP_ROWS_MAX} rows");
-        let length = |bytes: &Bytes| u32::try_from(bytes.len()).expect("a frame is below 4 GiB");
-        let mut out = Vec::new();
-        for row in rows {
-            let head = DumpRowHeader {
-                row_bytes: length(&row.row),
-                key_bytes: length(&row.key),
-                state_bytes: row.state.as_ref().map(length),
+        let rows = list::encode(rows, |out, row| {
+            let header = DumpRowHeader {
+                row_bytes: list::length(&row.row),
+                key_bytes: list::length(&row.key),
+                state_bytes: row.state.as_deref().map(list::length),
                 hint_for: row.hint_for,
                 unverified: row.unverified,
             };
-            out = parts::write(&head, out).expect("serializing to memory cannot fail");
-            for part in [Some(&row.row), Some(&row.key), row.state.as_ref()].into_iter().flatten() {
-                out.extend_from_slice(part);
-            }
-        }
-        DumpReply { more, rows: out.into() }
+            out.part(header).raw(&row.row).raw(&row.key).raw(row.state.as_deref().unwrap_or(&[]))
+        });
+        DumpReply { more, rows }
     }
 
     /// Decodes the rows as slices of the frame, without copying. Returns `None` if the tail is
     /// malformed or has too many rows.
     pub fn decode_rows(&self) -> Option<Vec<DumpedRow>> {
-        let mut remaining = self.rows.clone();
-        let mut rows = Vec::new();
-        while !remaining.is_empty() {
-            if rows.len() == DUMP_ROWS_MAX {
-                return None;
-            }
+        list::decode(&self.rows, DUMP_ROWS_MAX, |item| {
             let DumpRowHeader { row_bytes, key_bytes, state_bytes, hint_for, unverified } =
-                parts::take(&mut remaining)?;
-            rows.push(DumpedRow {
-                row: take_bytes(&mut remaining, row_bytes)?,
-                key: take_bytes(&mut remaining, key_bytes)?,
-                hint_for,
-                unverified,
-                state: match state_bytes {
-                    Some(bytes) => Some(take_bytes(&mut remaining, bytes)?),
-                    None => None,
-                },
-            });
-        }
-        Some(rows)
+                item.part()?;
+            let (row, key) = (item.raw(row_bytes as usize)?, item.raw(key_bytes as usize)?);
+            let state = match state_bytes {
+                Some(bytes) => Some(item.raw(bytes as usize)?),
+                None => None,
+            };
+            Some(DumpedRow { row, key, hint_for, unverified, state })
+        })
     }
-}
-
-/// Splits `bytes` bytes off the front without copying. Returns `None` if too few remain.
-pub(crate) fn take_bytes(remaining: &mut Bytes, bytes: u32) -> Option<Bytes> {
-    let bytes = bytes as usize;
-    (bytes <= remaining.len()).then(|| remaining.split_to(bytes))
 }

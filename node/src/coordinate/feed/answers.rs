@@ -8,7 +8,7 @@ use std::{
 use atoll_antientropy::Digest;
 use atoll_ring::{MemberState, NodeId, Partition, Replication, View};
 use atoll_wire::{
-    Channel, Failure, Reply, Request,
+    Failure,
     feed::{FeedCursor, FeedEntry, FeedFilter, FeedPosition, FeedScan, FeedScanReply},
 };
 use bytes::Bytes;
@@ -17,8 +17,9 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::FeedPass;
 use crate::{
+    cluster::call::Policy,
     mutation::{self, Mutation},
-    replica::{feed::scan::scan, fence},
+    replica::feed::scan::scan,
 };
 
 /// The time, in addition to two round trips, for which a pass waits for a member that it does not
@@ -208,16 +209,10 @@ async fn scan_member(
         scan(&pass.coordinator.replica, node, ctx.bucket, &request).await.ok()?
     } else {
         // Without an operation ID, the scans of an idle consumer do not slow down background work.
-        let envelope = cluster.envelope_for(deadline, 0, ctx.bucket);
-        let call =
-            cluster.transport.call(node, Channel::Bulk, envelope, Request::FeedScan(request));
-        let response = call.await;
-        cluster.failure_detector.record_result(node, &response);
-        let (epoch, Reply::FeedScanned(reply)) = response.ok()? else { return None };
-        if epoch > cluster.view().epoch() {
-            fence::catch_up(cluster, node, epoch, deadline).await;
-        }
-        (epoch <= cluster.view().epoch()).then_some(reply)?
+        cluster
+            .call(node, request, Policy::BULK_IN_VIEW.until(deadline).bucket(ctx.bucket))
+            .await
+            .ok()?
     };
     let entries = FeedEntry::decode_all(&reply.entries)?;
     Some((node, (reply, entries)))

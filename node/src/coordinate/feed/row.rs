@@ -10,15 +10,12 @@ use std::{sync::Arc, time::Duration};
 use atoll_antientropy::{CausalContext, CrdtState, Digest, Dot, Kind, WatermarkedState};
 use atoll_paxos::Stamped as _;
 use atoll_ring::{ConsistencyLevel, NodeId, QuorumRequest};
-use atoll_transport::HandlerReply;
-use atoll_wire::{
-    Channel, ErrorCode, Failure, FetchRequest, GetRequest, ReadRepairMode, Reply, Request,
-    feed::FeedRow,
-};
+use atoll_wire::{ErrorCode, Failure, FetchRequest, GetRequest, ReadRepairMode, feed::FeedRow};
 use tokio::time::{sleep, timeout_at};
 
 use super::{ChangedRow, unavailable};
 use crate::{
+    cluster::call::{self, CallFailure, Policy},
     coordinate::{
         self, Coordinator,
         get::{ReadOptions, read_state},
@@ -144,21 +141,18 @@ impl RowRead<'_> {
             known_digest: None,
             ballot: None,
         };
-        let envelope = self.route.envelope(cluster, self.ctx);
-        let call = async {
-            if owner != cluster.id {
-                let call = cluster.call_batched(owner, envelope, Request::Fetch(request));
-                return call.await.ok().map(|(_, reply)| reply);
-            }
-            Some(match replica::handle_fetch(replica, envelope, request, self.ctx) {
-                HandlerReply::Ready(reply) => reply,
-                HandlerReply::Deferred(reply) => reply.await,
-            })
+        let fetched = if owner == cluster.id {
+            let envelope = self.route.envelope(cluster, self.ctx);
+            let reply = replica::handle_fetch(replica, envelope, request, self.ctx).wait();
+            let reply = timeout_at(self.ctx.deadline, reply).await;
+            reply.map_or(Err(CallFailure::TimedOut), call::unwrap_reply::<FetchRequest>)
+        } else {
+            cluster.call(owner, request, self.route.terms(Policy::REQUEST, self.ctx)).await
         };
-        match timeout_at(self.ctx.deadline, call).await.ok().flatten() {
-            Some(Reply::Fetched(fetched)) => Ok(replica.decode_fetched(self.ctx.bucket, &fetched)),
-            Some(Reply::Failed(failure)) if failure.code == ErrorCode::Corrupt => Ok(None),
-            _ => Err(unavailable(format!("{owner} did not return a row that it had listed"))),
+        match fetched {
+            Ok(fetched) => Ok(replica.decode_fetched(self.ctx.bucket, &fetched)),
+            Err(failure) if failure.code() == Some(ErrorCode::Corrupt) => Ok(None),
+            Err(_) => Err(unavailable(format!("{owner} did not return a row that it had listed"))),
         }
     }
 
@@ -167,10 +161,8 @@ impl RowRead<'_> {
     async fn spread_from(&self, reporter: NodeId) {
         let cluster = &self.coordinator.cluster;
         if reporter != cluster.id {
-            let (envelope, get) = (self.route.envelope(cluster, self.ctx), self.majority_get());
-            let call =
-                cluster.transport.call(reporter, Channel::Request, envelope, Request::Get(get));
-            drop(timeout_at(self.ctx.deadline, call).await);
+            let terms = self.route.terms(Policy::REQUEST, self.ctx);
+            drop(cluster.call(reporter, self.majority_get(), terms).await);
         }
     }
 

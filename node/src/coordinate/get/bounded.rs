@@ -7,13 +7,12 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use atoll_ring::{ConsistencyLevel, QuorumRequest};
-use atoll_wire::{
-    Channel, Failure, GetRequest, ReadRepairMode, ReadResponse, Reply, Request, Staleness,
-};
+use atoll_wire::{Failure, GetRequest, ReadRepairMode, ReadResponse, Staleness};
 use tokio::time::timeout;
 
 use super::{ReadOptions, ReadTarget, read};
 use crate::{
+    cluster::call::Policy,
     coordinate::{
         Coordinator,
         proof::{BoundedRead, strict_quorum},
@@ -105,9 +104,7 @@ async fn forward(
     ctx: RequestContext,
 ) -> Option<ReadResponse> {
     let (cluster, owner) = (&coordinator.cluster, bounded.nearby_proof(ctx).await?.owner);
-    let (envelope, request) = (route.envelope(cluster, ctx), Request::Get(get.clone()));
-    let call = cluster.transport.call(owner, Channel::Request, envelope, request);
+    let call = cluster.call(owner, get.clone(), route.terms(Policy::REQUEST, ctx));
     let time = ctx.deadline.saturating_duration_since(cluster.clock.now()) / 2;
-    let Ok(Ok((_, Reply::Found(response)))) = timeout(time, call).await else { return None };
-    Some(response)
+    timeout(time, call).await.ok()?.ok()
 }

@@ -7,14 +7,15 @@ use std::sync::Arc;
 
 use atoll_antientropy::{CrdtState, GcWatermark};
 use atoll_transport::{BoxFuture, CallError};
-use atoll_wire::{ErrorCode, FetchRequest, RecoveryStatus, Reply, Request};
+use atoll_wire::{ErrorCode, FetchRequest, RecoveryStatus};
 use bytes::Bytes;
 
 use super::{QuorumRead, ReadTarget};
 use crate::{
+    cluster::call::{CallFailure, Policy},
     coordinate::{Coordinator, is_distant},
     fast_paths,
-    replica::{fence, route::KeyRoute},
+    replica::route::KeyRoute,
     request::{RequestContext, peer_latency::Hop},
 };
 
@@ -108,59 +109,44 @@ fn fetch(
     expected: Option<EncodedState>,
 ) -> BoxFuture<(ReadTarget, FetchOutcome)> {
     let (coordinator, durable) = (coordinator.clone(), request.durable);
-    let (envelope, planned) = (route.envelope(&coordinator.cluster, ctx), route.epoch());
-    let (sent_at, is_distant) = (coordinator.clock.now(), is_distant(route, target.node()));
-    let call = coordinator.cluster.call_batched(target.node(), envelope, Request::Fetch(request));
+    let (node, sent_at) = (target.node(), coordinator.clock.now());
+    let is_distant = is_distant(route, node);
+    let call = coordinator.cluster.call(node, request, route.terms(Policy::QUORUM, ctx));
     Box::pin(async move {
-        let mut response = call.await;
-        coordinator.cluster.failure_detector.record_result(target.node(), &response);
-        if response.is_ok() && !durable && !is_distant {
-            coordinator.hedge.record_latency(coordinator.clock.now() - sent_at);
+        let mut result = call.await;
+        let latency = coordinator.clock.now() - sent_at;
+        if matches!(result, Ok(_) | Err(CallFailure::Refused(_))) && !durable && !is_distant {
+            coordinator.hedge.record_latency(latency);
         }
-        if let Ok((_, Reply::Fetched(reply))) = &mut response {
-            coordinator.cluster.restart_fence.observe(target.node(), reply.fence);
+        if let Ok(reply) = &mut result {
             if !durable {
-                coordinator.peer_latencies.add(
-                    target.node(),
-                    Hop::Fetch,
-                    coordinator.clock.now() - sent_at,
-                );
+                coordinator.peer_latencies.add(node, Hop::Fetch, latency);
             }
             coordinator.traces.merge_remote(ctx, reply.trace.take());
         }
-        let fetched = match (response, target) {
-            (Ok((_, Reply::Fetched(reply))), _) if reply.omitted_bytes > 0 => {
+        let fetched = match result {
+            Ok(reply) if reply.omitted_bytes > 0 => {
                 FetchOutcome::TooLarge(reply.omitted_bytes as usize)
             }
-            (Ok((_, Reply::Fetched(reply))), ReadTarget::Fallback(..)) if !reply.exists => {
+            Ok(reply) if !reply.exists && matches!(target, ReadTarget::Fallback(..)) => {
                 FetchOutcome::Nothing
             }
-            (Ok((_, Reply::Fetched(reply))), _) if reply.digest_matches => match expected {
+            Ok(reply) if reply.digest_matches => match expected {
                 Some(expected) => {
                     FetchOutcome::new(expected.bytes, reply.watermark, reply.recovery_status)
                 }
                 None => FetchOutcome::Refused, // The request contained no digest to match.
             },
-            (Ok((_, Reply::Fetched(reply))), _) => {
-                FetchOutcome::new(reply.state, reply.watermark, reply.recovery_status)
-            }
-            (Ok((_, Reply::Failed(failure))), _) if failure.code == ErrorCode::Corrupt => {
-                FetchOutcome::Corrupt
-            }
-            (Ok((_, Reply::Failed(failure))), _) if failure.code == ErrorCode::Starting => {
+            Ok(reply) => FetchOutcome::new(reply.state, reply.watermark, reply.recovery_status),
+            Err(CallFailure::Outdated(..)) => FetchOutcome::Stale,
+            Err(CallFailure::Unreachable(CallError::Down(_) | CallError::Lost(_))) => {
                 FetchOutcome::Down
             }
-            // A rejection from a replica with an older view is handled as an ordinary failure
-            // below.
-            (Ok((epoch, Reply::Failed(failure))), target)
-                if failure.code == ErrorCode::StaleView && epoch > planned =>
-            {
-                fence::catch_up(&coordinator.cluster, target.node(), epoch, ctx.deadline).await;
-                FetchOutcome::Stale
-            }
-            (Ok(_), _) => FetchOutcome::Refused,
-            (Err(CallError::Down(_) | CallError::Lost(_)), _) => FetchOutcome::Down,
-            (Err(CallError::Overloaded | CallError::Unsendable(_)), _) => FetchOutcome::Refused,
+            Err(failure) => match failure.code() {
+                Some(ErrorCode::Corrupt) => FetchOutcome::Corrupt,
+                Some(ErrorCode::Starting) => FetchOutcome::Down,
+                _ => FetchOutcome::Refused,
+            },
         };
         (target, fetched)
     })

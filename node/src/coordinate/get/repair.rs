@@ -9,14 +9,14 @@ use atoll_antientropy::{CrdtState, WatermarkedState};
 use atoll_ring::{NodeId, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote};
 use atoll_transport::BoxFuture;
 use atoll_wire::{
-    AckLevel, Channel, ErrorCode, Failure, ReplicaOutcome, ReplicateRequest, Reply, Request,
-    Shortfall, WriteEffect,
+    AckLevel, ErrorCode, Failure, ReplicaOutcome, ReplicateRequest, Shortfall, WriteEffect,
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::{EncodedState, FetchOutcome, QuorumRead, ReadTarget, encoded};
 use crate::{
+    cluster::call::Policy,
     coordinate::{Coordinator, fallbacks::Fallbacks, response_tracker::may_still_respond},
     replica::{
         self, fence,
@@ -392,20 +392,8 @@ async fn send(
 ) -> bool {
     let deadline = coordinator.clock.now() + HOP_TIMEOUT;
     let is_owner = replicate.hint_for.is_none();
-    let envelope = route.envelope(
-        &coordinator.cluster,
-        RequestContext { deadline, traced: TraceHandle::Off, ..ctx },
-    );
-    let call = coordinator.cluster.transport.call(
-        owner,
-        Channel::Bulk,
-        envelope,
-        Request::Replicate(replicate),
-    );
-    let response = tokio::time::timeout_at(deadline, call).await;
-    if let Ok(Ok((_, Reply::Replicated(ack)))) = &response {
-        coordinator.cluster.restart_fence.observe(owner, ack.fence);
-    }
+    let ctx = RequestContext { deadline, traced: TraceHandle::Off, ..ctx };
+    let ack = coordinator.cluster.call(owner, replicate, route.terms(Policy::BULK, ctx)).await;
     // An acknowledgement does not count if the node may no longer be an owner.
-    matches!(response, Ok(Ok((_, Reply::Replicated(ack)))) if !(is_owner && ack.may_be_outdated))
+    ack.is_ok_and(|ack| !(is_owner && ack.may_be_outdated))
 }

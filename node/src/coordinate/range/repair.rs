@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use atoll_antientropy::{GcWatermark, WatermarkedState};
 use atoll_ring::NodeId;
 use atoll_wire::{
-    Channel, ReadRepairMode, ReplicateRequest, Reply, Request,
+    ReadRepairMode, ReplicateRequest, Reply,
     limits::ROWS_MAX,
     row_batch::{self, BatchRow},
     row_key,
@@ -17,6 +17,8 @@ use super::{
     round::{Round, RowCopies},
 };
 use crate::{
+    cluster::call::Policy,
+    coordinate::Coordinator,
     replica,
     request::{HOP_TIMEOUT, RequestContext, trace::TraceHandle},
 };
@@ -66,7 +68,7 @@ impl Repairs {
             let coordinator = read.coordinator.clone();
             let deadline = coordinator.clock.now() + HOP_TIMEOUT;
             let ctx = RequestContext { deadline, traced: TraceHandle::Off, ..read.ctx };
-            let envelope = read.route.envelope(&coordinator.cluster, ctx);
+            let terms = read.route.terms(Policy::BULK, ctx);
             let batch = ReplicateRequest {
                 watermark: self.watermark.clone(),
                 ..ReplicateRequest::durable(
@@ -75,15 +77,15 @@ impl Repairs {
                 )
             };
             let repair = async move {
-                let reply = if owner == coordinator.cluster.id {
-                    Some(replica::replicate(&coordinator.replica, &envelope, &batch, ctx).await)
+                let Coordinator { cluster, replica, .. } = &*coordinator;
+                let is_repaired = if owner == cluster.id {
+                    let reply =
+                        replica::replicate(replica, &cluster.envelope(terms), &batch, ctx).await;
+                    matches!(reply, Reply::Replicated(_))
                 } else {
-                    let (cluster, request) = (&coordinator.cluster, Request::Replicate(batch));
-                    let call = cluster.transport.call(owner, Channel::Bulk, envelope, request);
-                    let response = tokio::time::timeout_at(deadline, call).await;
-                    response.ok().and_then(Result::ok).map(|(_, reply)| reply)
+                    cluster.call(owner, batch, terms).await.is_ok()
                 };
-                if matches!(reply, Some(Reply::Replicated(_))) {
+                if is_repaired {
                     coordinator.count_repair();
                 }
                 drop(permit);

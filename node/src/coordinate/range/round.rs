@@ -9,8 +9,8 @@ use atoll_antientropy::Kind;
 use atoll_paxos::Ballot;
 use atoll_ring::NodeId;
 use atoll_wire::{
-    Channel, ConsensusResult, ErrorCode, Failure, ReadRepairMode, Receipt, RecoveryStatus,
-    ReplicaOutcome, ReplicaReport, Reply, Request, WriteEffect,
+    ConsensusResult, Failure, ReadRepairMode, Receipt, RecoveryStatus, ReplicaOutcome,
+    ReplicaReport, WriteEffect,
     range::{Intervals, OwnerRow, RangeContent, RangeScan},
 };
 use bytes::Bytes;
@@ -20,15 +20,13 @@ use tokio::time::timeout_at;
 
 use super::{RESOLVE_ROWS_MAX, RangeRead, repair::Repairs, resolve_quorum};
 use crate::{
+    cluster::call::{CallFailure, Policy},
     coordinate::{
         PLANS_MAX, replanning_exhausted,
         scan_quorum::{ScanResponse, is_counted, scan_quorum},
     },
     mutation::{self, Mutation},
-    replica::{
-        fence,
-        range_scan::{OwnerPage, OwnerScan},
-    },
+    replica::range_scan::{OwnerPage, OwnerScan},
     request::{RESPONSE_TIMEOUT_DIVISOR, micros},
 };
 
@@ -234,23 +232,16 @@ impl RangeRead<'_> {
         if cluster.failure_detector.is_down(owner) {
             return unreachable_owner();
         }
-        let (envelope, message) =
-            (route.envelope(cluster, self.ctx), Request::RangeScan(request.clone()));
-        let call = cluster.transport.call(owner, Channel::Request, envelope, message);
-        let response = timeout_at(deadline, call).await.map_err(|_| ReplicaOutcome::Silent)?;
-        cluster.failure_detector.record_result(owner, &response);
-        match response {
-            Ok((_, Reply::RangeScanned(header))) => {
-                cluster.restart_fence.observe(owner, header.fence);
+        match cluster.call(owner, request.clone(), route.terms(Policy::REQUEST, self.ctx)).await {
+            Ok(header) => {
                 let rows = OwnerRow::decode_all(&header.rows).ok_or(ReplicaOutcome::Refused)?;
                 Ok(OwnerPage { header, rows })
             }
-            Ok((epoch, Reply::Failed(failure))) if failure.code == ErrorCode::StaleView => {
-                fence::catch_up(cluster, owner, epoch, deadline).await;
+            Err(CallFailure::Refused(_) | CallFailure::Outdated(..)) => {
                 Err(ReplicaOutcome::Refused)
             }
-            Ok(_) => Err(ReplicaOutcome::Refused),
-            Err(_) => unreachable_owner(),
+            Err(CallFailure::Unreachable(_)) => unreachable_owner(),
+            Err(CallFailure::TimedOut) => Err(ReplicaOutcome::Silent),
         }
     }
 

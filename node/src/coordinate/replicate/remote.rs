@@ -359,7 +359,7 @@ impl Replication {
         let Some(group) = self.remote.as_ref().map(|remote| &remote.groups[index]) else { return };
         let Some(relay) = group.awaited.filter(|relay| relay.silent_at <= now) else { return };
         let limit = self.silence_limit(group, relay.node);
-        let progress = cluster.transport.last_progress(relay.node, self.ctx.operation);
+        let progress = cluster.last_progress(relay.node, self.ctx.operation);
         let may_be_busy = !self.is_needed(group) || now < relay.sent_at + self.response_timeout;
         let is_busy = cluster.failure_detector.has_acked_since(relay.node, now - limit / 2);
         // A relay that the quorum no longer needs has a longer limit.

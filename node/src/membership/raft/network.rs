@@ -14,7 +14,7 @@ use std::{
 
 use atoll_ring::{NodeId, View};
 use atoll_transport::CallError;
-use atoll_wire::{Channel, RaftRequest as Message, Reply, Request};
+use atoll_wire::RaftRequest as Message;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use openraft::{
     EmptyNode, OptionalSend, RaftNetwork, RaftNetworkFactory, Snapshot, SnapshotMeta,
@@ -29,7 +29,10 @@ use openraft::{
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{Group, LogId, RaftMember, RaftVote};
-use crate::membership::Membership;
+use crate::{
+    cluster::call::{CallFailure, Policy},
+    membership::Membership,
+};
 
 const VERSION: u8 = 1;
 
@@ -178,24 +181,18 @@ impl VoterClient {
         };
         let peer = self.to.node();
         let message = encode_request(self.to, &request);
-        let envelope = membership.cluster.envelope(membership.clock.now() + limit, 0);
-        let call = membership.cluster.transport.call(
-            peer,
-            Channel::Control,
-            envelope,
-            Request::Raft(Message { message }),
-        );
-        match tokio::time::timeout(limit, call).await {
-            Ok(Ok((epoch, Reply::Raft(response)))) => {
-                membership.cluster.on_peer_epoch(peer, epoch);
-                postcard::from_bytes(&response.message)
-                    .or_else(|error| unreachable(format!("malformed Raft response: {error}")))
-            }
-            Ok(Ok((_, Reply::Failed(failure)))) => unreachable(failure.detail),
-            Ok(Ok((_, _))) => unreachable("unexpected reply to a Raft request".into()),
-            Ok(Err(error @ CallError::Overloaded)) => Err(RaftRpcError::Busy(error.to_string())),
-            Ok(Err(error)) => unreachable(error.to_string()),
-            Err(_) => Err(RaftRpcError::Busy(format!("{peer} did not respond in time"))),
+        match membership
+            .cluster
+            .call(peer, Message { message }, Policy::CONTROL.within(limit))
+            .await
+        {
+            Ok(response) => postcard::from_bytes(&response.message)
+                .or_else(|error| unreachable(format!("malformed Raft response: {error}"))),
+            Err(CallFailure::Refused(failure)) => unreachable(failure.detail),
+            Err(
+                error @ (CallFailure::Unreachable(CallError::Overloaded) | CallFailure::TimedOut),
+            ) => Err(RaftRpcError::Busy(format!("{peer}: {error}"))),
+            Err(error) => unreachable(error.to_string()),
         }
     }
 }

@@ -18,14 +18,17 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_ring::{Epoch, NodeId};
-use atoll_wire::{AckLevel, Channel, RaftRequest as Message, Reply, Request};
+use atoll_wire::{AckLevel, RaftRequest as Message};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{RaftShared, identity, recover, rejoin::LogPosition, storage};
 use crate::{
-    cluster::Cluster,
+    cluster::{
+        Cluster,
+        call::{CallFailure, Policy},
+    },
     membership::Membership,
     storage::{Keyspace, RowWrite, rows},
 };
@@ -171,21 +174,17 @@ async fn discard_vote(shared: &RaftShared, membership: &Membership) -> Result<()
 }
 
 pub(super) async fn call_voter<T: DeserializeOwned>(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     voter: NodeId,
     request: RegroupRequest,
 ) -> Result<T, String> {
     let body = postcard::to_stdvec(&request).expect("serialization cannot fail");
     let message = [&[VERSION][..], &body].concat().into();
-    let envelope = cluster.envelope(cluster.clock.now() + RESPONSE_TIMEOUT, 0);
-    let request = Request::Raft(Message { message });
-    let call = cluster.transport.call(voter, Channel::Control, envelope, request);
-    match tokio::time::timeout(RESPONSE_TIMEOUT, call).await {
-        Ok(Ok((_, Reply::Raft(response)))) => postcard::from_bytes(&response.message)
+    match cluster.call(voter, Message { message }, Policy::CONTROL.within(RESPONSE_TIMEOUT)).await {
+        Ok(response) => postcard::from_bytes(&response.message)
             .map_err(|error| format!("malformed Raft response: {error}")),
-        Ok(Ok((_, Reply::Failed(failure)))) => Err(format!("{voter}: {}", failure.detail)),
-        Ok(Ok(_)) => Err(format!("{voter} sent an unexpected reply")),
-        Ok(Err(error)) => Err(format!("{voter}: {error}")),
-        Err(_) => Err(format!("{voter} did not respond in time")),
+        Err(CallFailure::Refused(failure)) => Err(format!("{voter}: {}", failure.detail)),
+        Err(CallFailure::TimedOut) => Err(format!("{voter} did not respond in time")),
+        Err(error) => Err(format!("{voter}: {error}")),
     }
 }

@@ -8,13 +8,13 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use atoll_ring::{DatacenterId, NodeId, OwnerList, OwnerSet};
 use atoll_wire::{
-    Channel, Envelope, RelayRequest, RelayedVote, ReplicateRequest, Reply, Request,
+    RelayRequest, RelayedVote, ReplicateRequest,
     relay::{hint_target, hinted_datacenter},
 };
 
 use super::{Delivery, Hint, classify_failure, deliver, send_to_others};
 use crate::{
-    cluster::Cluster,
+    cluster::{Cluster, call::Policy},
     mutation::{self, Mutation},
     repair::AntiEntropy,
     replica::LocalReplica,
@@ -85,7 +85,7 @@ pub(super) async fn send(
         return Delivery::Postponed;
     };
     let is_early = mutation::is_on(Mutation::DropDatacenterHintEarly);
-    let request = Request::Relay(RelayRequest {
+    let request = RelayRequest {
         forward_to: all.into_iter().filter(|owner| *owner != relay).collect(),
         wait_for: if is_early {
             0
@@ -94,15 +94,12 @@ pub(super) async fn send(
         },
         wait_ms: RELAY_WAIT_MS,
         write: ReplicateRequest::durable(hint.key.clone(), hint.state.clone()),
-    });
-    let envelope = cluster.envelope_for(cluster.clock.now() + timeout, 0, hint.bucket);
-    let envelope = Envelope { epoch: view.epoch(), ..envelope };
-    let call = cluster.call_batched_on(Channel::Bulk, relay, envelope, request);
-    let Ok(result) = tokio::time::timeout(timeout, call).await else {
-        return Delivery::Unreachable;
     };
-    cluster.failure_detector.record_result(relay, &result);
-    let Ok((_, Reply::Relayed(reply))) = result else { return classify_failure(&result) };
+    let terms = Policy::BULK_BATCHED.within(timeout).bucket(hint.bucket).planned(view.epoch());
+    let reply = match cluster.call(relay, request, terms).await {
+        Ok(reply) => reply,
+        Err(failure) => return classify_failure(&failure),
+    };
     let stored = reply.votes.iter().filter(|(_, vote)| matches!(vote, RelayedVote::Stored { .. }));
     let stored: OwnerSet = stored.map(|(owner, _)| *owner).collect();
     if spare(&stored).is_some() || is_early { Delivery::Done } else { Delivery::Rejected }

@@ -14,15 +14,18 @@ use std::{
 
 use atoll_ring::NodeId;
 use atoll_wire::{
-    BucketChange, BucketId, BucketsQuery, BucketsReply, Channel, RegistryChange, Reply, Request,
-    bucket::Registry,
+    BucketChange, BucketId, BucketsQuery, BucketsReply, RegistryChange, bucket::Registry,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 
-use crate::{cluster::Cluster, replica::LocalReplica, threads::Scope};
+use crate::{
+    cluster::{Cluster, call::Policy},
+    replica::LocalReplica,
+    threads::Scope,
+};
 
 /// Timeout for a peer to merge or send a registry.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -104,7 +107,7 @@ pub(crate) async fn push_all(replica: &LocalReplica, deadline: Instant) -> (Vec<
 }
 
 async fn push_to(
-    cluster: &Cluster,
+    cluster: &Arc<Cluster>,
     peer: NodeId,
     registry: Bytes,
     until: Instant,
@@ -112,13 +115,8 @@ async fn push_to(
     if cluster.failure_detector.is_down(peer) {
         return (peer, false);
     }
-    let request = Request::BucketChange(BucketChange {
-        change: RegistryChange::Join,
-        requested_ms: 0,
-        registry,
-    });
-    let reply = call_peer(cluster, peer, request, until).await;
-    (peer, matches!(reply, Some(Reply::BucketChanged(_))))
+    let join = BucketChange { change: RegistryChange::Join, requested_ms: 0, registry };
+    (peer, cluster.call(peer, join, Policy::GOSSIP.until(until)).await.is_ok())
 }
 
 /// Handles a peer's registry digest, and fetches its registry if the digest differs.
@@ -141,13 +139,11 @@ pub(crate) fn on_peer_digest(replica: &Arc<LocalReplica>, peer: NodeId, digest: 
 /// Fetches and merges a peer's registry. Returns true once the result is durable, or false on
 /// failure.
 pub(crate) async fn pull(replica: &LocalReplica, peer: NodeId, until: Instant) -> bool {
-    let digest = replica.buckets.digest();
-    let request = Request::Buckets(BucketsQuery { known_digest: digest, tokens: None });
-    let Some(Reply::Buckets(reply)) = call_peer(&replica.cluster, peer, request, until).await
-    else {
-        return false;
-    };
-    merge_registry(replica, peer, &reply).await
+    let query = BucketsQuery { known_digest: replica.buckets.digest(), tokens: None };
+    match replica.cluster.call(peer, query, Policy::GOSSIP.until(until)).await {
+        Ok(reply) => merge_registry(replica, peer, &reply).await,
+        Err(_) => false,
+    }
 }
 
 /// Merges the registry in a peer's reply. Returns true once the result is durable, or false on
@@ -205,24 +201,6 @@ pub(crate) async fn look_up(replica: &LocalReplica, bucket: BucketId, deadline: 
         tokio::time::sleep(LOOKUP_ROUND_DELAY).await;
     };
     let _ = tokio::time::timeout_at(until, lookup).await;
-}
-
-async fn call_peer(
-    cluster: &Cluster,
-    peer: NodeId,
-    request: Request,
-    until: Instant,
-) -> Option<Reply> {
-    let envelope = cluster.envelope(until, 0);
-    let call = cluster.transport.call(peer, Channel::Control, envelope, request);
-    let result = tokio::time::timeout_at(until, call).await.ok()?;
-    cluster.failure_detector.record_result(peer, &result);
-    let (epoch, reply) = result.ok()?;
-    cluster.on_peer_epoch(peer, epoch);
-    if let Reply::Failed(failure) = &reply {
-        tracing::debug!(%peer, %failure, "the peer rejected a bucket registry request");
-    }
-    Some(reply)
 }
 
 #[cfg(test)]

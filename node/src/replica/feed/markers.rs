@@ -3,7 +3,7 @@
 
 use atoll_ring::{NodeId, Partition};
 use atoll_wire::{
-    BucketId, Channel, Failure, Reply, Request, Shard, ShardWatermarks,
+    BucketId, Failure, Shard, ShardWatermarks,
     feed::{MarkerScan, MarkerScanReply},
     limits::ROWS_MAX,
 };
@@ -18,6 +18,7 @@ use super::{
     maintenance::pages,
 };
 use crate::{
+    cluster::call::Policy,
     mutation::{self, Mutation},
     replica::{LocalReplica, fence, storage_failure},
     request::HOP_TIMEOUT,
@@ -112,11 +113,7 @@ async fn request_page(
     bucket: BucketId,
     scan: MarkerScan,
 ) -> Option<MarkerScanReply> {
-    let cluster = &replica.cluster;
-    let envelope = cluster.envelope_for(replica.clock.now() + HOP_TIMEOUT, 0, bucket);
-    let call = cluster.transport.call(peer, Channel::Bulk, envelope, Request::Markers(scan));
-    let (_, reply) = tokio::time::timeout(HOP_TIMEOUT, call).await.ok()?.ok()?;
-    if let Reply::Markers(page) = reply { Some(page) } else { None }
+    replica.cluster.call(peer, scan, Policy::BULK.within(HOP_TIMEOUT).bucket(bucket)).await.ok()
 }
 
 /// Copies a peer's horizon and its markers of a partition. Returns the time of its last wipe.

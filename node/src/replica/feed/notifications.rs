@@ -7,11 +7,15 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_ring::{NodeId, Partition};
-use atoll_wire::{BucketId, Channel, ErrorCode, Failure, Request, feed::FeedFilter};
+use atoll_wire::{BucketId, ErrorCode, Failure, feed::FeedFilter};
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
-use crate::{cluster::Cluster, request::HOP_TIMEOUT, threads::Scope};
+use crate::{
+    cluster::{Cluster, call::Policy},
+    request::HOP_TIMEOUT,
+    threads::Scope,
+};
 
 /// The longest time between two scans of a waiting request.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -95,13 +99,11 @@ impl Notifications {
                 self.wake(bucket, filter);
                 continue;
             }
-            let transport = cluster.transport.clone();
-            let envelope = cluster.envelope_for(cluster.clock.now() + HOP_TIMEOUT, 0, bucket);
-            cluster.tasks.spawn_in(Scope::Shared, async move {
-                let call =
-                    transport.call(to, Channel::Request, envelope, Request::FeedNotify(filter));
-                drop(tokio::time::timeout(HOP_TIMEOUT, call).await);
-            });
+            let (sender, terms) =
+                (cluster.clone(), Policy::REQUEST.within(HOP_TIMEOUT).bucket(bucket));
+            cluster
+                .tasks
+                .spawn_in(Scope::Shared, async move { drop(sender.call(to, filter, terms).await) });
         }
     }
 

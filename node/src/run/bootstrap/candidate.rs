@@ -24,7 +24,6 @@ use crate::{
         Candidate, Contact, Host, Inquiry, Parameters, Response,
         decide::{Step, decide},
     },
-    request::failed,
     run::{CLOSE_TIMEOUT, NodeRunError, check_removed},
     storage::directory::{DataDirectory, DirectoryError},
 };
@@ -72,13 +71,13 @@ impl Handler for Listener {
     }
 
     fn handle(self: Arc<Self>, _: Caller, _: Envelope, request: Request) -> HandlerReply {
-        let Some(inquiry) = Inquiry::from_request(&request) else {
+        let Request::Inquire(inquiry) = request else {
             let detail =
                 "this host is not a member of a cluster yet; its log says what it waits for";
             let failure = Failure::refused(ErrorCode::Starting, detail);
-            return HandlerReply::Ready(failed(Failure { retry_after_ms: 1000, ..failure }));
+            return Failure { retry_after_ms: 1000, ..failure }.into();
         };
-        if let Inquiry::Expected { sender, .. } = inquiry
+        if let Ok(Inquiry::Expected { sender, .. }) = Inquiry::decode(&inquiry)
             && self.wildcard.matches(sender.cluster)
         {
             self.remember(sender);

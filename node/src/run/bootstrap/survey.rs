@@ -2,15 +2,18 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
-use atoll_ring::{Address, ClusterId, Epoch, NodeId, View};
+use atoll_ring::{Address, ClusterId, NodeId, View};
 use atoll_transport::{ExpectedPeer, Link, Quic};
-use atoll_wire::{BucketId, Channel, Envelope, Reply, Role};
+use atoll_wire::Role;
 use futures_util::{StreamExt as _, future::join_all, stream};
 use parking_lot::Mutex;
 
-use crate::membership::bootstrap::{
-    Candidate, Inquiry, Response,
-    decide::{Answer, Survey},
+use crate::{
+    cluster::call::{CallFailure, call_before_start},
+    membership::bootstrap::{
+        Candidate, Inquiry, Response,
+        decide::{Answer, Survey},
+    },
 };
 
 /// The timeout for a response that needs no consensus.
@@ -25,26 +28,16 @@ pub(super) async fn inquire(
     inquiry: &Inquiry,
     timeout: Duration,
 ) -> Result<Response, String> {
-    let envelope = Envelope {
-        epoch: Epoch(0),
-        remaining_ms: u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX),
-        operation: 0,
-        bucket: BucketId([0; 16]),
-        trace: false,
-        role: Role::Node,
-        may_release: false,
-    };
-    let request = inquiry.to_request();
-    match tokio::time::timeout(timeout, link.call(Channel::Control, &envelope, &request)).await {
-        Ok(Ok((_, Reply::Raft(reply)))) => match postcard::from_bytes(&reply.message) {
-            Ok(Response::Refused(reason)) => Err(reason),
-            Ok(response) => Ok(response),
-            Err(error) => Err(format!("malformed response: {error}")),
-        },
-        Ok(Ok((_, Reply::Failed(failure)))) => Err(failure.detail),
-        Ok(Ok(_)) => Err("unexpected reply".into()),
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_) => Err("no response".into()),
+    let reply = call_before_start(link, inquiry.encode(), timeout).await;
+    let reply = reply.map_err(|failure| match failure {
+        CallFailure::Refused(failure) => failure.detail,
+        CallFailure::TimedOut => "no response".into(),
+        other => other.to_string(),
+    })?;
+    match postcard::from_bytes(&reply.message) {
+        Ok(Response::Refused(reason)) => Err(reason),
+        Ok(response) => Ok(response),
+        Err(error) => Err(format!("malformed response: {error}")),
     }
 }
 

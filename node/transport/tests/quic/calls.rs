@@ -1,15 +1,16 @@
 //! Tests of requests and replies on every channel, at every size, under concurrency and with
 //! cancellation.
 
-use std::{future::Future, pin::Pin, sync::Arc, task::Poll, time::Duration};
+use std::{pin::Pin, sync::Arc, task::Poll, time::Duration};
 
-use atoll_ring::NodeId;
+use atoll_ring::{Epoch, NodeId};
 use atoll_transport::{
     CallError, CloseReason, ExpectedPeer, Link, Quic,
     serve::{IN_FLIGHT_MAX, LARGE_IN_FLIGHT_MAX},
 };
 use atoll_wire::{
     Channel, FrameError, MessageKind, Reply, Role,
+    frame::encode_reply,
     limits::{
         CHANNEL_FRAME_BYTES_MAX, STATE_TAIL_BYTES_MAX, VALUE_BYTES_MAX, WRITE_TAIL_BYTES_MAX,
     },
@@ -43,53 +44,10 @@ async fn every_channel_carries_every_kind() {
             let result =
                 with_timeout(link.call(channel, &envelope(role), &sample_request(kind))).await;
             let (_, reply) = result.unwrap();
-            let is_expected = match kind {
-                MessageKind::Hello => matches!(reply, Reply::Welcome(_)),
-                MessageKind::Ping => matches!(reply, Reply::Pong(_)),
-                MessageKind::View => matches!(reply, Reply::View(_)),
-                MessageKind::Status => reply == status(),
-                MessageKind::Write | MessageKind::Restore | MessageKind::StrongWrite => {
-                    matches!(reply, Reply::Written(_))
-                }
-                MessageKind::Get => matches!(reply, Reply::Found(_)),
-                MessageKind::Many | MessageKind::Transact => matches!(reply, Reply::Many(_)),
-                MessageKind::List => matches!(reply, Reply::Listed(_)),
-                MessageKind::Range => matches!(reply, Reply::Range(_)),
-                MessageKind::RangeScan => matches!(reply, Reply::RangeScanned(_)),
-                MessageKind::Explain => matches!(reply, Reply::Explained(_)),
-                MessageKind::HopLatencies => matches!(reply, Reply::HopLatencies(_)),
-                MessageKind::History => matches!(reply, Reply::History(_)),
-                MessageKind::Scan => matches!(reply, Reply::Scanned(_)),
-                MessageKind::Replicate => matches!(reply, Reply::Replicated(_)),
-                MessageKind::Fetch => matches!(reply, Reply::Fetched(_)),
-                MessageKind::Batch => matches!(reply, Reply::Batched(_)),
-                MessageKind::RepairStatus => matches!(reply, Reply::RepairStatus(_)),
-                MessageKind::RepairRun => matches!(reply, Reply::RepairRun(_)),
-                MessageKind::Backup => matches!(reply, Reply::BackedUp(_)),
-                MessageKind::Faults => matches!(reply, Reply::Faults(_)),
-                MessageKind::Dump => matches!(reply, Reply::Dumped(_)),
-                MessageKind::Recall => matches!(reply, Reply::Recalled(_)),
-                MessageKind::CompareRoots | MessageKind::Compare => {
-                    matches!(reply, Reply::Differing(_))
-                }
-                MessageKind::Entries => matches!(reply, Reply::Unmatched(_)),
-                MessageKind::Propose => matches!(reply, Reply::Proposed(_)),
-                MessageKind::Moves => matches!(reply, Reply::Moves(_)),
-                MessageKind::BucketChange => matches!(reply, Reply::BucketChanged(_)),
-                MessageKind::Buckets => matches!(reply, Reply::Buckets(_)),
-                MessageKind::Raft => matches!(reply, Reply::Raft(_)),
-                MessageKind::Feed => matches!(reply, Reply::Feed(_)),
-                MessageKind::FeedScan => matches!(reply, Reply::FeedScanned(_)),
-                MessageKind::FeedNotify => matches!(reply, Reply::FeedNotified(_)),
-                MessageKind::Markers => matches!(reply, Reply::Markers(_)),
-                MessageKind::Changes => matches!(reply, Reply::Changes(_)),
-                MessageKind::Proof => matches!(reply, Reply::Proof(_)),
-                MessageKind::Copy => matches!(reply, Reply::Copied(_)),
-                MessageKind::Collect => matches!(reply, Reply::Collected(_)),
-                MessageKind::Residual => matches!(reply, Reply::Residual(_)),
-                MessageKind::Relay => matches!(reply, Reply::Relayed(_)),
-                MessageKind::Covered => matches!(reply, Reply::Covering(_)),
-            };
+            // Only the reply of the same kind, or a failure, can be encoded.
+            let is_expected = !matches!(reply, Reply::Failed(_))
+                && encode_reply(kind, 1, Epoch(1), &reply).is_ok();
+            assert!(kind != MessageKind::Status || reply == status());
             assert!(is_expected, "{kind:?} on {channel:?} was answered with {reply:?}");
         }
     }

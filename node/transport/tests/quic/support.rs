@@ -16,20 +16,21 @@ use atoll_transport::{
     Authority, CallError, Caller, CertificateHolder, ExpectedPeer, Handler, HandlerReply, Identity,
     Link, Quic,
 };
-use atoll_wire::range::{RangeReply, RangeScanReply};
 use atoll_wire::{
     AccessControl, AckLevel, BackupPage, BackupRequest, BatchReply, BucketChange,
     BucketChangeReply, BucketId, BucketsQuery, BucketsReply, Channel, CompareReply, CompareRequest,
-    CompareRootsRequest, CopyRequest, CoverageReply, CoverageRequest, DumpReply, DumpRequest,
-    EntriesReply, EntriesRequest, Envelope, ExplainReply, ExplainRequest, FaultList, FaultsReport,
-    FaultsRequest, FetchReply, FetchRequest, GcRequest, GcStep, GetRequest, Hello, HopLatencyQuery,
-    HopLatencyReport, InternodeBatch, ListReply, ListRequest, ManyReply, ManyRequest, MessageKind,
-    MovesQuery, MovesReport, NodeStatus, PROTOCOL, Ping, Pong, ProposeReply, ProposeRequest,
-    RaftReply, RaftRequest, ReadRepairMode, ReadResponse, RecallReply, RecallRequest, Receipt,
-    RecoveryStatus, RegistryChange, RepairQuery, RepairReport, RepairRun, RepairStarted,
-    ReplicateReply, ReplicateRequest, Reply, Request, ResidualQuery, Role, RootsDigest, ScanReply,
-    ScanRequest, StatusQuery, TransactRequest, ViewQuery, ViewReply, WriteRequest, WriteResponse,
+    CompareRootsRequest, CopyRequest, CopyRows, CoverageReply, CoverageRequest, DumpReply,
+    DumpRequest, EntriesReply, EntriesRequest, Envelope, ExplainReply, ExplainRequest, FaultList,
+    FaultsReport, FaultsRequest, FetchReply, FetchRequest, Frame, GcRequest, GcStep, GetRequest,
+    Hello, HopLatencyQuery, HopLatencyReport, InternodeBatch, ListReply, ListRequest, ManyReply,
+    ManyRequest, MessageKind, MovesQuery, MovesReport, NodeStatus, PROTOCOL, Ping, Pong,
+    ProposeReply, ProposeRequest, RaftReply, RaftRequest, ReadRepairMode, ReadResponse,
+    RecallReply, RecallRequest, Receipt, RecoveryStatus, RegistryChange, RepairQuery, RepairReport,
+    RepairRun, RepairStarted, ReplicateReply, ReplicateRequest, Reply, Request, ResidualQuery,
+    Role, RootsDigest, ScanReply, ScanRequest, StatusQuery, TransactRequest, ViewQuery, ViewReply,
+    WriteRequest, WriteResponse,
     bucket::{BucketSpec, Properties},
+    range::{RangeReply, RangeScanReply},
 };
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -183,7 +184,7 @@ impl StubNode {
             }),
             Request::Restore(body) => Reply::Written(write_response(&body.operation)),
             Request::StrongWrite(body) => Reply::Written(write_response(&body.write.operation)),
-            Request::Many(_) | Request::Transact(_) => Reply::Many(ManyReply::new()),
+            Request::Many(_) | Request::Transact(_) => Reply::Many(ManyReply::default()),
             Request::List(_) => Reply::Listed(ListReply {
                 page: Bytes::new(),
                 scanned: 0,
@@ -223,7 +224,6 @@ impl StubNode {
             Request::Scan(_) => Reply::Scanned(ScanReply {
                 last: Bytes::new(),
                 examined: 0,
-                damaged_copies: 0,
                 recovery_status: RecoveryStatus::Verified,
                 rows: Bytes::new(),
             }),
@@ -292,6 +292,7 @@ impl StubNode {
                 Reply::Relayed(atoll_wire::RelayReply { votes: Vec::new(), stores_hints: false })
             }
             Request::Covered(body) => Reply::Covering(CoverageReply { flags: body.rows }),
+            other => empty_frame(other.kind(), 1).reply().expect("all fields are zero").1,
         }
     }
 }
@@ -536,7 +537,6 @@ pub fn sample_request(kind: MessageKind) -> Request {
             partition: 0,
             after: Bytes::new(),
             limit: 1,
-            through: Bytes::new(),
             prefix: Bytes::new(),
             by_token: false,
         }),
@@ -589,8 +589,8 @@ pub fn sample_request(kind: MessageKind) -> Request {
         MessageKind::Buckets => Request::Buckets(BucketsQuery { known_digest: 0, tokens: None }),
         MessageKind::Raft => Request::Raft(RaftRequest { message: Bytes::from_static(b"message") }),
         MessageKind::Copy => {
-            let (tokens, bytes_max, after) = ((0, u64::MAX), 1 << 20, Bytes::new());
-            Request::Copy(CopyRequest { partition: 0, session: 5, tokens, bytes_max, after })
+            let (rows, bytes_max, after) = (CopyRows::AllRecords, 1 << 20, Bytes::new());
+            Request::Copy(CopyRequest { partition: 0, session: 5, rows, bytes_max, after })
         }
         MessageKind::Collect => Request::Collect(GcRequest {
             step: GcStep::Watermarks,
@@ -614,7 +614,14 @@ pub fn sample_request(kind: MessageKind) -> Request {
             write: ReplicateRequest::durable("key".into(), "state".into()),
         }),
         MessageKind::Covered => Request::Covered(CoverageRequest::new(0, [(&b"row"[..], [7; 16])])),
+        _ => empty_frame(kind, 0).request().expect("all fields are zero").1,
     }
+}
+
+/// Returns a frame without fields, all of which are then decoded as zero.
+fn empty_frame(kind: MessageKind, flags: u16) -> Frame {
+    let bytes = crate::raw::frame(kind.number(), flags, &[0; 4], &[]);
+    Frame::parse(&bytes.into()).expect("a valid frame")
 }
 
 pub fn replicate(state: Bytes) -> Request {

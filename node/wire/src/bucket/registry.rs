@@ -36,6 +36,7 @@ use super::{
 use crate::{
     access::{AccessControl, GrantError},
     limits::{BUCKET_N_MAX, BUCKETS_MAX, REGISTRY_ENTRIES_MAX, RETIRED_BUCKETS_MAX},
+    list::Writer,
     parts,
 };
 
@@ -506,7 +507,7 @@ impl Registry {
         let count = if has_min_revision { count | HAS_MIN_REVISION } else { count };
         let encoded_min_revision = has_min_revision.then(|| self.min_revision.encode().to_vec());
         let parts = entries.chain(encoded_min_revision).chain(access).chain(retired);
-        parts.fold(count.to_le_bytes().to_vec(), |out, part| parts::append(&part, out))
+        parts.fold(Writer(count.to_le_bytes().to_vec()), |out, part| out.bytes(&part)).0
     }
 
     /// Decodes the registry of a cluster that was created with the given replication factor.

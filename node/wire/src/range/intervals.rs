@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::{
     ErrorCode, Failure,
     limits::{ROWS_MAX, SORT_KEY_BYTES_MAX},
-    parts,
+    list::{self, Reader, Writer},
 };
 
 /// An interval of byte strings. The default contains all of them.
@@ -122,17 +122,14 @@ impl Intervals {
 
     /// Encodes the intervals as a tail.
     pub fn encode(&self) -> Bytes {
-        let write = |out, Interval { from, to }: &Interval| {
-            parts::write(&(from, to), out).expect("serializing to memory cannot fail")
-        };
-        self.list.iter().fold(vec![self.reverse.into()], write).into()
+        let direction = Writer(vec![self.reverse.into()]);
+        self.list.iter().fold(direction, |out, each| out.part((&each.from, &each.to))).0.into()
     }
 
     /// Decodes a tail. Returns `None` if it is malformed or has more than [`ROWS_MAX`] intervals.
     pub fn decode(tail: &Bytes) -> Option<Intervals> {
         let reverse = *tail.first()? != 0;
-        let take =
-            |remaining: &mut Bytes| parts::take(remaining).map(|(from, to)| Interval { from, to });
-        Some(Intervals { list: parts::take_all(&tail.slice(1..), ROWS_MAX, take)?, reverse })
+        let read = |item: &mut Reader| item.part().map(|(from, to)| Interval { from, to });
+        Some(Intervals { list: list::decode(&tail.slice(1..), ROWS_MAX, read)?, reverse })
     }
 }

@@ -3,13 +3,10 @@
 use atoll_antientropy::Kind as ValueKind;
 use atoll_paxos::{Ballot, ChangeCondition, TransactionPhase};
 use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
-use atoll_wire::changes::{ChangesReply, ChangesRequest};
-use atoll_wire::feed::{FeedEntry, FeedReply, FeedRow, FeedScanReply, MarkerScanReply};
-use atoll_wire::range::{RangeReply, RangeRequest, RangeScan, RangeScanReply};
 use atoll_wire::{
     AckLevel, BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep, BatchReply,
     BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, Channel, CompareReply,
-    CompareRequest, CompareRootsRequest, ConsensusResult, CopyRequest, CoverageReply,
+    CompareRequest, CompareRootsRequest, ConsensusResult, CopyRequest, CopyRows, CoverageReply,
     CoverageRequest, DumpReply, DumpRequest, DumpedRow, EntriesReply, EntriesRequest, Envelope,
     ErrorCode, ExplainReply, ExplainRequest, Failure, FaultList, FaultsReport, FaultsRequest,
     FetchReply, FetchRequest, Frame, FrameError, GcReply, GcRequest, GcStep, GetRequest, Hello,
@@ -19,19 +16,24 @@ use atoll_wire::{
     RaftReply, RaftRequest, ReadRepairMode, ReadResponse, RecallReply, RecallRequest, Receipt,
     RecoveryStatus, RegistryChange, RepairQuery, RepairReport, RepairRun, RepairStarted,
     ReplicaHealth, ReplicaInfo, ReplicaOutcome, ReplicaReport, ReplicateReply, ReplicateRequest,
-    Reply, Request, ReturnedValue, Role, RootsDigest, ScanReply, ScanRequest, SparseHistogram,
-    StatusQuery, StrongWrite, Trace, TraceEvent, TraceStep, TransactRequest, ViewQuery, ViewReply,
-    WriteEffect, WriteRequest, WriteResponse,
+    Reply, Request, ReturnedValue, Role, RootsDigest, ScanReply, ScanRequest, ScannedRow,
+    SparseHistogram, StatusQuery, StrongWrite, Trace, TraceEvent, TraceStep, TransactRequest,
+    ViewQuery, ViewReply, WriteEffect, WriteRequest, WriteResponse,
     bucket::{BucketProperty, BucketSpec, Properties, PropertyUpdate},
+    changes::{ChangesReply, ChangesRequest},
     faults::{ClockFault, DiskFault, FaultWindow, LinkFault, Probability},
+    feed::{FeedEntry, FeedReply, FeedRow, FeedScanReply, MarkerScanReply},
     frame::{FIXED_BYTES, encode_reply, encode_request, peek_length},
     gc::decode_watermarks,
+    keys::RepairScan,
     limits::{
         COMPARE_TAIL_BYTES_MAX, DUMP_TAIL_BYTES_MAX, HEADER_BYTES_MAX, KEYS_TAIL_BYTES_MAX,
         MANY_TAIL_BYTES_MAX, OPERATION_TAIL_BYTES_MAX, PARTITIONS_TAIL_BYTES_MAX,
         REGISTRY_TAIL_BYTES_MAX, STATE_TAIL_BYTES_MAX, TRANSACTION_TAIL_BYTES_MAX,
         VIEW_TAIL_BYTES_MAX, WATERMARKS_TAIL_BYTES_MAX,
     },
+    membership::InquiryMessage,
+    range::{RangeReply, RangeRequest, RangeScan, RangeScanReply},
 };
 use bytes::Bytes;
 use proptest::{collection::vec, option, prelude::*, sample::select};
@@ -341,7 +343,8 @@ fn decode_all(bytes: Vec<u8>) {
             Ok((_, Reply::FeedScanned(page))) => drop(FeedEntry::decode_all(&page.entries)),
             Ok((_, Reply::Markers(page))) => drop(page.decode_keys()),
             Ok((_, Reply::Listed(page))) => drop(page.decode_keys()),
-            Ok((_, Reply::Scanned(page))) => drop(page.decode_rows()),
+            Ok((_, Reply::Scanned(page))) => drop(ScannedRow::decode_all(&page.rows)),
+            Ok((_, Reply::RepairScanned(page))) => drop(ScannedRow::decode_all(&page.rows)),
             _ => (),
         }
     }
@@ -399,16 +402,17 @@ fn tail_cap(kind: MessageKind, flags: u16) -> usize {
         (MessageKind::Transact, 0) => TRANSACTION_TAIL_BYTES_MAX,
         (MessageKind::Transact, FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
         (MessageKind::Many | MessageKind::Batch, 0 | FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
-        (MessageKind::List | MessageKind::Scan, FLAG_REPLY) => KEYS_TAIL_BYTES_MAX,
+        (MessageKind::List | MessageKind::Scan | MessageKind::RepairScan, FLAG_REPLY) => {
+            KEYS_TAIL_BYTES_MAX
+        }
         (MessageKind::Replicate | MessageKind::Relay | MessageKind::Restore, 0)
         | (MessageKind::Write | MessageKind::Get | MessageKind::Fetch, FLAG_REPLY) => {
             STATE_TAIL_BYTES_MAX
         }
         (MessageKind::RepairStatus | MessageKind::Moves, FLAG_REPLY)
-        | (MessageKind::Propose, 0) => PARTITIONS_TAIL_BYTES_MAX,
-        (MessageKind::View, FLAG_REPLY) | (MessageKind::Raft, 0 | FLAG_REPLY) => {
-            VIEW_TAIL_BYTES_MAX
-        }
+        | (MessageKind::Propose | MessageKind::Inquire, 0) => PARTITIONS_TAIL_BYTES_MAX,
+        (MessageKind::View | MessageKind::Inquire, FLAG_REPLY)
+        | (MessageKind::Raft, 0 | FLAG_REPLY) => VIEW_TAIL_BYTES_MAX,
         (MessageKind::Dump | MessageKind::Copy | MessageKind::Backup, FLAG_REPLY) => {
             DUMP_TAIL_BYTES_MAX
         }
@@ -426,6 +430,10 @@ fn tail_cap(kind: MessageKind, flags: u16) -> usize {
         (MessageKind::FeedScan | MessageKind::Markers, FLAG_REPLY) => KEYS_TAIL_BYTES_MAX,
         (MessageKind::Changes, FLAG_REPLY) => COMPARE_TAIL_BYTES_MAX,
         (MessageKind::Collect, 0 | FLAG_REPLY) => WATERMARKS_TAIL_BYTES_MAX,
+        // An experiment has no recorded limits.
+        (_, 0 | FLAG_REPLY) if kind.number() >= crate::golden::FIRST_EXPERIMENT => {
+            kind.frame_bytes_max(flags == FLAG_REPLY) - (FIXED_BYTES - 4 + HEADER_BYTES_MAX)
+        }
         (_, _) => 0,
     }
 }
@@ -476,7 +484,6 @@ fn write_with_tail(
                 last,
                 examined: 0,
                 recovery_status: RecoveryStatus::Verified,
-                damaged_copies: 0,
                 rows: tail,
             }))
         }
@@ -571,6 +578,10 @@ fn write_with_tail(
         (MessageKind::Propose, 0) => request(Request::Propose(ProposeRequest { command: tail })),
         (MessageKind::Moves, FLAG_REPLY) => {
             reply(Reply::Moves(MovesReport { moves: tail, ..MovesReport::default() }))
+        }
+        (MessageKind::Inquire, 0) => request(Request::Inquire(InquiryMessage { message: tail })),
+        (MessageKind::Inquire, FLAG_REPLY) => {
+            reply(Reply::Inquired(InquiryMessage { message: tail }))
         }
         (MessageKind::Raft, 0) => request(Request::Raft(RaftRequest { message: tail })),
         (MessageKind::Raft, FLAG_REPLY) => reply(Reply::Raft(RaftReply { message: tail })),
@@ -747,7 +758,6 @@ fn request() -> impl Strategy<Value = Request> {
         (any::<u16>(), bytes(), any::<u16>()).prop_map(|(partition, after, limit)| {
             Request::Scan(ScanRequest {
                 partition,
-                through: after.slice(after.len() / 2..),
                 prefix: after.slice(..after.len() / 2),
                 by_token: limit % 2 == 0,
                 after,
@@ -908,9 +918,19 @@ fn membership_requests() -> BoxedStrategy<Request> {
         bytes().prop_map(|command| Request::Propose(ProposeRequest { command })),
         Just(Request::Moves(MovesQuery {})),
         bytes().prop_map(|message| Request::Raft(RaftRequest { message })),
+        bytes().prop_map(|message| Request::Inquire(InquiryMessage { message })),
+        (any::<(u16, u16)>(), bytes(), bytes()).prop_map(|((partition, limit), after, through)| {
+            Request::RepairScan(RepairScan { partition, after, through, limit })
+        }),
         (any::<(u16, u64, (u64, u64), u32)>(), bytes()).prop_map(
             |((partition, session, tokens, bytes_max), after)| {
-                Request::Copy(CopyRequest { partition, session, tokens, bytes_max, after })
+                let all = [
+                    CopyRows::AllRecords,
+                    CopyRows::Tokens(tokens.0, tokens.1),
+                    CopyRows::Quarantined,
+                ];
+                let rows = all[usize::from(partition) % all.len()];
+                Request::Copy(CopyRequest { partition, session, rows, bytes_max, after })
             }
         ),
         (any::<u16>(), bytes())
@@ -1299,13 +1319,7 @@ fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
             |(last, examined, recovery_status, rows)| {
                 (
                     MessageKind::Scan,
-                    Reply::Scanned(ScanReply {
-                        last,
-                        examined,
-                        recovery_status,
-                        damaged_copies: examined as u8,
-                        rows,
-                    }),
+                    Reply::Scanned(ScanReply { last, examined, recovery_status, rows }),
                 )
             }
         ),

@@ -12,34 +12,28 @@
 
 use std::{collections::BTreeSet, fs, path::PathBuf, sync::Once};
 
-use atoll_antientropy::Digest;
-use atoll_antientropy::{Actor, DotEvent, GcWatermark};
+use atoll_antientropy::{Actor, Digest, DotEvent, GcWatermark};
 use atoll_paxos::{Ballot, ChangeCondition, TransactionPhase};
 use atoll_ring::{ConsistencyLevel, Epoch, NodeId, Quorum, QuorumRequest};
-use atoll_wire::changes::{
-    ChangesReply, ChangesRequest, KeyChange, ProofReply, ProofRequest, encode_changes,
-};
-use atoll_wire::history::{
-    HistoryEvent, HistoryEventKind, HistoryQuery, HistoryReport, HistorySample,
-};
 use atoll_wire::{
     AckLevel, BackupPage, BackupRequest, BackupStatus, BackupStep, BatchReply, BucketChange,
     BucketChangeReply, BucketId, BucketsQuery, BucketsReply, Channel, CompareReply, CompareRequest,
-    CompareRootsRequest, ConsensusResult, CopyRequest, CoverageReply, CoverageRequest, DumpReply,
-    DumpRequest, DumpedRow, EntriesReply, EntriesRequest, Envelope, ErrorCode, ExplainReply,
-    ExplainRequest, Failure, FaultList, FaultsReport, FaultsRequest, FetchReply, FetchRequest,
-    Frame, GcReply, GcRequest, GcStep, GetRequest, Hello, HelloReply, HopLatencyQuery,
-    HopLatencyReport, InternodeBatch, KeyRequest, LatencySummary, ListReply, ListRequest, ManyItem,
-    ManyReply, ManyRequest, MessageKind, MoveReport, MovesQuery, MovesReport, NodeHopLatencies,
-    NodeStatus, PartitionRepair, PeerStatus, Ping, Pong, ProposeReply, ProposeRequest, RaftReply,
-    RaftRequest, ReadRepairMode, ReadResponse, RecallReply, RecallRequest, Receipt, RecoveryStatus,
-    RegistryChange, RelayedVote, RepairQuery, RepairReport, RepairRun, RepairStarted,
-    ReplicaHealth, ReplicaInfo, ReplicaOutcome, ReplicaReport, ReplicateReply, ReplicateRequest,
-    Reply, Request, ResidualQuery, ResidualReport, ReturnedValue, Role, RootsDigest, RowKind,
-    ScanReply, ScanRequest, ScannedRow, Shard, SparseHistogram, StatusQuery, StrongWrite, Trace,
-    TraceEvent, TraceStep, TransactRequest, TransactionPart, ViewQuery, ViewReply, WriteEffect,
-    WriteRequest, WriteResponse,
+    CompareRootsRequest, ConsensusResult, CopyRequest, CopyRows, CoverageReply, CoverageRequest,
+    DumpReply, DumpRequest, DumpedRow, EntriesReply, EntriesRequest, Envelope, ErrorCode,
+    ExplainReply, ExplainRequest, Failure, FaultList, FaultsReport, FaultsRequest, FetchReply,
+    FetchRequest, Frame, GcReply, GcRequest, GcStep, GetRequest, Hello, HelloReply,
+    HopLatencyQuery, HopLatencyReport, InternodeBatch, KeyRequest, LatencySummary, ListReply,
+    ListRequest, ManyItem, ManyReply, ManyRequest, MessageKind, MoveReport, MovesQuery,
+    MovesReport, NodeHopLatencies, NodeStatus, PartitionRepair, PeerStatus, Ping, Pong,
+    ProposeReply, ProposeRequest, RaftReply, RaftRequest, ReadRepairMode, ReadResponse,
+    RecallReply, RecallRequest, Receipt, RecoveryStatus, RegistryChange, RelayedVote, RepairQuery,
+    RepairReport, RepairRun, RepairStarted, ReplicaHealth, ReplicaInfo, ReplicaOutcome,
+    ReplicaReport, ReplicateReply, ReplicateRequest, Reply, Request, ResidualQuery, ResidualReport,
+    ReturnedValue, Role, RootsDigest, RowKind, ScanReply, ScanRequest, ScannedRow, Shard,
+    SparseHistogram, StatusQuery, StrongWrite, Trace, TraceEvent, TraceStep, TransactRequest,
+    TransactionPart, ViewQuery, ViewReply, WriteEffect, WriteRequest, WriteResponse,
     bucket::{BucketSpec, Properties},
+    changes::{ChangesReply, ChangesRequest, KeyChange, ProofReply, ProofRequest, encode_changes},
     faults::{ClockFault, DiskFault, FaultWindow, LinkFault, Probability},
     feed::{
         FeedEntry, FeedFilter, FeedNotified, FeedPosition, FeedReply, FeedRequest, FeedRow,
@@ -48,6 +42,10 @@ use atoll_wire::{
     frame::{encode_reply, encode_request},
     gc::encode_watermarks,
     histogram::HISTOGRAM_BUCKETS,
+    history::{HistoryEvent, HistoryEventKind, HistoryQuery, HistoryReport, HistorySample},
+    keys::{RepairScan, RepairScanReply},
+    membership::InquiryMessage,
+    messages::{DuplicateQuery, DuplicateReply},
     range::{
         Interval, Intervals, OwnerRow, RangeContent, RangeReply, RangeRequest, RangeRow, RangeScan,
         RangeScanReply,
@@ -55,6 +53,9 @@ use atoll_wire::{
     row_key,
 };
 use bytes::Bytes;
+
+/// Messages with this or a higher number are never released, so their encoding is not recorded.
+pub const FIRST_EXPERIMENT: u8 = 240;
 
 const FEED_POSITION: FeedPosition =
     FeedPosition { index: 523, stamp: FeedStamp { generation: 524, micros: 525 } };
@@ -92,7 +93,7 @@ fn every_message_matches_its_golden_file() {
 fn every_kind_has_golden_files() {
     bless_if_requested();
     let named: BTreeSet<String> = messages().into_iter().map(|(name, _)| name).collect();
-    for kind in MessageKind::ALL {
+    for kind in MessageKind::ALL.into_iter().filter(|kind| kind.number() < FIRST_EXPERIMENT) {
         let stem = format!("{kind:?}").to_lowercase();
         for direction in ["request", "reply"] {
             let name = format!("{stem}.{direction}.bin");
@@ -316,7 +317,6 @@ fn requests() -> Vec<Request> {
             partition: 1017,
             after: Bytes::from_static(b"a row"),
             limit: 998,
-            through: Bytes::from_static(b"the end"),
             prefix: Bytes::from_static(b"user:"),
             by_token: true,
         }),
@@ -383,7 +383,7 @@ fn requests() -> Vec<Request> {
         Request::Copy(CopyRequest {
             partition: 1019,
             session: 305,
-            tokens: (306, 0x5152_5354_5556_5758),
+            rows: CopyRows::Tokens(306, 0x5152_5354_5556_5758),
             bytes_max: 65_537,
             after: Bytes::from_static(b"the last row copied"),
         }),
@@ -469,6 +469,14 @@ fn requests() -> Vec<Request> {
             is_exact: true,
         }),
         Request::Markers(MarkerScan { partition: Some(540), after: "a key".into() }),
+        Request::RepairScan(RepairScan {
+            partition: 580,
+            after: "a row".into(),
+            through: "the end".into(),
+            limit: 581,
+        }),
+        Request::Inquire(InquiryMessage { message: "an inquiry, as it is".into() }),
+        Request::Duplicate(DuplicateQuery {}),
     ]
 }
 
@@ -579,9 +587,8 @@ fn replies() -> Vec<(MessageKind, Reply)> {
             Reply::Scanned(ScanReply {
                 last: Bytes::from_static(b"the last row"),
                 examined: 70_001,
-                damaged_copies: 5,
                 recovery_status: RecoveryStatus::Recovering,
-                rows: ScanReply::encode_rows(&[ScannedRow {
+                rows: ScannedRow::encode_all(&[ScannedRow {
                     row: Bytes::from_static(b"a row"),
                     alive: true,
                     digest: Digest([0x71; 16]),
@@ -709,7 +716,7 @@ fn replies() -> Vec<(MessageKind, Reply)> {
             Reply::Written(write_response(b"context after a change under a lock")),
         ),
         (MessageKind::Restore, Reply::Written(write_response(b"context after a restore"))),
-        (MessageKind::Transact, Reply::Many(ManyReply::new())),
+        (MessageKind::Transact, Reply::Many(ManyReply::default())),
         (
             MessageKind::Changes,
             Reply::Changes(ChangesReply {
@@ -792,6 +799,24 @@ fn replies() -> Vec<(MessageKind, Reply)> {
                 keys: MarkerScanReply::encode_keys(&["a".into()]),
             }),
         ),
+        (
+            MessageKind::RepairScan,
+            Reply::RepairScanned(RepairScanReply {
+                last: "the last row".into(),
+                recovery_status: RecoveryStatus::Recovering,
+                damaged_copies: 5,
+                rows: ScannedRow::encode_all(&[ScannedRow {
+                    row: "a row".into(),
+                    alive: false,
+                    digest: Digest([0x72; 16]),
+                }]),
+            }),
+        ),
+        (
+            MessageKind::Inquire,
+            Reply::Inquired(InquiryMessage { message: "a response, as it is".into() }),
+        ),
+        (MessageKind::Duplicate, Reply::Duplicate(DuplicateReply { is_duplicate: true })),
     ]
 }
 

@@ -1,14 +1,14 @@
 //! Tests of `node/wire/src/role.rs`.
 
 use atoll_paxos::TransactionPhase;
-use atoll_wire::{MessageKind, RegistryChange, Request, Role, Roles};
+use atoll_wire::{MessageKind, RegistryChange, Request, Right, Role, Roles, messages::Effect};
 
-/// Checks the permissions against an independent copy of the documented table.
+/// Checks the permissions against an independent copy of the documented table. Only nodes may send
+/// a kind that it does not list.
 #[test]
 fn each_role_may_send_exactly_the_documented_kinds() {
     let expected = [
         (MessageKind::Hello, [true, true, true]),
-        (MessageKind::Ping, [true, false, false]),
         (MessageKind::View, [true, true, true]),
         (MessageKind::Status, [true, true, true]),
         (MessageKind::Write, [true, true, true]),
@@ -22,42 +22,39 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::Explain, [false, true, true]),
         (MessageKind::HopLatencies, [false, true, true]),
         (MessageKind::History, [false, true, true]),
-        (MessageKind::Replicate, [true, false, false]),
-        (MessageKind::Relay, [true, false, false]),
-        (MessageKind::Fetch, [true, false, false]),
         (MessageKind::RepairStatus, [false, false, true]),
         (MessageKind::RepairRun, [false, false, true]),
         (MessageKind::Dump, [false, false, true]),
         (MessageKind::Backup, [false, false, true]),
         (MessageKind::Faults, [false, false, true]),
-        (MessageKind::Recall, [true, false, false]),
-        (MessageKind::CompareRoots, [true, false, false]),
-        (MessageKind::Compare, [true, false, false]),
-        (MessageKind::Entries, [true, false, false]),
         (MessageKind::Propose, [true, false, true]),
         (MessageKind::Moves, [true, false, true]),
-        (MessageKind::Raft, [true, false, false]),
-        (MessageKind::Copy, [true, false, false]),
-        (MessageKind::Covered, [true, false, false]),
         (MessageKind::Feed, [false, true, true]),
-        (MessageKind::FeedScan, [true, false, false]),
-        (MessageKind::FeedNotify, [true, false, false]),
-        (MessageKind::Markers, [true, false, false]),
-        (MessageKind::Changes, [true, false, false]),
-        (MessageKind::Proof, [true, false, false]),
-        (MessageKind::Collect, [true, false, false]),
         (MessageKind::Residual, [false, false, true]),
-        (MessageKind::Scan, [true, false, false]),
-        (MessageKind::RangeScan, [true, false, false]),
-        (MessageKind::Batch, [true, false, false]),
         (MessageKind::BucketChange, [true, true, true]),
         (MessageKind::Buckets, [true, true, true]),
     ];
-    assert_eq!(expected.len(), MessageKind::ALL.len(), "add the new kind to this table");
-    for (kind, allowed) in expected {
+    for kind in MessageKind::ALL {
+        let listed = expected.iter().find(|(listed, _)| *listed == kind);
+        let allowed = listed.map_or([true, false, false], |(_, allowed)| *allowed);
         for (role, allowed) in Role::ALL.into_iter().zip(allowed) {
             assert_eq!(role.may_send(kind), allowed, "{role} sending {kind:?}");
         }
+    }
+}
+
+/// A request that users may send for the data of a bucket must need a right to that bucket.
+#[test]
+fn data_requests_of_clients_need_a_right() {
+    for kind in MessageKind::ALL.into_iter().filter(|kind| Role::Client.may_send(*kind)) {
+        let rules = kind.rules();
+        let expected = match (rules.carries_data, rules.effect) {
+            _ if kind == MessageKind::Many => None, // Each key is checked separately.
+            (false, _) => None,
+            (true, Effect::Reads) => Some(Right::Read),
+            (true, Effect::Repeatable | Effect::Once) => Some(Right::Write),
+        };
+        assert_eq!(rules.right, expected, "{kind:?}");
     }
 }
 
