@@ -2,10 +2,10 @@
 //!
 //! Every node keeps a tree per owned partition ([`crate::replica::trees`]). Pings carry the sum of
 //! the roots that two nodes share, so replicas that are in sync incur no extra cost. When the sums
-//! differ, one of the two starts an [`exchange`]. It descends to the differing keys, waits for
-//! in-flight writes to arrive, and repairs the remaining keys in both directions ([`reconcile`]).
-//! The other node responds ([`responder`]). [`crate::flow`] limits the resources of an exchange,
-//! and [`wan`] orders the exchanges between datacenters.
+//! differ, one of the two starts an [`exchange`]. It descends ([`descent`]) to the differing
+//! [`keys`], waits for in-flight writes to arrive, and repairs the remaining keys in both
+//! directions ([`reconcile`]). The other node responds ([`responder`]). [`crate::flow`] limits the
+//! resources of an exchange, and [`wan`] orders the exchanges between datacenters.
 //!
 //! Corrupt records are handled separately: [`quarantine`] fetches each such key from all owners.
 //!
@@ -40,10 +40,11 @@ use crate::{
     strong::StrongCoordinator,
 };
 
-mod descent;
+pub(crate) mod descent;
 pub(crate) mod dump;
 pub(crate) mod exchange;
 pub(crate) mod handoff;
+mod keys;
 pub(crate) mod quarantine;
 pub(crate) mod ranges;
 mod reconcile;

@@ -36,6 +36,7 @@ mod replicate_handler;
 pub(crate) mod reservations;
 pub(crate) mod route;
 pub(crate) mod strong;
+pub(crate) mod transfer;
 pub(crate) mod trees;
 pub(crate) mod trust;
 pub(crate) mod value_index;
@@ -49,11 +50,9 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::{CrdtState, Kind, WatermarkedState};
+use atoll_antientropy::{CrdtState, Kind};
 use atoll_ring::{Epoch, NodeId, Partition};
-use atoll_wire::{
-    BucketId, Envelope, ErrorCode, Failure, FetchReply, Role, limits::RECORD_KEY_BYTES_MAX,
-};
+use atoll_wire::{BucketId, Envelope, ErrorCode, Failure, Role, limits::RECORD_KEY_BYTES_MAX};
 use buckets::BucketCatalog;
 use bytes::Bytes;
 use failures::disk_timeout;
@@ -204,20 +203,6 @@ impl LocalReplica {
         let detail = "the restored record is not valid for this bucket";
         self.decode_state(bucket, state)
             .ok_or_else(|| Failure::refused(ErrorCode::Malformed, detail))
-    }
-
-    /// Decodes an owner's response to a fetch. Returns `None` if its state is not valid for this
-    /// bucket.
-    pub(crate) fn decode_fetched(
-        &self,
-        bucket: BucketId,
-        fetched: &FetchReply,
-    ) -> Option<WatermarkedState> {
-        let state = match fetched.exists {
-            true => self.decode_state(bucket, &fetched.state)?,
-            false => CrdtState::unknown(self.kind_of(bucket)?),
-        };
-        Some(WatermarkedState { state, watermark: fetched.watermark.clone() })
     }
 
     /// Returns true if this node knows the bucket and its view is recent enough for the request.

@@ -29,7 +29,7 @@ use crate::{
     fast_paths,
     gc::{member, residual},
     membership::{self, bootstrap::Inquiry, duplicate, startup},
-    rebalance,
+    rebalance::{self, covers, send_page},
     repair::{dump, ranges, responder},
     replica::{self, buckets, feed, permissions, relay::relay, strong::min_revision},
     request::{
@@ -266,7 +266,10 @@ impl Node {
             Request::Proof(args) => {
                 Reply::Proof(proof::handle_request(&self.replica, ctx.bucket, &args)?).into()
             }
-            Request::Changes(args) => handle_poll(&self.votes, &caller, &envelope, &args).into(),
+            Request::Changes(args) => {
+                let peer = identified(&caller, "poll for changes")?;
+                Reply::Changes(handle_poll(&self.votes, peer, &envelope, &args)).into()
+            }
 
             // The change feed.
             Request::FeedScan(args) => HandlerReply::defer(async move {
@@ -341,13 +344,25 @@ impl Node {
                 return Err(Failure::refused(ErrorCode::StaleView, detail));
             }
             Request::Moves(_) => Reply::Moves(rebalance::report(&self.rebalance)).into(),
-            Request::Copy(copy) => rebalance::send_page(&self.rebalance, caller, &copy),
-            Request::Covered(args) => rebalance::covers(&self.rebalance, caller, &args),
+            Request::Copy(args) => {
+                let peer = identified(&caller, "copy a partition")?;
+                HandlerReply::defer(async move {
+                    send_page(&self.rebalance, peer, &args).await.map_or_else(failed, Reply::Copied)
+                })
+            }
+            Request::Covered(args) => {
+                identified(&caller, "hand off rows")?;
+                HandlerReply::defer(async move {
+                    covers(&self.replica, &args).await.map_or_else(failed, Reply::Covering)
+                })
+            }
 
             // Repair and collection.
             Request::CompareRoots(_) | Request::Compare(_) | Request::Entries(_) => {
+                let peer = identified(&caller, "compare Merkle trees")?;
                 HandlerReply::defer(async move {
-                    responder::handle_request(&self.repair, caller, &envelope, &request).await
+                    let reply = responder::handle_request(&self.repair, peer, &envelope, &request);
+                    reply.await.unwrap_or_else(failed)
                 })
             }
             Request::RepairScan(args) => HandlerReply::defer(async move {
@@ -588,4 +603,10 @@ fn holding(
 fn deadline_failure() -> Failure {
     let detail = "the request's deadline passed before it could be started";
     Failure::refused(ErrorCode::DeadlinePassed, detail)
+}
+
+/// Returns the ID of the calling node, without which it cannot perform the action.
+fn identified(caller: &Caller, action: &str) -> Result<NodeId, Failure> {
+    let detail = || format!("only a node that identifies itself can {action}");
+    caller.node.ok_or_else(|| Failure::refused(ErrorCode::NotPermitted, detail()))
 }

@@ -23,7 +23,7 @@ use crate::{
     rebalance::{Rebalance, distance},
     replica::{
         LocalCopy, LocalReplica, buckets::bucket_of_row, fence, record_writes::removal_writes,
-        strong::is_strong,
+        strong::is_strong, transfer::send_row,
     },
     storage::{Keyspace, RowScan, StoreError, rows, summary::RecordSummary},
     testing::faulty_store::MoveStep,
@@ -341,7 +341,7 @@ async fn send(
     let replicate = ReplicateRequest::durable(key, record.bytes);
     let terms = Policy::BULK.within(CALL_TIMEOUT).bucket(bucket);
     let is_durable =
-        rebalance.cluster.call(owner, replicate, terms).await.is_ok_and(|ack| ack.durable);
+        send_row(&rebalance.replica, owner, replicate, terms).await.is_ok_and(|ack| ack.durable);
     // An acknowledgement does not count if the node is no longer an owner.
     if is_durable && fence::node_stores_bucket(&rebalance.replica, owner, partition, bucket) {
         delete_orphans(&rebalance.replica, partition, &[(row, digest)]).await?;

@@ -14,6 +14,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    error::Error,
     sync::Arc,
     time::Duration,
 };
@@ -61,6 +62,14 @@ pub(super) enum CopyInterruption {
     Cancelled,
     /// The copy must wait for the given node, which is the source or this node.
     WaitFor(NodeId),
+}
+
+impl CopyInterruption {
+    /// Logs the failure of a request, which is retried later.
+    pub(super) fn after_failure(source: NodeId, failure: &dyn Error) -> Self {
+        tracing::debug!(%source, %failure, "a copy request has failed; will retry");
+        CopyInterruption::WaitFor(source)
+    }
 }
 
 /// The data that remains to be copied from one source.

@@ -1,16 +1,13 @@
 //! The owner side of cleanup: checks which of a former owner's rows are stored identically here.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::collections::BTreeSet;
 
 use atoll_ring::Partition;
-use atoll_transport::{Caller, HandlerReply};
-use atoll_wire::{BucketId, CoverageReply, CoverageRequest, ErrorCode, Failure, Reply};
+use atoll_wire::{BucketId, CoverageReply, CoverageRequest, ErrorCode, Failure};
 use bytes::Bytes;
 
 use crate::{
-    rebalance::Rebalance,
-    replica::{self, buckets::bucket_of_row, fence},
-    request::failed,
+    replica::{self, LocalReplica, buckets::bucket_of_row, fence},
     storage::{StoreError, rows},
     threads::Scope,
 };
@@ -23,56 +20,37 @@ const BATCH_ROWS: usize = 32;
 
 /// Reports which of a former owner's rows this node has. It reads the full records, because the
 /// caller will delete its copies, and replies only after they are committed.
-pub(crate) fn covers(
-    rebalance: &Arc<Rebalance>,
-    caller: Caller,
+pub(crate) async fn covers(
+    replica: &LocalReplica,
     request: &CoverageRequest,
-) -> HandlerReply {
-    if caller.node.is_none() {
-        let detail = "only a node that identifies itself can hand off rows";
-        return HandlerReply::Ready(failed(Failure::refused(ErrorCode::NotPermitted, detail)));
-    }
+) -> Result<CoverageReply, Failure> {
     let partition = Partition(request.partition);
-    let Some(rows) =
-        request.decode_rows().filter(|_| rebalance.cluster.view().partitions().contains(partition))
-    else {
+    let is_valid = replica.cluster.view().partitions().contains(partition);
+    let Some(rows) = request.decode_rows().filter(|_| is_valid) else {
         let detail = "handoff request names an invalid partition or contains malformed rows";
-        return HandlerReply::Ready(failed(Failure::refused(ErrorCode::Malformed, detail)));
+        return Err(Failure::refused(ErrorCode::Malformed, detail));
     };
-    let rebalance = rebalance.clone();
-    HandlerReply::Deferred(Box::pin(async move {
-        let (flags, buckets) = match compare(&rebalance, partition, rows).await {
-            Ok(flags) => flags,
-            Err(error) => return failed(replica::storage_failure(&error)),
-        };
-        if let Err(error) = rebalance.replica.disk.synced().done().await {
-            return failed(replica::storage_failure(&error));
-        }
-        // Check ownership last, so that it still holds for everything in the reply.
-        if let Some(bucket) = buckets
-            .iter()
-            .find(|bucket| !fence::stores_bucket(&rebalance.replica, partition, **bucket))
-        {
-            let detail = format!(
-                "{} is not an owner of bucket {bucket} in partition {partition}",
-                rebalance.cluster.id
-            );
-            return failed(Failure::refused(ErrorCode::StaleView, detail));
-        }
-        Reply::Covering(CoverageReply { flags: flags.into() })
-    }))
+    let (flags, buckets) = compare(replica, partition, rows).await?;
+    replica.disk.synced().done().await?;
+    // Check ownership last, so that it still holds for everything in the reply.
+    if let Some(bucket) = buckets.iter().find(|it| !fence::stores_bucket(replica, partition, **it))
+    {
+        let me = replica.cluster.id;
+        let detail = format!("{me} is not an owner of bucket {bucket} in partition {partition}");
+        return Err(Failure::refused(ErrorCode::StaleView, detail));
+    }
+    Ok(CoverageReply { flags: flags.into() })
 }
 
 /// Returns a flag per row (1 if the local copy is identical) and the buckets of the matching rows.
 async fn compare(
-    rebalance: &Rebalance,
+    replica: &LocalReplica,
     partition: Partition,
     rows: Vec<(Bytes, [u8; 16])>,
 ) -> Result<(Vec<u8>, BTreeSet<BucketId>), StoreError> {
     let mut flags = Vec::with_capacity(rows.len());
     let mut buckets = BTreeSet::new();
-    let (mut bytes, mut work) = (0, rebalance.replica.pacer.begin().await);
-    let replica = &rebalance.replica;
+    let (mut bytes, mut work) = (0, replica.pacer.begin().await);
     let is_owned = |row: &Bytes| {
         rows::partition_of_data(row) == Some(partition)
             && fence::stores_bucket(replica, partition, bucket_of_row(row))
@@ -95,7 +73,7 @@ async fn compare(
         }
         if bytes >= SLICE_BYTES {
             work.end().await;
-            (bytes, work) = (0, rebalance.replica.pacer.begin().await);
+            (bytes, work) = (0, replica.pacer.begin().await);
         }
     }
     work.end().await;

@@ -5,19 +5,18 @@
 //! that only changes its slot. A subtree that is empty locally must be copied entirely, so the
 //! descent stops at the depth of the local tree.
 
-use atoll_antientropy::merkle::{CellBatch, CellId, DifferingCells, HashWidth};
+use atoll_antientropy::merkle::{CellId, HashWidth};
 use atoll_ring::NodeId;
-use atoll_wire::CompareRequest;
 use futures_util::future::try_join_all;
 
-use super::{copy::CopyInterruption, job::CopyJob, pages::call_source};
+use super::{copy::CopyInterruption, job::CopyJob, pages::CALL_TIMEOUT};
 use crate::{
+    repair::{
+        descent::{ComparedTree, Descent},
+        exchange::ExchangeError,
+    },
     replica::{LocalReplica, trees::TreeName},
-    storage::StoreError,
 };
-
-/// Tree cells per request.
-const CELLS_PER_CALL: usize = 256;
 
 /// Maximum number of differing cells to descend into. If more differ, they are copied entirely, as
 /// most of their content would be anyway.
@@ -42,7 +41,8 @@ pub(super) async fn differing_ranges(
     let trees = &replica.trees;
     trees.resized(partition).await;
     let shared = trees.shared_of(source, partition).into_iter();
-    let cells = try_join_all(shared.map(|name| differing_in(replica, name, source))).await?;
+    let cells = try_join_all(shared.map(|name| differing_in(replica, name, source))).await;
+    let cells = cells.map_err(|error| CopyInterruption::after_failure(source, &error))?;
     Ok(merge_adjacent(cells.into_iter().flatten().map(tokens).collect()))
 }
 
@@ -58,40 +58,17 @@ async fn differing_in(
     replica: &LocalReplica,
     name: TreeName,
     source: NodeId,
-) -> Result<Vec<CellId>, CopyInterruption> {
-    let trees = &replica.trees;
-    let failed = |_: StoreError| CopyInterruption::WaitFor(replica.cluster.id);
-    let depth = trees.depth(name).max(1);
-    let mut to_copy: Vec<CellId> = Vec::new();
-    let mut paths = vec![0u32];
-    for level in 0..depth {
-        let mut next = Vec::new();
-        for chunk in paths.chunks(CELLS_PER_CALL) {
-            let local = trees.children_of(name, level, chunk).await.map_err(failed)?;
-            let mut hashes = Vec::new();
-            // Use full-width hashes: a missed difference would lose data.
-            CellBatch::new(HashWidth::Full, local.iter().copied()).encode_into(&mut hashes);
-            let TreeName { partition, n, .. } = name;
-            let request =
-                CompareRequest { partition: partition.0, n, level, hashes: hashes.into() };
-            let response = call_source(&replica.cluster, source, request).await?;
-            let response = DifferingCells::decode(&response.which, chunk.len(), false);
-            let response = response.map_err(|_| CopyInterruption::WaitFor(source))?;
-            for ((path, local), differing) in local.iter().zip(&response.children) {
-                for nibble in DifferingCells::indices(*differing) {
-                    let child = CellId { level, path: *path }.child(nibble);
-                    match local[nibble as usize] {
-                        0 => to_copy.push(child),
-                        _ => next.push(child),
-                    }
-                }
-            }
-        }
-        if level + 1 == depth || next.len() > CELLS_MAX {
-            to_copy.extend(next);
-            break;
-        }
-        paths = next.into_iter().map(|cell| cell.path).collect();
+) -> Result<Vec<CellId>, ExchangeError> {
+    let (tree, depth) = (ComparedTree::Keys(name), replica.trees.depth(name).max(1));
+    // Use full-width hashes: a missed difference would lose data.
+    let mut descent = Descent::new(replica, source, tree, HashWidth::Full, CALL_TIMEOUT);
+    let mut to_copy = Vec::new();
+    while !descent.cells.is_empty() {
+        descent.step(1).await?;
+        let (level, cells) = (descent.level, &mut descent.cells);
+        let is_last = level == depth || cells.iter().filter(|it| !it.is_empty).count() > CELLS_MAX;
+        let finished = cells.extract_if(.., |cell| is_last || cell.is_empty);
+        to_copy.extend(finished.map(|cell| CellId { level, path: cell.path }));
     }
     Ok(to_copy)
 }

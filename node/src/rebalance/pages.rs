@@ -10,15 +10,15 @@
 //!   meta   copy/<partition>   session u64 | the last data row that was joined
 //! ```
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use atoll_ring::NodeId;
-use atoll_wire::{AckLevel, CopyRequest, CopyRows, DumpedRow, Message};
+use atoll_wire::{AckLevel, CopyRequest, CopyRows, DumpedRow};
 use bytes::Bytes;
 
 use super::{Rebalance, copy::CopyInterruption, job::CopyJob, join::join};
 use crate::{
-    cluster::{Cluster, call::Policy},
+    cluster::call::Policy,
     replica::{
         LocalReplica,
         buckets::{bucket_of_row, gossip},
@@ -36,7 +36,7 @@ const FIRST_PAGE_BYTES: u32 = 64 << 10;
 const PAGE_BYTES_BUSY: u32 = 256 << 10;
 
 /// Timeout for a source's response.
-const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A token range and the progress of copying it.
 pub(super) struct RangeCopy {
@@ -211,7 +211,8 @@ pub(super) async fn fetch_page(
     let (partition, session) = (job.partition.0, job.session.0);
     let request =
         CopyRequest { partition, session, rows: selection, bytes_max, after: after.clone() };
-    let page = call_source(&replica.cluster, source, request).await?;
+    let page = replica.cluster.call(source, request, Policy::BULK.within(CALL_TIMEOUT)).await;
+    let page = page.map_err(|failure| CopyInterruption::after_failure(source, &failure))?;
     let rows = page.decode_rows().ok_or(CopyInterruption::WaitFor(source))?;
     let should_continue = match (rows.last(), selection) {
         (None, _) => bytes_max < CopyRequest::PAGE_BYTES_MAX,
@@ -222,17 +223,4 @@ pub(super) async fn fetch_page(
         true => Ok((rows, page.more)),
         false => Err(CopyInterruption::WaitFor(source)),
     }
-}
-
-/// Sends a request to a source.
-pub(super) async fn call_source<M: Message>(
-    cluster: &Arc<Cluster>,
-    source: NodeId,
-    request: M,
-) -> Result<M::Reply, CopyInterruption> {
-    let call = cluster.call(source, request, Policy::BULK.within(CALL_TIMEOUT));
-    call.await.map_err(|failure| {
-        tracing::debug!(%source, %failure, "a copy request has failed; will retry");
-        CopyInterruption::WaitFor(source)
-    })
 }

@@ -8,13 +8,11 @@
 //! digests, which reveals lost records. A corrupt or lost record is marked as such, and the
 //! receiver retries until it has been repaired.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
 use atoll_ring::{NodeId, Partition, Replication};
-use atoll_transport::{Caller, HandlerReply};
 use atoll_wire::{
     BucketId, CopyRequest, CopyRows, DumpReply, DumpedRow, ErrorCode, Failure, RecoveryStatus,
-    Reply,
     limits::{DUMP_ROWS_MAX, RECORD_KEY_BYTES_MAX},
 };
 use bytes::Bytes;
@@ -29,7 +27,6 @@ use crate::{
         strong::{is_strong, moves},
         trust::{Purpose, Rows},
     },
-    request::failed,
     storage::{Keyspace, RowScan, StoreError, rows},
     threads::Scope,
 };
@@ -39,35 +36,17 @@ const BATCH_ROWS_MIN: usize = 16;
 const BATCH_ROWS_MAX: usize = 128;
 
 /// Handles another owner's request for a page of rows.
-pub(crate) fn send_page(
-    rebalance: &Arc<Rebalance>,
-    caller: Caller,
-    request: &CopyRequest,
-) -> HandlerReply {
-    let Some(peer) = caller.node else {
-        let detail = "only a node that identifies itself can copy a partition";
-        return HandlerReply::Ready(failed(Failure::refused(ErrorCode::NotPermitted, detail)));
-    };
-    if let Err(failure) = may_send(rebalance, peer, request) {
-        return HandlerReply::Ready(failed(failure));
-    }
-    let (rebalance, request) = (rebalance.clone(), request.clone());
-    HandlerReply::Deferred(Box::pin(async move {
-        try_send_page(&rebalance, peer, &request).await.map_or_else(failed, Reply::Copied)
-    }))
-}
-
-async fn try_send_page(
+pub(crate) async fn send_page(
     rebalance: &Rebalance,
     peer: NodeId,
     request: &CopyRequest,
 ) -> Result<DumpReply, Failure> {
     let (replica, partition) = (&*rebalance.replica, Partition(request.partition));
+    may_send(rebalance, peer, request)?;
     let _permit = rebalance.send_permits.acquire().await;
     may_send(rebalance, peer, request)?; // The state may have changed while waiting for the permit.
     let damage_count = replica.disk.guard().damage_count();
-    let page = CopyPage::build(replica, peer, request).await;
-    let page = page.map_err(|error| replica::storage_failure(&error))?;
+    let page = CopyPage::build(replica, peer, request).await?;
     may_send(rebalance, peer, request)?;
     if replica.disk.guard().damage_count() != damage_count {
         return Err(replica::verifying(&replica.cluster)); // The scan may have missed rows.
@@ -80,7 +59,7 @@ async fn try_send_page(
     });
     if request.session == CopyRequest::REBUILD_SESSION {
         // Like anti-entropy, a rebuild spreads only durable states.
-        replica.disk.synced().done().await.map_err(|error| replica::storage_failure(&error))?;
+        replica.disk.synced().done().await?;
     }
     Ok(DumpReply::new(&page.rows, page.full))
 }

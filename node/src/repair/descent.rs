@@ -1,285 +1,126 @@
-//! The descent of an exchange: from the trees whose roots differ to the keys that differ.
+//! The Merkle descent: finds the cells in which a tree differs from a peer's, level by level.
 //!
-//! Trees are descended concurrently, and so are the cells of one level, so the time of a descent
-//! depends on the depth of the trees rather than on their number. The descents of an exchange share
-//! a limit on cells and keys. A tree that reaches it is reported as incomplete, and the next
-//! exchange continues with it.
+//! Anti-entropy descends the tree of all shared roots, and then the trees of keys that differ.
+//! Streaming descends the trees of one partition. After each step, the caller decides which of the
+//! differing cells are worth following.
 
-use std::{
-    collections::BTreeMap,
-    sync::atomic::{AtomicUsize, Ordering},
-};
+use std::time::Duration;
 
-use atoll_antientropy::merkle::{
-    CellBatch, CellId, DifferingCells, HashWidth, LeafFingerprints as Fingerprints,
-    UnmatchedKeys as Keys,
-};
-use atoll_wire::{BucketId, CompareRequest, EntriesRequest, limits::COMPARE_TAIL_BYTES_MAX};
-use bytes::Bytes;
+use atoll_antientropy::merkle::{CellBatch, CellId, DifferingCells, HashWidth, MerkleTree};
+use atoll_ring::NodeId;
+use atoll_wire::{CompareRequest, CompareRootsRequest};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
-use tokio::sync::Semaphore;
 
-use super::exchange::{
-    CALL_TIMEOUT, CELLS_PER_CALL, ExchangeError, MerkleExchange, failed, invalid_response,
-};
+use super::exchange::ExchangeError;
 use crate::{
-    replica,
-    replica::{
-        buckets::{bucket_of_row, gossip},
-        trees::{LEVEL_MAX, TreeName},
-    },
-    storage::rows,
+    cluster::call::Policy,
+    replica::{LocalReplica, trees::TreeName},
 };
 
-/// Maximum number of leaf cells per request, and of keys in those cells.
-const LEAVES_PER_CALL: usize = 64;
-const KEYS_PER_CALL: usize = 8192;
+/// Tree cells per request. The peer cannot serve clients while it processes them.
+const CELLS_PER_CALL: usize = 256;
 
-/// The number of differing cells that an exchange follows, and of keys after which it starts no
-/// further request. Each key takes about 100 bytes of memory plus its length.
-const CANDIDATES_MAX: usize = 1 << 15;
+/// The local side of a comparison.
+pub(crate) enum ComparedTree {
+    /// The tree whose leaves are the roots of all trees that are shared with the peer.
+    Roots(MerkleTree),
+    /// One of the shared trees.
+    Keys(TreeName),
+}
 
-/// The trees that are descended concurrently, and the leaf cells whose keys are compared
-/// concurrently, per unit of the window's [scale](crate::flow::Window::scale).
-const DESCENTS_PER_SCALE: usize = 16;
-const LEAVES_PER_SCALE: usize = 256;
-
-/// The differences found in one tree.
+/// A cell whose hash differs from the peer's.
 #[derive(Default)]
-pub(super) struct TreeDiff {
-    /// Rows of the keys that differ.
-    pub(super) rows: Vec<Bytes>,
-    /// True if `rows` contains all differing keys.
-    pub(super) complete: bool,
+pub(crate) struct DifferingCell {
+    pub(crate) path: u32,
+    /// True if this node has no keys in the cell.
+    pub(crate) is_empty: bool,
+    /// For a leaf of [`ComparedTree::Roots`], the depth of the peer's tree.
+    pub(crate) remote_depth: Option<u8>,
 }
 
-/// The limits that the descents of one exchange share.
-struct DescentBudget {
-    /// The number of further differing cells that may be followed.
-    cells: AtomicUsize,
-    /// The number of differing keys found so far.
-    keys: AtomicUsize,
-    /// One permit per leaf cell whose keys are being compared.
-    leaves: Semaphore,
+/// A descent in progress.
+pub(crate) struct Descent<'a> {
+    replica: &'a LocalReplica,
+    peer: NodeId,
+    tree: ComparedTree,
+    timeout: Duration,
+    pub(crate) width: HashWidth,
+    pub(crate) level: u8,
+    /// The differing cells of `level`, in order. The next step ignores those that are removed.
+    pub(crate) cells: Vec<DifferingCell>,
 }
 
-impl DescentBudget {
-    /// Gives back `held` cells, and returns how many of the `wanted` ones are granted instead.
-    fn exchange_cells(&self, held: usize, wanted: usize) -> usize {
-        // All descents run in one task.
-        let available = self.cells.load(Ordering::Relaxed) + held;
-        self.cells.store(available.saturating_sub(wanted), Ordering::Relaxed);
-        wanted.min(available)
+impl<'a> Descent<'a> {
+    /// Starts at the root of a tree. The timeout applies to each request.
+    pub(crate) fn new(
+        replica: &'a LocalReplica,
+        peer: NodeId,
+        tree: ComparedTree,
+        width: HashWidth,
+        timeout: Duration,
+    ) -> Self {
+        let cells = vec![DifferingCell::default()];
+        Descent { replica, peer, tree, timeout, width, level: 0, cells }
     }
 
-    fn is_spent(&self) -> bool {
-        self.keys.load(Ordering::Relaxed) >= CANDIDATES_MAX
+    /// Replaces the cells by their differing children, with this many requests in flight. Returns
+    /// the bytes that were exchanged.
+    ///
+    /// If short hashes show no difference in a tree of keys, then either they collide or the
+    /// difference has disappeared. The descent then stays on its level and changes to full hashes.
+    pub(crate) async fn step(&mut self, concurrency: usize) -> Result<usize, ExchangeError> {
+        let calls: Vec<_> = self.cells.chunks(CELLS_PER_CALL).map(|it| self.compare(it)).collect();
+        let (children, bytes): (Vec<Vec<DifferingCell>>, Vec<usize>) =
+            stream::iter(calls).buffered(concurrency).try_collect().await?;
+        let children: Vec<DifferingCell> = children.into_iter().flatten().collect();
+        match (&self.tree, self.width) {
+            (ComparedTree::Keys(_), HashWidth::Short) if children.is_empty() => {
+                self.width = HashWidth::Full;
+            }
+            _ => (self.cells, self.level) = (children, self.level + 1),
+        }
+        Ok(bytes.iter().sum())
     }
-}
 
-impl MerkleExchange<'_> {
-    fn descents_max(&self) -> usize {
-        DESCENTS_PER_SCALE * self.window.scale()
-    }
-
-    fn leaves_max(&self) -> usize {
-        LEAVES_PER_SCALE * self.window.scale().max(4)
-    }
-
-    /// Descends into the given trees, each with the peer's depth, and returns their differing keys.
-    pub(super) async fn differing_keys(
+    /// Returns the differing children of the cells in one request, and the bytes exchanged.
+    async fn compare(
         &self,
-        trees: BTreeMap<TreeName, u8>,
-    ) -> Result<BTreeMap<TreeName, TreeDiff>, ExchangeError> {
-        let budget = &DescentBudget {
-            cells: CANDIDATES_MAX.into(),
-            keys: 0.into(),
-            leaves: Semaphore::new(self.leaves_max()),
+        cells: &[DifferingCell],
+    ) -> Result<(Vec<DifferingCell>, usize), ExchangeError> {
+        let Descent { replica, peer, level, .. } = *self;
+        let paths: Vec<u32> = cells.iter().map(|cell| cell.path).collect();
+        let (local, mut hashes) = match &self.tree {
+            ComparedTree::Roots(tree) => {
+                let children = |path| tree.children(CellId { level, path }).expect("not a leaf");
+                (paths.iter().map(|path| (*path, children(*path))).collect(), vec![level])
+            }
+            ComparedTree::Keys(name) => {
+                (replica.trees.children_of(*name, level, &paths).await?, Vec::new())
+            }
         };
-        let descend = |(tree, depth): (TreeName, u8)| async move {
-            Ok((tree, self.descend(tree, depth, budget).await?))
+        CellBatch::new(self.width, local.iter().copied()).encode_into(&mut hashes);
+        let (sent, terms) = (hashes.len(), Policy::BULK.within(self.timeout));
+        let (reply, has_depths) = match &self.tree {
+            ComparedTree::Roots(tree) => {
+                let request = CompareRootsRequest { roots: hashes.into() };
+                (replica.cluster.call(peer, request, terms).await?, level + 1 == tree.depth())
+            }
+            ComparedTree::Keys(name) => {
+                let (partition, n) = (name.partition.0, name.n);
+                let request = CompareRequest { partition, n, level, hashes: hashes.into() };
+                (replica.cluster.call(peer, request, terms).await?, false)
+            }
         };
-        stream::iter(trees).map(descend).buffer_unordered(self.descents_max()).try_collect().await
-    }
-
-    /// Returns the differing keys of one tree, as far as the budget allows.
-    async fn descend(
-        &self,
-        tree: TreeName,
-        remote_depth: u8,
-        budget: &DescentBudget,
-    ) -> Result<TreeDiff, ExchangeError> {
-        if budget.is_spent() {
-            return Ok(TreeDiff::default());
+        let differing = DifferingCells::decode(&reply.which, paths.len(), has_depths);
+        let differing = differing.map_err(|_| ExchangeError::InvalidResponse)?;
+        let (mut children, mut depths) = (Vec::new(), differing.depths.into_iter());
+        for ((path, hashes), bits) in local.into_iter().zip(differing.children) {
+            children.extend(DifferingCells::indices(bits).map(|nibble| DifferingCell {
+                path: path << 4 | nibble,
+                is_empty: hashes[nibble as usize] == 0,
+                remote_depth: depths.next(),
+            }));
         }
-        self.repair.replica.trees.built(tree.partition).await;
-        let depth = self.repair.replica.trees.depth(tree).max(remote_depth).min(LEVEL_MAX);
-        let (mut width, mut paths, mut level) = (self.width, vec![0u32], 0);
-        let (mut held, mut complete) = (0, true);
-        while level < depth {
-            let calls =
-                paths.chunks(CELLS_PER_CALL).map(|it| self.differing_cells(tree, level, it, width));
-            let calls = stream::iter(calls.collect::<Vec<_>>()).buffered(self.descents_max());
-            let mut next: Vec<u32> = calls.try_concat().await?;
-            if next.is_empty() && width == HashWidth::Short {
-                // Either the short hashes collide or the difference has disappeared.
-                width = HashWidth::Full;
-                continue;
-            }
-            held = budget.exchange_cells(held, next.len());
-            complete &= held == next.len();
-            if held == 0 {
-                return Ok(TreeDiff { rows: Vec::new(), complete });
-            }
-            next.truncate(held);
-            (paths, level) = (next, level + 1);
-        }
-        let mut diff = self.differing_entries(tree, level, &paths, width, budget).await?;
-        if diff.rows.is_empty() && diff.complete && width == HashWidth::Short {
-            diff = self.differing_entries(tree, level, &paths, HashWidth::Full, budget).await?;
-        }
-        diff.complete &= complete;
-        diff.rows.sort_unstable();
-        diff.rows.dedup();
-        Ok(diff)
-    }
-
-    /// Returns the differing children of up to [`CELLS_PER_CALL`] cells.
-    async fn differing_cells(
-        &self,
-        tree: TreeName,
-        level: u8,
-        paths: &[u32],
-        width: HashWidth,
-    ) -> Result<Vec<u32>, ExchangeError> {
-        let children = self.repair.replica.trees.children_of(tree, level, paths).await;
-        let mut hashes = Vec::new();
-        CellBatch::new(width, children.map_err(failed)?).encode_into(&mut hashes);
-        let (partition, n, sent) = (tree.partition.0, tree.n, hashes.len());
-        let request = CompareRequest { partition, n, level, hashes: hashes.into() };
-        let response = self.call(request).await?;
-        self.count_bytes(tree.partition, sent + response.which.len());
-        let response = DifferingCells::decode(&response.which, paths.len(), false);
-        let mut next = Vec::new();
-        for (path, children) in paths.iter().zip(response.map_err(|_| invalid_response())?.children)
-        {
-            next.extend(DifferingCells::indices(children).map(|nibble| path << 4 | nibble));
-        }
-        Ok(next)
-    }
-
-    /// Returns the differing keys in the given cells.
-    async fn differing_entries(
-        &self,
-        tree: TreeName,
-        level: u8,
-        paths: &[u32],
-        width: HashWidth,
-        budget: &DescentBudget,
-    ) -> Result<TreeDiff, ExchangeError> {
-        let calls = paths.chunks(LEAVES_PER_CALL);
-        let calls = calls.map(|chunk| self.compare_leaves(tree, level, chunk, width, budget));
-        let mut parts = stream::iter(calls.collect::<Vec<_>>())
-            .buffer_unordered(self.leaves_max() / LEAVES_PER_CALL);
-        let mut diff = TreeDiff { rows: Vec::new(), complete: true };
-        while let Some(part) = parts.try_next().await? {
-            diff.rows.extend(part.rows);
-            diff.complete &= part.complete;
-        }
-        Ok(diff)
-    }
-
-    /// Returns the differing keys in up to [`LEAVES_PER_CALL`] cells.
-    async fn compare_leaves(
-        &self,
-        tree: TreeName,
-        level: u8,
-        paths: &[u32],
-        width: HashWidth,
-        budget: &DescentBudget,
-    ) -> Result<TreeDiff, ExchangeError> {
-        let count = u32::try_from(paths.len()).expect("a request has few cells");
-        let _permit = budget.leaves.acquire_many(count).await.expect("it is never closed");
-        let mut diff = TreeDiff { rows: Vec::new(), complete: true };
-        let mut paths = paths.iter().peekable();
-        while paths.peek().is_some() {
-            if budget.is_spent() {
-                diff.complete = false;
-                break;
-            }
-            let mut request = Fingerprints::new(width);
-            let mut sent: Vec<Bytes> = Vec::new();
-            while let Some(path) = paths.peek()
-                && sent.len() < KEYS_PER_CALL
-            {
-                let cell = CellId { level, path: **path };
-                let entries =
-                    self.repair.replica.trees.entries(tree, cell).await.map_err(failed)?;
-                if (sent.len() + entries.len()) * width.bytes() > COMPARE_TAIL_BYTES_MAX / 2 {
-                    if sent.is_empty() {
-                        // The tree is about to grow, which leaves fewer keys per cell.
-                        diff.complete = false;
-                        paths.next();
-                        continue;
-                    }
-                    break;
-                }
-                request.add(**path, entries.iter().map(|entry| entry.fingerprint));
-                sent.extend(entries.into_iter().map(|entry| entry.row));
-                paths.next();
-            }
-            let unmatched = self.compare_entries(tree, level, &request).await?;
-            diff.complete &= !unmatched.truncated;
-            let mut rows: Vec<Bytes> =
-                unmatched.missing.iter().map(|index| sent[*index as usize].clone()).collect();
-            for (bucket, key) in unmatched.keys {
-                let row = rows::data(tree.partition, BucketId(bucket), &key);
-                if !replica::is_valid_row(&self.repair.cluster, tree.partition, &row) {
-                    return Err(invalid_response());
-                }
-                rows.push(row);
-            }
-            diff.complete &= self.learn_buckets(&rows).await;
-            rows.retain(|row| self.needs_repair(tree, row));
-            budget.keys.fetch_add(rows.len(), Ordering::Relaxed);
-            diff.rows.extend(rows);
-        }
-        Ok(diff)
-    }
-
-    async fn compare_entries(
-        &self,
-        tree: TreeName,
-        level: u8,
-        request: &Fingerprints,
-    ) -> Result<Keys, ExchangeError> {
-        let TreeName { partition, n, .. } = tree;
-        let fingerprints = request.encode();
-        let sent = fingerprints.len();
-        let bucket = BucketId::default_bucket(self.repair.cluster.view().bucket_n());
-        let entries = EntriesRequest { partition: partition.0, n, level, fingerprints };
-        let response = self.call(entries).await?;
-        self.count_bytes(partition, sent + response.entries.len());
-        let unmatched = Keys::decode(&response.entries, &bucket.0, request.fingerprints.len());
-        unmatched.map_err(|_| invalid_response())
-    }
-
-    /// Fetches the definitions of unknown buckets from the peer. Returns true if all rows now
-    /// belong to known buckets.
-    async fn learn_buckets(&self, rows: &[Bytes]) -> bool {
-        let is_known = |row: &Bytes| !self.repair.replica.buckets.is_unknown(bucket_of_row(row));
-        if rows.iter().all(is_known) {
-            return true;
-        }
-        gossip::pull(&self.repair.replica, self.peer, self.repair.clock.now() + CALL_TIMEOUT).await;
-        rows.iter().all(is_known)
-    }
-
-    /// Returns true if a row belongs to this tree. Rows of dropped
-    /// buckets are purged separately on each side.
-    fn needs_repair(&self, tree: TreeName, row: &Bytes) -> bool {
-        let bucket = bucket_of_row(row);
-        let is_in_tree = self.repair.replica.trees.contains(tree, bucket);
-        is_in_tree && !self.repair.replica.buckets.is_dropped(bucket)
+        Ok((children, sent + reply.which.len()))
     }
 }

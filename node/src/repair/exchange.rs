@@ -3,7 +3,7 @@
 //! ```text
 //!   roots      find the shared trees that differ                CompareRoots
 //!   cells      find their differing cells, level by level       Compare (descent.rs)
-//!   entries    find the differing keys in the leaf cells        Entries
+//!   entries    find the differing keys in the leaf cells        Entries (keys.rs)
 //!   wait       let in-flight writes arrive
 //!   repair     fetch, join locally, send the result back        Fetch, Replicate (reconcile.rs)
 //! ```
@@ -18,17 +18,21 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::merkle::{CellBatch, CellId, DifferingCells, HashWidth, MerkleTree};
+use atoll_antientropy::merkle::{HashWidth, MerkleTree};
 use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, changed_slots};
-use atoll_wire::{BucketId, CompareRootsRequest, ErrorCode, Message};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::{AntiEntropy, ExchangeOutcome, descent::TreeDiff};
+use super::{
+    AntiEntropy, ExchangeOutcome,
+    descent::{ComparedTree, Descent, DifferingCell},
+    keys::TreeDiff,
+};
 use crate::{
-    cluster::{Cluster, call::Policy},
+    cluster::{Cluster, call::CallFailure},
     flow::Window,
     replica::trees::TreeName,
+    storage::StoreError,
     threads,
 };
 
@@ -42,9 +46,6 @@ const IN_FLIGHT_WAIT: Duration = Duration::from_secs(1);
 /// The number of differing keys from which an incomplete exchange does not wait for in-flight
 /// writes, which are then a small part of the difference.
 const BULK_KEYS_MIN: usize = 8192;
-
-/// Tree cells per request. The peer cannot serve clients while it processes them.
-pub(super) const CELLS_PER_CALL: usize = 256;
 
 /// Runs exchanges with one peer as needed, for as long as it is a member.
 ///
@@ -75,13 +76,10 @@ pub(crate) async fn compare_with<F: Future<Output = BTreeSet<Partition>>>(
             true => exchange.run().await,
             false => repair.replica.pacer.throttle(exchange.run()).await,
         };
-        let outcome = match result {
-            Ok(outcome) => outcome,
-            Err(ExchangeError(reason)) => {
-                tracing::debug!(%peer, reason, "anti-entropy exchange failed");
-                ExchangeOutcome::Failed
-            }
-        };
+        let outcome = result.unwrap_or_else(|reason| {
+            tracing::debug!(%peer, %reason, "anti-entropy exchange failed");
+            ExchangeOutcome::Failed
+        });
         repair.on_exchange_end(peer, outcome, repair.clock.now());
     }
 }
@@ -96,14 +94,24 @@ pub(crate) async fn compare_fully(
 ) -> BTreeSet<Partition> {
     let exchange = MerkleExchange::new(repair, peer, BTreeSet::new());
     let exchange = MerkleExchange { width: HashWidth::Full, for_gc: true, ..exchange };
-    exchange.run_on(partitions).await.unwrap_or_else(|ExchangeError(reason)| {
-        tracing::debug!(%peer, reason, "anti-entropy exchange failed");
+    exchange.run_on(partitions).await.unwrap_or_else(|reason| {
+        tracing::debug!(%peer, %reason, "anti-entropy exchange failed");
         BTreeSet::new()
     })
 }
 
-/// The peer did not respond or sent an invalid response. Completed repairs remain in effect.
-pub(super) struct ExchangeError(pub(super) String);
+/// The reason that a comparison has ended early. Completed repairs remain in effect.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExchangeError {
+    #[error("{0}")]
+    Call(#[from] CallFailure),
+    #[error("{0}")]
+    Storage(#[from] StoreError),
+    #[error("the peer sent an invalid response")]
+    InvalidResponse,
+    #[error("the peer did not report its quarantined ranges")]
+    RangesUnknown,
+}
 
 /// The state of one exchange.
 pub(super) struct MerkleExchange<'a> {
@@ -224,16 +232,14 @@ impl<'a> MerkleExchange<'a> {
         if !recovered.is_empty() {
             threads::wait_for_steps(); // A write that made the trees equal may not be queued yet.
             let inherited = super::ranges::inherit(&self.repair.replica, self.peer, &recovered);
-            if !inherited.await.map_err(failed)? {
-                return Err(ExchangeError("the peer did not report its quarantined ranges".into()));
+            if !inherited.await? {
+                return Err(ExchangeError::RangesUnknown);
             }
         }
         let ends = recovered.iter().map(|partition| {
             self.repair.replica.trust.record_comparison(*partition, self.peer, at)
         });
-        for ended in join_all(ends).await {
-            ended.map_err(|error| ExchangeError(error.to_string()))?;
-        }
+        join_all(ends).await.into_iter().collect::<Result<(), StoreError>>()?;
         let trust = &self.repair.replica.trust;
         partitions.retain(is_equal);
         let mut synchronized = partitions.clone();
@@ -257,55 +263,19 @@ impl<'a> MerkleExchange<'a> {
             // Pings have already compared its root.
             return Ok(BTreeMap::from([(*only, trees.depth(*only))]));
         }
-        let local = MerkleTree::from_leaves(trees.roots(self.peer).into_iter());
-        let mut paths = vec![0u32];
-        let mut depths = Vec::new();
-        for level in 0..local.depth() {
-            let roots = level + 1 == local.depth();
-            let mut next = Vec::new();
-            for chunk in paths.chunks(CELLS_PER_CALL) {
-                let children = |path: &u32| {
-                    let children = local.children(CellId { level, path: *path });
-                    (*path, children.expect("the cell is not a leaf"))
-                };
-                let mut tail = vec![level];
-                CellBatch::new(self.width, chunk.iter().map(children)).encode_into(&mut tail);
-                let response = self.call(CompareRootsRequest { roots: tail.into() }).await?;
-                let response = DifferingCells::decode(&response.which, chunk.len(), roots);
-                let response = response.map_err(|_| invalid_response())?;
-                for (path, children) in chunk.iter().zip(&response.children) {
-                    next.extend(
-                        DifferingCells::indices(*children).map(|nibble| path << 4 | nibble),
-                    );
-                }
-                depths.extend(response.depths);
-            }
-            paths = next;
+        let roots = MerkleTree::from_leaves(trees.roots(self.peer).into_iter());
+        let depth = roots.depth();
+        let mut descent = self.descent(ComparedTree::Roots(roots));
+        while descent.level < depth {
+            descent.step(1).await?;
         }
-        let tree = |path: u32| shared.get(path as usize).copied().ok_or_else(invalid_response);
-        paths.into_iter().zip(depths).map(|(path, depth)| Ok((tree(path)?, depth))).collect()
+        let tree =
+            |cell: &DifferingCell| Some((*shared.get(cell.path as usize)?, cell.remote_depth?));
+        descent.cells.iter().map(tree).collect::<Option<_>>().ok_or(ExchangeError::InvalidResponse)
     }
 
-    /// Sends a comparison to the peer.
-    pub(super) async fn call<M: Message>(&self, request: M) -> Result<M::Reply, ExchangeError> {
-        let call = self.repair.cluster.call(self.peer, request, Policy::BULK.within(CALL_TIMEOUT));
-        call.await.map_err(|failure| ExchangeError(failure.to_string()))
-    }
-
-    /// Sends a request about one key, batched if possible. A refusal concerns only that key, so it
-    /// is returned as the inner error.
-    pub(super) async fn call_for_bucket<M: Message>(
-        &self,
-        bucket: BucketId,
-        request: M,
-    ) -> Result<Result<M::Reply, ErrorCode>, ExchangeError> {
-        let terms = Policy::BULK_BATCHED.within(CALL_TIMEOUT).bucket(bucket);
-        match self.repair.cluster.call(self.peer, request, terms).await {
-            Ok(reply) => Ok(Ok(reply)),
-            Err(failure) => {
-                failure.code().map(Err).ok_or_else(|| ExchangeError(failure.to_string()))
-            }
-        }
+    pub(super) fn descent(&self, tree: ComparedTree) -> Descent<'_> {
+        Descent::new(&self.repair.replica, self.peer, tree, self.width, CALL_TIMEOUT)
     }
 
     pub(super) fn count_bytes(&self, partition: Partition, bytes: usize) {
@@ -321,13 +291,4 @@ fn is_copied(cluster: &Cluster, peer: NodeId, partition: Partition) -> bool {
             .iter()
             .any(|(_, joining)| *joining == cluster.id || *joining == peer),
     }
-}
-
-pub(super) fn invalid_response() -> ExchangeError {
-    ExchangeError("the peer sent an invalid response".into())
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "used as an argument to map_err")]
-pub(super) fn failed(error: crate::storage::StoreError) -> ExchangeError {
-    ExchangeError(error.to_string())
 }

@@ -9,7 +9,7 @@ use std::{
 use atoll_ring::NodeId;
 use atoll_transport::CallError;
 use atoll_wire::{
-    AckLevel, BucketId, ErrorCode, ReplicateRequest,
+    BucketId, ErrorCode, ReplicateRequest,
     relay::{describe_hint_target, hint_target, hinted_datacenter},
 };
 use bytes::Bytes;
@@ -18,14 +18,11 @@ use tokio::time::Instant;
 
 use crate::{
     clock::sleep_until,
-    cluster::{
-        Cluster,
-        call::{CallFailure, Policy},
-    },
+    cluster::call::{CallFailure, Policy},
     flow::{Backoff, Window},
     mutation::{self, Mutation},
     repair::AntiEntropy,
-    replica::{self, LocalCopy, LocalReplica, buckets::bucket_of_row, fence},
+    replica::{LocalCopy, LocalReplica, buckets::bucket_of_row, fence, transfer::send_row},
     storage::{Keyspace, RowScan, StoreError, rows},
     threads::Scope,
 };
@@ -220,10 +217,7 @@ async fn deliver_all(
 /// A decoded hint.
 struct Hint {
     bucket: BucketId,
-    key: Bytes,
-    data_row: Bytes,
-    /// The encoded state.
-    state: Bytes,
+    write: ReplicateRequest,
 }
 
 /// The outcome of delivering one hint.
@@ -260,13 +254,13 @@ async fn deliver_one(
         return Delivery::Corrupt;
     };
     let partition = replica.cluster.view().partition(bucket.token(&key));
-    let hint = Hint { bucket, key, data_row, state };
+    let hint = Hint { bucket, write: ReplicateRequest::durable(key, state) };
     match (to, hinted_datacenter(target)) {
         (HintDestination::Target, Some(id)) => datacenter::send(replica, id, &hint, timeout).await,
         (HintDestination::Target, None)
             if fence::node_stores_bucket(replica, target, partition, bucket) =>
         {
-            send(&replica.cluster, target, &hint, timeout).await
+            send(replica, target, &hint, timeout).await
         }
         // A former owner would reject the hint.
         (HintDestination::Target | HintDestination::AnyOtherOwner, _) => {
@@ -284,22 +278,12 @@ async fn send_to_others(
     timeout: Duration,
 ) -> Delivery {
     let view = replica.cluster.view();
-    let owners = view.owners(view.partition(hint.bucket.token(&hint.key)));
+    let owners = view.owners(view.partition(hint.bucket.token(&hint.write.key)));
     let mut owners = owners.of(replica.buckets.replication(hint.bucket)).all();
     owners.sort_by_key(|owner| replica.cluster.is_remote(*owner));
     for owner in owners.into_iter().filter(|owner| *owner != target) {
-        if owner == replica.cluster.id {
-            let Some(state) = replica.decode_state(hint.bucket, &hint.state) else { continue };
-            let join =
-                || replica::join(replica, &hint.data_row, state.clone().into(), AckLevel::Durable);
-            if let Ok(joined) = replica.disk.in_partition(&hint.data_row, join).await
-                && joined.done().await.is_ok()
-            {
-                return Delivery::Done;
-            }
-        } else if replica.cluster.failure_detector.is_up(owner)
-            && let Delivery::Done = send(&replica.cluster, owner, hint, timeout).await
-        {
+        let is_up = owner == replica.cluster.id || replica.cluster.failure_detector.is_up(owner);
+        if is_up && let Delivery::Done = send(replica, owner, hint, timeout).await {
             return Delivery::Done;
         }
     }
@@ -307,12 +291,9 @@ async fn send_to_others(
 }
 
 /// Sends one hint to an owner and waits until it is fsynced there.
-async fn send(cluster: &Arc<Cluster>, to: NodeId, hint: &Hint, timeout: Duration) -> Delivery {
-    let replicate = ReplicateRequest::durable(hint.key.clone(), hint.state.clone());
-    match cluster
-        .call(to, replicate, Policy::BULK_BATCHED.within(timeout).bucket(hint.bucket))
-        .await
-    {
+async fn send(replica: &LocalReplica, to: NodeId, hint: &Hint, timeout: Duration) -> Delivery {
+    let terms = Policy::BULK_BATCHED.within(timeout).bucket(hint.bucket);
+    match send_row(replica, to, hint.write.clone(), terms).await {
         Ok(ack) if ack.durable => Delivery::Done,
         Ok(_) => Delivery::Unreachable,
         Err(failure) => classify_failure(&failure),

@@ -22,8 +22,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_antientropy::{CrdtState, WatermarkedState};
 use atoll_ring::{NodeId, PartitionOwners};
-use atoll_transport::BoxFuture;
-use atoll_wire::{BucketId, ErrorCode, FetchRequest, RecoveryStatus};
+use atoll_wire::FetchRequest;
 use bytes::Bytes;
 use futures_util::{
     future::join_all,
@@ -35,7 +34,10 @@ use crate::{
     clock::sleep_until,
     cluster::call::Policy,
     flow::Backoff,
-    replica::{self, LocalReplica},
+    replica::{
+        self, LocalReplica,
+        transfer::{FetchedRow, OwnerCopy, fetch_row},
+    },
     storage::{StoreError, rows, summary::RecordSummary},
 };
 
@@ -172,16 +174,6 @@ async fn compare_all(
     }
 }
 
-/// Another owner's response for a quarantined key.
-#[expect(clippy::large_enum_variant, reason = "short-lived, and nearly always the large variant")]
-enum OwnerResponse {
-    /// The owner's state, and whether it is unverified.
-    State(WatermarkedState, bool),
-    /// The owner's record is corrupt too.
-    Corrupt,
-    NoResponse,
-}
-
 /// Fetches a key from all other owners and joins their states. If `is_accepted` is true, stores the
 /// result even if all owners are unverified.
 pub(super) async fn compare(
@@ -189,7 +181,7 @@ pub(super) async fn compare(
     row: &Bytes,
     is_accepted: bool,
 ) -> Result<OwnerComparison, StoreError> {
-    let (Some((bucket, key)), Some(partition)) =
+    let (Some((bucket, _)), Some(partition)) =
         (rows::bucket_and_key(row), rows::partition_of_data(row))
     else {
         // The row key itself is corrupt, so it cannot be fetched.
@@ -214,16 +206,14 @@ pub(super) async fn compare(
     if !far.is_empty() && near.iter().all(|owner| detector.is_down(*owner)) {
         near.push(far.remove(0));
     }
-    let fetch_all = |owners: &[NodeId], known: Option<&CrdtState>| {
-        let fetch = |owner: &NodeId| fetch_from_owner(replica, *owner, bucket, key.clone(), known);
-        join_all(owners.iter().map(fetch).collect::<Vec<_>>())
-    };
-    let mut responses = fetch_all(&near, None).await;
-    let known = responses.iter().find_map(|response| match response {
-        OwnerResponse::State(remote, _) if !remote.state.is_unknown() => Some(&remote.state),
+    let mut responses =
+        join_all(near.iter().map(|it| fetch_from_owner(replica, *it, row, None))).await;
+    let known = responses.iter().flatten().find_map(|response| match &response.copy {
+        OwnerCopy::State(remote) if !remote.state.is_unknown() => Some(&remote.state),
         _ => None,
     });
-    let far_responses = fetch_all(&far, known).await;
+    let far_responses =
+        join_all(far.iter().map(|it| fetch_from_owner(replica, *it, row, known))).await;
     responses.extend(far_responses);
     let others = [near, far].concat();
 
@@ -231,17 +221,17 @@ pub(super) async fn compare(
     let (mut all_answered, mut any_verified) = (true, false);
     for (owner, response) in others.iter().zip(responses) {
         match response {
-            OwnerResponse::State(remote, unverified) => {
+            Some(FetchedRow { copy: OwnerCopy::State(remote), is_verified, .. }) => {
                 // An empty state from a joining owner proves nothing.
                 any_verified |=
-                    !unverified && (!remote.state.is_unknown() || old_owners.contains(owner));
+                    is_verified && (!remote.state.is_unknown() || old_owners.contains(owner));
                 match &mut joined {
                     Some(joined) => joined.join(remote),
                     None => joined = Some(remote),
                 }
             }
-            OwnerResponse::Corrupt => {}
-            OwnerResponse::NoResponse => all_answered = false,
+            Some(FetchedRow { copy: OwnerCopy::Corrupt, .. }) => {}
+            Some(_) | None => all_answered = false,
         }
     }
     // Do not yet store data that only unverified owners have. It would make this node's trees equal
@@ -252,11 +242,8 @@ pub(super) async fn compare(
         && !(joined.state.is_unknown() && joined.watermark.is_none())
         && may_keep
     {
-        match replica
-            .disk
-            .in_partition(row, || replica::restore(replica, row, joined.clone()))
-            .await
-        {
+        let restore = || replica::restore(replica, row, joined.clone());
+        match replica.disk.in_partition(row, restore).await {
             Ok(commit) => commit.done().await?,
             Err(_) => return Ok(OwnerComparison::Incomplete), // The disk is full; retry later.
         }
@@ -269,42 +256,22 @@ pub(super) async fn compare(
 }
 
 /// Fetches a key from one owner, which omits its state if that equals `known`.
-fn fetch_from_owner(
+async fn fetch_from_owner(
     replica: &Arc<LocalReplica>,
     owner: NodeId,
-    bucket: BucketId,
-    key: Bytes,
+    row: &Bytes,
     known: Option<&CrdtState>,
-) -> BoxFuture<OwnerResponse> {
+) -> Option<FetchedRow> {
     if replica.cluster.failure_detector.is_down(owner) {
-        return Box::pin(async { OwnerResponse::NoResponse });
+        return None;
     }
-    let fetch = FetchRequest {
-        key,
-        durable: true,
-        hints: false,
-        bytes_max: 0,
-        known_digest: known.map(|state| RecordSummary::from_state(state).digest.0),
-        ballot: None,
-    };
-    let call =
-        replica.cluster.call(owner, fetch, Policy::BULK.within(FETCH_TIMEOUT).bucket(bucket));
-    let (replica, known) = (replica.clone(), known.cloned());
-    Box::pin(async move {
-        match call.await {
-            Ok(fetched) => {
-                let is_unverified = fetched.recovery_status != RecoveryStatus::Verified;
-                let remote = match fetched.digest_matches {
-                    true => {
-                        known.map(|state| WatermarkedState { state, watermark: fetched.watermark })
-                    }
-                    false => replica.decode_fetched(bucket, &fetched),
-                };
-                remote
-                    .map_or(OwnerResponse::NoResponse, |it| OwnerResponse::State(it, is_unverified))
-            }
-            Err(failure) if failure.code() == Some(ErrorCode::Corrupt) => OwnerResponse::Corrupt,
-            Err(_) => OwnerResponse::NoResponse,
-        }
-    })
+    let (bucket, key) = rows::bucket_and_key(row)?;
+    let digest = known.map(|state| RecordSummary::from_state(state).digest.0);
+    let request = FetchRequest::durable(key, digest);
+    let terms = Policy::BULK.within(FETCH_TIMEOUT).bucket(bucket);
+    let mut fetched = fetch_row(replica, owner, request, terms).await.ok()?;
+    if let OwnerCopy::Same(watermark) = fetched.copy {
+        fetched.copy = OwnerCopy::State(WatermarkedState { state: known?.clone(), watermark });
+    }
+    Some(fetched)
 }

@@ -443,7 +443,7 @@ pub(crate) async fn handle_scan(
         let scan =
             RowScan::new(Keyspace::Data, &partition.0.to_be_bytes(), Some(page.after.clone()));
         let stored = replica.disk.read_page(RowScan { rows_max: limit, heads_only: true, ..scan });
-        let stored = stored.await.map_err(|error| replica::storage_failure(&error))?;
+        let stored = stored.await?;
         let is_owner = view.partitions().contains(partition)
             && view.owners(partition).contains(replica.cluster.id)
             && view.last_changed(partition) == replica.cluster.view().last_changed(partition);

@@ -14,9 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use atoll_antientropy::{CrdtState, GcWatermark, Kind, WatermarkedState};
 use atoll_paxos::Ballot;
 use atoll_ring::Partition;
-use atoll_wire::{
-    AckLevel, BucketId, ErrorCode, FetchRequest, ReplicateRequest, limits::BATCH_MAX,
-};
+use atoll_wire::{AckLevel, BucketId, FetchRequest, ReplicateRequest, limits::BATCH_MAX};
 use bytes::Bytes;
 use futures_util::{
     future::try_join_all,
@@ -24,13 +22,19 @@ use futures_util::{
 };
 
 use super::{
-    descent::TreeDiff,
-    exchange::{ExchangeError, MerkleExchange, failed},
+    exchange::{CALL_TIMEOUT, ExchangeError, MerkleExchange},
+    keys::TreeDiff,
 };
 use crate::{
+    cluster::call::{CallFailure, Policy, has_replied},
     flow::Permit,
     replica::{
-        self, record_writes::index_writes, strong::owner, trees::TreeName, watermarks::KeyWatermark,
+        self,
+        record_writes::correct_digest,
+        strong::owner,
+        transfer::{FetchedRow, OwnerCopy, fetch_row, send_row},
+        trees::TreeName,
+        watermarks::KeyWatermark,
     },
     storage::{rows, summary::RecordSummary},
     strong::proposer,
@@ -192,7 +196,7 @@ impl MerkleExchange<'_> {
             self.repair.record_progress(repaired);
             tokio::task::yield_now().await;
         }
-        self.repair.replica.disk.synced().done().await.map_err(failed)?;
+        self.repair.replica.disk.synced().done().await?;
         Ok((complete.into_iter().collect(), repaired))
     }
 
@@ -225,7 +229,7 @@ impl MerkleExchange<'_> {
         permit: Permit<'_>,
     ) -> Result<Vec<RepairedKey>, ExchangeError> {
         let rows: Vec<Bytes> = keys.iter().map(|key| key.row.clone()).collect();
-        self.repair.replica.disk.wait_for_room().await.map_err(failed)?;
+        self.repair.replica.disk.wait_for_room().await?;
         self.repair.replica.disk.prefetch(rows).await;
         let repair = |key: DifferingKey| async move {
             let (partition, row) = (key.tree.partition, key.row.clone());
@@ -247,38 +251,28 @@ impl MerkleExchange<'_> {
         bytes_max: usize,
     ) -> Result<(KeyRepairOutcome, usize), ExchangeError> {
         let (bucket, key) = rows::bucket_and_key(&row).expect("an exchange finds only data rows");
-        let Some(kind) = self.repair.replica.kind_of(bucket) else {
+        let replica = &self.repair.replica;
+        let Some(kind) = replica.kind_of(bucket) else {
             return Ok((KeyRepairOutcome::Deferred, 0));
         };
-        let replica = &self.repair.replica;
-        let summary = replica.disk.in_partition(&row, || replica.trees.summary(&row)).await;
-        let fetch = FetchRequest {
-            key: key.clone(),
-            durable: true,
-            hints: false,
-            bytes_max: u32::try_from(bytes_max).unwrap_or(0),
-            known_digest: summary.map_err(failed)?.map(|summary| summary.digest.0),
-            ballot: None,
-        };
+        let summary = replica.disk.in_partition(&row, || replica.trees.summary(&row)).await?;
+        let fetch = FetchRequest::durable(key.clone(), summary.map(|summary| summary.digest.0));
+        let fetch = FetchRequest { bytes_max: u32::try_from(bytes_max).unwrap_or(0), ..fetch };
+        let terms = || Policy::BULK_BATCHED.within(CALL_TIMEOUT).bucket(bucket);
         let sent_at = self.repair.clock.now();
-        let reply = self.call_for_bucket(bucket, fetch).await?;
+        let reply = unless_refused(fetch_row(replica, self.peer, fetch, terms()).await)?;
         self.window.record_latency(sent_at.elapsed());
-        let (remote, fetched) = match reply {
-            Ok(fetched) if fetched.digest_matches => {
-                return Ok((KeyRepairOutcome::WasInFlight, 0));
+        let Some(FetchedRow { copy, bytes: fetched, .. }) = reply else {
+            return Ok((KeyRepairOutcome::Deferred, 0));
+        };
+        let remote = match copy {
+            OwnerCopy::State(remote) => remote,
+            OwnerCopy::Same(_) => return Ok((KeyRepairOutcome::WasInFlight, 0)),
+            OwnerCopy::TooLarge(size) => {
+                return Ok((KeyRepairOutcome::TooLarge(size.max(bytes_max)), 0));
             }
-            Ok(fetched) if fetched.omitted_bytes > 0 => {
-                let size = bytes_max.max(fetched.omitted_bytes as usize);
-                return Ok((KeyRepairOutcome::TooLarge(size), 0));
-            }
-            Ok(fetched) => match self.repair.replica.decode_fetched(bucket, &fetched) {
-                Some(remote) => (remote, fetched.state.len()),
-                None => return Err(ExchangeError("the peer sent an invalid state".into())),
-            },
-            Err(ErrorCode::Corrupt) => {
-                return Ok((self.handle_corrupt_remote(partition, &row), 0));
-            }
-            Err(_) => return Ok((KeyRepairOutcome::Deferred, 0)),
+            OwnerCopy::Corrupt => return Ok((self.handle_corrupt_remote(partition, &row), 0)),
+            OwnerCopy::Invalid => return Err(ExchangeError::InvalidResponse),
         };
         let join = || self.join_locally(partition, &row, kind, &remote);
         let joined = match self.repair.replica.disk.in_partition(&row, join).await? {
@@ -298,16 +292,14 @@ impl MerkleExchange<'_> {
             watermark: joined.watermark,
             ..ReplicateRequest::durable(key.clone(), state)
         };
-        match self.call_for_bucket(bucket, replicate).await? {
-            Ok(ack) if ack.durable => Ok((KeyRepairOutcome::Repaired, bytes)),
-            Ok(ack) => {
-                if let Some(promised) = ack.promised {
-                    self.finish_paxos_round(kind, bucket, &key, promised);
-                }
-                Ok((KeyRepairOutcome::RepairedLocally, bytes))
-            }
-            _ => Ok((KeyRepairOutcome::RepairedLocally, bytes)),
+        let ack = unless_refused(send_row(replica, self.peer, replicate, terms()).await)?;
+        if ack.as_ref().is_some_and(|ack| ack.durable) {
+            return Ok((KeyRepairOutcome::Repaired, bytes));
         }
+        if let Some(promised) = ack.and_then(|ack| ack.promised) {
+            self.finish_paxos_round(kind, bucket, &key, promised);
+        }
+        Ok((KeyRepairOutcome::RepairedLocally, bytes))
     }
 
     /// Joins the peer's state into the local copy, in one step of the key's partition.
@@ -319,9 +311,14 @@ impl MerkleExchange<'_> {
         remote: &WatermarkedState,
     ) -> Result<LocalJoin, ExchangeError> {
         let replica = &self.repair.replica;
-        let local = self.local_state(row, kind)?;
+        // A corrupt record is quarantined and treated as missing.
+        let record = replica::read(replica, row)?;
+        let local = record.map_or_else(|| CrdtState::unknown(kind), |record| record.state);
         if local == remote.state {
-            self.check_summary(row, &local)?;
+            // The key was reported as differing, so its stored digest may be wrong.
+            if !local.is_unknown() {
+                correct_digest(replica, row, RecordSummary::from_state(&local), AckLevel::Durable)?;
+            }
             return Ok(LocalJoin::Finished(KeyRepairOutcome::WasInFlight));
         }
         let watermark = KeyWatermark::for_row(replica, row).current;
@@ -356,13 +353,6 @@ impl MerkleExchange<'_> {
         }
     }
 
-    /// Reads the local state. A corrupt record is quarantined and treated as missing.
-    fn local_state(&self, row: &Bytes, kind: Kind) -> Result<CrdtState, ExchangeError> {
-        let local = replica::read(&self.repair.replica, row)
-            .map_err(|error| ExchangeError(error.to_string()))?;
-        Ok(local.map_or_else(|| CrdtState::unknown(kind), |record| record.state))
-    }
-
     /// Handles a key whose record is corrupt on the peer. Normally the peer repairs it and a later
     /// exchange finds it again. If the local partition is unverified, the key is quarantined so
     /// that it stays unverified after the partition is verified: the corrupt record may have held
@@ -383,24 +373,9 @@ impl MerkleExchange<'_> {
             false => KeyRepairOutcome::Deferred,
         }
     }
+}
 
-    /// Checks the stored digest of a key that was reported as differing although the states are
-    /// equal, and rewrites it if it is wrong. Digest rows have no checksum of their own.
-    fn check_summary(&self, row: &Bytes, local: &CrdtState) -> Result<(), ExchangeError> {
-        let trees = &self.repair.replica.trees;
-        let stored_summary =
-            trees.summary(row).map_err(|error| ExchangeError(error.to_string()))?;
-        let correct_summary = (!local.is_unknown()).then(|| RecordSummary::from_state(local));
-        if stored_summary != correct_summary
-            && let Some(correct_summary) = correct_summary
-        {
-            tracing::warn!("the stored digest of a record was wrong; rewriting it");
-            // The tree may hold either the old or the new digest.
-            rows::partition_of_data(row).inspect(|partition| trees.discard(*partition));
-            let replica = &self.repair.replica;
-            let writes = index_writes(replica, row, stored_summary, Some(correct_summary));
-            drop(replica.disk.write(writes, AckLevel::Durable));
-        }
-        Ok(())
-    }
+/// Returns `None` for a refusal, which concerns only one key. Any other failure ends the exchange.
+fn unless_refused<T>(result: Result<T, CallFailure>) -> Result<Option<T>, CallFailure> {
+    if has_replied(&result) { Ok(result.ok()) } else { result.map(Some) }
 }

@@ -14,7 +14,6 @@ use atoll_antientropy::merkle::{
     MerkleTree, UnmatchedKeys as Keys, unmatched,
 };
 use atoll_ring::{Epoch, NodeId, Partition};
-use atoll_transport::Caller;
 use atoll_wire::{
     CompareReply as DifferingReply, CompareRequest, CompareRootsRequest, EntriesReply,
     EntriesRequest, Envelope, ErrorCode, Failure, Reply, Request, limits::COMPARE_TAIL_BYTES_MAX,
@@ -25,12 +24,11 @@ use super::AntiEntropy;
 use crate::{
     cluster::Cluster,
     replica::{
-        LocalReplica, buckets, storage_failure,
+        LocalReplica, buckets,
         trees::{LEVEL_MAX, TreeName},
         trust::{Purpose, Rows},
         verifying,
     },
-    request::failed,
     storage::rows,
     threads::Scope,
 };
@@ -38,29 +36,21 @@ use crate::{
 /// Handles one request of an exchange.
 pub(crate) async fn handle_request(
     repair: &AntiEntropy,
-    caller: Caller,
+    peer: NodeId,
     envelope: &Envelope,
     request: &Request,
-) -> Reply {
-    let Some(peer) = caller.node else {
-        let detail = "only a node that identifies itself can compare Merkle trees";
-        return failed(Failure::refused(ErrorCode::NotPermitted, detail));
-    };
-    let response = match request {
-        Request::CompareRoots(request) => compare_roots(repair, peer, envelope, request)
-            .map(|differing| Reply::Differing(DifferingReply { which: differing.encode() })),
-        Request::Compare(request) => compare_cells(&repair.replica, peer, request)
-            .await
-            .map(|differing| Reply::Differing(DifferingReply { which: differing.encode() })),
+) -> Result<Reply, Failure> {
+    let differing = match request {
+        Request::CompareRoots(request) => compare_roots(repair, peer, envelope, request)?,
+        Request::Compare(request) => compare_cells(&repair.replica, peer, request).await?,
         Request::Entries(request) => {
-            compare_entries(&repair.replica, peer, request).await.map(|keys| {
-                let entries = keys.encode(&envelope.bucket.0, COMPARE_TAIL_BYTES_MAX);
-                Reply::Unmatched(EntriesReply { entries })
-            })
+            let keys = compare_entries(&repair.replica, peer, request).await?;
+            let entries = keys.encode(&envelope.bucket.0, COMPARE_TAIL_BYTES_MAX);
+            return Ok(Reply::Unmatched(EntriesReply { entries }));
         }
         _ => unreachable!("only the three comparison requests are routed here"),
     };
-    response.unwrap_or_else(failed)
+    Ok(Reply::Differing(DifferingReply { which: differing.encode() }))
 }
 
 /// Returns the shared trees that differ.
@@ -126,8 +116,7 @@ async fn compare_cells(
     let requested =
         cells.cells.iter().map(|remote| Ok(checked_cell(request.level, remote.path)?.path));
     let requested = requested.collect::<Result<Vec<u32>, Failure>>()?;
-    let local = trees.children_of(name, request.level, &requested).await;
-    let local = local.map_err(|error| storage_failure(&error))?;
+    let local = trees.children_of(name, request.level, &requested).await?;
     check_continuity(replica, name, before)?;
     let hidden = hidden(replica, name, cells.width)?;
     let paths: Vec<u32> =
@@ -154,8 +143,7 @@ async fn compare_entries(
     let mut offset = 0;
     for (path, count) in remote.cells {
         let cell = checked_cell(request.level, path)?;
-        let local = replica.trees.entries(name, cell).await;
-        let local = local.map_err(|error| storage_failure(&error))?;
+        let local = replica.trees.entries(name, cell).await?;
         let fingerprints: Vec<u64> = local.iter().map(|entry| entry.fingerprint).collect();
         let (missing, local_only) =
             unmatched(remote.width, &remote.fingerprints[offset..offset + count], &fingerprints);
@@ -202,8 +190,7 @@ fn hidden(replica: &LocalReplica, name: TreeName, width: HashWidth) -> Result<Ve
         if !replica.trees.contains(name, buckets::bucket_of_row(&row)) {
             continue;
         }
-        let summary = Scope::Partition(name.partition).run(|| replica.trees.summary(&row));
-        let summary = summary.map_err(|error| storage_failure(&error))?;
+        let summary = Scope::Partition(name.partition).run(|| replica.trees.summary(&row))?;
         hidden.extend(summary.is_none().then_some(row));
     }
     Ok(hidden)

@@ -31,7 +31,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use crate::{
     repair::AntiEntropy,
-    replica::{self, LocalCopy, LocalReplica, record_writes::index_writes, strong::is_strong},
+    replica::{self, LocalCopy, LocalReplica, record_writes::correct_digest, strong::is_strong},
     storage::{Keyspace, RowScan, Store as _, StoreError, meta, rows, summary::RecordSummary},
     strong::transact::release_tombstone,
     threads::Scope,
@@ -266,30 +266,18 @@ fn bytes_of(page: &[(Bytes, Bytes)]) -> u64 {
 async fn check_records(replica: &LocalReplica, keys: &[Bytes]) -> Result<u64, StoreError> {
     replica.disk.prefetch(keys.to_vec()).await;
     let check = |row: &Bytes| match rows::partition_of_data(row) {
-        Some(partition) => {
-            Scope::Partition(partition).run(|| check_record(replica, partition, row))
-        }
+        Some(partition) => Scope::Partition(partition).run(|| check_record(replica, row)),
         None => Ok(0),
     };
     keys.iter().map(check).sum()
 }
 
 /// Reads a record, which quarantines it if it is corrupt or lost, and returns its size. Rewrites
-/// its digest if it does not match: a wrong digest makes anti-entropy report false differences or
-/// miss real ones.
-fn check_record(
-    replica: &LocalReplica,
-    partition: Partition,
-    row: &Bytes,
-) -> Result<u64, StoreError> {
+/// its digest and its index rows if they do not match.
+fn check_record(replica: &LocalReplica, row: &Bytes) -> Result<u64, StoreError> {
     let Some(record) = replica::read(replica, row)? else { return Ok(0) };
-    let (stored_summary, correct_summary) = (replica.trees.summary(row)?, Some(record.summary()));
-    if stored_summary != correct_summary {
+    if correct_digest(replica, row, record.summary(), AckLevel::Written)? {
         replica.count_corrupt();
-        tracing::warn!(row = %row.escape_ascii(), "the stored digest of a record was wrong; rewriting it");
-        replica.trees.discard(partition); // The tree may hold either the old or the new digest.
-        let writes = index_writes(replica, row, stored_summary, correct_summary);
-        drop(replica.disk.write(writes, AckLevel::Written));
     }
     replica::lifetimes::rewrite_entry(replica, row)?;
     replica::feed::entries::repair(replica, row)?;

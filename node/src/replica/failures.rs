@@ -45,6 +45,12 @@ pub(crate) fn storage_failure(error: &StoreError) -> Failure {
     }
 }
 
+impl From<StoreError> for Failure {
+    fn from(error: StoreError) -> Failure {
+        storage_failure(&error)
+    }
+}
+
 impl From<DiskTimeout> for Failure {
     fn from(_: DiskTimeout) -> Failure {
         let detail = "timed out reading the key from disk; nothing was changed";

@@ -4,17 +4,19 @@
 //! The caller must queue these rows in one batch, in the same step.
 
 use atoll_antientropy::{CrdtState, Digest, Kind};
-use atoll_wire::bucket::Compression;
+use atoll_wire::{AckLevel, bucket::Compression};
 use bytes::Bytes;
 
 use super::{LocalReplica, buckets::bucket_of_row, change_log, feed, value_index};
-use crate::mutation::{self, Mutation};
-use crate::storage::{
-    Keyspace, RowWrite,
-    commit::begin_changes,
-    record::{EncodedRecord, LocalNote, StoredRecord},
-    rows,
-    summary::RecordSummary,
+use crate::{
+    mutation::{self, Mutation},
+    storage::{
+        Keyspace, RowWrite, StoreError,
+        commit::begin_changes,
+        record::{EncodedRecord, LocalNote, StoredRecord},
+        rows,
+        summary::RecordSummary,
+    },
 };
 
 /// The number of counter entries above which a record is not compressed. It then consists mostly of
@@ -72,6 +74,25 @@ pub(crate) fn removal_writes(
     value_index::update(replica, row, before, None, &mut writes);
     writes.push(RowWrite { space: Keyspace::Data, row: row.clone(), value: None });
     writes
+}
+
+/// Rewrites the stored digest of a record unless it is `correct`, and returns true if it did.
+/// Digest rows have no checksum of their own, and a wrong one makes anti-entropy report false
+/// differences or miss real ones. Unlike the other functions, this one queues its writes.
+pub(crate) fn correct_digest(
+    replica: &LocalReplica,
+    row: &Bytes,
+    correct: RecordSummary,
+    ack: AckLevel,
+) -> Result<bool, StoreError> {
+    let stored = replica.trees.summary(row)?;
+    if stored != Some(correct) {
+        tracing::warn!(row = %row.escape_ascii(), "the stored digest of a record was wrong; rewriting it");
+        // The tree may hold either the old or the new digest.
+        rows::partition_of_data(row).inspect(|partition| replica.trees.discard(*partition));
+        drop(replica.disk.write(index_writes(replica, row, stored, Some(correct)), ack));
+    }
+    Ok(stored != Some(correct))
 }
 
 /// Updates the Merkle tree and returns the index rows for a record whose summary changes. `None`

@@ -6,7 +6,7 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_wire::{AckLevel, FetchReply, FetchRequest, RecoveryStatus};
+use atoll_wire::{AckLevel, FetchRequest};
 use bytes::Bytes;
 
 use super::VoteCollector;
@@ -17,6 +17,7 @@ use crate::{
         self,
         buckets::gossip,
         freshness::{POLL_INTERVAL_MAX, PeerFreshness},
+        transfer::{OwnerCopy, fetch_row},
     },
     storage::rows,
 };
@@ -93,48 +94,31 @@ async fn fetch(
             return Some(());
         }
     }
-    let request = |bytes_max| FetchRequest {
-        key: key.clone(),
-        durable: false,
-        hints: false,
-        bytes_max,
-        known_digest: summary.map(|summary| summary.digest.0),
-        ballot: None,
+    let known_digest = summary.map(|summary| summary.digest.0);
+    let request = FetchRequest { durable: false, ..FetchRequest::durable(key, known_digest) };
+    let fetch = |bytes_max| {
+        replica.freshness.counters.fetches.fetch_add(1, Ordering::Relaxed);
+        let terms = Policy::REQUEST.within(FETCH_TIMEOUT).bucket(bucket);
+        fetch_row(replica, peer, FetchRequest { bytes_max, ..request.clone() }, terms)
     };
-    let mut fetched = call(collector, peer, row, request(SMALL_BYTES_MAX)).await?;
+    let mut fetched = fetch(SMALL_BYTES_MAX).await.ok()?;
     let mut _permit = None;
-    if fetched.omitted_bytes > 0 {
+    if let OwnerCopy::TooLarge(_) = fetched.copy {
         _permit = Some(collector.large_fetches.acquire().await.ok()?);
-        fetched = call(collector, peer, row, request(0)).await?;
+        fetched = fetch(0).await.ok()?;
     }
     // A peer that has lost data since its report no longer has the change.
-    if fetched.recovery_status != RecoveryStatus::Verified
-        && !mutation::is_on(Mutation::CountUnverifiedVote)
-    {
+    if !fetched.is_verified && !mutation::is_on(Mutation::CountUnverifiedVote) {
         return None;
     }
-    if fetched.digest_matches {
-        return Some(());
-    }
-    let state = replica.decode_fetched(bucket, &fetched)?;
+    let state = match fetched.copy {
+        OwnerCopy::Same(_) => return Some(()),
+        OwnerCopy::State(state) => state,
+        OwnerCopy::TooLarge(_) | OwnerCopy::Corrupt | OwnerCopy::Invalid => return None,
+    };
     if replica.disk.is_full() {
         return None;
     }
     let join = || replica::join(replica, row, state.clone(), AckLevel::Written).map(drop);
     replica.disk.in_partition(row, join).await.ok()
-}
-
-async fn call(
-    collector: &VoteCollector,
-    peer: NodeId,
-    row: &Bytes,
-    request: FetchRequest,
-) -> Option<FetchReply> {
-    let (replica, bucket) = (&collector.replica, replica::buckets::bucket_of_row(row));
-    replica.freshness.counters.fetches.fetch_add(1, Ordering::Relaxed);
-    replica
-        .cluster
-        .call(peer, request, Policy::REQUEST.within(FETCH_TIMEOUT).bucket(bucket))
-        .await
-        .ok()
 }

@@ -5,9 +5,8 @@
 //! the peer's epoch, and this node's data is verified.
 
 use atoll_ring::{Epoch, NodeId, Partition, View};
-use atoll_transport::Caller;
 use atoll_wire::{
-    Envelope, ErrorCode, Failure, Reply,
+    Envelope,
     changes::{
         CHANGES_MAX, ChangesReply, ChangesRequest, KeyChange, PartitionBitmap, encode_changes,
     },
@@ -23,7 +22,6 @@ use crate::{
         fence,
         trust::{Purpose, Rows},
     },
-    request::failed,
     storage::rows,
     threads,
 };
@@ -31,14 +29,10 @@ use crate::{
 /// Handles a poll. A member receives only the keys that it owns.
 pub(crate) fn handle_poll(
     collector: &VoteCollector,
-    caller: &Caller,
+    peer: NodeId,
     envelope: &Envelope,
     request: &ChangesRequest,
-) -> Reply {
-    let Some(peer) = caller.node else {
-        let detail = "only a node that identifies itself can poll for changes";
-        return failed(Failure::refused(ErrorCode::NotPermitted, detail));
-    };
+) -> ChangesReply {
     let (replica, log) = (&collector.replica, collector.replica.lifecycle.start_id());
     change_log::keep_active(replica);
     let view = replica.cluster.view();
@@ -61,7 +55,7 @@ pub(crate) fn handle_poll(
         threads::wait_for_steps(); // The peer's comparison must see every change before `from`.
     }
     let epoch = view.epoch().0;
-    Reply::Changes(ChangesReply { log, epoch, oldest, from, to, is_complete, excluded, changes })
+    ChangesReply { log, epoch, oldest, from, to, is_complete, excluded, changes }
 }
 
 /// Returns a change in its wire form if the peer owns its key.

@@ -413,14 +413,8 @@ impl<'a> ProposerRound<'a> {
         self.preemption = Preemption::new(self.round_trips.into());
         let local_digest = local.0.digest().0;
         let fetch = |_: NodeId| {
-            Request::Fetch(FetchRequest {
-                key: key_id.key.clone(),
-                durable: true,
-                hints: false,
-                bytes_max: 0,
-                known_digest: Some(local_digest),
-                ballot: Some(ballot),
-            })
+            let fetch = FetchRequest::durable(key_id.key.clone(), Some(local_digest));
+            Request::Fetch(FetchRequest { ballot: Some(ballot), ..fetch })
         };
         let mut votes = PendingVotes::broadcast(strong, route, ctx, reports, fetch);
         let (me, local_record) = (strong.cluster.id, local.clone());

@@ -273,14 +273,7 @@ impl<'a> MajorityRead<'a> {
 
     fn fetch(&self, owner: NodeId) -> BoxFuture<(NodeId, OwnerVote)> {
         let local_digest = self.local.as_ref().map(|local| local.0.digest().0);
-        let fetch = FetchRequest {
-            key: self.route.key.clone(),
-            durable: true,
-            hints: false,
-            bytes_max: 0,
-            known_digest: local_digest,
-            ballot: None,
-        };
+        let fetch = FetchRequest::durable(self.route.key.clone(), local_digest);
         self.strong.traces.record_with_peer(self.ctx, TraceEvent::Sent, owner);
         votes::request_vote(self.strong, owner, &self.route, Request::Fetch(fetch), self.ctx)
     }

@@ -381,6 +381,13 @@ pub struct FetchRequest {
     pub ballot: Option<Ballot>,
 }
 
+impl FetchRequest {
+    /// Creates a request for an owner's durable state, unless that has the given digest.
+    pub fn durable(key: Bytes, known_digest: Option<[u8; 16]>) -> FetchRequest {
+        FetchRequest { key, durable: true, hints: false, bytes_max: 0, known_digest, ballot: None }
+    }
+}
+
 /// Requests the repair status of each partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairQuery {}

@@ -10,19 +10,23 @@ use std::{sync::Arc, time::Duration};
 use atoll_antientropy::{CausalContext, CrdtState, Digest, Dot, Kind, WatermarkedState};
 use atoll_paxos::Stamped as _;
 use atoll_ring::{ConsistencyLevel, NodeId, QuorumRequest};
-use atoll_wire::{ErrorCode, Failure, FetchRequest, GetRequest, ReadRepairMode, feed::FeedRow};
-use tokio::time::{sleep, timeout_at};
+use atoll_wire::{Failure, FetchRequest, GetRequest, ReadRepairMode, feed::FeedRow};
+use tokio::time::sleep;
 
 use super::{ChangedRow, unavailable};
 use crate::{
-    cluster::call::{self, CallFailure, Policy},
+    cluster::call::Policy,
     coordinate::{
         self, Coordinator,
         get::{ReadOptions, read_state},
     },
     flow::Backoff,
     mutation::{self, Mutation},
-    replica::{self, route::KeyRoute, strong::StrongState},
+    replica::{
+        route::KeyRoute,
+        strong::StrongState,
+        transfer::{OwnerCopy, fetch_row},
+    },
     request::RequestContext,
     strong,
 };
@@ -132,26 +136,11 @@ impl RowRead<'_> {
 
     /// Returns the durable record of an owner, or `None` if it is corrupt.
     async fn fetch(&self, owner: NodeId) -> Result<Option<WatermarkedState>, Failure> {
-        let (cluster, replica) = (&self.coordinator.cluster, &self.coordinator.replica);
-        let request = FetchRequest {
-            key: self.route.key.clone(),
-            durable: true,
-            hints: false,
-            bytes_max: 0,
-            known_digest: None,
-            ballot: None,
-        };
-        let fetched = if owner == cluster.id {
-            let envelope = self.route.envelope(cluster, self.ctx);
-            let reply = replica::handle_fetch(replica, envelope, request, self.ctx).wait();
-            let reply = timeout_at(self.ctx.deadline, reply).await;
-            reply.map_or(Err(CallFailure::TimedOut), call::unwrap_reply::<FetchRequest>)
-        } else {
-            cluster.call(owner, request, self.route.terms(Policy::REQUEST, self.ctx)).await
-        };
-        match fetched {
-            Ok(fetched) => Ok(replica.decode_fetched(self.ctx.bucket, &fetched)),
-            Err(failure) if failure.code() == Some(ErrorCode::Corrupt) => Ok(None),
+        let request = FetchRequest::durable(self.route.key.clone(), None);
+        let terms = self.route.terms(Policy::REQUEST, self.ctx);
+        match fetch_row(&self.coordinator.replica, owner, request, terms).await.map(|it| it.copy) {
+            Ok(OwnerCopy::State(state)) => Ok(Some(state)),
+            Ok(_) => Ok(None),
             Err(_) => Err(unavailable(format!("{owner} did not return a row that it had listed"))),
         }
     }

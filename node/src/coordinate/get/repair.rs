@@ -3,27 +3,19 @@
 //! [`QuorumRead::repair_blocking`] implements `repair = blocking`, where the client waits.
 //! [`QuorumRead::repair_in_background`] runs after the reply has been sent.
 
-use std::sync::Arc;
-
 use atoll_antientropy::{CrdtState, WatermarkedState};
 use atoll_ring::{NodeId, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote};
 use atoll_transport::BoxFuture;
-use atoll_wire::{
-    AckLevel, ErrorCode, Failure, ReplicaOutcome, ReplicateRequest, Shortfall, WriteEffect,
-};
+use atoll_wire::{ErrorCode, Failure, ReplicaOutcome, ReplicateRequest, Shortfall, WriteEffect};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
 use super::{EncodedState, FetchOutcome, QuorumRead, ReadTarget, encoded};
 use crate::{
-    cluster::call::Policy,
-    coordinate::{Coordinator, fallbacks::Fallbacks, response_tracker::may_still_respond},
-    replica::{
-        self, fence,
-        route::KeyRoute,
-        trust::{Purpose, Rows},
-    },
-    request::{HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR, RequestContext, trace::TraceHandle},
+    cluster::call::{Policy, Terms},
+    coordinate::{fallbacks::Fallbacks, response_tracker::may_still_respond},
+    replica::transfer::send_row,
+    request::{HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR},
 };
 
 /// The outcome of verifying or repairing one replica.
@@ -35,12 +27,6 @@ enum RepairOutcome {
     Repaired,
     /// The replica did not confirm that it has the joined state.
     Failed,
-}
-
-impl RepairOutcome {
-    fn from_success(repaired: bool) -> RepairOutcome {
-        if repaired { RepairOutcome::Repaired } else { RepairOutcome::Failed }
-    }
 }
 
 /// The in-flight repairs of a blocking read.
@@ -289,9 +275,6 @@ impl QuorumRead {
         joined: &WatermarkedState,
         state: &Bytes,
     ) -> BoxFuture<(ReadTarget, RepairOutcome)> {
-        if target.node() == self.coordinator.cluster.id {
-            return self.repair_locally(target, joined);
-        }
         let replicate = ReplicateRequest {
             hint_for: match target {
                 ReadTarget::Owner(_) => None,
@@ -300,40 +283,16 @@ impl QuorumRead {
             watermark: joined.watermark.clone(),
             ..ReplicateRequest::durable(self.route.key.clone(), state.clone())
         };
-        let sent =
-            send(self.coordinator.clone(), self.route.clone(), target.node(), replicate, self.ctx);
-        Box::pin(async move { (target, RepairOutcome::from_success(sent.await)) })
-    }
-
-    /// Joins the result into the local record or hint.
-    fn repair_locally(
-        &self,
-        target: ReadTarget,
-        joined: &WatermarkedState,
-    ) -> BoxFuture<(ReadTarget, RepairOutcome)> {
-        let (replica, route, joined) =
-            (self.coordinator.replica.clone(), self.route.clone(), joined.clone());
-        let repaired = self.coordinator.replica.disk.start_step(
-            self.coordinator.clock.now() + HOP_TIMEOUT,
-            move || {
-                fence::check_local_plan(&replica.cluster, route.partition, route.epoch()).ok()?;
-                match target {
-                    ReadTarget::Owner(_) => {
-                        replica::join(&replica, &route.row, joined.clone(), AckLevel::Durable).ok()
-                    }
-                    ReadTarget::Fallback(_, owner) => {
-                        replica.hints.merge(owner, &route.row, &joined.state).ok()?
-                    }
-                }
-            },
-        );
-        let (trust, is_owner) =
-            (self.coordinator.replica.trust.clone(), matches!(target, ReadTarget::Owner(_)));
+        let (replica, is_owner) = (self.coordinator.replica.clone(), replicate.hint_for.is_none());
+        let terms = self.route.terms(Policy::BULK, self.ctx);
         Box::pin(async move {
-            let Ok(Some(ticket)) = repaired.await else { return (target, RepairOutcome::Failed) };
-            let counts = ticket.done().await.is_ok()
-                && (!is_owner || trust.counts(Rows::All, Purpose::Write));
-            (target, RepairOutcome::from_success(counts))
+            // The repair has its own deadline, because the original request may have ended.
+            let terms =
+                Terms { deadline: replica.clock.now() + HOP_TIMEOUT, trace: false, ..terms };
+            let ack = send_row(&replica, target.node(), replicate, terms).await;
+            // An acknowledgement does not count if the node may no longer be an owner.
+            let counts = ack.is_ok_and(|ack| !(is_owner && ack.may_be_outdated));
+            (target, if counts { RepairOutcome::Repaired } else { RepairOutcome::Failed })
         })
     }
 
@@ -362,38 +321,10 @@ impl QuorumRead {
             return;
         }
         for owner in behind {
-            let is_repaired = if owner == self.coordinator.cluster.id {
-                match self.repair(ReadTarget::Owner(owner), &joined, &state).await {
-                    (_, RepairOutcome::Repaired) => true,
-                    (_, RepairOutcome::AlreadyCurrent | RepairOutcome::Failed) => false,
-                }
-            } else {
-                let replicate = ReplicateRequest {
-                    watermark: joined.watermark.clone(),
-                    ..ReplicateRequest::durable(self.route.key.clone(), state.clone())
-                };
-                send(self.coordinator.clone(), self.route.clone(), owner, replicate, self.ctx).await
-            };
-            if is_repaired {
+            let (_, outcome) = self.repair(ReadTarget::Owner(owner), &joined, &state).await;
+            if outcome == RepairOutcome::Repaired {
                 self.coordinator.count_repair();
             }
         }
     }
-}
-
-/// Sends the joined state to a replica. Uses a new deadline because the original request may have
-/// ended.
-async fn send(
-    coordinator: Arc<Coordinator>,
-    route: KeyRoute,
-    owner: NodeId,
-    replicate: ReplicateRequest,
-    ctx: RequestContext,
-) -> bool {
-    let deadline = coordinator.clock.now() + HOP_TIMEOUT;
-    let is_owner = replicate.hint_for.is_none();
-    let ctx = RequestContext { deadline, traced: TraceHandle::Off, ..ctx };
-    let ack = coordinator.cluster.call(owner, replicate, route.terms(Policy::BULK, ctx)).await;
-    // An acknowledgement does not count if the node may no longer be an owner.
-    ack.is_ok_and(|ack| !(is_owner && ack.may_be_outdated))
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use atoll_antientropy::{GcWatermark, WatermarkedState};
 use atoll_ring::NodeId;
 use atoll_wire::{
-    ReadRepairMode, ReplicateRequest, Reply,
+    ReadRepairMode, ReplicateRequest,
     limits::ROWS_MAX,
     row_batch::{self, BatchRow},
     row_key,
@@ -18,8 +18,7 @@ use super::{
 };
 use crate::{
     cluster::call::Policy,
-    coordinate::Coordinator,
-    replica,
+    replica::transfer::send_row,
     request::{HOP_TIMEOUT, RequestContext, trace::TraceHandle},
 };
 
@@ -77,15 +76,7 @@ impl Repairs {
                 )
             };
             let repair = async move {
-                let Coordinator { cluster, replica, .. } = &*coordinator;
-                let is_repaired = if owner == cluster.id {
-                    let reply =
-                        replica::replicate(replica, &cluster.envelope(terms), &batch, ctx).await;
-                    matches!(reply, Reply::Replicated(_))
-                } else {
-                    cluster.call(owner, batch, terms).await.is_ok()
-                };
-                if is_repaired {
+                if send_row(&coordinator.replica, owner, batch, terms).await.is_ok() {
                     coordinator.count_repair();
                 }
                 drop(permit);

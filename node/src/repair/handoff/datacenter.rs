@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use atoll_ring::{DatacenterId, NodeId, OwnerList, OwnerSet};
 use atoll_wire::{
-    RelayRequest, RelayedVote, ReplicateRequest,
+    RelayRequest, RelayedVote,
     relay::{hint_target, hinted_datacenter},
 };
 
@@ -63,7 +63,7 @@ pub(super) async fn send(
     timeout: Duration,
 ) -> Delivery {
     let (cluster, view) = (&replica.cluster, replica.cluster.view());
-    let partition = view.partition(hint.bucket.token(&hint.key));
+    let partition = view.partition(hint.bucket.token(&hint.write.key));
     let owners = view.owners(partition).of(replica.buckets.replication(hint.bucket));
     let owners = owners.in_datacenter(datacenter);
     let all = owners.all();
@@ -93,7 +93,7 @@ pub(super) async fn send(
             u8::try_from(up.len() - spare_owners).unwrap_or(u8::MAX)
         },
         wait_ms: RELAY_WAIT_MS,
-        write: ReplicateRequest::durable(hint.key.clone(), hint.state.clone()),
+        write: hint.write.clone(),
     };
     let terms = Policy::BULK_BATCHED.within(timeout).bucket(hint.bucket).planned(view.epoch());
     let reply = match cluster.call(relay, request, terms).await {
