@@ -34,7 +34,7 @@ use tokio::{
 use crate::{
     mutation::{self, Mutation},
     replica::{
-        self, LocalReplica, buckets,
+        LocalReplica, buckets,
         strong::is_strong,
         trust::{Purpose, Rows},
     },
@@ -138,12 +138,10 @@ impl Backups {
         self.checksums.prune();
         // A restore uses only one copy of the metadata, so that copy must be intact.
         let disk = self.replica.disk.clone();
-        let checked = self.replica.disk.run_blocking(move || disk.guard().check_metadata()).await;
-        checked.map_err(|error| replica::storage_failure(&error))?;
+        self.replica.disk.run_blocking(move || disk.guard().check_metadata()).await?;
         let page = self.status(self.replica.cluster.view().epoch().0);
         // The status may depend on repairs that are only queued. The snapshot must contain them.
-        let applied = self.replica.disk.all_queued(AckLevel::Written).done().await;
-        applied.map_err(|error| replica::storage_failure(&error))?;
+        self.replica.disk.all_queued(AckLevel::Written).done().await?;
         Ok(page)
     }
 
@@ -210,8 +208,7 @@ impl Backups {
         }
         // A view is stored before it is published, so the snapshot's epoch lies between the
         // published epoch that `prepare` reported and this one.
-        let stored = disk.get(Keyspace::Meta, &Bytes::from_static(rows::VIEW));
-        let view = stored.map_err(|error| replica::storage_failure(&error))?;
+        let view = disk.get(Keyspace::Meta, &Bytes::from_static(rows::VIEW))?;
         Ok(self.status(view.as_ref().and_then(decode_view).map_or(0, |view| view.epoch().0)))
     }
 

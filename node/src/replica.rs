@@ -56,7 +56,7 @@ use atoll_wire::{BucketId, Envelope, ErrorCode, Failure, Role, limits::RECORD_KE
 use buckets::BucketCatalog;
 use bytes::Bytes;
 use failures::disk_timeout;
-pub(crate) use failures::{corrupt, hints_full, overloaded, storage_failure, verifying};
+pub(crate) use failures::{corrupt, hints_full, overloaded, verifying};
 use fetch_handler::fetch;
 pub(crate) use fetch_handler::handle_fetch;
 use hints::Hints;

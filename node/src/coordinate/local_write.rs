@@ -106,7 +106,7 @@ impl PlannedWrite<'_> {
                 async move { lifecycle.incarnation_state().reservations.ready(partition).await },
             );
         match tokio::time::timeout_at(self.ctx.deadline, &mut ready).await {
-            Ok(reserved) => reserved.map_err(|error| replica::storage_failure(&error)),
+            Ok(reserved) => reserved.map_err(Failure::from),
             Err(_) => {
                 // Finish the reservation in the background for the next request.
                 self.coordinator
@@ -160,7 +160,7 @@ impl PlannedWrite<'_> {
                 .read(owner, row)
                 .map(|local| local.record().map(PriorCopy::from)),
         };
-        copy.map_err(|error| replica::storage_failure(&error))
+        copy.map_err(Failure::from)
     }
 
     /// Returns as much of the local copy as this change needs.
@@ -350,12 +350,10 @@ impl PlannedWrite<'_> {
         let reason = format!("dot {} was already assigned", event.dot());
         // This leaves the critical section, so a write to another key may renew the incarnation
         // first.
-        let renewed =
-            Scope::Node.run(|| match coordinator.replica.lifecycle.actor() == Some(event.actor) {
-                true => startup::start_new_incarnation(&coordinator.replica, &reason).map(drop),
-                false => Ok(()),
-            });
-        renewed.map_err(|error| replica::storage_failure(&error))?;
+        Scope::Node.run(|| match coordinator.replica.lifecycle.actor() == Some(event.actor) {
+            true => startup::start_new_incarnation(&coordinator.replica, &reason).map(drop),
+            false => Ok(()),
+        })?;
         Err(match is_known_here {
             // The write is replanned under the new incarnation.
             true => Failure::refused(ErrorCode::StaleView, reason),
@@ -481,9 +479,12 @@ impl PlannedWrite<'_> {
                 ))
             }
             ReplicaSlot::FallbackFor(owner) => {
-                let commit =
-                    coordinator.replica.hints.put(owner, row, Some(&LocalNote::Dot(*note)), state);
-                let commit = commit.map_err(|error| replica::storage_failure(&error))?;
+                let commit = coordinator.replica.hints.put(
+                    owner,
+                    row,
+                    Some(&LocalNote::Dot(*note)),
+                    state,
+                )?;
                 commit.ok_or_else(|| replica::hints_full(&coordinator.cluster, owner))
             }
         }

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     mutation::{self, Mutation},
     replica::{
-        LocalReplica, storage_failure,
+        LocalReplica,
         strong::horizon,
         trust::{Purpose, Rows},
         watermarks::{owns, shards_of},
@@ -105,12 +105,11 @@ async fn run_step(
         }
         GcStep::Fence => {
             let absent: Vec<NodeId> = request.absent.iter().copied().map(NodeId).collect();
-            let fenced = fence(collector, id, watermarks, &absent).await;
-            fenced.map_err(|error| storage_failure(&error))?
+            fence(collector, id, watermarks, &absent).await?
         }
         GcStep::Report => {
             let report = absent::build_report(&collector.replica, range, epoch).await;
-            watermark_response(&report.map_err(|error| storage_failure(&error))?)
+            watermark_response(&report?)
         }
         GcStep::Compare => compare(collector, id, &watermarks)?,
         GcStep::Raise => finish(collector, id, &watermarks)?,

@@ -7,10 +7,7 @@ use atoll_wire::{BucketId, Reply, ResidualQuery, ResidualReport, RowKind};
 use bytes::Bytes;
 
 use crate::{
-    replica::{
-        self, LocalCopy, LocalReplica, buckets::bucket_of_row, storage_failure,
-        watermarks::KeyWatermark,
-    },
+    replica::{self, LocalCopy, LocalReplica, buckets::bucket_of_row, watermarks::KeyWatermark},
     request::failed,
     storage::{Keyspace, RowScan, StoreError, feed_rows::FeedRowKind, lifetime_rows, rows},
     threads::Scope,
@@ -31,7 +28,7 @@ pub(crate) async fn handle_query(
         replica.disk.prefetch([row.clone()]).await;
         Scope::Partition(partition).run(|| key_residuals(&replica, &row))
     };
-    residuals.map_or_else(|error| failed(storage_failure(&error)), Reply::Residual)
+    residuals.map_or_else(|error| failed(error.into()), Reply::Residual)
 }
 
 async fn bucket_residuals(

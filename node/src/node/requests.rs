@@ -293,7 +293,7 @@ impl Node {
             }
             Request::Status(_) => {
                 // A node whose process is about to exit must not appear ready.
-                self.replica.disk.check_writable().map_err(|it| replica::storage_failure(&it))?;
+                self.replica.disk.check_writable()?;
                 Reply::Status(Box::new(permissions::visible_status(&caller, self.status()))).into()
             }
             Request::HopLatencies(_) => {

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::{
     replica::{
-        self, LocalReplica,
+        LocalReplica,
         trust::{Purpose, Rows},
     },
     request::failed,
@@ -43,7 +43,7 @@ pub(crate) async fn dump(replica: &LocalReplica, dump: &DumpRequest) -> Reply {
     };
     match page {
         Ok(page) => Reply::Dumped(DumpReply::new(&page.rows, page.full)),
-        Err(error) => failed(replica::storage_failure(&error)),
+        Err(error) => failed(error.into()),
     }
 }
 

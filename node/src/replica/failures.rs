@@ -38,16 +38,10 @@ pub(crate) fn hints_full(cluster: &Cluster, owner: NodeId) -> Failure {
     Failure::refused(ErrorCode::HintsFull, detail)
 }
 
-pub(crate) fn storage_failure(error: &StoreError) -> Failure {
-    Failure {
-        effect: atoll_wire::WriteEffect::Unknown,
-        ..Failure::refused(ErrorCode::Stopping, error.to_string())
-    }
-}
-
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Failure {
-        storage_failure(&error)
+        let effect = atoll_wire::WriteEffect::Unknown;
+        Failure { effect, ..Failure::refused(ErrorCode::Stopping, error.to_string()) }
     }
 }
 

@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use atoll_antientropy::{Digest, GcWatermark};
 use atoll_transport::HandlerReply;
-use atoll_wire::{Envelope, FetchReply, FetchRequest, RecoveryStatus, Reply, TraceEvent};
+use atoll_wire::{Envelope, Failure, FetchReply, FetchRequest, RecoveryStatus, Reply, TraceEvent};
 use bytes::Bytes;
 
 use super::{
     KeyState, LocalReplica, check_still_valid, corrupt, fence, joined_hints, key_state,
     local_copy::key_state_if_different,
-    row_of, storage_failure,
+    row_of,
     strong::{self, owner},
     watermarks::KeyWatermark,
 };
@@ -116,7 +116,7 @@ pub(super) fn fetch(
             ..build_reply(true, recovery_status, Bytes::new())
         }),
         Ok((KeyState::Corrupt, _)) => failed(corrupt(&replica.cluster)),
-        Err(error) => failed(storage_failure(&error)),
+        Err(error) => failed(error.into()),
     };
     if !fetch.durable {
         return HandlerReply::Ready(reply);
@@ -125,7 +125,7 @@ pub(super) fn fetch(
     let synced = replica.disk.synced();
     let replica = replica.clone();
     HandlerReply::Deferred(Box::pin(async move {
-        let outcome = synced.done().await.map_err(|error| storage_failure(&error));
+        let outcome = synced.done().await.map_err(Failure::from);
         replica.traces.record(ctx, TraceEvent::Fsynced);
         match outcome
             .and_then(|()| check_still_valid(&replica.cluster, partition, planned, ctx.deadline))

@@ -9,7 +9,6 @@ use super::{
     deltas::is_removal,
     fence, read, read_prior,
     record_writes::{RecordWrites, record_writes, removal_writes},
-    storage_failure,
     strong::owner,
     watermarks::KeyWatermark,
 };
@@ -68,7 +67,7 @@ fn join_with_watermark(
     fence::require_ownership(replica, partition, bucket)?;
     let watermark = watermark_of(replica, row);
     if !watermark.is_irrelevant_to(&incoming) {
-        let local = read(replica, row).map_err(|error| storage_failure(&error))?;
+        let local = read(replica, row)?;
         return join_across_watermarks(
             replica,
             row,
@@ -89,7 +88,7 @@ fn join_with_watermark(
             }
             local => Ok(local),
         });
-    let (note, before, state) = match local.map_err(|error| storage_failure(&error))? {
+    let (note, before, state) = match local? {
         None if watermark.current.subsumes(&incoming) => return Ok(replica.disk.all_queued(ack)),
         None => (None, None, incoming),
         Some(PriorCopy { note, state: mut local, summary, .. }) => {
@@ -127,7 +126,7 @@ fn join_across_watermarks(
     };
     let joined = watermark.join(local.clone(), incoming)?.state;
     if watermark.current.subsumes(&joined) {
-        remove(replica, row).map_err(|error| storage_failure(&error))?;
+        remove(replica, row)?;
         if before.is_some() {
             replica.count_collected();
         }

@@ -84,8 +84,7 @@ async fn scan_page(
     let page = match scan.by_token {
         false => read_heads(replica, &prefix, Some(after.clone()), limit).await,
         true => read_by_token(replica, partition, &prefix, &after, limit).await,
-    };
-    let page = page.map_err(|error| replica::storage_failure(&error))?;
+    }?;
     let covered = RowRange { after, last: page.next.clone().unwrap_or(whole.last) };
 
     let now_ms = replica.cluster.time.now_ms().ok();

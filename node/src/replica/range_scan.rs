@@ -17,7 +17,6 @@ use bytes::Bytes;
 use super::{
     LocalReplica, deltas, fence,
     route::KeyRoute,
-    storage_failure,
     trust::{Purpose, ScanStatus},
     value_index,
     watermarks::KeyWatermark,
@@ -89,7 +88,7 @@ impl OwnerScan<'_> {
         for _ in 0..ATTEMPTS_MAX {
             self.check_plan(planned)?;
             let (corruption, before) = (replica.corruption_generation(), watermark());
-            let mut page = self.read().await.map_err(|error| storage_failure(&error))?;
+            let mut page = self.read().await?;
             if corruption != replica.corruption_generation() || before != watermark() {
                 continue;
             }
@@ -100,7 +99,7 @@ impl OwnerScan<'_> {
                 page.header.watermark = before;
             }
             if self.request.durable {
-                replica.disk.synced().done().await.map_err(|error| storage_failure(&error))?;
+                replica.disk.synced().done().await?;
             }
             self.check_plan(planned)?;
             return Ok(page);

@@ -12,7 +12,7 @@ use super::{
     LocalReplica, buckets, check_still_valid,
     deltas::{self, Deltas},
     failures::disk_timeout,
-    fence, hints_full, overloaded, read, row_of, storage_failure,
+    fence, hints_full, overloaded, read, row_of,
     strong::owner,
     trust::{Purpose, Rows},
     watermarks,
@@ -133,7 +133,7 @@ fn refuse_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> Result<(),
     if !watermarks::is_fenced(replica, row, event) {
         return Ok(());
     }
-    match read(replica, row).map_err(|error| storage_failure(&error))? {
+    match read(replica, row)? {
         Some(local) if local.state.context().contains(event) => Ok(()),
         Some(_) | None => {
             let detail = format!(
@@ -159,7 +159,7 @@ impl AcceptedWrite {
                 replica.traces.record(ctx, ack_trace_event(ack));
                 check_still_valid(&replica.cluster, partition, planned, ctx.deadline)
             }
-            Some(Err(error)) => Err(storage_failure(&error)),
+            Some(Err(error)) => Err(error.into()),
             None => Err(disk_timeout()),
         };
         match outcome {
@@ -201,7 +201,5 @@ fn store_hint(
     // A hint needs disk space like any other write.
     replica.check_change_allowed(incoming.only_removes())?;
     let commit = incoming.hint(replica, owner);
-    commit
-        .map_err(|error| storage_failure(&error))?
-        .ok_or_else(|| hints_full(&replica.cluster, owner))
+    commit?.ok_or_else(|| hints_full(&replica.cluster, owner))
 }

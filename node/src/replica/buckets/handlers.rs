@@ -21,7 +21,6 @@ use crate::{
     replica::{
         LocalReplica,
         permissions::{self, Permissions},
-        storage_failure,
         strong::min_revision,
     },
     request::failed,
@@ -128,7 +127,7 @@ async fn merge_registry(
     {
         log.record_gossip(&caller.holder, caller.address, "push grants and revocations");
     }
-    commit.done().await.map_err(|error| storage_failure(&error))?;
+    commit.done().await?;
     Ok(BucketChangeReply {
         bucket: BucketId([0; 16]),
         changed: before != replica.buckets.digest(),
@@ -237,7 +236,7 @@ async fn commit_and_push(
     commit: CommitTicket,
     deadline: Instant,
 ) -> Result<BucketChangeReply, Failure> {
-    commit.done().await.map_err(|error| storage_failure(&error))?;
+    commit.done().await?;
     let (mut acknowledged, missing) = gossip::push_all(replica, deadline).await;
     acknowledged.push(replica.cluster.id.0);
     acknowledged.sort_unstable();

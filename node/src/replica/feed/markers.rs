@@ -20,7 +20,7 @@ use super::{
 use crate::{
     cluster::call::Policy,
     mutation::{self, Mutation},
-    replica::{LocalReplica, fence, storage_failure},
+    replica::{LocalReplica, fence},
     request::HOP_TIMEOUT,
     storage::{
         Keyspace, RowScan, StoreError,
@@ -42,15 +42,15 @@ pub(crate) async fn scan(
     if let Some(partition) = request.partition {
         let prefix = FeedRowKind::Marker.row(bucket, &partition.to_be_bytes());
         let after = [&prefix[..], &request.after].concat().into();
-        let page = replica.disk.read_page(RowScan::new(Keyspace::Feed, &prefix, Some(after))).await;
-        let page = page.map_err(|error| storage_failure(&error))?;
+        let page =
+            replica.disk.read_page(RowScan::new(Keyspace::Feed, &prefix, Some(after))).await?;
         let key_of = |row: &Bytes| row.slice(prefix.len().min(row.len())..);
         let keys: Vec<Bytes> =
             page.rows.iter().take(ROWS_MAX).map(|(row, _)| key_of(row)).collect();
         reply.next = keys.get(ROWS_MAX - 1).cloned().or(page.next.as_ref().map(key_of));
         reply.keys = MarkerScanReply::encode_keys(&keys);
     }
-    replica.feed.check().map_err(|error| storage_failure(&error))?;
+    replica.feed.check()?;
     let (horizon_ms, wiped_ms) = replica.feed.horizon_parts(bucket);
     Ok(MarkerScanReply { horizon_ms, wiped_ms, ..reply })
 }

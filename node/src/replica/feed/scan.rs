@@ -9,7 +9,7 @@ use atoll_wire::{
 
 use crate::{
     replica::{
-        LocalReplica, storage_failure,
+        LocalReplica,
         trust::{Purpose, Rows},
     },
     storage::{
@@ -50,8 +50,7 @@ pub(crate) async fn scan(
     reply.index_end = reply.end.stamp;
     threads::wait_for_steps(); // An entry with a lower stamp may not be queued yet.
     if request.limit > 0 {
-        let read = read_entries(replica, bucket, request).await;
-        let (entries, cut) = read.map_err(|error| storage_failure(&error))?;
+        let (entries, cut) = read_entries(replica, bucket, request).await?;
         reply.end.stamp = cut.map_or(reply.end.stamp, |cut| cut.min(reply.end.stamp));
         (reply.entries, reply.is_cut) = (FeedEntry::encode_all(&entries), cut.is_some());
         if reply.is_cut || !entries.is_empty() {
@@ -59,7 +58,7 @@ pub(crate) async fn scan(
         }
     }
     // A crash must not move an entry back to a place that the consumer has passed.
-    replica.disk.synced().done().await.map_err(|error| storage_failure(&error))?;
+    replica.disk.synced().done().await?;
     if intact_name(replica)? != name {
         return Err(being_repaired(replica));
     }
@@ -68,7 +67,7 @@ pub(crate) async fn scan(
 }
 
 fn intact_name(replica: &LocalReplica) -> Result<u32, Failure> {
-    match replica.feed.check().map_err(|error| storage_failure(&error))? {
+    match replica.feed.check()? {
         (name, false) => Ok(name),
         (_, true) => Err(being_repaired(replica)),
     }

@@ -94,8 +94,7 @@ fn accept_or_copy(
     if is_copy || replica.disk_space.check().is_err() {
         local = read_prior(replica, row, |_| None);
     }
-    let (summary, mut acceptor) =
-        build_acceptor(replica, row, local.map_err(|error| replica::storage_failure(&error))?);
+    let (summary, mut acceptor) = build_acceptor(replica, row, local?);
     let space = check_space(replica, row, acceptor.record(), &record);
     let watermark = watermark_of(replica, row);
     let (own_horizon, sender_horizon) =
@@ -249,7 +248,7 @@ pub(crate) fn load_for_voting(
     replica: &LocalReplica,
     row: &Bytes,
 ) -> Result<(Option<RecordSummary>, Acceptor<StrongState>), Failure> {
-    let local = replica::read(replica, row).map_err(|error| replica::storage_failure(&error))?;
+    let local = replica::read(replica, row)?;
     match may_vote(replica, row) {
         true => Ok(build_acceptor(replica, row, local.map(PriorCopy::from))),
         false => Err(unverified_failure(replica, row)),
