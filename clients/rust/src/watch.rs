@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{Client, ErrorCode, NodeId, Options, ReadReply, RequestError};
 
@@ -92,6 +92,7 @@ impl Watch<'_> {
                 bypass_throttle: true,
                 ..self.options.clone()
             };
+            let sent_at = Instant::now();
             let reply = self.client.read_newer(&self.key, self.last_revision, &options).await;
             if reply.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::PositionLost)) {
                 self.last_revision = None;
@@ -119,6 +120,8 @@ impl Watch<'_> {
             if is_new {
                 return Ok(reply);
             }
+            // A node that answers at once without a change must not cause a busy loop.
+            sleep_until(sent_at + INITIAL_BACKOFF).await;
         }
     }
 }
