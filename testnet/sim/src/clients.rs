@@ -9,7 +9,7 @@ use atoll_check::{HistoryDot, HistoryEvent, Op};
 use atoll_client::{Client, TransportSettings};
 use atoll_ring::{Address, Epoch, NodeId, View};
 use atoll_transport::{BoxFuture, CallError, Transport, rng::SeededRng};
-use atoll_wire::{Channel, Envelope, Reply, Request, Role};
+use atoll_wire::{Channel, Envelope, ManyReply, Reply, Request, Role, TransactRequest};
 use atoll_workload::{Environment, WeakNodes, record::History};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -56,8 +56,11 @@ pub async fn connect(world: &RefCell<SimWorld>, number: u32, mut rng: SeededRng)
     panic!("client {number} cannot connect");
 }
 
-/// The transport of a client. It removes the epoch from a tenth of the requests, which then do not
-/// tell a lagging coordinator that its view is stale.
+/// The transport of a client. It makes some valid requests common that the client rarely sends:
+///
+/// - A tenth of the requests have no epoch, and do not tell a coordinator that its view is stale.
+/// - Half of the transactions have an arbitrary anchor and lock order. The client chooses those
+///   that cause the fewest conflicts.
 struct ClientPort {
     transport: Arc<dyn Transport>,
     rng: Mutex<SeededRng>,
@@ -74,7 +77,27 @@ impl Transport for ClientPort {
         if self.rng.lock().happens(100) {
             envelope.epoch = Epoch(0);
         }
-        self.transport.call(to, channel, envelope, request)
+        // All requests of one attempt must be changed in the same way.
+        let mut rng = SeededRng::from_seed(envelope.operation as u64);
+        let transaction = match request {
+            Request::Transact(transaction) if rng.happens(500) => transaction,
+            other => return self.transport.call(to, channel, envelope, other),
+        };
+        let mut parts = transaction.decode_parts().expect("valid parts");
+        let anchor = rng.below(parts.len() as u64) as usize;
+        parts.swap(0, anchor);
+        let request = Request::Transact(TransactRequest {
+            in_order: rng.happens(300),
+            ..TransactRequest::new(transaction.context, transaction.is_retry, &parts)
+        });
+        let call = self.transport.call(to, channel, envelope, request);
+        Box::pin(async move {
+            let (epoch, reply) = call.await?;
+            let Reply::Many(replies) = reply else { return Ok((epoch, reply)) };
+            let mut replies = replies.decode_replies().expect("valid replies");
+            replies.swap(0, anchor);
+            Ok((epoch, Reply::Many(ManyReply::from_replies(&replies))))
+        })
     }
 
     fn round_trip_time(&self, node: NodeId) -> Option<Duration> {
