@@ -77,10 +77,10 @@ pub use model::{
 };
 pub use page::{page, sweep_page};
 pub use report::{
-    BenchReport, ClusterSummary, Latency, LoadGenerator, Operations, Preload, SCHEMA, Siblings,
-    Staleness,
+    BenchReport, ClusterSummary, Conflicts, Latency, LoadGenerator, Operations, Preload,
+    ReportReadError, SCHEMA, SLIP_P99_MS_MAX, SavedReport, ScheduleStats, Siblings, Staleness,
+    TimelineSpan,
     configuration::Configuration,
-    conflicts::Conflicts,
     datacenters::{BoundedReads, DatacenterPair, DatacenterResults, WanTraffic},
     fresh::{
         ConfidenceInterval, FreshFrom, PredictedFreshness, Prediction, ProbeDelayStats,
@@ -89,9 +89,6 @@ pub use report::{
     latencies::Latencies,
     machine::MachineInfo,
     nodes::{NodeUse, NodesUsage},
-    read::{ReportReadError, SavedReport},
-    schedule::{SLIP_P99_MS_MAX, ScheduleStats},
-    spans::TimelineSpan,
     time_line::{FaultBand, FaultConvergence, IntervalOperations, TimelineRow},
 };
 pub use staleness::{
@@ -100,9 +97,7 @@ pub use staleness::{
 };
 pub use summary::{ReportSummary, SummaryTable};
 pub use sweep::{
-    SweepSettings,
-    overload::OverloadStep,
-    sweep,
+    OverloadStep, SweepSettings, sweep,
     table::{
         MayFail, SWEEP_SCHEMA, SweepLevels, SweepReport, SweepRow, SweepSkipped, SweepStaleness,
         SweepStep, SweepWork,

@@ -4,44 +4,46 @@
 //! [`SCHEMA`]. Within one schema version, fields may be added but are never removed or redefined.
 
 pub(crate) mod configuration;
-pub(crate) mod conflicts;
 pub(crate) mod datacenters;
-mod failed;
 pub(crate) mod fresh;
 pub(crate) mod latencies;
 pub(crate) mod machine;
 pub(crate) mod nodes;
 mod prediction;
-pub(crate) mod read;
-pub(crate) mod schedule;
-pub(crate) mod spans;
 pub(crate) mod time_line;
 
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{
+    collections::BTreeMap,
+    io::{self, Read},
+    mem,
+    time::Duration,
+};
 
-use atoll_client::{NodeId, View};
+use atoll_client::{NodeId, Receipt, View};
 use atoll_ring::{Datacenter, Quorum};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
+use time_line::IntervalOperations;
 
 use self::{
     configuration::Configuration,
-    conflicts::Conflicts,
     datacenters::{BoundedReads, DatacenterResults},
     fresh::{Prediction, Probes},
     latencies::Latencies,
     machine::MachineInfo,
     nodes::{NodesUsage, StatusSamples},
-    schedule::ScheduleStats,
     time_line::{FaultBand, TimelineRow},
 };
 use crate::{
-    FreshAfter, HopSamples, LoadPace, Requests, RunSettings, Transfers,
+    FreshAfter, HopSamples, LoadPace, OpenLoop, Requests, RunSettings, SweepReport, Transfers,
+    format::{grouped, percent},
     load::{
         bucket::BenchBucket,
         measure::{LoadStats, OperationStats},
+        stall_detector::REPORT_AFTER,
         time_line::TimelineRecorder,
     },
+    sweep::table::SWEEP_SCHEMA,
 };
 
 /// The schema name and version of a report.
@@ -470,6 +472,398 @@ fn to_owned_keys(counts: &BTreeMap<&'static str, u64>) -> BTreeMap<String, u64> 
 pub(crate) fn round(value: f64, digits: i32) -> f64 {
     let scale = 10f64.powi(digits);
     (value * scale).round() / scale
+}
+
+// Contention statistics for a strong bucket.
+//
+// The owners agree on one write at a time. A read-modify-write may therefore find that the value
+// has changed, and a proposer may be preempted by another. Neither is a failure: the first is a
+// valid response, and the second only adds latency.
+
+/// Counts of contended requests in a strong bucket.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Conflicts {
+    /// Read-modify-writes that had no effect because another client changed the key after their
+    /// read. They count as neither successes nor failures.
+    pub conditions_not_met: u64,
+    /// Writes that the proposer retried because the owners had promised a higher ballot or the ring
+    /// had changed.
+    pub writes_retried: u64,
+    /// Reads that took more than one round trip, because a write was in progress or an owner was
+    /// out of date.
+    pub reads_prolonged: u64,
+}
+
+impl Conflicts {
+    /// Records an acknowledged write.
+    pub(crate) fn record_write(&mut self, receipt: &Receipt) {
+        self.writes_retried += u64::from(round_trips(receipt) > UNCONTENDED_WRITE_ROUND_TRIPS);
+    }
+
+    /// Records a successful read.
+    pub(crate) fn record_read(&mut self, receipt: &Receipt) {
+        self.reads_prolonged += u64::from(round_trips(receipt) > 1);
+    }
+}
+
+/// Returns the number of Paxos round trips, or 0 if the key is not strong.
+fn round_trips(receipt: &Receipt) -> u8 {
+    receipt.consensus.as_ref().map_or(0, |commit| commit.round_trips)
+}
+
+/// The most round trips of an uncontended write: one to prepare, for a new proposer, and one to
+/// accept.
+const UNCONTENDED_WRITE_ROUND_TRIPS: u8 = 2;
+
+// Schedule adherence of an open loop. It shows whether the load generator distorted the latencies.
+
+/// Statistics on how closely an open loop followed its schedule.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ScheduleStats {
+    /// Operations that should have been sent in the measured time.
+    pub arrivals: u64,
+    /// Operations that were not sent because too many were outstanding. They are in no other
+    /// statistic.
+    pub skipped: u64,
+    /// The peak number of outstanding operations.
+    pub outstanding_max: usize,
+    /// The delay between the scheduled and the actual send time.
+    pub slip_ms: Option<Latency>,
+    /// True if the p99 of that delay exceeds [`SLIP_P99_MS_MAX`]. The load generator then caused
+    /// part of the latency.
+    pub slipped: bool,
+    /// Warnings that affect how the results should be interpreted.
+    pub warnings: Vec<String>,
+}
+
+/// The p99 send delay above which the load generator counts as behind schedule.
+pub const SLIP_P99_MS_MAX: f64 = 1.0;
+
+impl ScheduleStats {
+    pub(crate) fn new(settings: OpenLoop, stats: &LoadStats) -> ScheduleStats {
+        let LoadStats { arrivals, skipped, outstanding_max, .. } = *stats;
+        let slip_ms = Latency::from_histogram(&stats.slip);
+        let slipped = slip_ms.is_some_and(|slip| slip.p99 > SLIP_P99_MS_MAX);
+        let mut warnings = Vec::new();
+        if skipped > 0 {
+            warnings.push(format!(
+                "{skipped} of {arrivals} arrivals were skipped because {} operations were \
+                 outstanding; the cluster did not keep up, and the latencies cover only the \
+                 operations that were sent",
+                settings.outstanding_max,
+            ));
+        }
+        if let Some(slip) = slip_ms.filter(|_| slipped) {
+            warnings.push(format!(
+                "the load generator sent operations late, by {} ms at p99; that part of the \
+                 latency is not caused by the cluster",
+                slip.p99,
+            ));
+        }
+        ScheduleStats { arrivals, skipped, outstanding_max, slip_ms, slipped, warnings }
+    }
+}
+
+// Reads the saved report of a run or a sweep.
+
+/// An error in reading a saved report.
+#[derive(Debug, thiserror::Error)]
+pub enum ReportReadError {
+    /// An I/O error.
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    /// The input is larger than any report.
+    #[error("not a benchmark report: larger than {} MiB", BYTES_MAX >> 20)]
+    TooLong,
+    /// The input is not JSON or is truncated.
+    #[error("invalid JSON: {0}")]
+    InvalidJson(serde_json::Error),
+    /// The JSON has no schema field.
+    #[error("not a benchmark report: missing \"schema\": \"{SCHEMA}\"")]
+    NoSchema,
+    /// The input is another type of document, or a report of another version.
+    #[error("unsupported schema {found}; expected {SCHEMA}")]
+    UnsupportedSchema {
+        /// The schema that the document declares.
+        found: String,
+    },
+    /// The schema is correct, but a field is missing or has the wrong type.
+    #[error("malformed benchmark report: {0}")]
+    Malformed(serde_json::Error),
+}
+
+/// The size limit. A one-hour run with a row per second takes about a tenth of it.
+const BYTES_MAX: u64 = 512 << 20;
+
+/// A saved report.
+#[derive(Clone, Debug)]
+pub enum SavedReport {
+    /// The report of `bench run`.
+    Run(Box<BenchReport>),
+    /// The report of `bench sweep`.
+    Sweep(Box<SweepReport>),
+}
+
+impl SavedReport {
+    /// Reads the report of a run or a sweep.
+    ///
+    /// # Errors
+    /// Fails if the input is neither, or has another schema version.
+    pub fn read(from: impl Read) -> Result<SavedReport, ReportReadError> {
+        let mut text = Vec::new();
+        if from.take(BYTES_MAX + 1).read_to_end(&mut text)? as u64 > BYTES_MAX {
+            return Err(ReportReadError::TooLong);
+        }
+        let malformed = |error| ReportReadError::Malformed(error);
+        match &schema(&text)?[..] {
+            SCHEMA => serde_json::from_slice(&text).map(SavedReport::Run).map_err(malformed),
+            SWEEP_SCHEMA => {
+                serde_json::from_slice(&text).map(SavedReport::Sweep).map_err(malformed)
+            }
+            found => Err(ReportReadError::UnsupportedSchema { found: found.into() }),
+        }
+    }
+}
+
+impl BenchReport {
+    /// Reads the report of a run.
+    ///
+    /// # Errors
+    /// Fails if the input is not a report with this [`SCHEMA`].
+    pub fn read(from: impl Read) -> Result<BenchReport, ReportReadError> {
+        match SavedReport::read(from)? {
+            SavedReport::Run(report) => Ok(*report),
+            SavedReport::Sweep(sweep) => {
+                Err(ReportReadError::UnsupportedSchema { found: sweep.schema })
+            }
+        }
+    }
+}
+
+/// Returns the schema that a document declares.
+fn schema(text: &[u8]) -> Result<String, ReportReadError> {
+    #[derive(Deserialize)]
+    struct SchemaHeader {
+        schema: Option<String>,
+    }
+    match serde_json::from_slice::<SchemaHeader>(text) {
+        Ok(SchemaHeader { schema }) => schema.ok_or(ReportReadError::NoSchema),
+        Err(error) if error.is_data() => Err(ReportReadError::NoSchema),
+        Err(error) => Err(ReportReadError::InvalidJson(error)),
+    }
+}
+
+// Downsamples the timeline by merging adjacent rows.
+//
+// Histograms are merged instead of percentiles, so the p99 of a minute is the p99 of all its
+// operations. A chart uses up to 300 spans.
+
+/// A range of adjacent timeline rows.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TimelineSpan {
+    /// The start, in seconds of measured time.
+    pub from_s: f64,
+    /// The duration. The last span of a run may be shorter.
+    pub seconds: f64,
+    /// The reads that started in the span.
+    pub reads: IntervalOperations,
+    /// The writes that started in the span.
+    pub writes: IntervalOperations,
+    /// Reads that could be checked for staleness.
+    pub checked: u64,
+    /// Checked reads that were stale.
+    pub stale: u64,
+}
+
+impl BenchReport {
+    /// Returns the timeline in spans of `rows` rows each.
+    pub fn spans(&self, rows: usize) -> Vec<TimelineSpan> {
+        let spans = self.time_line.chunks(rows).map(TimelineSpan::from_rows);
+        spans.filter(|span| span.seconds > 0.0).collect() // a row at the very end has no duration
+    }
+
+    /// Returns the timeline in at most `spans_max` spans.
+    pub fn spans_at_most(&self, spans_max: usize) -> Vec<TimelineSpan> {
+        self.spans(self.time_line.len().div_ceil(spans_max).max(1))
+    }
+}
+
+impl TimelineSpan {
+    fn from_rows(rows: &[TimelineRow]) -> TimelineSpan {
+        let mut span = TimelineSpan { from_s: rows[0].at_s.into(), ..TimelineSpan::default() };
+        for row in rows {
+            span.seconds += row.duration_s;
+            span.reads.add(&row.reads);
+            span.writes.add(&row.writes);
+            span.checked += row.checked;
+            span.stale += row.stale;
+        }
+        span
+    }
+
+    /// Returns the successful operations per second.
+    pub fn ops_per_s(&self) -> f64 {
+        (self.reads.latencies_us.total() + self.writes.latencies_us.total()) as f64 / self.seconds
+    }
+
+    /// Returns the number of failed operations.
+    pub fn failed(&self) -> u64 {
+        self.reads.failed + self.writes.failed
+    }
+
+    /// Returns the fraction of operations that failed, or `None` if there were no operations.
+    pub fn failed_share(&self) -> Option<f64> {
+        let succeeded = self.reads.latencies_us.total() + self.writes.latencies_us.total();
+        share(self.failed(), succeeded + self.failed())
+    }
+
+    /// Returns the fraction of checked reads that were stale, or `None` if none were checked.
+    pub fn stale_share(&self) -> Option<f64> {
+        share(self.stale, self.checked)
+    }
+}
+
+fn share(part: u64, total: u64) -> Option<f64> {
+    (total > 0).then(|| part as f64 / total as f64)
+}
+
+impl IntervalOperations {
+    fn add(&mut self, other: &IntervalOperations) {
+        self.failed += other.failed;
+        self.latencies_us = match self.latencies_us.total() {
+            0 => other.latencies_us.clone(),
+            _ => self.latencies_us.merged(&other.latencies_us),
+        };
+    }
+
+    /// Returns the latency at a quantile in milliseconds, or `None` if no operation succeeded.
+    pub fn quantile_ms(&self, share: f64) -> Option<f64> {
+        self.latencies_us.quantile(share).map(|micros| micros as f64 / 1000.0)
+    }
+}
+
+// Detects runs whose results are invalid or need a warning.
+//
+// Individual failures are normal and appear in the report. This module detects a cluster that
+// stopped responding, reads or writes that failed entirely, and conditions that make the results
+// misleading.
+
+/// Selects the reads or the writes of a timeline row.
+type SelectOperations = fn(&TimelineRow) -> &IntervalOperations;
+
+impl BenchReport {
+    /// Returns warnings that affect how the results should be interpreted.
+    pub fn warnings(&self) -> Vec<String> {
+        let (seconds, mut warnings) = (self.seconds, Vec::new());
+        if self.interrupted {
+            let planned = self.configuration.length_s;
+            warnings.push(format!("interrupted after {seconds:.0} of {planned:.0} s"));
+        }
+        if let Some(reason) = &self.ended_early {
+            warnings.push(format!("ended early, after {seconds:.1} s: {reason}"));
+        }
+        if let Some(since) = self.stalled_since_s {
+            warnings.push(format!(
+                "no operation succeeded after {since:.1} s; all rates are averaged over the entire \
+                 run, including the stall"
+            ));
+        }
+        if let Some(share) = self.failed_share().filter(|share| *share > 0.0) {
+            warnings.push(format!(
+                "{} operations failed ({} %) and are excluded from the latencies",
+                grouped(self.reads.failed + self.writes.failed),
+                percent(share)
+            ));
+        }
+        warnings.extend(self.schedule.iter().flat_map(|schedule| schedule.warnings.clone()));
+        warnings.extend(self.load_generator.warning.clone());
+        warnings.extend(self.bounded.and_then(|bounded| bounded.violation()));
+        warnings.extend(self.nodes.unreachable.iter().map(|(node, reason)| {
+            format!(
+                "{node} did not report its resource usage and is excluded from the node \
+                 statistics: {reason}"
+            )
+        }));
+        let (staleness, probes) = (&self.staleness, self.probes.as_ref());
+        let counts = [
+            (
+                self.reads.beyond_scale + self.writes.beyond_scale,
+                "operations took longer than two minutes and are recorded as two minutes",
+            ),
+            (staleness.unchecked, "reads could not be checked for staleness"),
+            (probes.map_or(0, |probes| probes.failed), "probes failed"),
+            (probes.map_or(0, |probes| probes.skipped), "probes were skipped"),
+        ];
+        let counts = counts.into_iter().filter(|(count, _)| *count > 0);
+        warnings.extend(counts.map(|(count, text)| format!("{} {text}", grouped(count))));
+        let conditions = [
+            (probes.is_some_and(|probes| probes.writes == 0), "no probe completed"),
+            (
+                staleness.unwritten > 0 && staleness.checked == 0,
+                "staleness was not measured: no read was of a key that this run had written",
+            ),
+            (
+                !staleness.exact,
+                "there may be more stale reads, because too many writes were concurrent to track",
+            ),
+            (
+                staleness.behind_at_least,
+                "stale reads may have missed more writes than are tracked per key",
+            ),
+            (
+                self.bounded.is_some_and(|bounded| bounded.checked == 0),
+                "the staleness bound was not checked: it covers none of the writes of this run",
+            ),
+        ];
+        let applying = conditions.into_iter().filter(|(applies, _)| *applies);
+        warnings.extend(applying.map(|(_, text)| text.to_owned()));
+        warnings
+    }
+
+    /// Returns the fraction of operations that failed, or `None` if there were no operations.
+    pub(crate) fn failed_share(&self) -> Option<f64> {
+        let failed = self.reads.failed + self.writes.failed;
+        let all = failed + self.reads.count + self.writes.count;
+        (all > 0).then(|| failed as f64 / all as f64)
+    }
+
+    /// Describes the most severe complete failure in the run, if there was one.
+    pub fn failed_part(&self) -> Option<String> {
+        if let Some(violation) = self.bounded.and_then(|bounded| bounded.violation()) {
+            return Some(violation);
+        }
+        if let Some(since) = self.stalled_since_s {
+            return Some(stall_message("no operation", self.seconds - since, self.seconds));
+        }
+        let kinds: [(&str, &Operations, SelectOperations); 2] = [
+            ("no read", &self.reads, |row| &row.reads),
+            ("no write", &self.writes, |row| &row.writes),
+        ];
+        let check_kind = |(label, operations, select): (&str, &Operations, SelectOperations)| {
+            if operations.count == 0 && operations.failed > 0 {
+                return Some(format!("{label} succeeded in {} attempts", operations.failed));
+            }
+            let stall_s = trailing_stall_s(&self.time_line, select);
+            (stall_s >= REPORT_AFTER.as_secs_f64())
+                .then(|| stall_message(label, stall_s, self.seconds))
+        };
+        kinds.into_iter().find_map(check_kind)
+    }
+}
+
+fn stall_message(label: &str, stall_s: f64, seconds: f64) -> String {
+    format!("{label} succeeded in the last {stall_s:.1} of {seconds:.1} s")
+}
+
+/// Returns the duration of the final period with failures and no successes, in seconds.
+fn trailing_stall_s(rows: &[TimelineRow], select: SelectOperations) -> f64 {
+    let without_success = rows.iter().rev().take_while(|row| select(row).latencies_us.total() == 0);
+    let (mut duration, mut failed) = (0.0, 0);
+    for row in without_success {
+        duration += row.duration_s;
+        failed += select(row).failed;
+    }
+    if failed > 0 { duration } else { 0.0 }
 }
 
 #[cfg(test)]

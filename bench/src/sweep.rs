@@ -14,14 +14,13 @@
 //! Settings are not grouped by r + w, because those with the same sum differ in every metric.
 
 pub(crate) mod front;
-pub(crate) mod knee;
-pub(crate) mod overload;
 mod settings;
 pub(crate) mod table;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use atoll_client::{Client, ConsistencyLevel, Profile, View};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use self::{
@@ -29,9 +28,9 @@ use self::{
     table::{SWEEP_SCHEMA, SweepReport, SweepRow, SweepStaleness, SweepStep, SweepWork},
 };
 use crate::{
-    Arrivals, BenchError, BenchReport, ClusterSummary, LoadPace, MachineInfo, OUTSTANDING_MAX,
-    OUTSTANDING_MAX_DEFAULT, OpenLoop, Operations, OverloadStep, ProbeDelayStats, Probes, Probing,
-    RATE_MAX, Requests, RunSettings, load::bucket::BenchBucket, report::round, run,
+    Arrivals, BenchError, BenchReport, ClusterSummary, Latency, LoadPace, MachineInfo,
+    OUTSTANDING_MAX, OUTSTANDING_MAX_DEFAULT, OpenLoop, Operations, ProbeDelayStats, Probes,
+    Probing, RATE_MAX, Requests, RunSettings, load::bucket::BenchBucket, report::round, run,
 };
 
 /// The settings of a sweep.
@@ -206,7 +205,7 @@ impl SweepSettings {
             steps.add(rate, &report);
             if self.overload {
                 steps.overload.push(OverloadStep::from_report(&report));
-            } else if knee::is_passed(&steps.done) {
+            } else if is_passed(&steps.done) {
                 break;
             }
         }
@@ -264,7 +263,7 @@ impl SweepSteps {
 
     /// Returns the report row of a setting, or `None` if no rate was measured.
     fn row(self, setting: &SweepQuorum, view: &View, bucket: &BenchBucket) -> Option<SweepRow> {
-        let knee = knee::find(&self.done)?;
+        let knee = find(&self.done)?;
         let probes = merge_probes(&self.probes[..=knee]);
         let max_ms = self.staleness[..=knee].iter().map(|step| step.max_ms).fold(0.0, f64::max);
         let (n, r, w) = setting.counts();
@@ -321,6 +320,82 @@ const PROBED_MS: [u64; 12] = [0, 1, 2, 0, 5, 10, 0, 20, 50, 0, 100, 200];
 
 /// The probe rate. It is the same for all settings, so that they have the same overhead.
 const PROBES_PER_S: u32 = 50;
+
+// Finds the knee of a throughput-latency curve, as defined in [`sweep`](crate::sweep()). Performs
+// no I/O.
+
+/// Returns the index of the step with the highest throughput per latency, or `None` if there are no
+/// steps.
+pub(crate) fn find(steps: &[SweepStep]) -> Option<usize> {
+    (0..steps.len()).max_by(|one, other| power(&steps[*one]).total_cmp(&power(&steps[*other])))
+}
+
+/// Returns true if the last two steps were both worse than an earlier one. A single bad step may be
+/// noise.
+pub(crate) fn is_passed(steps: &[SweepStep]) -> bool {
+    find(steps).is_some_and(|knee| knee + 2 < steps.len())
+}
+
+fn power(step: &SweepStep) -> f64 {
+    if step.mean_ms > 0.0 { step.ops_per_s / step.mean_ms } else { 0.0 }
+}
+
+// The statistics that a sweep records for each rate with `--overload`.
+//
+// An overloaded cluster should keep its peak throughput and reject the excess at once, instead of
+// accepting requests that it completes too late.
+
+/// One rate of an overload sweep. All rates are per second of wall-clock time.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct OverloadStep {
+    /// The planned rate.
+    pub arriving_per_s: u32,
+    /// Operations passed to the client. Below the planned rate if the load generator fell behind.
+    pub sent_per_s: f64,
+    /// Operations that succeeded within their timeout.
+    pub goodput_per_s: f64,
+    /// Operations that a node rejected as `overloaded`.
+    pub refused_per_s: f64,
+    /// Operations that the client's throttling did not send.
+    pub throttled_per_s: f64,
+    /// All other failures, by error.
+    pub failed_per_s: BTreeMap<String, f64>,
+    /// The service time of successful reads.
+    pub reads_ms: Option<Latency>,
+    /// The service time of successful writes.
+    pub writes_ms: Option<Latency>,
+    /// The cores that all nodes used; `None` if a node did not respond.
+    pub node_cores: Option<f64>,
+    /// The resident memory of all nodes; `None` if a node did not respond.
+    pub resident_bytes: Option<u64>,
+}
+
+impl OverloadStep {
+    /// Extracts the statistics from the report of an open-loop run.
+    pub fn from_report(report: &BenchReport) -> OverloadStep {
+        let schedule = report.schedule.as_ref();
+        // A load generator that fell behind sent its last operation this long after the end.
+        let late_ms = schedule.and_then(|it| it.slip_ms).map_or(0.0, |slip| slip.max);
+        let per_s = |count: u64| round(count as f64 / (report.seconds + late_ms / 1000.0), 1);
+        let mut failed = report.reads.errors.clone();
+        for (error, count) in &report.writes.errors {
+            *failed.entry(error.clone()).or_default() += count;
+        }
+        let nodes = report.nodes.unreachable.is_empty().then_some(&report.nodes.each);
+        OverloadStep {
+            arriving_per_s: report.configuration.rate.unwrap_or_default(),
+            sent_per_s: per_s(schedule.map_or(0, |it| it.arrivals - it.skipped)),
+            goodput_per_s: per_s(report.reads.count + report.writes.count),
+            refused_per_s: per_s(failed.remove("overloaded").unwrap_or_default()),
+            throttled_per_s: per_s(failed.remove("throttled").unwrap_or_default()),
+            failed_per_s: failed.into_iter().map(|(error, count)| (error, per_s(count))).collect(),
+            reads_ms: report.reads.service_ms,
+            writes_ms: report.writes.service_ms,
+            node_cores: nodes.and_then(|nodes| nodes.iter().map(|node| node.cpu_cores).sum()),
+            resident_bytes: nodes.map(|nodes| nodes.iter().map(|node| node.resident_bytes).sum()),
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {
@@ -415,5 +490,44 @@ mod tests {
         let second = Duration::from_secs(1);
         assert_eq!(sweep.time_left(Duration::ZERO, 0, 9), 9 * 2 * 11 * second);
         assert_eq!(sweep.time_left(30 * second, 3, 9), 60 * second);
+    }
+}
+
+#[cfg(test)]
+mod knee_tests {
+    use super::*;
+
+    /// Steps of (operations per second, mean latency in ms).
+    fn check(steps: &[(f64, f64)], knee: Option<usize>, passed: bool) {
+        let step = |(ops_per_s, mean_ms): &(f64, f64)| SweepStep {
+            rate: 0,
+            ops_per_s: *ops_per_s,
+            mean_ms: *mean_ms,
+            read_p99_ms: None,
+            write_p99_ms: None,
+            on_time: true,
+        };
+        let all: Vec<SweepStep> = steps.iter().map(step).collect();
+        assert_eq!((find(&all), is_passed(&all)), (knee, passed), "{steps:?}");
+    }
+
+    #[test]
+    fn knee_is_the_last_step_before_queueing() {
+        check(&[], None, false);
+        check(&[(100.0, 1.0)], Some(0), false);
+        check(&[(100.0, 1.0), (200.0, 1.1), (400.0, 1.3)], Some(2), false);
+        check(&[(100.0, 1.0), (200.0, 1.1), (400.0, 1.3), (600.0, 9.0)], Some(2), false);
+        let queue = [(100.0, 1.0), (200.0, 1.1), (400.0, 1.3), (600.0, 9.0), (610.0, 200.0)];
+        check(&queue, Some(2), true);
+    }
+
+    /// A single-server queue has a mean latency of 1 / (capacity - rate). Kleinrock showed that its
+    /// knee is at half of the capacity.
+    #[test]
+    fn one_server_has_its_knee_at_half_of_its_capacity() {
+        let steps: Vec<(f64, f64)> = (1..10)
+            .map(|tenth| (f64::from(tenth) * 100.0, 1000.0 / (1000.0 - f64::from(tenth) * 100.0)))
+            .collect();
+        check(&steps, Some(4), true);
     }
 }

@@ -5,13 +5,14 @@
 
 use std::collections::BTreeMap;
 
-use atoll_client::{FieldChange, Guarantee, NodeId, Operation, Receipt, ReplicaReport, View};
+use atoll_client::{
+    FieldChange, Guarantee, NodeId, Operation, Receipt, ReplicaReport, Staleness, View,
+};
 use atoll_output::receipt::{ballot, is_response};
 
 use crate::{output, output::OutputFormat, steps};
 
 mod datacenters;
-mod staleness;
 
 pub use atoll_output::receipt::{for_read, for_write};
 
@@ -137,7 +138,7 @@ fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
         Guarantee::Eventual => {
             format!("{needed} of {n} responses were required, and none had to come from an owner")
         }
-        Guarantee::Bounded => staleness::explain(receipt),
+        Guarantee::Bounded => explain(receipt),
         Guarantee::Linearizable => {
             let consensus = receipt.consensus.as_ref();
             let trips = consensus.map_or(0, |consensus| consensus.round_trips);
@@ -175,7 +176,7 @@ pub fn describe_guarantee(request_class: RequestClass, receipt: &Receipt) -> Str
         (Guarantee::Strict { overlaps_with }, _) => {
             format!("strict: reflects every write acknowledged by {}", owners(overlaps_with))
         }
-        (Guarantee::Bounded, _) => staleness::describe(receipt),
+        (Guarantee::Bounded, _) => describe(receipt),
         (Guarantee::Linearizable, _) => {
             let revision = receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
             format!(
@@ -300,6 +301,35 @@ fn has_increment(operation: &Operation) -> bool {
             |(_, change)| matches!(change, FieldChange::Change(operation) if has_increment(operation)),
         ),
         _ => false,
+    }
+}
+
+// The text of the receipt of a read with a staleness bound.
+
+/// Splits a receipt into its proven age and the receipt of the strict read to which it refers.
+fn split(receipt: &Receipt) -> (Staleness, Receipt) {
+    let mut strict = receipt.clone();
+    (strict.staleness.take().expect("a bounded read has a proven age"), strict)
+}
+
+/// States the proven age and the writes that the bound covers.
+fn describe(receipt: &Receipt) -> String {
+    let (Staleness { bound_ms, age_micros, from_one_replica }, strict) = split(receipt);
+    let source = if from_one_replica { "one replica" } else { "several replicas" };
+    let age_ms = age_micros.div_ceil(100) as f64 / 10.0;
+    format!(
+        "bounded: at most {age_ms:.1} ms stale (bound {bound_ms} ms), from {source}; as of then {}",
+        describe_guarantee(RequestClass::Read, &strict)
+    )
+}
+
+/// Explains how the age was proven.
+fn explain(receipt: &Receipt) -> String {
+    let (staleness, strict) = split(receipt);
+    let quorum = explain_guarantee(RequestClass::Read, &strict);
+    match staleness.age_micros {
+        0 => quorum,
+        _ => format!("{quorum}; the other owners responded in advance, through their change logs"),
     }
 }
 

@@ -7,7 +7,7 @@
 //! code, and [`check_output`] reports that a write succeeded regardless. A closed pipe, e.g. from
 //! `head`, is not a failure.
 //!
-//! Printing does not wait for a slow reader; see `backlog`. A command with unbounded output waits
+//! Printing does not wait for a slow reader. A command with unbounded output waits
 //! in [`is_open`], where it has no request in progress that could time out.
 //!
 //! Control characters are escaped, except for newlines, tabs, colors and the sequence that redraws
@@ -15,23 +15,24 @@
 
 use std::{
     borrow::Cow,
+    collections::VecDeque,
     fmt,
     fmt::Write as _,
     io,
     io::{ErrorKind, IsTerminal as _},
     os::fd::{AsFd, BorrowedFd},
-    sync::{LazyLock, OnceLock},
+    sync::{Condvar, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
 use anstream::{AutoStream, ColorChoice, adapter::strip_str};
 pub use atoll_output::is_terminal_control;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use bytes::Bytes;
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    io::Errno,
+};
 
 use crate::{CliError, CliResult, Exit};
-
-mod backlog;
-
-pub use backlog::{flush, write_to};
 
 /// Prints to stdout.
 #[macro_export]
@@ -82,7 +83,7 @@ impl OutputStream {
     fn print(&'static self, text: &str) {
         let text = escaped(text, StylePolicy::Pass);
         let text = if self.has_colors { text } else { strip_str(&text).to_string().into() };
-        backlog::write(self, text.as_bytes());
+        write(self, text.as_bytes());
     }
 
     /// Runs `write` unless the stream has already failed.
@@ -117,7 +118,7 @@ pub fn err(text: fmt::Arguments<'_>) {
 
 /// Writes bytes to stdout without escaping.
 pub fn raw(bytes: &[u8]) {
-    backlog::write(&OUT, bytes);
+    write(&OUT, bytes);
 }
 
 /// Clears the terminal. This is cursor movement rather than color, so it ignores `NO_COLOR`.
@@ -133,7 +134,7 @@ pub fn is_terminal() -> bool {
 /// Waits until the reader has taken all output, and returns true if stdout can still be written.
 /// Commands with unbounded output call this between their requests.
 pub async fn is_open() -> bool {
-    if !backlog::is_empty() {
+    if !is_empty() {
         crate::pipeline::unblocked(flush).await;
     }
     is_writable()
@@ -245,6 +246,84 @@ fn style_length(text: &str) -> usize {
         Some(end) if codes[end..].starts_with('m') => "\x1b[".len() + end + "m".len(),
         Some(_) | None => 0,
     }
+}
+
+// Writes to stdout and stderr without blocking the command.
+//
+// A command shares its thread with its connections, timers and leases, so it must not wait in a
+// system call for a pager. Output that the reader does not take at once is queued, and another
+// thread writes it. Both streams share the queue, which keeps their order if they are the same
+// pipe.
+
+/// The number of queued writes at which a command blocks after all. Commands with unbounded output
+/// wait in [`is_open`](super::is_open) long before that.
+const WRITES_MAX: usize = 1 << 16;
+
+/// The number of bytes that a writable pipe takes without blocking (`PIPE_BUF`).
+const CHUNK_BYTES: usize = if cfg!(target_os = "linux") { 4096 } else { 512 };
+
+type Writes = VecDeque<(&'static OutputStream, Bytes)>;
+
+/// The output that is not completely written. The thread runs exactly while there is some.
+static BACKLOG: Mutex<Writes> = Mutex::new(VecDeque::new());
+static SHRUNK: Condvar = Condvar::new();
+
+/// Writes the bytes, or queues them if the reader is not ready.
+fn write(stream: &'static OutputStream, mut bytes: &[u8]) {
+    let mut backlog = lock_below(WRITES_MAX);
+    if backlog.is_empty() {
+        stream.attempt(|| write_to(stream.fd(), &mut bytes, Some(&Timespec::default())));
+    }
+    if !bytes.is_empty() && stream.failure.get().is_none() {
+        backlog.push_back((stream, Bytes::copy_from_slice(bytes)));
+        if backlog.len() == 1 {
+            std::thread::spawn(drain);
+        }
+    }
+}
+
+/// Blocks until all output has been written or has failed.
+pub fn flush() {
+    drop(lock_below(1));
+}
+
+fn is_empty() -> bool {
+    lock_below(usize::MAX).is_empty()
+}
+
+fn lock_below(writes: usize) -> MutexGuard<'static, Writes> {
+    let backlog = BACKLOG.lock().unwrap_or_else(PoisonError::into_inner);
+    let waited = SHRUNK.wait_while(backlog, |backlog| backlog.len() >= writes);
+    waited.unwrap_or_else(PoisonError::into_inner)
+}
+
+fn drain() {
+    let mut next = lock_below(usize::MAX).front().cloned();
+    while let Some((stream, bytes)) = next {
+        stream.attempt(|| write_to(stream.fd(), &mut &bytes[..], None));
+        let mut backlog = lock_below(usize::MAX);
+        backlog.pop_front();
+        next = backlog.front().cloned();
+        SHRUNK.notify_all();
+    }
+}
+
+/// Writes and consumes `bytes` until the descriptor has not been writable for `timeout`. This also
+/// works if another process has made the descriptor non-blocking.
+pub fn write_to(fd: BorrowedFd, bytes: &mut &[u8], timeout: Option<&Timespec>) -> io::Result<()> {
+    while !bytes.is_empty() {
+        let length = if timeout.is_some() { bytes.len().min(CHUNK_BYTES) } else { bytes.len() };
+        let written = match poll(&mut [PollFd::new(&fd, PollFlags::OUT)], timeout) {
+            Ok(0) => break,
+            ready => ready.and_then(|_| rustix::io::write(fd, &bytes[..length])),
+        };
+        match written {
+            Ok(count) => *bytes = &bytes[count..],
+            Err(Errno::INTR | Errno::AGAIN) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

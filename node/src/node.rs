@@ -13,12 +13,14 @@ use std::{
 };
 
 use atoll_antientropy::{Actor, ClusterSecret};
-use atoll_ring::{NodeId, Partition, View};
-use atoll_transport::{CertificateState, Transport};
-use atoll_wire::AckLevel;
+use atoll_metrics::process;
+use atoll_ring::{Address, Epoch, MemberState, MembershipCommand, NodeId, Partition, View};
+use atoll_transport::{Caller, CertificateState, Handler as _, HandlerReply, Transport};
+use atoll_wire::{AckLevel, NodeStatus};
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::{
-    sync::{Semaphore, oneshot},
+    sync::{Semaphore, oneshot, watch},
     time::Instant,
 };
 
@@ -34,7 +36,11 @@ use crate::{
         self, GarbageCollector,
         catch_up::{self, CompareMode},
     },
-    membership::{Membership, MembershipLog, startup},
+    membership::{
+        Membership, MembershipLog,
+        bootstrap::{self, Contact, Inquiry},
+        identity, startup,
+    },
     rebalance::{self, Rebalance, rebalancer},
     repair::{self, AntiEntropy, handoff, quarantine, scrub},
     replica::{
@@ -57,15 +63,12 @@ use crate::{
 };
 
 mod access;
-mod addresses;
-mod bootstrap;
 mod heartbeat;
 mod history;
 mod metrics;
 mod monitor;
 mod requests;
 mod restart;
-mod status;
 mod views;
 
 pub use metrics::metric_descriptions;
@@ -456,5 +459,144 @@ impl Node {
     /// is paused, recovery after a start trusts the disk and fetches nothing.
     pub fn pause_anti_entropy(&self, paused: bool) {
         self.repair.set_paused(paused);
+    }
+}
+
+// Brings this node's addresses in the view up to date.
+
+impl Node {
+    /// Proposes these addresses if the view has others. The error is the reason why the view is
+    /// still out of date.
+    pub(crate) async fn announce_addresses(
+        &self,
+        address: &Address,
+        for_clients: Option<&Address>,
+    ) -> Result<(), String> {
+        let (view, node) = (self.view(), self.id());
+        let client_address = for_clients.filter(|for_clients| *for_clients != address).cloned();
+        let Some(member) = view.member(node).filter(|member| member.state != MemberState::Dead)
+        else {
+            return Ok(());
+        };
+        if (&member.address, &member.client_address) == (address, &client_address) {
+            return Ok(());
+        }
+        // A voter acknowledges a start only if it cannot reach another process with this ID, so a
+        // copy of a running node never redirects the traffic of the original.
+        let has_acknowledged =
+            |voter: &&_| **voter == node || self.cluster.starts.is_acknowledged_by(**voter);
+        if self.replica.lifecycle.actor().is_none()
+            || 2 * view.voters().iter().filter(has_acknowledged).count() <= view.voters().len()
+        {
+            return Err("a majority of the voters has not been reached yet".into());
+        }
+        let command =
+            MembershipCommand::Announce { node, address: address.clone(), client_address };
+        let epoch = identity::propose(&self.membership, command).await?;
+        tracing::info!(old = %member.address, %address, %epoch, "announced this node's addresses");
+        Ok(())
+    }
+
+    /// Returns true if some member does not respond at any known address.
+    pub(crate) fn has_unreachable_peer(&self) -> bool {
+        self.cluster.others().iter().any(|peer| self.cluster.failure_detector.is_unreachable(*peer))
+    }
+}
+
+// Connects the node to the bootstrap protocol, whose senders need not be members.
+
+impl Node {
+    fn handle_inquiry(&self, caller: Caller, inquiry: Inquiry) -> HandlerReply {
+        let (membership, older_cluster) = (self.membership.clone(), self.older_cluster.clone());
+        let answer = bootstrap::answer(membership, older_cluster, caller, inquiry);
+        HandlerReply::defer(answer.map(|response| response.to_reply()))
+    }
+
+    /// Subscribes to the report of an older cluster that expects a member at this node's address.
+    pub(crate) fn older_cluster(&self) -> watch::Receiver<Option<Contact>> {
+        self.older_cluster.subscribe()
+    }
+
+    /// Returns true if another member does not respond at all.
+    pub(crate) fn is_unreachable(&self, member: NodeId) -> bool {
+        member != self.cluster.id && self.cluster.failure_detector.is_unreachable(member)
+    }
+
+    /// Sends a command about this node to the leader. The error is a human-readable reason.
+    pub(crate) async fn propose_about_itself(
+        &self,
+        command: MembershipCommand,
+    ) -> Result<Epoch, String> {
+        identity::propose(&self.membership, command).await
+    }
+}
+
+// Collects the node's status report.
+
+impl Node {
+    fn status(&self) -> NodeStatus {
+        let tombstones = self.replica.trees.tombstones(None);
+        let trust = self.replica.trust.report();
+        let gc_status = self.collector.status();
+        NodeStatus {
+            node: self.cluster.id.0,
+            incarnation: self.replica.lifecycle.incarnation(),
+            epoch: self.epoch().0,
+            version: env!("CARGO_PKG_VERSION").into(),
+            uptime_ms: u64::try_from((self.clock.now() - self.started).as_millis()).unwrap_or(0),
+            wall_ms: self.cluster.time.local_ms(),
+            clock_ahead_ms: self.cluster.time.ahead_ms(),
+            clock_problem: self.cluster.time.skew_problem(),
+            resident_bytes: process::resident_bytes().unwrap_or(0),
+            cpu_micros: process::cpu_time().map_or(0, |time| time.as_micros() as u64),
+            keys: self.replica.trees.all_keys(),
+            disk_bytes: self.replica.disk.disk_bytes(),
+            free_bytes: self.replica.disk_space.free_bytes(),
+            read_only: self.replica.disk_space.read_only(),
+            certificate_expires_ms: self.certificate.expires_ms(),
+            certificate_problem: self.certificate.problem(),
+            trust: self.certificate.trust(),
+            durable_sequence: self.replica.disk.commit(),
+            starting_reason: self.replica.lifecycle.startup_status(),
+            recovery_reason: trust.reason,
+            unverified_partitions: u32::try_from(trust.unverified_partitions).unwrap_or(u32::MAX),
+            unverified_keys: trust.quarantined_keys as u64,
+            quarantined_ranges: trust.quarantined_ranges as u64,
+            is_draining: self.restart.is_announced(),
+            tombstones: tombstones.to_collect + tombstones.permanent,
+            scrubbed: self.repair.scrubbed.rows(),
+            scrubs: self.repair.scrubbed.scrubs(),
+            hints: self.replica.hints.total(),
+            hint_bytes: self.replica.hints.bytes(),
+            hints_refused: self.replica.hints.refused(),
+            disk_reads: self.replica.disk.read_counts().pooled,
+            blocking_reads: self.replica.disk.read_counts().blocking,
+            corrupt_records: self.replica.corrupt_count(),
+            repaired: self.coordinator.repair_count(),
+            exchanged: self.repair.exchanged(),
+            compared_ms_ago: self.repair.compared_ms_ago(),
+            writes: self.request_stats.write_count(),
+            reads: self.request_stats.read_count(),
+            hedges: self.coordinator.hedge.sent(),
+            write_times: self.request_stats.write_times(),
+            read_times: self.request_stats.read_times(),
+            unmet: self.request_stats.unmet(),
+            reads_behind: self.request_stats.reads_behind(),
+            peers: self.cluster.failure_detector.status(|peer| self.replica.hints.count(peer)),
+            datacenters: self.cluster.datacenter_traffic(|target| self.replica.hints.count(target)),
+            unconfirmed: self
+                .replica
+                .trust
+                .unsynchronized_peers()
+                .iter()
+                .map(|peer| peer.0)
+                .collect(),
+            waits_for: trust.waits_for.iter().map(|peer| peer.0).collect(),
+            collected: gc_status.collected,
+            expired: gc_status.expired,
+            gc_lag_ms: gc_status.lag_ms,
+            gc_blocked_reason: gc_status.blocker,
+            gc_blockers: gc_status.blockers,
+        }
     }
 }

@@ -27,7 +27,6 @@ pub(crate) mod lifecycle;
 pub(crate) mod lifetimes;
 pub(crate) mod listing;
 pub(crate) mod local_copy;
-pub(crate) mod orphans;
 pub(crate) mod permissions;
 pub(crate) mod range_scan;
 pub(crate) mod record_writes;
@@ -43,6 +42,7 @@ pub(crate) mod value_index;
 pub(crate) mod watermarks;
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -65,7 +65,6 @@ use lifecycle::Lifecycle;
 pub(crate) use local_copy::{
     KeyState, LocalCopy, PriorCopy, joined_hints, key_state, read, read_prior,
 };
-use orphans::OrphanedRows;
 use parking_lot::{Mutex, MutexGuard};
 use replicate_handler::{AcceptedWrite, accept_write};
 pub(crate) use replicate_handler::{ack_trace_event, replicate};
@@ -283,4 +282,23 @@ fn check_still_valid(
     // Whatever was applied counts only for the plan under which it was requested.
     let unknown = |stale| Failure { effect: atoll_wire::WriteEffect::Unknown, ..stale };
     fence::check_remote_plan(cluster, partition, planned).map_err(unknown)
+}
+
+// Orphaned rows: rows that this node still stores but no longer owns. `rebalance/clean` finds and
+// removes them, and garbage collection waits for that.
+
+/// The result of the last search for orphaned rows.
+#[derive(Default)]
+pub(crate) struct OrphanedRows {
+    /// The approximate number of orphaned rows in each partition that has any.
+    pub(crate) counts: BTreeMap<Partition, u64>,
+    /// The epoch in which the search ran.
+    pub(crate) surveyed: Option<Epoch>,
+}
+
+impl OrphanedRows {
+    /// Returns true unless a search in `epoch` found no orphaned rows in the partition.
+    pub(crate) fn may_exist(&self, partition: Partition, epoch: Epoch) -> bool {
+        self.surveyed != Some(epoch) || self.counts.contains_key(&partition)
+    }
 }

@@ -17,7 +17,7 @@ use std::{
 };
 
 use atoll_ring::{Epoch, NodeId, View};
-use atoll_transport::{Handler as _, Identity, LinkFaults, Peers, Renewal};
+use atoll_transport::{Handler as _, Identity, LinkFaults, Peers, Renewal, removal_record};
 use atoll_wire::Role;
 use futures_util::{FutureExt as _, future::LocalBoxFuture};
 
@@ -47,7 +47,6 @@ mod addresses;
 pub(crate) mod bootstrap;
 mod history_file;
 pub(crate) mod recovery;
-mod removals;
 
 /// The reason that a node failed to start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -271,7 +270,7 @@ async fn serve(
     .map_err(|error| storage_failed(store.clone(), error))?;
     directory.commit_identity()?;
     node.attach_monitor(monitor.clone());
-    let applied = removals::apply_and_follow(&node, &config).await;
+    let applied = apply_and_follow(&node, &config).await;
     applied.map_err(|error| storage_failed(store.clone(), error))?;
     peers.enforce_revocations(node.access());
     let _history = history_file::HistoryFile::open(&node, directory.history());
@@ -436,4 +435,37 @@ async fn check_view(
         return Err(ConfigError::Setting(reason).into());
     }
     addresses::refuse_duplicate(view, config, identity, original).await
+}
+
+// The node's [removal record](atoll_transport::removal_record), stored next to its private key.
+//
+// It preserves revocations when the data directory is rolled back and no peer can report them. If
+// the key's directory is read-only, the node runs without a record.
+
+/// Applies the record to a node that is not serving yet, and spawns the task that updates it.
+async fn apply_and_follow(node: &Node, config: &NodeConfig) -> Result<(), StoreError> {
+    let dir = removal_record::parent_dir(&config.key);
+    let path: PathBuf = removal_record::path(dir, node.view().cluster());
+    match removal_record::load(&path) {
+        Ok(Some(recorded)) => node.apply_removals(&recorded).await?,
+        Ok(None) => {}
+        Err(error) => {
+            tracing::warn!(%error, "cannot read the removal record; using only the revocations in the store")
+        }
+    }
+    let mut changes = node.access();
+    tokio::spawn(async move {
+        loop {
+            let (path, access) = (path.clone(), changes.borrow_and_update().clone());
+            let update = move || removal_record::update(&path, &access);
+            if let Ok(Err(error)) = tokio::task::spawn_blocking(update).await {
+                tracing::warn!(%error, "cannot update the removal record; revocations are stored \
+                                        only in the data directory");
+            }
+            if changes.changed().await.is_err() {
+                return;
+            }
+        }
+    });
+    Ok(())
 }

@@ -35,17 +35,18 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_paxos::Majority;
+use atoll_paxos::{Majority, Stamped as _};
 use atoll_ring::{NodeId, PartitionOwners, QuorumRequest, QuorumRequirements, clause_time};
-use atoll_wire::{ErrorCode, Failure, ReplicaOutcome, ReplicaReport};
+use atoll_wire::{ErrorCode, Failure, GetRequest, ReplicaOutcome, ReplicaReport};
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
     clock::Clock,
     cluster::Cluster,
     mutation::{self, Mutation},
-    replica::{LocalReplica, route::KeyRoute},
-    request::{hedge::HedgePolicy, micros, stats::RequestStats, trace::Traces},
+    replica::{LocalReplica, route::KeyRoute, strong::StrongState},
+    request::{RequestContext, hedge::HedgePolicy, micros, stats::RequestStats, trace::Traces},
     tasks::Tasks,
 };
 
@@ -54,7 +55,6 @@ mod intents;
 pub(crate) mod proposer;
 pub(crate) mod proposers;
 pub(crate) mod read;
-pub(crate) mod rows;
 pub(crate) mod transact;
 mod votes;
 pub(crate) mod watch;
@@ -169,4 +169,24 @@ impl ReplicaReports {
             .collect();
         failures.join(", ")
     }
+}
+
+// The steps of a strong read that a range read applies to each of its rows.
+
+/// Returns true if a record that a majority has accepted is the result of a read, because it is
+/// neither locked by a transaction nor due to expire.
+pub(crate) fn is_readable(strong: &StrongCoordinator, record: &StrongState) -> bool {
+    strong.replica.paxos.observe_step(record.stamp().step);
+    !record.header().has_intent && !expiry::is_due(&strong.cluster, record)
+}
+
+/// Reads one row linearizably.
+pub(crate) async fn get(
+    strong: &Arc<StrongCoordinator>,
+    key: Bytes,
+    ctx: RequestContext,
+) -> Result<StrongState, Failure> {
+    let (session, quorum, repair, newer_than, max_staleness_ms) = Default::default();
+    let get = GetRequest { key, session, quorum, repair, newer_than, max_staleness_ms };
+    Ok(Box::pin(read::get_with_record(strong, get, ctx)).await?.1)
 }

@@ -2,14 +2,13 @@
 
 mod availability;
 mod connectivity;
-mod gc;
 mod stopping;
 #[cfg(test)]
 mod tests;
-mod trust;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt,
     sync::Arc,
     time::Duration,
 };
@@ -17,14 +16,13 @@ use std::{
 use atoll_client::{Client, NodeId, NodeStatus, View};
 use atoll_ring::{DatacenterId, Member, PartitionOwners, Quorum, Replication};
 use atoll_transport::drain::DRAINING;
-use atoll_wire::{MovesReport, SparseHistogram, bucket::Registry};
+use atoll_wire::{CaId, MovesReport, Serial, SparseHistogram, TrustStatus, bucket::Registry};
 use futures_util::future::{join, join_all};
 use serde::Serialize;
 
 pub use self::{
     availability::{Availability, DatacenterAvailability, ReplicaAvailability},
     connectivity::Connectivity,
-    gc::{BlockedPartitions, gc_warning},
     stopping::StopCheck,
 };
 use crate::{expiry::CertificateExpiry, moves::MovesDocument, object, ring, unless_empty};
@@ -474,7 +472,7 @@ pub fn status_document(status: &NodeStatus) -> impl Serialize {
         certificate_expires_ms: status.certificate_expires_ms,
         ?certificate_expires: expiry.map(|expiry| expiry.date()),
         ?certificate_problem: unless_empty(&status.certificate_problem),
-        trust: trust::document(&status.trust),
+        trust: document(&status.trust),
         durable_sequence: status.durable_sequence,
         // the condition that the node is waiting for before it serves requests
         ?starting: unless_empty(&status.starting_reason),
@@ -532,4 +530,150 @@ pub fn status_document(status: &NodeStatus) -> impl Serialize {
 fn quantiles(times: &SparseHistogram) -> Option<impl Serialize + use<>> {
     let ms = |one_in| Some(times.tail_quantile(one_in)?.as_secs_f64() * 1000.0);
     Some(object! { p50: ms(2)?, p99: ms(100)? })
+}
+
+// The CAs that the nodes and their connections use.
+
+impl ClusterStatus {
+    /// Describes the CAs of the nodes, with one line for all nodes that use the same ones, and one
+    /// for each group of connections that differs from its node. Returns nothing if a single CA has
+    /// signed all nodes directly.
+    pub fn trust_lines(&self) -> Vec<String> {
+        let mut nodes: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let (mut connections, mut is_simple) = (Vec::new(), true);
+        for report in &self.nodes {
+            let Some(trust) = report.status.as_ref().map(|status| &status.trust) else { continue };
+            let Some(signed_by) = trust.signed_by else { continue };
+            let node = report.member.id;
+            is_simple &= trust.trusted.len() == 1 && trust.issuers.is_empty();
+            let description = describe(signed_by, trust.issuers.first(), &trust.trusted);
+            nodes.entry(description).or_default().push(node.to_string());
+            for group in &trust.connections {
+                if (group.signed_by, &group.trusted) != (signed_by, &trust.trusted) {
+                    let names = unless_empty(&group.names).map(|names| format!(" ({names})"));
+                    let (count, names) = (group.count, names.unwrap_or_default());
+                    let description = describe(group.signed_by, None, &group.trusted);
+                    connections.push(format!("{count} connected to {node}{names}: {description}"));
+                }
+            }
+        }
+        if is_simple && nodes.len() <= 1 && connections.is_empty() {
+            return Vec::new();
+        }
+        let nodes = nodes.iter().map(|(text, nodes)| format!("{}: {text}", nodes.join(", ")));
+        nodes.chain(connections).collect()
+    }
+}
+
+fn describe(signed_by: CaId, issuer: Option<&Serial>, trusted: &[CaId]) -> String {
+    let issuer = issuer.map(|serial| format!(" through issuer {serial}")).unwrap_or_default();
+    format!("signed by CA {signed_by}{issuer}, trusting {}", to_strings(trusted).join(" and "))
+}
+
+fn to_strings(items: &[impl ToString]) -> Vec<String> {
+    items.iter().map(ToString::to_string).collect()
+}
+
+fn document(trust: &TrustStatus) -> impl Serialize {
+    let connections = trust.connections.iter().map(|group| {
+        object! {
+            signed_by: group.signed_by.to_string(),
+            trusted: to_strings(&group.trusted),
+            count: group.count,
+            ?names: unless_empty(&group.names),
+        }
+    });
+    object! {
+        trusted: to_strings(&trust.trusted),
+        ?signed_by: trust.signed_by.map(|ca| ca.to_string()),
+        ?ca_expires: CertificateExpiry::from_node_status(trust.ca_expires_ms).map(|at| at.date()),
+        // serial numbers of the intermediate CAs, such as a node issuer
+        issuers: to_strings(&trust.issuers),
+        connections: connections.collect::<Vec<_>>(),
+    }
+}
+
+// The partitions in which garbage collection is blocked, as text and as JSON.
+
+/// The number of partitions that a line of text lists.
+const LISTED_MAX: usize = 16;
+
+/// The partitions in which one condition blocks garbage collection.
+#[derive(Default, Serialize)]
+pub struct BlockedPartitions {
+    /// The condition, including the responsible member.
+    pub reason: String,
+    /// The number of partitions.
+    pub count: usize,
+    /// The partitions in ascending order. A node lists at most 1,024.
+    pub partitions: Vec<u16>,
+}
+
+impl BlockedPartitions {
+    /// Combines the reports of several nodes into one entry per condition.
+    pub fn merge<'a>(statuses: impl IntoIterator<Item = &'a NodeStatus>) -> Vec<Self> {
+        let mut by_reason: BTreeMap<&str, BlockedPartitions> = BTreeMap::new();
+        for blocker in statuses.into_iter().flat_map(|status| &status.gc_blockers) {
+            let merged = by_reason.entry(&blocker.reason).or_default();
+            merged.reason.clone_from(&blocker.reason);
+            merged.partitions.extend(blocker.partitions.iter().map(|partition| partition.0));
+            merged.partitions.sort_unstable();
+            merged.partitions.dedup();
+            merged.count = merged.count.max(merged.partitions.len()).max(blocker.count as usize);
+        }
+        by_reason.into_values().collect()
+    }
+}
+
+impl fmt::Display for BlockedPartitions {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let BlockedPartitions { reason, count, partitions } = self;
+        let mut listed: Vec<_> = partitions.iter().take(LISTED_MAX).map(u16::to_string).collect();
+        listed.extend((*count > listed.len()).then(|| "...".into()));
+        let noun = if *count == 1 { "partition" } else { "partitions" };
+        write!(out, "{count} {noun} ({}): {reason}", listed.join(", "))
+    }
+}
+
+/// Returns a warning with the duration, the partitions and the causes if garbage collection is
+/// blocked on any of these nodes.
+pub fn gc_warning(statuses: &[&NodeStatus]) -> Option<String> {
+    let blocked = statuses.iter().filter(|status| !status.gc_blockers.is_empty());
+    let lag_ms = blocked.map(|status| status.gc_lag_ms).max()?;
+    let lag = humantime::format_duration(Duration::from_secs(lag_ms / 1000));
+    let causes = BlockedPartitions::merge(statuses.iter().copied());
+    let causes: Vec<String> = causes.iter().map(ToString::to_string).collect();
+    Some(format!("tombstones have not been collected for {lag} in {}", causes.join(". In ")))
+}
+
+#[cfg(test)]
+mod gc_tests {
+    use atoll_client::GcBlocker;
+    use atoll_ring::Partition;
+
+    use super::*;
+
+    fn status(lag_ms: u64, reason: &str, partitions: impl Iterator<Item = u16>) -> NodeStatus {
+        let blocked: BTreeMap<_, _> = partitions.map(|p| (Partition(p), reason.into())).collect();
+        let gc_blockers = GcBlocker::group(&blocked);
+        NodeStatus { gc_lag_ms: lag_ms, gc_blockers, ..NodeStatus::default() }
+    }
+
+    #[test]
+    fn warning_lists_each_partition_once_under_its_cause() {
+        let nodes = [status(30_000, "a", 1..3), status(61_000, "a", 2..4), status(0, "b", 9..10)];
+        assert_eq!(
+            gc_warning(&nodes.each_ref()).expect("collection is blocked"),
+            "tombstones have not been collected for 1m 1s in 3 partitions (1, 2, 3): a. In 1 \
+             partition (9): b"
+        );
+        assert_eq!(gc_warning(&[&status(9000, "", 0..0)]), None);
+    }
+
+    #[test]
+    fn count_includes_the_partitions_that_are_not_listed() {
+        let merged = BlockedPartitions::merge([&status(0, "a", 0..2000)]);
+        assert_eq!((merged[0].count, merged[0].partitions.len()), (2000, 1024));
+        assert!(merged[0].to_string().ends_with("14, 15, ...): a"));
+    }
 }

@@ -1,9 +1,9 @@
 //! Distributed locks. A lock is a strong key whose value is the lease of its holder.
 //!
-//! A lease expires if it is not renewed for its TTL, as measured by the monotonic clock of a node
-//! (`lease.rs`). The next client then takes the lock with a write that is conditional on the key's
-//! revision, so only one of several contenders succeeds. Waiting clients take turns (`acquire.rs`)
-//! in the order of a queue that is stored in a second key (`queue.rs`).
+//! A lease expires if it is not renewed for its TTL, as measured by the monotonic clock of a node.
+//! The next client then takes the lock with a write that is conditional on the key's revision, so
+//! only one of several contenders succeeds. Waiting clients take turns (`acquire.rs`) in the
+//! order of a queue that is stored in a second key.
 //!
 //! A paused holder may wrongly assume that it still holds the lock. Safety comes from the
 //! **fencing token**, which is derived from the revision at which the lock was acquired and its
@@ -12,19 +12,18 @@
 //! tickets, and Kleppmann, "How to do distributed locking", 2016.)
 
 mod acquire;
-mod lease;
-mod queue;
 
-use std::{future::pending, ops::RangeInclusive, time::Duration};
+use std::{fmt, future::pending, ops::RangeInclusive, time::Duration};
 
 use atoll_antientropy::Operation;
 use atoll_paxos::LockNumber;
 use atoll_wire::bucket::DEFAULT_BUCKET;
 use bytes::Bytes;
-use futures_util::future::try_join;
-use lease::{LockLease, Uptimes};
-pub use queue::lock_queue_key;
-use tokio::time::Instant;
+use futures_util::{
+    future::try_join,
+    stream::{FuturesUnordered, StreamExt as _},
+};
+use tokio::time::{Instant, timeout};
 
 use crate::{ChangeCondition, Client, NodeId, Options, ReadValue, RequestError, Row, Ttl};
 
@@ -328,7 +327,7 @@ impl<'a> LockKey<'a> {
         Ok(LockRecord { revision, lease: lease.transpose()?, owners })
     }
 
-    async fn read_with_queue(&self) -> Result<(LockRecord, queue::LockQueue), LockError> {
+    async fn read_with_queue(&self) -> Result<(LockRecord, LockQueue), LockError> {
         try_join(self.read(), async { Ok(self.read_queue().await?) }).await
     }
 
@@ -389,5 +388,294 @@ impl<'a> LockKey<'a> {
             }
         }
         Ok(false)
+    }
+}
+
+// The queue of clients that wait for a lock.
+//
+// The queue has its own key, so waiters never conflict with the holder's renewals. It decides only
+// whose turn it is; mutual exclusion does not depend on it. Each line of the value is the lease of
+// a waiter, in the order of their tickets. The key is deleted when the last waiter leaves.
+
+/// The maximum length of a queue. Further clients wait outside it until there is room.
+const WAITERS_MAX: usize = 100;
+
+/// The state of a queue's key.
+#[derive(Debug, Default)]
+struct LockQueue {
+    revision: u64,
+    waiters: Vec<LockLease>,
+}
+
+impl LockQueue {
+    /// Returns the ticket of the waiter with this ID, or else a ticket after all earlier ones.
+    fn ticket(&self, id: u128) -> u64 {
+        let last = self.waiters.last().map_or(0, |waiter| waiter.number);
+        let own = self.waiters.iter().find(|waiter| waiter.id == id);
+        own.map_or(last.max(self.revision).saturating_add(1), |waiter| waiter.number)
+    }
+
+    /// Returns the number of waiters ahead of a client, whether or not it is in the queue.
+    fn position(&self, id: u128, ticket: u64) -> usize {
+        let is_not_ahead = |waiter: &LockLease| waiter.id == id || waiter.number > ticket;
+        self.waiters.iter().position(is_not_ahead).unwrap_or(self.waiters.len())
+    }
+
+    fn contains(&self, id: u128) -> bool {
+        self.waiters.iter().any(|waiter| waiter.id == id)
+    }
+
+    /// Adds a waiter or renews its lease. Returns false if the queue is full.
+    fn insert(&mut self, waiter: LockLease) -> bool {
+        let position = self.position(waiter.id, waiter.number);
+        self.remove(waiter.id);
+        let has_room = self.waiters.len() < WAITERS_MAX;
+        if has_room {
+            self.waiters.insert(position, waiter);
+        }
+        has_room
+    }
+
+    fn remove(&mut self, id: u128) {
+        self.waiters.retain(|waiter| waiter.id != id);
+    }
+
+    fn remove_expired(&mut self, now: &Uptimes) {
+        self.waiters.retain(|waiter| !waiter.remaining(now).is_zero());
+    }
+}
+
+/// Returns the key in which the waiters of a lock are queued. The lock's key is hashed because it
+/// may have the maximum size.
+pub fn lock_queue_key(lock: &[u8]) -> String {
+    format!("lock-queue/{}", &blake3::hash(lock).to_hex()[..32])
+}
+
+impl LockKey<'_> {
+    async fn read_queue(&self) -> Result<LockQueue, RequestError> {
+        let row = self.row(lock_queue_key(&self.key).as_bytes()).await?;
+        let reply = self.client.read(row, &self.options).await?;
+        let ReadValue::Strong { revision, value, .. } = reply.value else {
+            return Ok(LockQueue::default());
+        };
+        let text = String::from_utf8_lossy(value.as_deref().unwrap_or_default());
+        let waiters = text.lines().filter_map(LockLease::decode).take(WAITERS_MAX).collect();
+        Ok(LockQueue { revision, waiters })
+    }
+
+    /// Stores a queue. Returns false if another client has changed it since it was read.
+    async fn write_queue(&self, queue: &LockQueue) -> Result<bool, RequestError> {
+        let text: String = queue.waiters.iter().map(|waiter| format!("{waiter}\n")).collect();
+        let value = Some(text).filter(|text| !text.is_empty());
+        Ok(self
+            .replace(lock_queue_key(&self.key).as_bytes(), queue.revision, value)
+            .await?
+            .is_some())
+    }
+
+    /// Removes a waiter. If it was served, also removes those ahead, which have missed their turn.
+    async fn leave_queue(&self, id: u128, was_served: bool) -> Result<(), RequestError> {
+        loop {
+            let mut queue = self.read_queue().await?;
+            if !queue.contains(id) {
+                return Ok(());
+            }
+            if was_served {
+                queue.waiters.drain(..queue.position(id, u64::MAX));
+            }
+            queue.remove(id);
+            if self.write_queue(&queue).await? {
+                return Ok(());
+            }
+        }
+    }
+}
+
+// Leases whose age any client can determine with one look, without a wall clock.
+//
+// A lease records the uptimes of a majority of the lock's owners, read after the holder started
+// its own timer. Another client reads the lease and then the uptimes of a majority. The two
+// majorities share a node, and the difference between its readings is a lower bound of the age of
+// the lease. Uptimes come from monotonic clocks, so skew and steps of wall clocks have no effect.
+
+/// The time after which a lease is stamped with the readings that have arrived.
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The maximum number of readings in a lease: the largest number of replicas.
+const READINGS_MAX: usize = 16;
+
+/// The uptimes of some nodes, in milliseconds.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Uptimes(Vec<(NodeId, u64)>);
+
+impl Uptimes {
+    /// Reads the uptimes of a majority of `nodes`, or of as many as respond.
+    async fn read(client: &Client, nodes: &[NodeId]) -> Uptimes {
+        let read = |node: NodeId| async move {
+            Some((node, client.status(node, READ_TIMEOUT).await.ok()?.uptime_ms))
+        };
+        let mut pending: FuturesUnordered<_> = nodes.iter().copied().map(read).collect();
+        let mut readings = Vec::new();
+        let collect = async {
+            while readings.len() <= nodes.len() / 2
+                && let Some(reading) = pending.next().await
+            {
+                readings.extend(reading);
+            }
+        };
+        let _ = timeout(READ_TIMEOUT, collect).await;
+        Uptimes(readings)
+    }
+
+    /// Returns a lower bound of the time from these readings to the later ones in `now`, or `None`
+    /// if they have no node in common.
+    fn elapsed(&self, now: &Uptimes) -> Option<Duration> {
+        let on_node = |(node, before): &(NodeId, u64)| {
+            let (_, after) = now.0.iter().find(|(other, _)| other == node)?;
+            // A smaller uptime shows that the node has restarted since. If a restart goes
+            // unnoticed, the difference is less than the uptime, which is still a lower bound.
+            Some(after.checked_sub(*before).unwrap_or(*after))
+        };
+        self.0.iter().filter_map(on_node).max().map(Duration::from_millis)
+    }
+}
+
+/// The claim of a client to a lock or to a place in its queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct LockLease {
+    /// The fencing token of a holder, or the ticket of a waiter.
+    number: u64,
+    ttl: Duration,
+    /// The ID of the acquisition.
+    id: u128,
+    /// Readings taken no earlier than the start of the lease.
+    start: Uptimes,
+    name: String,
+}
+
+impl LockLease {
+    /// Returns an upper bound of the time until the lease expires. `now` must have been read after
+    /// the lease.
+    fn remaining(&self, now: &Uptimes) -> Duration {
+        self.ttl.saturating_sub(self.start.elapsed(now).unwrap_or_default())
+    }
+
+    /// Adds the readings in `now` if they cannot measure the lease, e.g. because the key has moved
+    /// to other nodes. Returns true if the lease has changed and should be stored.
+    fn make_measurable(&mut self, now: &Uptimes) -> bool {
+        let is_needed = !now.0.is_empty() && self.start.elapsed(now).is_none();
+        if is_needed {
+            self.start.0.splice(..0, now.0.iter().copied());
+            self.start.0.truncate(READINGS_MAX);
+        }
+        is_needed
+    }
+
+    fn holder(&self) -> LockHolder {
+        LockHolder { name: self.name.clone(), token: self.number, ttl: self.ttl }
+    }
+
+    /// Parses the output of `Display`.
+    fn decode(text: &str) -> Option<LockLease> {
+        let reading = |text: &str| {
+            let (node, ms) = text.split_once(':')?;
+            Some((NodeId(node.parse().ok()?), ms.parse().ok()?))
+        };
+        let mut fields = text.splitn(5, ' ');
+        Some(LockLease {
+            number: fields.next()?.parse().ok()?,
+            ttl: Duration::from_millis(fields.next()?.parse().ok()?),
+            id: u128::from_str_radix(fields.next()?, 16).ok()?,
+            start: Uptimes(
+                fields.next()?.split_terminator(',').map(reading).collect::<Option<_>>()?,
+            ),
+            name: fields.next()?.to_owned(),
+        })
+    }
+}
+
+/// Formats the lease as `NUMBER TTL_MS ID NODE:UPTIME_MS,... NAME`.
+impl fmt::Display for LockLease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let LockLease { number, ttl, id, start, name } = self;
+        let readings: Vec<_> =
+            start.0.iter().map(|(node, ms)| format!("{}:{ms}", node.0)).collect();
+        write!(f, "{number} {} {id:x} {} {name}", ttl.as_millis(), readings.join(","))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn uptimes(readings: &[(u32, u64)]) -> Uptimes {
+        Uptimes(readings.iter().map(|(node, ms)| (NodeId(*node), *ms)).collect())
+    }
+
+    /// Returns a lease of one second.
+    fn lease(number: u64, id: u128, start: &[(u32, u64)]) -> LockLease {
+        let (ttl, name) = (Duration::from_secs(1), "ann at host 7".into());
+        LockLease { number, ttl, id, start: uptimes(start), name }
+    }
+
+    #[test]
+    fn lease_round_trips_through_its_encoding() {
+        for start in [&[][..], &[(1, 0), (3, 9000)]] {
+            let lease = lease(12, 0xab, start);
+            assert_eq!(LockLease::decode(&lease.to_string()), Some(lease));
+        }
+        assert_eq!(LockLease::decode("12 15000"), None);
+    }
+
+    #[test]
+    fn age_is_measured_on_common_nodes_and_never_overestimated() {
+        let lease = lease(1, 1, &[(1, 5000), (2, 70_000)]);
+        let remaining = |now| lease.remaining(&uptimes(now)).as_millis();
+        assert_eq!(remaining(&[(2, 70_400), (3, 999_999)]), 600);
+        assert_eq!(remaining(&[(1, 6000), (3, 0)]), 0);
+        assert_eq!(remaining(&[(2, 300)]), 700, "n2 restarted 300 ms ago");
+        assert_eq!(remaining(&[(1, 5900), (2, 300)]), 100, "the best bound counts");
+        assert_eq!(remaining(&[(3, 999_999)]), 1000, "no common node");
+    }
+
+    #[test]
+    fn lease_expires_after_its_key_has_moved_to_other_nodes() {
+        let mut lease = lease(1, 1, &[(1, 5000), (2, 5000)]);
+        assert!(!lease.make_measurable(&uptimes(&[])));
+        assert!(lease.make_measurable(&uptimes(&[(4, 100), (5, 200)])));
+        assert!(!lease.make_measurable(&uptimes(&[(5, 700), (6, 0)])));
+        assert_eq!(lease.remaining(&uptimes(&[(5, 700)])).as_millis(), 500);
+        assert!(lease.remaining(&uptimes(&[(5, 1200)])).is_zero());
+    }
+
+    fn join(queue: &mut LockQueue, id: u128, at_ms: u64) -> bool {
+        queue.revision += 1;
+        queue.insert(lease(queue.ticket(id), id, &[(1, at_ms)]))
+    }
+
+    fn ids(queue: &LockQueue) -> Vec<u128> {
+        queue.waiters.iter().map(|waiter| waiter.id).collect()
+    }
+
+    #[test]
+    fn renewal_and_return_after_expiry_keep_the_order_of_arrival() {
+        let mut queue = LockQueue::default();
+        assert!([7, 5, 6].into_iter().all(|id| join(&mut queue, id, 0)));
+        let ticket = queue.ticket(5);
+        assert!(join(&mut queue, 6, 900) && join(&mut queue, 7, 900));
+        assert_eq!(ids(&queue), [7, 5, 6]);
+        queue.remove_expired(&uptimes(&[(1, 1000)]));
+        assert_eq!(ids(&queue), [7, 6]);
+        assert_eq!(queue.position(8, queue.ticket(8)), 2, "a new client is last");
+        queue.insert(lease(ticket, 5, &[(1, 1000)]));
+        assert_eq!(ids(&queue), [7, 5, 6]);
+    }
+
+    #[test]
+    fn full_queue_renews_its_waiters_but_admits_no_others() {
+        let mut queue = LockQueue::default();
+        assert!((0..WAITERS_MAX as u128).all(|id| join(&mut queue, id, 0)));
+        assert!(!join(&mut queue, 1000, 0) && join(&mut queue, 3, 0));
+        assert_eq!(ids(&queue), Vec::from_iter(0..WAITERS_MAX as u128));
     }
 }

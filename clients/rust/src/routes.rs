@@ -7,7 +7,7 @@
 //!    address of exactly one member is *virtual*: a load balancer, a mapped port or an alias. While
 //!    fewer than two nodes are usable, the client redials the virtual seeds, so that it has a spare
 //!    link when a node stops.
-//! 3. A *relayed link* through another node ([`relayed`]), only for a request that must go to one
+//! 3. A *relayed link* through another node, only for a request that must go to one
 //!    particular node.
 
 use std::{
@@ -17,23 +17,28 @@ use std::{
 };
 
 use atoll_ring::{Address, NodeId};
-use atoll_transport::{CallError, Link, peers::REPLACE_BEFORE_EXPIRY, tls::IDLE_TIMEOUT};
+use atoll_transport::{
+    CallError, DialError, Link, Relay,
+    drain::DRAINING,
+    peers::REPLACE_BEFORE_EXPIRY,
+    tls::{DIAL_TIMEOUT, IDLE_TIMEOUT},
+};
 use atoll_wire::{AccessControl, ErrorCode};
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::join_all};
 use parking_lot::Mutex;
+use rand::seq::IndexedRandom as _;
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Notify, OnceCell, watch},
+    task::JoinSet,
     time::{Instant, sleep, timeout, timeout_at},
 };
 
 use crate::{
     discovery::probe,
-    distance::Distances,
+    distance::{Distance, Distances, SAME_SITE},
     network::{Network, NodeLink},
+    random::Random,
 };
-
-mod nearest;
-mod relayed;
 
 /// The number of usable nodes below which the virtual seeds are redialed.
 const USABLE_NODES_MIN: usize = 2;
@@ -84,7 +89,7 @@ struct RouteState {
     last_direct: BTreeMap<NodeId, Instant>,
     /// Nodes that timed out or are not serving, and the time until which they are tried last.
     suspects: BTreeMap<NodeId, (Suspicion, Instant)>,
-    relayed: relayed::RelayedLinks,
+    relayed: RelayedLinks,
 }
 
 struct SeedLink {
@@ -331,7 +336,7 @@ impl Routes {
         peers.replace_links();
         let mut state = self.state.lock();
         state.seed_links.values_mut().for_each(|seed| seed.is_outdated = true);
-        state.relayed = relayed::RelayedLinks::default();
+        state.relayed = RelayedLinks::default();
         self.wake.notify_one();
     }
 
@@ -423,4 +428,248 @@ impl Routes {
 /// Returns true unless `seed` is the address of exactly one member.
 fn is_virtual(seed: &Address, members: &[(NodeId, Address)]) -> bool {
     members.iter().filter(|(_, address)| address == seed).count() != 1
+}
+
+// Measures the links, and waits for a nearer node while the client is connecting.
+
+/// The pause between two rounds of probes, and the maximum number of nodes in one.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+const PROBED_NODES_MAX: usize = 8;
+
+/// The time to wait for a nearer node, in round trips to the nearest connected one. A dial takes
+/// four round trips, so this suffices for a node at half the distance.
+const NEARER_DIAL_ROUND_TRIPS: u32 = 3;
+
+impl Routes {
+    /// Returns the direct link or the seed link to a node, without counting that as a use.
+    fn peek(&self, node: NodeId) -> Option<NodeLink> {
+        let seed_link =
+            || Some(NodeLink::Quic(self.state.lock().seed_links.get(&node)?.link.clone()));
+        self.network.peek(node).or_else(seed_link)
+    }
+
+    /// Returns the distance to a node, or `None` if it has never been connected.
+    pub(crate) fn distance(&self, node: NodeId) -> Option<Distance> {
+        self.distance_at(node, Instant::now())
+    }
+
+    /// Like [`Routes::distance`], for a caller that has read the clock.
+    pub(crate) fn distance_at(&self, node: NodeId, now: Instant) -> Option<Distance> {
+        self.distances.get(node, now, || self.peek(node)?.distance())
+    }
+
+    /// Returns the propagation delay to the nearest connected node among `nodes`.
+    pub(crate) fn nearest(&self, nodes: &[NodeId]) -> Option<Duration> {
+        let distances = self.up(nodes).into_iter().filter_map(|node| self.distance(node));
+        distances.map(|distance| distance.propagation).min()
+    }
+
+    /// If the connected ones among `nodes` are distant, waits for the first dials to the others,
+    /// but not past `limit`. A short-lived client would otherwise use whichever seed it reached.
+    pub(crate) async fn wait_for_nearer(&self, nodes: &[NodeId], limit: Instant) {
+        while let Some(nearest) = self.nearest(nodes).filter(|time| *time > SAME_SITE) {
+            let up = self.up(nodes);
+            let mut missing = nodes.to_vec();
+            missing.retain(|node| !up.contains(node));
+            let end = limit.min(self.first_needed(&missing) + NEARER_DIAL_ROUND_TRIPS * nearest);
+            if end <= Instant::now() {
+                return;
+            }
+            let dialed = timeout_at(end, self.network.first_up(&missing)).await;
+            if !dialed.is_ok_and(|connected| !connected.is_empty()) {
+                return;
+            }
+        }
+    }
+
+    /// Probes the nodes that requests avoid because of their distance. Keep-alives are too rare to
+    /// correct an estimate, and their acknowledgements are delayed. Never returns.
+    pub(crate) async fn probe_distant(self: Arc<Self>, random: Random) {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            let distant = self.distances.take_distant();
+            let links: Vec<NodeLink> = distant
+                .choose_multiple(&mut &random, PROBED_NODES_MAX)
+                .filter_map(|node| self.peek(*node))
+                .collect();
+            join_all(links.iter().map(|link| probe(link, self.network.role()))).await;
+        }
+    }
+}
+
+// Links to nodes that the client cannot dial, relayed by a node that it can
+// ([`atoll_transport::relay`]). They are opened for requests that name their node, such as status
+// queries, ring changes and backups.
+
+/// For this long after a direct link was used or a relayed dial failed, a disconnected node is
+/// assumed to be down, and requests do not wait for a relayed link to it.
+const ASSUME_DOWN_FOR: Duration = Duration::from_secs(30);
+
+/// A relay, which the first dial opens.
+type SharedRelay = (Arc<Link>, Arc<OnceCell<Arc<Relay>>>);
+
+/// The relayed links of a client.
+#[derive(Default)]
+struct RelayedLinks {
+    /// The relay for new dials, and the link that carries it.
+    relay: Option<SharedRelay>,
+    nodes: BTreeMap<NodeId, RelayedNode>,
+    dials: JoinSet<()>,
+}
+
+#[derive(Default)]
+struct RelayedNode {
+    link: Option<Arc<Link>>,
+    is_dialing: bool,
+    /// The time and the reason of the last dial, if it failed.
+    failure: Option<(Instant, DialError)>,
+}
+
+impl RelayedNode {
+    fn recent_failure(&self) -> Option<&DialError> {
+        let (at, error) = self.failure.as_ref()?;
+        (at.elapsed() < ASSUME_DOWN_FOR).then_some(error)
+    }
+}
+
+impl RelayedLinks {
+    /// Drops the links that `keep` rejects, and the relay once it is unused.
+    fn retain(&mut self, keep: impl Fn(NodeId, &Link) -> bool) {
+        self.nodes.retain(|id, node| {
+            node.link.take_if(|link| !keep(*id, link));
+            node.link.is_some() || node.is_dialing || node.recent_failure().is_some()
+        });
+        if self.nodes.values().all(|node| node.link.is_none() && !node.is_dialing) {
+            self.relay = None;
+        }
+        while self.dials.try_join_next().is_some() {}
+    }
+
+    /// Closes all links. Returns true if there were any.
+    fn close(&mut self) -> bool {
+        let links = std::mem::take(self).nodes.into_values().filter_map(|node| node.link);
+        links.map(|link| link.close()).count() > 0
+    }
+}
+
+impl Routes {
+    /// Like [`Routes::link`], but also returns a relayed link.
+    pub(crate) fn any_link(&self, node: NodeId) -> Result<NodeLink, CallError> {
+        self.link(node).or_else(|direct_error| {
+            let state = self.state.lock();
+            let Some(relayed) = state.relayed.nodes.get(&node) else { return Err(direct_error) };
+            match (&relayed.link, relayed.recent_failure()) {
+                (Some(link), _) if self.is_usable(link) => Ok(NodeLink::Quic(link.clone())),
+                (_, Some(DialError::Draining)) => Err(CallError::Down(DRAINING.into())),
+                _ => Err(direct_error),
+            }
+        })
+    }
+
+    /// Waits until [`Routes::any_link`] succeeds or is unlikely to. The caller must apply its own
+    /// timeout.
+    pub(crate) async fn reach(self: &Arc<Self>, node: NodeId) {
+        let is_connected = || self.any_link(node).is_ok();
+        if is_connected() {
+            return;
+        }
+        let last_direct = self.state.lock().last_direct.get(&node).copied();
+        if last_direct.is_some_and(|at| at.elapsed() < ASSUME_DOWN_FOR) && !self.uses_virtual_seed()
+        {
+            self.network.first_up(&[node]).await;
+            return;
+        }
+        let _ = timeout_at(self.head_start_end(&[node]), self.network.first_up(&[node])).await;
+        if is_connected() || self.link(node).err() == Some(CallError::Down(DRAINING.into())) {
+            return;
+        }
+        let direct = async {
+            if self.network.first_up(&[node]).await.is_empty() {
+                std::future::pending().await
+            }
+        };
+        let relayed = async {
+            if self.connected().is_empty() {
+                let members = self.state.lock().members.clone();
+                self.first_up(&members).await;
+            }
+            if !is_connected() && self.start_relayed_dial(node) {
+                self.wait_for_relayed_dial(node).await;
+            }
+        };
+        tokio::select! { biased;
+            () = direct => {}
+            () = relayed => {}
+        }
+        let is_draining = self.any_link(node).err() == Some(CallError::Down(DRAINING.into()));
+        if !is_connected() && !is_draining {
+            self.network.first_up(&[node]).await;
+        }
+    }
+
+    /// Starts a relayed dial unless one is in progress. Returns true if it is likely to succeed.
+    fn start_relayed_dial(self: &Arc<Self>, node: NodeId) -> bool {
+        let connected = self.connected();
+        let carrier = connected.first().and_then(|carrier| self.link(*carrier).ok());
+        let (Some(NodeLink::Quic(carrier)), Some(dialer)) = (carrier, self.network.dialer()) else {
+            return false;
+        };
+        let current = self.state.lock().relayed.relay.clone();
+        let relay = current
+            .filter(|(current, _)| current.is_open() && !self.is_suspect(current.node()))
+            .filter(|(current, _)| connected.contains(&current.node()))
+            .unwrap_or_else(|| (carrier, Arc::default()));
+        let relayed = &mut self.state.lock().relayed;
+        let entry = relayed.nodes.entry(node).or_default();
+        // A draining node refuses at once, and may have restarted since.
+        let is_likely =
+            entry.recent_failure().is_none_or(|error| !matches!(error, DialError::NoResponse));
+        if std::mem::replace(&mut entry.is_dialing, true) {
+            return is_likely;
+        }
+        entry.failure.take_if(|_| is_likely);
+        relayed.relay = Some(relay.clone());
+        let (routes, dialer) = (Arc::downgrade(self), dialer.clone());
+        relayed.dials.spawn(async move {
+            let (carrier, relay) = relay;
+            let open = relay.get_or_try_init(|| Relay::open(&dialer.quic, carrier));
+            let result = match timeout(DIAL_TIMEOUT, open).await {
+                Ok(Ok(relay)) => relay.dial(node, dialer.role(), dialer.node_identity).await,
+                Ok(Err(error)) => Err(DialError::Address(error.to_string())),
+                Err(_) => Err(DialError::Busy),
+            };
+            let Some(routes) = routes.upgrade() else { return };
+            let entry = match result {
+                Ok(link) => RelayedNode { link: Some(Arc::new(link)), ..RelayedNode::default() },
+                Err(error) => {
+                    RelayedNode { failure: Some((Instant::now(), error)), ..RelayedNode::default() }
+                }
+            };
+            routes.state.lock().relayed.nodes.insert(node, entry);
+            routes.changed.notify_waiters();
+        });
+        is_likely
+    }
+
+    /// Waits for the end of a relayed dial, and repeats it if the relaying node has stopped.
+    async fn wait_for_relayed_dial(self: &Arc<Self>, node: NodeId) {
+        let mut may_repeat = true;
+        loop {
+            let changed = self.changed.notified();
+            let (is_dialing, has_lost_relay) = match self.state.lock().relayed.nodes.get(&node) {
+                Some(entry) => {
+                    (entry.is_dialing, matches!(entry.failure, Some((_, DialError::Address(_)))))
+                }
+                None => (false, false),
+            };
+            if is_dialing && self.link(node).is_err() {
+                changed.await;
+            } else if !(has_lost_relay
+                && std::mem::take(&mut may_repeat)
+                && self.start_relayed_dial(node))
+            {
+                return;
+            }
+        }
+    }
 }

@@ -21,10 +21,10 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
+    StoredMetadata,
     coverage::{BackupCoverage, CoverageGap},
     file::BackupFileError,
     set::BackupSet,
-    stored::{self, StoredMetadata},
 };
 use crate::{
     replica::strong::StrongState,
@@ -203,7 +203,7 @@ impl BackupBucket {
             let hints = hint_targets.iter().map(|target| (true, rows::hint(*target, prefix)));
             for (is_hint, start) in [(false, prefix.clone())].into_iter().chain(hints) {
                 let space = if is_hint { Keyspace::Hints } else { Keyspace::Data };
-                ranges.push(Box::new(stored::scan(store, space, &start).map(move |row| {
+                ranges.push(Box::new(super::scan(store, space, &start).map(move |row| {
                     let (row, value) = row.map_err(self.set.store_error(node))?;
                     let copy = RangeRow { node, is_hint, state: self.decode(&row, &value) };
                     Ok((if is_hint { rows::data_of_hint(&row) } else { row }, copy))

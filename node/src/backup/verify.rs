@@ -17,10 +17,10 @@ use atoll_wire::{BucketId, bucket::Registry};
 use bytes::Bytes;
 
 use super::{
+    StoredMetadata,
     coverage::{BackupCoverage, CoverageGap},
     file::BackupFileError,
     set::BackupSet,
-    stored::{self, StoredMetadata},
 };
 use crate::{
     replica::strong::StrongState,
@@ -191,7 +191,7 @@ impl<'a> BackupContents<'a> {
         let metadata = StoredMetadata::read(store, self.view)?;
         self.registry.join(&metadata.registry);
         self.damaged_rows += (metadata.ranges.len() + metadata.quarantined.len()) as u64;
-        for row in stored::scan(store, Keyspace::Meta, rows::WATERMARK) {
+        for row in super::scan(store, Keyspace::Meta, rows::WATERMARK) {
             let (row, value) = row?;
             if let Some((shard, watermark)) = rows::read_watermark(&row, &value)
                 && let Some(horizon) = watermark.paxos_horizon()
@@ -208,7 +208,7 @@ impl<'a> BackupContents<'a> {
         for partition in self.view.partitions().all() {
             for bucket in &buckets {
                 let prefix = rows::data(partition, *bucket, b"");
-                for row in stored::scan(store, Keyspace::Data, &prefix) {
+                for row in super::scan(store, Keyspace::Data, &prefix) {
                     let (row, value) = row?;
                     match StoredRecord::decode(&row, &value) {
                         Ok(record) => self.add_transactions(&row, record),
@@ -219,7 +219,7 @@ impl<'a> BackupContents<'a> {
             on_partition();
         }
         if records == RecordSelection::All {
-            for hint in stored::scan(store, Keyspace::Hints, b"") {
+            for hint in super::scan(store, Keyspace::Hints, b"") {
                 let (row, value) = hint?;
                 self.damaged_rows += u64::from(StoredRecord::decode(&row, &value).is_err());
             }

@@ -2,7 +2,7 @@
 //!
 //! A read queries `r` owners: the local replica first if this node is an owner, then the nearest
 //! others. An owner that fails is replaced by the next one immediately. A slower response than
-//! usual triggers a hedged request ([`hedging`]), and an owner that has not responded
+//! usual triggers a hedged request, and an owner that has not responded
 //! after a quarter of the timeout is replaced. If no owners remain and the quorum is sloppy,
 //! fallbacks are queried for their hints; a fallback without a hint does not count. After `r`
 //! responses the states are joined and returned to the client.
@@ -18,9 +18,9 @@
 //! ([`crate::replica::trust`]). An owner with unverified data may have lost part of the key. Its
 //! state is joined, but its response does not count, and another replica is queried instead.
 //! Regardless of data loss, the read succeeds once every node that may hold data for the key has
-//! responded ([`all_replicas`]).
+//! responded.
 //!
-//! A large state is fetched only under a memory permit ([`large`]). The read restarts once it has
+//! A large state is fetched only under a memory permit. The read restarts once it has
 //! one.
 //!
 //! In a session, the result must include everything that the session has observed
@@ -33,42 +33,47 @@
 
 use std::{collections::VecDeque, pin::pin, sync::Arc, time::Duration};
 
-use atoll_antientropy::{CausalContext, CrdtState, WatermarkedState};
-use atoll_ring::{NodeId, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote, View};
+use atoll_antientropy::{CausalContext, CrdtState, GcWatermark, WatermarkedState};
+use atoll_ring::{
+    NodeId, PartitionOwners, Quorum, QuorumOutcome, QuorumOutcome as TallyOutcome, QuorumTally,
+    ReplicaVote, View,
+};
 use atoll_transport::BoxFuture;
 use atoll_wire::{
-    ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, RecoveryStatus, ReplicaOutcome,
-    ReplicaReport, Reply, TraceEvent, WriteEffect,
+    ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, Receipt, RecoveryStatus,
+    ReplicaOutcome, ReplicaReport, Reply, TraceEvent, WriteEffect, limits::VALUE_BYTES_MAX,
 };
 use bytes::Bytes;
-use futures_util::stream::FuturesUnordered;
-use tokio::time::Instant;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use query::sent_at;
+use reply::response;
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::Instant,
+};
 
 use super::{
     Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, fallbacks::Fallbacks, replanning_exhausted,
 };
 use crate::{
+    fast_paths,
     mutation::{self, Mutation},
-    replica::{fence, route::KeyRoute, strong::is_strong},
-    request::{RequestContext, failed, micros},
+    replica::{
+        self, KeyState, fence, route::KeyRoute, strong::is_strong, watermarks::KeyWatermark,
+    },
+    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, micros, peer_latency::Hop},
+    storage::record::StoredRecord,
     strong,
 };
-
-mod all_replicas;
 mod bounded;
 mod distant;
 mod fetch;
-mod hedging;
-mod large;
-mod local;
 mod query;
 mod repair;
 mod replica_selection;
 mod reply;
 
 use fetch::{EncodedState, FetchOutcome, ReplicaState};
-use large::LargeReadPermit;
-pub(crate) use large::LargeReads;
 
 /// Reads a key from `r` of its owners.
 pub(crate) async fn get(
@@ -109,7 +114,7 @@ async fn try_get(
         } else {
             let quorum = super::quorum(&get.quorum, &route)?;
             let options = ReadOptions::for_request(coordinator, &get, quorum, &route)?;
-            if let Some(response) = local::read_alone(coordinator, &route, &options, ctx) {
+            if let Some(response) = read_alone(coordinator, &route, &options, ctx) {
                 coordinator.request_stats.count_read();
                 return Ok(response);
             }
@@ -522,4 +527,361 @@ impl QuorumRead {
 /// Returns the canonical encoding of a state, or empty bytes for a key with no record.
 fn encoded(state: &CrdtState) -> Bytes {
     if state.is_unknown() { Bytes::new() } else { Bytes::from(state.encode()) }
+}
+
+// Times the hedged request of a read. [`crate::request::hedge`] limits their number.
+//
+// An owner is late once it has exceeded its own p95, so a distant owner is not mistaken for a slow
+// one. The hedge also waits for one round trip to the spare owner, because it could not be
+// answered any sooner than that. The spare owner shares a clause with the late one, so a local
+// level is never hedged to another datacenter.
+
+impl QuorumRead {
+    /// Adds the read's share to the hedge budget and returns the earliest time for a hedge.
+    fn first_hedge_time(&self) -> Option<Instant> {
+        if self.in_flight.is_empty() {
+            return None;
+        }
+        self.coordinator.hedge.count_read();
+        self.pending_owners().filter_map(|(owner, sent)| Some(sent + self.p95(owner)?)).min()
+    }
+
+    /// Sends the hedged request if an owner is late. Otherwise returns the time to check again.
+    fn hedge(&mut self) -> Option<Instant> {
+        let detector = &self.coordinator.cluster.failure_detector;
+        let due = |(owner, sent): (NodeId, Instant)| {
+            let spare =
+                self.reserve.iter().find(|spare| self.tally.share_clause(owner, **spare))?;
+            Some((sent + self.p95(owner)?.max(detector.round_trip(*spare)), owner))
+        };
+        let (due_at, late) = self.pending_owners().filter_map(due).min()?;
+        if self.coordinator.clock.now() < due_at {
+            return Some(due_at);
+        }
+        if self.coordinator.hedge.try_acquire() {
+            self.coordinator.traces.record(self.ctx, TraceEvent::Hedged);
+            self.query_next_owners(Some(late));
+        }
+        None
+    }
+
+    /// Returns the owners whose response is outstanding, with the time at which they were queried.
+    fn pending_owners(&self) -> impl Iterator<Item = (NodeId, Instant)> {
+        let reports = self.reports.iter();
+        reports
+            .filter(|report| {
+                report.fallback_for.is_none() && report.outcome == ReplicaOutcome::Pending
+            })
+            .map(|report| (NodeId(report.node), sent_at(self.started, report)))
+    }
+
+    /// Returns the p95 of an owner's response times. The p95 of all nearby owners substitutes for
+    /// it if there are too few samples, and for the local disk, whose samples are mostly cache
+    /// hits.
+    fn p95(&self, owner: NodeId) -> Option<Duration> {
+        let coordinator = &self.coordinator;
+        if owner != coordinator.cluster.id
+            && let Some(p95) = coordinator.peer_latencies.p95(owner, Hop::Fetch)
+        {
+            return Some(p95);
+        }
+        let round_trip = coordinator.cluster.failure_detector.round_trip(owner);
+        Some(coordinator.hedge.p95()?.max(round_trip * 5 / 4))
+    }
+}
+
+// Limits the memory used by concurrent reads of large states.
+//
+// A read of a 60 MB state holds several copies: one per owner response, the joined state and the
+// reply. A read that encounters a large state therefore drops it, waits for a permit and restarts,
+// without delaying other reads. Replicas report the size of a large state instead of sending it
+// ([`atoll_wire::FetchRequest::bytes_max`]).
+
+/// States up to this size need no permit. It fits a maximum-size value plus metadata.
+const LARGE_BYTES: usize = 2 * VALUE_BYTES_MAX;
+
+/// Total memory budget in bytes for reads of large states. A read that exceeds it runs alone.
+pub const LARGE_READS_BYTES_MAX: usize = 256 << 20;
+
+/// Copies of a state that a read holds: two owner responses, the joined state and the reply.
+const COPIES: usize = 4;
+
+/// Bytes per semaphore permit.
+const UNIT: usize = 1 << 10;
+
+/// A memory reservation for one large read and its read repair.
+type LargeReadPermit = Arc<OwnedSemaphorePermit>;
+
+/// A node's memory budget for large reads.
+pub(crate) struct LargeReads(Arc<Semaphore>);
+
+impl Default for LargeReads {
+    fn default() -> Self {
+        LargeReads(Arc::new(Semaphore::new(LARGE_READS_BYTES_MAX / UNIT)))
+    }
+}
+
+impl LargeReads {
+    /// Waits, in FIFO order, for a permit to read a state of `bytes` bytes.
+    async fn acquire_permit(
+        &self,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<LargeReadPermit, Failure> {
+        let units = (bytes * COPIES).min(LARGE_READS_BYTES_MAX) / UNIT;
+        let units = u32::try_from(units).expect("the permit count is bounded");
+        let permit = self.0.clone().acquire_many_owned(units);
+        match tokio::time::timeout_at(deadline, permit).await {
+            Ok(permit) => Ok(Arc::new(permit.expect("the semaphore is never closed"))),
+            Err(_) => {
+                let detail = format!(
+                    "cannot read the key ({} MiB): too many large keys are being read \
+                     concurrently; read fewer at a time or increase --timeout",
+                    bytes >> 20
+                );
+                let retry_after_ms = RETRY_AFTER.as_millis() as u32;
+                Err(Failure { retry_after_ms, ..Failure::refused(ErrorCode::Overloaded, detail) })
+            }
+        }
+    }
+}
+
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+impl QuorumRead {
+    /// Returns the maximum size of a state to fetch, or 0 for no limit.
+    fn bytes_max(&self) -> usize {
+        if self.permit.is_some() { 0 } else { LARGE_BYTES }
+    }
+}
+
+// Reads a key's state from the coordinator's own replica.
+//
+// A cached record is read immediately, so that the other owners can be sent its digest. An
+// uncached one is awaited like a remote response. The other owners then read their disks at the
+// same time, and a slow local disk is hedged like a slow peer.
+
+impl QuorumRead {
+    /// Loads the cached local record only for its digest. Used if the request refers to another
+    /// datacenter, so that this owner's response does not count.
+    fn load_local_digest(&mut self) {
+        let target = ReadTarget::Owner(self.coordinator.cluster.id);
+        let read = || read_local(&self.coordinator, &self.route, target, self.permit.is_some()).1;
+        self.local_state = self.coordinator.replica.disk.try_step(read).ok().flatten();
+    }
+
+    /// Reads the local record or hints.
+    fn query_local(&mut self, target: ReadTarget) {
+        let (ctx, has_permit) = (self.ctx, self.permit.is_some());
+        let (disk, started_at) = (&self.coordinator.replica.disk, self.coordinator.clock.now());
+        let read = || read_local(&self.coordinator, &self.route, target, has_permit);
+        let (fetched, local_state) = match disk.try_step(read) {
+            Ok(read) => read,
+            Err(cold) => {
+                let (coordinator, route) = (self.coordinator.clone(), self.route.clone());
+                let is_durable = self.options.durable();
+                self.in_flight.push(Box::pin(async move {
+                    let disk = &coordinator.replica.disk;
+                    let read = || read_local(&coordinator, &route, target, has_permit).0;
+                    let Ok(fetched) = disk.resume_step(cold, ctx.deadline, read).await else {
+                        return (target, FetchOutcome::Refused);
+                    };
+                    record_local_read(&coordinator, ctx, started_at);
+                    let has_failed = is_durable && disk.synced().done().await.is_err();
+                    (target, if has_failed { FetchOutcome::Refused } else { fetched })
+                }));
+                return;
+            }
+        };
+        record_local_read(&self.coordinator, ctx, started_at);
+        if local_state.is_some() {
+            self.local_state = local_state;
+        }
+        if self.options.durable() && !matches!(fetched, FetchOutcome::Stale) {
+            // The state that was read may still be in the commit queue.
+            let synced = self.coordinator.replica.disk.synced();
+            self.in_flight.push(Box::pin(async move {
+                (target, if synced.done().await.is_ok() { fetched } else { FetchOutcome::Refused })
+            }));
+        } else {
+            self.record_response(target, fetched);
+        }
+    }
+}
+
+/// Answers a read without the state of a [`QuorumRead`] if the local owner alone meets its quorum,
+/// with a record that is cached and verified.
+fn read_alone(
+    coordinator: &Coordinator,
+    route: &KeyRoute,
+    options: &ReadOptions,
+    ctx: RequestContext,
+) -> Option<ReadResponse> {
+    let (me, quorum) = (coordinator.cluster.id, &options.quorum);
+    if quorum.r() > 1 || options.durable() || !fast_paths::are_on() {
+        return None;
+    }
+    let owners = route.owners(quorum.n());
+    let PartitionOwners::One(list) = &owners else { return None };
+    let mut tally = QuorumTally::new(owners, quorum.read_requirements(), quorum.sloppy());
+    if !tally.counts(me) || tally.add(me, ReplicaVote::Durable) != QuorumOutcome::Reached {
+        return None;
+    }
+    let started_at = coordinator.clock.now();
+    let read = || read_local(coordinator, route, ReadTarget::Owner(me), false);
+    let Ok((FetchOutcome::State(_), local)) = coordinator.replica.disk.try_step(read) else {
+        return None;
+    };
+    let elapsed = micros(started_at, record_local_read(coordinator, ctx, started_at));
+    coordinator.traces.record(ctx, TraceEvent::Decided);
+    let report = |owner: &NodeId| {
+        let (outcome, micros) = match *owner == me {
+            true => (ReplicaOutcome::Current, elapsed),
+            false => (ReplicaOutcome::NotContacted, 0),
+        };
+        ReplicaReport { node: owner.0, fallback_for: None, outcome, micros }
+    };
+    let receipt =
+        Receipt::for_read(&route.view, owners, quorum, me, list.iter().map(report).collect());
+    let state = local.map_or_else(|| CrdtState::unknown(route.kind), |local| local.state);
+    response(coordinator, route, &state, &options.required_context, receipt).ok()
+}
+
+/// Records the end of a local read and returns its time.
+fn record_local_read(
+    coordinator: &Coordinator,
+    ctx: RequestContext,
+    started_at: Instant,
+) -> Instant {
+    coordinator.traces.record(ctx, TraceEvent::LocalRead);
+    let now = coordinator.clock.now();
+    coordinator.peer_latencies.add(coordinator.cluster.id, Hop::Fetch, now - started_at);
+    now
+}
+
+/// Returns the local replica's response, and the decoded state if this node is an owner.
+fn read_local(
+    coordinator: &Coordinator,
+    route: &KeyRoute,
+    target: ReadTarget,
+    has_permit: bool,
+) -> (FetchOutcome, Option<EncodedState>) {
+    if fence::check_local_plan(&coordinator.cluster, route.partition, route.epoch()).is_err() {
+        return (FetchOutcome::Stale, None);
+    }
+    let (replica, is_owner) = (&coordinator.replica, matches!(target, ReadTarget::Owner(_)));
+    let (key_state, watermark) = match is_owner {
+        true => (
+            replica::key_state(replica, &route.row),
+            KeyWatermark::for_row(replica, &route.row).current,
+        ),
+        false => {
+            let hints = replica::joined_hints(replica, route.bucket, &route.key);
+            (hints.map(|key_state| (key_state, RecoveryStatus::Verified)), GcWatermark::NONE)
+        }
+    };
+    let fetched = match key_state {
+        Ok((KeyState::Corrupt, _)) => FetchOutcome::Corrupt,
+        Ok((KeyState::Nothing, _)) if !is_owner => FetchOutcome::Nothing,
+        Ok((KeyState::Nothing, recovery_status)) => {
+            FetchOutcome::new(Bytes::new(), watermark, recovery_status)
+        }
+        Ok((KeyState::State(record), _)) if !has_permit && record.bytes.len() > LARGE_BYTES => {
+            FetchOutcome::TooLarge(record.bytes.len())
+        }
+        Ok((KeyState::State(StoredRecord { state, bytes, .. }), recovery_status)) => {
+            let local_state = is_owner.then(|| EncodedState { state, bytes: bytes.clone() });
+            return (FetchOutcome::new(bytes, watermark, recovery_status), local_state);
+        }
+        Ok((KeyState::Same, _)) | Err(_) => FetchOutcome::Refused,
+    };
+    (fetched, None)
+}
+
+// Reads from every node that may hold a key when too many owners have lost data to form a quorum.
+//
+// Together these responses contain all surviving data, so the read can succeed. This lets a fully
+// restored cluster serve reads immediately. Querying only the owners is not enough: the last copy
+// of a write may be a hint, which would appear a moment later through hinted handoff.
+//
+// This includes other datacenters even at a local level, because the read would otherwise fail.
+
+impl QuorumRead {
+    /// Returns true if a response did not count because the replica's data is unverified.
+    fn has_recovering_replica(&self) -> bool {
+        self.reports.iter().any(|report| report.outcome == ReplicaOutcome::Unverified)
+    }
+
+    /// Queries all owners and then all fallbacks. Returns true if all responded and no record was
+    /// corrupt.
+    ///
+    /// A sloppy read does not wait for fallbacks that are down, because it gives no guarantee about
+    /// their hints.
+    async fn query_all_replicas(&mut self) -> bool {
+        self.query_remaining_owners().await;
+        let has_answered = |read: &Self, owner| {
+            read.responses.iter().any(|(target, _)| *target == ReadTarget::Owner(owner))
+        };
+        let owners = self.route.owners(self.route.bucket_n()).all();
+        let is_missing = |owner: &NodeId| self.tally.counts(*owner) && !has_answered(self, *owner);
+        if self.saw_corruption || owners.iter().any(is_missing) {
+            return false;
+        }
+        if self.query_other_datacenters() {
+            self.await_in_flight(self.response_timeout()).await;
+        }
+        if self.saw_corruption || !owners.into_iter().all(|owner| has_answered(self, owner)) {
+            return false;
+        }
+        let (fallbacks, owner) =
+            (Fallbacks::for_route(&self.route).all(), self.route.first_owner());
+        for fallback in &fallbacks {
+            if self.outcome_of(ReadTarget::Fallback(*fallback, owner)).is_none() {
+                let datacenter = self.route.view.datacenter_of(*fallback).unwrap_or_default();
+                let beside = self.route.owners(1).in_datacenter(datacenter).all();
+                let slot = beside.first().copied().unwrap_or(owner);
+                self.report_fallback(*fallback, slot);
+                self.query(ReadTarget::Fallback(*fallback, slot));
+            }
+        }
+        self.await_in_flight(self.response_timeout()).await;
+        let is_sloppy = self.options.quorum.sloppy();
+        let has_responded = |fallback| match self.outcome_of(ReadTarget::Fallback(fallback, owner))
+        {
+            Some(ReplicaOutcome::Current | ReplicaOutcome::NoData) => true,
+            Some(ReplicaOutcome::Down) => is_sloppy,
+            _ => false,
+        };
+        !self.saw_corruption && fallbacks.into_iter().all(has_responded)
+    }
+
+    /// Queries the remaining owners and waits briefly for their responses.
+    async fn query_remaining_owners(&mut self) {
+        self.fallbacks = Fallbacks::none();
+        while let Some(owner) = self.reserve.pop_front() {
+            self.query(ReadTarget::Owner(owner));
+        }
+        self.await_in_flight(self.response_timeout()).await;
+    }
+
+    /// Returns a share of the remaining time, or one and a half round trips to the farthest pending
+    /// replica if that is more.
+    fn response_timeout(&self) -> Duration {
+        let remaining = self.ctx.deadline.saturating_duration_since(self.coordinator.clock.now());
+        let pending =
+            self.reports.iter().filter(|report| report.outcome == ReplicaOutcome::Pending);
+        let detector = &self.coordinator.cluster.failure_detector;
+        let allowances = pending.map(|report| detector.round_trip(NodeId(report.node)) * 3 / 2);
+        allowances.fold(remaining / RESPONSE_TIMEOUT_DIVISOR, Duration::max).min(remaining)
+    }
+
+    /// Waits up to `timeout` for in-flight responses.
+    async fn await_in_flight(&mut self, timeout: Duration) {
+        let now = self.coordinator.clock.now();
+        while let Ok(Some((target, fetched))) =
+            tokio::time::timeout_at(now + timeout, self.in_flight.next()).await
+        {
+            self.record_response(target, fetched);
+        }
+    }
 }

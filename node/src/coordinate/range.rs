@@ -1,40 +1,56 @@
 //! Range reads: returns one page of the rows of a key in a sorted bucket.
 //!
-//! The coordinator works in rounds. Each round scans `r` owners ([`round`]) and keeps the rows up
+//! The coordinator works in rounds. Each round scans `r` owners and keeps the rows up
 //! to the *frontier*, the nearest point at which an owner's response ends. It joins the owners'
-//! copies of each row ([`resolve`]) and continues at the frontier until the page is full or half of
+//! copies of each row and continues at the frontier until the page is full or half of
 //! the time has passed. Tombstones therefore shorten a page but never fail it.
 //!
 //! For each position that it covers, a page shows what a get with the same `r` could have returned
 //! while the page was read. See `docs/internals/rows.md`.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use atoll_antientropy::{GcWatermark, Kind};
-use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
+use atoll_antientropy::{
+    CausalContext, CrdtState, Dot, GcWatermark, Kind, ReadValue, WatermarkedState,
+};
+use atoll_paxos::Ballot;
+use atoll_ring::{ConsistencyLevel, NodeId, Quorum, QuorumRequest};
 use atoll_wire::{
-    ErrorCode, Failure, PageToken, ReadRepairMode, Receipt, Reply,
+    ConsensusResult, ErrorCode, Failure, PageToken, ReadRepairMode, Receipt, RecoveryStatus,
+    ReplicaOutcome, ReplicaReport, ReplicateRequest, Reply, WriteEffect,
     limits::{RANGE_PAGE_BYTES, RANGE_SCAN_ROWS_MAX, ROWS_MAX},
-    range::{Intervals, RangeContent, RangeReply, RangeRequest},
+    range::{Intervals, OwnerRow, RangeContent, RangeReply, RangeRequest, RangeRow, RangeScan},
+    row_batch::{self, BatchRow},
     row_key,
 };
 use bytes::Bytes;
-use tokio::time::Instant;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+use tokio::time::{Instant, timeout_at};
 
 use super::{
-    Coordinator,
+    Coordinator, PLANS_MAX,
+    get::{ReadOptions, read_state},
     proof::{BoundedRead, Proof, bounded_quorum},
+    replanning_exhausted,
+    scan_quorum::{ScanResponse, is_counted, scan_quorum},
 };
 use crate::{
+    cluster::call::{CallFailure, Policy},
     mutation::{self, Mutation},
-    replica::{freshness::Rows, route::KeyRoute},
-    request::{RequestContext, failed},
+    replica::{
+        freshness::Rows,
+        range_scan::{OwnerPage, OwnerScan},
+        route::KeyRoute,
+        strong::StrongState,
+        transfer::send_row,
+    },
+    request::{
+        HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, micros, trace::TraceHandle,
+    },
     strong,
 };
-
-mod repair;
-mod resolve;
-mod round;
 
 /// Maximum number of rows that are resolved at once, and hence of concurrent gets.
 const RESOLVE_ROWS_MAX: usize = 32;
@@ -222,12 +238,12 @@ impl RangeRead<'_> {
     async fn add_round(
         &self,
         page: &mut Page,
-        round: &round::Round,
+        round: &Round,
         remaining: &Intervals,
         limit: usize,
         stop_at: Instant,
     ) -> Result<(), Failure> {
-        let mut repairs = repair::Repairs::default();
+        let mut repairs = Repairs::default();
         let all = round.rows(remaining);
         let mut unread = &all[..];
         page.end = round.frontier.clone();
@@ -297,7 +313,7 @@ impl Page {
         self.count == limit || self.bytes >= RANGE_PAGE_BYTES || self.scanned >= SCANNED_ROWS_MAX
     }
 
-    fn add(&mut self, position: &Bytes, row: resolve::ResolvedRow, request: &RangeRequest) {
+    fn add(&mut self, position: &Bytes, row: ResolvedRow, request: &RangeRequest) {
         self.scanned += 1;
         let is_ignored = row.shown.is_none() && mutation::is_on(Mutation::SnapshotIgnoresDeleted);
         if request.snapshot && row.revision > 0 && !is_ignored {
@@ -313,4 +329,510 @@ impl Page {
             self.rows = shown.encode_into(std::mem::take(&mut self.rows));
         }
     }
+}
+
+// Read repair after a range read: sends each stale owner its differing rows as one batch.
+
+/// The joined states that the owners of one round lack. Anti-entropy repairs the rows that do not
+/// fit in one batch.
+#[derive(Default)]
+struct Repairs {
+    rows: BTreeMap<NodeId, Vec<BatchRow>>,
+    /// The join of the owners' watermarks, which is the same for all rows of a round.
+    watermark: GcWatermark,
+}
+
+impl Repairs {
+    /// Notes the owners whose copy of a row differs from the joined state.
+    fn add(&mut self, round: &Round, row: &RowCopies, joined: &WatermarkedState) {
+        if joined.watermark.subsumes(&joined.state) {
+            return; // The row is being collected.
+        }
+        self.watermark = joined.watermark.clone();
+        let state = Bytes::from(joined.state.encode());
+        for (owner, copy) in round.pages.keys().zip(&row.copies) {
+            if copy.is_none_or(|copy| copy.state != state) {
+                let rows = self.rows.entry(*owner).or_default();
+                if rows.len() < ROWS_MAX {
+                    let (sort_key, change) = (row.position.clone(), state.clone());
+                    rows.push(BatchRow { sort_key, context: Bytes::new(), change });
+                }
+            }
+        }
+    }
+
+    fn is_behind(&self, owner: NodeId) -> bool {
+        self.rows.contains_key(&owner)
+    }
+
+    /// Sends the batches in the background, and returns the owners that receive one.
+    fn start(self, read: &RangeRead) -> Vec<u32> {
+        let mut repaired = Vec::new();
+        for (owner, rows) in self.rows {
+            let permit = read.coordinator.try_acquire_repair_permit();
+            let Some(permit) = permit.filter(|_| read.request.repair != ReadRepairMode::None)
+            else {
+                break;
+            };
+            repaired.push(owner.0);
+            let coordinator = read.coordinator.clone();
+            let deadline = coordinator.clock.now() + HOP_TIMEOUT;
+            let ctx = RequestContext { deadline, traced: TraceHandle::Off, ..read.ctx };
+            let terms = read.route.terms(Policy::BULK, ctx);
+            let batch = ReplicateRequest {
+                watermark: self.watermark.clone(),
+                ..ReplicateRequest::durable(
+                    row_key::batch_of(&read.route.key),
+                    row_batch::encode(&rows),
+                )
+            };
+            let repair = async move {
+                if send_row(&coordinator.replica, owner, batch, terms).await.is_ok() {
+                    coordinator.count_repair();
+                }
+                drop(permit);
+            };
+            read.coordinator.tasks.spawn_for_request(read.route.scope(), ctx.operation, repair);
+        }
+        repaired
+    }
+}
+
+// Determines the value of a row from the owners' copies, or else with a get.
+//
+// A row needs a get if a copy is damaged, or if the copies differ and joining them is not enough:
+// a strong or blocking read must first write the result back, and in a read by value an owner may
+// list the row at another position.
+
+/// The result for one position.
+#[derive(Default)]
+struct ResolvedRow {
+    /// The row, if it belongs in the page.
+    shown: Option<RangeRow>,
+    /// The revision of a strong row, also if it is deleted; otherwise 0.
+    revision: u64,
+}
+
+impl RangeRead<'_> {
+    /// Resolves rows, and notes the owners that are behind in `repairs`.
+    async fn resolve(
+        &self,
+        round: &Round,
+        rows: &[RowCopies<'_>],
+        repairs: &mut Repairs,
+    ) -> Result<Vec<ResolvedRow>, Failure> {
+        let (mut resolved, mut gets) = (Vec::with_capacity(rows.len()), Vec::new());
+        for (index, row) in rows.iter().enumerate() {
+            let known = self.resolve_from_copies(round, row, repairs)?;
+            if known.is_none() {
+                gets.push(async move { (index, self.get(row.position).await) });
+            }
+            resolved.push(known.unwrap_or_default());
+        }
+        for (index, state) in join_all(gets).await {
+            resolved[index] = self.present(rows[index].position, &state?)?;
+        }
+        Ok(resolved)
+    }
+
+    /// Returns `None` if the row needs a get.
+    fn resolve_from_copies(
+        &self,
+        round: &Round,
+        row: &RowCopies,
+        repairs: &mut Repairs,
+    ) -> Result<Option<ResolvedRow>, Failure> {
+        if self.route.kind == Kind::Strong {
+            let record = self.chosen_record(row)?;
+            return record.map(|record| self.present(row.position, &record.0)).transpose();
+        }
+        let is_blocking = self.request.repair == ReadRepairMode::Blocking;
+        if is_blocking && self.quorum.r() <= self.quorum.replicas() / 2 {
+            return Ok(None); // The next read may not meet any of these owners.
+        }
+        let state = match row.agreed() {
+            Some(copy) if round.has_states => self.decode(copy)?,
+            Some(copy) => {
+                let shown = || RangeRow { sort_key: row.position.clone(), ..RangeRow::default() };
+                let resolve =
+                    |has_value: bool| ResolvedRow { shown: has_value.then(shown), revision: 0 };
+                return Ok(copy.has_value.map(resolve));
+            }
+            None if is_blocking || self.request.by_value || !round.has_states => return Ok(None),
+            None if row.copies.iter().flatten().any(|copy| copy.digest.is_none()) => {
+                return Ok(None);
+            }
+            None => {
+                let joined = self.join(round, row)?;
+                repairs.add(round, row, &joined);
+                joined.state
+            }
+        };
+        self.present(row.position, &state).map(Some)
+    }
+
+    fn decode(&self, copy: &OwnerRow) -> Result<CrdtState, Failure> {
+        let state = CrdtState::decode(&copy.state).ok();
+        state.filter(|state| state.kind() == self.route.kind).ok_or_else(|| {
+            Failure::refused(ErrorCode::Internal, "an owner returned an invalid state for a row")
+        })
+    }
+
+    /// Joins the copies of a row. An owner without a record contributes its watermark, which
+    /// removes the values whose tombstones it has collected.
+    fn join(&self, round: &Round, row: &RowCopies) -> Result<WatermarkedState, Failure> {
+        let mut joined = WatermarkedState::from(CrdtState::unknown(self.route.kind));
+        for (page, copy) in round.pages.values().zip(&row.copies) {
+            let state = match copy {
+                Some(copy) => self.decode(copy)?,
+                None => CrdtState::unknown(self.route.kind),
+            };
+            let watermark = match mutation::is_on(Mutation::RangeWithoutWatermarks) {
+                true => GcWatermark::NONE,
+                false => page.header.watermark.clone(),
+            };
+            joined.join(WatermarkedState { state, watermark });
+        }
+        Ok(joined)
+    }
+
+    /// Returns the record of a strong row if the majority has accepted it and it needs no further
+    /// step. A deleted row is no exception: its tombstone may be on one owner only.
+    fn chosen_record(&self, row: &RowCopies) -> Result<Option<StrongState>, Failure> {
+        let copies = || row.copies.iter().flatten();
+        if mutation::is_on(Mutation::RangeSkipsDeletedRows)
+            && copies().all(|copy| copy.has_value == Some(false))
+        {
+            return Ok(Some(StrongState::empty()));
+        }
+        let record = if mutation::is_on(Mutation::RangeWithoutWriteBack) {
+            let records = copies().filter_map(|copy| self.decode(copy).ok().map(StrongState));
+            records.max_by_key(atoll_paxos::Stamped::stamp)
+        } else {
+            row.agreed().map(|copy| self.decode(copy)).transpose()?.map(StrongState)
+        };
+        Ok(record.filter(|record| strong::is_readable(&self.coordinator.strong, record)))
+    }
+
+    /// Returns the indexed value, if the read is by value, and the sort key at a position.
+    fn split(&self, position: &Bytes) -> (Bytes, Bytes) {
+        match self.request.by_value {
+            true => row_key::decode(position).unwrap_or_default(),
+            false => (Bytes::new(), position.clone()),
+        }
+    }
+
+    fn row_route(&self, sort_key: &[u8]) -> KeyRoute {
+        self.route.for_row([&self.route.key, sort_key].concat().into())
+    }
+
+    async fn get(&self, position: &Bytes) -> Result<CrdtState, Failure> {
+        let route = self.row_route(&self.split(position).1);
+        if route.kind == Kind::Strong {
+            return Ok(strong::get(&self.coordinator.strong, route.key, self.ctx).await?.0);
+        }
+        let options = ReadOptions {
+            quorum: self.quorum,
+            repair: self.request.repair,
+            in_session: false,
+            required_context: CausalContext::new(),
+        };
+        Ok(read_state(self.coordinator, &route, options, self.ctx).await?.state)
+    }
+
+    /// Converts the state of a row to the content that the client has requested.
+    fn present(&self, position: &Bytes, state: &CrdtState) -> Result<ResolvedRow, Failure> {
+        let (cluster, is_strong) = (&self.coordinator.cluster, self.route.kind == Kind::Strong);
+        // Only a Paxos round expires a strong value.
+        let now_ms = if is_strong { 0 } else { cluster.time.for_state(state)? };
+        let (value, (indexed, sort_key)) = (state.read(now_ms), self.split(position));
+        let revision = if let ReadValue::Strong { revision, .. } = value { revision } else { 0 };
+        let has_value = match value {
+            ReadValue::Counter(_) | ReadValue::Flag(_) => state.has_value(now_ms),
+            _ => !value.is_absent(),
+        };
+        let is_shown = if self.request.by_value && !mutation::is_on(Mutation::RangeTrustsIndex) {
+            self.route.definition().layout.indexed_values(&value).contains(&indexed)
+        } else if self.request.content == RangeContent::ValuesAndTombstones {
+            if is_strong { revision > 0 } else { !state.is_unknown() }
+        } else {
+            has_value
+        };
+        let shown = is_shown.then(|| {
+            if matches!(self.request.content, RangeContent::Count | RangeContent::SortKeys) {
+                return RangeRow { sort_key, ..RangeRow::default() };
+            }
+            let (context, expires_ms) = if is_strong {
+                (self.coordinator.replica.paxos.seal(cluster), None)
+            } else {
+                let live: Vec<Dot> = state.values().map(|(dot, _)| dot.clone()).collect();
+                let context =
+                    self.row_route(&sort_key).seal_context(cluster, state.context(), &live);
+                (context, state.expires_ms(now_ms))
+            };
+            RangeRow { sort_key, context, expires_ms, reading: value.encode().into() }
+        });
+        Ok(ResolvedRow { shown, revision })
+    }
+}
+
+// One round of a range read: scans a quorum of owners and aligns their rows.
+//
+// The coordinator reads its own rows first and sends their hash. An owner with the same rows
+// confirms that from the heads of its records, without reading or sending a value.
+
+/// The responses of one round.
+struct Round {
+    /// The pages of all owners that responded and can name their rows.
+    pages: BTreeMap<NodeId, OwnerPage>,
+    /// The rows of the owners whose hash matched.
+    local_rows: Vec<OwnerRow>,
+    /// The boundary up to which every page is complete; `None` at the end of the range.
+    frontier: Option<Bytes>,
+    has_states: bool,
+    reports: Vec<ReplicaReport>,
+}
+
+/// The owners' copies of one row, in the order of [`Round::pages`].
+struct RowCopies<'a> {
+    position: &'a Bytes,
+    /// `None` for an owner that has no record.
+    copies: SmallVec<[Option<&'a OwnerRow>; 3]>,
+}
+
+impl<'a> RowCopies<'a> {
+    /// Returns a copy if all owners have the same intact one.
+    fn agreed(&self) -> Option<&'a OwnerRow> {
+        let first = self.copies[0].filter(|first| first.digest.is_some())?;
+        let is_same = |copy: &Option<&OwnerRow>| copy.is_some_and(|it| it.digest == first.digest);
+        self.copies.iter().all(is_same).then_some(first)
+    }
+}
+
+impl ScanResponse for OwnerPage {
+    fn recovery_status(&self) -> RecoveryStatus {
+        self.header.recovery_status
+    }
+}
+
+impl Round {
+    /// Merges the owners' rows up to the frontier.
+    fn rows(&self, intervals: &Intervals) -> Vec<RowCopies<'_>> {
+        let covered = intervals.before(self.frontier.as_ref());
+        let lists = self.pages.values().map(|page| match page.header.hash_matches {
+            true => self.local_rows.iter().peekable(),
+            false => page.rows.iter().peekable(),
+        });
+        let (mut lists, mut rows) = (lists.collect::<Vec<_>>(), Vec::new());
+        loop {
+            let heads = lists.iter_mut().filter_map(|list| list.peek().map(|&row| &row.position));
+            let next = if intervals.reverse { heads.max() } else { heads.min() };
+            let Some(position) = next.filter(|position| covered.contains(position)) else {
+                return rows;
+            };
+            let copies = lists.iter_mut().map(|list| list.next_if(|row| row.position == position));
+            rows.push(RowCopies { position, copies: copies.collect() });
+        }
+    }
+}
+
+impl RangeRead<'_> {
+    /// Scans up to `rows_max` rows on each owner of a quorum, under the current view.
+    async fn scan(&mut self, intervals: &Intervals, rows_max: usize) -> Result<Round, Failure> {
+        let (cluster, is_strong) = (&self.coordinator.cluster, self.route.kind == Kind::Strong);
+        let needs_values =
+            !matches!(self.request.content, RangeContent::Count | RangeContent::SortKeys);
+        let mut scan = RangeScan {
+            key: self.route.key.clone(),
+            limit: u16::try_from(rows_max).expect("a round has at most 10,000 rows"),
+            by_value: self.request.by_value,
+            // Without states, a row that may have expired needs a get, and thus a quorum.
+            with_states: needs_values || is_strong || self.request.by_value || self.proof.is_some(),
+            durable: is_strong || self.request.repair == ReadRepairMode::Blocking,
+            ..RangeScan::default()
+        };
+        let mut plans = 1;
+        loop {
+            if self.route.epoch() != cluster.view().epoch() {
+                self.route = self.route.refresh(cluster);
+                self.quorum = resolve_quorum(self.request, &self.route)?;
+            }
+            let fence = cluster.restart_fence.mark();
+            let round = self.scan_once(intervals, scan.clone()).await;
+            if self.route.is_stale(cluster) {
+                plans += 1;
+                if plans > PLANS_MAX {
+                    return Err(replanning_exhausted(WriteEffect::NotApplied));
+                }
+                continue;
+            }
+            let round = round?;
+            let needs_state =
+                |row: &&RowCopies| row.agreed().is_none_or(|it| it.has_value.is_none());
+            if !scan.with_states
+                && round.rows(intervals).iter().filter(needs_state).count() > RESOLVE_ROWS_MAX
+            {
+                scan.with_states = true; // Another scan is cheaper than so many gets.
+            } else if !scan.durable || !cluster.restart_fence.has_changed_since(fence) {
+                return Ok(round);
+            }
+        }
+    }
+
+    async fn scan_once(
+        &self,
+        intervals: &Intervals,
+        mut scan: RangeScan,
+    ) -> Result<Round, Failure> {
+        let (replica, route) = (&*self.coordinator.replica, &self.route);
+        let (me, started_at) = (route.local_id, replica.clock.now());
+        let owners = route.owners(self.quorum.n());
+        let (mut local, mut local_rows) = (None, Vec::new());
+        if owners.contains(me) {
+            let time = self.ctx.deadline.saturating_duration_since(started_at);
+            let read = OwnerScan { replica, route, request: &scan, intervals }.run(route.epoch());
+            let read = timeout_at(started_at + time / RESPONSE_TIMEOUT_DIVISOR, read).await;
+            local = read.ok().and_then(Result::ok);
+        }
+        if let Some(local) = &mut local {
+            scan.known_hash = Some(OwnerRow::hash_all(&local.rows));
+            scan.limit = scan.limit.max(local.rows.len().try_into().unwrap_or(u16::MAX));
+            (local_rows, local.header.hash_matches) = (std::mem::take(&mut local.rows), true);
+        }
+        let local_end = local.as_ref().and_then(|local| local.header.end.clone());
+        let intervals = &intervals.before(local_end.as_ref());
+        scan.intervals = intervals.encode();
+
+        let report = |owner: NodeId| ReplicaReport {
+            node: owner.0,
+            fallback_for: None,
+            outcome: ReplicaOutcome::NotContacted,
+            micros: 0,
+        };
+        let reports = Mutex::new(Vec::from_iter(owners.all().into_iter().map(report)));
+        let record = &|owner: NodeId, outcome| {
+            for report in reports.lock().iter_mut().filter(|report| report.node == owner.0) {
+                (report.outcome, report.micros) =
+                    (outcome, micros(started_at, replica.clock.now()));
+            }
+        };
+        let (local, scan) = (&local, &scan);
+        let query = |owner| async move {
+            record(owner, ReplicaOutcome::Pending);
+            let response = match local.as_ref().filter(|_| owner == me) {
+                Some(local) => Ok(local.clone()),
+                None => self.scan_owner(owner, intervals, scan).await,
+            };
+            let (outcome, page) = match response {
+                Ok(page) => self.classify(page),
+                Err(outcome) => (outcome, None),
+            };
+            record(owner, outcome);
+            page
+        };
+        let pages = scan_quorum(replica, route, &self.quorum, self.proof, query).await;
+        let reports = reports.into_inner();
+        let mut pages = pages.map_err(|failure| {
+            let receipt = Receipt::for_read(&route.view, owners, &self.quorum, me, reports.clone());
+            Failure { receipt: Some(Box::new(receipt)), ..failure }
+        })?;
+        // Under such an owner's watermark, a row that it has lost would appear deleted.
+        pages.retain(|_, page| page.header.recovery_status != RecoveryStatus::Corrupt);
+        let ends = pages.values().filter_map(|page| page.header.end.clone());
+        let frontier = match mutation::is_on(Mutation::RangeWithoutFrontier) && local.is_some() {
+            true => local_end,
+            false => intervals.nearest(ends.chain(local_end)),
+        };
+        Ok(Round { pages, local_rows, frontier, has_states: scan.with_states, reports })
+    }
+
+    /// Returns the outcome of a response for the receipt, and the page unless it must be ignored.
+    fn classify(&self, mut page: OwnerPage) -> (ReplicaOutcome, Option<OwnerPage>) {
+        if mutation::is_on(Mutation::RangeCountsUnverified) {
+            page.header.recovery_status = RecoveryStatus::Verified;
+        }
+        match page.header.recovery_status {
+            RecoveryStatus::Verified => (ReplicaOutcome::Current, Some(page)),
+            RecoveryStatus::Corrupt => (ReplicaOutcome::Corrupt, Some(page)),
+            _ if self.route.kind == Kind::Strong => (ReplicaOutcome::Unverified, None),
+            _ if is_counted(&self.route, &self.quorum, &page) => {
+                (ReplicaOutcome::Current, Some(page))
+            }
+            _ => (ReplicaOutcome::Unverified, Some(page)),
+        }
+    }
+
+    async fn scan_owner(
+        &self,
+        owner: NodeId,
+        intervals: &Intervals,
+        request: &RangeScan,
+    ) -> Result<OwnerPage, ReplicaOutcome> {
+        let (replica, route, deadline) =
+            (&*self.coordinator.replica, &self.route, self.ctx.deadline);
+        let cluster = &replica.cluster;
+        if owner == cluster.id {
+            let read = OwnerScan { replica, route, request, intervals }.run(route.epoch());
+            let read = timeout_at(deadline, read).await.map_err(|_| ReplicaOutcome::Silent)?;
+            return read.map_err(|_| ReplicaOutcome::Refused);
+        }
+        if cluster.failure_detector.is_down(owner) {
+            return unreachable_owner();
+        }
+        match cluster.call(owner, request.clone(), route.terms(Policy::REQUEST, self.ctx)).await {
+            Ok(header) => {
+                let rows = OwnerRow::decode_all(&header.rows).ok_or(ReplicaOutcome::Refused)?;
+                Ok(OwnerPage { header, rows })
+            }
+            Err(CallFailure::Refused(_) | CallFailure::Outdated(..)) => {
+                Err(ReplicaOutcome::Refused)
+            }
+            Err(CallFailure::Unreachable(_)) => unreachable_owner(),
+            Err(CallFailure::TimedOut) => Err(ReplicaOutcome::Silent),
+        }
+    }
+
+    fn receipt(&self, round: &Round, repairs: &Repairs) -> Receipt {
+        let (route, mut reports) = (&self.route, round.reports.clone());
+        for report in reports.iter_mut().filter(|report| report.outcome == ReplicaOutcome::Current)
+        {
+            if repairs.is_behind(NodeId(report.node)) {
+                report.outcome = ReplicaOutcome::Behind;
+            }
+        }
+        // Each row has its own revision.
+        let consensus = (route.kind == Kind::Strong).then(|| {
+            let (previous_revision, sum, ballot) = (None, None, Ballot::NONE);
+            Box::new(ConsensusResult {
+                revision: 0,
+                previous_revision,
+                sum,
+                ballot,
+                round_trips: 1,
+            })
+        });
+        let owners = route.owners(self.quorum.n());
+        let receipt = Receipt::for_read(&route.view, owners, &self.quorum, route.local_id, reports);
+        let staleness = self.bounded.as_ref().map(|it| it.staleness(self.proof, round.pages.len()));
+        Receipt { consensus, staleness, ..receipt }
+    }
+}
+
+/// Returns the result for an owner that is down. A fallback cannot replace it, because the absence
+/// of a hint says nothing about a row.
+fn unreachable_owner() -> Result<OwnerPage, ReplicaOutcome> {
+    if !mutation::is_on(Mutation::RangeCountsFallback) {
+        return Err(ReplicaOutcome::Down);
+    }
+    let (end, hash_matches, watermark, fence, rows) = Default::default();
+    let recovery_status = RecoveryStatus::Verified;
+    let header = atoll_wire::range::RangeScanReply {
+        end,
+        hash_matches,
+        recovery_status,
+        watermark,
+        fence,
+        rows,
+    };
+    Ok(OwnerPage { header, rows: Vec::new() })
 }

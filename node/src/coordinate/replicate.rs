@@ -20,8 +20,9 @@ use atoll_ring::{
 };
 use atoll_transport::BoxFuture;
 use atoll_wire::{
-    AckLevel, DotParts, ErrorCode, Failure, ReplicaOutcome, ReplicateRequest, ReturnedValue,
-    TraceEvent, WriteResponse,
+    AckLevel, DotParts, ErrorCode, Failure, Receipt, ReplicaOutcome, ReplicateRequest,
+    ReturnedValue, TraceEvent, WriteEffect, WriteResponse,
+    limits::{HEADER_BYTES_MAX, WRITE_TAIL_BYTES_MAX},
 };
 use bytes::Bytes;
 use futures_util::{
@@ -29,17 +30,20 @@ use futures_util::{
     future::OptionFuture,
     stream::{FuturesUnordered, StreamExt as _},
 };
+use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::{
-    Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX,
+    Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, STALE_VIEW_REASON,
     fallbacks::Fallbacks,
     local_write::{LocalWrite, ReplicaSlot, local_ack},
-    response_tracker::ResponseTracker,
+    replanning_exhausted,
+    response_tracker::{ResponseTracker, place_of, required_acks},
     step::{
-        ReplicaRefusal, ReplicaResponse, StoredAs, WriteTarget, await_local_commit, send_to_replica,
+        ReplicaRefusal, ReplicaResponse, StoredAs, WriteTarget, await_local_commit,
+        send_to_replica, store_uncached_hint,
     },
-    write::PlannedWrite,
+    write::{PlannedWrite, released},
 };
 use crate::{
     cluster::restart_fence::FenceMark,
@@ -48,9 +52,6 @@ use crate::{
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, peer_latency::Hop},
     storage::commit::CommitTicket,
 };
-
-mod failures;
-mod missed;
 mod remote;
 
 use remote::{RemoteEvent, RemoteReplication};
@@ -658,5 +659,217 @@ impl Replication {
                 true
             }
         }
+    }
+}
+
+// The errors of a write that has an event but did not reach its quorum.
+
+impl Replication {
+    /// Returns the effect of a write that has an event but did not reach its quorum.
+    fn effect(&self) -> WriteEffect {
+        match self.tracker.tally.durable_acks() + self.uncounted_durable {
+            0 => WriteEffect::Unknown,
+            durable => WriteEffect::Applied(durable),
+        }
+    }
+
+    /// Returns the error for a write that needs another plan but cannot have one.
+    fn replanning_failure(mut self: Box<Self>) -> Failure {
+        self.tracker.mark_timed_out();
+        let receipt = Some(Box::new(self.tracker.receipt(&self.coordinator.cluster, &self.quorum)));
+        let clause = self.tracker.weakest_clause();
+        let (received, needed) = (self.tracker.acks(clause), required_acks(clause));
+        let failure = Failure { received, needed, receipt, ..replanning_exhausted(self.effect()) };
+        let tasks = self.coordinator.tasks.clone();
+        tasks.spawn_for_request(self.route.scope(), self.ctx.operation, self.finish());
+        failure
+    }
+
+    /// Returns true if the client allows a release, and the write fits in its next request.
+    fn may_release(&self) -> bool {
+        let bytes = self.state.len() + self.returned.reading.len();
+        self.ctx.may_release && bytes + HEADER_BYTES_MAX <= WRITE_TAIL_BYTES_MAX
+    }
+
+    /// Adds the write to the failure of an isolated node, so that another node can complete it.
+    fn release(&self, isolation: Failure, receipt: Receipt) -> Failure {
+        if mutation::is_on(Mutation::ReleaseAsNotApplied) {
+            return isolation;
+        }
+        let (cluster, request) =
+            (&self.coordinator.cluster, self.replicate(AckLevel::Written, None));
+        Failure {
+            detail: isolation.detail,
+            released_write: released::seal(
+                cluster,
+                &self.route,
+                &request,
+                self.event,
+                &self.returned,
+            ),
+            ..self.quorum_failure(isolation.code, receipt)
+        }
+    }
+
+    fn quorum_failure(&self, code: ErrorCode, receipt: Receipt) -> Failure {
+        let clause = self.tracker.weakest_clause();
+        let (received, durable) = (self.tracker.acks(clause), self.tracker.durable_acks(clause));
+        let (needed, place) = (required_acks(clause), place_of(&self.coordinator.cluster, clause));
+        let cause = match code {
+            ErrorCode::DeadlinePassed => "before the deadline",
+            ErrorCode::StaleView => STALE_VIEW_REASON,
+            _ => "and no other replica is available",
+        };
+        Failure {
+            code,
+            effect: self.effect(),
+            received,
+            needed,
+            retry_after_ms: 0,
+            released_write: Default::default(),
+            detail: format!(
+                "received only {received} of {needed} required acknowledgements{place} {cause}, \
+                 {durable} of {} fsynced{}{}{}",
+                clause.durable,
+                match (self.quorum.sloppy(), clause.owner_acks) {
+                    (true, 1..) => format!(
+                        ", {} of {} from owners (--pw)",
+                        self.tracker.owner_acks(clause),
+                        clause.owner_acks
+                    ),
+                    (true, 0) | (false, _) => String::new(),
+                },
+                self.tracker.joint_quorum_suffix(),
+                self.describe_outdated()
+            ),
+            receipt: Some(Box::new(receipt)),
+        }
+    }
+
+    /// Returns an error suffix that lists the nodes that stored the write but did not count as
+    /// owners.
+    fn describe_outdated(&self) -> String {
+        let names: Vec<String> = self.outdated.iter().map(NodeId::to_string).collect();
+        match names.is_empty() {
+            true => String::new(),
+            false => format!(
+                "; {} stored the write but did not count: too few other nodes have responded since \
+                 startup to confirm ownership of the key. Start the other nodes, or remove those \
+                 that will not return (`atoll cluster leave --dead`)",
+                names.join(" and ")
+            ),
+        }
+    }
+}
+
+// Fallbacks and hints for the owners that miss a write.
+
+impl Replication {
+    /// Assigns a fallback to an owner that missed the write, at most once per owner. In another
+    /// datacenter, this happens only when the quorum needs it.
+    fn handle_missed_owner(&mut self, owner: NodeId) {
+        if self.missed.insert(owner)
+            && !self.remote.as_mut().is_some_and(|remote| remote.defer_fallback(owner))
+        {
+            self.send_to_next_fallback(owner);
+        }
+    }
+
+    /// Sends the delta to the next fallback on behalf of `owner`, or stores a local hint if none
+    /// remains.
+    fn send_to_next_fallback(&mut self, owner: NodeId) {
+        match self.fallbacks.next_for(&self.coordinator.cluster, owner) {
+            Some(fallback) => {
+                self.tracker.add_fallback(fallback, owner);
+                self.record_contact(fallback);
+                let target = WriteTarget::Fallback(fallback, owner);
+                let replicate = self.replicate(AckLevel::Durable, Some(owner));
+                self.coordinator.traces.record_with_peer(
+                    self.ctx,
+                    TraceEvent::SentToFallback,
+                    fallback,
+                );
+                self.steps.push(send_to_replica(
+                    &self.coordinator,
+                    target,
+                    &self.route,
+                    replicate,
+                    self.ctx,
+                ));
+            }
+            None => {
+                if !self.tracker.has_pending_fallback(owner) {
+                    self.tracker.tally.add_fallback(owner, ReplicaVote::Refused);
+                }
+                if !self.is_remote(owner) {
+                    self.hint(owner);
+                }
+            }
+        }
+    }
+
+    /// Stores a local hint for an owner or a datacenter that missed the write.
+    fn hint(&mut self, owner: NodeId) {
+        if owner == self.coordinator.cluster.id || !self.hinted.insert(owner) {
+            // Either the local disk failed and the node is stopping, or the hint already exists.
+            return;
+        }
+        if let Err(failure) =
+            self.coordinator.replica.check_change_allowed(self.deltas.only_removes())
+        {
+            if failure.code == ErrorCode::ReadOnly {
+                self.record_hint(owner, false); // A hint needs disk space like any other write.
+            }
+            return;
+        }
+        let replica = &self.coordinator.replica;
+        let is_for_datacenter = atoll_wire::relay::hinted_datacenter(owner).is_some();
+        if is_for_datacenter
+            && (replica.disk.is_half_full() || !replica.hints.has_capacity(owner, self.state.len()))
+        {
+            // The disk must stay available to local writes. Anti-entropy replaces the hint.
+            replica.hints.count_refused();
+            return self.record_hint(owner, false);
+        }
+        let merge = || self.deltas.hint(replica, owner);
+        // The hints of a batch are always loaded first.
+        let merged = (!self.deltas.is_batch).then(|| replica.disk.try_step(merge).ok()).flatten();
+        match merged {
+            Some(Ok(Some(commit))) => {
+                self.steps.push(await_local_commit(
+                    &self.coordinator,
+                    WriteTarget::Hint(owner),
+                    AckLevel::Durable,
+                    commit,
+                ));
+            }
+            Some(Ok(None)) => self.record_hint(owner, false),
+            Some(Err(_)) => {} // The local disk failed; the node is stopping.
+            None => self.steps.push(store_uncached_hint(
+                &self.coordinator,
+                owner,
+                &self.route,
+                self.deltas.clone(),
+            )),
+        }
+    }
+
+    /// Records for the receipt whether the hint for an owner or a datacenter is on disk.
+    fn record_hint(&mut self, target: NodeId, is_stored: bool) {
+        let owners = self.remote.as_ref().and_then(|remote| remote.owners_behind(target));
+        for owner in owners.unwrap_or_else(|| smallvec![target]) {
+            match is_stored {
+                true => self.tracker.record_hinted(owner),
+                false => self.tracker.record_unhinted(owner),
+            }
+        }
+    }
+
+    /// Returns true if an owner has not acknowledged the write and still owns the key. A former
+    /// owner does not need the write, and a new owner receives it through the move.
+    fn needs_hint(&self, owner: NodeId) -> bool {
+        let owners = self.coordinator.cluster.view().owners(self.route.partition);
+        owners.of(self.route.definition().replication()).contains(owner)
+            && !self.tracker.tally.has_acked(owner)
     }
 }

@@ -5,11 +5,14 @@
 //!
 //! Any node certificate may send them. They are the tail of an [`InquiryMessage`], in postcard.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use atoll_ring::{
-    Address, ClusterId, Datacenter, Member, MemberState, MembershipCommand, NodeId, Partitions,
-    ReplicaCounts, Replicas, View,
+    Address, ClusterId, Datacenter, MEMBERS_MAX, Member, MemberState, MembershipCommand, NodeId,
+    Partitions, ReplicaCounts, Replicas, View,
 };
 use atoll_transport::{Caller, holder::CANDIDATE};
 use atoll_wire::{ErrorCode, Failure, Reply, Request, membership::InquiryMessage};
@@ -17,8 +20,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::membership::Membership;
-
-pub(crate) mod decide;
 #[cfg(test)]
 mod model;
 
@@ -249,4 +250,217 @@ async fn register(membership: &Membership, caller: &Caller, host: Host) -> Resul
     membership.log.propose(command).await.map_err(|error| error.to_string())?;
     membership.cluster.failure_detector.request_pings();
     Ok(node)
+}
+
+// The decisions of a candidate, as a pure function of its state and a survey of the other hosts.
+//
+// A candidate works in rounds. It queries the addresses that [`Survey::pending`] returns until
+// there are none, calls [`decide`], and applies the result. Only its own rounds change its
+// promise, so every answer in a survey is newer than that promise.
+
+/// The maximum number of addresses in one survey. A larger set never founds a cluster.
+const ADDRESSES_MAX: usize = 2 * MEMBERS_MAX;
+
+/// The responses from one address. A name may resolve to several hosts.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Answer {
+    pub(crate) candidates: Vec<Candidate>,
+    pub(crate) members: Vec<Contact>,
+    /// The reason that the name did not resolve, or that one of its hosts did not respond.
+    pub(crate) failure: Option<String>,
+}
+
+/// The answers of one round.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Survey(pub(crate) BTreeMap<Address, Answer>);
+
+/// The result of a round.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Step {
+    /// Start another round. `founders` is the new value of [`Candidate::founders`].
+    Wait { reason: String, founders: Vec<Ticket> },
+    /// Store this promise on disk.
+    Promise(Proposal),
+    /// Delete any promise from the disk and draw a new ticket.
+    Withdraw,
+    /// Start as a founder of the promised cluster.
+    Found(Proposal),
+    /// Become a new or recovering member of this cluster, a member of which has answered.
+    Enter(Contact),
+}
+
+impl Survey {
+    /// Returns the addresses that remain to be queried in this round.
+    pub(crate) fn pending(&self, me: &Candidate) -> Vec<Address> {
+        let mut addresses = self.listed(me).0;
+        let founders = me.promise.iter().flat_map(|proposal| &proposal.founders);
+        addresses.extend(founders.map(|founder| &founder.address));
+        addresses.extend(me.known.iter().map(|contact| &contact.address));
+        addresses.retain(|address| **address != me.host.address && !self.0.contains_key(address));
+        addresses.into_iter().take(ADDRESSES_MAX.saturating_sub(self.0.len())).cloned().collect()
+    }
+
+    /// Returns the transitive closure of the `join` lists: its addresses, and the other candidates
+    /// that answered there. The advertised address of each candidate counts as listed.
+    fn listed<'a>(&'a self, me: &'a Candidate) -> (BTreeSet<&'a Address>, Vec<&'a Candidate>) {
+        let (mut addresses, mut candidates) = (BTreeSet::new(), BTreeMap::new());
+        let mut queue: Vec<&Address> = me.join.iter().collect();
+        while let Some(address) = queue.pop() {
+            if *address == me.host.address || !addresses.insert(address) {
+                continue;
+            }
+            for other in self.0.get(address).into_iter().flat_map(|answer| &answer.candidates) {
+                if other.host.ticket != me.host.ticket {
+                    queue.extend(other.join.iter().chain([&other.host.address]));
+                    candidates.insert(other.host.ticket, other);
+                }
+            }
+        }
+        (addresses, candidates.into_values().collect())
+    }
+
+    fn candidates(&self) -> impl Iterator<Item = &Candidate> {
+        self.0.values().flat_map(|answer| &answer.candidates)
+    }
+
+    /// Describes an address that has not answered completely. A host that advertises a name is the
+    /// only one behind it, so the name's other addresses (for example IPv6) need not respond.
+    fn silence(&self, address: &Address) -> Option<String> {
+        let Some(answer) = self.0.get(address) else {
+            return Some(format!("{address} (too many addresses)"));
+        };
+        let has_owner = answer.candidates.iter().any(|other| other.host.address == *address);
+        answer.failure.as_ref().filter(|_| !has_owner).map(|reason| format!("{address} ({reason})"))
+    }
+}
+
+fn wait(reason: String) -> Step {
+    Step::Wait { reason, founders: Vec::new() }
+}
+
+/// Decides the next step from a complete survey. `new_cluster` is an unused ID for a proposal, or
+/// `None` while the members of an existing cluster may not have noticed this candidate yet.
+pub(crate) fn decide(me: &Candidate, survey: &Survey, new_cluster: Option<ClusterId>) -> Step {
+    let members = survey.0.values().flat_map(|answer| &answer.members);
+    let answered = members.min_by_key(|contact| contact.cluster);
+    // Of equal elements `min_by_key` returns the first, so a member that answered is preferred.
+    let oldest = answered.into_iter().chain(&me.known).min_by_key(|contact| contact.cluster);
+    match (oldest, &me.promise) {
+        (Some(contact), Some(promise)) if contact.cluster == promise.cluster => {
+            Step::Found(promise.clone())
+        }
+        (Some(contact), _) if Some(contact) == answered => Step::Enter(contact.clone()),
+        (Some(Contact { cluster, address }), _) => wait(format!(
+            "waiting for a member of cluster {cluster}, last seen at {address}; if that cluster \
+             is lost for good, empty the data directory"
+        )),
+        (None, Some(promise)) => follow_promise(me, promise, survey),
+        (None, None) => match founders(me, survey) {
+            Err(reason) => wait(reason),
+            Ok(founders) => agree(me, &founders, new_cluster),
+        },
+    }
+}
+
+/// Founds the promised cluster if all founders have promised it. Withdraws if one never will, but
+/// only after all have answered, because a silent one may have founded the cluster.
+fn follow_promise(me: &Candidate, promise: &Proposal, survey: &Survey) -> Step {
+    let (mut silent, mut undecided, mut is_refused) = (Vec::new(), Vec::new(), false);
+    for founder in promise.founders.iter().filter(|founder| founder.ticket != me.host.ticket) {
+        let same = survey.candidates().find(|other| other.host.ticket == founder.ticket);
+        let successor = || survey.candidates().find(|other| other.host.address == founder.address);
+        match same.or_else(successor) {
+            // That candidate is about to become a member, or waits for one.
+            Some(other) if other.known.is_some() => silent.push(founder.address.to_string()),
+            Some(other) if other.promise.as_ref() == Some(promise) => {}
+            Some(other) if other.promise.is_none() && same.is_some() => {
+                undecided.push(founder.address.to_string());
+            }
+            Some(_) => is_refused = true,
+            None => silent.push(founder.address.to_string()),
+        }
+    }
+    if silent.is_empty() && is_refused {
+        return Step::Withdraw;
+    }
+    silent.extend(undecided);
+    if silent.is_empty() {
+        return Step::Found(promise.clone());
+    }
+    wait(format!("waiting for {} to confirm cluster {}", silent.join(", "), promise.cluster))
+}
+
+/// Returns the candidates with which this one may found a cluster, including itself and sorted by
+/// address, or else the obstacle.
+fn founders<'a>(me: &'a Candidate, survey: &'a Survey) -> Result<Vec<&'a Candidate>, String> {
+    let (addresses, mut all) = survey.listed(me);
+    let silent: Vec<String> = addresses.iter().filter_map(|to| survey.silence(to)).collect();
+    let Some(parameters) = &me.parameters else {
+        let detail =
+            if silent.is_empty() { "no listed host is one".into() } else { silent.join(", ") };
+        return Err(format!(
+            "waiting for a member of the cluster: {detail}. This host founds no cluster, because \
+             `bootstrap_expect` is not set or its data directory has belonged to one"
+        ));
+    };
+    if !silent.is_empty() {
+        return Err(format!("waiting for {}", silent.join(", ")));
+    }
+    all.push(me);
+    all.sort_by_key(|candidate| (&candidate.host.address, candidate.host.ticket));
+    for (index, other) in all.iter().enumerate() {
+        let Host { ticket, node, address, .. } = &other.host;
+        let is_there = |answer: &Answer| answer.candidates.iter().any(|c| c.host.ticket == *ticket);
+        let earlier = || all[..index].iter().map(|candidate| &candidate.host);
+        if other.known.is_some() || other.parameters.is_none() {
+            return Err(format!(
+                "waiting for {address}, which waits for an existing cluster or has no \
+                 `bootstrap_expect`"
+            ));
+        } else if other.parameters.as_ref() != Some(parameters) {
+            return Err(format!(
+                "waiting for {address}, which differs in `bootstrap_expect`, `replicas`, \
+                 `partitions`, the cluster secret or the version of Atoll"
+            ));
+        } else if earlier().any(|host| host.address == *address) {
+            return Err(format!("several hosts advertise {address}; set `advertise` on each"));
+        } else if let Some(node) = node.filter(|_| earlier().any(|host| host.node == *node)) {
+            return Err(format!(
+                "several hosts have the ID {node}; each needs its own certificate"
+            ));
+        } else if *ticket != me.host.ticket && !survey.0.get(address).is_some_and(is_there) {
+            return Err(format!("a host advertises {address}, but another one answers there"));
+        }
+    }
+    if all.len() < parameters.expect as usize {
+        let (found, expect) = (all.len(), parameters.expect);
+        return Err(format!("waiting for {expect} hosts, but `join` leads to only {found}"));
+    }
+    Ok(all)
+}
+
+/// Promises a proposal that has exactly these founders. The first of them makes the proposal, once
+/// all have found the same founders.
+fn agree(me: &Candidate, founders: &[&Candidate], new_cluster: Option<ClusterId>) -> Step {
+    let (Some(cluster), Some(parameters)) = (new_cluster, me.parameters.clone()) else {
+        return wait("waiting briefly for members of an existing cluster to call".into());
+    };
+    let hosts: Vec<Host> = founders.iter().map(|founder| founder.host.clone()).collect();
+    let mut promises = founders.iter().filter_map(|founder| founder.promise.as_ref());
+    if let Some(proposal) = promises.find(|proposal| proposal.founders.contains(&me.host)) {
+        return match proposal.founders == hosts {
+            true => Step::Promise(proposal.clone()),
+            false => Step::Withdraw,
+        };
+    }
+    let tickets: Vec<Ticket> = hosts.iter().map(|host| host.ticket).collect();
+    let disagrees = |other: &&&Candidate| {
+        other.host != me.host && (other.promise.is_some() || other.founders != tickets)
+    };
+    let reason = match founders.iter().find(disagrees) {
+        Some(other) => format!("waiting for {} to agree on the founders", other.host.address),
+        None if hosts[0] != me.host => format!("waiting for a proposal from {}", hosts[0].address),
+        None => return Step::Promise(Proposal { cluster, parameters, founders: hosts }),
+    };
+    Step::Wait { reason, founders: tickets }
 }

@@ -15,7 +15,7 @@
 //! or disagrees with its rows, they are built from the digests in the background ([`build`]).
 //!
 //! **Until a partition's trees are built, their roots equal those of no other node**, their counts
-//! are zero, and queries for their cells wait ([`cells`]).
+//! are zero, and queries for their cells wait.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -37,20 +37,20 @@ use tokio::sync::Notify;
 
 use crate::{
     replica::buckets::{BucketCatalog, bucket_of_row},
-    storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, rows, summary::RecordSummary},
+    storage::{
+        Keyspace, RowScan, RowWrite, StoreError, commit::CommitQueue, rows, summary::RecordSummary,
+    },
+    threads::Scope,
 };
 
 mod build;
-mod cells;
 mod checkpoint;
-mod stats;
 #[cfg(test)]
 mod tests;
 mod variants;
 
 use build::{BuildPriority, TreeBuild};
 use checkpoint::CheckpointMarker;
-use stats::TreeStats;
 use variants::TreeVariants;
 
 /// The deepest level. Cells on it have no children.
@@ -436,4 +436,180 @@ fn shared(view: &View, me: NodeId) -> BTreeMap<NodeId, Arc<[TreeName]>> {
         }
     }
     shared.into_iter().map(|(peer, trees)| (peer, trees.into())).collect()
+}
+
+// Queries for the children and keys of tree cells. Digests are read on the I/O pool.
+
+/// Rows in the first page of a cell: slightly more than a typical leaf has.
+const LEAF_PAGE_ROWS: usize = 40;
+
+/// One key in a tree cell.
+pub(crate) struct TreeEntry {
+    pub(crate) row: Bytes,
+    pub(crate) fingerprint: u64,
+}
+
+impl MerkleTrees {
+    /// Returns each path with the hashes of that cell's 16 children. Waits if the tree is not
+    /// built. The result is meaningless if this node no longer keeps the tree.
+    pub(crate) async fn children_of(
+        &self,
+        name: TreeName,
+        level: u8,
+        paths: &[u32],
+    ) -> Result<Vec<(u32, [u64; 16])>, StoreError> {
+        let mut all = Vec::with_capacity(paths.len());
+        for &path in paths {
+            all.push((path, self.children(name, CellId { level, path }).await?));
+        }
+        Ok(all)
+    }
+
+    async fn children(&self, name: TreeName, cell_id: CellId) -> Result<[u64; 16], StoreError> {
+        loop {
+            self.built(name.partition).await;
+            let state = self.state.lock();
+            if state.partition(name.partition).is_some_and(|owned| !owned.is_built) {
+                continue; // Another thread has discarded the trees.
+            }
+            let Some(tree) = state.get(name) else { return Ok([0; 16]) };
+            if let Some(children) = tree.children(cell_id) {
+                return Ok(children);
+            }
+            // Find the leaf at or above this cell. If it is empty, so is everything below it.
+            let leaf = tree.depth();
+            let above = CellId { level: leaf, path: cell_id.path >> (4 * (cell_id.level - leaf)) };
+            if tree.cell(above).is_none_or(|cell| cell == 0) {
+                return Ok([0; 16]);
+            }
+            break;
+        }
+        let mut children = [0u64; 16];
+        let add = |token: u64, entry: TreeEntry| {
+            let nibble = CellId::for_token(token, self.bits, cell_id.level + 1).path % 16;
+            let child = &mut children[nibble as usize];
+            *child = child.wrapping_add(entry.fingerprint);
+        };
+        self.scan_cell(name, cell_id, add).await?;
+        Ok(children)
+    }
+
+    /// Returns the keys in a cell in token order, including those queued before the call. Waits if
+    /// the tree is not built.
+    pub(crate) async fn entries(
+        &self,
+        name: TreeName,
+        cell_id: CellId,
+    ) -> Result<Vec<TreeEntry>, StoreError> {
+        self.built(name.partition).await;
+        let mut entries = Vec::new();
+        self.scan_cell(name, cell_id, |_, entry| entries.push(entry)).await?;
+        Ok(entries)
+    }
+
+    /// Passes each key of a cell, with its token, to `visit`. Discards the trees if the keys do not
+    /// add up to the cell.
+    async fn scan_cell(
+        &self,
+        name: TreeName,
+        cell_id: CellId,
+        mut visit: impl FnMut(u64, TreeEntry),
+    ) -> Result<(), StoreError> {
+        let partition = name.partition;
+        // In the partition's scope, every write that a cell reflects has been queued.
+        let cell =
+            || Scope::Partition(partition).run(|| self.state.lock().get(name)?.cell(cell_id));
+        let tokens = cell_id.tokens(self.bits, self.partitions.start(partition).0);
+        let token_in_cell = |row: &Bytes| {
+            rows::token_of_digest(row).map(|token| token.0).filter(|token| tokens.contains(token))
+        };
+        let (expected, mut sum) = (cell(), 0u64);
+        let start = rows::digests_begin(partition, *tokens.start());
+        let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), Some(start));
+        let mut page =
+            self.disk.read_page(RowScan { rows_max: LEAF_PAGE_ROWS, ..scan.clone() }).await?;
+        for doublings in 1.. {
+            for (digest_row, value) in page.rows {
+                let Some(token) = token_in_cell(&digest_row) else { break };
+                let row = rows::data_of_digest(&digest_row);
+                if self.contains(name, bucket_of_row(&row)) {
+                    let fingerprint = self.version(&row, RecordSummary::read(&value)).fingerprint;
+                    sum = sum.wrapping_add(fingerprint);
+                    visit(token, TreeEntry { row, fingerprint });
+                }
+            }
+            let Some(next) = page.next.filter(|next| token_in_cell(next).is_some()) else { break };
+            let (after, rows_max) = (Some(next), LEAF_PAGE_ROWS << doublings.min(5));
+            page = self.disk.read_page(RowScan { after, rows_max, ..scan.clone() }).await?;
+        }
+        // A cell that has changed during the scan proves nothing.
+        if expected.is_some_and(|expected| expected != sum) && cell() == expected {
+            tracing::error!(%partition, "a Merkle tree does not match its digests; rebuilding it");
+            self.discard(partition);
+        }
+        Ok(())
+    }
+}
+
+// Statistics kept with the Merkle trees: tombstones per bucket.
+//
+// Every queued record updates the trees, so these are available without reading any rows.
+
+/// The statistics of one tree.
+#[derive(Default)]
+struct TreeStats {
+    /// Tombstone counts for the buckets that have any.
+    tombstones: BTreeMap<BucketId, TombstoneCounts>,
+}
+
+/// The numbers of collectable and permanent tombstones.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct TombstoneCounts {
+    pub(crate) to_collect: u64,
+    pub(crate) permanent: u64,
+}
+
+impl TreeStats {
+    /// Counts a record as added (`by` = 1) or removed (`by` = -1).
+    fn count(&mut self, bucket: BucketId, lifetime: Lifetime, by: i64) {
+        match lifetime {
+            Lifetime::Alive | Lifetime::Expires(_) => {}
+            Lifetime::Tombstone | Lifetime::PermanentTombstone => {
+                let counts = self.tombstones.entry(bucket).or_default();
+                let count = match lifetime {
+                    Lifetime::Tombstone => &mut counts.to_collect,
+                    _ => &mut counts.permanent,
+                };
+                *count = count.saturating_add_signed(by);
+                if *counts == TombstoneCounts::default() {
+                    self.tombstones.remove(&bucket);
+                }
+            }
+        }
+    }
+}
+
+impl MerkleTrees {
+    /// Returns the tombstone counts of one bucket, or of all.
+    pub(crate) fn tombstones(&self, bucket: Option<BucketId>) -> TombstoneCounts {
+        let mut sum = TombstoneCounts::default();
+        for (bucket_id, counts) in
+            self.state.lock().all().flat_map(|counted| &counted.stats.tombstones)
+        {
+            if bucket.is_none_or(|bucket| bucket == *bucket_id) {
+                sum.to_collect += counts.to_collect;
+                sum.permanent += counts.permanent;
+            }
+        }
+        sum
+    }
+
+    /// Returns the number of the partition's trees that have collectable tombstones.
+    pub(crate) fn with_tombstones_to_collect(&self, partition: Partition) -> usize {
+        let has_any = |counted: &&CountedTree| {
+            counted.stats.tombstones.values().any(|entry| entry.to_collect > 0)
+        };
+        let state = self.state.lock();
+        state.partition(partition).map_or(0, |owned| owned.trees.values().filter(has_any).count())
+    }
 }

@@ -32,7 +32,7 @@ use atoll_wire::AckLevel;
 use bytes::Bytes;
 use foldhash::HashMap;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{Notify, OwnedMutexGuard, mpsc, oneshot};
 
 use super::{
     DiskCapacity, Keyspace, RowWrite, Store, StoreError,
@@ -50,15 +50,11 @@ use crate::{
 
 mod io_pool;
 pub(crate) mod pages;
-mod pause;
-mod queued;
-mod sender;
 mod steps;
 mod wakeups;
 
 use io_pool::IoPool;
 pub use io_pool::{ColdReads, ReadCounts};
-use sender::BatchSender;
 use steps::RowTurns;
 pub(crate) use steps::{DiskTimeout, begin_changes};
 use wakeups::{Waiter, Wakeups};
@@ -654,6 +650,141 @@ fn gather(
         next = if group.len() < GROUP_MAX { queue.try_recv().ok() } else { None };
     }
     group
+}
+
+// Pausing the commit writer, so that the stores of several nodes can be captured at one instant.
+
+impl CommitQueue {
+    /// Stops the writer before its next commit, until the guard is dropped. Writes are still queued
+    /// and visible to reads, but are not acknowledged. This does not wait for a sync in progress.
+    pub(crate) async fn pause(&self) -> OwnedMutexGuard<()> {
+        self.shared.gate.clone().lock_owned().await
+    }
+
+    /// Returns a counter that increases before each change to the store.
+    pub(crate) fn applied_groups(&self) -> u64 {
+        self.shared.applied_groups.load(Ordering::SeqCst)
+    }
+}
+
+// Ordered scans that include queued writes.
+//
+// Point reads simply check the queue first. A scan must merge two sorted lists, while the writer
+// may be moving rows from the queue to the store.
+
+impl CommitQueue {
+    /// Returns the selected rows that are queued, in no particular order. Each row of a batch is
+    /// either included or applied, unless the whole batch is queued later.
+    fn queued_rows(
+        &self,
+        space: Keyspace,
+        is_selected: impl Fn(&Bytes) -> bool,
+    ) -> Vec<(Bytes, Option<Bytes>)> {
+        let (_no_new_batch, mut rows) = (self.queue.lock(), Vec::new());
+        for stripe in self.shared.pending.lock_each() {
+            let selected = stripe.iter().filter(|((at, row), _)| *at == space && is_selected(row));
+            rows.extend(selected.map(|((_, row), (_, value))| (row.clone(), value.clone())));
+        }
+        rows
+    }
+
+    /// Like [`CommitQueue::scan`], but as if all queued writes had been applied.
+    ///
+    /// # Errors
+    /// The engine failed; the node stops.
+    pub fn scan_queued(
+        &self,
+        space: Keyspace,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
+        // Read the queue first: anything that the writer applies afterwards appears identically in
+        // both.
+        let queued = self.queued_rows(space, |row| {
+            row.starts_with(prefix) && after.is_none_or(|after| row[..] > *after)
+        });
+        let queued = BTreeMap::from_iter(queued);
+        // Read one extra row for each queued delete.
+        let deletions = queued.values().filter(|value| value.is_none()).count();
+        let wanted = limit.saturating_add(deletions);
+        let applied = self.scan(space, prefix, after, wanted)?;
+        if queued.is_empty() {
+            return Ok(applied);
+        }
+        let is_page_full = applied.len() == wanted;
+        let mut rows: BTreeMap<Bytes, Bytes> = applied.into_iter().collect();
+        let last = rows.last_key_value().map(|(row, _)| row.clone());
+        for (row, value) in queued {
+            // Beyond the last row of a full page, unread stored rows may precede this one.
+            if is_page_full && last.as_ref().is_some_and(|last| row > *last) {
+                continue;
+            }
+            match value {
+                Some(value) => drop(rows.insert(row, value)),
+                None => drop(rows.remove(&row)),
+            }
+        }
+        Ok(rows.into_iter().take(limit).collect())
+    }
+}
+
+// The channel to the writer, which can withhold batches so that they share a commit.
+
+/// The number of withheld batches at which they are sent regardless. Only calls that overlap on
+/// several threads reach it, and these could otherwise delay all writes indefinitely.
+const WITHHELD_MAX: usize = 8192;
+
+/// The sending side of the writer's queue.
+struct BatchSender {
+    channel: mpsc::UnboundedSender<QueuedBatch>,
+    /// The number of running calls of [`CommitQueue::in_one_commit`].
+    holds: usize,
+    withheld: Option<QueuedBatch>,
+}
+
+impl BatchSender {
+    fn new(channel: mpsc::UnboundedSender<QueuedBatch>) -> Self {
+        BatchSender { channel, holds: 0, withheld: None }
+    }
+
+    fn send(&mut self, batch: QueuedBatch) {
+        match &mut self.withheld {
+            Some(first) => first.followers.push(batch),
+            None => self.withheld = Some(batch),
+        }
+        self.flush_if_due();
+    }
+
+    fn flush_if_due(&mut self) {
+        let is_due =
+            |first: &mut QueuedBatch| self.holds == 0 || first.followers.len() >= WITHHELD_MAX;
+        if let Some(first) = self.withheld.take_if(is_due) {
+            let _ = self.channel.send(first); // If the writer has exited, the tickets report the error.
+        }
+    }
+}
+
+impl Drop for BatchSender {
+    fn drop(&mut self) {
+        self.holds = 0;
+        self.flush_if_due();
+    }
+}
+
+impl CommitQueue {
+    /// Runs a step and commits all writes that it queues together. Reads see them at once.
+    pub(crate) fn in_one_commit<T>(&self, step: impl FnOnce() -> T) -> T {
+        if let Some(sender) = &mut *self.queue.lock() {
+            sender.holds += 1;
+        }
+        let result = step();
+        if let Some(sender) = &mut *self.queue.lock() {
+            sender.holds -= 1;
+            sender.flush_if_due();
+        }
+        result
+    }
 }
 
 #[cfg(test)]

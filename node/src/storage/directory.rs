@@ -35,10 +35,6 @@ use serde::{Deserialize, Serialize};
 
 use super::mark::DurableMark;
 
-mod bootstrap;
-
-pub(crate) use bootstrap::{BOOTSTRAP_STATE, SUPERSEDED_MARKER};
-
 /// Locks a data directory. Returns `None` if another process holds the lock.
 ///
 /// The system may release a lock slightly after a process that was killed during a write appears to
@@ -428,9 +424,7 @@ const ASIDE_PREFIX: &str = "store.aside-";
 fn has_foreign_files(path: &Path) -> bool {
     let names = volume::entries(path).unwrap_or_default();
     let is_known = |name: &str| {
-        KNOWN_FILES.contains(&name)
-            || bootstrap::FILES.contains(&name)
-            || name.starts_with(ASIDE_PREFIX)
+        KNOWN_FILES.contains(&name) || FILES.contains(&name) || name.starts_with(ASIDE_PREFIX)
     };
     names.into_iter().any(|name| !name.to_str().is_some_and(is_known))
 }
@@ -547,4 +541,60 @@ pub(crate) fn raise_open_file_limit() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // On failure, keep the current limit.
     let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+}
+
+// Operations on a data directory whose node and cluster are not known yet.
+
+/// The file with the state of a host that is not a member yet.
+pub(crate) const BOOTSTRAP_STATE: &str = "bootstrap";
+
+/// The marker file of a node that has stopped in favor of an older cluster.
+pub(crate) const SUPERSEDED_MARKER: &str = "superseded";
+
+const FILES: [&str; 3] = [BOOTSTRAP_STATE, "bootstrap.new", SUPERSEDED_MARKER];
+
+impl DataDirectory {
+    /// Creates and locks a directory. It fails wherever [`DataDirectory::open_to_serve`] would fail
+    /// for every node, so that a host with an unusable directory never becomes a member.
+    pub(crate) fn lock_for_bootstrap(path: &Path) -> Result<File, DirectoryError> {
+        let lock = DataDirectory::check_and_lock(path)?;
+        match path.join(RESTORING_MARKER).exists() {
+            true => Err(DirectoryError::HalfRestored { path: path.into() }),
+            false => Ok(lock),
+        }
+    }
+
+    /// Returns the cluster and node that a directory belongs to, or `None` if it has no identity.
+    ///
+    /// # Errors
+    /// The identity is unreadable.
+    pub fn owner(path: &Path) -> Result<Option<(ClusterId, NodeId)>, DirectoryError> {
+        let text = match read_identity(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            read => read.map_err(|source| DirectoryError::Io { path: path.into(), source })?,
+        };
+        let unreadable =
+            |_| DirectoryError::Format { path: path.into(), found: "unreadable".into() };
+        let identity: IdentityFile = toml::from_str(&text).map_err(unreadable)?;
+        Ok(Some((identity.cluster, identity.node)))
+    }
+
+    /// Returns true if a node has, or may have, served from this directory.
+    pub fn has_served(path: &Path) -> bool {
+        let has_store = !is_empty(&path.join("store"));
+        path.join("identity").exists() || (has_store && !path.join(UNINITIALIZED_MARKER).exists())
+    }
+
+    /// Moves the store aside and deletes the identity. The caller must hold the lock.
+    pub(crate) fn disown(path: &Path) -> Result<(), DirectoryError> {
+        let disown = || {
+            if path.join("store").exists() {
+                set_aside(path, &path.join("store"))?;
+            }
+            let files = IDENTITY_FILES.iter().map(|name| path.join(name));
+            files.filter(|file| file.exists()).try_for_each(fs::remove_file)?;
+            File::open(path)?.sync_all()
+        };
+        disown().map_err(|source| DirectoryError::Io { path: path.into(), source })
+    }
 }

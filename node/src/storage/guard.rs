@@ -32,20 +32,17 @@ use std::{
     },
 };
 
+use atoll_ring::Partition;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::{
     DiskCapacity, Keyspace, RowScan, RowWrite, Store, StoreError, StorePage, StoreReadError,
     VerifyProgress, checkpoint::CheckpointFile, meta, rows,
 };
-
-mod mirror;
-mod ranges;
-
-use mirror::MetadataCopy;
-pub use ranges::{DamagedRange, RangeLoss, RowRange};
+use crate::mutation::{self, Mutation};
 
 /// The maximum number of attempts of one read. Each failed attempt finds new corruption.
 const ATTEMPTS_MAX: usize = 1024;
@@ -196,7 +193,7 @@ impl GuardedStore {
         // A store that was just restored has no mirror yet.
         mirror.damaged =
             if mirror.rows.is_empty() { vec![RowRange::ALL] } else { damaged_in(Keyspace::Mirror) };
-        let reconciled = mirror::reconcile(&primary, &mirror);
+        let reconciled = reconcile(&primary, &mirror);
         self.load(state, &reconciled.rows)?;
 
         let mut writes = Vec::new();
@@ -269,7 +266,7 @@ impl GuardedStore {
         {
             writes.push(meta::write(Bytes::from_static(rows::METADATA_LOST), reason.as_bytes()));
         }
-        writes.extend(mirror::copies_of(&writes));
+        writes.extend(copies_of(&writes));
         self.inner.apply(&writes)
     }
 
@@ -385,7 +382,7 @@ impl Store for GuardedStore {
 
     fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
         let _writing = self.writing.lock();
-        let mut extra = mirror::copies_of(writes);
+        let mut extra = copies_of(writes);
         // The first commit of a start records the loss separately, so this row can be cleared.
         if extra.iter().any(|write| write.row == rows::START)
             && self.must_clear_loss.swap(false, Ordering::Relaxed)
@@ -461,4 +458,180 @@ fn too_much_damage_error() -> StoreError {
     StoreError(format!(
         "a read found new corruption {ATTEMPTS_MAX} times in a row; replace the disk"
     ))
+}
+
+// The second copy of a node's metadata.
+
+/// Returns the copies of the metadata writes in a batch.
+fn copies_of(writes: &[RowWrite]) -> Vec<RowWrite> {
+    let metadata = writes.iter().filter(|write| write.space == Keyspace::Meta);
+    metadata.map(|write| RowWrite { space: Keyspace::Mirror, ..write.clone() }).collect()
+}
+
+/// One copy of the metadata as it was read.
+struct MetadataCopy {
+    rows: BTreeMap<Bytes, Bytes>,
+    /// Ranges in which rows may be missing or stale.
+    damaged: Vec<RowRange>,
+}
+
+impl MetadataCopy {
+    /// Returns the row if it exists and its checksum is valid.
+    fn valid(&self, row: &Bytes) -> Option<&Bytes> {
+        self.rows.get(row).filter(|value| meta::open(row, value).is_ok())
+    }
+
+    /// Returns true if the row's value, or its absence, can be trusted.
+    fn is_intact(&self, row: &Bytes) -> bool {
+        !self.damaged.iter().any(|range| range.contains(row))
+            && (!self.rows.contains_key(row) || self.valid(row).is_some())
+    }
+}
+
+/// The result of comparing the two copies.
+#[derive(Default)]
+struct Reconciled {
+    /// The best known value of every row.
+    rows: BTreeMap<Bytes, Bytes>,
+    /// The writes that make both copies equal to `rows`.
+    writes: Vec<RowWrite>,
+    /// Ranges in which neither copy can be trusted.
+    lost: Vec<RowRange>,
+}
+
+/// Repairs each copy from the other. The primary copy wins where both are intact.
+fn reconcile(primary: &MetadataCopy, mirror: &MetadataCopy) -> Reconciled {
+    let mut result = Reconciled::default();
+    for range in &primary.damaged {
+        result.lost.extend(mirror.damaged.iter().filter_map(|other| range.intersection(other)));
+    }
+    let row_keys: BTreeSet<&Bytes> = primary.rows.keys().chain(mirror.rows.keys()).collect();
+    for row in row_keys {
+        let (first, second) = (primary.valid(row), mirror.valid(row));
+        let value = if primary.is_intact(row) || mutation::is_on(Mutation::DamagedMetadataIsAbsent)
+        {
+            first
+        } else if mirror.is_intact(row) {
+            second
+        } else {
+            result.lost.push(RowRange::spanning(row, Some(row.clone())));
+            first.or(second)
+        };
+        for (space, copy) in [(Keyspace::Meta, primary), (Keyspace::Mirror, mirror)] {
+            if copy.rows.get(row) != value {
+                result.writes.push(RowWrite { space, row: row.clone(), value: value.cloned() });
+            }
+        }
+        result.rows.extend(value.map(|value| (row.clone(), value.clone())));
+    }
+    if mutation::is_on(Mutation::DamagedMetadataIsAbsent) {
+        result.lost.clear();
+    }
+    result
+}
+
+// Row ranges, and the record of which ranges of the data are corrupt.
+
+/// Sorts after every row key.
+const END: &[u8] = &[0xff; 34];
+
+/// The rows of a keyspace whose keys are greater than `after` and not greater than `last`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RowRange {
+    /// The exclusive lower bound.
+    pub after: Bytes,
+    /// The inclusive upper bound.
+    pub last: Bytes,
+}
+
+impl RowRange {
+    /// Every row.
+    pub const ALL: RowRange = RowRange { after: Bytes::new(), last: Bytes::from_static(END) };
+
+    /// Returns a range that contains `first` to `last` inclusive (`None` is unbounded). It may
+    /// begin slightly before `first`, because most keys have no immediate predecessor.
+    pub fn spanning(first: &[u8], last: Option<Bytes>) -> RowRange {
+        let after = match first.split_last() {
+            None => Vec::new(),
+            Some((0, rest)) => rest.to_vec(),
+            Some((byte, rest)) => [rest, &[byte - 1], &END[..8]].concat(),
+        };
+        RowRange { after: after.into(), last: last.unwrap_or(RowRange::ALL.last) }
+    }
+
+    /// Returns the range of the rows whose keys begin with `prefix` and are longer than it.
+    pub fn for_prefix(prefix: &[u8]) -> RowRange {
+        RowRange { after: Bytes::copy_from_slice(prefix), last: [prefix, END].concat().into() }
+    }
+
+    /// Returns the range of the data rows of a partition.
+    pub fn for_partition(partition: Partition) -> RowRange {
+        RowRange::for_prefix(&partition.0.to_be_bytes())
+    }
+
+    /// Extends a range of data or digest rows to the boundaries of its partitions.
+    pub fn whole_partitions(&self) -> RowRange {
+        let partition = |row: &Bytes| row.slice(..row.len().min(size_of::<u16>()));
+        let last = RowRange::for_prefix(&partition(&self.last)).last;
+        RowRange { after: partition(&self.after), last: last.min(RowRange::ALL.last) }
+    }
+
+    /// Returns true if the range contains the row.
+    pub fn contains(&self, row: &[u8]) -> bool {
+        *self.after < *row && *row <= *self.last
+    }
+
+    /// Returns the intersection of two ranges, or `None` if they are disjoint.
+    pub fn intersection(&self, other: &RowRange) -> Option<RowRange> {
+        let (after, last) = ((&self.after).max(&other.after), (&self.last).min(&other.last));
+        (after < last).then(|| RowRange { after: after.clone(), last: last.clone() })
+    }
+}
+
+/// The data that may be missing or stale in a corrupt range.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum RangeLoss {
+    /// Records. Their digests identify the affected keys.
+    Records,
+    /// Digests. They can be recomputed from the records.
+    Digests,
+    /// Both, so only other replicas can identify the affected keys. Applies to the buckets with at
+    /// most `copies` replicas; the others have been repaired.
+    Keys {
+        /// The highest replication factor that is still affected.
+        copies: u8,
+    },
+}
+
+impl RangeLoss {
+    /// Unknown keys of all buckets.
+    pub const ALL_KEYS: RangeLoss = RangeLoss::Keys { copies: u8::MAX };
+
+    /// Returns the highest replication factor whose records cannot be trusted; `None` if all can.
+    pub fn copies(self) -> Option<u8> {
+        match self {
+            RangeLoss::Records => Some(u8::MAX),
+            RangeLoss::Digests => None,
+            RangeLoss::Keys { copies } => Some(copies),
+        }
+    }
+
+    /// Returns true if the node can deal with the loss without other replicas.
+    pub fn is_local(self) -> bool {
+        matches!(self, RangeLoss::Records | RangeLoss::Digests)
+    }
+}
+
+/// A quarantined range of data rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DamagedRange {
+    /// Identifies the range until it is replaced.
+    pub id: u64,
+    /// The ID of the range that this one was split from, or its own ID. Later corruption has a
+    /// higher origin.
+    pub origin: u64,
+    /// The rows.
+    pub rows: RowRange,
+    /// The data that may be missing.
+    pub loss: RangeLoss,
 }

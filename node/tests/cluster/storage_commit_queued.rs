@@ -1,4 +1,4 @@
-//! Tests of `node/src/storage/commit/queued.rs`.
+//! Tests of `node/src/storage/commit.rs`.
 
 use std::{sync::Arc, time::Duration};
 

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | reset and connection ID keys | derived from private key | peer restart noticed in 10-30 s |
 //! | keep-alive, idle timeout | 1 s, 5 s | a vanished peer is noticed after 30 s |
-//! | the same for quiet links (`link/silence.rs`) | off, 10 min | idle links close after 30 s |
+//! | the same for quiet links | off, 10 min | idle links close after 30 s |
 //! | resumption, tickets, 0-RTT | off on both sides | expired certificates are accepted |
 //! | socket buffers | 4 MiB | packets are lost at 256 requests in flight |
 //! | stream window | 6 MiB | one stream carries 12 MB/s at a round-trip time of 100 ms |
@@ -69,7 +69,7 @@ pub struct Quic {
     renewals: watch::Sender<()>,
     /// Set by [`Quic::for_embedded_gateway`].
     is_gateway: bool,
-    offered: Arc<serve::in_process::OfferedQueues>,
+    offered: Arc<serve::OfferedQueues>,
     pub(crate) traffic: Arc<PeerTraffic>,
     controllers: Arc<Controllers>,
     /// Selects the peer's thread for the connections that it dials; see [`steering`].

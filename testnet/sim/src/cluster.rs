@@ -26,8 +26,8 @@ use atoll_node::{
     testing::faulty_store::{FaultyStore, StoreFaults},
 };
 use atoll_ring::{
-    Address, ClusterId, Epoch, Member, MemberState, MembershipCommand, MembershipEntry, NodeId,
-    Partition, Partitions, RebalancePlan, Token, TopologyChange, View,
+    Address, ClusterId, Datacenter, Epoch, Member, MemberState, MembershipCommand, MembershipEntry,
+    NodeId, Partition, Partitions, RebalancePlan, Token, TopologyChange, View,
 };
 use atoll_transport::{
     Caller, CertificateHolder, Handler as _, HandlerReply,
@@ -38,6 +38,7 @@ use atoll_wire::{
     BucketId, Envelope, NodeStatus, RepairRun, Reply, Request, Role, Roles, StatusQuery,
     bucket::Definition,
 };
+use atoll_workload::keys::NARROW_KEYS;
 use bytes::Bytes;
 use tokio::{sync::Notify, task::JoinHandle};
 
@@ -46,8 +47,6 @@ use crate::{
     engine_disk::EngineDisk,
     profile::Layout,
 };
-
-mod datacenters;
 
 /// The default number of replicas per key.
 pub const REPLICATION_FACTOR: u8 = 3;
@@ -652,4 +651,35 @@ pub fn decode_row(space: Keyspace, row: &Bytes, value: &Bytes) -> (Bytes, RowCon
     };
     let content = StoredRecord::decode(row, value).map(|record| RowContent::State(record.state));
     (data_row, content.unwrap_or(RowContent::Damaged))
+}
+
+// The datacenters of the simulated machines.
+
+impl SimCluster {
+    /// Returns the datacenter of a machine.
+    pub fn datacenter_of(&self, node: NodeId) -> Datacenter {
+        self.machines[&node].datacenter
+    }
+
+    /// Returns the nodes of a datacenter whose machine has not been removed.
+    pub fn nodes_in(&self, datacenter: Datacenter) -> Vec<NodeId> {
+        self.nodes().into_iter().filter(|node| self.datacenter_of(*node) == datacenter).collect()
+    }
+
+    /// Returns the one-way delay that the distance adds to a link. Clients have none.
+    pub fn distance(&self, from: NodeId, to: NodeId) -> Duration {
+        match (self.machines.get(&from), self.machines.get(&to)) {
+            (Some(from), Some(to)) if from.datacenter != to.datacenter => self.layout.wan_delay,
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Returns true if the node alone stores the pinned bucket in some partition. After a data
+    /// loss, it cannot prove that the partition was empty and must wait for an operator.
+    pub fn is_only_owner_of_pinned_partition(&self, node: NodeId) -> bool {
+        let (head, pinned) = (self.head(), self.replication(NARROW_KEYS[0]));
+        let is_only_owner =
+            |partition| head.owners(partition).of(pinned).lists().any(|owners| **owners == [node]);
+        pinned.is_pinned() && head.partitions().all().any(is_only_owner)
+    }
 }

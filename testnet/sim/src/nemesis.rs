@@ -8,33 +8,29 @@
 use std::{cell::RefCell, collections::BTreeMap, time::Duration};
 
 use atoll_node::{
+    DiskHistory,
     storage::{DiskCapacity, Keyspace, memory::MemoryStore},
     testing::faulty_store::StoreOperation,
 };
-use atoll_ring::NodeId;
+use atoll_ring::{Datacenter, NodeId};
 use atoll_transport::{memory::LinkConditions, rng::SeededRng};
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
+    buckets,
     clients::client_address,
-    cluster::SYNC_LATENCY,
+    cluster::{RowContent, SYNC_LATENCY, decode_row},
     durable_copies,
     faults::SimFaultKind,
     world::{SimWorld, boot},
 };
 
 mod copies;
-mod corruption;
-mod datacenters;
-mod destruction;
 mod membership;
-mod shapes;
 
 use copies::Rollback;
-use corruption::CorruptDisk;
-use destruction::has_undetected_damage;
 use membership::Election;
-use shapes::links_between;
 
 /// The interval between checks for failed disks and expired faults.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -568,4 +564,288 @@ impl Nemesis {
 
 fn capacity_with_free(free_bytes: u64) -> Option<DiskCapacity> {
     Some(DiskCapacity { free_bytes, total_bytes: DISK_BYTES })
+}
+
+// Faults that affect a whole datacenter.
+
+impl Nemesis {
+    /// Cuts the links between one datacenter and one or all others, possibly in one direction only.
+    fn cut_datacenter(&mut self, world: &SimWorld, node: NodeId) -> String {
+        let cluster = &world.cluster;
+        let (near, far) = (cluster.datacenter_of(node), self.other_datacenter(world, node));
+        let only = far.filter(|_| self.rng.happens(300));
+        let is_far = |other: &NodeId| match only {
+            Some(far) => cluster.datacenter_of(*other) == far,
+            None => cluster.datacenter_of(*other) != near,
+        };
+        let far_nodes: Vec<NodeId> = cluster.nodes().into_iter().filter(is_far).collect();
+        let mut links: Vec<DirectedLink> = links_between(&cluster.nodes_in(near), &far_nodes);
+        let is_one_way = self.rng.happens(200);
+        links.retain(|(from, _)| !is_one_way || cluster.datacenter_of(*from) == near);
+        let millis = self.rng.choose(&[300, 2000, 5000, 12_000, 30_000]);
+        self.activate(millis, NemesisEffect::Cut(links));
+        let verb = if is_one_way { "cannot send to" } else { "is cut off from" };
+        format!("{near} {verb} {far_nodes:?} for {millis} ms")
+    }
+
+    /// Cuts the power of every node in a datacenter.
+    fn black_out_datacenter(&mut self, world: &mut SimWorld, node: NodeId) -> String {
+        let datacenter = world.cluster.datacenter_of(node);
+        for node in world.cluster.nodes_in(datacenter) {
+            if world.cluster.is_up(node) {
+                self.power_loss(world, node);
+                self.schedule_restart(node, 8000);
+            }
+        }
+        format!("all nodes in {datacenter} lose power")
+    }
+
+    fn other_datacenter(&mut self, world: &SimWorld, node: NodeId) -> Option<Datacenter> {
+        let other = world.cluster.datacenter_of(self.rng.choose(&world.cluster.nodes()));
+        (other != world.cluster.datacenter_of(node)).then_some(other)
+    }
+}
+
+// The shapes of network partitions, and the links that each one cuts.
+
+impl Nemesis {
+    /// Returns the links that a network partition of this shape cuts, and a description.
+    fn shape(&mut self, world: &SimWorld, kind: SimFaultKind) -> (Vec<DirectedLink>, String) {
+        let mut nodes = world.cluster.nodes();
+        for at in (1..nodes.len()).rev() {
+            nodes.swap(at, self.rng.below(at as u64 + 1) as usize);
+        }
+        let count = nodes.len();
+        let half = &nodes[..count / 2];
+        let (mut cut_links, description): (Vec<DirectedLink>, String) = match kind {
+            SimFaultKind::Isolated => {
+                (links_between(&nodes[..1], &nodes[1..]), format!("{} is isolated", nodes[0]))
+            }
+            SimFaultKind::OneWay => (
+                vec![(nodes[0], nodes[1])],
+                format!("{} receives nothing from {}", nodes[1], nodes[0]),
+            ),
+            SimFaultKind::Bridge => (
+                links_between(half, &nodes[count / 2 + 1..]),
+                format!("{half:?} are partitioned off, {} reaches all nodes", nodes[count / 2]),
+            ),
+            SimFaultKind::Majorities => (
+                ring_of_majorities(&nodes),
+                format!("overlapping majorities in the order {nodes:?}"),
+            ),
+            _ => {
+                (links_between(half, &nodes[count / 2..]), format!("{half:?} are partitioned off"))
+            }
+        };
+        if kind == SimFaultKind::Halves && self.rng.happens(300) {
+            // Each client is also placed on one side.
+            for client in (0..self.clients).map(client_address) {
+                let far = if client.0 % 2 == 0 { half } else { &nodes[count / 2..] };
+                cut_links.extend(links_between(&[client], far));
+            }
+        }
+        (cut_links, description)
+    }
+}
+
+/// Returns all links between two groups, in both directions.
+fn links_between(near: &[NodeId], far: &[NodeId]) -> Vec<DirectedLink> {
+    let across = near.iter().flat_map(|near| far.iter().map(move |far| (*near, *far)));
+    across.flat_map(|(near, far)| [(near, far), (far, near)]).collect()
+}
+
+/// Returns the cuts that leave each node connected to just enough ring neighbors for a majority.
+fn ring_of_majorities(nodes: &[NodeId]) -> Vec<DirectedLink> {
+    let count = nodes.len();
+    let reach = count.div_ceil(4);
+    let mut cut_links = Vec::new();
+    for (from_index, from) in nodes.iter().enumerate() {
+        for (to_index, to) in nodes.iter().enumerate() {
+            let distance = from_index.abs_diff(to_index);
+            if distance.min(count - distance) > reach {
+                cut_links.push((*from, *to));
+            }
+        }
+    }
+    cut_links
+}
+
+// Faults that destroy synced data: a wiped disk, a lost tail, an older copy or a corrupt record.
+//
+// They are injected only if the cluster can tolerate them: another disk holds everything that is
+// lost ([`crate::durable_copies`]), enough peers remember the node's incarnations, and each key
+// has another owner with verified data.
+
+impl Nemesis {
+    /// Injects a destructive fault if the cluster can tolerate it. Returns a description for the
+    /// trace.
+    fn destroy(
+        &mut self,
+        world: &mut SimWorld,
+        kind: SimFaultKind,
+        node: NodeId,
+    ) -> Option<String> {
+        if !world.has_other_verified_owner(node) || self.rollback.is_some() {
+            return None; // data missing from one copy must exist in another
+        }
+        if kind != SimFaultKind::Damage && !world.may_lose_data(node) {
+            return None;
+        }
+        let after_fault = world.cluster.machine(node).store.clone_state();
+        let description = match kind {
+            SimFaultKind::Wipe => {
+                after_fault.wipe();
+                format!("the disk of {node} is wiped")
+            }
+            SimFaultKind::LostTail => {
+                let batches = self.rng.choose(&[1, 2, 5, 30]);
+                let lost = after_fault.lose_tail(batches);
+                format!("the disk of {node} loses {lost} batches")
+            }
+            SimFaultKind::OldCopy => {
+                after_fault.restore(self.copies.get(&node)?);
+                format!("the disk of {node} is replaced by an old copy")
+            }
+            _ => {
+                let mut rows = after_fault.synced(Keyspace::Data);
+                // Only the recorded keys are read at the end, which reveals hidden damage.
+                rows.retain(|(row, _)| buckets::is_recorded(&world.cluster.key_name(row)));
+                let (row, _) = rows.get(self.rng.below(rows.len().max(1) as u64) as usize)?;
+                after_fault.damage(Keyspace::Data, row);
+                format!("a record on {node} is corrupted (key {})", world.cluster.key_name(row))
+            }
+        };
+        if !durable_copies::is_fault_safe(&world.cluster, &[(node, after_fault.copy())]) {
+            world.stats.skipped_faults += 1;
+            return None;
+        }
+        if kind == SimFaultKind::Damage {
+            let rows = after_fault.synced(Keyspace::Data);
+            let is_changed = |row: &Bytes, value| {
+                let now = world.cluster.machine(node).store.synced(Keyspace::Data);
+                now.iter().any(|(at, before)| at == row && before != value)
+            };
+            let (row, _) = rows.iter().find(|(row, value)| is_changed(row, value))?;
+            world.cluster.machine(node).store.damage(Keyspace::Data, row);
+            world.damaged.insert((node, row.clone()));
+            world.exempt_lost_writes(); // unsynced writes to the row are corrupted too
+            return Some(description);
+        }
+        // No unsynced batch may survive: it would count as synced and then be destroyed.
+        world.cluster.crash(node, 0);
+        let machine = world.cluster.machine_mut(node);
+        machine.store.restore(&after_fault);
+        machine.disk_history = DiskHistory::Lost(description.clone());
+        world.exempt_lost_writes();
+        world.recovering.insert(node, false);
+        self.schedule_restart(node, 4000);
+        Some(description)
+    }
+
+    /// Returns the keys that have a corrupt record which no node has detected.
+    pub fn keys_with_hidden_damage(world: &SimWorld) -> Vec<String> {
+        let is_hidden = |(node, row): &(NodeId, Bytes)| {
+            has_undetected_damage(&world.cluster.machine(*node).store, row)
+        };
+        let hidden = world.damaged.iter().filter(|damaged| is_hidden(damaged));
+        let rows: Vec<&Bytes> = hidden.map(|(_, row)| row).collect();
+        world.all_keys().filter(|key| rows.contains(&&world.cluster.row(key))).cloned().collect()
+    }
+}
+
+/// Returns true if a corrupt record is still in the data keyspace, that is, not yet quarantined.
+fn has_undetected_damage(store: &MemoryStore, row: &Bytes) -> bool {
+    let value = store.get(Keyspace::Data, row).expect("in-memory store cannot fail");
+    value.is_some_and(|value| {
+        matches!(decode_row(Keyspace::Data, row, &value).1, RowContent::Damaged)
+    })
+}
+
+// Corruption of the storage engine's files.
+//
+// A fault is injected only if other nodes hold everything that it makes unreadable. Until the
+// node has repaired the damage, no other fault may destroy data.
+
+/// The interval between checks of a disk that has unrepaired damage.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// A disk with unrepaired damage.
+struct CorruptDisk {
+    node: NodeId,
+    next_check: Instant,
+    is_scrubbed: bool,
+}
+
+impl Nemesis {
+    /// Corrupts a file of a node and describes the fault, unless the cluster could not survive it.
+    fn corrupt_file(&mut self, world: &mut SimWorld, node: NodeId) -> Option<String> {
+        let is_quiet = world.recovering.is_empty() && self.rollback.is_none();
+        if !is_quiet || !world.cluster.is_member(node) || !world.may_lose_data(node) {
+            return None;
+        }
+        let machine = world.cluster.machine_mut(node);
+        let disk = machine.engine.as_mut().filter(|disk| disk.is_current())?;
+        disk.quiesce();
+        let fault = disk.draw_fault()?;
+        let inspection = disk.inspect(Some(&fault));
+        let remaining = machine.store.copy();
+        for space in [Keyspace::Data, Keyspace::Hints] {
+            for row in inspection.unreadable(&machine.store, space) {
+                remaining.damage(space, &row);
+            }
+        }
+        if inspection.has_unknown_loss
+            || !inspection.unreadable(&machine.store, Keyspace::Meta).is_empty()
+        {
+            remaining.wipe();
+        }
+        if !inspection.is_clean()
+            && !durable_copies::is_fault_safe(&world.cluster, &[(node, remaining)])
+        {
+            world.stats.skipped_faults += 1;
+            return None;
+        }
+        let machine = world.cluster.machine_mut(node);
+        machine.engine.as_ref()?.corrupt(&fault);
+        machine.is_corrupt = true;
+        let latency = if inspection.is_clean() { 0 } else { self.rng.below(8000) };
+        let next_check = Instant::now() + Duration::from_millis(latency);
+        self.corrupt_disk = Some(CorruptDisk { node, next_check, is_scrubbed: false });
+        *world.stats.corrupt_files.entry(fault.file_type().to_owned()).or_default() += 1;
+        if world.cluster.is_up(node) && self.rng.happens(300) {
+            self.power_loss(world, node);
+            self.schedule_restart(node, 2000);
+        }
+        Some(format!("{:?} in {} of {node}", fault.corruption, fault.file))
+    }
+
+    /// Scrubs a corrupt disk in case no read finds the damage, and detects when it is repaired.
+    fn check_corrupt_disk(&mut self, world: &mut SimWorld) {
+        for violation in world.cluster.engine_violations() {
+            world.report_violation(violation);
+        }
+        let Some(corrupt) = &mut self.corrupt_disk else { return };
+        if corrupt.next_check > Instant::now() {
+            return;
+        }
+        corrupt.next_check = Instant::now() + CHECK_INTERVAL;
+        let (cluster, node) = (&mut world.cluster, corrupt.node);
+        // A node that has left the ring never repairs its files, and nothing depends on them.
+        let has_left =
+            cluster.is_removed(node) || !(cluster.is_member(node) || cluster.is_up(node));
+        if let Some(disk) = cluster.machine(node).engine.as_ref().filter(|_| !has_left) {
+            let Some(status) = cluster.status(node) else { return };
+            if !disk.inspect(None).is_clean() {
+                if !std::mem::replace(&mut corrupt.is_scrubbed, true) {
+                    world.recorder.log(format_args!("{node} scrubs its files"));
+                }
+                return disk.scrub();
+            }
+            if crate::cluster::is_repairing(&status) {
+                return;
+            }
+        }
+        cluster.machine_mut(node).is_corrupt = false;
+        self.corrupt_disk = None;
+    }
 }

@@ -5,11 +5,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::{
-    Lock, LockError, LockKey, LockRequest, PREFIX,
-    lease::{LockLease, Uptimes},
-    queue::LockQueue,
-};
+use super::{Lock, LockError, LockKey, LockLease, LockQueue, LockRequest, PREFIX, Uptimes};
 use crate::{ErrorCode, Options, ReadValue, RequestError};
 
 const NAME_BYTES_MAX: usize = 128;

@@ -9,10 +9,7 @@ use std::collections::BTreeSet;
 use atoll_ring::{Address, ClusterId, NodeId};
 use atoll_transport::rng::SeededRng;
 
-use super::{
-    Candidate, Contact, Host, Parameters, Proposal, Ticket,
-    decide::{Answer, Step, Survey, decide},
-};
+use super::{Answer, Candidate, Contact, Host, Parameters, Proposal, Step, Survey, Ticket, decide};
 
 const HOSTS: usize = 5;
 

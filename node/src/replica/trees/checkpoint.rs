@@ -36,9 +36,8 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    CountedTree, KeyChange, KeyVersion, LEVEL_MAX, MerkleTrees, PartitionTrees, TreeLayout,
-    stats::{TombstoneCounts, TreeStats},
-    variants::TreeVariants,
+    CountedTree, KeyChange, KeyVersion, LEVEL_MAX, MerkleTrees, PartitionTrees, TombstoneCounts,
+    TreeLayout, TreeStats, variants::TreeVariants,
 };
 use crate::{
     storage::{Keyspace, RowScan, RowWrite, Store as _, StoreError, journal},

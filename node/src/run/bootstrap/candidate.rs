@@ -21,8 +21,7 @@ use crate::{
     config::{ConfigError, NodeConfig},
     listen,
     membership::bootstrap::{
-        Candidate, Contact, Host, Inquiry, Parameters, Response,
-        decide::{Step, decide},
+        Candidate, Contact, Host, Inquiry, Parameters, Response, Step, decide,
     },
     run::{CLOSE_TIMEOUT, NodeRunError, check_removed},
     storage::directory::{DataDirectory, DirectoryError},

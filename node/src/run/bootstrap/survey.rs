@@ -10,10 +10,7 @@ use parking_lot::Mutex;
 
 use crate::{
     cluster::call::{CallFailure, call_before_start},
-    membership::bootstrap::{
-        Candidate, Inquiry, Response,
-        decide::{Answer, Survey},
-    },
+    membership::bootstrap::{Answer, Candidate, Inquiry, Response, Survey},
 };
 
 /// The timeout for a response that needs no consensus.

@@ -11,7 +11,7 @@ use atoll_ring::NodeId;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Nemesis, NemesisEffect, shapes::links_between};
+use super::{Nemesis, NemesisEffect, links_between};
 use crate::{
     cluster::SimCluster,
     durable_copies::{self, DurableState},

@@ -12,7 +12,7 @@ use atoll_ring::{Epoch, MembershipCommand, NodeId, Partition, PartitionOwners};
 use atoll_transport::memory::LinkConditions;
 use tokio::time::Instant;
 
-use super::{DirectedLink, Nemesis, NemesisEffect, shapes::links_between};
+use super::{DirectedLink, Nemesis, NemesisEffect, links_between};
 use crate::{durable_copies, world::SimWorld};
 
 /// The maximum duration of a leader election.

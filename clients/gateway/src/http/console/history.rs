@@ -5,7 +5,6 @@
 //! what it has fetched, which lets the console show the past of a node that has failed since.
 
 mod charts;
-mod events;
 #[cfg(test)]
 mod tests;
 
@@ -17,8 +16,8 @@ use std::{
 use atoll_client::{Client, NodeId};
 use atoll_output::object;
 use atoll_wire::history::{
-    HISTORY_EVENTS_MAX, HISTORY_SAMPLES, HISTORY_STEPS_MS, HistoryEvent, HistoryQuery,
-    HistoryReport, HistorySample,
+    HISTORY_EVENTS_MAX, HISTORY_SAMPLES, HISTORY_STEPS_MS, HistoryEvent, HistoryEventKind as Kind,
+    HistoryQuery, HistoryReport, HistorySample,
 };
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -92,7 +91,7 @@ impl HistoryCache {
             members: members.iter().map(NodeId::to_string).collect::<Vec<_>>(),
             cluster: window.chart(&all),
             ?nodes: by_node.then(|| state.nodes.iter().map(node_chart).collect::<BTreeMap<_, _>>()),
-            events: events::merge(&state.nodes, may_read),
+            events: merge(&state.nodes, may_read),
         })
     }
 
@@ -162,4 +161,61 @@ impl NodeHistory {
         }
         self.events.drain(..self.events.len().saturating_sub(HISTORY_EVENTS_MAX));
     }
+}
+
+// Merges the events of all nodes, most of which every node has observed, into one list.
+
+/// The number of events that the console receives.
+const EVENTS_MAX: usize = 200;
+
+/// The time within which the failure detectors of all nodes notice the same change.
+const DETECTION_MS: u64 = 30_000;
+
+/// A change, at the time of its first observation.
+#[derive(Debug, Serialize)]
+struct ClusterEvent {
+    at_ms: u64,
+    kind: Kind,
+    node: Option<String>,
+    detail: String,
+    observers: Vec<String>,
+}
+
+/// Returns the newest events first. Events of buckets that fail `may_read` are omitted.
+fn merge(
+    nodes: &BTreeMap<NodeId, NodeHistory>,
+    may_read: impl Fn(&str) -> bool,
+) -> Vec<ClusterEvent> {
+    let mut observations: Vec<(&HistoryEvent, NodeId)> =
+        nodes.iter().flat_map(|(id, node)| node.events.iter().map(|event| (event, *id))).collect();
+    observations.retain(|(event, _)| {
+        !matches!(event.kind, Kind::BucketCreated | Kind::BucketDropped) || may_read(&event.detail)
+    });
+    observations.sort_by_key(|(event, _)| event.at_ms);
+    let (mut merged, mut latest) = (Vec::<ClusterEvent>::new(), BTreeMap::new());
+    for (HistoryEvent { at_ms, kind, node, detail }, observer) in observations {
+        let observer = observer.to_string();
+        // A node that was down learns of other changes when it returns, however late that is.
+        let may_be_late = !matches!(kind, Kind::Down | Kind::Up | Kind::Draining);
+        let same = latest.get(&(kind, node, detail)).map(|index: &usize| &mut merged[*index]);
+        match same {
+            Some(same)
+                if !same.observers.contains(&observer)
+                    && (may_be_late || at_ms - same.at_ms <= DETECTION_MS) =>
+            {
+                same.observers.push(observer);
+            }
+            _ => {
+                latest.insert((kind, node, detail), merged.len());
+                merged.push(ClusterEvent {
+                    at_ms: *at_ms,
+                    kind: *kind,
+                    node: (*node != 0).then(|| NodeId(*node).to_string()),
+                    detail: detail.clone(),
+                    observers: vec![observer],
+                });
+            }
+        }
+    }
+    merged.into_iter().rev().take(EVENTS_MAX).collect()
 }

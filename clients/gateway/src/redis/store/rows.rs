@@ -3,40 +3,38 @@
 //! ```text
 //!  format.rs   the sort keys and fields of the rows
 //!  load.rs     reads the rows that a command needs
-//!  write.rs    turns an edit into batches
-//!  expiry.rs   sets the deadline of a collection
-//!  purge.rs    deletes the elements of a large collection that has ended
 //!  sweep.rs    runs purges in the background
 //! ```
 //!
-//! This file contains the requests that they share.
+//! This file writes edits as batches, sets the deadline of a collection, and purges the elements of
+//! a large collection that has ended.
 
-mod expiry;
 pub(crate) mod format;
 mod load;
-mod purge;
 pub(crate) mod sweep;
-mod write;
 
 use std::time::Duration;
 
 use atoll_client::{
-    BucketId, Client, ConsistencyLevel, ContextToken, Interval, Operation, Options, Range,
-    RangeContent, RangePage, Receipt, Row, RowChange, RowValue, Ttl, WriteReply,
+    BucketId, Client, ConsistencyLevel, ContextToken, Interval, Kind, Operation, Options, Range,
+    RangeContent, RangePage, Receipt, Row, RowChange, RowValue, Ttl, WriteReply, row_key,
 };
 use atoll_wire::limits::{ROW_BATCH_BYTES_MAX, ROWS_MAX};
 use bytes::Bytes;
+use format::{ELEMENTS, Generation, HEAD, Head, TRIM_POINT};
+pub(super) use load::{LoadBudget, StoredRows};
 use parking_lot::Mutex;
 
 use super::{
     DatabaseHandle,
     history::{ConnectionHistory, Repetition},
-    now_ms,
+    layout, now_ms,
 };
-use crate::redis::error::{RedisError, RedisResult};
-use format::{ELEMENTS, Generation, HEAD, Head, TRIM_POINT};
-pub(super) use load::{LoadBudget, StoredRows};
-pub(super) use write::RowsOutcome;
+use crate::redis::{
+    arguments::integer,
+    error::{RedisError, RedisResult},
+    keys::{CollectionType, KeyEdit},
+};
 
 /// The rows of one key, with the options of the current command.
 #[derive(Clone)]
@@ -248,5 +246,366 @@ fn without_value(row: &RowValue) -> RowValue {
         value: None,
         context: row.context.as_ref().map(copy),
         expires_ms: row.expires_ms,
+    }
+}
+
+// The expiry of collections, which takes effect in one of two ways.
+//
+// - If the collection fits in one batch when its deadline is set, the head stores the deadline.
+//   The head and all rows get it as their time to live, and so does each row that is inserted
+//   later. The nodes hide and delete them without a gateway.
+// - Otherwise the trim point stores the deadline, and no row has a time to live, so that changing
+//   the deadline costs one write. The deadline [ends the generation](super::purge).
+//
+// In the first case, an insertion can race with a change of the deadline. The insertion reads the
+// head again after its write, and the change reads the rows again after its write, so one of them
+// corrects the new row. An insertion that saw no deadline skips this read, and its row can
+// therefore outlive a concurrently set deadline, as it would survive a concurrent delete.
+//
+// If a collection becomes large after its deadline was set, an insertion copies the deadline to
+// the trim point, so that later commands need not pass over the expired rows. The copy has its own
+// field and cannot overwrite a concurrent change. A change reads the trim point after it has
+// written the head, and the insertion does the opposite, so one of them removes an outdated copy.
+
+/// The maximum number of times that a command corrects the time to live of its rows. If the
+/// deadline keeps changing, the commands that change it find these rows themselves.
+const CORRECTIONS_MAX: usize = 4;
+
+/// The average number of inserted rows between two checks of the size of an expiring collection.
+const ROWS_PER_SIZE_CHECK: usize = 256;
+
+impl KeyRows<'_> {
+    /// Sets or removes the deadline. Returns false if the collection no longer exists.
+    async fn set_deadline(&self, head: Head, end: Option<i64>) -> RedisResult<bool> {
+        let (head, rows) =
+            if head.large_deadline.is_some() { (head, None) } else { self.read_if_small().await? };
+        if head.generation != self.generation {
+            return Ok(false);
+        }
+        let Some(rows) = rows.filter(|_| head.large_deadline.is_none()) else {
+            let rows_expire =
+                head.large_deadline.is_some_and(|old| old.rows_expire) || head.expires_ms.is_some();
+            return self.set_large_deadline(head, end, rows_expire).await;
+        };
+        let mut changes = change_each(rows, &Operation::Touch);
+        changes.push(head.change_small_deadline(end));
+        self.change_all(&changes, ttl(end.map(i64::unsigned_abs))).await?;
+        self.correct_concurrent_rows(end).await.map_err(RedisError::after_write)
+    }
+
+    /// Applies a new deadline to the rows that were inserted while it was being set.
+    async fn correct_concurrent_rows(&self, end: Option<i64>) -> RedisResult<bool> {
+        let (head, rows) = self.read_if_small().await?;
+        if head.generation != self.generation {
+            return Ok(false);
+        }
+        let Some(mut rows) = rows else { return self.set_large_deadline(head, end, true).await };
+        let exists = !rows.is_empty();
+        rows.retain(|row| row.expires_ms != head.expires_ms);
+        if !rows.is_empty() {
+            let changes = change_each(rows, &Operation::Touch);
+            self.change_all(&changes, ttl(head.expires_ms)).await?;
+            self.follow_head(&changes, head.expires_ms).await?;
+        }
+        Ok(exists)
+    }
+
+    /// Corrects rows that were inserted with this expiry time if the deadline has changed since.
+    async fn confirm_expiry(
+        &self,
+        inserted: Vec<RowChange>,
+        expires_ms: Option<u64>,
+    ) -> RedisResult<()> {
+        if expires_ms.is_none() {
+            return Ok(());
+        }
+        let touch = |row: RowChange| RowChange::new(row.sort_key, Operation::Touch);
+        let touches: Vec<_> = inserted.into_iter().map(touch).collect();
+        Box::pin(self.follow_head(&touches, expires_ms)).await.map_err(RedisError::after_write)?;
+        if rand::random_range(0..ROWS_PER_SIZE_CHECK) < touches.len() {
+            Box::pin(self.copy_deadline_if_large()).await.map_err(RedisError::after_write)?;
+        }
+        Ok(())
+    }
+
+    /// Copies the head's deadline to the trim point if the collection has become large.
+    async fn copy_deadline_if_large(&self) -> RedisResult<()> {
+        let elements = self.range(&Interval::default()).content(RangeContent::SortKeys);
+        if self.first(elements, ROWS_MAX).await?.len() < ROWS_MAX {
+            return Ok(());
+        }
+        let head = self.head().await?;
+        let is_needed = head.large_deadline.is_none() && head.generation == self.generation;
+        let Some(end) = head.small_deadline_ms.filter(|_| is_needed) else { return Ok(()) };
+        self.change_all(&[head.change_copied_deadline(Some(end))], Ttl::Forever).await?;
+        let head = self.head().await?;
+        if head.small_deadline_ms != Some(end) && head.generation == self.generation {
+            self.change_all(&[head.change_copied_deadline(None)], Ttl::Forever).await?;
+        }
+        Ok(())
+    }
+
+    /// Repeats `touches` until the expiry time that they have `written` is that of the head.
+    async fn follow_head(
+        &self,
+        touches: &[RowChange],
+        mut written: Option<u64>,
+    ) -> RedisResult<()> {
+        for _ in 0..CORRECTIONS_MAX {
+            let current = self.head().await?.expires_ms;
+            // A head that has just expired must not make the rows permanent.
+            let has_passed = written.is_some_and(|end| end <= now_ms().unsigned_abs());
+            if current == written || (current.is_none() && has_passed) {
+                break;
+            }
+            self.change_all(touches, ttl(current)).await?;
+            written = current;
+        }
+        Ok(())
+    }
+
+    /// Sets the deadline in the trim point. If `rows_expire`, their time to live is removed first.
+    /// The old deadline applies until then, so an interruption leaves no partial collection.
+    async fn set_large_deadline(
+        &self,
+        mut head: Head,
+        end: Option<i64>,
+        rows_expire: bool,
+    ) -> RedisResult<bool> {
+        let old = head.deadline_ms();
+        let has_expired = || old.is_some_and(|old| old <= now_ms());
+        if rows_expire && !has_expired() {
+            self.change_all(&[head.change_large_deadline(old, true)], Ttl::Forever).await?;
+            self.change_all(&[head.change_small_deadline(None)], Ttl::Forever).await?;
+            head = self.head().await?;
+            head.generation = self.generation;
+            let mut scan = RowScan::new(self.range(&Interval::default()));
+            while !has_expired()
+                && let Some(mut page) = scan.next(self, ROWS_MAX).await?
+            {
+                page.rows.retain(|row| row.expires_ms.is_some());
+                self.change_all(&change_each(page.rows, &Operation::Touch), Ttl::Forever).await?;
+            }
+        }
+        if has_expired() {
+            return Ok(false);
+        }
+        self.change_all(&[head.change_large_deadline(end, false)], Ttl::Forever).await?;
+        if has_expired() {
+            return Err(RedisError::uncertain(
+                "the key expired while its expiry was being changed, and may have lost elements",
+            ));
+        }
+        Ok(true)
+    }
+}
+
+fn ttl(expires_ms: Option<u64>) -> Ttl {
+    expires_ms.map_or(Ttl::Forever, Ttl::Until)
+}
+
+// The end of a large collection, which has too many elements to delete within a command.
+//
+// Each element belongs to a [`Generation`], and the key's trim point names the current one. A
+// generation ends when its deadline passes or a delete raises the number. Writers then use the
+// next one at once. A purge deletes the earlier generations, and cannot conflict with the writers.
+//
+// The number and the deadline share a row, so any copy that shows either of them hides the old
+// elements. The first writer and the purge both raise the number, after which a delayed extension
+// of the deadline has no effect.
+//
+// A purge gives the trim point of an empty key a time to live, after which the key is *reset* to
+// the first generation. An insertion removes that time to live after it has written its rows, and
+// the purge looks for rows after it has set it, so one of them notices the other. A write shortly
+// before a reset waits for it, so that no two writers use different generations.
+
+/// The time to live of the trim point of an empty key. Meanwhile, reads skip the tombstones of the
+/// old elements, and [sweeps](super::sweep) delete the elements of delayed writes.
+const RESET_DELAY: Duration = Duration::from_secs(24 * 3600);
+
+impl KeyRows<'_> {
+    /// Ends a generation and deletes its elements.
+    async fn delete_generation(&self, generation: Generation) -> RedisResult<()> {
+        self.strict().change_one(&generation.next().raise(), Ttl::Forever).await?;
+        self.purge().await.map_err(RedisError::after_write)
+    }
+
+    /// Deletes the elements of all generations that have ended. After a failure, the remaining ones
+    /// are still hidden, and the next purge deletes them.
+    async fn purge(&self) -> RedisResult<()> {
+        let rows = self.strict();
+        let Head { generation, has_expired, reset_ms, .. } = rows.trim_point().await?;
+        if generation == Generation::FIRST {
+            return Ok(());
+        }
+        if has_expired {
+            rows.change_one(&generation.raise(), Ttl::Forever).await?;
+        }
+        let (from, to) = (Generation::FIRST.prefix(b""), generation.prefix(b""));
+        let mut scan = RowScan::new(Range::between(from, to).content(RangeContent::BeforeRemoval));
+        while let Some(page) = scan.next(&rows, ROWS_MAX).await? {
+            if rows.trim_point().await?.generation < generation {
+                return Ok(()); // The key has been reset, so the page may contain new elements.
+            }
+            rows.change_all(&change_each(page.rows, &Operation::Clear), Ttl::BucketDefault).await?;
+        }
+        rows.schedule_reset(generation, reset_ms.is_some()).await
+    }
+
+    /// Ensures that the trim point has a time to live exactly if the key has no elements.
+    async fn schedule_reset(&self, current: Generation, mut is_scheduled: bool) -> RedisResult<()> {
+        let elements = Range::starting_at(current.prefix(b"")).content(RangeContent::BeforeRemoval);
+        if !is_scheduled && self.first(elements.clone(), 1).await?.is_empty() {
+            self.change_one(&current.raise(), Ttl::For(RESET_DELAY)).await?;
+            is_scheduled = true;
+        }
+        if is_scheduled && !self.first(elements, 1).await?.is_empty() {
+            self.change_one(&current.raise(), Ttl::Forever).await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the trim point, including every acknowledged change of it.
+    async fn trim_point(&self) -> RedisResult<Head> {
+        // The first read has the necessary quorum but no values. The second one covers its result.
+        let range = Range::rows([TRIM_POINT]).content(RangeContent::BeforeRemoval);
+        let context = self.first(range, 1).await?.pop().and_then(|row| row.context);
+        let Some(context) = context else { return Ok(Head::default()) };
+        let record_key = row_key::encode(self.key, TRIM_POINT);
+        let read = self.client.read_in_session(&record_key, &context, &self.options).await;
+        let read = read.map_err(RedisError::from_read)?;
+        let (value, context, expires_ms) = (Some(read.value), read.context, read.expires_ms);
+        let row = RowValue { sort_key: TRIM_POINT.into(), value, context, expires_ms };
+        Ok(Head::take_from(&mut vec![row], now_ms()))
+    }
+
+    /// Returns a handle whose writes count only owners, and whose reads before a removal overlap
+    /// with these writes at any R.
+    fn strict(&self) -> Self {
+        let mut strict = self.clone();
+        let quorum = &mut strict.options.quorum;
+        (quorum.r, quorum.pr, quorum.pw, quorum.sloppy) = (None, None, None, Some(false));
+        strict
+    }
+}
+
+// Applies the edit of a command to the rows of its key.
+
+/// The result of [`KeyRows::apply`].
+pub(crate) enum RowsOutcome {
+    /// The edit is complete. The number, if any, is the coordinator's count or sum for the reply.
+    Done(Option<i64>),
+    /// The caller must still apply the edit to the string in the head.
+    EditString {
+        /// True if a collection has been deleted for it.
+        has_deleted: bool,
+    },
+}
+
+impl KeyRows<'_> {
+    /// Applies an edit as far as it concerns a collection.
+    pub(crate) async fn apply(
+        mut self,
+        edit: &KeyEdit,
+        stored: &StoredRows,
+    ) -> RedisResult<RowsOutcome> {
+        let has_elements = stored.collection_type.is_some();
+        let inserts = matches!(edit, KeyEdit::Insert(..) | KeyEdit::IncrementField(..));
+        let mut head = stored.head.clone();
+        self.generation = head.generation;
+        if !has_elements && head.deadline_ms().is_some() && !(inserts && self.bucket_ttl.is_some())
+        {
+            // The deadline has outlived the last element and must not apply to a new value.
+            self.change_all(&head.remove_deadlines(), Ttl::BucketDefault).await?;
+            head = Head::default();
+        }
+        let number = match edit {
+            KeyEdit::Insert(collection_type, new) => {
+                let insert = |(name, value): (&Bytes, &Bytes)| {
+                    let has_counter = stored.elements.get(name).is_some_and(|old| old.has_counter);
+                    let operation = format::insertion(
+                        self.generation,
+                        *collection_type,
+                        name,
+                        value,
+                        has_counter,
+                    );
+                    stored.change(*collection_type, name, operation)
+                };
+                let changes: Vec<_> = new.iter().map(insert).collect();
+                let expires_ms = self.expiry_of_new_rows(head, has_elements).await?;
+                let added = self.change_all(&changes, self.insertion_ttl(expires_ms)).await?;
+                self.confirm_expiry(changes, expires_ms).await?;
+                Some(added)
+            }
+            KeyEdit::IncrementField(name, by) => {
+                let increment = layout::blind_increment(Kind::Map, *by);
+                let change = stored.change(CollectionType::Hash, name, increment);
+                let expires_ms = self.expiry_of_new_rows(head, has_elements).await?;
+                let after = self.change_one(&change, self.insertion_ttl(expires_ms)).await?.after;
+                self.confirm_expiry(vec![change], expires_ms).await?;
+                after.and_then(|after| integer(&layout::string_in_map(&after.value)?).ok())
+            }
+            KeyEdit::Remove(collection_type, names) => {
+                let remove = |name: &Bytes| stored.change(*collection_type, name, Operation::Clear);
+                let changes: Vec<_> = names.iter().map(remove).collect();
+                Some(self.change_all(&changes, Ttl::BucketDefault).await?)
+            }
+            KeyEdit::Expire(end) if has_elements => {
+                let extends = head.deadline_ms().is_some_and(|old| end.is_none_or(|new| old < new));
+                let exists = Box::pin(self.set_deadline(head, *end)).await?;
+                (extends && !exists).then_some(0)
+            }
+            KeyEdit::Set(..) | KeyEdit::Delete | KeyEdit::Expire(_) | KeyEdit::Increment(_) => {
+                // A string can hide elements, which must not appear when it is deleted.
+                if has_elements || (stored.is_string && matches!(edit, KeyEdit::Delete)) {
+                    Box::pin(self.delete_collection()).await?;
+                }
+                return Ok(RowsOutcome::EditString { has_deleted: has_elements });
+            }
+        };
+        let may_be_reset = !has_elements || stored.head.reset_ms.is_some();
+        if inserts && may_be_reset && self.generation > Generation::FIRST {
+            let raised = self.change_one(&self.generation.raise(), Ttl::Forever).await;
+            raised.map_err(RedisError::after_write)?;
+        }
+        Ok(RowsOutcome::Done(number))
+    }
+
+    /// Applies the bucket's time to live, if any, and returns the expiry time for inserted rows.
+    async fn expiry_of_new_rows(&self, head: Head, exists: bool) -> RedisResult<Option<u64>> {
+        let Some(ttl) = self.bucket_ttl else { return Ok(head.expires_ms) };
+        let end = now_ms().saturating_add(ttl.as_millis().try_into().unwrap_or(i64::MAX));
+        if exists && head.deadline_ms().is_none_or(|old| old >= end) {
+            return Ok(head.expires_ms);
+        }
+        Box::pin(self.set_deadline(head, Some(end))).await?;
+        Ok(self.head().await?.expires_ms)
+    }
+
+    fn insertion_ttl(&self, expires_ms: Option<u64>) -> Ttl {
+        match expires_ms {
+            Some(end) => Ttl::Until(end),
+            None if self.bucket_ttl.is_some() => Ttl::Forever,
+            None => Ttl::BucketDefault, // An explicit value would cost the coordinator a read.
+        }
+    }
+
+    /// Deletes all elements and the deadline. A collection that needs several batches first ends
+    /// its generation, so that no client sees a part of it.
+    async fn delete_collection(&self) -> RedisResult<()> {
+        let (head, rows) = self.read_if_small().await?;
+        let Some(rows) = rows else { return self.delete_generation(head.generation).await };
+        let mut changes = change_each(rows, &Operation::Clear);
+        changes.extend(head.remove_deadlines());
+        self.change_all(&changes, Ttl::BucketDefault).await.map(drop)
+    }
+}
+
+impl StoredRows {
+    fn change(&self, of: CollectionType, name: &[u8], operation: Operation) -> RowChange {
+        let context = self.elements.get(name).and_then(|element| element.context.clone());
+        let sort_key = self.head.generation.prefix(&format::sort_key(of, name));
+        RowChange { sort_key, operation, context }
     }
 }

@@ -77,7 +77,7 @@ fn observations_of_one_change_are_merged_but_repeated_changes_are_not() {
     let second =
         [(1500, Kind::Down, ""), (90_000, Kind::Down, ""), (900_000, Kind::BucketCreated, "carts")];
     let nodes = [(NodeId(1), node(vec![], &first)), (NodeId(2), node(vec![], &second))];
-    let merged = events::merge(&nodes.into(), |bucket| bucket != "secret");
+    let merged = merge(&nodes.into(), |bucket| bucket != "secret");
     let merged: Vec<_> = merged.iter().map(|it| (it.at_ms, it.kind, it.observers.len())).collect();
     let down = [(90_000, Kind::Down, 1), (3000, Kind::Down, 1), (1000, Kind::Down, 2)];
     assert_eq!(merged, [&down[..], &[(2, Kind::BucketCreated, 2)]].concat());

@@ -64,7 +64,7 @@ static COPIED_DEADLINE: MapField = layout::field("t", Kind::Lww);
 static GENERATION: MapField = layout::field("g", Kind::Max);
 
 /// The number of large collections that have expired or been deleted in a key. Only the elements
-/// of the current generation are visible; see [`super::purge`].
+/// of the current generation are visible.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Generation(u32);
 
@@ -72,7 +72,7 @@ pub(crate) struct Generation(u32);
 #[derive(Clone, Default)]
 pub(crate) struct Head {
     pub(super) string: Option<Bytes>,
-    /// The expiry time of a small collection; see [`super::expiry`].
+    /// The expiry time of a small collection.
     pub(super) small_deadline_ms: Option<i64>,
     /// The time at which the nodes delete the head.
     pub(super) expires_ms: Option<u64>,
