@@ -159,7 +159,7 @@ impl BackupBucket {
         mut visit: impl FnMut(BackupEntry) -> Result<(), E>,
     ) -> Result<(), E> {
         let prefix = rows::data(partition, self.id, b"");
-        let whole = RowRange::for_prefix(&prefix);
+        let whole = RowRange::for_bucket(partition, self.id);
         let is_whole = |node: &BackupNode| {
             !self.lost_ranges(node).any(|range| range.intersection(&whole).is_some())
         };

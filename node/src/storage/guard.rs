@@ -33,6 +33,7 @@ use std::{
 };
 
 use atoll_ring::Partition;
+use atoll_wire::{BucketId, range::Interval};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -532,7 +533,7 @@ fn reconcile(primary: &MetadataCopy, mirror: &MetadataCopy) -> Reconciled {
 
 // Row ranges, and the record of which ranges of the data are corrupt.
 
-/// Sorts after every row key.
+/// Sorts after every row key, and after every bucket ID that follows a partition number.
 const END: &[u8] = &[0xff; 34];
 
 /// The rows of a keyspace whose keys are greater than `after` and not greater than `last`.
@@ -560,6 +561,7 @@ impl RowRange {
     }
 
     /// Returns the range of the rows whose keys begin with `prefix` and are longer than it.
+    /// The prefix must not be followed directly by a user's key, which may sort after the range.
     pub fn for_prefix(prefix: &[u8]) -> RowRange {
         RowRange { after: Bytes::copy_from_slice(prefix), last: [prefix, END].concat().into() }
     }
@@ -567,6 +569,12 @@ impl RowRange {
     /// Returns the range of the data rows of a partition.
     pub fn for_partition(partition: Partition) -> RowRange {
         RowRange::for_prefix(&partition.0.to_be_bytes())
+    }
+
+    /// Returns the range of the data rows of a bucket in a partition.
+    pub(crate) fn for_bucket(partition: Partition, bucket: BucketId) -> RowRange {
+        let Interval { from, to } = Interval::prefix(&rows::data(partition, bucket, b""));
+        RowRange { after: from, last: to.unwrap_or(RowRange::ALL.last) }
     }
 
     /// Extends a range of data or digest rows to the boundaries of its partitions.

@@ -97,9 +97,7 @@ impl Trust {
         let overlaps = |range: &RowRange| {
             let bounds = match rows {
                 Rows::Key(row) => return range.contains(row),
-                Rows::Bucket(partition, bucket) => {
-                    RowRange::for_prefix(&rows::data(partition, bucket, b""))
-                }
+                Rows::Bucket(partition, bucket) => RowRange::for_bucket(partition, bucket),
                 _ => rows.partition().map_or(RowRange::ALL, RowRange::for_partition),
             };
             range.intersection(&bounds).is_some()
