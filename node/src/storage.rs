@@ -140,12 +140,6 @@ pub trait Store: Send + Sync {
         Vec::new()
     }
 
-    /// Returns a counter that increases when corruption is found, before the read that found it
-    /// returns. It is cheap to poll.
-    fn damage_found(&self) -> u64 {
-        0
-    }
-
     /// Returns the size of the record cache in bytes.
     fn cache_bytes(&self) -> u64 {
         0

@@ -141,10 +141,6 @@ impl Store for EngineStore {
         self.engine.damage().into_iter().map(to_store_damage).collect()
     }
 
-    fn damage_found(&self) -> u64 {
-        self.engine.damage_count()
-    }
-
     fn resolve_damage(&self, ids: &[u64]) -> Result<(), StoreError> {
         self.engine.resolve_damage(ids).map_err(to_store_error)
     }

@@ -200,10 +200,6 @@ impl Store for FaultyStore {
         self.store.damage()
     }
 
-    fn damage_found(&self) -> u64 {
-        self.store.damage_found()
-    }
-
     fn resolve_damage(&self, ids: &[u64]) -> Result<(), StoreError> {
         self.store.resolve_damage(ids)
     }

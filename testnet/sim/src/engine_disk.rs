@@ -366,10 +366,6 @@ impl Store for CheckedStore {
         self.engine.read().as_ref().map(Store::damage).unwrap_or_default()
     }
 
-    fn damage_found(&self) -> u64 {
-        self.engine.read().as_ref().map_or(0, Store::damage_found)
-    }
-
     fn resolve_damage(&self, ids: &[u64]) -> Result<(), StoreError> {
         let mut resolved = self.damage();
         resolved.retain(|damage| ids.contains(&damage.id));
