@@ -71,7 +71,7 @@ fn new_cluster_directory_has_all_credentials() {
     }
     let settings = String::from_utf8(read(prod.join("n2/node.toml"))).unwrap();
     let expected = "\
-# Written by `atoll cluster init`. Paths are relative to this file.
+# Written by `atoll cluster`. Paths are relative to this file.
 format = 1
 node = \"n2\"
 listen = \"10.0.0.2:7400\"

@@ -141,16 +141,16 @@ fn view_encoding_matches_golden_bytes() {
 }
 
 const GOLDEN: &str = concat!(
-    "03",
+    "04",
     "07070707070707070707070707070707",
-    "0402",           // epoch and partitions
+    "0302",           // epoch and partitions
     "01000364633103", // one datacenter: dc1 with three replicas
     "0304",           // the N of the default bucket, and four members
     "01010d31302e312e302e313a373430300003646331067a6f6e652d310201",
     "02020d31302e312e302e323a373430300003646331067a6f6e652d320101",
     "03000d31302e312e302e333a373430300003646331067a6f6e652d330201",
     "04000d31302e312e302e343a373430300003646331067a6f6e652d340101",
-    "00000301020302030301020301030202030300010003030104",
+    "000301020302030301020301030202020200010003030104",
 );
 
 /// Truncated, extended or bit-flipped input never panics.
@@ -161,8 +161,8 @@ fn corrupt_bytes_are_rejected_or_decode_canonically() {
         assert_eq!(View::decode(&bytes[..length]), Err(RingDecodeError::Damaged), "{length}");
     }
     assert_eq!(View::decode(&[&bytes[..], &[0]].concat()), Err(RingDecodeError::Damaged));
-    let later = RingDecodeError::Format { format: 4 };
-    assert_eq!(View::decode(&[&[4], &bytes[1..]].concat()), Err(later));
+    let later = RingDecodeError::Format { format: 5 };
+    assert_eq!(View::decode(&[&[5], &bytes[1..]].concat()), Err(later));
     let earlier = RingDecodeError::Format { format: 1 };
     assert_eq!(View::decode(&[&[1], &bytes[1..]].concat()), Err(earlier));
     for index in 0..bytes.len() {
