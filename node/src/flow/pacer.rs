@@ -50,6 +50,10 @@ const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// The CPU time that ends a slice of [`Pacer::throttle`].
 const CPU_SLICE: Duration = Duration::from_millis(2);
 
+/// The longest wait of [`Pacer::throttle`] as a multiple of its own pause. Recovery thus keeps a
+/// share of the time while other work is held back.
+const SHARERS_MAX: u32 = 4;
+
 /// The client load on the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ClientLoad {
@@ -152,7 +156,8 @@ impl Pacer {
                 ClientLoad::None => tokio::task::yield_now().await,
                 load => {
                     let pause = pause_after(worked, Duration::ZERO, load);
-                    tokio::time::sleep_until(self.charge(worked, pause)).await;
+                    let latest = Instant::now() + pause * SHARERS_MAX;
+                    tokio::time::sleep_until(self.charge(worked, pause).min(latest)).await;
                 }
             }
         }
@@ -160,9 +165,11 @@ impl Pacer {
 
     /// Accounts for a slice that has just ended and for its pause. Returns the start of the next.
     fn charge(&self, duration: Duration, pause: Duration) -> Instant {
-        let earliest = Instant::now().checked_sub(duration + TIMER_RESOLUTION);
+        let now = Instant::now();
+        let earliest = now.checked_sub(duration + TIMER_RESOLUTION).unwrap_or(self.started);
         let mut next_start = self.next_start.lock();
-        *next_start = earliest.unwrap_or(self.started).max(*next_start) + duration + pause;
+        // A long slice overlaps the throttled work that was charged in the meantime.
+        *next_start = (earliest.max(*next_start) + duration + pause).min(now + PAUSE_MAX);
         *next_start
     }
 }
@@ -258,6 +265,36 @@ mod tests {
         assert!(duration_ms(None, work).await <= 60);
         let heavy = duration_ms(Some(1), work).await;
         assert!(heavy >= 270, "60 ms of work took {heavy} ms");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_slice_beside_throttled_work_is_followed_by_one_pause() {
+        let work = async |pacer: &Pacer| {
+            let slice = pacer.begin().await;
+            tokio::time::sleep(Duration::from_secs(4)).await;
+            compute_slices(pacer).await;
+            slice.end().await;
+            pacer.begin().await;
+        };
+        let heavy = duration_ms(Some(1), work).await;
+        assert!(heavy <= 4400, "4,100 ms of work and pauses, then one pause, took {heavy} ms");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn throttled_work_continues_while_slices_are_held_back() {
+        let work = async |pacer: &Pacer| {
+            let held_back = async {
+                loop {
+                    tokio::time::sleep_until(pacer.charge(SLICE, PAUSE_MAX)).await;
+                }
+            };
+            tokio::select! { biased;
+                _ = held_back => {}
+                () = compute_slices(pacer) => {}
+            }
+        };
+        let heavy = duration_ms(Some(1), work).await;
+        assert!(heavy <= 400, "20 ms of work took {heavy} ms");
     }
 
     #[tokio::test(start_paused = true)]
