@@ -22,8 +22,13 @@ use crate::{
     mutation::{self, Mutation},
     rebalance::{Rebalance, distance},
     replica::{
-        LocalCopy, LocalReplica, buckets::bucket_of_row, fence, record_writes::removal_writes,
-        strong::is_strong, transfer::send_row,
+        LocalCopy, LocalReplica,
+        buckets::bucket_of_row,
+        fence,
+        record_writes::removal_writes,
+        strong::is_strong,
+        transfer::send_row,
+        trust::{Purpose, Rows},
     },
     storage::{Keyspace, RowScan, StoreError, rows, summary::RecordSummary},
     testing::faulty_store::MoveStep,
@@ -280,6 +285,9 @@ async fn release_quarantined(
     replica: &LocalReplica,
     partition: Partition,
 ) -> Result<(), StoreError> {
+    if replica.trust.counts(Rows::Partition(partition), Purpose::Record) {
+        return Ok(());
+    }
     let is_here = |row: &Bytes| rows::partition_of_data(row) == Some(partition);
     replica.trust.discard_keys(|row| is_here(row) && is_orphan(replica, partition, row)).await
 }
