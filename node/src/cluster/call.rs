@@ -74,6 +74,10 @@ impl Policy {
     /// A client's request that another node coordinates.
     pub(crate) const FORWARD: Policy = Policy { timeout: Timeout::Hop, ..Policy::REQUEST };
 
+    /// A frequent poll or notification, which a peer can answer from memory. The response must not
+    /// clear the mark of a peer that is unresponsive because its disk has stalled.
+    pub(crate) const POLL: Policy = Policy { reports_liveness: false, ..Policy::REQUEST };
+
     /// A relay's request for a vote. Only the coordinator can plan again, so nothing waits for a
     /// view.
     pub(crate) const RELAY: Policy = Policy { view: ViewRule::Fetch, ..Policy::QUORUM };

@@ -104,7 +104,7 @@ impl<'a> BoundedRead<'a> {
             bound_ms: self.bound_ms,
         };
         let ask = |owner| {
-            let call = cluster.call(owner, request.clone(), route.terms(Policy::REQUEST, ctx));
+            let call = cluster.call(owner, request.clone(), route.terms(Policy::POLL, ctx));
             async move {
                 Some(Proof {
                     owner,

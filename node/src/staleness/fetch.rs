@@ -98,7 +98,7 @@ async fn fetch(
     let request = FetchRequest { durable: false, ..FetchRequest::durable(key, known_digest) };
     let fetch = |bytes_max| {
         replica.freshness.counters.fetches.fetch_add(1, Ordering::Relaxed);
-        let terms = Policy::REQUEST.within(FETCH_TIMEOUT).bucket(bucket);
+        let terms = Policy::POLL.within(FETCH_TIMEOUT).bucket(bucket);
         fetch_row(replica, peer, FetchRequest { bytes_max, ..request.clone() }, terms)
     };
     let mut fetched = fetch(SMALL_BYTES_MAX).await.ok()?;

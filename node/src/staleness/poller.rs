@@ -210,7 +210,7 @@ impl Poller {
         let (sent_at, epoch) = (cluster.clock.uptime(), cluster.view().epoch());
         let poll = SentPoll { number: self.polls_sent, sent_at, epoch };
         let call =
-            cluster.call(peer, request, Policy::REQUEST.until(now + POLL_TIMEOUT).planned(epoch));
+            cluster.call(peer, request, Policy::POLL.until(now + POLL_TIMEOUT).planned(epoch));
         self.polls.push(Box::pin(async move { (poll, call.await.ok()) }));
         now + interval
     }

@@ -100,7 +100,7 @@ impl Notifications {
                 continue;
             }
             let (sender, terms) =
-                (cluster.clone(), Policy::REQUEST.within(HOP_TIMEOUT).bucket(bucket));
+                (cluster.clone(), Policy::POLL.within(HOP_TIMEOUT).bucket(bucket));
             cluster
                 .tasks
                 .spawn_in(Scope::Shared, async move { drop(sender.call(to, filter, terms).await) });
