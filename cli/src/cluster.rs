@@ -68,7 +68,7 @@ Access control:
   atoll cluster revoke alice                 revoke all of alice's certificates
 
 Membership (each change shows its plan and prompts for confirmation):
-  atoll cluster join n4                      give a node started with --join-ring false its share
+  atoll cluster join n4                      give a node with join_ring = false its share
   atoll cluster leave n2                     move its data to the other nodes and remove it
   atoll cluster leave --dead n2              remove a node that is permanently lost
   atoll cluster replace n2 --with n4         move all of n2's partitions to the registered node n4
@@ -130,12 +130,13 @@ Users who are not operators see only their own grants.")]
     /// Move a share of the data to a registered node
     #[command(after_help = "\
 Examples:
-  atolld run --config /etc/atoll/n4/node.toml --join-ring false     on the new host
+  atoll cluster credentials prod --add 10.0.0.4:7400 --join-ring false
+  atolld run --config /etc/atoll/n4/node.toml                       on the new host
   atoll cluster join n4 --dry-run
   atoll cluster join n4 --wait
 
-A new node normally takes its share by itself. This command is for a node that was started with
---join-ring false, so that the plan can be reviewed first.")]
+A new node normally takes its share by itself. This command is for a node with the setting
+join_ring = false, so that the plan can be reviewed first.")]
     Join {
         /// Registered node, e.g. n4
         node: NodeId,
@@ -148,13 +149,14 @@ A new node normally takes its share by itself. This command is for a node that w
     /// Replace a node with a newly registered one
     #[command(after_help = "\
 Examples:
-  atolld run --config /etc/atoll/n6/node.toml --join-ring false     on the new host
+  atoll cluster credentials prod --add 10.0.0.6:7400 --join-ring false
+  atolld run --config /etc/atoll/n6/node.toml                       on the new host
   atoll cluster replace n2 --with n6
   atoll cluster replace n2 --with n6 --dead                         if n2 is lost")]
     Replace {
         /// Node to remove, e.g. n2
         old: NodeId,
-        /// Replacement node, started with `atolld run --join-ring false`
+        /// Replacement node, which runs with the setting `join_ring = false`
         #[arg(long = "with", value_name = "NEW")]
         new: NodeId,
         /// The old node is permanently lost; do not wait for it to hand off its data
@@ -383,7 +385,10 @@ pub async fn run(command: ClusterSubcommand, cx: &Context) -> CliResult<Report> 
         C::Grants { confirm: true, .. } => access::confirm(cx).boxed_local(),
         C::Grants { principal, .. } => access::show(principal, cx).boxed_local(),
         C::Revoke(args) => access::revoke(args, cx).boxed_local(),
-        C::Join { node, options } => options.apply(TopologyChange::Join { node }, cx).boxed_local(),
+        C::Join { node, options } => options
+            .apply(TopologyChange::Join { node }, cx)
+            .map(move |result| result.map_err(|error| explain_unregistered(node, error)))
+            .boxed_local(),
         C::Leave(args) => args.options.apply(args.topology_change(), cx).boxed_local(),
         C::Replace { old, new, dead, options } => {
             options.apply(TopologyChange::Replace { old, new, dead }, cx).boxed_local()
@@ -400,6 +405,15 @@ pub async fn run(command: ClusterSubcommand, cx: &Context) -> CliResult<Report> 
         C::Recover(args) => recover::run(args, cx).boxed_local(),
     };
     running.await
+}
+
+/// Replaces the error for an unknown member, because a node that is to join must register first.
+fn explain_unregistered(node: NodeId, error: CliError) -> CliError {
+    if !error.message.contains(&atoll_ring::Rejected::NoMember { node }.to_string()) {
+        return error;
+    }
+    CliError::unchanged(format!("{node} is not registered"))
+        .hint("start the node first; see `atoll cluster credentials --help`")
 }
 
 fn init(args: InitArgs) -> CliResult<Report> {

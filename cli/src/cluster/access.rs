@@ -478,22 +478,28 @@ pub async fn users(args: UsersArgs, cx: &Context) -> CliResult<Report> {
     Ok(Report::table(&document, &headings, rows, footer))
 }
 
-/// Connects to the cluster of a directory, or returns `None` if it is unreachable. Uses the
-/// operator profile in the directory unless `--cluster` names another one.
-pub async fn connect_for_dir(cluster_dir: &ClusterDir, cx: &Context) -> Option<Arc<Client>> {
+/// Connects to the cluster of a directory. Uses the operator profile in the directory unless
+/// `--cluster` names another one.
+pub async fn connect_for_dir(cluster_dir: &ClusterDir, cx: &Context) -> CliResult<Arc<Client>> {
     let operator = cluster_dir.user_dir(OPERATOR);
     // a testnet stores the profile in its top-level directory
     let default_profile =
         operator.ancestors().map(|dir| dir.join(PROFILE)).find(|file| file.exists());
     let default_profile = default_profile.map(|file| file.display().to_string());
-    let profile = profile(cx.cluster().or(default_profile.as_deref())).ok()?;
-    let id = cluster_dir.id();
-    cx.connect_as(Some(&profile).filter(|profile| id.matches(profile.cluster))?).await.ok()
+    let profile = profile(cx.cluster().or(default_profile.as_deref()))?;
+    let (id, other) = (cluster_dir.id(), profile.cluster);
+    if !id.matches(other) {
+        let message =
+            format!("the directory belongs to cluster {id}, but the profile to cluster {other}");
+        return Err(CliError::refused(message)
+            .hint("use a DIR and a --cluster that belong to the same cluster"));
+    }
+    cx.connect_as(&profile).await
 }
 
 /// Fetches the access state, or returns `None` if the cluster is unreachable.
 pub async fn fetch_access(cluster_dir: &ClusterDir, cx: &Context) -> Option<AccessControl> {
-    let client = connect_for_dir(cluster_dir, cx).await?;
+    let client = connect_for_dir(cluster_dir, cx).await.ok()?;
     let id = client.view().cluster();
     let access = merged_access(&client).await;
     // The CA lists the recorded revocations in the certificates that it issues next.

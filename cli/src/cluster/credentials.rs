@@ -13,11 +13,11 @@ use std::{
 use atoll_client::NodeId;
 use atoll_node::backup::{restore_access, set::BackupSet};
 use atoll_ring::{Address, Epoch, Member, MembershipCommand, MembershipEntry};
-use clap::{Args, ValueHint};
+use clap::{ArgAction, Args, ValueHint};
 
 use super::{NodeArg, access::connect_for_dir, removals};
 use crate::{
-    CliError, CliResult, Context, Exit, Report, cells,
+    CliError, CliResult, Context, Report, cells,
     change::{NODE_TIMEOUT, rejected},
     object, output,
     pki::{ClusterDir, ValidityDays, files::parent_dir},
@@ -58,6 +58,10 @@ pub struct CredentialsArgs {
     )]
     add: Option<NodeArg>,
 
+    /// Whether the new node takes its share of the data by itself; use false for a replacement
+    #[arg(long, value_name = "BOOL", action = ArgAction::Set, default_value_t = true, conflicts_with = "backup")]
+    join_ring: bool,
+
     /// Backup directory, from which the members are read
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, required_unless_present = "add")]
     backup: Option<PathBuf>,
@@ -88,7 +92,7 @@ pub async fn run(args: CredentialsArgs, cx: &Context) -> CliResult<Report> {
     let validity = ValidityDays::days(args.days)?;
     let cluster = ClusterDir::open(&args.dir)?;
     let (backup, out) = match (args.add, args.backup, args.out) {
-        (Some(node), ..) => return add_node(&cluster, node, validity, cx).await,
+        (Some(node), ..) => return add_node(&cluster, node, args.join_ring, validity, cx).await,
         (None, Some(backup), Some(out)) => (backup, out),
         (None, ..) => unreachable!("the parser requires --add, or --backup and --out"),
     };
@@ -129,13 +133,12 @@ pub async fn run(args: CredentialsArgs, cx: &Context) -> CliResult<Report> {
 async fn add_node(
     cluster: &ClusterDir,
     node: NodeArg,
+    join_ring: bool,
     validity: ValidityDays,
     cx: &Context,
 ) -> CliResult<Report> {
-    let client = connect_for_dir(cluster, cx).await.ok_or_else(|| {
-        let message = "cannot reach the cluster of this directory; nothing was written";
-        CliError::new(Exit::CannotConnect, message).hint("pass a working profile with --cluster")
-    })?;
+    let client =
+        connect_for_dir(cluster, cx).await.map_err(|error| error.and("nothing was written"))?;
     let view = client.refresh(NODE_TIMEOUT).await;
     let datacenter = node.datacenter.map_or_else(|| view.default_datacenter(), Ok);
     let datacenter = datacenter.map_err(|reason| rejected(&reason))?;
@@ -149,7 +152,7 @@ async fn add_node(
         let existing = view.datacenter_names(existing);
         output::warn(format!("{datacenter} is a new datacenter; the others are: {existing}"));
     }
-    let dir = cluster.issue_node(&member, &view, validity)?;
+    let dir = cluster.issue_node(&member, &view, join_ring, validity)?;
     let footer = format!(
         "\nCopy the directory to its host and run: atolld run --config {node}/node.toml\nOnly the \
          node's user may read it."

@@ -150,8 +150,8 @@ async fn wait_until_loaded(
     new: CaId,
 ) -> CliResult<()> {
     let blockers = match access::connect_for_dir(cluster, cx).await {
-        Some(client) => poll_blockers(&client, step, new).await,
-        None => vec!["the cluster is unreachable".to_owned()],
+        Ok(client) => poll_blockers(&client, step, new).await,
+        Err(_) => vec!["the cluster is unreachable".to_owned()],
     };
     if blockers.is_empty() {
         return Ok(());

@@ -380,6 +380,7 @@ impl ClusterDir {
         &self,
         node: &Member,
         view: &View,
+        join_ring: bool,
         validity: ValidityDays,
     ) -> Result<PathBuf, ClusterError> {
         if view.is_id_used(node.id) || self.names()?.contains(&node.id.to_string()) {
@@ -389,7 +390,8 @@ impl ClusterDir {
         }
         check_members(std::slice::from_ref(node))?;
         let addresses = view.members().iter().map(|member| member.address.clone());
-        let membership = credentials::join_settings(node, addresses);
+        let membership = credentials::join_settings(node, addresses)
+            + if join_ring { "" } else { "\njoin_ring = false" };
         self.write_node(node, &membership, &self.authority()?, &self.secret()?, validity)
     }
 

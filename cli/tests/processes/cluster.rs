@@ -132,12 +132,13 @@ fn profiles_keep_working_after_all_initial_nodes_are_replaced() {
     site.ok(&["put", "k", "kept", "--timeout", TIMEOUT, "--cluster", &operator]);
 
     let prod = site.path_text("prod");
-    for (node, address) in [("n2", &late), ("n3", &second)] {
-        let added = site.ok(&["cluster", "credentials", &prod, "--add", address, "-o", "plain"]);
+    for (node, address, joins) in [("n2", &late, "false"), ("n3", &second, "true")] {
+        let add = ["cluster", "credentials", &prod, "--add", address, "--join-ring", joins];
+        let added = site.ok(&[&add[..], &["-o", "plain"]].concat());
         assert!(added.starts_with(&format!("{node}\t{address}\t")), "{added}");
     }
     // n2 registers and stops; n3 takes its share by itself
-    let late_host = site.run_node_with("prod/n2", &["--join-ring", "false"]);
+    let late_host = site.run_node_again("prod/n2");
     until("n2 is ready", || {
         fs::read_to_string(&late_host.log).is_ok_and(|log| log.contains(" ready"))
     });

@@ -148,7 +148,7 @@ fn invalid_nodes_plans_and_membership_changes_are_rejected() {
     assert_eq!(serde_json::from_str::<Value>(&added).expect("JSON")["nodes"][0]["node"], "n4");
     assert_add_refused(&format!("n4={address}"), &["cannot be reused"]);
     // nothing moves to a node that was not started
-    assert_refused(&["cluster", "join", "n4", "--yes"], &["n4 is not a member"]);
+    assert_refused(&["cluster", "join", "n4", "--yes"], &["n4 is not registered", "credentials"]);
 
     // members
     assert_refused(
