@@ -22,7 +22,12 @@ pub fn report(
     options: &OutputOptions,
 ) -> Report {
     let format = options.format;
-    let (plain, table) = (terminated(lines(&read.value)), table(&read.value, options.verbose));
+    // a large value is rendered only in the format that is printed
+    let (plain, table) = match format {
+        OutputFormat::Json => Default::default(),
+        OutputFormat::Plain => (terminated(lines(&read.value)), String::new()),
+        OutputFormat::Table => (String::new(), table(&read.value, options.verbose)),
+    };
     let expiry = read.expires_ms.filter(|_| format == OutputFormat::Table);
     let shows_clock = options.verbose && format != OutputFormat::Json;
     let clock = if shows_clock { causality::clock_lines(read) } else { Vec::new() };

@@ -20,7 +20,8 @@ use crate::{
 #[derive(Default)]
 #[must_use]
 pub struct Report {
-    json: String,
+    /// The document, or the reason why it has no JSON form.
+    json: Option<serde_json::Result<String>>,
     plain: String,
     preface: String,
     headings: Vec<&'static str>,
@@ -28,6 +29,8 @@ pub struct Report {
     summary: String,
     /// Lines for stderr, which follow the result.
     notes: Vec<String>,
+    /// Like `notes`, but omitted if the format is JSON.
+    remarks: Vec<String>,
     /// The change that the command has made, to be named if the output cannot be written.
     change: Option<String>,
     failure: Option<CliError>,
@@ -41,7 +44,12 @@ impl Report {
 
     /// Like [`Report::new`], for texts that are empty or already end with a newline.
     pub fn verbatim(document: &impl Serialize, plain: String, summary: String) -> Report {
-        Report { json: output::json_text(document), plain, summary, ..Report::default() }
+        Report {
+            json: Some(atoll_output::try_pretty(document)),
+            plain,
+            summary,
+            ..Report::default()
+        }
     }
 
     /// Creates the result of a write, whose summary is `OK:` and the description of the change.
@@ -85,6 +93,12 @@ impl Report {
         self
     }
 
+    /// Adds lines for stderr that repeat the document, and are therefore omitted with JSON.
+    pub fn remarks(mut self, lines: impl IntoIterator<Item = String>) -> Report {
+        self.remarks.extend(lines);
+        self
+    }
+
     /// Adds warnings for stderr.
     pub fn warnings(self, messages: impl IntoIterator<Item = impl Display>) -> Report {
         self.notes(messages.into_iter().map(output::warning))
@@ -113,17 +127,23 @@ impl Report {
             false => output::render(format, &self.headings, &self.rows),
         };
         match format {
-            OutputFormat::Json => print!("{}", self.json),
+            OutputFormat::Json => self.json.iter().flatten().for_each(|json| println!("{json}")),
             OutputFormat::Plain => print!("{}{}", rows(), self.plain),
             OutputFormat::Table => print!("{}{}{}", self.preface, rows(), self.summary),
         }
-        self.notes.iter().for_each(|line| eprintln!("{line}"));
+        let remarks = self.remarks.iter().filter(|_| format != OutputFormat::Json);
+        self.notes.iter().chain(remarks).for_each(|line| eprintln!("{line}"));
     }
 
     /// Prints the result and returns the outcome of the command.
     pub fn finish(self, format: OutputFormat) -> CliResult<()> {
         self.print(format);
         self.failure.map_or(Ok(()), Err)?;
+        if let (OutputFormat::Json, Some(Err(error))) = (format, self.json) {
+            let message =
+                format!("the command succeeded, but its result has no JSON form: {error}");
+            return Err(CliError::new(Exit::Other, message));
+        }
         self.change.map_or(Ok(()), stdio::check_output)
     }
 }

@@ -6,15 +6,14 @@
 //! available if all its ports can be bound and none is recorded by another testnet, running or not,
 //! or reserved by a concurrent command.
 
+#[cfg(target_os = "linux")]
+use std::os::unix::net::UnixDatagram;
 use std::{
     net::{Ipv4Addr, TcpListener, UdpSocket},
     ops::Range,
-    os::unix::net::UnixDatagram,
 };
 
-#[cfg(target_os = "linux")]
-use atoll_cli::exit::CliError;
-use atoll_cli::exit::CliResult;
+use atoll_cli::exit::{CliError, CliResult};
 
 /// The default base port.
 pub const BASE_PORT: u16 = 7401;

@@ -363,7 +363,7 @@ impl TestnetSpec {
 /// Reads a TOML file of a testnet, whose `format` key must be `supported`. Returns `None` if the
 /// file does not exist.
 pub(crate) fn load_file<T: DeserializeOwned>(path: &Path, supported: u32) -> CliResult<Option<T>> {
-    let Some(text) = files::read(path)? else { return Ok(None) };
+    let Some(text) = files::read(path).map_err(CliError::refused)? else { return Ok(None) };
     let invalid = |error: toml::de::Error| malformed(path, &small_file::truncate_message(error));
     let FormatHeader { format } = toml::from_str(&text).map_err(invalid)?;
     if format != supported {

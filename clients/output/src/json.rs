@@ -18,22 +18,32 @@ use crate::is_terminal_control;
 /// The largest integer up to which a double represents all integers exactly.
 const EXACT_MAX: u128 = (1 << 53) - 1;
 
+const SERIALIZABLE: &str = "output documents are always serializable";
+
 /// Serializes a document as indented JSON.
 pub fn pretty(document: &impl Serialize) -> String {
+    try_pretty(document).expect(SERIALIZABLE)
+}
+
+/// Like [`pretty`], for a document that may contain a file name.
+///
+/// # Errors
+/// A path is not valid UTF-8.
+pub fn try_pretty(document: &impl Serialize) -> serde_json::Result<String> {
     to_json(document, PrettyFormatter::new())
 }
 
 /// Serializes a document as single-line JSON.
 pub fn compact(document: &impl Serialize) -> String {
-    to_json(document, CompactFormatter)
+    to_json(document, CompactFormatter).expect(SERIALIZABLE)
 }
 
-fn to_json(document: &impl Serialize, layout: impl Formatter) -> String {
+fn to_json(document: &impl Serialize, layout: impl Formatter) -> serde_json::Result<String> {
     let mut text = Vec::new();
     let formatter = SafeFormatter { layout, is_key: false };
     let mut serializer = Serializer::with_formatter(&mut text, formatter);
-    document.serialize(&mut serializer).expect("output documents are always serializable");
-    String::from_utf8(text).expect("JSON is valid UTF-8")
+    document.serialize(&mut serializer)?;
+    Ok(String::from_utf8(text).expect("JSON is valid UTF-8"))
 }
 
 /// A formatter that quotes large integers, escapes control characters and delegates the layout.

@@ -35,7 +35,7 @@ pub mod rows;
 pub mod status;
 pub mod vector_clock;
 
-pub use json::{compact, pretty};
+pub use json::{compact, pretty, try_pretty};
 pub use object::unless_empty;
 
 /// Returns true if a terminal interprets the character instead of displaying it. This includes the

@@ -54,7 +54,7 @@ pub fn corrupt(selection: &SelectedNodes, count: usize, seed: u64) -> CliResult<
         cells![node, record.partition.0, record.bucket, byte, name_of(record)]
     });
     Ok(Report::table(&document, &["NODE", "PARTITION", "BUCKET", "BYTE", "KEY"], rows, "")
-        .notes([format!("next: {next}")]))
+        .remarks([format!("next: {next}")]))
 }
 
 /// Truncates the write-ahead log of each node by `bytes`.
@@ -89,7 +89,7 @@ pub fn truncate(selection: &SelectedNodes, bytes: u64) -> CliResult<Report> {
         cells![node, truncation.bytes_before, truncation.bytes_after, truncation.path.display()]
     });
     Ok(Report::table(&document, &["NODE", "BYTES", "LEFT", "WAL FILE"], rows, "")
-        .notes([format!("next: {next}")]))
+        .remarks([format!("next: {next}")]))
 }
 
 fn next_command(selection: &SelectedNodes) -> String {

@@ -83,5 +83,5 @@ pub fn wiped(selection: &SelectedNodes) -> Report {
         ?seed: selection.seed,
         next: &next,
     };
-    Report::verbatim(&document, String::new(), String::new()).notes([format!("next: {next}")])
+    Report::verbatim(&document, String::new(), String::new()).remarks([format!("next: {next}")])
 }

@@ -211,9 +211,9 @@ pub fn injected(
     let document = change_document(testnet.name(), fault, &links, fault_window, updated, &next);
     let count = plan.map_or(String::new(), |_| format!(": {} links", links.len()));
     Report::verbatim(&document, String::new(), String::new())
-        .notes([format!("  {fault}{count}{}", describe_schedule(fault_window))])
-        .notes(describe_nodes(updated, "active on"))
-        .notes([format!("next: atoll testnet fault ls; {next}")])
+        .remarks([format!("  {fault}{count}{}", describe_schedule(fault_window))])
+        .remarks(describe_nodes(updated, "active on"))
+        .remarks([format!("next: atoll testnet fault ls; {next}")])
 }
 
 fn describe_schedule(fault_window: Option<FaultWindow>) -> String {
@@ -239,8 +239,8 @@ pub fn healed(testnet: &Testnet, updated: &[NodeFaultList], all: bool) -> Report
     let document =
         change_document(testnet.name(), fault, &[], None, updated, "atoll testnet fault ls");
     Report::verbatim(&document, String::new(), String::new())
-        .notes(updated.is_empty().then(|| format!("  {unchanged}")))
-        .notes(describe_nodes(updated, "faults removed on"))
+        .remarks(updated.is_empty().then(|| format!("  {unchanged}")))
+        .remarks(describe_nodes(updated, "faults removed on"))
 }
 
 /// Returns when a change takes effect on a node: the JSON value, and the text printed after the
