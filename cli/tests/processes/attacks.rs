@@ -230,7 +230,7 @@ fn random_request(rng: &mut SeededRng) -> Request {
             known_digest: Some([7; 16]),
             ballot: None,
         }),
-        6 if number % 2 == 0 => Request::Scan(ScanRequest {
+        6 if number.is_multiple_of(2) => Request::Scan(ScanRequest {
             partition,
             prefix: Bytes::new(),
             by_token: false,
@@ -254,7 +254,7 @@ fn random_request(rng: &mut SeededRng) -> Request {
         9 => Request::CompareRoots(CompareRootsRequest { roots: tail }),
         10 => Request::Compare(CompareRequest { partition, n, level, hashes: tail }),
         11 => Request::Entries(EntriesRequest { partition, n, level, fingerprints: tail }),
-        12 if number % 2 == 0 => Request::Inquire(InquiryMessage { message: tail }),
+        12 if number.is_multiple_of(2) => Request::Inquire(InquiryMessage { message: tail }),
         12 => Request::Raft(RaftRequest { message: tail }),
         15 => Request::Batch(InternodeBatch { requests: tail }),
         13 => Request::Propose(ProposeRequest { command: tail }),
