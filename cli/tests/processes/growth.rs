@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use atoll_client::{NodeId, Options};
 use serde_json::Value;
 
 use crate::testnet::{CommandOutput, ProcessTestnet, until};
@@ -245,4 +246,20 @@ fn free_address(base_port: u16) -> String {
     let free = |port: &u16| std::net::UdpSocket::bind(("127.0.0.1", *port)).is_ok();
     let port = (base_port..base_port + 50).find(free).expect("a free port");
     format!("127.0.0.1:{port}")
+}
+
+/// An idle client has seen no reply that announces the new view.
+#[tokio::test]
+async fn idle_client_can_name_a_node_that_has_joined_since() {
+    let testnet = ProcessTestnet::up_with_partitions(3, 26_450, 64);
+    let client = testnet.client().await;
+    testnet.ok(&["testnet", "add"]);
+    let via = |node| Options {
+        via: Some(NodeId(node)),
+        timeout: Some(Duration::from_secs(30)),
+        ..Options::default()
+    };
+    client.put("k", "v", None, &via(4)).await.expect("n4 is a member");
+    let refused = client.put("k", "v", None, &via(5)).await.expect_err("there is no n5");
+    assert!(refused.to_string().contains("n1, n2, n3, n4"), "{refused}");
 }

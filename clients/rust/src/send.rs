@@ -25,6 +25,7 @@ use atoll_wire::{
     messages::{Admission, ClientOperation, Effect},
 };
 use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
@@ -33,6 +34,9 @@ use crate::{
     error::{NO_RESPONSE, attempt_reason},
     network::NodeLink,
 };
+
+/// The number of members that are asked about a node that is not in the view.
+const VIEW_SOURCES_MAX: usize = 3;
 
 /// A reply and its metadata.
 pub(crate) struct NodeResponse {
@@ -212,14 +216,12 @@ impl Client {
             (None, false) => Role::Operator,
         };
         let operation = options.operation.unwrap_or_else(|| self.random.value());
-        let view = self.view();
         if let Some(node) = options.via
-            && view.member(node).is_none()
+            && self.view().member(node).is_none()
         {
-            let members = view.members().iter().map(|member| member.id.to_string());
-            let members = members.collect::<Vec<_>>().join(", ");
-            return Err(RequestError::NoSuchNode { node: node.to_string(), members });
+            Box::pin(self.find_new_member(node, deadline)).await?;
         }
+        let view = self.view();
         // Batches and watches choose their node themselves, and another one if it releases them.
         let is_movable = options.via.is_none()
             || matches!(
@@ -554,6 +556,23 @@ const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 // Strong keys are no exception: a local owner forwards a write to the key's proposer.
 
 impl Client {
+    /// Asks a few members for their views, because `node` may have joined since the last reply.
+    async fn find_new_member(&self, node: NodeId, deadline: Instant) -> Result<(), RequestError> {
+        let view = self.view();
+        let links = view.members().iter().filter_map(|member| self.routes.link(member.id).ok());
+        let links: Vec<NodeLink> = links.take(VIEW_SOURCES_MAX).collect();
+        let newer = Epoch(view.epoch().0 + 1);
+        let mut fetches: FuturesUnordered<_> =
+            links.iter().map(|link| self.catch_up(link, newer)).collect();
+        while let Ok(Some(())) = timeout_at(deadline, fetches.next()).await {
+            if self.view().member(node).is_some() {
+                return Ok(());
+            }
+        }
+        let members = Vec::from_iter(self.view().members().iter().map(|it| it.id.to_string()));
+        Err(RequestError::NoSuchNode { node: node.to_string(), members: members.join(", ") })
+    }
+
     /// Returns the link for a request. Only a request that names its node uses a relayed link.
     fn link_for(&self, node: NodeId, options: &Options) -> Result<NodeLink, CallError> {
         match options.via {
