@@ -110,8 +110,9 @@ fn exec_with(name: &str, configure: impl FnOnce(&mut Command) -> &mut Command) -
             let error = configure(&mut Command::new(&path)).exec();
             CliError::new(Exit::Other, format!("cannot run {}: {error}", path.display()))
         }
-        Err(error) => CliError::new(Exit::Other, format!("cannot run this command: {error}"))
-            .hint(format!("build {name} with `cargo build --release` and install it next to atoll")),
+        Err(error) => CliError::new(Exit::Other, format!("cannot run this command: {error}")).hint(
+            format!("build {name} with `cargo build --release` and install it next to atoll"),
+        ),
     }
 }
 
