@@ -95,7 +95,8 @@ fn interrupted_scenario_ends_its_load_and_its_paused_nodes() {
     let mut child = scenario.command().stdout(Stdio::piped()).spawn().expect("sh starts");
     let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
     assert!(lines.any(|line| line.expect("text").ends_with("$ atoll testnet status")));
-    kill_process(Pid::from_child(&child), Signal::INT).expect("the process is running");
+    // Not SIGINT: a shell cannot trap it if the tests run as a background job, which ignores it.
+    kill_process(Pid::from_child(&child), Signal::TERM).expect("the process is running");
     let rest: Vec<String> = lines.map(|line| line.expect("text")).collect();
     assert_eq!(child.wait().expect("the script can be awaited").code(), Some(130), "{rest:?}");
     scenario.assert_processes_ended();
