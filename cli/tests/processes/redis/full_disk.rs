@@ -30,8 +30,10 @@ fn full_disks_accept_every_removal_and_no_new_data() {
         ok("log|append|events|entry|--bucket|journal");
     }
     ok("testnet|fault|add|disk-full|all");
+    // A refused probe can remain on one node and appear later, so its database is never counted.
+    client.check(&[("SELECT 2", "+OK")]);
     for node in ["n1", "n2", "n3"] {
-        let probe = format!("ATOLL.WITH via {node} SET probe 1");
+        let probe = format!("ATOLL.WITH via {node} INCR probe");
         until("the nodes are read-only", || client.command(&probe).contains("read-only"));
     }
 
