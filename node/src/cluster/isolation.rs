@@ -85,6 +85,19 @@ impl Cluster {
         let verdict = isolated.notified();
         self.isolation_monitor.check_requested.notify_one();
         verdict.await;
+        self.isolation_failure()
+    }
+
+    /// Returns the failure that releases a request if the links to all peers have broken. A request
+    /// then fails at once, before a check could release it.
+    pub(crate) fn check_links(&self, may_release: bool) -> Option<Failure> {
+        let peers = self.others();
+        let is_down = |peer: &NodeId| self.failure_detector.is_down(*peer);
+        let is_isolated = !peers.is_empty() && peers.iter().all(is_down);
+        (may_release && is_isolated).then(|| self.isolation_failure())
+    }
+
+    fn isolation_failure(&self) -> Failure {
         let detail = format!("no other node responds to {}; use another node", self.id);
         Failure::refused(ErrorCode::Isolated, detail)
     }

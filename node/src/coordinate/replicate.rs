@@ -446,7 +446,12 @@ impl Replication {
             TallyOutcome::Failed if self.has_stale_view => {
                 Err(self.quorum_failure(ErrorCode::StaleView, receipt))
             }
-            TallyOutcome::Failed => Err(self.quorum_failure(ErrorCode::WriteQuorumNotMet, receipt)),
+            TallyOutcome::Failed => {
+                Err(match coordinator.cluster.check_links(self.may_release()) {
+                    Some(failure) => self.release(failure, receipt),
+                    None => self.quorum_failure(ErrorCode::WriteQuorumNotMet, receipt),
+                })
+            }
             TallyOutcome::Pending => Err(match isolation {
                 Some(failure) => self.release(failure, receipt),
                 None => self.quorum_failure(ErrorCode::DeadlinePassed, receipt),

@@ -122,6 +122,21 @@ async fn released_write_is_applied_once_however_often_it_is_resumed() {
     }
 }
 
+/// Regression test: the links of an isolated node time out after a few seconds, and a write that
+/// was in flight at that moment failed instead of being released.
+#[tokio::test(start_paused = true)]
+async fn write_is_released_if_all_links_break_after_it_was_applied() {
+    let (mut cluster, bucket, [a, b, c]) = start(3, Kind::Counter).await;
+    cluster.crash_all(&[b, c]);
+    let failure = released(&bucket, a, 1 << 64, Request::Write(write(&once(5)))).await;
+    assert_eq!(failure.effect, WriteEffect::Applied(1));
+    cluster.boot_all(&[b, c]).await;
+    sleep(Duration::from_secs(5)).await;
+    resume(&bucket, b, &write(&once(5)), &failure).await;
+    sleep(Duration::from_secs(20)).await;
+    bucket.assert_converged(&cluster, KEY, &VisibleValue::Number(5)).await;
+}
+
 /// A second event would reappear as a sibling when the isolated node returns.
 #[tokio::test(start_paused = true)]
 async fn context_of_a_resumed_write_replaces_the_copy_on_the_isolated_node() {
