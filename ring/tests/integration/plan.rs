@@ -84,7 +84,7 @@ const ALL_UP: fn(NodeId) -> bool = |_| true;
 fn join_takes_an_equal_share_from_every_node() {
     let view = registered(&cluster(64, 3, &["a"; 3]), 4, "a", 1);
     let plan = RebalancePlan::new(&view, &TopologyChange::Join { node: NodeId(4) }).unwrap();
-    assert_eq!((plan.base, plan.slots_moved, plan.moves.len()), (Epoch(3), 48, 48));
+    assert_eq!((plan.base, plan.slots_moved, plan.moves.len()), (Epoch(2), 48, 48));
     assert_eq!(
         share(&plan, 4),
         NodeShare { node: NodeId(4), before: 0, after: 48, incoming: 48, outgoing: 0 }
@@ -138,7 +138,7 @@ fn a_stale_plan_is_refused() {
     let later = registered(&view, 5, "a", 1);
     assert_eq!(
         apply(&later, plan.command()),
-        Err(Rejected::OtherEpoch { planned_for: Epoch(3), current: Epoch(5) })
+        Err(Rejected::OtherEpoch { planned_for: Epoch(2), current: Epoch(3) })
     );
 }
 
