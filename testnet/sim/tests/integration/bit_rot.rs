@@ -14,8 +14,8 @@ fn single_bit_errors_in_every_file_type_lose_no_key() {
 
 #[test]
 fn engine_that_hides_damage_is_detected() {
-    for (seed, mutation) in [(4, Mutation::StopReplayAtDamage), (1, Mutation::HideDamagedBlock)] {
-        let report = bit_rot::run(seed, FLIPS_PER_SEED, Some(mutation));
+    for mutation in [Mutation::StopReplayAtDamage, Mutation::HideDamagedBlock] {
+        let report = bit_rot::run(1, FLIPS_PER_SEED, Some(mutation));
         assert!(!report.violations.is_empty(), "{mutation:?}");
     }
 }
