@@ -47,7 +47,7 @@ use restart_fence::RestartFence;
 use starts::PeerStarts;
 use time::ClusterTime;
 
-/// A function that is told the epoch in each message from a peer.
+/// A callback that receives the epoch of each message from a peer.
 type EpochObserver = Box<dyn Fn(&Cluster, NodeId, Epoch) + Send + Sync>;
 
 /// The cluster as seen from this node.

@@ -2,7 +2,7 @@
 //!
 //! A [`Node`] builds the subsystems, starts their background tasks, and passes requests
 //! (`node/requests`) and new views (`node/views`) to them. No subsystem depends on it.
-//! `node/heartbeat` pings the peers, and `node/status` collects the status report.
+//! `node/heartbeat` pings the peers.
 //!
 //! The caller supplies everything that does I/O ([`NodeParts`]): transport, disk and clock. The
 //! same node runs over QUIC with a thread for its disk, or in one thread over an in-memory network.

@@ -41,7 +41,7 @@ pub struct KeyReport {
     pub keys: u64,
     pub failed: u64,
     consecutive_failures: u64,
-    /// True once so many consecutive keys have failed that the command must stop.
+    /// True if the command must stop because too many consecutive keys have failed.
     pub has_given_up: bool,
     /// The exit code for the first failure.
     exit: Option<Exit>,

@@ -39,8 +39,8 @@ const UNANSWERED_DIAL_INTERVAL: Duration = Duration::from_millis(20);
 /// The delay before an unanswered dial is first repeated. It grows by a third each time.
 const REPEAT_DELAY: Duration = Duration::from_millis(250);
 
-/// Unanswered dials are repeated only if there are at most this many seeds. More seeds stand in for
-/// each other, and repetitions would add to the load of an overloaded cluster.
+/// Unanswered dials are repeated only if there are at most this many seeds. With more seeds,
+/// another one can answer instead, and repetitions would add to the load of an overloaded cluster.
 const REPEATED_SEEDS_MAX: usize = 2;
 
 /// The timeout for fetching a view, so that an unresponsive node cannot stall the request that

@@ -170,7 +170,7 @@ impl Log<'_> {
             let (entries, is_complete) = self.first_entries(page.after + 1..=end, limit).await?;
             let entries = entries.into_iter().map(|entry| (entry.number, Some(entry)));
             for (offset, entry) in entries.chain(is_complete.then_some((end + 1, None))) {
-                // Only the minimum revision skips so many offsets.
+                // Only the minimum revision can cause a gap this large.
                 if offset - page.after > MinRevision::GAP / 2 {
                     if !page.entries.is_empty() {
                         break 'read;

@@ -553,7 +553,7 @@ const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 // - No node there can serve it, and the profile sets `remote_failover`.
 // - It reads or writes no key, so that every node gives the same result.
 //
-// Strong keys are no exception: a local owner forwards a write to the key's proposer.
+// The same applies to strong keys: a local owner forwards a write to the key's proposer.
 
 impl Client {
     /// Asks a few members for their views, because `node` may have joined since the last reply.

@@ -94,7 +94,7 @@ pub(crate) async fn wait_for_epoch(cluster: &Cluster, epoch: Epoch, deadline: In
     }
 }
 
-/// Like [`wait_for_epoch`], for a request that can also go on without the view.
+/// Like [`wait_for_epoch`], for a request that can also proceed without the view.
 pub(crate) async fn wait_briefly(cluster: &Cluster, epoch: Epoch, deadline: Instant) -> bool {
     wait_for_epoch(cluster, epoch, deadline.min(cluster.clock.now() + BRIEF_WAIT)).await
 }

@@ -48,7 +48,7 @@ struct PeerLiveness {
     was_connecting: bool,
     /// The latest observation, and the number of messages that have yet to carry it.
     news: Option<(Observation, u8)>,
-    /// Notified when there is a reason to doubt `state`.
+    /// Notified when `state` may be out of date.
     probe_requested: Arc<Notify>,
 }
 

@@ -497,7 +497,7 @@ impl RangeRead<'_> {
     }
 
     /// Returns the record of a strong row if the majority has accepted it and it needs no further
-    /// step. A deleted row is no exception: its tombstone may be on one owner only.
+    /// step. This also applies to a deleted row, whose tombstone may be on only one owner.
     fn chosen_record(&self, row: &RowCopies) -> Result<Option<StrongState>, Failure> {
         let copies = || row.copies.iter().flatten();
         if mutation::is_on(Mutation::RangeSkipsDeletedRows)
@@ -672,7 +672,7 @@ impl RangeRead<'_> {
             if !scan.with_states
                 && round.rows(intervals).iter().filter(needs_state).count() > RESOLVE_ROWS_MAX
             {
-                scan.with_states = true; // Another scan is cheaper than so many gets.
+                scan.with_states = true; // Another scan is cheaper than one get per row.
             } else if !scan.durable || !cluster.restart_fence.has_changed_since(fence) {
                 return Ok(round);
             }

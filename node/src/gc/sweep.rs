@@ -76,7 +76,7 @@ impl RecentPromises {
     }
 }
 
-/// The fate of one tombstone in a sweep.
+/// The result of a sweep for one tombstone.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum SweepOutcome {
     /// The tombstone is gone, or other code is responsible for removing it.

@@ -124,7 +124,7 @@ pub(crate) struct Candidate {
     /// `None` if it must not found a cluster.
     pub(crate) parameters: Option<Parameters>,
     pub(crate) join: Vec<Address>,
-    /// The founders that its last survey found, or none if it found an obstacle.
+    /// The founders that its last survey found. Empty if it cannot found a cluster yet.
     pub(crate) founders: Vec<Ticket>,
     /// Stored on disk with the ticket before it is reported.
     pub(crate) promise: Option<Proposal>,
@@ -391,7 +391,7 @@ fn follow_promise(me: &Candidate, promise: &Proposal, survey: &Survey) -> Step {
 }
 
 /// Returns the candidates with which this one may found a cluster, including itself and sorted by
-/// address, or else the obstacle.
+/// address, or the reason why it cannot found one.
 fn founders<'a>(me: &'a Candidate, survey: &'a Survey) -> Result<Vec<&'a Candidate>, String> {
     let (addresses, mut all) = survey.listed(me);
     let silent: Vec<String> = addresses.iter().filter_map(|to| survey.silence(to)).collect();

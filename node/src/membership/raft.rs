@@ -555,7 +555,7 @@ impl RaftShared {
     }
 
     /// Permits elections only once the log has reached `min_log_id`. Before that, the node cannot
-    /// win. Its term would keep rising and depose every leader that tries to send it the entries.
+    /// win. Its term would keep increasing and depose every leader that tries to send it entries.
     fn update_campaigning(&self, running: &RaftInstance) {
         if running.caught_up.get().is_some() {
             return;

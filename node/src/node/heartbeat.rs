@@ -3,7 +3,7 @@
 //!
 //! In a small cluster, every peer is pinged at a fixed interval. In a large one, a peer is pinged
 //! in its slot of the round robin (`cluster/probe_schedule`), and additionally when its link
-//! changes, when its state is in doubt, and while this node needs something from it.
+//! changes, when its state is uncertain, and while this node needs something from it.
 
 use std::{sync::Arc, time::Duration};
 

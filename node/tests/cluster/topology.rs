@@ -127,7 +127,8 @@ async fn cluster_with_stale_coordinator() -> (TestCluster, NodeId, View) {
     (cluster, stale, view)
 }
 
-/// Two of the four owners are no majority, and would miss a write that the other two acknowledged.
+/// Two of the four owners are not a majority, and would miss a write that the other two
+/// acknowledged.
 #[tokio::test(start_paused = true)]
 async fn coordinator_that_missed_a_new_datacenter_reads_a_majority_of_all_owners() {
     let (cluster, stale, view) = cluster_with_stale_coordinator().await;

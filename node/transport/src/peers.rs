@@ -145,7 +145,7 @@ impl LinkDown {
 pub const NOT_CONNECTED_YET: &str = "not connected yet";
 
 /// The reason reported for a request that was lost on a stalled link after the peer had accepted a
-/// new one. It is no evidence that the peer is down.
+/// new one. It does not indicate that the peer is down.
 pub const REPLACED: &str = "it stalled and was replaced";
 
 /// The number of nodes that [`Peers::first_up`] dials at first, and the interval at which that

@@ -134,7 +134,7 @@ impl FeedConsumer {
     fn compare_with_records(&self, world: &mut SimWorld) {
         for key in &self.keys {
             // A strong record may still hold the intent of a committed transaction, so the final
-            // read stands in for it.
+            // read is used instead.
             if let Some(read) = self.strong.last_read.get(key) {
                 let copied = self.copy.values.get(key).and(self.copy.revisions.get(key));
                 if copied != read.as_ref() {

@@ -107,7 +107,7 @@ async fn serve_connection(
     let service = service_fn(move |request| {
         let is_draining = is_draining.clone();
         respond(router.clone(), connection.clone(), request).map(move |mut response| {
-            // A client that is told so reconnects without losing a request.
+            // `Connection: close` lets the client reconnect without losing a request.
             if is_draining.load(Relaxed) {
                 let close = HeaderValue::from_static("close");
                 response.headers_mut().insert(header::CONNECTION, close);

@@ -214,7 +214,7 @@ async fn apply_token_change(
         issued_after: holder.issued_after.clone(),
         is_operator: holder.roles.contains(Role::Operator),
     };
-    // A creation may drop expired tokens for good, so both clocks must agree that they are.
+    // Creating a token may permanently remove expired ones, so both clocks must agree on expiry.
     let now_ms = match change {
         TokenChange::Create(..) if requested_ms > 0 => {
             replica.cluster.time.estimate_ms().min(requested_ms)

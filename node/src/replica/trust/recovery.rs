@@ -149,8 +149,8 @@ impl Trust {
     }
 
     /// Returns true if this node and those that have acknowledged its start are a majority of the
-    /// members in its own datacenter, excluding those that were declared dead. A node is no such
-    /// majority by itself, because only a peer can detect that its disk was rolled back.
+    /// members in its own datacenter, excluding those that were declared dead. A node alone never
+    /// counts as a majority, because only a peer can detect that its disk was rolled back.
     fn is_start_known_in_datacenter(&self) -> bool {
         let (view, starts) = (self.cluster.view(), &self.cluster.starts);
         let Some(me) = view.member(self.cluster.id) else { return false };

@@ -116,7 +116,7 @@ impl ViewConfirmation {
 }
 
 impl Trust {
-    /// Marks the view as confirmed if enough peers have reported an epoch that is no newer.
+    /// Marks the view as confirmed if enough peers have reported the same or an older epoch.
     pub(crate) fn confirm_view(&self) {
         self.view_confirmation.confirm(&self.cluster);
     }
