@@ -29,7 +29,7 @@
 //! - `compare`: the difference between two reports.
 //! - [`mod@format`] and [`parse`]: number formatting, and parsers for load settings.
 //!
-//! The commands are in `bin/atoll-tools`.
+//! The commands are in the package `atoll-tools`.
 
 #![deny(missing_docs)]
 

@@ -1,8 +1,5 @@
 //! The `atoll` executable.
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 fn main() -> std::process::ExitCode {
     atoll_cli::main()
 }

@@ -18,7 +18,7 @@ const TOOLS: &str = "atoll-tools";
 /// Parses the arguments of this process, runs the command and returns its exit code.
 pub fn main<C: Subcommand>(run: impl AsyncFnOnce(Cli<C>) -> CliResult<()>) -> ExitCode {
     let result = match parse() {
-        Ok(cli) => runtime().and_then(|runtime| runtime.block_on(run(cli))),
+        Ok(cli) => block_on(run(cli)),
         Err(error) => print_usage(&error),
     };
     match stdio::finish(result) {
@@ -33,10 +33,14 @@ fn parse<C: Subcommand>() -> Result<Cli<C>, clap::Error> {
     Ok(Cli { cluster_is_explicit, ..Cli::from_arg_matches(&matches)? })
 }
 
-fn runtime() -> CliResult<tokio::runtime::Runtime> {
+fn block_on(command: impl Future<Output = CliResult<()>>) -> CliResult<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    runtime
-        .map_err(|error| CliError::new(Exit::Other, format!("cannot start the runtime: {error}")))
+    let runtime = runtime.map_err(|error| {
+        CliError::new(Exit::Other, format!("cannot start the runtime: {error}"))
+    })?;
+    let mut result = Ok(());
+    atolld::block_on(&runtime, Box::pin(async { result = command.await }));
+    result
 }
 
 /// Prints the requested help text, or the usage error.

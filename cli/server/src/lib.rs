@@ -8,6 +8,8 @@ use std::{ffi::OsString, io::Write as _, process::ExitCode};
 use atoll_metrics::MetricDescription;
 use atoll_node::{NodeConfig, NodeRunError};
 use clap::Subcommand;
+use futures_util::future::LocalBoxFuture;
+use tokio::runtime::Runtime;
 
 mod embedded;
 mod faults;
@@ -27,6 +29,20 @@ pub use process::{Process, ProcessError};
 pub use settings::SettingArgs;
 pub use supervise::is_temporary;
 pub use timers::TimerArgs;
+
+/// With the C library's allocator, a node spends a fifth of its CPU time on allocation.
+/// It is declared here for all three executables, because the other two are not optimized.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Runs `main` on `runtime`.
+///
+/// The scheduler's loop is compiled into the crate that calls [`Runtime::block_on`]. This function
+/// lets the unoptimized command line run a gateway or a benchmark on an optimized loop.
+#[inline(never)]
+pub fn block_on(runtime: &Runtime, main: LocalBoxFuture<'_, ()>) {
+    runtime.block_on(main);
+}
 
 /// Run a node.
 #[derive(Subcommand)]

@@ -4,10 +4,6 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-/// With the C library's allocator, a node spends a fifth of its CPU time on allocation.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// The Atoll server. Use `atoll` to read and write data and to administer a cluster.
 #[derive(Parser)]
 #[command(name = "atolld", version, arg_required_else_help = true)]

@@ -110,7 +110,7 @@ impl Process {
             }
         }
         let thread = std::thread::Builder::new().name("atoll-monitor".into());
-        thread.spawn(|| runtime.block_on(std::future::pending::<()>()))?;
+        thread.spawn(|| crate::block_on(runtime, Box::pin(std::future::pending())))?;
         Ok(process)
     }
 

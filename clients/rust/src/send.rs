@@ -25,7 +25,7 @@ use atoll_wire::{
     messages::{Admission, ClientOperation, Effect},
 };
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
@@ -81,7 +81,21 @@ impl Client {
     }
 
     /// Like `send_in_bucket`, but also returns the reply's metadata.
-    pub(crate) async fn send_with_metadata(
+    ///
+    /// Every request passes through here. The function is not `async`, because the compiler would
+    /// then generate the code of the future again in each crate that uses the client.
+    pub(crate) fn send_with_metadata<'a>(
+        &'a self,
+        bucket: &'a ResolvedBucket,
+        key: &'a Bytes,
+        request: &'a Request,
+        options: &'a Options,
+    ) -> BoxFuture<'a, Result<NodeResponse, RequestError>> {
+        Box::pin(self.send_until_settled(bucket, key, request, options))
+    }
+
+    /// Sends a request again while nodes release it or are restarting.
+    async fn send_until_settled(
         &self,
         bucket: &ResolvedBucket,
         key: &Bytes,

@@ -5,8 +5,6 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use crate::quota::{Pool, connections::ConnectionHandle};
-use crate::tokens::TokenStore;
 use atoll_client::Client;
 use atoll_transport::Https;
 use axum::{
@@ -19,21 +17,25 @@ use axum::{
 };
 use tokio::sync::watch;
 
-use crate::http::{
-    buckets,
-    cluster::{self, StatusCache},
-    console::{self, freshness::Freshness, history::HistoryCache, live::StatusFeed},
-    events,
-    guard::{self, AllowedHosts},
-    health, keys, listing, locks, logs, many, metrics, openapi,
-    path::PathTarget,
-    prepare::{self, CounterSessionPool},
-    problem::{HttpProblem, RequestKind},
-    query::Query,
-    request::{GatewayRequest, RequestBody, RequestUsage, drain, read_body},
-    resources::{BodyKind, Endpoint, Method, RESOURCES, Resource},
-    response::too_many_unread,
-    rows, token_lookup, transaction,
+use crate::{
+    http::{
+        buckets,
+        cluster::{self, StatusCache},
+        console::{self, freshness::Freshness, history::HistoryCache, live::StatusFeed},
+        events,
+        guard::{self, AllowedHosts},
+        health, keys, listing, locks, logs, many, metrics, openapi,
+        path::PathTarget,
+        prepare::{self, CounterSessionPool},
+        problem::{HttpProblem, RequestKind},
+        query::Query,
+        request::{GatewayRequest, RequestBody, RequestUsage, drain, read_body},
+        resources::{BodyKind, Endpoint, Method, RESOURCES, Resource},
+        response::too_many_unread,
+        rows, token_lookup, transaction,
+    },
+    quota::{Pool, connections::ConnectionHandle},
+    tokens::TokenStore,
 };
 
 /// The HTTP gateway: the state shared by all requests.
@@ -238,38 +240,39 @@ impl HttpGateway {
             body,
             usage: usage.clone(),
         };
+        // The boxes keep the future of a plain read or put small, which is moved several times.
         let response = match resource.endpoint {
             Endpoint::Read => keys::read(&request).await,
             Endpoint::Put => keys::put(&request).await,
-            Endpoint::Change => keys::change(&request).await,
-            Endpoint::Delete => keys::delete(&request).await,
-            Endpoint::Keys => listing::keys(request).await,
+            Endpoint::Change => Box::pin(keys::change(&request)).await,
+            Endpoint::Delete => Box::pin(keys::delete(&request)).await,
+            Endpoint::Keys => Box::pin(listing::keys(request)).await,
             Endpoint::RangeRead => Box::pin(rows::read(&request)).await,
             Endpoint::RangeDelete => Box::pin(rows::delete(&request)).await,
             Endpoint::RowBatch => Box::pin(rows::batch(&request)).await,
-            Endpoint::Many => many::handle(request).await,
-            Endpoint::Watch => events::watch(request).await,
-            Endpoint::Changes => super::feed::changes(request).await,
-            Endpoint::LockAcquire => locks::acquire(request).await,
-            Endpoint::LockRenew => locks::renew(&request).await,
-            Endpoint::LockRelease => locks::release(&request).await,
-            Endpoint::LockShow => locks::show(&request).await,
-            Endpoint::LogAppend => logs::append(&request).await,
-            Endpoint::LogRead => logs::read(request).await,
-            Endpoint::LogTrim => logs::trim(&request).await,
-            Endpoint::Transact => transaction::commit(&request).await,
-            Endpoint::Prepare => prepare::handle(&request).await,
-            Endpoint::ShowBucket => buckets::show(&request).await,
-            Endpoint::CreateBucket => buckets::create(&request).await,
-            Endpoint::AlterBucket => buckets::alter(&request).await,
-            Endpoint::DropBucket => buckets::remove(&request).await,
-            Endpoint::Buckets => cluster::buckets(&request).await,
-            Endpoint::Explain => cluster::explain(&request).await,
-            Endpoint::Status => cluster::status(&request).await,
+            Endpoint::Many => Box::pin(many::handle(request)).await,
+            Endpoint::Watch => Box::pin(events::watch(request)).await,
+            Endpoint::Changes => Box::pin(super::feed::changes(request)).await,
+            Endpoint::LockAcquire => Box::pin(locks::acquire(request)).await,
+            Endpoint::LockRenew => Box::pin(locks::renew(&request)).await,
+            Endpoint::LockRelease => Box::pin(locks::release(&request)).await,
+            Endpoint::LockShow => Box::pin(locks::show(&request)).await,
+            Endpoint::LogAppend => Box::pin(logs::append(&request)).await,
+            Endpoint::LogRead => Box::pin(logs::read(request)).await,
+            Endpoint::LogTrim => Box::pin(logs::trim(&request)).await,
+            Endpoint::Transact => Box::pin(transaction::commit(&request)).await,
+            Endpoint::Prepare => Box::pin(prepare::handle(&request)).await,
+            Endpoint::ShowBucket => Box::pin(buckets::show(&request)).await,
+            Endpoint::CreateBucket => Box::pin(buckets::create(&request)).await,
+            Endpoint::AlterBucket => Box::pin(buckets::alter(&request)).await,
+            Endpoint::DropBucket => Box::pin(buckets::remove(&request)).await,
+            Endpoint::Buckets => Box::pin(cluster::buckets(&request)).await,
+            Endpoint::Explain => Box::pin(cluster::explain(&request)).await,
+            Endpoint::Status => Box::pin(cluster::status(&request)).await,
             Endpoint::Ring => Ok(cluster::ring(&request)),
-            Endpoint::Metrics => Ok(metrics::scrape(&request).await),
+            Endpoint::Metrics => Ok(Box::pin(metrics::scrape(&request)).await),
             Endpoint::Live => Ok("ok\n".into_response()),
-            Endpoint::Ready => health::ready(&request).await,
+            Endpoint::Ready => Box::pin(health::ready(&request)).await,
             Endpoint::OpenApi => Ok(openapi::handle()),
         };
         usage.release_slot();

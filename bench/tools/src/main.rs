@@ -25,9 +25,6 @@ mod tune;
 
 use bench::BenchCommand;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 #[derive(Subcommand)]
 enum ToolsCommand {
     /// Manage local test clusters and inject faults

@@ -15,7 +15,7 @@ fn bench(dir: &Path, arguments: &[&str]) -> (i32, String, String) {
 
 /// Saves a report and variants of it, e.g. with half the throughput or another quorum.
 fn save_reports(dir: &Path) {
-    let golden = include_str!("../../golden/report.json");
+    let golden = include_str!("../../../golden/report.json");
     let mut report: Value = serde_json::from_str(golden).expect("a golden document");
     fs::write(dir.join("a.json"), golden).unwrap();
     let half = report["ops_per_s"].as_f64().expect("a rate") / 2.0;
@@ -48,7 +48,7 @@ fn saved_report_is_shown_as_text_html_and_json() {
 fn saved_sweep_is_shown_but_cannot_be_compared_with_a_run() {
     let dir = tempfile::tempdir().unwrap();
     save_reports(dir.path());
-    let golden = include_str!("../../golden/sweep.json");
+    let golden = include_str!("../../../golden/sweep.json");
     fs::write(dir.path().join("sweep.json"), golden).unwrap();
     let (code, output, _) = bench(dir.path(), &["show", "sweep.json", "--html", "sweep.html"]);
     assert_eq!(code, 0);
