@@ -61,6 +61,11 @@ pub trait Environment {
     /// Returns the minimum number of replicas that must fsync a write.
     fn durable_min(&self) -> u8;
 
+    /// Draws the number of bytes by which a convergent value exceeds the minimum length.
+    fn value_padding(&self, rng: &mut SeededRng) -> usize {
+        if rng.happens(30) { 2000 } else { 0 }
+    }
+
     /// Reports a register write that was acknowledged without an fsync.
     fn on_unsynced_write(&self, _op: Op, _key: &str, _dot: HistoryDot) {}
 
@@ -241,6 +246,12 @@ impl<'a> Worker<'a> {
             options.via = Some(self.rng.choose(if stays_local { &local } else { &nodes }));
         }
         options
+    }
+
+    /// Like `with_coordinator`, for a request that the client may resend. It is more often left to
+    /// the client, which can then resend it through a different node.
+    fn with_failover(&mut self, options: &Options) -> Options {
+        if self.rng.happens(450) { options.clone() } else { self.with_coordinator(options) }
     }
 
     /// Resolves the levels of a request in the latest view. They may be unavailable while a

@@ -295,8 +295,9 @@ async fn send(
         return reply.is_ok();
     }
     // An indexed value has at most 1,024 bytes.
-    let padding = if key.bucket.layout.index.is_some() { 1000 } else { 2000 };
-    let change = request.change(op, if worker.rng.happens(30) { padding } else { 0 });
+    let padding_max = if key.bucket.layout.index.is_some() { 1000 } else { usize::MAX };
+    let padding = worker.environment.value_padding(&mut worker.rng);
+    let change = request.change(op, padding.min(padding_max));
     let context = request.context.as_ref().map(|issued| &issued.token);
     let reply = match session {
         Some(session) => session.change(&key.row, &change, context, options).await,

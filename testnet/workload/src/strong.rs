@@ -65,12 +65,14 @@ pub(crate) async fn run(mut worker: Worker<'_>, cycles_key: bool) {
 /// corruption that a majority of other owners would hide.
 pub(crate) async fn read_through_each_node(worker: &mut Worker<'_>, key: &Key) {
     for node in worker.environment.nodes() {
-        for _ in 0..3 {
+        for _ in 0..10 {
             let options = Options { via: Some(node), ..key.options(2000) };
             let (_, result) = execute(worker, &[(key, StrongOperation::Get)], options).await;
             if is_outcome(&result) {
                 break;
             }
+            // A restarted node first has to synchronize with its peers.
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
     }
 }
@@ -138,7 +140,7 @@ async fn send(
     ops: &[Op],
     options: &Options,
 ) -> Vec<StrongResult> {
-    let (client, options) = (worker.client, worker.with_coordinator(options));
+    let (client, options) = (worker.client, worker.with_failover(options));
     let changes = parts.iter().zip(ops).map(|((key, operation), op)| {
         (&key.row, to_operation(op.cast_signed(), *operation), to_condition(*operation))
     });

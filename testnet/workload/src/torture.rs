@@ -41,6 +41,9 @@ const OPERATIONS_PER_GENERATION: u64 = 3000;
 /// The time after which a worker is replaced by a new one, with a new session.
 const WORKER_LIFETIME: Duration = Duration::from_secs(5);
 
+/// The length of the repeating pattern of roles.
+const ROLES: u32 = 24;
+
 /// An error that ends a workload or prevents it from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkloadError {
@@ -237,21 +240,13 @@ impl TestnetEnvironment {
         }
     }
 
-    /// Runs one worker after another, all with the same role.
+    /// Runs one worker after another. With fewer slots than roles, a slot has several in turn.
     async fn run_slot<'a>(&'a self, slot: u32, first: &Generation<'a>, mut rng: SeededRng) {
-        let (in_session, uses_operation_ids) = (slot / 2 % 2 == 1, !self.run.has_clock_faults);
-        let habits = RegisterHabits { in_session, uses_queue: slot == 0, ..Default::default() };
-        let role = match slot % 24 {
-            1 | 3 | 5 | 7 | 9 | 11 => Role::Typed { in_session },
-            4 | 13 | 15 => Role::Strong { cycles_key: slot == 4 },
-            17 | 19 => Role::Lock,
-            21 | 23 => Role::Log { uses_operation_ids },
-            8 => Role::Registers(RegisterHabits { bounded_timeout_ms: Some(400), ..habits }),
-            _ => Role::Registers(habits),
-        };
+        let roles = (slot..ROLES.max(slot + 1)).step_by(self.run.clients as usize);
+        let lifetime = WORKER_LIFETIME / roles.len() as u32;
         // The mean pause is about a third of the longest.
         let pause_ms = 1 + 3000 * u64::from(self.run.clients) / u64::from(self.run.rate.max(1));
-        while !self.is_finished.get() {
+        for role in roles.cycle().take_while(|_| !self.is_finished.get()) {
             let newest = self.history.operation_count() / OPERATIONS_PER_GENERATION;
             let mut generation = first;
             for index in 1..=if rng.happens(120) { rng.between(0, newest) } else { newest } {
@@ -260,7 +255,20 @@ impl TestnetEnvironment {
             let number = 1 + self.workers.replace(self.workers.get() + 1);
             let client = &self.clients[number as usize % self.clients.len()];
             let worker = generation.workload.worker(client, number, rng.split());
-            worker.run(role, pause_ms, Some(Instant::now() + WORKER_LIFETIME)).await;
+            worker.run(self.role(role), pause_ms, Some(Instant::now() + lifetime)).await;
+        }
+    }
+
+    fn role(&self, index: u32) -> Role {
+        let (in_session, uses_operation_ids) = (index / 2 % 2 == 1, !self.run.has_clock_faults);
+        let habits = RegisterHabits { in_session, uses_queue: index == 0, ..Default::default() };
+        match index % ROLES {
+            1 | 3 | 5 | 7 | 9 | 11 => Role::Typed { in_session },
+            4 | 13 | 15 => Role::Strong { cycles_key: index == 4 },
+            17 | 19 => Role::Lock,
+            21 | 23 => Role::Log { uses_operation_ids },
+            8 => Role::Registers(RegisterHabits { bounded_timeout_ms: Some(400), ..habits }),
+            _ => Role::Registers(habits),
         }
     }
 
@@ -308,5 +316,9 @@ impl Environment for TestnetEnvironment {
 
     fn durable_min(&self) -> u8 {
         self.run.durable_min
+    }
+
+    fn value_padding(&self, rng: &mut SeededRng) -> usize {
+        rng.choose(&[0, 24, 200, 200, 1000, 8000])
     }
 }

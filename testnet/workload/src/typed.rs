@@ -108,7 +108,8 @@ impl<'a> TypedWorker<'a> {
 
     async fn change(&mut self, mut request: TypedRequest<'a>) {
         let (key, op) = (request.key, self.worker.history().next_op());
-        let change = changes::draw(&mut self.worker.rng, key, op);
+        let padding = self.worker.environment.value_padding(&mut self.worker.rng);
+        let change = changes::draw(&mut self.worker.rng, key, op, padding);
         let Operation::Increment(Increment::Once(by)) = change else {
             self.send(op, &request, &change, &change, self.in_session).await;
             return;
@@ -147,7 +148,7 @@ impl<'a> TypedWorker<'a> {
         through_session: bool,
     ) -> Option<WriteEffect> {
         let (worker, key, context) = (&mut self.worker, request.key, request.context.as_ref());
-        let options = &worker.with_coordinator(&request.options);
+        let options = &worker.with_failover(&request.options);
         request.begin(worker, op, key, Some(recorded));
         let reply = match through_session {
             true => self.session.change(&key.row, change, context, options).await,

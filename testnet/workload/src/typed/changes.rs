@@ -21,18 +21,21 @@ const FIELDS: [(&str, Kind); 7] = [
     ("top", Kind::Max),
 ];
 
-/// Generates the change that the operation `op` makes to a key.
-pub(super) fn draw(rng: &mut SeededRng, key: &Key, op: Op) -> Operation {
+/// Generates the change that the operation `op` makes to a key. A value in it has `padding` more
+/// bytes than the minimum.
+pub(super) fn draw(rng: &mut SeededRng, key: &Key, op: Op, padding: usize) -> Operation {
     match &*key.id {
         "counter/up" => Operation::Increment(Increment::Once(1)),
         "map/b" if rng.happens(30) => Operation::Clear,
-        id => ChangeGenerator { rng, op, has_maximum: id == "map/a" }.at_depth(0, key.bucket.kind),
+        id => ChangeGenerator { rng, op, padding, has_maximum: id == "map/a" }
+            .at_depth(0, key.bucket.kind),
     }
 }
 
 struct ChangeGenerator<'a> {
     rng: &'a mut SeededRng,
     op: Op,
+    padding: usize,
     /// Whether maps of this key include a maximum. The checker does not model the removal of a
     /// maximum, so such a map is never cleared.
     has_maximum: bool,
@@ -61,7 +64,7 @@ impl ChangeGenerator<'_> {
             }
             Kind::Lww if self.rng.happens(100) => Operation::Clear,
             Kind::Lww | Kind::Register => {
-                Operation::Put { value: written_value(self.op, 0), expires_ms: None }
+                Operation::Put { value: written_value(self.op, self.padding), expires_ms: None }
             }
             Kind::Map => self.update(depth + 1),
             Kind::Strong => unreachable!("strong operations have their own generator"),
