@@ -167,14 +167,15 @@ impl Dialer {
         seed: &Address,
         answered: &AtomicBool,
     ) -> Result<Discovered, SeedFailure> {
-        let until = Instant::now() + BUSY_SEED_TIMEOUT;
+        let (until, mut pause_max_ms) = (Instant::now() + BUSY_SEED_TIMEOUT, 500);
         loop {
             let result = self.dial(seed).await;
             if !matches!(result, Err((ConnectCause::Busy, _))) || Instant::now() >= until {
                 return result;
             }
-            // Add jitter so that clients do not all retry at once.
-            sleep(Duration::from_millis(rand::random_range(50..500))).await;
+            // Exponential backoff with jitter, so that the retries do not keep the seed busy.
+            sleep(Duration::from_millis(rand::random_range(50..pause_max_ms))).await;
+            pause_max_ms = (2 * pause_max_ms).min(4000);
             answered.store(false, Ordering::Relaxed);
         }
     }
