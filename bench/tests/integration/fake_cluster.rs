@@ -38,8 +38,8 @@ pub enum FakeFault {
     None,
     /// Node 3 returns only the first write of each key.
     OneIsStuck,
-    /// Node 3 returns each key as it was [`LAG`] ago.
-    OneLagsBehind,
+    /// Node 3 returns each key as it was this long ago.
+    OneLagsBehind(Duration),
     /// Every seventh write is stored but reported as failed with an unknown effect.
     LostWriteAcks,
     /// The nodes immediately return the same cached reply to every request.
@@ -148,7 +148,7 @@ struct FakeRecord {
     current: CrdtState,
     /// The state after the first write.
     first: CrdtState,
-    /// The states since [`LAG`] ago, each with its start time.
+    /// The states that a lagging node can still return, each with its start time.
     versions: VecDeque<(Instant, CrdtState)>,
 }
 
@@ -160,9 +160,9 @@ impl Default for FakeRecord {
 }
 
 impl FakeRecord {
-    /// Returns the state as it was [`LAG`] ago.
-    fn lagged(&mut self) -> Option<&CrdtState> {
-        let then = Instant::now() - LAG;
+    /// Returns the state as it was `lag` ago.
+    fn lagged(&mut self, lag: Duration) -> Option<&CrdtState> {
+        let then = Instant::now() - lag;
         while self.versions.get(1).is_some_and(|(since, _)| *since <= then) {
             self.versions.pop_front();
         }
@@ -260,8 +260,8 @@ impl FakeClusterNode {
         let stamp = WriteStamp { event, at: HybridTimestamp(0), wall_ms: 0, operation: id };
         let delta = record.current.change(&operation, Some(&observed), &stamp).unwrap();
         record.current.join(delta);
-        if self.fault == FakeFault::OneLagsBehind {
-            record.lagged();
+        if let FakeFault::OneLagsBehind(lag) = self.fault {
+            record.lagged(lag);
             record.versions.push_back((Instant::now(), record.current.clone()));
         }
         self.siblings_max.fetch_max(record.current.siblings() as u64, Ordering::Relaxed);
@@ -293,8 +293,8 @@ impl FakeClusterNode {
         let visible = match (records.get_mut(&get.key), self.fault) {
             (None, _) | (_, FakeFault::EmptyReads) => &empty,
             (Some(record), FakeFault::OneIsStuck) if self.id == NodeId(3) => &record.first,
-            (Some(record), FakeFault::OneLagsBehind) if self.id == NodeId(3) => {
-                record.lagged().unwrap_or(&empty)
+            (Some(record), FakeFault::OneLagsBehind(lag)) if self.id == NodeId(3) => {
+                record.lagged(lag).unwrap_or(&empty)
             }
             (Some(record), _) => &record.current,
         };

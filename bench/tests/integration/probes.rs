@@ -4,7 +4,7 @@ use std::{sync::atomic::Ordering, time::Duration};
 
 use atoll_bench::{BenchReport, LoadPace, OPERATIONS_PER_PROBE, Probes, Probing, RunSettings, run};
 
-use crate::fake_cluster::{FakeCluster, FakeFault, LAG};
+use crate::fake_cluster::{FakeCluster, FakeFault};
 
 /// Runs until the nodes have served `reads` reads, however long that takes.
 fn probed(fault: FakeFault, probing: Probing, reads: u64) -> (BenchReport, Probes) {
@@ -56,8 +56,10 @@ fn correct_cluster_is_fresh_at_every_delay() {
 /// coordinated the write. After the lag, none is stale.
 #[test]
 fn lagging_node_is_stale_only_at_delays_below_its_lag() {
+    // The lag is long, so that an immediate probe is within it even on a loaded machine.
+    let lag = Duration::from_secs(2);
     let (_, probes) =
-        probed(FakeFault::OneLagsBehind, probes_at(&[Duration::ZERO, 2 * LAG], 500), 1500);
+        probed(FakeFault::OneLagsBehind(lag), probes_at(&[Duration::ZERO, 2 * lag], 500), 2000);
     let [immediate, later] = probes.after[..] else { panic!("{probes:?}") };
     let share = immediate.share().unwrap();
     assert!((0.5..0.8).contains(&share), "{immediate:?}");

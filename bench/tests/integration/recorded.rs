@@ -13,7 +13,8 @@ use crate::fake_cluster::{FakeCluster, FakeFault, STRONG_BUCKET};
 fn tiny() -> RunSettings {
     let strict = QuorumRequest { sloppy: Some(false), ..QuorumRequest::default() };
     RunSettings {
-        length: Duration::from_millis(300),
+        ops: Some(1500),
+        length: Duration::from_secs(3600),
         warmup: Duration::from_millis(50),
         pace: LoadPace::Closed(Some(8)),
         keys: 40,

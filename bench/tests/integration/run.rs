@@ -107,7 +107,7 @@ fn settings_for(workload: Workload) -> RunSettings {
 #[test]
 fn read_that_misses_an_insert_is_stale() {
     let run = RunSettings { read_ratio: 0.8, insert_ratio: 0.2, ..settings_for(Workload::D) };
-    let report = report_after_ops(FakeFault::OneLagsBehind, run, 2500);
+    let report = report_after_ops(FakeFault::OneLagsBehind(LAG), run, 2500);
     assert!(u64::from(report.keys_inserted) >= report.writes.count && report.writes.count > 0);
     assert_eq!(report.context_reads, 0, "an insert replaces nothing");
     assert!(report.staleness.stale > 0 && report.reads_missing > 0);
@@ -118,13 +118,15 @@ fn read_that_misses_an_insert_is_stale() {
 /// creates a sibling, which the next one replaces, so siblings do not accumulate.
 #[test]
 fn read_modify_writes_replace_what_they_read() {
-    let baseline = report(FakeFault::None, &settings_for(Workload::F));
+    let baseline = report_after_ops(FakeFault::None, settings_for(Workload::F), 1000);
     let rmw_stats = baseline.read_modify_writes.expect("there were some");
     assert!(rmw_stats.count > 0 && rmw_stats.count == baseline.writes.count);
     assert!(rmw_stats.latency_ms.unwrap().p50 >= baseline.writes.latency_ms.unwrap().p50);
 
     with_nodes(FakeFault::OneIsStuck, async |nodes| {
-        let settings = with_op_limit(3000, settings_for(Workload::F));
+        let read_coordinator = ReadCoordinator::Any;
+        let settings = RunSettings { read_coordinator, ..settings_for(Workload::F) };
+        let settings = with_op_limit(3000, settings);
         let report = run(&settings, &nodes.profile, pending()).await.unwrap();
         assert!(report.siblings.reads > 0);
         let siblings_max = nodes.siblings_max.load(Ordering::Relaxed);
@@ -149,8 +151,11 @@ fn stuck_node_causes_stale_reads() {
 /// lag.
 #[test]
 fn a_node_that_lags_is_fresh_after_its_lag() {
-    let report =
-        report_after_ops(FakeFault::OneLagsBehind, RunSettings { read_ratio: 0.8, ..tiny() }, 1500);
+    let report = report_after_ops(
+        FakeFault::OneLagsBehind(LAG),
+        RunSettings { read_ratio: 0.8, ..tiny() },
+        1500,
+    );
     let by_age = &report.staleness.by_time_since_ack;
     let stale = |bucket: &&FreshAfter| bucket.fresh < bucket.reads;
     assert!(by_age.iter().any(|bucket| stale(&bucket)), "{by_age:?}");
