@@ -241,7 +241,7 @@ pub struct InitArgs {
     days: u32,
 
     /// Behavior if a replica is unreachable when a node starts: `serve` trusts the node's disk,
-    /// `wait` keeps the node out of strong and strict quorums. Written to each node.toml
+    /// `wait` keeps the node out of strong and strict quorums. Applies to nodes added later too
     #[arg(long, value_name = "serve|wait", default_value_t)]
     unverified_start: atoll_node::UnverifiedStart,
 }

@@ -116,7 +116,8 @@ pub enum NodeRunError {
     #[error(
         "{node} was removed from the ring in epoch {epoch} and cannot rejoin under this ID. Its \
          data is on the other nodes. To reuse this host, start it as a new node with an \
-         empty directory and --join"
+         empty directory and --join. If it has its own certificate, it also needs a new one: \
+         `atoll cluster credentials DIR --add HOST:PORT`"
     )]
     Removed {
         /// The node.

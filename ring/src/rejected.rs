@@ -14,8 +14,7 @@ use crate::{
 pub enum Rejected {
     /// The ring changed after the command was planned.
     #[error(
-        "the change was planned for epoch {planned_for}, but the ring is now at epoch {current}: \
-         create a new plan (`--dry-run`)"
+        "the change was planned for epoch {planned_for}, but the ring is now at epoch {current}"
     )]
     OtherEpoch {
         /// The epoch for which the command was planned.
@@ -71,8 +70,7 @@ pub enum Rejected {
     },
     /// The weight is 0.
     #[error(
-        "{node} cannot have weight 0: use at least 1, or decommission it (`atoll cluster leave \
-         {node}`)"
+        "{node} cannot have weight 0: use at least 1; to remove a member, use `atoll cluster leave`"
     )]
     WeightZero {
         /// The node.
@@ -162,7 +160,7 @@ pub enum Rejected {
         choices: String,
     },
     /// A new node does not name its datacenter, and the cluster has several.
-    #[error("a new node must name its datacenter (--datacenter): {choices}, or a new one")]
+    #[error("a new node must name its datacenter (setting `datacenter`): {choices}, or a new one")]
     DatacenterRequired {
         /// The existing names, separated by commas.
         choices: String,

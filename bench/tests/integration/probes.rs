@@ -59,7 +59,7 @@ fn lagging_node_is_stale_only_at_delays_below_its_lag() {
     // The lag is long, so that an immediate probe is within it even on a loaded machine.
     let lag = Duration::from_secs(2);
     let (_, probes) =
-        probed(FakeFault::OneLagsBehind(lag), probes_at(&[Duration::ZERO, 2 * lag], 500), 2000);
+        probed(FakeFault::OneLagsBehind(lag), probes_at(&[Duration::ZERO, 2 * lag], 500), 3500);
     let [immediate, later] = probes.after[..] else { panic!("{probes:?}") };
     let share = immediate.share().unwrap();
     assert!((0.5..0.8).contains(&share), "{immediate:?}");

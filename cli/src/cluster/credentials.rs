@@ -13,7 +13,7 @@ use std::{
 use atoll_client::NodeId;
 use atoll_node::backup::{restore_access, set::BackupSet};
 use atoll_ring::{Address, Epoch, Member, MembershipCommand, MembershipEntry};
-use clap::{ArgAction, Args, ValueHint};
+use clap::{ArgAction, ArgGroup, Args, ValueHint};
 
 use super::{NodeArg, access::connect_for_dir, removals};
 use crate::{
@@ -25,6 +25,7 @@ use crate::{
 
 /// The arguments of `atoll cluster credentials`.
 #[derive(Args)]
+#[command(group = ArgGroup::new("purpose").args(["add", "backup"]).required(true))]
 #[command(after_help = "\
 Adding a node with its own certificate:
   atoll cluster credentials prod --add 10.0.0.4:7400,zone=b
@@ -63,15 +64,15 @@ pub struct CredentialsArgs {
     join_ring: bool,
 
     /// Backup directory, from which the members are read
-    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, required_unless_present = "add")]
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, requires_all = ["nodes", "out"])]
     backup: Option<PathBuf>,
 
     /// New address of a node; repeat for each node
-    #[arg(long = "node", value_name = "NODE=HOST:PORT", value_parser = parse_node_address, required_unless_present = "add")]
+    #[arg(long = "node", value_name = "NODE=HOST:PORT", value_parser = parse_node_address)]
     nodes: Vec<(NodeId, Address)>,
 
     /// Cluster directory to create; must be empty or not exist
-    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, required_unless_present = "add")]
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     out: Option<PathBuf>,
 
     /// Validity of the new certificates in days
@@ -141,7 +142,8 @@ async fn add_node(
         connect_for_dir(cluster, cx).await.map_err(|error| error.and("nothing was written"))?;
     let view = client.refresh(NODE_TIMEOUT).await;
     let datacenter = node.datacenter.map_or_else(|| view.default_datacenter(), Ok);
-    let datacenter = datacenter.map_err(|reason| rejected(&reason))?;
+    let datacenter =
+        datacenter.map_err(|reason| rejected(&reason).hint("--add HOST:PORT,dc=NAME"))?;
     let member = node.into_member(cluster.next_node(&view)?, datacenter);
     let Member { id: node, address, zone, weight, .. } = member.clone();
     let command = MembershipCommand::Register { node, address, datacenter, zone, weight };

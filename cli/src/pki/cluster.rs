@@ -5,6 +5,7 @@
 //! ├── ca.pem, ca.key              the authority; the key only signs and may be stored elsewhere
 //! ├── issued.tsv                  issued certificates: name, serial number, expiry
 //! ├── view.json, cluster.secret   the initial view and the secret, identical on every node
+//! ├── node-defaults.toml          settings for the configuration files of later nodes
 //! ├── n1/ n2/ …                   one directory per host, with all files that its node needs
 //! │   ├── node.toml, node.pem, node.key
 //! │   └── ca.pem, view.json, cluster.secret
@@ -120,6 +121,7 @@ pub const OPERATOR: &str = "operator";
 pub const CLIENT: &str = "client";
 
 const USERS: &str = "users";
+const NODE_DEFAULTS: &str = "node-defaults.toml";
 
 impl ClusterDir {
     /// Creates a cluster in an empty or nonexistent directory, and returns it with any placement
@@ -190,6 +192,7 @@ impl ClusterDir {
         ensure_empty_dir(dir)?;
         let cluster = ClusterDir::with_view(dir, view);
         cluster.write_all(&authority, &secret, validity, None)?;
+        cluster.append_node_settings(&self.node_defaults()?)?;
         Ok(cluster)
     }
 
@@ -391,7 +394,8 @@ impl ClusterDir {
         check_members(std::slice::from_ref(node))?;
         let addresses = view.members().iter().map(|member| member.address.clone());
         let membership = credentials::join_settings(node, addresses)
-            + if join_ring { "" } else { "\njoin_ring = false" };
+            + if join_ring { "\n" } else { "\njoin_ring = false\n" }
+            + self.node_defaults()?.trim_end();
         self.write_node(node, &membership, &self.authority()?, &self.secret()?, validity)
     }
 
@@ -456,18 +460,28 @@ impl ClusterDir {
         Ok(Authority::open(&self.dir.join(CA), &key)?)
     }
 
-    /// Appends a string setting to the configuration file of each node.
+    /// Appends a string setting to the configuration file of each node, including the nodes whose
+    /// directories are written later.
     ///
     /// # Errors
     /// A file cannot be read or written.
     pub fn add_node_setting(&self, name: &str, value: &str) -> Result<(), ClusterError> {
+        self.append_node_settings(&format!("{name} = {value:?}\n"))
+    }
+
+    fn append_node_settings(&self, lines: &str) -> Result<(), ClusterError> {
         let shared = self.view.is_none().then(|| self.dir.join(credentials::SHARED_NODE_DIR));
-        for dir in self.members().iter().map(|member| self.node_dir(member.id)).chain(shared) {
-            let path = dir.join(credentials::NODE);
-            let text = format!("{}{name} = {value:?}\n", files::read(&path)?.unwrap_or_default());
+        let dirs = self.members().iter().map(|member| self.node_dir(member.id)).chain(shared);
+        let paths = dirs.map(|dir| dir.join(credentials::NODE));
+        for path in paths.chain([self.dir.join(NODE_DEFAULTS)]) {
+            let text = files::read(&path)?.unwrap_or_default() + lines;
             files::write(&path, &text, files::PUBLIC)?;
         }
         Ok(())
+    }
+
+    fn node_defaults(&self) -> Result<String, ClusterError> {
+        Ok(files::read(&self.dir.join(NODE_DEFAULTS))?.unwrap_or_default())
     }
 
     /// Writes all files, and removes them again on failure.

@@ -183,6 +183,27 @@ fn copy_with_new_addresses_keeps_authority_and_secret() {
     assert!(error.to_string().contains("cannot be reached"));
 }
 
+/// Regression test: added and restored nodes lost `unverified_start = "wait"`.
+#[test]
+fn later_nodes_inherit_the_settings_of_the_initial_ones() {
+    let (dir, cluster) = create_cluster();
+    cluster.add_node_setting("unverified_start", "wait").unwrap();
+    let (view, validity) = (cluster.view().unwrap(), ValidityDays::days(365).unwrap());
+    let copy = cluster.copy_with_view(&dir.path().join("new"), view.clone(), validity).unwrap();
+    let mut node_dirs = vec![copy.node_dir(view.members()[0].id)];
+    for (cluster, join_ring) in [(&cluster, true), (&copy, false)] {
+        let mut added = view.members()[0].clone();
+        (added.id, added.address) =
+            (cluster.next_node(view).unwrap(), ([10, 9, 0, 1], 7400).into());
+        node_dirs.push(cluster.issue_node(&added, view, join_ring, validity).unwrap());
+    }
+    for node_dir in node_dirs {
+        let text = fs::read_to_string(node_dir.join("node.toml")).unwrap();
+        let settings: toml::Table = text.parse().unwrap();
+        assert_eq!(settings.get("unverified_start"), Some(&"wait".into()), "{text}");
+    }
+}
+
 /// A new user can be renewed by name unless its directory is outside the cluster directory.
 #[test]
 fn users_can_be_added_after_creation() {

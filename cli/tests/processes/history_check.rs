@@ -86,6 +86,8 @@ fn checker_reports_invalid_histories_and_unreachable_nodes() {
         assert!(fragments.iter().all(|fragment| output.stderr.contains(fragment)), "{output:?}");
     };
     assert_refused(&["cannot read", "bench run --history"]);
+    fs::write(&file, "").expect("writable");
+    assert_refused(&["is empty"]);
     let begin = r#"{"begin":{"op":1,"at_us":0,"session":1,"key":"a","operation":"put","levels":{"n":1,"need":1,"owners":1,"durable":1}}}"#;
     fs::write(&file, format!("{begin}\n{{\"end\":{{\"op\":1,")).expect("writable");
     assert_refused(&["line 2", "interrupted"]);

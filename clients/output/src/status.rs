@@ -413,7 +413,7 @@ fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
     if !status.waits_for.is_empty() {
         let missing = names(&status.waits_for);
         problems.push(format!(
-            "recovering: waiting for {missing} before joining strong and strict quorums (start \
+            "recovering: waiting for {missing} before joining all strict quorums (start \
              {missing}, or run `atoll repair run --accept-loss` and, if the loss is permanent, \
              `atoll cluster leave --dead`)"
         ));

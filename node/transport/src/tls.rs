@@ -426,7 +426,10 @@ impl Quic {
         }
         match (expected, self.cluster.get()) {
             (ExpectedPeer::Node(_), Some(cluster)) if *cluster != link.cluster() => {
-                Err(DialError::Refused(format!("it is not a member of cluster {cluster}")))
+                Err(DialError::Refused(match link.cluster().matches(*cluster) {
+                    true => "it is starting without data and has not yet found the cluster".into(),
+                    false => format!("it is not a member of cluster {cluster}"),
+                }))
             }
             _ if self.is_quiet => Ok(link.close_on_silence()),
             _ => Ok(link),

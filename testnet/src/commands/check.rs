@@ -4,7 +4,7 @@
 
 use std::{
     fs::{File, OpenOptions},
-    io::{self, BufReader, BufWriter, ErrorKind, Write as _},
+    io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Write as _},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -103,10 +103,11 @@ pub async fn run(args: CheckArgs, cx: &Context) -> CliResult<Report> {
 /// Returns a checker that has processed the history in `file`.
 pub fn load_history(file: &Path) -> CliResult<Checker> {
     let mut checker = Checker::new();
-    let lines = File::open(file).map_err(|error| read_error(file, &error))?;
-    checker
-        .observe_file(BufReader::new(lines))
-        .map_err(|error| invalid_history_error(file, &error))?;
+    let mut lines = BufReader::new(File::open(file).map_err(|error| read_error(file, &error))?);
+    if lines.fill_buf().is_ok_and(<[u8]>::is_empty) {
+        return Err(CliError::refused(format!("{} is empty", file.display())));
+    }
+    checker.observe_file(lines).map_err(|error| invalid_history_error(file, &error))?;
     Ok(checker)
 }
 

@@ -50,12 +50,14 @@ Examples:
   atoll testnet fault add clock-ahead n1 1h
   atoll testnet fault add corrupt n2 3 && atoll testnet start n2
 
-Network, disk, clock and certificate faults need `atoll testnet up --allow-faults`. They survive restarts of a
-node; `atoll testnet heal` removes the network faults, and with --all the others. A new cut replaces all earlier
-cuts. Any other network fault replaces the fault of the same kind on the same links, and different kinds add up.
+Network, disk, clock and certificate faults need `atoll testnet up --allow-faults`. They survive
+restarts of a node; `atoll testnet heal` removes the network faults, and with --all the others. A
+new cut replaces all earlier cuts. Any other network fault replaces the fault of the same kind on
+the same links, and different kinds add up.
 
-Process, data and certificate faults accept `for TIME` only in `atoll bench run --fault`. A node that has lost
-data is repaired by the other replicas once it is started; `atoll status` shows the progress.";
+Process, data and certificate faults accept `for TIME` only in `atoll bench run --fault`. A node
+that has lost data is repaired by the other replicas once it is started; `atoll status` shows the
+progress.";
 
 /// The arguments of `testnet heal`.
 #[derive(Args, Debug)]

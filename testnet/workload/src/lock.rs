@@ -15,6 +15,9 @@ use crate::{
     strong,
 };
 
+/// The name of an event for [`crate::Environment::count`].
+pub(crate) const LOCK_ACQUIRED: &str = "locks acquired";
+
 /// The time to live of the lock, in milliseconds.
 const TTL_MS: u64 = 500;
 
@@ -64,7 +67,7 @@ async fn work(worker: &mut Worker<'_>, mut lock: Lock<'_>) {
         claimed.unwrap_or_else(|violation| environment.report_violation(violation));
     };
     claim(&lock);
-    environment.count("locks acquired");
+    environment.count(LOCK_ACQUIRED);
     let put = (worker.workload.key(GUARDED_KEY), StrongOperation::Put(StrongPrecondition::Always));
     for _ in 0..worker.rng.between(1, 5) {
         let is_paused = worker.rng.happens(200);

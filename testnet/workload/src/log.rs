@@ -12,6 +12,9 @@ use tokio::time::timeout;
 
 use crate::{Worker, keys::LOG_KEY, written_value};
 
+/// The name of an event for [`crate::Environment::count`].
+pub(crate) const LOG_APPEND: &str = "log appends";
+
 /// The time for which a reader waits for a new entry.
 const WAIT: Duration = Duration::from_secs(2);
 
@@ -87,7 +90,7 @@ async fn append(worker: &mut Worker<'_>, log: &Log<'_>, may_repeat: bool) -> Res
         return Ok(());
     }
     let offset = log.append(written_value(op, 0)).await;
-    worker.count("log appends", &offset);
+    worker.count(LOG_APPEND, &offset);
     let mut model = model.borrow_mut();
     match offset {
         Ok(offset) => model.observe_entry(offset, op),

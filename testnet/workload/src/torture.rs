@@ -28,6 +28,8 @@ use tokio::{
 use crate::{
     Environment, RegisterHabits, Role, Workload,
     keys::{self, Key},
+    lock::LOCK_ACQUIRED,
+    log::LOG_APPEND,
     record::{self, History, HistoryWriter},
     registers::{FRESH_READ, STALE_READ},
 };
@@ -102,6 +104,10 @@ pub struct TortureReport {
     pub fresh: u64,
     /// Stale register reads. They are violations only if the quorums guaranteed freshness.
     pub stale: u64,
+    /// The acquisitions of the lock, which the history does not show.
+    pub locks: u64,
+    /// The appends to the log, which the history does not show.
+    pub appends: u64,
     /// Failed operations by error label.
     pub errors: BTreeMap<&'static str, u64>,
     /// The violations of locks, logs and operation IDs, which the history does not show.
@@ -308,6 +314,8 @@ impl Environment for TestnetEnvironment {
         let mut report = self.report.borrow_mut();
         report.fresh += u64::from(event == FRESH_READ);
         report.stale += u64::from(event == STALE_READ);
+        report.locks += u64::from(event == LOCK_ACQUIRED);
+        report.appends += u64::from(event == LOG_APPEND);
     }
 
     fn count_error(&self, label: &'static str) {

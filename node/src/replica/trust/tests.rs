@@ -234,7 +234,7 @@ async fn replica_with_witnesses_counts_as_documented() {
 
 #[tokio::test(start_paused = true)]
 async fn restarted_replica_counts_as_documented() {
-    Replica::start(UnverifiedStart::Serve, &[]).check_column("Any other restart", &RESTART).await;
+    Replica::start(UnverifiedStart::Serve, &[]).check_column("Ordinary restart", &RESTART).await;
 }
 
 #[tokio::test(start_paused = true)]

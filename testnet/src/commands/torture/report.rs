@@ -84,6 +84,8 @@ impl TortureSummary<'_> {
             // Register reads that did and did not reflect all acknowledged writes.
             fresh: run_result.load.fresh,
             stale: run_result.load.stale,
+            locks_acquired: run_result.load.locks,
+            log_appends: run_result.load.appends,
             // Failed operations by error code.
             errors: &run_result.load.errors,
             // Violations of locks, logs and operation IDs, which the verdict does not cover.
@@ -112,6 +114,8 @@ impl TortureSummary<'_> {
         row("errors", or_none(errors));
         let (fresh, stale) = (run_result.load.fresh, run_result.load.stale);
         row("staleness", format!("{stale} of {} reads of registers were stale", fresh + stale));
+        let (locks, appends) = (run_result.load.locks, run_result.load.appends);
+        row("lock, log", format!("{locks} acquisitions and {appends} appends"));
         row("lost", self.lost().to_string());
         for violation in &run_result.load.violations {
             row("violation", format!("\x1b[1;31m{violation}\x1b[0m"));
