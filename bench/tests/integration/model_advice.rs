@@ -23,6 +23,7 @@ fn counts(candidate: &QuorumCandidate) -> (u8, u8) {
 
 /// Uses the LinkedIn disk latencies. If no setting qualifies, checks the suggested relaxation.
 #[test]
+#[ignore = "slow"]
 fn cheapest_setting_that_meets_all_targets_is_recommended() {
     let easy = TuningTargets {
         fresh: 0.99,

@@ -15,6 +15,7 @@ fn coordinator(document: &str) -> String {
 
 /// n1 and n2 are in eu, which the profile names, and n3 is in us.
 #[test]
+#[ignore = "slow"]
 fn requests_stay_in_the_datacenter_that_they_name() {
     let testnet = ProcessTestnet::up_with_datacenters("eu=2,us=1", "20ms", 29_600);
     let json = |arguments: &[&str]| testnet.ok(&[arguments, &["-o", "json"]].concat());

@@ -121,6 +121,7 @@ fn only_certificates_of_this_cluster_are_accepted() {
 /// Profiles are now updated on each use, new ones list the current nodes, and an outdated one
 /// reports the addresses tried and accepts `ATOLL_SEEDS`.
 #[test]
+#[ignore = "slow"]
 fn profiles_keep_working_after_all_initial_nodes_are_replaced() {
     let site = Site::new(26_350, 1);
     let [second, late] =

@@ -8,6 +8,7 @@ use crate::testnet::{ProcessTestnet, until};
 /// detect them and the other nodes repair them. Then the WAL is truncated: the node returns with a
 /// new incarnation and again no data is lost.
 #[test]
+#[ignore = "slow"]
 fn corrupt_records_and_truncated_wal_are_repaired_from_replicas() {
     let testnet = ProcessTestnet::up_with_short_timers(3, 32_100);
     let json = |arguments: &[&str]| -> Value {

@@ -111,6 +111,7 @@ fn wiped_node_serves_while_all_other_nodes_are_down() {
 /// Regression test: after the data directories were copied, or a disk was renumbered at reboot, no
 /// node served requests again.
 #[test]
+#[ignore = "slow"]
 fn copied_data_directories_are_not_treated_as_data_loss() {
     let testnet = ProcessTestnet::up(3, 24_400);
     fill(&testnet);

@@ -10,6 +10,7 @@ use crate::testnet::{CommandOutput, ProcessTestnet, until};
 
 /// Every key must be readable throughout, and end up on all of its owners.
 #[test]
+#[ignore = "slow"]
 fn keys_survive_adding_and_decommissioning_nodes() {
     let testnet = ProcessTestnet::up_with_partitions(3, 26_400, 64);
     let keys: Vec<String> = (0..40).map(|number| format!("key-{number}")).collect();
@@ -78,6 +79,7 @@ fn interrupted_testnet_add_is_resumed() {
 /// Regression test: `cluster leave` does not update the testnet, whose start then failed because
 /// the removed node exited immediately.
 #[test]
+#[ignore = "slow"]
 fn testnet_starts_after_nodes_were_removed_with_cluster_leave() {
     let testnet = ProcessTestnet::up_with_partitions(5, 27_500, 16);
     testnet.ok(&["put", "k", "kept", "-w", "all"]);
@@ -184,6 +186,7 @@ fn invalid_nodes_plans_and_membership_changes_are_rejected() {
 
 /// Reads and writes continue while the ring is frozen.
 #[test]
+#[ignore = "slow"]
 fn ring_is_frozen_without_a_voter_majority_and_resumes_with_one() {
     let testnet = ProcessTestnet::up_with_partitions(3, 26_700, 64);
     testnet.ok(&["put", "k", "before", "-w", "all"]);

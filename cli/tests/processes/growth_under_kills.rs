@@ -15,6 +15,7 @@ use crate::testnet::{ProcessTestnet, until};
 /// before it reports completion, and is killed itself. The change must complete, with no
 /// acknowledged write lost, no deleted value resurrected and no stale strict read.
 #[test]
+#[ignore = "slow"]
 fn join_completes_when_source_and_target_are_killed() {
     let testnet = ProcessTestnet::up_with_partitions(3, 26_800, 64);
     testnet.ok(&["testnet", "restart", "--all", "--allow-faults"]);

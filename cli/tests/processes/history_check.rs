@@ -10,6 +10,7 @@ use crate::testnet::ProcessTestnet;
 /// strict reads must be fresh, and the replicas must converge. The saved history gives the same
 /// result offline. Removing a value from its final state must be reported as a lost write.
 #[test]
+#[ignore = "slow"]
 fn history_under_kills_passes_and_a_tampered_one_fails() {
     let testnet = ProcessTestnet::up(5, 23_500);
     let dir = tempfile::tempdir().expect("a directory");

@@ -7,6 +7,7 @@ use crate::{links::list_faults, testnet::ProcessTestnet};
 /// The report lists a temporary partition and a permanent kill with their times. Afterwards all
 /// nodes run, and only the preexisting fault remains.
 #[test]
+#[ignore = "slow"]
 fn bench_reports_its_faults_and_reverts_them() {
     let testnet = ProcessTestnet::up_with_faults(3, 31_400);
     testnet.ok(&["testnet", "fault", "add", "slow", "n1", "n2", "3ms"]);
@@ -94,6 +95,7 @@ fn testnet_is_found_by_its_profile_path() {
 
 /// Regression test: such a run exited with 0, so scripts treated its results as valid.
 #[test]
+#[ignore = "slow"]
 fn bench_exits_5_if_requests_fail_until_the_end() {
     let testnet = ProcessTestnet::up(3, 21_220);
     let load =

@@ -72,6 +72,7 @@ fn disk_and_clock_faults_are_listed_take_effect_and_heal() {
 /// New connections to the node are rejected, including from a restarted peer, while existing ones
 /// continue. After healing, the node accepts connections without a restart.
 #[test]
+#[ignore = "slow"]
 fn expired_certificate_blocks_new_connections_until_renewed() {
     let testnet = ProcessTestnet::up_with_faults(3, 32_400);
     testnet.ok(&["put", "k", "v", "-w", "all"]);

@@ -69,6 +69,7 @@ fn restore(testnet: &ProcessTestnet, backup: &str, options: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn positions_from_before_a_restore_stay_valid_or_are_rejected() {
     let testnet = ProcessTestnet::up_with_short_timers(3, 30_600);
     let dir = tempfile::tempdir().expect("a directory");

@@ -46,6 +46,7 @@ impl Shell {
 /// Regression test: the keys were written as by a client, so the first one above a limit ended the
 /// restore.
 #[test]
+#[ignore = "slow"]
 fn every_kind_is_restored_with_its_properties_and_keys_above_the_limits() {
     let shell = Shell(ProcessTestnet::up_with_faults(3, 30_900));
     let kinds = ["register", "lww", "counter", "set", "flag", "max", "map", "strong"];

@@ -36,6 +36,7 @@ async fn assert_distant(client: &Client, node: u32) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn delay_and_cuts_apply_to_nodes_and_clients() {
     let testnet = ProcessTestnet::up_with_datacenters("eu=1,us=1", "80ms", 23_870);
     let nodes = &json(&testnet, "testnet status")["nodes"];

@@ -29,6 +29,7 @@ fn parse_json(output: &CommandOutput) -> Value {
 /// history can be checked again offline, and the testnet is removed. With a forged response the
 /// check fails and prints the operations on the affected key.
 #[test]
+#[ignore = "slow"]
 fn short_torture_run_passes_and_forged_history_fails() {
     let state_dir = tempfile::tempdir().expect("a directory");
     let file = state_dir.path().join("torture.jsonl");

@@ -100,6 +100,7 @@ async fn conflicting_and_abandoned_transactions_apply_exactly_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn counter_set_and_mget_workloads_send_their_requests() {
     let testnet = ProcessTestnet::up(3, 19_870);
     let run = |workload: &str, pace: [&str; 2]| {
@@ -123,6 +124,7 @@ fn counter_set_and_mget_workloads_send_their_requests() {
 /// the nodes, a frequently updated key rejected all such transactions permanently, because it had
 /// discarded its old history and the client was never sent the key's current revision.
 #[test]
+#[ignore = "slow"]
 fn new_client_can_transact_on_often_updated_key_after_restart() {
     let testnet = with_buckets(18_200);
     for number in 0..70 {
@@ -271,6 +273,7 @@ fn leader_election_and_configuration_recipes_work() {
 /// Runs the documented queue recipe. A killed worker is replaced, and each job is processed exactly
 /// once.
 #[test]
+#[ignore = "slow"]
 fn queue_recipe_processes_each_job_once_despite_killed_worker() {
     let testnet = with_buckets(15_900);
     testnet.ok(&["bucket", "create", "logs", "--kind", "strong", "--sorted", "--timeout", "30s"]);

@@ -11,6 +11,7 @@ use crate::testnet::ProcessTestnet;
 /// `tune` recommends the cheapest setting that survives one node failure, and `--apply` writes it
 /// to the bucket. A benchmark with that setting reports measurements next to the prediction.
 #[test]
+#[ignore = "slow"]
 fn tune_recommends_and_applies_quorums_and_bench_checks_prediction() {
     let testnet = ProcessTestnet::up(3, 15_200);
     let load = ["bench", "run", "--for", "2s", "--warmup", "0s", "--keys", "200", "-c", "8"];

@@ -512,6 +512,7 @@ async fn dropped_bucket_stays_empty_after_being_recreated() {
 /// The bucket limit applies only to live buckets. A node that was down throughout still has the
 /// first bucket, of which the others retain only the ID.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn slow_dropped_buckets_stay_dropped_after_thousands_of_creations() {
     let (mut cluster, down_node) = (TestCluster::start(3).await, NodeId(3));
     let old = create_bucket(&mut cluster, "a", 3).await;

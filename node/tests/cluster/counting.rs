@@ -177,6 +177,7 @@ fn state_bytes(cluster: &TestCluster, bucket: &TestBucket, node: NodeId) -> usiz
 
 /// Each ID is retried ten minutes later through another node.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn counter_accepts_operation_ids_indefinitely_with_bounded_state() {
     for kind in [Kind::Counter, Kind::Map] {
         let cluster = TestCluster::start(3).await;

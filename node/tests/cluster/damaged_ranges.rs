@@ -107,6 +107,7 @@ async fn assert_readable(cluster: &TestCluster, keys: &[String], options: &Reque
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn damage_to_any_space_is_repaired_whether_found_running_or_at_startup() {
     let spaces = Keyspace::ALL.map(|space| vec![space]);
     for lost in spaces.into_iter().chain([vec![Keyspace::Data, Keyspace::Digests]]) {

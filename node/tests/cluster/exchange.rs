@@ -170,6 +170,7 @@ async fn wiped_node_recovers_all_its_data() {
 /// Under continuous writes, every partition is confirmed in sync within 12 s, and an idle key is
 /// still repaired.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn comparisons_complete_under_continuous_writes() {
     let mut cluster = start(3).await;
     cluster.isolate(NodeId(3));

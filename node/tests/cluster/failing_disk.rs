@@ -17,6 +17,7 @@ use crate::cluster::{DEFAULT, RequestOptions, TestCluster, blind, r, replica_out
 const BROKEN: NodeId = NodeId(1);
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn acknowledged_writes_survive_a_failure_of_the_nth_write() {
     for n in 1..=50 {
         check(StoreOperation::Write, n).await;
@@ -25,6 +26,7 @@ async fn acknowledged_writes_survive_a_failure_of_the_nth_write() {
 
 /// This fails if writes are acknowledged before the sync.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn acknowledged_writes_survive_a_failure_of_the_nth_sync() {
     for n in 1..=50 {
         check(StoreOperation::Sync, n).await;

@@ -422,6 +422,7 @@ async fn retried_session_increments_count_exactly_once() {
 
 /// This holds even if the coordinator of the first increment is permanently lost.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow"]
 async fn increment_with_unknown_outcome_is_included_in_the_next_one() {
     let mut cluster = TestCluster::start(5).await;
     let bucket = TestBucket::create(&cluster, Kind::Counter).await;

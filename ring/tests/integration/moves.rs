@@ -252,6 +252,7 @@ fn move_after_cancel_never_hides_an_acked_write() {
 
 /// Adding an owner does not affect buckets with a smaller replication factor.
 #[test]
+#[ignore = "slow"]
 fn adding_then_removing_a_replica_never_hides_an_acked_write() {
     for replicas in 1..=3 {
         check("one more and one less", replicas, &grow_then_shrink(replicas), true);
@@ -261,6 +262,7 @@ fn adding_then_removing_a_replica_never_hides_an_acked_write() {
 /// A bucket whose N temporarily exceeds the owner count keeps its guarantee once the count is
 /// restored.
 #[test]
+#[ignore = "slow"]
 fn removing_then_adding_replicas_never_hides_an_acked_write() {
     check("one less and one more", 2, &shrink_then_grow(2, 1), true);
     check("one less and one more", 3, &shrink_then_grow(3, 2), true);

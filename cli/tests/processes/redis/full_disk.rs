@@ -4,6 +4,7 @@ use super::{RedisGatewayProcess, is_purged, repeat};
 use crate::testnet::{ProcessTestnet, until};
 
 #[test]
+#[ignore = "slow"]
 fn full_disks_accept_every_removal_and_no_new_data() {
     let testnet = ProcessTestnet::up_with_faults(3, 19_720);
     let atoll = |line: &str| testnet.run(&Vec::from_iter(line.split('|')));

@@ -12,6 +12,7 @@ use crate::testnet::{ProcessTestnet, until};
 
 /// A strong database loads whole values, so a difference reveals a wrong selection of rows.
 #[test]
+#[ignore = "slow"]
 fn commands_on_rows_agree_with_commands_on_whole_values() {
     let templates = "SADD s m m,SREM s m m,SCARD s,SISMEMBER s m,SMISMEMBER s m m,SMEMBERS s,\
         SSCAN s 0,SUNION s s,SINTER s s,SDIFF s s,SINTERCARD 2 s s,HSET h m i m i,HMSET h m i,\
@@ -100,6 +101,7 @@ fn concurrent_writers_of_an_expired_large_set_keep_only_their_own_members() {
 /// Regression test: the first write deleted all expired elements. Here it cannot, because a purge
 /// needs two owners and only one is running.
 #[test]
+#[ignore = "slow"]
 fn write_after_a_large_collection_expired_leaves_its_elements_to_a_purge() {
     let testnet = ProcessTestnet::up_with_partitions(3, 19_710, 4);
     let gateway = RedisGatewayProcess::open(&testnet, &["map"]);

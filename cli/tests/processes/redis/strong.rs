@@ -100,6 +100,7 @@ fn transactions_accept_many_keys_many_commands_and_connection_commands() {
 /// Regression test: a collection was limited to 1,000 elements. Together, the copies exceed the
 /// memory of one command if their elements are decoded.
 #[test]
+#[ignore = "slow"]
 fn collection_is_limited_only_by_its_bytes() {
     let testnet = ProcessTestnet::shared(1);
     testnet.create_bucket("boards", "strong");

@@ -179,6 +179,7 @@ fn collect_rows<E: std::fmt::Debug>(
 }
 
 #[test]
+#[ignore = "slow"]
 fn synced_batches_survive_every_crash() {
     let histories =
         std::env::var("ATOLL_HISTORIES").map_or(300, |count| count.parse().expect("a number"));

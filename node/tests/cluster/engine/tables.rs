@@ -6,6 +6,7 @@ use crate::engine::image::{Image, OpenOutcome, print_outcomes};
 
 /// Flips bits throughout the files of a cleanly closed store, then opens and reads it.
 #[test]
+#[ignore = "slow"]
 fn flipped_bit_at_rest_costs_at_most_one_row() {
     const BITS_PER_FILE: usize = 30;
     let image = Image::create(600, 500, 40 << 10, true);

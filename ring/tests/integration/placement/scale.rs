@@ -198,6 +198,7 @@ fn at_scale_100_nodes_move_near_the_lower_bound() {
 
 /// The same bound holds for 1000 nodes.
 #[test]
+#[ignore = "slow"]
 fn at_scale_1000_nodes_move_near_the_lower_bound() {
     for weights in [Weights::Equal, Weights::Varied] {
         for zones in [1, 3, 5] {

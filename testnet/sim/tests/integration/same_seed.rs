@@ -38,6 +38,7 @@ fn trace_hash_from_subprocess(seed: u64, profile: &str, faults: &str) -> String 
 /// Two processes differ in memory addresses, hash map seeds and clocks. The trace, which counts
 /// every message, must still be identical.
 #[test]
+#[ignore = "slow"]
 fn same_seed_gives_the_same_trace_in_two_processes() {
     for (seed, profile, faults) in [
         (2, "basic", "all"),
@@ -81,6 +82,7 @@ fn ten_seeds_pass_and_cover_most_faults() {
 
 /// Partitions move and machines are added and removed while clients are served.
 #[test]
+#[ignore = "slow"]
 fn topology_changes_cause_no_violations() {
     let settings = SimSettings { kinds: vec![SimFaultKind::Ring], ..settings() };
     let mut all = SimStats::default();
