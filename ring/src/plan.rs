@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::placement::{PlacementError, PlacementWarning};
-use crate::token::PARTITIONS_MAX;
 use crate::{
     DatacenterEntry, DatacenterId, Epoch, Member, MemberState, MembershipCommand, NodeId,
     OwnerList, Partition, Rejected, ReplicaCounts, TopologyChange, View, bounded,
+    placement::{PlacementError, PlacementWarning},
+    token::PARTITIONS_MAX,
 };
 
 /// The moves required by a topology change. This is also the format of a plan file.
@@ -398,11 +398,12 @@ impl View {
             }
     }
 
-    /// Returns true if a node replaces one with the same zone and weight. It then takes exactly the
-    /// old node's slots, and any existing imbalance remains.
+    /// Returns true if a node replaces an owner with the same zone and weight. It then takes
+    /// exactly the old node's slots, and any existing imbalance remains.
     fn is_equivalent_replacement(&self, old: NodeId, new: NodeId) -> bool {
         let (Some(old), Some(new)) = (self.member(old), self.member(new)) else { return false };
         (&old.zone, old.weight) == (&new.zone, new.weight)
+            && self.owners.iter().any(|owners| owners.contains(&old.id))
     }
 
     /// Returns true if every partition has all its owners in a datacenter, and all are active.

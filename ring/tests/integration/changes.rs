@@ -454,3 +454,17 @@ fn join_order_does_not_affect_balance() {
     }
     assert_eq!(counts.len(), 1, "{counts:?}");
 }
+
+/// Regression test: the replacement of a node that had never joined became active without data.
+#[test]
+fn replacement_of_a_node_without_partitions_takes_its_own_share() {
+    let mut ring = RingModel::new(cluster(3, 3));
+    let [old, new] = [4, 5].map(NodeId);
+    for node in [old, new] {
+        let (address, datacenter, zone) = (address(node.0), Default::default(), "z2".into());
+        let command = MembershipCommand::Register { node, address, datacenter, zone, weight: 1 };
+        ring.view = apply(&ring.view, command).unwrap();
+    }
+    let plan = ring.plan(&TopologyChange::Replace { old, new, dead: true }).unwrap();
+    assert!(plan.nodes.iter().any(|share| share.node == new && share.after == PARTITIONS));
+}
