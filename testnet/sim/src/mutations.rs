@@ -24,7 +24,13 @@ const SEARCHED_SEEDS: u64 = 2000;
 /// The seeds at which the searches for the rarer bugs start; all others start at 1. Any change to
 /// the simulation can make such a seed useless. The search then continues with the following seeds,
 /// and the one that it prints should be entered here.
-const FIRST_SEEDS: &[(Mutation, u64)] = &[];
+const FIRST_SEEDS: &[(Mutation, u64)] = &[
+    (Mutation::AcceptDeadSession, 66),
+    (Mutation::IgnoreOwnPromise, 83),
+    (Mutation::ReadUnfinished, 309),
+    (Mutation::TrustOldNotes, 126),
+    (Mutation::VoteAfterDataLoss, 85),
+];
 
 /// Faults that make two proposers of one key each consider the other dead.
 const DUELING_PROPOSER_FAULTS: &str = "delay,pause,flapping,isolated";
