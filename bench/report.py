@@ -41,6 +41,11 @@ def run(*command, **environment):
     return done.stdout.strip()
 
 
+def in_bucket(load):
+    """Keeps the keys of a load in `default`, so that later runs need no preload."""
+    return load if "--bucket" in load or "--workload" in load else f"{load} --bucket default"
+
+
 def table(headings, rows):
     line = lambda cells: "| " + " | ".join(cells) + " |"
     return "\n".join([line(headings), "|---" * len(headings) + "|", *map(line, rows)])
@@ -73,7 +78,7 @@ class Testnet:
         return run(self.options.atoll, *words.split(), *more, **self.environment)
 
     def bench(self, words):
-        return json.loads(self.atoll(f"bench run -o json {words}"))
+        return json.loads(self.atoll(f"bench run -o json --no-probes {in_bucket(words)}"))
 
 
 def compare(options, **environment):
@@ -197,7 +202,7 @@ def costs(options, cleanup):
         }
         # Probes slow the nodes down and thus enlarge the batches, so they have their own run.
         for events, count in [(counters.KERNEL_EVENTS, 30_000), (probes, 10_000)]:
-            command = [options.atoll, "bench", "run", *load.split()]
+            command = [options.atoll, "bench", "run", "--no-probes", *in_bucket(load).split()]
             command += f"--keys 64 --warmup 0s --timeout 30s --ops {count}".split()
             totals = counters.count(events, pids, command, net.environment)
             count += 0 if "--no-preload" in load else 64

@@ -29,7 +29,7 @@ quietly() {
 # load TIME OPTION...
 load() {
     echo "training: bench run --for $*" >&2
-    quietly "$atoll" bench run --warmup 0s --timeout 10s --for "$@"
+    quietly "$atoll" bench run --no-probes --warmup 0s --timeout 10s --for "$@"
 }
 
 redis() {
@@ -39,7 +39,7 @@ redis() {
 
 quietly "$atoll" testnet up --nodes 3 --base-port "$base_port"
 quietly "$atoll" bucket create strong --kind strong
-load 8s --keys 10k --read-ratio 0
+load 8s --keys 10k --read-ratio 0 --bucket default
 load 2s --keys 10k --read-ratio 1 --no-preload
 load 2s --keys 10k --read-ratio 1 --no-preload -r 1
 load 2s --keys 10k --read-ratio 0.5 --value-bytes 100 -w 2 --dw 1 --through any

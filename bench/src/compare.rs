@@ -83,6 +83,9 @@ impl Diff {
         }
     }
 
+    /// The headings of [`Diff::table`].
+    pub const HEADINGS: [&str; 4] = ["", "before", "after", "change"];
+
     /// Returns one row per metric, with both values and the change.
     pub fn table(&self) -> SummaryTable {
         let row = |&MetricComparison { metric, unit, before, after }: &MetricComparison| {
@@ -94,7 +97,7 @@ impl Diff {
             vec![metric.to_owned(), unit.format(before), unit.format(after), change]
         };
         let rows = self.metrics.iter().map(row).collect();
-        SummaryTable { headings: vec!["", "before", "after", "change"], rows }
+        SummaryTable { headings: Diff::HEADINGS.map(String::from).into(), rows }
     }
 
     /// Describes each metric whose change exceeds the limit, or says that none could be compared.
@@ -155,7 +158,10 @@ fn differing_settings(before: &BenchReport, after: &BenchReport) -> Vec<String> 
         }
     }
     values.retain(|name, [before, after]| {
-        before != after && !["seed", "concurrency_is_default"].contains(&name.as_str())
+        let are_temporary = [&before, &after].iter().all(|value| value.starts_with("\"bench-"));
+        before != after
+            && !are_temporary
+            && !["seed", "concurrency_is_default"].contains(&name.as_str())
     });
     values.iter().map(|(name, [before, after])| format!("{name}: {before}, {after}")).collect()
 }

@@ -1,225 +1,105 @@
-//! Collects inter-node latency histograms from the nodes, and measures the client's round trips to
-//! them.
+//! Collects the recent latencies between the nodes, and measures the clients' round trips to them.
 //!
-//! A node keeps about a thousand samples of each kind. A busy node replaces them within a fraction
-//! of a second, so the histograms are polled repeatedly and summed. An idle node may still have
-//! samples from an hour ago, so the previous report is subtracted.
+//! A node probes the peers for which its own requests have left it with too few samples.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
+use std::time::Duration;
+
+use atoll_client::{
+    Client, HopLatencyQuery, HopLatencyReport, LatencySamples, NodeId, PROBING_TIMEOUT,
 };
+use atoll_wire::{HOP_REPORT_NODES_MAX, hop_latencies::HOP_SAMPLES_MIN};
+use futures_util::future::{join, join_all};
+use tokio::time::{Instant, sleep};
 
-use atoll_client::{Client, HopLatencyReport, NodeHopLatencies, NodeId, SparseHistogram, View};
-use atoll_ring::Datacenter;
-use tokio::{
-    sync::oneshot,
-    task::JoinSet,
-    time::{Instant, sleep_until},
-};
+use crate::model::live::HopSamples;
 
-use crate::{MeasuredLatencies, ModelAckLevel, ModelPlacement, ModelReader, NothingMeasured};
+/// The number of round trips that a client measures to each node, their timeout, and the pause
+/// between them.
+const ROUND_TRIPS: usize = 12;
+const ROUND_TRIP_TIMEOUT: Duration = Duration::from_secs(1);
+const ROUND_TRIP_PAUSE: Duration = Duration::from_millis(10);
 
-/// The hop latencies collected from the nodes so far.
-#[derive(Clone, Debug, Default)]
-pub struct HopSamples {
-    /// Histograms by reporting node and peer: fetch, written and durable.
-    reported: BTreeMap<(NodeId, u32), [HopHistogram; 3]>,
-    client_ms: Vec<f64>,
-    /// The datacenter that coordinates the client's requests, if it is not the client's own.
-    coordinators: Option<Datacenter>,
+/// The clients whose requests are to be predicted.
+#[derive(Clone, Copy)]
+pub(crate) struct HopPoller<'a> {
+    /// The writing and the reading client.
+    pub clients: [&'a Client; 2],
+    /// A bucket that they may read.
+    pub bucket: &'a str,
+    /// True if writes are acknowledged before they are fsynced.
+    pub is_unsynced: bool,
 }
 
-/// The latency of one type of request from one node to another.
-#[derive(Clone, Debug, Default)]
-struct HopHistogram {
-    /// The node's latest report.
-    last: SparseHistogram,
-    /// The samples added since collection started.
-    new: SparseHistogram,
-    /// The number of polls that found the node's counts halved.
-    decays: u32,
-}
-
-impl HopHistogram {
-    /// Adds a report. A node halves its counts when they reach a limit. Until then, the difference
-    /// between two reports is exact. Afterward, old and new samples are indistinguishable until the
-    /// old ones have decayed a few polls later.
-    fn add(&mut self, reported: SparseHistogram) {
-        let since = reported.since(&self.last);
-        let has_decayed = self.last.total() > 0 && since.total() == reported.total();
-        self.decays += u32::from(has_decayed);
-        if !has_decayed || self.decays > DECAYS_UNTIL_FRESH {
-            self.new = self.new.merged(&since);
-        }
-        self.last = reported;
-    }
-}
-
-/// The number of decays after which old samples are negligible.
-const DECAYS_UNTIL_FRESH: u32 = 3;
-
-/// The timeout for a node's report.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Requests to each node per poll. Each also yields one sample of the client's round trip.
-const REQUESTS_PER_POLL: usize = 5;
-
-/// The number of polls during a run, evenly spaced and excluding its start and end.
-const POLLS_PER_RUN: u32 = 8;
-
-impl HopSamples {
-    /// Polls the nodes during a run that starts at `begin` and lasts `length`. The sender of
-    /// `finished` is dropped when the run ends.
-    pub(crate) async fn collect_during(
-        client: Arc<Client>,
-        begin: Instant,
-        length: Duration,
-        mut finished: oneshot::Receiver<()>,
-    ) -> HopSamples {
-        let mut samples = HopSamples::default();
-        samples.poll(&client).await;
-        samples.reset();
-        for poll_index in 1..=POLLS_PER_RUN {
-            tokio::select! { biased;
-                _ = &mut finished => break,
-                () = sleep_until(begin + length * poll_index / (POLLS_PER_RUN + 1)) => {}
-            }
-            samples.poll(&client).await;
-        }
-        samples.poll(&client).await;
-        samples
-    }
-
-    /// Discards the samples collected so far.
-    fn reset(&mut self) {
-        for hop in self.reported.values_mut().flatten() {
-            *hop = HopHistogram { last: std::mem::take(&mut hop.last), ..HopHistogram::default() };
-        }
-    }
-
-    /// Creates an empty collection for a client whose requests cross the WAN to `datacenter`.
-    #[must_use]
-    pub fn coordinated_in(datacenter: Datacenter) -> HopSamples {
-        HopSamples { coordinators: Some(datacenter), ..HopSamples::default() }
-    }
-
-    /// Polls every member once, skipping those that do not respond.
-    pub async fn poll(&mut self, client: &Arc<Client>) {
-        let mut requests = JoinSet::new();
-        let view = client.view();
-        for node in view.members().iter().map(|member| member.id) {
-            let client = client.clone();
-            requests.spawn(async move {
-                let (mut report, mut times) = (None, Vec::new());
-                for _ in 0..REQUESTS_PER_POLL {
-                    let sent_at = Instant::now();
-                    let Ok(reported) = client.hop_latencies(node, REQUEST_TIMEOUT).await else {
-                        break;
-                    };
-                    times.push(sent_at.elapsed().as_secs_f64() * 1e3);
-                    report = Some(reported);
-                }
-                (node, report, times)
-            });
-        }
-        let coordinators = self.coordinators.unwrap_or_else(|| client.datacenter());
-        for (node, report, times) in requests.join_all().await {
-            if view.member(node).is_some_and(|member| member.datacenter == coordinators) {
-                self.client_ms.extend(times);
-            }
-            for hops in report.into_iter().flat_map(|report| report.nodes) {
-                let histograms = self.reported.entry((node, hops.node)).or_default();
-                let reported = [hops.fetch, hops.written, hops.durable];
-                histograms.iter_mut().zip(reported).for_each(|(hop, reported)| hop.add(reported));
-            }
-        }
-    }
-
-    /// Returns the number of nodes that have reported.
-    #[must_use]
-    pub fn nodes(&self) -> usize {
-        self.reported.keys().map(|(reporter, _)| *reporter).collect::<BTreeSet<_>>().len()
-    }
-
-    /// Builds the latency model of a bucket in this cluster.
-    ///
-    /// # Errors
-    /// Returns [`NothingMeasured`] if there are no samples. Put some load on the cluster first.
-    pub fn latency_model(
-        &self,
-        view: &View,
-        placement: ModelPlacement,
-        ack_level: ModelAckLevel,
-        reader: ModelReader,
-    ) -> Result<MeasuredLatencies, NothingMeasured> {
-        let build_model = |select: fn(&HopHistogram) -> &SparseHistogram| {
-            MeasuredLatencies::new(
-                view,
-                placement,
-                &self.reports(select),
-                self.client_ms.clone(),
-                ack_level,
-                reader,
-            )
+impl HopPoller<'_> {
+    /// Adds the latencies of all members to `samples`. With `may_probe`, the nodes measure what
+    /// their requests have not, which takes up to three seconds and adds load.
+    pub async fn poll(self, samples: &mut HopSamples, may_probe: bool) {
+        let members: Vec<NodeId> =
+            self.clients[0].view().members().iter().map(|it| it.id).collect();
+        let ask = async |(index, node): (usize, &NodeId)| {
+            // In a large cluster, each node probes itself and a different share of the others.
+            let step = members.len().div_ceil(HOP_REPORT_NODES_MAX);
+            let probed = members.iter().skip(index % step).step_by(step).map(|it| it.0);
+            let probed = probed.filter(|_| may_probe);
+            let query =
+                HopLatencyQuery { measure: probed.collect(), measure_written: self.is_unsynced };
+            let report = self.clients[0].hop_latencies(*node, query.clone(), PROBING_TIMEOUT);
+            let round_trips = join_all(self.clients.map(|client| self.round_trips(client, *node)));
+            (query.measure, join(report, round_trips).await)
         };
-        // If there were no recent writes, fall back to the older samples.
-        build_model(|hop| &hop.new).or_else(|_| build_model(|hop| &hop.last))
-    }
-
-    fn reports(
-        &self,
-        select: fn(&HopHistogram) -> &SparseHistogram,
-    ) -> BTreeMap<NodeId, HopLatencyReport> {
-        let mut reports: BTreeMap<NodeId, HopLatencyReport> = BTreeMap::new();
-        for ((reporter, node), hops) in &self.reported {
-            let [fetch, written, durable] = hops.each_ref().map(|hop| select(hop).clone());
-            let hops = NodeHopLatencies { node: *node, fetch, written, durable };
-            reports.entry(*reporter).or_default().nodes.push(hops);
+        let replies = join_all(members.iter().enumerate().map(ask)).await;
+        (samples.count, samples.age_ms) = (0, 0);
+        for (node, (probed, (report, round_trips))) in members.iter().zip(replies) {
+            for (client, times) in samples.clients.iter_mut().zip(round_trips) {
+                client.entry(*node).or_default().extend(times);
+            }
+            let reaches_peers =
+                report.is_ok_and(|report| self.add(samples, *node, &probed, &report));
+            if may_probe && !reaches_peers {
+                samples.down.insert(*node);
+            }
         }
-        reports
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use atoll_wire::histogram::{HISTOGRAM_BUCKETS, bucket};
-
-    use super::*;
-
-    /// A histogram like a node's, which halves its counts at 1024 samples.
-    struct DecayingCounts([u64; HISTOGRAM_BUCKETS]);
-
-    impl DecayingCounts {
-        fn add(&mut self, ms: u64, requests: usize) -> SparseHistogram {
-            for _ in 0..requests {
-                self.0[bucket(Duration::from_millis(ms))] += 1;
-                if self.0.iter().sum::<u64>() >= 1024 {
-                    self.0.iter_mut().for_each(|count| *count /= 2);
+    /// Adds the report of a node, and returns false if the node has peers and reaches none.
+    fn add(
+        self,
+        samples: &mut HopSamples,
+        source: NodeId,
+        probed: &[u32],
+        report: &HopLatencyReport,
+    ) -> bool {
+        let has_enough = |hop: &LatencySamples| hop.count >= HOP_SAMPLES_MIN;
+        for hops in &report.nodes {
+            let writes = if self.is_unsynced { &hops.written } else { &hops.durable };
+            for (all, hop) in [(&mut samples.reads, &hops.fetch), (&mut samples.writes, writes)] {
+                let pair = (source, NodeId(hops.node));
+                if hops.is_down || (probed.contains(&hops.node) && !has_enough(hop)) {
+                    all.insert(pair, vec![f64::INFINITY]);
+                } else if has_enough(hop) {
+                    all.entry(pair)
+                        .or_default()
+                        .extend(hop.micros.iter().map(|it| f64::from(*it) / 1e3));
+                    samples.count += u64::from(hop.count);
+                    samples.age_ms = samples.age_ms.max(hop.age_ms);
                 }
             }
-            SparseHistogram::from_counts(self.0)
         }
+        let mut peers = report.nodes.iter().filter(|hops| hops.node != source.0).peekable();
+        peers.peek().is_none() || peers.any(|hops| !hops.is_down && has_enough(&hops.fetch))
     }
 
-    /// A fast hop becomes slow when collection starts. At a low request rate exactly the new
-    /// samples are counted, and at a high rate almost no old ones. At most half of the polls are
-    /// discarded.
-    #[test]
-    fn samples_from_before_the_collection_are_excluded() {
-        for (per_poll, old_max) in [(10, 0.0), (100, 0.0), (1000, 0.02), (30_000, 0.0)] {
-            let (mut node, mut hop) =
-                (DecayingCounts([0; HISTOGRAM_BUCKETS]), HopHistogram::default());
-            hop.add(node.add(1, 1000));
-            hop = HopHistogram { last: hop.last, ..HopHistogram::default() };
-            (0..8).for_each(|_| hop.add(node.add(50, per_poll)));
-            let is_old = |(_, to, _): &(Duration, Duration, u64)| *to < Duration::from_millis(10);
-            let old: u64 = hop.new.buckets().filter(is_old).map(|(.., count)| count).sum();
-            let share = old as f64 / hop.new.total() as f64;
-            assert!(share <= old_max, "{share} with {per_poll} requests per poll");
-            let has_enough = hop.new.total() >= 4 * per_poll.min(500) as u64;
-            assert!(has_enough, "{} with {per_poll} requests per poll", hop.new.total());
+    /// Times a request that a node answers from memory. The first may include a connection setup.
+    async fn round_trips(self, client: &Client, node: NodeId) -> Vec<f64> {
+        let mut times = Vec::new();
+        for _ in 0..=ROUND_TRIPS {
+            let sent_at = Instant::now();
+            if client.traffic(node, self.bucket, ROUND_TRIP_TIMEOUT).await.is_err() {
+                break;
+            }
+            times.push(sent_at.elapsed().as_secs_f64() * 1e3);
+            sleep(ROUND_TRIP_PAUSE).await;
         }
+        times.into_iter().skip(1).collect()
     }
 }

@@ -23,7 +23,9 @@
 //!   I/O.
 //! - `hops`: fetches those message latencies from the nodes.
 //! - `report`: the JSON report of a run.
-//! - `sweep`: runs one workload under many settings, each up to its saturation point.
+//! - `advice`: chooses among settings, given goals. Performs no I/O.
+//! - `tune`: predicts all settings of a bucket for `advice`, and verifies its choice.
+//! - `sweep`: measures many settings at the same rate for `advice`.
 //! - `summary`: the warnings and tables of a report, for the terminal and the HTML page.
 //! - `page`: renders a report as one HTML file.
 //! - `compare`: the difference between two reports.
@@ -33,8 +35,8 @@
 
 #![deny(missing_docs)]
 
+mod advice;
 mod compare;
-pub mod format;
 mod hops;
 mod load;
 mod model;
@@ -44,19 +46,27 @@ mod report;
 mod staleness;
 mod summary;
 mod sweep;
+mod tune;
 
+pub use advice::{
+    Advice, Alternative, Assessment, Goal, Goals, Loss, Relaxation, Times,
+    candidate::{Level, MayFail, Measurement, Setting},
+};
+pub use atoll_output::{
+    format,
+    freshness::{ConfidenceInterval, ProbeDelayStats},
+};
 pub use compare::{
     Diff, MetricComparison, Unit,
     limit::{Limit, LimitAmount},
 };
-pub use hops::HopSamples;
 pub use load::{
     BenchError,
     arrivals::Arrivals,
     distribution::Zipf,
     faults::{FaultEdge, ScheduledFault},
     keys::{KeyChooser, KeyName},
-    probe::{OPERATIONS_PER_PROBE, PROBE_AFTER_MAX, PROBE_RATE_ALONE, PROBE_RATE_MAX, Probing},
+    probe::{PROBE_AFTER_MAX, PROBE_RATE_DEFAULT, PROBE_RATE_MAX, Probing},
     run, run_with_faults,
     settings::{
         CONCURRENCY_DEFAULT, CONCURRENCY_MAX, CONNECTIONS_MAX, Distribution, KEYS_MAX, LoadPace,
@@ -69,11 +79,7 @@ pub use load::{
 };
 pub use model::{
     ClauseSetting, LatencyModel, ModelPrediction, ModelTrial, ReadStrategy, WarsLatencies,
-    advice::{QuorumCandidate, TuningOption, TuningTarget, TuningTargets, candidates, relaxations},
-    curve::Curve,
-    default_hedge_delay,
-    live::{MeasuredLatencies, ModelAckLevel, ModelPlacement, ModelReader, NothingMeasured},
-    predict,
+    curve::Curve, default_hedge_delay, predict,
 };
 pub use page::{page, sweep_page};
 pub use report::{
@@ -82,10 +88,7 @@ pub use report::{
     TimelineSpan,
     configuration::Configuration,
     datacenters::{BoundedReads, DatacenterPair, DatacenterResults, WanTraffic},
-    fresh::{
-        ConfidenceInterval, FreshFrom, PredictedFreshness, Prediction, ProbeDelayStats,
-        ProbeSample, Probes,
-    },
+    fresh::{PredictedFreshness, Prediction, ProbeSample, Probes},
     latencies::Latencies,
     machine::MachineInfo,
     nodes::{NodeUse, NodesUsage},
@@ -98,11 +101,9 @@ pub use staleness::{
 pub use summary::{ReportSummary, SummaryTable};
 pub use sweep::{
     OverloadStep, SweepSettings, sweep,
-    table::{
-        MayFail, SWEEP_SCHEMA, SweepLevels, SweepReport, SweepRow, SweepSkipped, SweepStaleness,
-        SweepStep, SweepWork,
-    },
+    table::{SWEEP_SCHEMA, SweepReport, SweepRow, SweepSkipped, SweepWork},
 };
+pub use tune::{TuneReport, TuneSettings, tune};
 
 /// The parts of the load generator that `atoll-peers` uses to run the same load on other stores.
 pub mod generator {

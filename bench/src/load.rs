@@ -37,24 +37,26 @@ pub(crate) mod window;
 pub(crate) mod worker;
 pub(crate) mod workload;
 
-use std::{cell::RefCell, io, mem, path::PathBuf, pin::Pin, rc::Rc, sync::Arc, time::Duration};
+use std::{
+    cell::RefCell, collections::BTreeMap, io, mem, path::PathBuf, pin::Pin, rc::Rc, sync::Arc,
+    time::Duration,
+};
 
 use atoll_client::{
-    Client, ConnectError, Kind, Options, Profile, RequestError,
-    bucket::{BucketSpec, Properties},
+    Client, ConnectError, NodeId, Profile, RequestError, TrafficCounts, TrafficReport,
 };
+use atoll_output::traffic::{self, SampledStaleness};
 use atoll_ring::{QuorumError, Replication};
 use atoll_workload::record::{self, HistoryWriter};
 use futures_util::future::{LocalBoxFuture, try_join_all};
 use rand::{SeedableRng as _, rngs::SmallRng};
 use tokio::{
-    sync::oneshot,
     task::{JoinSet, LocalSet, spawn_local},
-    time::{Instant, interval, sleep_until, timeout},
+    time::{Instant, interval, sleep, sleep_until, timeout},
 };
 
 use self::{
-    bucket::BenchBucket,
+    bucket::{BenchBucket, OwnBuckets},
     convergence::ConvergenceMonitor,
     faults::{BenchFaultPlan, FaultEdge, ScheduledFault},
     open::OpenLoopRunner,
@@ -70,7 +72,9 @@ use self::{
     worker::LoadWorker,
 };
 use crate::{
-    BenchReport, ClusterSummary, FaultBand, HopSamples, MachineInfo, ModelPlacement, Prediction,
+    BenchReport, ClusterSummary, FaultBand, MachineInfo, Prediction,
+    hops::HopPoller,
+    model::live::{HopSamples, MeasuredLatencies, ModelPlacement},
     report::{RunMeasurements, machine, nodes},
 };
 
@@ -145,29 +149,28 @@ async fn connect_and_run(
         () = &mut stop => return Err(BenchError::Interrupted),
         sites = Sites::connect(run, profile) => sites?,
     };
-    let view = sites.first_client().view();
-    let result = run_in_bucket(run, &sites, faults, stop.as_mut()).await;
+    let (view, mut own) = (sites.first_client().view(), OwnBuckets::default());
+    let result = run_in_bucket(run, &sites, &mut own, faults, stop.as_mut()).await;
+    let remaining_buckets = own.remove(sites.first_client()).await;
     sites.close().await;
     let (run, mut measurements) = result?;
     let location = |site: usize| view.datacenter_id(sites.all[site].datacenter);
-    let placement = sites.only_pair().map(|(writer, reader)| ModelPlacement {
-        replication: Replication { n: measurements.write.n(), ..measurements.bucket.replication },
-        writer: location(writer),
-        reader: location(reader),
-    });
-    let quorums = (measurements.read, measurements.write);
+    let (read, write) = (measurements.read, measurements.write);
     let samples = mem::take(&mut measurements.hop_samples);
-    let mut report = BenchReport::new(
-        &run,
-        ClusterSummary::from_view(&view),
-        MachineInfo::detect(),
-        measurements,
-    );
-    if let Some(placement) = placement
-        && !report.configuration.strong
-        && run.requests == Requests::GetPut
-    {
-        report.prediction = Prediction::new(&samples, &view, placement, quorums, &report);
+    let model = sites.only_pair().and_then(|(writer, reader)| {
+        let replication = Replication { n: write.n(), ..measurements.bucket.replication };
+        let (writer, reader) = (location(writer), location(reader));
+        let placement =
+            ModelPlacement { replication, writer, reader, read_coordinator: run.read_coordinator };
+        MeasuredLatencies::new(&view, placement, &samples)
+    });
+    let (cluster, machine) = (ClusterSummary::from_view(&view), MachineInfo::detect());
+    let mut report = BenchReport::new(&run, cluster, machine, measurements);
+    report.remaining_buckets = remaining_buckets;
+    if let Some((model, probes)) = model.zip(report.probes.as_ref()) {
+        let predicted = model.predict(&[(read, write, run.max_staleness)]).remove(0);
+        let source = format!("measured by {} nodes", view.members().len() - samples.down.len());
+        report.prediction = Some(Prediction::new(&predicted, source, probes));
     }
     Ok(report)
 }
@@ -176,11 +179,12 @@ async fn connect_and_run(
 async fn run_in_bucket(
     run: &RunSettings,
     sites: &Sites,
+    own: &mut OwnBuckets,
     faults: BenchFaultPlan<'_, impl AsyncFnMut(usize, FaultEdge) -> Result<(), String>>,
     stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<(RunSettings, RunMeasurements), BenchError> {
     let client = sites.first_client();
-    let (bucket, mut run) = BenchBucket::find(run, client).await?;
+    let (bucket, mut run) = BenchBucket::prepare(run, client, own).await?;
     let view = client.view();
     let resolve = |datacenter| SiteQuorums::resolve(&run, &bucket, &view, datacenter);
     let quorums: Result<_, _> = sites.datacenters().into_iter().map(resolve).collect();
@@ -191,7 +195,7 @@ async fn run_in_bucket(
         run.from.push(client.datacenter());
     }
     let target = RunTarget { bucket, sites: sites.clone(), quorums };
-    let measured = run_with_history(&run, target, faults, stop).await?;
+    let measured = run_with_history(&run, target, own, faults, stop).await?;
     Ok((run, measured))
 }
 
@@ -222,13 +226,11 @@ pub enum BenchError {
     #[error(transparent)]
     NoBucket(RequestError),
     /// A benchmark bucket cannot be created. Nothing was measured.
-    #[error("cannot create the bucket {name}: {error}")]
-    Bucket {
-        /// The name of the bucket.
-        name: &'static str,
-        /// The cause.
-        error: RequestError,
-    },
+    #[error("cannot create a temporary bucket for the measurement: {0}")]
+    Bucket(RequestError),
+    /// The nodes have measured too little for a prediction.
+    #[error("too few latency samples for a prediction: {0}")]
+    NoSamples(String),
     /// The history file cannot be created or completed.
     #[error("cannot write the history {}: {error}", file.display())]
     History {
@@ -257,28 +259,11 @@ pub(crate) async fn connect(
     Ok(clients)
 }
 
-/// Creates a benchmark bucket if it does not exist. The bucket is not removed afterward.
-pub(crate) async fn create_bucket(
-    client: &Client,
-    (name, kind, n): (&'static str, Kind, Option<u8>),
-    layout: atoll_client::bucket::Layout,
-) -> Result<(), BenchError> {
-    let creation = BucketSpec {
-        name: name.into(),
-        kind,
-        n,
-        datacenters: Vec::new(),
-        layout,
-        properties: Properties::default(),
-    };
-    let created = client.create_bucket_as_stored(creation, &Options::default()).await;
-    created.map(drop).map_err(|error| BenchError::Bucket { name, error })
-}
-
 /// Runs the load and records its history if requested. A failure to write the history ends the run.
 async fn run_with_history(
     run: &RunSettings,
     target: RunTarget,
+    own: &mut OwnBuckets,
     faults: BenchFaultPlan<'_, impl AsyncFnMut(usize, FaultEdge) -> Result<(), String>>,
     stop: Pin<&mut impl Future<Output = ()>>,
 ) -> Result<RunMeasurements, BenchError> {
@@ -288,6 +273,7 @@ async fn run_with_history(
     };
     let failed = |error| BenchError::History { file: file.clone(), error };
     let (history_writer, write_error) = HistoryWriter::create(file).map_err(failed)?;
+    own.keep(run.bucket.as_deref().unwrap_or_default()); // `atoll testnet check` reads it.
     let history_writer = Rc::new(history_writer);
     let write_error = record::wait_for_error(write_error);
     let phases = run_phases(run, target, Some(history_writer.clone()), faults, stop);
@@ -344,15 +330,13 @@ async fn run_phases(
         |time_limit| nodes::fetch_statuses(client.clone(), load.members.clone(), time_limit);
     let mut initial_statuses = JoinSet::from_iter([fetch_statuses(nodes::STATUS_TIMEOUT)]);
     let cpu_before = machine::cpu_time();
-    let (finished_tx, finished_rx) = oneshot::channel();
-    let expected_length =
-        if run.ops.is_some() { run.length.min(ASSUMED_LENGTH) } else { run.length };
-    let hop_collector = spawn_local(HopSamples::collect_during(
-        client.clone(),
-        begin,
-        expected_length,
-        finished_rx,
-    ));
+    let is_predicted = prober.is_some() && faults.plan.is_empty();
+    let hop_samples = Rc::<RefCell<HopSamples>>::default();
+    let mut background = JoinSet::new();
+    if is_predicted {
+        background.spawn_local(collect_hops(load.clone(), hop_samples.clone()));
+    }
+    let traffic_before = spawn_local(fetch_traffic(load.clone(), Duration::ZERO));
     let mut redraw = interval(progress::REDRAW);
     let (mut detector, bands) = (StallDetector::default(), RefCell::default());
     let convergence = ConvergenceMonitor::new(load.clone(), window.clone());
@@ -392,11 +376,21 @@ async fn run_phases(
     let cpu = machine::cpu_time().zip(cpu_before).map(|(after, before)| after - before);
     window.end.set(Instant::now().min(window.end.get()));
     let time_limit = if interrupted { INTERRUPT_GRACE } else { nodes::STATUS_TIMEOUT };
-    drop(finished_tx);
-    let (nodes_after, (), samples) = tokio::join!(
+    drop(background);
+    let sampled = async {
+        let after = fetch_traffic(load.clone(), SAMPLING_DELAY);
+        let (before, after) = tokio::join!(traffic_before, after);
+        let (before, mut sum) = (before.unwrap_or_default(), TrafficCounts::default());
+        for (node, mut report) in after {
+            report.total.subtract(&before.get(&node).cloned().unwrap_or_default().total);
+            sum.add(&report.total);
+        }
+        Some(SampledStaleness::new(&sum)).filter(|sampled| sampled.sampled > 0)
+    };
+    let (nodes_after, (), sampled) = tokio::join!(
         fetch_statuses(time_limit),
         drain_workers(workers, interrupted),
-        hop_collector
+        timeout(time_limit, sampled)
     );
     let nodes_before = initial_statuses
         .join_next()
@@ -405,6 +399,15 @@ async fn run_phases(
         .expect("the status task does not panic");
     drop(progress);
 
+    let mut all_hops = HopSamples::default();
+    if let Some(poller) = hop_poller(&load).filter(|_| is_predicted && !interrupted) {
+        // The samples from the load take precedence over those of the idle cluster.
+        poller.poll(&mut all_hops, true).await;
+        let HopSamples { reads, writes, clients, .. } = hop_samples.take();
+        all_hops.reads.extend(reads);
+        all_hops.writes.extend(writes);
+        all_hops.clients = clients;
+    }
     let mut faults = bands.take();
     for (band, agreement) in faults.iter_mut().zip(convergence.results().await) {
         band.agreement = agreement;
@@ -453,9 +456,39 @@ async fn run_phases(
         overflowed: history.overflowed(),
         stats,
         probes: prober.map(|prober| prober.results()),
-        hop_samples: samples.unwrap_or_default(),
+        hop_samples: all_hops,
+        sampled: sampled.ok().flatten(),
         transfers,
     })
+}
+
+/// Returns the poller for the latencies of a load, unless it has several writing or reading sites.
+fn hop_poller(load: &LoadState) -> Option<HopPoller<'_>> {
+    let (writer, reader) = load.sites.only_pair()?;
+    Some(HopPoller {
+        clients: [writer, reader].map(|site| load.sites.client(site, 0)),
+        bucket: load.run.bucket.as_deref().unwrap_or_default(),
+        is_unsynced: load.quorums[writer].write.dw() == 0,
+    })
+}
+
+/// Polls the latencies between the nodes until the task is dropped, ever less often. The nodes send
+/// no probes for it, because those would disturb the measurement.
+async fn collect_hops(load: Rc<LoadState>, samples: Rc<RefCell<HopSamples>>) {
+    let Some(poller) = hop_poller(&load) else { return };
+    for poll in 0..HOP_POLLS_MAX {
+        sleep(FIRST_HOP_POLL * (1 << poll)).await;
+        let mut extended = samples.borrow().clone();
+        poller.poll(&mut extended, false).await;
+        samples.replace(extended);
+    }
+}
+
+/// Returns the nodes' statistics of the load's bucket after a delay.
+async fn fetch_traffic(load: Rc<LoadState>, delay: Duration) -> BTreeMap<NodeId, TrafficReport> {
+    sleep(delay).await;
+    traffic::reports(load.sites.first_client(), load.run.bucket.as_deref().unwrap_or_default())
+        .await
 }
 
 /// The reason why the measurement ended.
@@ -520,8 +553,11 @@ async fn drain_workers(workers: JoinSet<()>, interrupted: bool) {
     let _ = timeout(time_limit, workers.join_all()).await;
 }
 
-/// The assumed duration of a run that is limited by operation count, used to schedule latency
-/// polls.
-const ASSUMED_LENGTH: Duration = Duration::from_secs(60);
+/// The time until the first poll of the latencies, which doubles with each poll, and their number.
+const FIRST_HOP_POLL: Duration = Duration::from_millis(500);
+const HOP_POLLS_MAX: u32 = 10;
+
+/// The time that the nodes need to check the last reads that they have sampled.
+const SAMPLING_DELAY: Duration = Duration::from_millis(400);
 
 const INTERRUPT_GRACE: Duration = Duration::from_millis(500);

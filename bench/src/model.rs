@@ -17,13 +17,12 @@
 //! With several datacenters, a request has clauses, each of which needs some responses from the
 //! replicas of one datacenter or of all. It completes when the last clause is met.
 //!
-//! The model covers one write and one read, without repair or failures. It is therefore
-//! conservative where repair helps, and invalid while nodes are down.
+//! The model covers one write and one read, without repair, so it is conservative where repair
+//! helps. A replica that is down has infinite latencies, and a fallback may acknowledge for it.
 //!
 //! This module performs no I/O. Latencies come from a [`LatencyModel`], and randomness from the
 //! caller.
 
-pub(crate) mod advice;
 pub(crate) mod curve;
 pub(crate) mod live;
 mod one_way_latency;
@@ -57,9 +56,11 @@ pub struct ModelTrial {
     pub hops: [WarsLatencies; REPLICAS_MAX as usize],
     /// The datacenter of each of those replicas.
     pub datacenters: [DatacenterId; REPLICAS_MAX as usize],
-    /// The round trip between client and coordinator. It adds to both latencies, and also elapses
-    /// between the commit and the read.
-    pub client_ms: f64,
+    /// The round trips between the client and the coordinator, for the write and for the read. Half
+    /// of each elapses between the commit and the read.
+    pub client_ms: [f64; 2],
+    /// The time until a fallback acknowledges for a replica that is down, if there is one.
+    pub fallback_ms: Option<f64>,
 }
 
 /// The four WARS latencies of one replica in a trial, in milliseconds.
@@ -80,6 +81,7 @@ pub struct WarsLatencies {
 pub struct ClauseSetting {
     read: Vec<ModelClause>,
     write: Vec<ModelClause>,
+    is_sloppy: bool,
     bound_ms: Option<f64>,
     strategy: ReadStrategy,
 }
@@ -105,8 +107,9 @@ impl ClauseSetting {
             let clauses = clauses.iter().filter(|clause| clause.acks > 0);
             clauses.map(|it| ModelClause { datacenter: it.datacenter, acks: it.acks }).collect()
         };
+        let is_sloppy = write.sloppy();
         let (read, write) = (expand(read.read_requirements()), expand(write.write_requirements()));
-        ClauseSetting { read, write, bound_ms, strategy }
+        ClauseSetting { read, write, is_sloppy, bound_ms, strategy }
     }
 }
 
@@ -134,6 +137,8 @@ pub struct ModelPrediction {
     pub write: Curve,
     /// The number of trials in which the read queried no other replica.
     pub from_one_replica: u64,
+    /// The number of trials in which too few replicas were up. They are in no distribution.
+    pub failed: u64,
 }
 
 /// Simulates each setting `trials` times. All settings use the same samples, so their differences
@@ -153,7 +158,11 @@ pub fn predict(
             let (mut commit, mut read_time, mut visible_after) = (0.0f64, 0.0f64, f64::INFINITY);
             for clause in &setting.write {
                 let (hops, acks) = clause.select(&trial, replicas, &mut buffer);
-                commit = commit.max(commit_time(hops, acks));
+                commit = commit.max(commit_time(
+                    hops,
+                    acks,
+                    trial.fallback_ms.filter(|_| setting.is_sloppy),
+                ));
             }
             for clause in &setting.read {
                 let (hops, acks) = clause.select(&trial, replicas, &mut buffer);
@@ -163,9 +172,14 @@ pub fn predict(
                 };
                 (read_time, visible_after) = (read_time.max(time), visible_after.min(visible));
             }
-            prediction.fresh.add(visible_after - commit - trial.client_ms);
-            prediction.read.add(read_time + trial.client_ms);
-            prediction.write.add(commit + trial.client_ms);
+            if commit.is_infinite() || read_time.is_infinite() {
+                prediction.failed += 1;
+                continue;
+            }
+            let [writer_ms, reader_ms] = trial.client_ms;
+            prediction.fresh.add(visible_after - commit - (writer_ms + reader_ms) / 2.0);
+            prediction.read.add(read_time + reader_ms);
+            prediction.write.add(commit + writer_ms);
             prediction.from_one_replica += u64::from(read_time == 0.0);
         }
     }
@@ -225,16 +239,16 @@ pub fn default_hedge_delay(model: &impl LatencyModel, rng: &mut impl Rng) -> f64
     for _ in 0..20_000 {
         model.draw(rng, &mut trial);
         let times = trial.hops[..model.replicas()].iter().map(|hop| hop.read + hop.response);
-        times.filter(|time| *time > 0.0).for_each(|time| response_times.add(time));
+        times.filter(|time| time.is_normal()).for_each(|time| response_times.add(time));
     }
     response_times.quantile(0.95)
 }
 
 /// Returns the time at which w replicas have acknowledged.
-fn commit_time(hops: &[WarsLatencies], w: u8) -> f64 {
+fn commit_time(hops: &[WarsLatencies], w: u8, fallback_ms: Option<f64>) -> f64 {
     let mut acks = [(0.0, 0.0); REPLICAS_MAX as usize];
     for (ack, hop) in acks.iter_mut().zip(hops) {
-        ack.0 = hop.write + hop.ack;
+        ack.0 = fallback_ms.filter(|_| hop.write.is_infinite()).unwrap_or(hop.write + hop.ack);
     }
     nth_fastest(&mut acks[..hops.len()], w).0
 }

@@ -1,35 +1,32 @@
 //! Renders a report as one self-contained HTML file, for viewing, printing and sharing.
 //!
 //! - This file renders the [`ReportSummary`] and adds the charts.
-//! - `fresh`: P(fresh | t), measured and predicted.
 //! - `time_line`: results over time, with the injected faults.
-//! - `sweep`: latency against freshness for each setting of a sweep.
-//! - `figure`: a chart with its title, legend, and wide and narrow drawings.
-//! - `axis`, `drawing` and `html`: rendering helpers.
+//! - `sweep`: the latency and the freshness of each setting of a sweep.
+//! - [`atoll_output::freshness`] draws P(fresh | t), and [`atoll_output::chart`] has the helpers.
 //! - `figure.css` styles the charts, and `style.css` the rest.
 //!
 //! The page has no scripts and loads no external resources, so it works offline and as an email
 //! attachment. Rendering is deterministic: the same report always gives the same bytes.
 
-mod axis;
-mod drawing;
-mod figure;
-mod fresh;
 mod html;
 mod sweep;
 mod time_line;
 
-use self::{
-    figure::PageFigure,
-    html::{Escaped, Html},
+use atoll_output::{
+    chart::{Escaped, figure::PageFigure},
+    freshness,
 };
-use crate::{BenchReport, ReportSummary, SweepReport};
+
+use self::html::Html;
+use crate::{BenchReport, ReportSummary, SweepReport, summary::fresh};
 
 const STYLE: &str = concat!(include_str!("page/figure.css"), include_str!("page/style.css"));
 
 /// Renders a run as an HTML page. Its size is bounded, however long the run was.
 pub fn page(report: &BenchReport) -> String {
-    let charts = [fresh::figure(report), time_line::figure(report)];
+    let (points, predicted) = fresh::points(report);
+    let charts = [freshness::figure(&points, &predicted), time_line::figure(report)];
     let footer = format!("atoll {} · {}", report.version, report.schema);
     render(&ReportSummary::from_run(report), &charts, report.command.as_deref(), &footer)
 }
@@ -46,15 +43,16 @@ fn render(
     command: Option<&str>,
     footer: &str,
 ) -> String {
-    let ReportSummary { settings, warnings, tables, details } = summary;
-    let subject = Escaped(&settings[0]);
+    let ReportSummary { settings, warnings, tables, details, conclusion } = summary;
+    let mut lines = conclusion.iter().filter(|line| !line.is_empty()).chain(settings);
+    let subject = Escaped(lines.next().map_or("", String::as_str));
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <title>atoll bench: {subject}</title>\n<style>\n{STYLE}</style></head>\n<body>\n\
          <header><p class=\"kicker\">atoll bench</p><h1>{subject}</h1>\n"
     );
-    page.extend(settings[1..].iter().map(|line| format!("<p>{}</p>\n", Escaped(line))));
+    page.extend(lines.map(|line| format!("<p>{}</p>\n", Escaped(line))));
     if !warnings.is_empty() {
         page += "<ul class=\"marks\">";
         page.extend(warnings.iter().map(|warning| format!("<li>{}</li>", Escaped(warning))));

@@ -20,6 +20,7 @@ use std::{
 };
 
 use atoll_client::{NodeId, Receipt, View};
+use atoll_output::traffic::SampledStaleness;
 use atoll_ring::{Datacenter, Quorum};
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
@@ -35,7 +36,7 @@ use self::{
     time_line::{FaultBand, TimelineRow},
 };
 use crate::{
-    FreshAfter, HopSamples, LoadPace, OpenLoop, Requests, RunSettings, SweepReport, Transfers,
+    FreshAfter, LoadPace, OpenLoop, Requests, RunSettings, SweepReport, Transfers,
     format::{grouped, percent},
     load::{
         bucket::BenchBucket,
@@ -43,6 +44,7 @@ use crate::{
         stall_detector::REPORT_AFTER,
         time_line::TimelineRecorder,
     },
+    model::live::HopSamples,
     sweep::table::SWEEP_SCHEMA,
 };
 
@@ -103,6 +105,10 @@ pub struct BenchReport {
     pub failed_write_effects: BTreeMap<String, u64>,
     /// Reads checked against the writes acknowledged before they started.
     pub staleness: Staleness,
+    /// The staleness of the same reads as the nodes have estimated it from their samples. Omitted
+    /// if they reported none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sampled: Option<SampledStaleness>,
     /// The results by datacenter. Omitted if the cluster has only one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub datacenters: Option<DatacenterResults>,
@@ -119,7 +125,8 @@ pub struct BenchReport {
     pub transfers: Option<Transfers>,
     /// Reads at fixed delays after a write. `None` if probing was disabled.
     pub probes: Option<Probes>,
-    /// The model's prediction. `None` if no latency data was available.
+    /// The model's prediction for the probes. `None` without probes, with injected faults, or if
+    /// the run was too short.
     pub prediction: Option<Prediction>,
     /// The results per second.
     pub time_line: Vec<TimelineRow>,
@@ -129,6 +136,9 @@ pub struct BenchReport {
     pub nodes: NodesUsage,
     /// The resource usage of the load generator.
     pub load_generator: LoadGenerator,
+    /// The temporary buckets that could not be dropped. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub remaining_buckets: Vec<String>,
 }
 
 /// The cluster as the load generator saw it at the start.
@@ -283,6 +293,7 @@ pub(crate) struct RunMeasurements {
     pub probes: Option<Probes>,
     /// The hop latencies that the nodes measured during the run.
     pub hop_samples: HopSamples,
+    pub sampled: Option<SampledStaleness>,
     pub transfers: Option<Transfers>,
 }
 
@@ -303,6 +314,9 @@ impl BenchReport {
         let reads = Operations::new(&stats.reads, seconds, is_open_loop);
         let writes = Operations::new(&stats.writes, seconds, is_open_loop);
         let ops_per_s = rate(reads.count + writes.count, seconds);
+        let probes = measurements.probes.as_ref().filter(|_| ops_per_s > 0.0);
+        let probed = probes.map_or(0, |probes| probes.writes);
+        let requests_per_s = ops_per_s + rate(2 * probed, seconds);
         let [nodes_before, nodes_after] = &measurements.nodes;
         let (bucket, sites) = (measurements.bucket, &measurements.datacenters);
         BenchReport {
@@ -349,8 +363,10 @@ impl BenchReport {
             prediction: None, // added by the caller, which has the view
             time_line: time_line.into_rows(measurements.elapsed),
             faults: measurements.faults,
-            nodes: NodesUsage::between(nodes_before, nodes_after, ops_per_s),
-            load_generator: LoadGenerator::new(measurements.cpu, ops_per_s),
+            nodes: NodesUsage::between(nodes_before, nodes_after, requests_per_s),
+            load_generator: LoadGenerator::new(measurements.cpu, requests_per_s),
+            sampled: measurements.sampled,
+            remaining_buckets: Vec::new(),
         }
     }
 }

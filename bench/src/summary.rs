@@ -3,12 +3,13 @@
 //! The command line prints a [`ReportSummary`] to the terminal, and [`page`](crate::page()) renders
 //! the same summary as HTML and adds the charts. Only the JSON report has all results.
 
-mod fresh;
+mod advice;
+pub(crate) mod fresh;
 mod run;
 mod settings;
 mod sweep;
 
-/// The presentation of a run or a sweep.
+/// The presentation of a run, a sweep or a recommendation.
 #[derive(Clone, Debug)]
 pub struct ReportSummary {
     /// The cluster and the load. The first line identifies the run.
@@ -19,28 +20,27 @@ pub struct ReportSummary {
     pub tables: Vec<SummaryTable>,
     /// The results that are single values, each with its label.
     pub details: Vec<(&'static str, String)>,
+    /// The answer in sentences, of which the first is the most important.
+    pub conclusion: Vec<String>,
 }
 
 /// Rows and column headings. The first cell of a row is its label.
 #[derive(Clone, Debug)]
 pub struct SummaryTable {
     /// The column headings.
-    pub headings: Vec<&'static str>,
+    pub headings: Vec<String>,
     /// The rows, each with one cell per heading.
     pub rows: Vec<Vec<String>>,
 }
 
 impl SummaryTable {
     /// Creates a table without the columns whose cells are all empty, or `None` without rows.
-    fn new<const N: usize>(
-        headings: [&'static str; N],
-        rows: Vec<[String; N]>,
-    ) -> Option<SummaryTable> {
+    fn new<const N: usize>(headings: [&str; N], rows: Vec<[String; N]>) -> Option<SummaryTable> {
         let is_used = |column: &usize| rows.iter().any(|row| !row[*column].is_empty());
         let columns: Vec<usize> = (0..N).filter(is_used).collect();
         let cells = |row: &[String; N]| columns.iter().map(|column| row[*column].clone()).collect();
         (!rows.is_empty()).then(|| SummaryTable {
-            headings: columns.iter().map(|column| headings[*column]).collect(),
+            headings: columns.iter().map(|column| headings[*column].to_owned()).collect(),
             rows: rows.iter().map(cells).collect(),
         })
     }

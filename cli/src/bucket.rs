@@ -201,6 +201,10 @@ pub struct PropertyFlags {
     #[arg(long)]
     strict: bool,
 
+    /// Staleness bound of the reads that choose neither a bound nor -r, e.g. 200ms
+    #[arg(long, value_name = "DURATION", value_parser = atoll_output::options::parse_max_staleness)]
+    max_staleness: Option<Duration>,
+
     /// Read repair mode
     #[arg(long, value_name = "MODE", value_parser = repair_mode_parser())]
     repair: Option<ReadRepairMode>,
@@ -234,7 +238,7 @@ pub struct PropertyFlags {
 impl PropertyFlags {
     fn properties(&self) -> Properties {
         let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        let timeout_ms = self.timeout.map(|time| u32::try_from(ms(time)).unwrap_or(u32::MAX));
+        let short_ms = |time| u32::try_from(ms(time)).unwrap_or(u32::MAX);
         Properties {
             r: self.r,
             w: self.w,
@@ -243,7 +247,8 @@ impl PropertyFlags {
             dw: self.dw,
             sloppy: (self.sloppy || self.strict).then_some(self.sloppy),
             repair: self.repair,
-            timeout_ms,
+            timeout_ms: self.timeout.map(short_ms),
+            max_staleness_ms: self.max_staleness.map(short_ms),
             ttl_ms: self.ttl.map(ms),
             value_bytes_max: self.value_bytes_max,
             elements_max: self.elements_max,

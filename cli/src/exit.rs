@@ -42,6 +42,8 @@ pub enum Exit {
     PositionTrimmed = 16,
     /// `cluster ok-to-stop`: a quorum would be lost without the nodes.
     NotOkToStop = 17,
+    /// A read returned a result without meeting its level, as `--downgrade-after` allowed.
+    Downgraded = 18,
     /// Interrupted from the keyboard.
     Interrupted = 130,
 }

@@ -1,13 +1,14 @@
 //! `atoll explain`: shows how a request for a key would be routed and what it would guarantee.
 //!
-//! One node answers from its view, failure detector and latency measurements. The replicas are
-//! asked only whether they are read-only, so the command also works while owners are down.
+//! One node answers from its view, failure detector and latency measurements, and probes the
+//! replicas if it has too few recent ones. The command also works while owners are down.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use atoll_client::{Explanation, LatencySummary, NodeId, Options, ReplicaHealth, ReplicaInfo};
-use atoll_output::explain::{
-    apply_strong_quorum, document, ms, read_only_nodes, role, state, summary_lines,
+use atoll_client::{Explanation, LatencySamples, NodeId, Options, ReplicaHealth, ReplicaInfo};
+use atoll_output::{
+    explain::{apply_strong_quorum, document, ms, read_only_nodes, role, state, summary_lines},
+    format::approximate_ms,
 };
 use atoll_ring::Quorum;
 use clap::Args as ClapArgs;
@@ -32,10 +33,10 @@ Examples:
   atoll explain cart:7 -w each-quorum     wait for a majority in every datacenter
   atoll explain cart:7 --max-staleness 200ms
 
-Latencies are upper bounds (at most 25% too high) from the requests that the responding node has
-recently coordinated, so choose an owner that has had traffic. FETCH is the round trip of a replica
-read. FSYNC is the time from sending a write to its durable acknowledgement; for the responding node
-it is the local commit time.")]
+Latencies are those at the responding node, without the way from the client. They come from its
+requests of the last five seconds. If it had too few, it probes the replicas for one second first.
+FETCH is the round trip of a replica read. FSYNC is the time from sending a write to its durable
+acknowledgement; for the responding node it is the local commit time.")]
 pub struct ExplainArgs {
     #[command(flatten)]
     key: RowName,
@@ -72,7 +73,7 @@ pub async fn run(args: ExplainArgs, cx: &Context) -> CliResult<Report> {
         via,
         ..Options::default()
     };
-    options.max_staleness = args.max_staleness;
+    (options.max_staleness, options.ignore_bucket_bound) = (args.max_staleness, false);
     let client = cx.connect_in(quorum.datacenter).await?;
     let is_strong = client.is_strong(&options).await.map_err(read_error)?;
     if is_strong {
@@ -81,9 +82,10 @@ pub async fn run(args: ExplainArgs, cx: &Context) -> CliResult<Report> {
     let (id, _) = client.bucket_named(&bucket).await.map_err(read_error)?;
     let row = args.key.row_for_placement(id.is_sorted());
     client.check_row(&row, &options).await.map_err(read_error)?;
-    let explanation = client.explain(&row, &options).await.map_err(read_error)?;
+    let explanation = client.explain_measured(&row, &options).await.map_err(read_error)?;
     let read_only = read_only_nodes(&client, &explanation.details).await;
-    let took = format!("took {:.1} ms", explanation.latency.as_secs_f64() * 1000.0);
+    let (node, round_trip) = (NodeId(explanation.details.node), explanation.latency.as_secs_f64());
+    let took = format!("the round trip to {node} adds {} ms", approximate_ms(round_trip * 1000.0));
     let took = (cx.format == OutputFormat::Table).then(|| output::dim(took));
     Ok(report(&args.key, &explanation, &read_only, is_strong).notes(took))
 }
@@ -109,8 +111,8 @@ fn report(
             replica.zone,
             role(details, replica.node),
             ping,
-            format_percentiles(replica.fetch),
-            format_percentiles(replica.durable),
+            format_median(&replica.fetch),
+            format_median(&replica.durable),
             state,
         ];
         if let Some(datacenter) = details.datacenters.of(replica.node) {
@@ -118,8 +120,7 @@ fn report(
         }
         cells
     };
-    let mut headings =
-        vec!["NODE", "ZONE", "ROLE", "PING", "FETCH p50 / p99", "FSYNC p50 / p99", "STATE"];
+    let mut headings = vec!["NODE", "ZONE", "ROLE", "PING", "FETCH p50", "FSYNC p50", "STATE"];
     if !details.datacenters.is_empty() {
         headings.insert(1, "DATACENTER");
     }
@@ -136,11 +137,6 @@ fn report(
     report.preface(preface).rows(&headings, details.replicas.iter().map(row))
 }
 
-fn format_percentiles(measured: Option<LatencySummary>) -> String {
-    match measured {
-        Some(latency) => {
-            format!("{:.1} / {:.1} ms", ms(latency.p50_micros), ms(latency.p99_micros))
-        }
-        None => "-".into(),
-    }
+fn format_median(samples: &LatencySamples) -> String {
+    samples.quantile(0.5).map_or("-".into(), |micros| format!("{} ms", approximate_ms(ms(micros))))
 }

@@ -508,6 +508,7 @@ mod tests {
             micros: 900,
         };
         let receipt = Receipt {
+            downgraded: false,
             epoch: Epoch(1),
             coordinator: 1,
             n: 3,

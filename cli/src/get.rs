@@ -9,7 +9,7 @@ use crate::{
     name::RowName,
     only_if::FencingFlags,
     reading,
-    request::{RequestFlags, StalenessFlag, name_parser},
+    request::{RequestFlags, StalenessFlags, name_parser},
     session_client::SessionClient,
     stdio,
 };
@@ -25,6 +25,8 @@ Examples:
   atoll get cart:7 -r 1 --via n3        read one replica through n3: fast, but possibly stale
   atoll get cart:7 --strict             read two owners: sees every write acknowledged by two owners
   atoll get cart:7 --max-staleness 1s   read one replica if it is provably at most 1 s behind
+  atoll get cart:7 -r all --downgrade-after 20ms
+                                        after 20 ms, settle for the replicas that have responded
   atoll get photo --raw > photo.jpg     write the exact bytes; exits with 8 if there are siblings
   atoll get page --bucket wiki --fencing-token \"$ATOLL_LOCK_TOKEN\"
                                         also reject later writes with an older fencing token")]
@@ -47,7 +49,7 @@ pub struct GetArgs {
     repair: Option<ReadRepairMode>,
 
     #[command(flatten)]
-    staleness: StalenessFlag,
+    staleness: StalenessFlags,
 
     #[command(flatten)]
     fencing: FencingFlags,
@@ -65,20 +67,20 @@ pub fn repair_mode_parser() -> impl TypedValueParser<Value = ReadRepairMode> {
 pub async fn run(args: GetArgs, cx: &Context) -> CliResult<Report> {
     let mut session = SessionClient::connect(&args.request_flags, cx).await?;
     session.options.repair = args.repair;
-    session.options.max_staleness = args.staleness.max_staleness;
+    args.staleness.apply(&mut session.options);
     session.options.token = args.fencing.fencing_token.unwrap_or(0);
     let read = session.read(&args.key).await?;
     let count = causality::versions(&read.value).len();
     if (args.raw || args.no_siblings) && count > 1 {
         let message =
             format!("`{}` has {count} siblings, but a single value was requested", args.key);
-        return Err(CliError::new(Exit::Conflict, message)
-            .hint(format!("atoll siblings {}", args.key.arguments())));
+        let hint = format!("atoll siblings {}", args.key.arguments());
+        return Err(CliError::new(Exit::Conflict, message).hint(hint));
     }
-    match args.raw {
+    session.conclude(match args.raw {
         true => raw(&args.key, read),
         false => Ok(reading::report("atoll.get/v1", &args.key, &read, &session.output)),
-    }
+    })
 }
 
 fn raw(key: &RowName, read: ReadReply) -> CliResult<Report> {

@@ -18,7 +18,7 @@ use crate::{
     CliResult, Context, Report,
     name::RowName,
     output, put, reading,
-    request::{RequestFlags, StalenessFlag},
+    request::{RequestFlags, StalenessFlags},
     session_client::SessionClient,
 };
 
@@ -80,7 +80,7 @@ pub struct KeyArgs {
     #[command(flatten)]
     key: RowName,
     #[command(flatten)]
-    staleness: StalenessFlag,
+    staleness: StalenessFlags,
     #[command(flatten)]
     request_flags: RequestFlags,
 }
@@ -212,8 +212,8 @@ fn parse_amount(text: &str) -> Result<i64, String> {
 
 async fn read_counter(args: KeyArgs, cx: &Context) -> CliResult<Report> {
     let mut session = SessionClient::connect(&args.request_flags, cx).await?;
-    session.options.max_staleness = args.staleness.max_staleness;
+    args.staleness.apply(&mut session.options);
     let read = session.read(&args.key).await?;
     reading::require_kind(Kind::Counter, read.value.kind())?;
-    Ok(reading::report("atoll.get/v1", &args.key, &read, &session.output))
+    session.conclude(Ok(reading::report("atoll.get/v1", &args.key, &read, &session.output)))
 }

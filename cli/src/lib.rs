@@ -94,7 +94,8 @@ Exit codes: 0 success, 1 other error, 2 invalid request (nothing changed), 3 not
 4 cannot connect, 5 degraded, 6 quorum not met or ring frozen, 7 timeout,
 8 conflict with stored data, 9 regression, 10 node stopped by a storage error,
 11 guarantee violated, 12 node removed from the ring, 13 succeeded but output not written,
-14 lock lost, 15 revision, log offset or cursor lost, 16 log entries trimmed, 130 interrupted.")]
+14 lock lost, 15 revision, log offset or cursor lost, 16 log entries trimmed, 17 not safe to stop,
+18 read downgraded, 130 interrupted.")]
 pub struct Cli<C: Subcommand> {
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]

@@ -26,7 +26,7 @@ use crate::{
     pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, input_from},
     reading, receipt,
     receipt::RequestClass,
-    request::{RequestFlags, StalenessFlag},
+    request::{RequestFlags, StalenessFlags},
     stdio,
 };
 
@@ -64,11 +64,11 @@ pub struct MgetArgs {
     sort: Option<ByteName>,
 
     /// Read a consistent snapshot of all keys (strong buckets only)
-    #[arg(long, conflicts_with = "max_staleness")]
+    #[arg(long, conflicts_with_all = ["max_staleness", "downgrade_after"])]
     snapshot: bool,
 
     #[command(flatten)]
-    staleness: StalenessFlag,
+    staleness: StalenessFlags,
 
     #[command(flatten)]
     request_flags: RequestFlags,
@@ -119,7 +119,7 @@ type WriteOutcome = Result<Option<WriteReply>, RequestError>;
 /// Runs `atoll mget`.
 pub async fn mget(args: MgetArgs, cx: &Context) -> CliResult<Report> {
     let mut options = args.request_flags.options()?;
-    options.max_staleness = args.staleness.max_staleness;
+    args.staleness.apply(&mut options);
     args.request_flags.reject_session()?;
     let bulk = open_bucket(&options, cx).await?;
     if options.max_staleness.is_some() && bulk.bucket().1.kind == Kind::Strong {
@@ -128,6 +128,7 @@ pub async fn mget(args: MgetArgs, cx: &Context) -> CliResult<Report> {
         let hint = "omit it, or use a bucket of kind register, lww, counter, set, flag, max or map";
         return Err(CliError::refused(message).hint(hint));
     }
+    bulk.client().quorum(&options).await.map_err(read_error)?;
     let from_stdin = matches!(args.keys.as_slice(), [only] if only.as_bytes() == b"-");
     let has_sort_keys = has_sort_keys(&bulk, args.sort.as_ref(), from_stdin, &options).await?;
     let has_sort_column = has_sort_keys && args.sort.is_none();

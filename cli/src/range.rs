@@ -17,7 +17,7 @@ use crate::{
     output,
     output::OutputFormat,
     reading, receipt,
-    request::{RequestFlags, StalenessFlag},
+    request::{RequestFlags, StalenessFlags},
     session_client::SessionClient,
     stdio,
     transfer::TransferProgress,
@@ -58,7 +58,7 @@ pub struct RangeArgs {
     #[arg(long, value_name = "MODE", value_parser = repair_mode_parser())]
     repair: Option<ReadRepairMode>,
     #[command(flatten)]
-    staleness: StalenessFlag,
+    staleness: StalenessFlags,
     #[command(flatten)]
     request_flags: RequestFlags,
 }
@@ -122,8 +122,8 @@ pub async fn run(args: RangeArgs, cx: &Context) -> CliResult<Report> {
     }
     let mut session = SessionClient::connect(&args.request_flags, cx).await?;
     session.options.repair = args.repair;
-    session.options.max_staleness = args.staleness.max_staleness;
-    Ok(read(&session, &args.key, range, &args.paging, args.all).await?.0)
+    args.staleness.apply(&mut session.options);
+    session.conclude(Ok(read(&session, &args.key, range, &args.paging, args.all).await?.0))
 }
 
 /// Counts the rows, or prints all pages or the first one that has rows. Returns the rest of the
@@ -143,12 +143,15 @@ pub async fn read(
     }
     if paging.count {
         let count = count(session, key, range.content(RangeContent::Count)).await?;
-        return Ok((Report::new(&rows::counted(key, count, None), count, count), count));
+        let document = rows::counted(key, count, None, session.was_downgraded());
+        return Ok((Report::new(&document, count, count), count));
     }
     let kind = atoll_client::public_kind(&session.bucket().await?);
     let (mut total, mut resume_hint) = (0, None);
     loop {
-        let page = session.range(key, &range).await.map_err(|error| error.hint_if(resume_hint))?;
+        let mut page =
+            session.range(key, &range).await.map_err(|error| error.hint_if(resume_hint))?;
+        page.receipt.downgraded |= !all && session.was_downgraded(); // an earlier, empty page
         let is_last = page.next.is_none() || (!all && !page.rows.is_empty());
         match format {
             OutputFormat::Json if all => output::json_line(&rows::page(key, kind, &page)),

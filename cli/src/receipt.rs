@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 
 use atoll_client::{
-    FieldChange, Guarantee, NodeId, Operation, Receipt, ReplicaReport, Staleness, View,
+    FieldChange, Guarantee, NodeId, Operation, Receipt, ReplicaOutcome, ReplicaReport, Staleness,
+    View,
 };
 use atoll_output::receipt::{ballot, is_response};
 
@@ -139,6 +140,9 @@ fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
             format!("{needed} of {n} responses were required, and none had to come from an owner")
         }
         Guarantee::Bounded => explain(receipt),
+        Guarantee::Downgraded => {
+            "the other replicas were down, or slower than --downgrade-after".into()
+        }
         Guarantee::Linearizable => {
             let consensus = receipt.consensus.as_ref();
             let trips = consensus.map_or(0, |consensus| consensus.round_trips);
@@ -177,6 +181,14 @@ pub fn describe_guarantee(request_class: RequestClass, receipt: &Receipt) -> Str
             format!("strict: reflects every write acknowledged by {}", owners(overlaps_with))
         }
         (Guarantee::Bounded, _) => describe(receipt),
+        (Guarantee::Downgraded, _) => {
+            let counts = |it: &&ReplicaReport| {
+                matches!(it.outcome, ReplicaOutcome::Current | ReplicaOutcome::Behind)
+            };
+            let (received, needed) =
+                (receipt.replicas.iter().filter(counts).count(), receipt.needed);
+            format!("downgraded: returned with {received} of the {needed} required responses")
+        }
         (Guarantee::Linearizable, _) => {
             let revision = receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
             format!(
@@ -348,6 +360,7 @@ mod tests {
             micros,
         };
         Receipt {
+            downgraded: false,
             epoch: Epoch(7),
             coordinator: 2,
             n: 3,

@@ -115,6 +115,11 @@ impl Report {
         Report { failure, ..self }
     }
 
+    /// Returns true if the command ends with the exit code for a missing value.
+    pub(crate) fn is_not_found(&self) -> bool {
+        self.failure.as_ref().is_some_and(|error| error.exit == crate::Exit::NotFound)
+    }
+
     /// Makes the command exit with a code, and without a message, unless `is_success`.
     pub fn exit_unless(self, is_success: bool, exit: Exit) -> Report {
         self.failing((!is_success).then(|| CliError::silent(exit)))

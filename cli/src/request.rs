@@ -12,7 +12,9 @@ use atoll_client::{
     Client, ConnectCause, ConnectError, ConsistencyLevel, Datacenter, NodeId, Options, Profile,
     QuorumRequest,
 };
-use atoll_output::options::{parse_flag, parse_max_staleness, parse_operation};
+use atoll_output::options::{
+    parse_downgrade_after, parse_flag, parse_max_staleness, parse_operation,
+};
 use atoll_ring::Quorum;
 use atoll_wire::limits::VALUE_BYTES_MAX;
 use clap::{
@@ -144,13 +146,27 @@ pub struct RequestFlags {
     trace: bool,
 }
 
-/// The option of a read that lets one replica answer.
+/// The options of a read that trade consistency for latency.
 #[derive(clap::Args)]
-pub struct StalenessFlag {
+pub struct StalenessFlags {
     /// Accept a result that is at most this much older than that of a strict read, e.g. 200ms. One
     /// replica answers if it can prove that; otherwise a quorum does [default -r: each-quorum]
     #[arg(long, value_name = "DURATION", value_parser = parse_max_staleness)]
-    pub max_staleness: Option<std::time::Duration>,
+    max_staleness: Option<Duration>,
+
+    /// If the read has not met its level after this time, e.g. 20ms, print the best result so far
+    /// and exit with 18. Not for strong buckets or sessions
+    #[arg(long, value_name = "DURATION", value_parser = parse_downgrade_after, conflicts_with = "session")]
+    downgrade_after: Option<Duration>,
+}
+
+impl StalenessFlags {
+    /// Sets these options of a request.
+    pub fn apply(&self, options: &mut Options) {
+        options.max_staleness = self.max_staleness;
+        options.downgrade_after = self.downgrade_after;
+        options.ignore_bucket_bound = false;
+    }
 }
 
 impl RequestFlags {
@@ -166,6 +182,7 @@ impl RequestFlags {
             via: self.via,
             operation: self.operation,
             trace: self.trace,
+            ignore_bucket_bound: true, // Only the commands with `StalenessFlags` accept old values.
             ..Options::default()
         })
     }

@@ -2,7 +2,10 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -13,7 +16,7 @@ use atoll_client::{
 };
 
 use crate::{
-    CliResult, Context,
+    CliError, CliResult, Context, Exit, Report,
     failure::read_error,
     name::{ByteName, RowName},
     output, receipt,
@@ -27,6 +30,8 @@ pub struct SessionClient {
     pub options: Options,
     session: Option<PathBuf>,
     pub output: OutputOptions,
+    /// True if any read of the command was downgraded.
+    was_downgraded: AtomicBool,
 }
 
 impl SessionClient {
@@ -35,7 +40,28 @@ impl SessionClient {
         let options = request_flags.options()?;
         let client = cx.connect_in(options.quorum.datacenter).await?;
         let output = request_flags.output_options(cx, &client);
-        Ok(SessionClient { client, options, session: request_flags.session.clone(), output })
+        let (session, was_downgraded) = (request_flags.session.clone(), AtomicBool::new(false));
+        Ok(SessionClient { client, options, session, output, was_downgraded })
+    }
+
+    /// Returns true if any read so far was downgraded.
+    pub fn was_downgraded(&self) -> bool {
+        self.was_downgraded.load(Relaxed)
+    }
+
+    /// Gives the result of a read command the exit code for a downgrade, if there was one. It
+    /// replaces the code for a missing value, which other replicas may have.
+    pub fn conclude(&self, result: CliResult<Report>) -> CliResult<Report> {
+        let report = match result {
+            _ if !self.was_downgraded() => return result,
+            Err(error) if error.exit == Exit::NotFound => Report::default().failing(Some(error)),
+            result => result?,
+        };
+        let warning = match report.is_not_found() {
+            true => "no value was found, but the read was downgraded and may have missed one",
+            false => "the read was downgraded; its result may lack acknowledged writes",
+        };
+        Ok(report.warnings([warning]).failing(Some(CliError::silent(Exit::Downgraded))))
     }
 
     /// Reads with these options instead of the command's.
@@ -68,7 +94,9 @@ impl SessionClient {
 
     /// Reads a key.
     pub async fn read(&self, key: &RowName) -> CliResult<ReadReply> {
-        self.checked_read(self.try_read_with(key, &self.options).await).await
+        let read = self.checked_read(self.try_read_with(key, &self.options).await).await?;
+        self.was_downgraded.fetch_or(read.receipt.downgraded, Relaxed);
+        Ok(read)
     }
 
     /// Returns the definition of the command's bucket.
@@ -89,7 +117,9 @@ impl SessionClient {
             warn_if_unsaved(&session);
             page
         };
-        self.checked_read(self.retry_while_overloaded(read).await).await
+        let page = self.checked_read(self.retry_while_overloaded(read).await).await?;
+        self.was_downgraded.fetch_or(page.receipt.downgraded, Relaxed);
+        Ok(page)
     }
 
     /// Converts the error of a read, with the advice for the kind of the bucket.

@@ -43,6 +43,10 @@ pub const SCRUB_PERIOD: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 /// well-synchronized clocks. An offset that the round-trip time can explain is not counted.
 pub const CLOCK_BOUND: Duration = Duration::from_millis(500);
 
+/// Default number of reads per second that a node checks for staleness. In a minute, that detects a
+/// fraction of stale reads of one in a thousand.
+pub const STALENESS_SAMPLES: u32 = 100;
+
 /// Default time limit of a drain. It ends before the 30 s after which Kubernetes kills a pod.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -174,6 +178,8 @@ pub struct NodeConfig {
     /// reads more; a longer one suits large, slow disks. If two replicas of a key become corrupt
     /// within one period, a failure of the third loses the key.
     pub scrub_period: Duration,
+    /// The maximum number of reads per second that are checked for staleness.
+    pub staleness_samples: u32,
     /// Maximum offset from the peers' wall clocks. Beyond it, the node reports a problem.
     pub clock_bound: Duration,
     /// The time limit for finishing the accepted requests before a stop.
@@ -290,6 +296,9 @@ struct NodeConfigFile {
     hint_hours_max: Option<u32>,
     /// The duration in days of one full background scan for corruption. Default: `14`.
     scrub_days: Option<u32>,
+    /// The maximum number of completed reads per second that the node compares with all replicas to
+    /// measure staleness, up to 1000. `0` disables the measurement. Default: `100`.
+    staleness_samples: Option<u32>,
     /// The maximum offset in milliseconds from the other nodes' clocks. Beyond it, the node
     /// reports its clock as wrong. Expiry deletes values after twice this time. Default: `500`.
     clock_bound_ms: Option<u64>,
@@ -458,6 +467,10 @@ impl NodeConfig {
             Some(days) => Duration::from_secs(u64::from(days) * 24 * 60 * 60),
             None => SCRUB_PERIOD,
         };
+        let staleness_samples = file.staleness_samples.unwrap_or(STALENESS_SAMPLES);
+        if staleness_samples > 1000 {
+            return Err("staleness_samples must be at most 1000".into());
+        }
         let drain_timeout = file.drain_timeout.unwrap_or(DRAIN_TIMEOUT);
         if drain_timeout > Duration::from_secs(3600) {
             return Err("drain_timeout must be at most 1h".into());
@@ -489,6 +502,7 @@ impl NodeConfig {
             key: credential(file.key, "key", key)?,
             hint_limits,
             scrub_period,
+            staleness_samples,
             clock_bound,
             drain_timeout,
             threads: file.threads.map(threads).transpose()?,

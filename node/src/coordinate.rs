@@ -4,7 +4,7 @@
 //! implements reads. Both start from a [`KeyRoute`], the key's placement in one view.
 //! [`response_tracker`] counts write acknowledgements, [`forward`] sends a write to another
 //! coordinator, [`fallbacks`] selects substitutes for unreachable owners, and [`local_write`]
-//! applies a write locally.
+//! applies a write locally. [`hop_latencies`] and [`traffic`] measure what tuning needs.
 
 use std::{
     sync::{
@@ -14,9 +14,13 @@ use std::{
     time::Duration,
 };
 
+use atoll_antientropy::Kind;
 use atoll_ring::{NodeId, Quorum, QuorumRequest};
-use atoll_wire::{ErrorCode, Failure, WriteEffect};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use atoll_wire::{ErrorCode, Failure, ReadRepairMode, WriteEffect};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::Instant,
+};
 
 use crate::{
     clock::Clock,
@@ -34,6 +38,7 @@ pub(crate) mod fallbacks;
 pub(crate) mod feed;
 mod forward;
 pub(crate) mod get;
+pub(crate) mod hop_latencies;
 pub(crate) mod list;
 mod local_write;
 pub(crate) mod many;
@@ -45,6 +50,7 @@ mod response_tracker;
 mod scan_quorum;
 pub(crate) mod session_quota;
 mod step;
+pub(crate) mod traffic;
 pub(crate) mod write;
 
 /// Maximum number of concurrent read repairs. Each holds the key's state until the slowest owner
@@ -64,6 +70,9 @@ pub(crate) struct Coordinator {
     request_stats: Arc<RequestStats>,
     pub(crate) hedge: Arc<HedgePolicy>,
     pub(crate) peer_latencies: PeerLatencies,
+    /// Held while latency probes are being sent.
+    probing: tokio::sync::Mutex<()>,
+    pub(crate) traffic: traffic::Traffic,
     session_quotas: session_quota::SessionQuotas,
     large_reads: get::LargeReads,
     read_repair_permits: Arc<Semaphore>,
@@ -78,8 +87,11 @@ impl Coordinator {
         traces: Arc<Traces>,
         request_stats: Arc<RequestStats>,
         hedge: Arc<HedgePolicy>,
+        staleness_samples: u32,
     ) -> Self {
         Coordinator {
+            probing: Default::default(),
+            traffic: traffic::Traffic::new(staleness_samples, replica.clock.now()),
             cluster: replica.cluster.clone(),
             clock: replica.clock.clone(),
             tasks: replica.cluster.tasks.clone(),
@@ -126,6 +138,31 @@ pub(crate) fn quorum(request: &QuorumRequest, route: &KeyRoute) -> Result<Quorum
         let code = if is_datacenter { ErrorCode::BadDatacenter } else { ErrorCode::BadQuorum };
         Failure::refused(code, error.to_string())
     })
+}
+
+/// Returns the time from which a read that began at `now` may return without meeting its level.
+///
+/// # Errors
+/// Fails if the read has a guarantee that a downgrade would break.
+fn downgrade_time(
+    after_ms: Option<u32>,
+    route: &KeyRoute,
+    repair: ReadRepairMode,
+    in_session: bool,
+    now: Instant,
+) -> Result<Option<Instant>, Failure> {
+    let Some(after_ms) = after_ms else { return Ok(None) };
+    let conflict = if route.kind == Kind::Strong {
+        "the reads of a strong bucket are always linearizable"
+    } else if in_session {
+        "a session must observe its earlier reads and writes"
+    } else if repair == ReadRepairMode::Blocking {
+        "blocking read repair must wait for a quorum"
+    } else {
+        return Ok(Some(now + Duration::from_millis(after_ms.into())));
+    };
+    let detail = format!("the read cannot be downgraded, because {conflict}; omit downgrade-after");
+    Err(Failure::refused(ErrorCode::BadQuorum, detail))
 }
 
 /// Returns true if a node is in another datacenter than this one.

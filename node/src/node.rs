@@ -30,7 +30,7 @@ use crate::{
     clock::Clock,
     cluster::{Cluster, probe_schedule},
     config::{HintLimits, UnverifiedStart},
-    coordinate::Coordinator,
+    coordinate::{Coordinator, traffic},
     flow::Pacer,
     gc::{
         self, GarbageCollector,
@@ -99,6 +99,8 @@ pub struct NodeParts {
     pub hint_limits: HintLimits,
     /// Duration of one full background scan for corruption.
     pub scrub_period: Duration,
+    /// The maximum number of reads per second that are checked for staleness.
+    pub staleness_samples: u32,
     /// See [`Timers::recovery_delay`](crate::config::Timers::recovery_delay).
     pub recovery_delay: Duration,
     /// The behavior after a start if a replica is unreachable.
@@ -221,6 +223,7 @@ impl Node {
             traces.clone(),
             request_stats.clone(),
             hedge,
+            parts.staleness_samples,
         ));
         let backups = Arc::new(Backups::new(replica.clone()));
         let repair = Arc::new(AntiEntropy::new(replica.clone(), strong.clone()));
@@ -325,6 +328,7 @@ impl Node {
         }
         handoff::start(&self.repair);
         self.tasks.spawn(rebalancer::leader_loop(self.rebalance.clone()));
+        self.tasks.spawn_in(Scope::Shared, traffic::collect_loop(self.coordinator.clone()));
         self.tasks.spawn(min_revision::maintain(self.replica.clone()));
         self.tasks.spawn(quarantine::recovery_loop(self.replica.clone()));
         self.tasks.spawn(repair::ranges::verify(self.replica.clone()));

@@ -261,6 +261,7 @@ async fn serve(
         start_id: rand::random(),
         hint_limits: config.hint_limits,
         scrub_period: config.scrub_period,
+        staleness_samples: config.staleness_samples,
         recovery_delay: config.timers.recovery_delay,
         unverified_start,
         gc_period: Some(config.timers.gc_period),

@@ -186,7 +186,6 @@ pub(crate) async fn get(
     key: Bytes,
     ctx: RequestContext,
 ) -> Result<StrongState, Failure> {
-    let (session, quorum, repair, newer_than, max_staleness_ms) = Default::default();
-    let get = GetRequest { key, session, quorum, repair, newer_than, max_staleness_ms };
+    let get = GetRequest { key, ..GetRequest::default() };
     Ok(Box::pin(read::get_with_record(strong, get, ctx)).await?.1)
 }

@@ -14,7 +14,8 @@
 //!
 //! A sloppy write uses fallbacks for unreachable owners. A sloppy read also queries fallbacks, but
 //! they hold only the writes made while an owner was unreachable, so it guarantees no more than a
-//! strict read.
+//! strict read. A removal without a context begins with a strict read of n - w + 1 owners, or of r
+//! if that is more, so it tolerates one failure in the second row and none with w = 1.
 
 use std::fmt;
 
@@ -154,6 +155,10 @@ pub struct Tolerance {
     pub read: Option<u8>,
     /// The number of nodes that may be unreachable while writes still succeed.
     pub write: Option<u8>,
+    /// The same for deletes and removals without a context, which need a strict read first.
+    pub removal: Option<u8>,
+    /// The same for reads with blocking repair, which need more replicas if r is below a majority.
+    pub blocking_read: Option<u8>,
     /// The failures that an acknowledged write survives.
     pub loss: LossTolerance,
 }
@@ -204,10 +209,17 @@ impl Tolerance {
             let free_fallbacks = fallbacks.saturating_sub(others.len() - reachable(&others));
             SlotCapacity { slots: counted.len(), nodes: reachable(&counted) + free_fallbacks }
         };
-        let mut read = Some(u8::MAX);
-        for clause in quorum.read_requirements().clauses(owners) {
-            read = read.min(spare_count(reachable(&clause.owners), clause.acks));
-        }
+        let spare_owners = |quorum: Quorum, needed: fn(&QuorumClause) -> u8| {
+            let clauses = quorum.read_requirements().clauses(owners);
+            let spare =
+                |clause: &QuorumClause| spare_count(reachable(&clause.owners), needed(clause));
+            clauses.iter().map(spare).fold(Some(u8::MAX), Option::min)
+        };
+        let responses = |clause: &QuorumClause| clause.acks.max(clause.owner_acks);
+        let copies = |clause: &QuorumClause| {
+            let n = u8::try_from(clause.owners.len()).unwrap_or(u8::MAX);
+            if clause.acks == 0 { 0 } else { clause.acks.max(n.saturating_sub(clause.acks) + 1) }
+        };
         let mut write = Some(u8::MAX);
         for clause in quorum.write_requirements().clauses(owners) {
             let capacities: Vec<_> =
@@ -217,7 +229,16 @@ impl Tolerance {
                 write = write.min(spare_count(reachable(&clause.owners), clause.owner_acks));
             }
         }
-        Tolerance { read, write, loss: LossTolerance::for_owners(owners, quorum) }
+        // The read before a removal depends on whether the request names r itself.
+        let prior_reads =
+            [false, true].map(|it| spare_owners(quorum.read_before_removal(it), responses));
+        Tolerance {
+            read: spare_owners(*quorum, |clause| clause.acks),
+            write,
+            removal: prior_reads.into_iter().fold(write, Option::min),
+            blocking_read: spare_owners(*quorum, copies),
+            loss: LossTolerance::for_owners(owners, quorum),
+        }
     }
 }
 

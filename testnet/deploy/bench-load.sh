@@ -5,7 +5,7 @@ start_load() {
     local host=$1
     shift
     exec_on "$host" "$@" atoll bench run --for 10m --warmup 0s --keys 300 --value-bytes 100 \
-        --timeout 10s -o json >"$T/load.json" 2>"$T/load.log" &
+        --bucket default --no-probes --timeout 10s -o json >"$T/load.json" 2>"$T/load.log" &
     load=$!
     pids+=("$load")
     within 60 on "$host" atoll get bench:0000000299 || fail "the load did not start: $(cat "$T/out")"

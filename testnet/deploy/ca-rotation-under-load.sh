@@ -43,7 +43,8 @@ request() {
 within 30 request || fail "the gateway does not start: $(cat out)"
 while [ ! -e done ]; do request 2>>failed-requests.log; sleep 0.1; done &
 requests=$!
-exec_on app atoll bench run --for 5m --warmup 0s --keys 300 --value-bytes 100 --timeout 20s \
+exec_on app atoll bench run --bucket default --no-probes \
+    --for 5m --warmup 0s --keys 300 --value-bytes 100 --timeout 20s \
     --cluster client/profile.toml -o json >run.json 2>bench.log &
 load=$!
 pids+=("$load" "$requests")

@@ -7,7 +7,8 @@ sites 60 eu us
 found 3 eu1 eu2 eu3
 admin bucket create counters --kind counter >out 2>&1 && admin bucket create bank --kind strong >out 2>&1 &&
     admin put balance 1 --bucket bank >out 2>&1 || fail "bucket create: $(cat out)"
-admin bench run --keys 20000 --value-bytes 1000 --for 100ms --warmup 0s >out 2>&1 || fail "preload"
+admin bench run --bucket default --no-probes --keys 20000 --value-bytes 1000 --for 100ms \
+    --warmup 0s >out 2>&1 || fail "preload"
 start_writers eu
 
 start us1 us2 us3

@@ -85,7 +85,8 @@ settles() {
 
 # bench SITE NAME ARGUMENT...: runs a benchmark and stores its report in NAME.json.
 bench() {
-    on "$1" atoll bench run -o json "${@:3}" >"$2.json" 2>"$2.err" || fail "$2: $(cat "$2.err")"
+    on "$1" atoll bench run -o json --no-probes "${@:3}" >"$2.json" 2>"$2.err" ||
+        fail "$2: $(cat "$2.err")"
 }
 
 # require NAME FILTER: fails unless the jq filter is true for a report.

@@ -40,7 +40,7 @@ within 60 eval '[ "$(keys_of us1)" = 1000 ]' || fail "the dropped bucket is not 
 disconnect us
 within 20 status_is '.healthy | not' || fail "the cut is not detected"
 bench eu missed --keys $SMALL_KEYS --value-bytes 200 --for 100ms --warmup 0s \
-    --read-ratio 1 --timeout 10s
+    --bucket default --read-ratio 1 --timeout 10s
 reconnect us
 echo "hint delivery: $(rate us1 1000 $((SMALL_KEYS + 1000))) keys/s"
 settles 4

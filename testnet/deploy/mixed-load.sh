@@ -38,7 +38,8 @@ start_load() {
     spawn app gateway.log atoll serve --http 127.0.0.1:7480 --redis 127.0.0.1:6379 --databases strong
     for name in "${!benchmarks[@]}"; do
         # shellcheck disable=SC2086
-        exec_on app atoll bench run ${benchmarks[$name]} --for 10m --warmup 0s -c 2 --timeout 10s \
+        exec_on app atoll bench run ${benchmarks[$name]} --no-probes \
+            --for 10m --warmup 0s -c 2 --timeout 10s \
             -o json >"$name.json" 2>"$name.log" &
         load[$name]=$!
         pids+=($!)

@@ -1,15 +1,22 @@
 //! Resolves the bucket of a run and adapts the settings to it.
 //!
+//! Unless a run names a bucket, it creates one like `default` and drops it afterwards. Its probes
+//! have a bucket of their own too, so that the nodes' statistics show only the load.
+//!
 //! In a **strong** bucket, a key has one value, agreed by a majority of its owners. There are no
 //! quorum options and writes need no context, so every worker writes every key without reading
 //! first. A read-modify-write is conditional on the revision that it read. If another write came
 //! first, the condition fails, which counts as a [conflict](crate::Conflicts) and not as a failure.
 
+use std::time::Duration;
+
 use atoll_client::{
-    Client, ConsistencyLevel, ErrorCode, Kind, QuorumRequest, RequestError,
-    bucket::{BucketId, Definition, Layout},
+    Client, ConsistencyLevel, ErrorCode, Kind, Options, QuorumRequest, RequestError,
+    bucket::{BucketId, BucketSpec, DEFAULT_BUCKET, Definition, Layout, Properties},
 };
-use atoll_ring::{Quorum, Replication, View};
+use atoll_ring::{Datacenter, NodeId, Quorum, Replication, View};
+use atoll_wire::BucketChangeReply;
+use futures_util::future::join_all;
 
 use crate::{
     BenchError, Requests, RunSettings, SettingsError,
@@ -27,54 +34,139 @@ pub(crate) struct BenchBucket {
     pub is_strong: bool,
 }
 
+/// The buckets that a benchmark has created and must drop.
+#[derive(Default)]
+pub(crate) struct OwnBuckets(Vec<(BucketId, String)>);
+
+impl OwnBuckets {
+    /// Creates a bucket with the replicas and the request defaults of `template`, and returns its
+    /// name.
+    pub async fn create(
+        &mut self,
+        client: &Client,
+        template: &Definition,
+        requests: Requests,
+    ) -> Result<String, BenchError> {
+        let Properties { r, w, pr, pw, dw, sloppy, repair, max_staleness_ms, .. } =
+            template.properties;
+        let properties =
+            Properties { r, w, pr, pw, dw, sloppy, repair, max_staleness_ms, ..Default::default() };
+        let (name, kind) = (format!("bench-{:08x}", rand::random::<u32>()), requests.kind());
+        // The replicas of a datacenter may have been reduced since the template was created.
+        let view = client.view();
+        let storing = view
+            .datacenters()
+            .iter()
+            .filter(|it| template.replication().datacenters.contains(it.id));
+        let most = storing.map(|entry| entry.replicas).max().unwrap_or(1);
+        let spec = BucketSpec {
+            name: name.clone(),
+            kind: kind.unwrap_or(Kind::Register),
+            n: Some(template.n.min(most)),
+            datacenters: template.datacenters.0.iter().map(|(_, name)| *name).collect(),
+            layout: Layout { sorted: requests.uses_rows(), ..Layout::default() },
+            properties: if kind == Some(Kind::Strong) { Properties::default() } else { properties },
+        };
+        let create = async |options| client.create_bucket(spec.clone(), &options).await;
+        let id = change_everywhere(create).await.map_err(BenchError::Bucket)?;
+        self.0.push((id, name.clone()));
+        Ok(name)
+    }
+
+    /// Returns the name, the ID and the definition of the bucket that a run names, or else of a new
+    /// one like `default`. A run that writes nothing reads `default` itself.
+    pub async fn find_or_create(
+        &mut self,
+        client: &Client,
+        run: &RunSettings,
+    ) -> Result<(String, BucketId, Definition), BenchError> {
+        let find = async |name: &str| client.bucket_named(name).await.map_err(BenchError::NoBucket);
+        let name = match &run.bucket {
+            Some(name) => name.clone(),
+            None if !run.preload && run.read_ratio == 1.0 && run.probing.is_none() => {
+                DEFAULT_BUCKET.into()
+            }
+            None => self.create(client, &find(DEFAULT_BUCKET).await?.1, run.requests).await?,
+        };
+        let (id, definition) = find(&name).await?;
+        Ok((name, id, definition))
+    }
+
+    /// Gives up the responsibility for a bucket, whose data is needed later.
+    pub fn keep(&mut self, name: &str) {
+        self.0.retain(|(_, own)| own != name);
+    }
+
+    /// Drops the buckets, and returns the names of those that could not be dropped.
+    pub async fn remove(self, client: &Client) -> Vec<String> {
+        let mut remaining = Vec::new();
+        for (id, name) in self.0 {
+            if change_everywhere(async |options| client.drop_bucket(id, &options).await)
+                .await
+                .is_err()
+            {
+                remaining.push(name);
+            }
+        }
+        remaining
+    }
+}
+
+/// Makes a change to a bucket, and repeats it at each node that did not receive it. Such a node may
+/// be cut off from its peers and still serve the load.
+async fn change_everywhere(
+    change: impl AsyncFn(Options) -> Result<BucketChangeReply, RequestError>,
+) -> Result<BucketId, RequestError> {
+    let changed = change(Options::default()).await?;
+    let via = |node: &u32| Options { via: Some(NodeId(*node)), ..Options::default() };
+    join_all(changed.missing.iter().map(|node| change(via(node)))).await;
+    Ok(changed.bucket)
+}
+
 impl BenchBucket {
-    /// Looks up the bucket of a run, and returns it with the effective settings.
+    /// Extracts the properties of a bucket.
+    pub fn new(id: BucketId, definition: &Definition) -> BenchBucket {
+        let is_strong = definition.kind == Kind::Strong;
+        BenchBucket { id, replication: definition.replication(), is_strong }
+    }
+
+    /// Looks up or creates the buckets of a run, and returns that of its load with the effective
+    /// settings.
     ///
     /// # Errors
     /// Fails if the bucket does not exist or does not support the settings. Nothing was written.
-    pub async fn find(
+    pub async fn prepare(
         run: &RunSettings,
         client: &Client,
+        own: &mut OwnBuckets,
     ) -> Result<(BenchBucket, RunSettings), BenchError> {
-        let mut run = run.clone();
-        if let (None, Some((name, kind))) = (&run.bucket, run.requests.bucket()) {
-            let layout = Layout { sorted: run.requests.uses_rows(), ..Layout::default() };
-            let kind = if kind == Kind::Set { Kind::Flag } else { kind }; // One row per element.
-            super::create_bucket(client, (name, kind, None), layout).await?;
-            run.bucket = Some(name.into());
+        let (name, id, definition) = own.find_or_create(client, run).await?;
+        let mut run = run.for_bucket(&definition, &client.view(), client.datacenter())?;
+        let needs_bucket = !run.is_without_load() || run.bucket.is_some();
+        if let Some(probing) = run.probing.as_mut().filter(|probing| probing.bucket.is_none()) {
+            probing.bucket = match needs_bucket {
+                true => own.create(client, &definition, Requests::GetPut).await.ok(),
+                false => Some(name.clone()),
+            };
         }
-        let view = client.view();
-        let name = match &run.bucket {
-            Some(name) => name.as_str(),
-            // The checks of these runs depend on the bucket's default levels.
-            None if view.has_several_datacenters() || run.max_staleness.is_some() => "default",
-            None => {
-                let (id, default) =
-                    client.bucket_named("default").await.map_err(BenchError::NoBucket)?;
-                let replication = default.replication();
-                return Ok((BenchBucket { id, replication, is_strong: false }, run));
-            }
-        };
-        let (id, definition) = client.bucket_named(name).await.map_err(BenchError::NoBucket)?;
-        if run.max_staleness.is_some() && run.quorum.r.is_none() {
-            let request = QuorumRequest { datacenter: Some(client.datacenter()), ..run.quorum };
-            run.quorum.r = Some(default_bounded_level(&request, &definition, &view));
+        // A user who may not create a bucket can still ask for probes in the one that was named.
+        run.probing.take_if(|probing| probing.bucket.is_none() && probing.is_optional);
+        if let Some(probing) = &mut run.probing {
+            probing.bucket.get_or_insert(name.clone());
         }
-        let is_strong = definition.kind == Kind::Strong;
-        let bucket = BenchBucket { id, replication: definition.replication(), is_strong };
-        Ok((bucket, run.for_bucket(&definition)?))
+        Ok((BenchBucket::new(id, &definition), RunSettings { bucket: Some(name), ..run }))
     }
 }
 
 /// Returns the level of a bounded read that names none: `each-quorum`, or `all` if that would not
-/// cover the bucket's default writes.
+/// cover the writes.
 fn default_bounded_level(
     run: &QuorumRequest,
     bucket: &Definition,
     view: &View,
 ) -> ConsistencyLevel {
     let r = Some(ConsistencyLevel::EachQuorum);
-    let request = QuorumRequest { n: run.n, r, datacenter: run.datacenter, ..Default::default() };
+    let request = QuorumRequest { r, ..*run };
     let request =
         strict(&bucket.properties.fill(&request, view.replica_count(bucket.replication())));
     match Quorum::resolve(&request, view, bucket.replication()) {
@@ -85,7 +177,12 @@ fn default_bounded_level(
 
 impl RunSettings {
     /// Returns the effective settings in this bucket.
-    fn for_bucket(&self, bucket: &Definition) -> Result<RunSettings, SettingsError> {
+    pub(crate) fn for_bucket(
+        &self,
+        bucket: &Definition,
+        view: &View,
+        datacenter: Datacenter,
+    ) -> Result<RunSettings, SettingsError> {
         let scans = self.requests == Requests::Scans;
         if self.requests.uses_rows() != bucket.layout.sorted {
             return Err(SettingsError::Workload(match self.requests.uses_rows() {
@@ -93,7 +190,7 @@ impl RunSettings {
                 false => "does not support a sorted bucket; use --workload e",
             }));
         }
-        let needed = self.requests.bucket().map(|(_, kind)| kind);
+        let needed = self.requests.kind();
         let needed = needed.filter(|_| !scans || bucket.kind != Kind::Strong);
         let is_plain = matches!(bucket.kind, Kind::Register | Kind::Strong);
         if !needed.map_or(is_plain, |needed| needed == atoll_client::public_kind(bucket)) {
@@ -102,20 +199,31 @@ impl RunSettings {
         }
         match bucket.kind {
             Kind::Strong => {
+                let probing = self.probing.clone().filter(|probing| !probing.is_optional);
                 let unsupported = [
                     (self.max_staleness.is_some(), STRONG_STALENESS_ERROR),
                     (self.quorum != QuorumRequest::default(), STRONG_QUORUM_ERROR),
-                    (self.probing.is_some(), STRONG_PROBES_ERROR),
+                    (probing.is_some(), STRONG_PROBES_ERROR),
                 ];
                 match unsupported.into_iter().find(|(is_chosen, _)| *is_chosen) {
                     Some((_, reason)) => Err(SettingsError::Strong { reason }),
-                    None => Ok(RunSettings { shared_keys: true, ..self.clone() }),
+                    None => Ok(RunSettings { shared_keys: true, probing, ..self.clone() }),
                 }
             }
             _ => {
                 self.check_writers()?;
-                let quorum = bucket.properties.fill(&self.quorum, bucket.n);
-                Ok(RunSettings { quorum, ..self.clone() })
+                let default = bucket.properties.staleness_bound(None, &self.quorum);
+                let default = default.filter(|_| self.requests == Requests::GetPut);
+                let max_staleness =
+                    self.max_staleness.or(default.map(|ms| Duration::from_millis(ms.into())));
+                let mut quorum = self.quorum;
+                if max_staleness.is_some() && quorum.r.is_none() {
+                    let request = QuorumRequest { datacenter: Some(datacenter), ..quorum };
+                    quorum.r = Some(default_bounded_level(&request, bucket, view));
+                }
+                let quorum =
+                    bucket.properties.fill(&quorum, view.replica_count(bucket.replication()));
+                Ok(RunSettings { quorum, max_staleness, ..self.clone() })
             }
         }
     }
@@ -134,9 +242,7 @@ pub(crate) fn is_conflict(error: &RequestError) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use atoll_client::bucket::{BucketName, Properties};
+    use atoll_client::bucket::BucketName;
 
     use super::*;
     use crate::{LoadPace, Probing};
@@ -154,7 +260,8 @@ mod tests {
             generation: 0,
             properties,
         };
-        run.for_bucket(&definition).map_err(|error| error.to_string())
+        let view = crate::load::fixtures::view(&["dc1"; 3]);
+        run.for_bucket(&definition, &view, Datacenter::default()).map_err(|error| error.to_string())
     }
 
     /// Unsupported settings are rejected with a reason, and all writers can share one key.

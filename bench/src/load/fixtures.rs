@@ -1,6 +1,9 @@
 //! Views and buckets for unit tests.
 
-use atoll_client::bucket::BucketId;
+use atoll_client::{
+    Kind,
+    bucket::{BucketId, BucketName, Definition, Properties},
+};
 use atoll_ring::{ClusterId, Member, MemberState, NodeId, Partitions, Replication, View};
 
 use crate::load::bucket::BenchBucket;
@@ -25,4 +28,17 @@ pub(crate) fn view(datacenters: &[&str]) -> View {
 pub(crate) fn default_bucket() -> BenchBucket {
     let (id, replication) = (BucketId::default_bucket(3), Replication::everywhere(3));
     BenchBucket { id, replication, is_strong: false }
+}
+
+/// Returns the definition of a register bucket with three replicas.
+pub(crate) fn definition(properties: Properties) -> Definition {
+    Definition {
+        name: BucketName::try_from("b".to_owned()).expect("a valid name"),
+        kind: Kind::Register,
+        n: 3,
+        datacenters: Default::default(),
+        layout: Default::default(),
+        generation: 0,
+        properties,
+    }
 }

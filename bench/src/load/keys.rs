@@ -143,8 +143,8 @@ impl KeyNames {
 
 /// A reusable buffer for key names such as `bench:0000000042`.
 ///
-/// All runs use the same names, so that a run overwrites the previous run's data instead of adding
-/// to it. Only inserted keys and runs that record a history use run-specific names.
+/// All runs use the same names, so that a run in a named bucket overwrites the data of the previous
+/// one. Only inserted keys and runs that record a history use run-specific names.
 #[derive(Clone, Debug)]
 pub struct KeyName(Vec<u8>);
 

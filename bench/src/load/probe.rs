@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!   put ──► acknowledged ── t ──► get     fresh if the returned context covers the put's dot
-//!           (the get uses a random coordinator, which may be that of the put)
+//!           (each uses a random coordinator, which may be the same)
 //! ```
 //!
 //! Probes use dedicated keys (`bench-probe:0000000042`) with one probe at a time, so no other write
@@ -14,15 +14,21 @@
 //! and the read each cross the network, so an owner has one round trip more than t to receive the
 //! write.
 //!
-//! **Cost.** With a load, there is one probe per [`OPERATIONS_PER_PROBE`] operations regardless of
-//! throughput, which keeps the overhead below 2 %. Probes are excluded from all other statistics
-//! except the nodes' own counters.
+//! **Cost.** Probes are sent at a fixed rate, which is under 2 % of the throughput of a small
+//! cluster. They are excluded from all other statistics except the nodes' use of resources.
 
-use std::{cell::RefCell, collections::VecDeque, io, rc::Rc, time::Duration};
+use std::{
+    cell::RefCell,
+    collections::{BTreeMap, VecDeque},
+    io,
+    rc::Rc,
+    time::Duration,
+};
 
 use atoll_client::{ContextToken, Dot, GetReply, NodeId, Options, RequestError};
+use atoll_output::freshness::DELAYS_US;
 use hdrhistogram::Histogram;
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
 use tokio::{task::JoinSet, time::Instant};
 
 use crate::{
@@ -41,20 +47,23 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Probing {
     /// The delays from acknowledgment to read, used in rotation, each at most [`PROBE_AFTER_MAX`].
-    /// The default is twelve delays from 0 to 200 ms.
+    /// The default is twelve delays from 0 to 1 s.
     pub after: Vec<Duration>,
-    /// Probes per second, 1 to [`PROBE_RATE_MAX`]. `None` means one per [`OPERATIONS_PER_PROBE`]
-    /// operations, or [`PROBE_RATE_ALONE`] without a load. A higher rate narrows the confidence
-    /// intervals but perturbs the measurement.
+    /// Probes per second, 1 to [`PROBE_RATE_MAX`]. `None` means [`PROBE_RATE_DEFAULT`], or fewer
+    /// for large values. A higher rate narrows the confidence intervals but adds load.
     pub rate: Option<u32>,
     /// True to send only probes, without other load.
     pub alone: bool,
+    /// True if the probes are omitted in a strong bucket, which otherwise refuses them.
+    pub is_optional: bool,
+    /// The bucket of the probe keys. By default the run creates one and drops it afterwards.
+    pub bucket: Option<String>,
 }
 
 impl Default for Probing {
     fn default() -> Self {
-        let micros = [0, 100, 200, 500, 1000, 2000, 5000, 10_000, 20_000, 50_000, 100_000, 200_000];
-        Probing { after: micros.map(Duration::from_micros).into(), rate: None, alone: false }
+        let after = DELAYS_US.map(Duration::from_micros).into();
+        Probing { after, rate: None, alone: false, is_optional: false, bucket: None }
     }
 }
 
@@ -64,11 +73,15 @@ pub const PROBE_AFTER_MAX: Duration = Duration::from_secs(60);
 /// The maximum number of probes per second.
 pub const PROBE_RATE_MAX: u32 = 100_000;
 
-/// The default probes per second without a load, low enough that probes do not interfere.
-pub const PROBE_RATE_ALONE: u32 = 200;
+/// The default probes per second. In ten seconds, each default delay gets a confidence interval of
+/// at most eight points to either side.
+pub const PROBE_RATE_DEFAULT: u32 = 200;
 
-/// The default number of load operations per probe. A probe is one write and one read.
-pub const OPERATIONS_PER_PROBE: u32 = 750;
+/// The bytes per second that probes write by default, unless that allows fewer than ten probes.
+const PROBE_BYTES_PER_S: usize = 1 << 20;
+
+/// The time for which probes do not use a coordinator that was unreachable.
+const AVOID_UNREACHABLE: Duration = Duration::from_secs(5);
 
 /// Sends the probes of a run and collects their results.
 pub(crate) struct Prober {
@@ -78,6 +91,8 @@ pub(crate) struct Prober {
     rng: RefCell<SmallRng>,
     /// The keys not in use, least recently used first.
     idle: RefCell<VecDeque<FreshnessProbeKey>>,
+    /// The coordinators that were unreachable, and the time at which they are tried again.
+    avoided: RefCell<BTreeMap<NodeId, Instant>>,
     tally: RefCell<ProbeTally>,
 }
 
@@ -129,6 +144,7 @@ impl Prober {
             timer: PreciseTimer::start()?,
             rng: RefCell::new(SmallRng::from_rng(rng)),
             idle: RefCell::new((0..KEYS_MIN).map(FreshnessProbeKey::new).collect()),
+            avoided: RefCell::default(),
             tally: RefCell::new(ProbeTally {
                 after,
                 log: Vec::new(),
@@ -154,7 +170,7 @@ impl Prober {
             let in_time = |index: &usize| now + self.settings.after[*index] < window.end.get();
             let all = delay_indexes.by_ref().take(self.settings.after.len());
             let Some(index) = { all }.find(in_time) else { break };
-            next += self.gap(now - window.begin);
+            next += Duration::from_secs(1) / self.rate();
             match self.idle_key() {
                 Some(key) => {
                     in_flight.spawn_local(self.clone().probe(key, index, window.clone()));
@@ -193,20 +209,15 @@ impl Prober {
         Outcomes { successes, failures: tally.failed }
     }
 
-    /// Returns the interval until the next probe, `elapsed` into the measurement.
-    fn gap(&self, elapsed: Duration) -> Duration {
-        let rate = match (self.settings.rate, self.settings.alone) {
-            (Some(rate), _) => rate,
-            (None, true) => PROBE_RATE_ALONE,
-            (None, false) => {
-                let stats = self.load.stats.borrow();
-                let done = stats.reads.latency.len() + stats.writes.latency.len();
-                let probes = done as f64 / f64::from(OPERATIONS_PER_PROBE);
-                let gap = elapsed.as_secs_f64() / probes.max(f64::MIN_POSITIVE);
-                return Duration::from_secs_f64(gap.clamp(GAP_S_MIN, GAP_S_MAX));
-            }
-        };
-        Duration::from_secs(1) / rate
+    /// Returns the number of probes per second.
+    fn rate(&self) -> u32 {
+        let affordable = u32::try_from(PROBE_BYTES_PER_S / self.load.run.value_bytes.max(1));
+        self.settings.rate.unwrap_or(affordable.unwrap_or(u32::MAX).clamp(10, PROBE_RATE_DEFAULT))
+    }
+
+    /// Returns the options of a request of the load, for the bucket of the probes.
+    fn in_bucket(&self, options: Options) -> Options {
+        Options { bucket: self.settings.bucket.clone(), ..options }
     }
 
     fn idle_key(&self) -> Option<FreshnessProbeKey> {
@@ -281,11 +292,20 @@ impl Prober {
         let (load, client) = (&self.load, self.load.client(key.number));
         let context = match key.context.take() {
             Some(context) => Some(context),
-            None => client.get(name, &load.context_read_options(key.number)).await?.context,
+            None => {
+                client
+                    .get(name, &self.in_bucket(load.context_read_options(key.number)))
+                    .await?
+                    .context
+            }
         };
         let value = load.value_pool.value(load.run.value_bytes, &mut self.rng.borrow_mut());
-        let options = load.options(&load.run.quorum);
-        let stored = client.put(name, value, context.as_ref(), &options).await?;
+        let options = self.in_bucket(load.options(&load.run.quorum));
+        let put = async |via| {
+            client.put(name, value, context.as_ref(), &Options { via, ..options }).await
+        };
+        let site = load.sites.writer(key.number);
+        let stored = self.through_random(site, ReadCoordinator::Owners, name, put).await?;
         key.context = Some(stored.context);
         Ok((stored.dot, stored.receipt.coordinator))
     }
@@ -293,29 +313,39 @@ impl Prober {
     async fn read(&self, number: u32, name: &[u8]) -> Result<GetReply, RequestError> {
         let site = self.load.sites.any_reader(number);
         let client = self.load.sites.client(site, number);
-        let options = Options { via: self.coordinator(site, name), ..self.load.read_options() };
-        match client.get(name, &options).await {
-            Err(RequestError::Unreachable { .. }) => {
-                client.get(name, &Options { via: None, ..options }).await
-            }
-            response => response,
-        }
+        let options = self.in_bucket(self.load.read_options());
+        let get = async |via| client.get(name, &Options { via, ..options }).await;
+        self.through_random(site, self.load.run.read_coordinator, name, get).await
     }
 
-    /// Picks a random coordinator in a site. The client's own choice prefers the least loaded
-    /// node, which is often the one that has just acknowledged the write.
-    fn coordinator(&self, site: usize, name: &[u8]) -> Option<NodeId> {
-        let view = self.load.client(0).view();
-        let mut candidates = match self.load.run.read_coordinator {
+    /// Sends a request through a random reachable coordinator in a site, as the model assumes. The
+    /// client's own choice depends on the load, and is often the same for a write and its read.
+    async fn through_random<T>(
+        &self,
+        site: usize,
+        choice: ReadCoordinator,
+        name: &[u8],
+        send: impl AsyncFnOnce(Option<NodeId>) -> Result<T, RequestError>,
+    ) -> Result<T, RequestError> {
+        let client = self.load.sites.client(site, 0);
+        let bucket = self.settings.bucket.as_deref().expect("the run has resolved the bucket");
+        let (token, view) = (client.bucket_named(bucket).await?.0.token(name), client.view());
+        let mut candidates = match choice {
             ReadCoordinator::Any => self.load.members.clone(),
             ReadCoordinator::Owners => {
-                let bucket = self.load.bucket;
-                let partition = view.partition(bucket.id.token(name));
-                view.owners(partition).of(bucket.replication).all()
+                view.owners(view.partition(token)).of(self.load.bucket.replication).all()
             }
         };
         candidates.retain(|node| self.load.is_in_site(site, node.0));
-        candidates.get(self.rng.borrow_mut().random_range(0..candidates.len().max(1))).copied()
+        candidates
+            .retain(|node| self.avoided.borrow().get(node).is_none_or(|it| *it < Instant::now()));
+        let via = candidates.choose(&mut *self.rng.borrow_mut()).copied();
+        let response = send(via).await;
+        if let (Some(node), Err(RequestError::Unreachable { .. })) = (via, &response) {
+            // The read is not repeated, because it would no longer have its delay.
+            self.avoided.borrow_mut().insert(node, Instant::now() + AVOID_UNREACHABLE);
+        }
+        response
     }
 }
 
@@ -330,7 +360,3 @@ const KEYS_MIN: u32 = 256;
 
 /// The maximum number of keys, and so of concurrent probes. Further probes are skipped and counted.
 const KEYS_MAX: u32 = 65_536;
-
-/// Bounds on the interval between probes under load. The maximum ensures that a short run has some.
-const GAP_S_MIN: f64 = 0.000_1;
-const GAP_S_MAX: f64 = 0.1;

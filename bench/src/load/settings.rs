@@ -25,7 +25,7 @@ pub struct RunSettings {
     /// The kind of requests. Default gets and puts.
     pub requests: Requests,
     /// The bucket of all keys: its name, or `name@id`. Its kind must suit the requests. By default
-    /// plain values use the default bucket, and other requests a bucket that is created for them.
+    /// the run creates a bucket, and drops it afterwards unless it records a history.
     pub bucket: Option<String>,
     /// The number of keys. Default 10,000.
     pub keys: u32,
@@ -175,11 +175,13 @@ impl Default for RunSettings {
 
 impl RunSettings {
     /// Returns the number of sessions: the workers of a closed loop, or [`OPEN_SESSIONS`]. Each
-    /// writes its own keys unless keys are shared.
+    /// writes its own keys unless keys are shared, so by default there are no more than keys.
     pub fn sessions(&self) -> u32 {
+        let has_writers = !self.shared_keys && self.read_ratio < 1.0;
+        let most = if has_writers { self.keys.max(1) } else { u32::MAX };
         match self.pace {
-            LoadPace::Closed(concurrency) => concurrency.unwrap_or(CONCURRENCY_DEFAULT),
-            LoadPace::Open(_) => OPEN_SESSIONS,
+            LoadPace::Closed(concurrency) => concurrency.unwrap_or(CONCURRENCY_DEFAULT.min(most)),
+            LoadPace::Open(_) => OPEN_SESSIONS.min(most),
         }
     }
 
@@ -207,7 +209,7 @@ impl RunSettings {
                 check_range("outstanding-max", outstanding_max.into(), OUTSTANDING_MAX.into())?;
             }
         }
-        if let Some(Probing { after, rate, alone: _ }) = &self.probing {
+        if let Some(Probing { after, rate, .. }) = &self.probing {
             check_range("probe-rate", rate.unwrap_or(1).into(), PROBE_RATE_MAX.into())?;
             let soonest = after.iter().min();
             if soonest.is_none_or(|soonest| *soonest >= self.length)
@@ -460,7 +462,7 @@ mod tests {
         check(|run| run.pace = open(1_000_001, 1), "rate=1000001: ");
         check(|run| run.pace = open(1, 0), "outstanding-max=0: ");
         check(|run| run.pace = open(1, 1), "fine");
-        check(|run| (run.keys, run.pace) = (63, open(1, 1)), "63 keys cannot be divided");
+        check(|run| (run.keys, run.pace) = (63, open(1, 1)), "fine");
         check(|run| run.connections = 257, "connections=257: must be 1 to 256");
         check(|run| run.keys = 0, "keys=0: ");
         check(|run| probe(run, Some(0), &[0]), "probe-rate=0: must be 1 to 100000");
@@ -488,7 +490,11 @@ mod tests {
         check(|run| run.ops = Some(0), "the duration and the operation count");
         check(|run| run.timeout = Duration::ZERO, "timeout must be");
         check(|run| run.timeout = Duration::from_secs(61), "timeout must be");
-        check(|run| run.keys = 63, "63 keys cannot be divided among 64 writers");
+        check(|run| run.keys = 63, "fine");
+        check(
+            |run| (run.keys, run.pace) = (63, LoadPace::Closed(Some(64))),
+            "63 keys cannot be divided among 64 writers",
+        );
         check(|run| (run.keys, run.shared_keys) = (63, true), "fine");
         check(|run| (run.keys, run.read_ratio) = (63, 1.0), "fine");
         check(|run| (run.keys, run.pace) = (63, LoadPace::Closed(Some(63))), "fine");
@@ -496,7 +502,7 @@ mod tests {
 
     fn probe(run: &mut RunSettings, rate: Option<u32>, after_ms: &[u64]) {
         let after = after_ms.iter().copied().map(Duration::from_millis).collect();
-        run.probing = Some(Probing { after, rate, alone: false });
+        run.probing = Some(Probing { after, rate, ..Probing::default() });
     }
 
     fn record(run: &mut RunSettings, bytes: usize) {

@@ -116,7 +116,8 @@ pub(crate) struct SiteQuorums {
     /// The read that obtains a context before a write.
     pub context_read: Quorum,
     pub context_request: QuorumRequest,
-    /// The write quorum if no fallback takes part.
+    /// The quorums if no fallback takes part.
+    owners_read: Quorum,
     owners_write: Quorum,
 }
 
@@ -166,6 +167,7 @@ impl SiteQuorums {
             read_request,
             context_read: resolve(&context_request)?,
             context_request,
+            owners_read: resolve(&strict(&read_request))?,
             owners_write: resolve(&strict(&request))?,
         })
     }
@@ -173,7 +175,7 @@ impl SiteQuorums {
     /// Returns true if a strict read from this site returns every write from `writer` that only
     /// owners have acknowledged. A staleness bound covers exactly those writes.
     pub fn covers(&self, writer: &SiteQuorums) -> bool {
-        overlaps(&self.read, &writer.owners_write)
+        overlaps(&self.owners_read, &writer.owners_write)
     }
 }
 

@@ -50,14 +50,14 @@ impl Requests {
         matches!(self, Requests::Scans | Requests::SetAdd)
     }
 
-    /// Returns the name of the default bucket and its kind, if these requests need a specific kind.
-    pub(crate) fn bucket(self) -> Option<(&'static str, Kind)> {
+    /// Returns the kind of the bucket, if these requests need a specific one.
+    pub(crate) fn kind(self) -> Option<Kind> {
         match self {
             Requests::GetPut | Requests::MultiGet => None,
-            Requests::Scans => Some(("bench-scans", Kind::Lww)),
-            Requests::Increment => Some(("bench-counter", Kind::Counter)),
-            Requests::SetAdd => Some(("bench-set", Kind::Set)),
-            Requests::Transfers { .. } => Some(("bench-transfers", Kind::Strong)),
+            Requests::Scans => Some(Kind::Lww),
+            Requests::Increment => Some(Kind::Counter),
+            Requests::SetAdd => Some(Kind::Set),
+            Requests::Transfers { .. } => Some(Kind::Strong),
         }
     }
 }

@@ -9,6 +9,7 @@
 pub struct Curve {
     at_zero: u64,
     total: u64,
+    sum: f64,
     counts: Vec<u64>,
 }
 
@@ -26,7 +27,7 @@ const OFFSET: u64 = ((1023 + EXPONENT_MIN) as u64) << BITS;
 
 impl Default for Curve {
     fn default() -> Self {
-        Curve { at_zero: 0, total: 0, counts: vec![0; BUCKETS] }
+        Curve { at_zero: 0, total: 0, sum: 0.0, counts: vec![0; BUCKETS] }
     }
 }
 
@@ -36,9 +37,15 @@ impl Curve {
         self.total += 1;
         if ms > 0.0 {
             self.counts[bucket(ms)] += 1;
+            self.sum += ms;
         } else {
             self.at_zero += 1;
         }
+    }
+
+    /// Returns the mean duration, or 0 if the histogram is empty.
+    pub fn mean(&self) -> f64 {
+        self.sum / self.total.max(1) as f64
     }
 
     /// Returns the fraction of durations up to `ms`, or 0 if the histogram is empty.

@@ -12,69 +12,73 @@
 //!
 //! D and C are sampled at the same quantile, so their difference is stable if only the disk varies.
 //! The difference is split by [`OneWaySplitter`]. If one direction is always slower, W is off by
-//! half the difference, but R travels in the same direction and only W - R matters.
+//! half the difference, but R travels in the same direction and only W - R matters. Where the disk
+//! dominates, the difference is mostly noise, and the round trip of a read replaces it.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
-use atoll_client::{HopLatencyReport, NodeId, SparseHistogram, View};
-use atoll_ring::{DatacenterId, Member, OwnerList, Replication};
-use rand::Rng;
+use atoll_client::{NodeId, View};
+use atoll_ring::{DatacenterId, OwnerList, Quorum, Replication};
+use rand::{Rng, SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
 
-use super::{LatencyModel, ModelTrial, WarsLatencies, one_way_latency::OneWaySplitter};
+use super::{
+    ClauseSetting, LatencyModel, ModelPrediction, ModelTrial, ReadStrategy, WarsLatencies,
+    default_hedge_delay, one_way_latency::OneWaySplitter, predict,
+};
+use crate::ReadCoordinator;
 
-/// The latencies measured by the nodes and the client, with the cluster's replica placement.
+/// The latencies in milliseconds that the nodes and the clients have measured.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct HopSamples {
+    /// The round trips of reads, by coordinator and replica. They are infinite if it is down.
+    pub reads: BTreeMap<(NodeId, NodeId), Vec<f64>>,
+    /// The same for writes, until the acknowledgement that the quorum waits for.
+    pub writes: BTreeMap<(NodeId, NodeId), Vec<f64>>,
+    /// The round trips from the writing and from the reading client, by node.
+    pub clients: [BTreeMap<NodeId, Vec<f64>>; 2],
+    /// The members that did not report, or that reach no other member.
+    pub down: BTreeSet<NodeId>,
+    /// The number of samples behind the latest reports.
+    pub count: u64,
+    /// The age of the oldest of them in milliseconds.
+    pub age_ms: u32,
+}
+
+/// The measured latencies, with the cluster's replica placement.
 #[derive(Clone, Debug)]
-pub struct MeasuredLatencies {
-    /// The owners of each partition, as node indexes.
-    owners: Vec<Vec<usize>>,
+pub(crate) struct MeasuredLatencies {
+    partitions: Vec<ModelPartition>,
     /// The owners of the first partition. All others have the same number in each datacenter.
     layout: OwnerList,
-    /// The datacenter of each node.
-    datacenters: Vec<DatacenterId>,
-    placement: ModelPlacement,
-    /// Indexes into `paths`, by source and target node.
-    writes: Vec<usize>,
-    reads: Vec<usize>,
-    paths: Vec<RoundTrips>,
-    client_ms: Vec<f64>,
-    reader: ModelReader,
+    /// The paths of writes and of reads, by coordinator and replica. There are none to or from a
+    /// node that is down.
+    paths: [BTreeMap<(NodeId, NodeId), RoundTrips>; 2],
+    clients: [BTreeMap<NodeId, Vec<f64>>; 2],
+}
+
+#[derive(Clone, Debug)]
+struct ModelPartition {
+    owners: OwnerList,
+    /// The nodes that the writing and the reading client choose from. Neither list is empty.
+    coordinators: [Vec<NodeId>; 2],
+    /// The node that substitutes for an owner that is down.
+    fallback: Option<NodeId>,
 }
 
 /// The owners of a bucket, and the datacenters in which requests are coordinated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ModelPlacement {
+pub(crate) struct ModelPlacement {
     /// The owners that take part.
     pub replication: Replication,
     /// The writer's datacenter. `None`, or one without owners, means any.
     pub writer: Option<DatacenterId>,
     /// The reader's datacenter, likewise.
     pub reader: Option<DatacenterId>,
-}
-
-impl ModelPlacement {
-    /// Returns the placement of `n` replicas per datacenter, with coordinators anywhere.
-    pub fn everywhere(n: u8) -> ModelPlacement {
-        ModelPlacement { replication: Replication::everywhere(n), writer: None, reader: None }
-    }
-}
-
-/// The choice of coordinator for reads.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ModelReader {
-    /// An owner of the key, as for every ordinary request.
-    #[default]
-    Owner,
-    /// Any node.
-    AnyNode,
-}
-
-/// The point at which a replica acknowledges a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ModelAckLevel {
-    /// When the write is visible to reads (dw = 0).
-    Written,
-    /// When the write is fsynced.
-    Durable,
+    /// The choice of coordinator for reads.
+    pub read_coordinator: ReadCoordinator,
 }
 
 /// The round trips between two nodes. A uniform draw reproduces the measured distribution.
@@ -85,89 +89,100 @@ struct RoundTrips {
     splitter: OneWaySplitter,
 }
 
-/// The number of samples that a node retains.
-const STEPS: usize = 1024;
+/// The number of simulated pairs of a write and a read. In 19 of 20 cases, the resulting error of a
+/// fraction is below half a percentage point.
+pub(crate) const TRIALS: u64 = 50_000;
 
-/// The error when the nodes have no latency samples.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no latency samples are available because no node has replicated a write recently")]
-pub struct NothingMeasured;
+/// The number of quantiles of a path.
+const STEPS: usize = 256;
+
+/// A client prefers no node to another whose round trip is at most twice as long, plus this.
+const NEAR_MS: f64 = 2.0;
 
 impl MeasuredLatencies {
     /// Builds the model of a bucket. A node pair without samples uses the combined samples of all
-    /// pairs between the same datacenters.
-    ///
-    /// # Errors
-    /// Returns [`NothingMeasured`] if two owners are in datacenters between which, or within
-    /// which, no node has reported a write.
-    pub fn new(
-        view: &View,
-        placement: ModelPlacement,
-        reports: &BTreeMap<NodeId, HopLatencyReport>,
-        client_ms: Vec<f64>,
-        ack_level: ModelAckLevel,
-        reader: ModelReader,
-    ) -> Result<MeasuredLatencies, NothingMeasured> {
-        let members: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
-        let index_of = |node| members.iter().position(|member| *member == node);
+    /// pairs between the same datacenters. Returns `None` if there are none either, or if no owner
+    /// is up.
+    pub fn new(view: &View, placement: ModelPlacement, samples: &HopSamples) -> Option<Self> {
+        let members = view.members().iter().map(|member| member.id);
+        let up: Vec<NodeId> = members.filter(|node| !samples.down.contains(node)).collect();
         let current_owners = |partition| {
             let owners = view.owners(partition).of(placement.replication);
             owners.lists().next().copied().expect("a partition has owners")
         };
         let lists: Vec<OwnerList> = view.partitions().all().map(current_owners).collect();
-        let layout = lists[0];
         let shape = |list: &OwnerList| list.entries().map(|(_, id)| id).collect::<Vec<_>>();
-        let owners = lists.iter().filter(|list| shape(list) == shape(&layout));
-        let owners =
-            owners.map(|list| list.iter().copied().filter_map(index_of).collect::<Vec<_>>());
-        let datacenter_of = |node: &NodeId| view.datacenter_of(*node).unwrap_or_default();
-        let histograms = PairHistograms::from_reports(view, reports, ack_level);
-        let is_measured = |source: &NodeId, target: &NodeId| {
-            source == target
-                || histograms.any_write.contains_key(&histograms.link(*source, *target))
+        let describe = |owners: &OwnerList| {
+            let live: Vec<NodeId> = up.iter().copied().filter(|it| owners.contains(it)).collect();
+            let readers =
+                if placement.read_coordinator == ReadCoordinator::Any { &up } else { &live };
+            let near =
+                |nodes, datacenter, client| near(view, nodes, datacenter, &samples.clients[client]);
+            let coordinators =
+                [near(&live, placement.writer, 0)?, near(readers, placement.reader, 1)?];
+            let vacancy = owners.entries().find(|(owner, _)| !live.contains(owner)).map(|it| it.1);
+            let mut others = up.iter().copied().filter(|node| !owners.contains(node));
+            let fallback =
+                others.find(|node| vacancy.is_some() && view.datacenter_of(*node) == vacancy);
+            Some(ModelPartition { owners: *owners, coordinators, fallback })
         };
-        if !layout.iter().all(|source| layout.iter().all(|target| is_measured(source, target))) {
-            return Err(NothingMeasured);
-        }
-        let mut model = MeasuredLatencies {
-            owners: owners.collect(),
-            layout,
-            datacenters: members.iter().map(datacenter_of).collect(),
-            placement,
-            writes: Vec::new(),
-            reads: Vec::new(),
-            paths: Vec::new(),
-            client_ms: if client_ms.is_empty() { vec![0.0] } else { client_ms },
-            reader,
-        };
-        for source in &members {
-            for target in &members {
-                let (write, read) = histograms.paths(*source, *target);
-                model.writes.push(model.paths.len());
-                model.reads.push(model.paths.len() + 1);
-                model.paths.extend([write, read]);
+        let alike = lists.iter().filter(|list| shape(list) == shape(&lists[0]));
+        let partitions: Vec<ModelPartition> = alike.filter_map(describe).collect();
+        let [reads, writes] = [&samples.reads, &samples.writes].map(|it| Quantiles::new(view, it));
+        let mut paths = [BTreeMap::new(), BTreeMap::new()];
+        for pair in up.iter().flat_map(|source| up.iter().map(move |target| (*source, *target))) {
+            let (reading, writing) = (reads.of(pair)?, writes.of(pair)?);
+            let commits = writes.of((pair.1, pair.1))?;
+            let is_local = pair.0 == pair.1;
+            let is_disk_bound = commits[STEPS / 2] > 4.0 * reading[STEPS / 2];
+            let write = |step: usize| {
+                let travel =
+                    if is_disk_bound { reading[step] } else { writing[step] - commits[step] };
+                let travel = if is_local { 0.0 } else { travel.clamp(0.0, writing[step]) };
+                [travel, writing[step] - travel]
+            };
+            let read = |step: usize| [if is_local { 0.0 } else { reading[step] }, 0.0];
+            let trips: [Vec<_>; 2] =
+                [(0..STEPS).map(write).collect(), (0..STEPS).map(read).collect()];
+            for (paths, trips) in paths.iter_mut().zip(trips) {
+                if trips.as_flattened().iter().all(|time| time.is_finite()) {
+                    paths.insert(pair, RoundTrips::new(trips));
+                }
             }
         }
-        Ok(model)
+        let (layout, clients) = (lists[0], samples.clients.clone());
+        (!partitions.is_empty()).then_some(MeasuredLatencies { partitions, layout, paths, clients })
     }
 
-    fn path(&self, table: &[usize], source: usize, target: usize) -> &RoundTrips {
-        &self.paths[table[source * self.datacenters.len() + target]]
+    /// Simulates [`TRIALS`] requests for each read quorum, write quorum and staleness bound.
+    pub fn predict(&self, settings: &[(Quorum, Quorum, Option<Duration>)]) -> Vec<ModelPrediction> {
+        let mut rng = SmallRng::seed_from_u64(1);
+        let strategy = ReadStrategy::Hedged(default_hedge_delay(self, &mut rng));
+        let expand = |(read, write, bound): &(_, _, Option<Duration>)| {
+            let bound_ms = bound.map(|bound| bound.as_secs_f64() * 1e3);
+            ClauseSetting::new(self, read, write, bound_ms, strategy)
+        };
+        predict(self, &settings.iter().map(expand).collect::<Vec<_>>(), TRIALS, &mut rng)
     }
+}
 
-    /// Picks one of the nodes at random, from those in `datacenter` if there are any.
-    fn pick(
-        &self,
-        nodes: impl Iterator<Item = usize> + Clone,
-        datacenter: Option<DatacenterId>,
-        rng: &mut impl Rng,
-    ) -> usize {
-        let is_near = |node: &usize| Some(self.datacenters[*node]) == datacenter;
-        let has_near = nodes.clone().any(|node| is_near(&node));
-        let mut candidates = nodes.filter(|node| !has_near || is_near(node));
-        let index = rng.random_range(0..candidates.clone().count());
-        candidates.nth(index).expect("the index is below the count")
-    }
+/// Returns the nodes that a client in `datacenter` chooses from, or `None` if there are none.
+fn near(
+    view: &View,
+    nodes: &[NodeId],
+    datacenter: Option<DatacenterId>,
+    round_trips: &BTreeMap<NodeId, Vec<f64>>,
+) -> Option<Vec<NodeId>> {
+    let is_local = |node: &NodeId| view.datacenter_of(*node) == datacenter;
+    let has_local = nodes.iter().any(is_local);
+    let mut nodes: Vec<NodeId> =
+        nodes.iter().copied().filter(|it| !has_local || is_local(it)).collect();
+    let distance = |node: &NodeId| {
+        round_trips.get(node).into_iter().flatten().copied().fold(f64::INFINITY, f64::min)
+    };
+    let nearest = nodes.iter().map(distance).reduce(f64::min)?;
+    nodes.retain(|node| distance(node) <= 2.0 * nearest + NEAR_MS);
+    Some(nodes)
 }
 
 impl RoundTrips {
@@ -175,11 +190,6 @@ impl RoundTrips {
         let mut travels: Vec<f64> = trips.iter().map(|[travel, _]| *travel).collect();
         travels.sort_unstable_by(f64::total_cmp);
         RoundTrips { splitter: OneWaySplitter::fit(&travels), trips }
-    }
-
-    /// Returns the path to the coordinator's own replica, which has no network time.
-    fn local(commits: Vec<f64>) -> RoundTrips {
-        RoundTrips::new(commits.into_iter().map(|commit| [0.0, commit]).collect())
     }
 
     /// Samples the time until the request arrives, and from then until the response arrives.
@@ -197,267 +207,202 @@ impl RoundTrips {
 
 impl LatencyModel for MeasuredLatencies {
     fn replicas(&self) -> usize {
-        self.owners[0].len()
+        self.layout.len()
     }
 
     fn owners(&self) -> OwnerList {
         self.layout
     }
 
-    /// Picks a partition, an owner to coordinate the write, and a coordinator for the read. The
-    /// read uses its local replica first, then the nearest ones.
+    /// Picks a partition and the coordinators of the write and of the read. The read uses its local
+    /// replica first, then the nearest ones.
     fn draw(&self, rng: &mut impl Rng, trial: &mut ModelTrial) {
-        let owners = &self.owners[rng.random_range(0..self.owners.len())];
-        let writer = self.pick(owners.iter().copied(), self.placement.writer, rng);
-        let reader = match self.reader {
-            ModelReader::Owner => self.pick(owners.iter().copied(), self.placement.reader, rng),
-            ModelReader::AnyNode => {
-                self.pick(0..self.datacenters.len(), self.placement.reader, rng)
-            }
-        };
-        let mut order = [(0.0, 0); atoll_ring::REPLICAS_MAX as usize];
-        for (slot, owner) in order.iter_mut().zip(owners) {
-            let distance = self.path(&self.reads, reader, *owner).median();
-            *slot = (if *owner == reader { -1.0 } else { distance }, *owner);
-        }
-        let order = &mut order[..owners.len()];
-        order.sort_unstable_by(|one, two| one.0.total_cmp(&two.0));
-        for (index, (_, owner)) in order.iter().enumerate() {
-            let [write, ack] = self.path(&self.writes, writer, *owner).draw(rng);
-            let [read, response] = self.path(&self.reads, reader, *owner).draw(rng);
+        let partition = self.partitions.choose(rng).expect("there are partitions");
+        let [writer, reader] =
+            partition.coordinators.each_ref().map(|it| *it.choose(rng).expect("it is not empty"));
+        let [writes, reads] = &self.paths;
+        let mut order: Vec<_> = partition.owners.entries().collect();
+        let distance =
+            |owner| reads.get(&(reader, owner)).map_or(f64::INFINITY, RoundTrips::median);
+        order.sort_by(|(one, _), (other, _)| distance(*one).total_cmp(&distance(*other)));
+        let mut draw =
+            |path: Option<&RoundTrips>| path.map_or([f64::INFINITY; 2], |it| it.draw(rng));
+        for (index, (owner, datacenter)) in order.into_iter().enumerate() {
+            let [write, ack] = draw(writes.get(&(writer, owner)));
+            let [read, response] = draw(reads.get(&(reader, owner)));
             trial.hops[index] = WarsLatencies { write, ack, read, response };
-            trial.datacenters[index] = self.datacenters[*owner];
+            trial.datacenters[index] = datacenter;
         }
-        trial.client_ms = self.client_ms[rng.random_range(0..self.client_ms.len())];
+        trial.fallback_ms =
+            partition.fallback.map(|it| draw(writes.get(&(writer, it))).iter().sum());
+        trial.client_ms = [(0, writer), (1, reader)].map(|(client, node)| {
+            self.clients[client]
+                .get(&node)
+                .and_then(|times| times.choose(rng))
+                .copied()
+                .unwrap_or(0.0)
+        });
     }
 }
 
-/// The reported round trips per node pair, and their totals for pairs without samples.
-struct PairHistograms {
-    writes: BTreeMap<(NodeId, NodeId), SparseHistogram>,
-    reads: BTreeMap<(NodeId, NodeId), SparseHistogram>,
-    /// The totals by link. A link without samples has no entry.
-    any_write: BTreeMap<DatacenterLink, SparseHistogram>,
-    any_read: BTreeMap<DatacenterLink, SparseHistogram>,
-    any_commit: SparseHistogram,
-    datacenters: BTreeMap<NodeId, DatacenterId>,
+/// [`STEPS`] quantiles of one kind of round trip for each node pair, and for each kind of link.
+struct Quantiles<'a> {
+    view: &'a View,
+    pairs: BTreeMap<(NodeId, NodeId), Vec<f64>>,
+    links: BTreeMap<Link, Vec<f64>>,
 }
 
-/// Two datacenters in ascending order, or `None` for the networks within the datacenters.
-type DatacenterLink = Option<(DatacenterId, DatacenterId)>;
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Link {
+    SameNode,
+    /// Two datacenters in ascending order, which may be the same.
+    Between(Option<DatacenterId>, Option<DatacenterId>),
+}
 
-impl PairHistograms {
-    fn from_reports(
-        view: &View,
-        reports: &BTreeMap<NodeId, HopLatencyReport>,
-        ack_level: ModelAckLevel,
-    ) -> PairHistograms {
-        let (mut writes, mut reads) = (BTreeMap::new(), BTreeMap::new());
-        for (source, report) in reports {
-            for hops in &report.nodes {
-                let pair = (*source, NodeId(hops.node));
-                let written = match ack_level {
-                    ModelAckLevel::Written => &hops.written,
-                    ModelAckLevel::Durable => &hops.durable,
-                };
-                writes.insert(pair, written.clone());
-                reads.insert(pair, hops.fetch.clone());
-            }
+impl<'a> Quantiles<'a> {
+    fn new(view: &'a View, samples: &BTreeMap<(NodeId, NodeId), Vec<f64>>) -> Self {
+        let mut quantiles = Quantiles { view, pairs: samples.clone(), links: BTreeMap::new() };
+        for (pair, times) in
+            samples.iter().filter(|(_, times)| times.iter().all(|it| it.is_finite()))
+        {
+            quantiles.links.entry(quantiles.link(*pair)).or_default().extend(times);
         }
-        let located =
-            |member: &Member| (member.id, view.datacenter_of(member.id).unwrap_or_default());
-        let mut histograms = PairHistograms {
-            writes,
-            reads,
-            any_write: BTreeMap::new(),
-            any_read: BTreeMap::new(),
-            any_commit: SparseHistogram::default(),
-            datacenters: view.members().iter().map(located).collect(),
-        };
-        histograms.any_write = histograms.totals(&histograms.writes);
-        histograms.any_read = histograms.totals(&histograms.reads);
-        let commits = histograms.writes.iter().filter(|((source, target), _)| source == target);
-        histograms.any_commit =
-            commits.fold(SparseHistogram::default(), |sum, (_, times)| sum.merged(times));
-        histograms
-    }
-
-    fn link(&self, source: NodeId, target: NodeId) -> DatacenterLink {
-        let (first, second) = (*self.datacenters.get(&source)?, *self.datacenters.get(&target)?);
-        (first != second).then_some((first.min(second), first.max(second)))
-    }
-
-    /// Sums the samples between distinct nodes by link.
-    fn totals(
-        &self,
-        table: &BTreeMap<(NodeId, NodeId), SparseHistogram>,
-    ) -> BTreeMap<DatacenterLink, SparseHistogram> {
-        let mut totals: BTreeMap<DatacenterLink, SparseHistogram> = BTreeMap::new();
-        for (&(source, target), times) in table {
-            if source != target && times.total() > 0 {
-                let total = totals.entry(self.link(source, target)).or_default();
-                *total = total.merged(times);
-            }
+        for times in quantiles.pairs.values_mut().chain(quantiles.links.values_mut()) {
+            times.sort_unstable_by(f64::total_cmp);
+            *times =
+                (0..STEPS).map(|step| times[(2 * step + 1) * times.len() / (2 * STEPS)]).collect();
         }
-        totals
+        quantiles
     }
 
-    /// Returns the write and read round trips between two nodes. A local replica has no network
-    /// time.
-    fn paths(&self, source: NodeId, target: NodeId) -> (RoundTrips, RoundTrips) {
-        let lookup = |lookup: &BTreeMap<_, SparseHistogram>, pair, any: &SparseHistogram| {
-            quantiles(lookup.get(&pair).filter(|times| times.total() > 0).unwrap_or(any))
-        };
-        let commits = lookup(&self.writes, (target, target), &self.any_commit);
+    fn link(&self, (source, target): (NodeId, NodeId)) -> Link {
+        let [one, other] = [source, target].map(|node| self.view.datacenter_of(node));
         if source == target {
-            return (RoundTrips::local(commits), RoundTrips::local(vec![0.0; STEPS]));
+            Link::SameNode
+        } else {
+            Link::Between(one.min(other), one.max(other))
         }
-        let (link, empty) = (self.link(source, target), SparseHistogram::default());
-        let any_write = self.any_write.get(&link).unwrap_or(&empty);
-        let writes = lookup(&self.writes, (source, target), any_write);
-        let trips = writes.into_iter().zip(commits);
-        let write = RoundTrips::new(trips.map(|(all, commit)| split(all, commit)).collect());
-        let read = match self.any_read.get(&link) {
-            // No read has used this link, so use the network time of writes.
-            None => RoundTrips::new(write.trips.iter().map(|[travel, _]| [*travel, 0.0]).collect()),
-            Some(any_read) => {
-                let reads = lookup(&self.reads, (source, target), any_read);
-                RoundTrips::new(reads.into_iter().map(|travel| [travel, 0.0]).collect())
-            }
-        };
-        (write, read)
     }
-}
 
-/// Splits a round trip into network time and commit time.
-fn split(all: f64, commit: f64) -> [f64; 2] {
-    let travel = (all - commit).max(0.0);
-    [travel, all - travel]
-}
-
-/// Returns [`STEPS`] evenly spaced quantiles in milliseconds, or zeros if the histogram is empty.
-fn quantiles(times: &SparseHistogram) -> Vec<f64> {
-    let total = times.total() as f64;
-    if total == 0.0 {
-        return vec![0.0; STEPS];
+    fn of(&self, pair: (NodeId, NodeId)) -> Option<&Vec<f64>> {
+        self.pairs.get(&pair).or_else(|| self.links.get(&self.link(pair)))
     }
-    let mut steps = Vec::with_capacity(STEPS);
-    let mut below = 0.0;
-    for (from, to, count) in times.buckets() {
-        let (from, to, count) = (from.as_secs_f64() * 1e3, to.as_secs_f64() * 1e3, count as f64);
-        while steps.len() < STEPS {
-            let rank = (steps.len() as f64 + 0.5) / STEPS as f64 * total;
-            if rank > below + count {
-                break;
-            }
-            steps.push(from + (to - from) * (rank - below) / count);
-        }
-        below += count;
-    }
-    steps.resize(STEPS, steps.last().copied().unwrap_or_default());
-    steps
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
-    use atoll_client::NodeHopLatencies;
-    use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
-    use atoll_wire::histogram::{HISTOGRAM_BUCKETS, bucket};
-    use rand::{SeedableRng as _, rngs::SmallRng};
+    use atoll_ring::{ConsistencyLevel, QuorumRequest};
 
     use super::*;
-    use crate::{ClauseSetting, ReadStrategy, load::fixtures, predict};
+    use crate::load::fixtures;
 
-    fn view(nodes: u32) -> View {
-        fixtures::view(&vec!["dc1"; nodes as usize])
-    }
-
-    fn times(ms: u64) -> SparseHistogram {
-        let mut counts = [0; HISTOGRAM_BUCKETS];
-        counts[bucket(Duration::from_millis(ms))] = 100;
-        SparseHistogram::from_counts(counts)
+    fn placement(n: u8) -> ModelPlacement {
+        let (replication, read_coordinator) = (Replication::everywhere(n), ReadCoordinator::Owners);
+        ModelPlacement { replication, writer: None, reader: None, read_coordinator }
     }
 
     /// A commit takes 1 ms, a remote write 41 ms and a remote read 20 ms. So a write arrives after
     /// 20 ms and a read after 10 ms.
-    fn reports(nodes: u32) -> BTreeMap<NodeId, HopLatencyReport> {
-        let report_for = |source: u32| {
-            let hops = (1..=nodes).map(|node| match node == source {
-                true => NodeHopLatencies { node, durable: times(1), ..NodeHopLatencies::default() },
-                false => NodeHopLatencies {
-                    node,
-                    fetch: times(20),
-                    durable: times(41),
-                    ..NodeHopLatencies::default()
-                },
-            });
-            (NodeId(source), HopLatencyReport { nodes: hops.collect() })
-        };
-        (1..=nodes).map(report_for).collect()
+    fn samples(nodes: u32) -> HopSamples {
+        let mut samples = HopSamples::default();
+        for pair in
+            (1..=nodes).flat_map(|from| (1..=nodes).map(move |to| (NodeId(from), NodeId(to))))
+        {
+            let [read, write] = if pair.0 == pair.1 { [0.0, 1.0] } else { [20.0, 41.0] };
+            samples.reads.insert(pair, vec![read]);
+            samples.writes.insert(pair, vec![write]);
+        }
+        samples
     }
 
-    /// Checks P(fresh | 0), P(fresh | 18 ms) and the median read and write latencies. Latencies are
-    /// accurate to 25 %.
+    fn prediction(
+        nodes: usize,
+        samples: &HopSamples,
+        read_coordinator: ReadCoordinator,
+        (r, w, sloppy): (u8, u8, bool),
+    ) -> ModelPrediction {
+        let placement = ModelPlacement { read_coordinator, ..placement(3) };
+        let model =
+            MeasuredLatencies::new(&fixtures::view(&vec!["dc1"; nodes]), placement, samples);
+        let model = model.expect("samples exist");
+        let [r, w] = [r, w].map(|acks| Some(ConsistencyLevel::Count(acks)));
+        let request = QuorumRequest { r, w, sloppy: Some(sloppy), ..Default::default() };
+        let quorum = Quorum::new(&request, 3).unwrap();
+        let setting = ClauseSetting::new(&model, &quorum, &quorum, None, ReadStrategy::Fewest);
+        predict(&model, &[setting], 20_000, &mut SmallRng::seed_from_u64(1)).remove(0)
+    }
+
+    /// Checks P(fresh | 0), P(fresh | 18 ms) and the median read and write latencies.
     #[test]
     fn freshness_and_latency_depend_on_the_coordinator() {
         let check = |nodes, reader, r, w, [immediate, later]: [f64; 2], [read, write]: [f64; 2]| {
-            let (view, reports) = (view(nodes), reports(nodes));
-            let measured = MeasuredLatencies::new(
-                &view,
-                ModelPlacement::everywhere(3),
-                &reports,
-                vec![],
-                ModelAckLevel::Durable,
-                reader,
-            )
-            .expect("samples exist");
-            let [read_level, write_level] = [r, w].map(|acks| Some(ConsistencyLevel::Count(acks)));
-            let request = QuorumRequest { r: read_level, w: write_level, ..Default::default() };
-            let quorum = Quorum::new(&request, 3).unwrap();
-            let setting =
-                ClauseSetting::new(&measured, &quorum, &quorum, None, ReadStrategy::Fewest);
-            let mut rng = SmallRng::seed_from_u64(1);
-            let prediction = &predict(&measured, &[setting], 20_000, &mut rng)[0];
+            let prediction = prediction(nodes, &samples(nodes as u32), reader, (r, w, true));
             let is_close = |actual: f64, exact: f64| (actual - exact).abs() < 0.015;
             let shares = [prediction.fresh.share_up_to(0.0), prediction.fresh.share_up_to(18.0)];
             assert!(
                 is_close(shares[0], immediate) && is_close(shares[1], later),
                 "{nodes} {r} {w} {shares:?}"
             );
-            let near = |actual: f64, exact: f64| (actual - exact).abs() <= exact * 0.25;
+            let near = |actual: f64, exact: f64| (actual - exact).abs() <= exact * 0.01;
             let medians = [prediction.read.quantile(0.5), prediction.write.quantile(0.5)];
             assert!(near(medians[0], read) && near(medians[1], write), "{r} {w} {medians:?}");
         };
         // Of three owners, the writer has the value immediately. The others read their local
         // replicas, which receive it 20 ms after the write starts.
-        check(3, ModelReader::Owner, 1, 1, [1.0 / 3.0; 2], [0.0, 1.0]);
+        check(3, ReadCoordinator::Owners, 1, 1, [1.0 / 3.0; 2], [0.0, 1.0]);
         // A remote read arrives 10 ms later, so it can start earlier and still be fresh.
-        check(3, ModelReader::Owner, 2, 1, [2.0 / 3.0, 1.0], [20.0, 1.0]);
+        check(3, ReadCoordinator::Owners, 2, 1, [2.0 / 3.0, 1.0], [20.0, 1.0]);
         // With w = 2 the commit follows a full round trip, when all replicas have the write.
-        check(3, ModelReader::Owner, 1, 2, [1.0, 1.0], [0.0, 41.0]);
+        check(3, ReadCoordinator::Owners, 1, 2, [1.0, 1.0], [0.0, 41.0]);
         // Two of five nodes are not owners and must read remotely, which takes 10 ms more.
-        check(5, ModelReader::AnyNode, 1, 1, [1.0 / 3.0, 0.6], [0.0, 1.0]);
+        check(5, ReadCoordinator::Any, 1, 1, [1.0 / 3.0, 0.6], [0.0, 1.0]);
     }
 
-    /// The writer is in eu and the reader in us. Only n1 has samples, but none of remote reads.
+    #[test]
+    fn node_that_is_down_neither_coordinates_nor_responds_but_has_a_fallback() {
+        let with_n3_down = |nodes: usize, setting| {
+            let samples = HopSamples { down: [NodeId(3)].into(), ..samples(nodes as u32) };
+            prediction(nodes, &samples, ReadCoordinator::Owners, setting)
+        };
+        let immediate = with_n3_down(3, (1, 1, true)).fresh.share_up_to(0.0);
+        assert!((immediate - 0.5).abs() < 0.015, "{immediate}");
+        assert_eq!(with_n3_down(3, (2, 2, false)).failed, 0);
+        assert_eq!(with_n3_down(3, (3, 1, true)).failed, 20_000);
+        assert_eq!(with_n3_down(3, (1, 3, true)).failed, 20_000, "there is no fallback");
+        assert_eq!(with_n3_down(5, (1, 3, true)).failed, 0);
+        assert!(with_n3_down(5, (1, 3, false)).failed > 10_000);
+    }
+
+    /// A replica shows a write before it has synced it, so a slow disk delays no read.
+    #[test]
+    fn slow_disk_does_not_make_a_replica_stale() {
+        let mut samples = samples(3);
+        for (&(from, to), times) in &mut samples.writes {
+            samples.reads.insert((from, to), vec![0.2]);
+            *times = match (from == to, to == NodeId(3)) {
+                (true, true) => vec![200.0, 300.0],
+                (false, true) => vec![240.0, 380.0],
+                (is_local, false) => vec![if is_local { 1.0 } else { 1.2 }],
+            };
+        }
+        let prediction = prediction(3, &samples, ReadCoordinator::Owners, (1, 1, true));
+        assert_eq!(prediction.fresh.share_up_to(0.0), 1.0);
+    }
+
+    /// The writer is in eu and the reader in us. Only n1 and n4 have samples.
     #[test]
     fn levels_and_bounds_cross_the_wan_only_when_they_must() {
         use ConsistencyLevel::{EachQuorum, LocalQuorum, Quorum as Majority};
         let view = fixtures::view(&["eu", "eu", "eu", "us", "us", "us"]);
-        let hops = |node| {
-            let fetch = if (2..=3).contains(&node) { times(1) } else { SparseHistogram::default() };
-            let durable = times([1, 2, 2, 61, 61, 61][node as usize - 1]);
-            NodeHopLatencies { node, fetch, durable, ..NodeHopLatencies::default() }
-        };
-        let report = HopLatencyReport { nodes: (1..=6).map(hops).collect() };
+        let mut samples = HopSamples::default();
+        for (from, to) in [1, 4].into_iter().flat_map(|from| (1..=6).map(move |to| (from, to))) {
+            let trip = if (from <= 3) == (to <= 3) { f64::from(from != to) } else { 60.0 };
+            samples.reads.insert((NodeId(from), NodeId(to)), vec![trip]);
+            samples.writes.insert((NodeId(from), NodeId(to)), vec![trip + 1.0]);
+        }
         let [writer, reader] = ["eu", "us"].map(|name| view.datacenter_id(name.parse().unwrap()));
-        let placement = ModelPlacement { writer, reader, ..ModelPlacement::everywhere(3) };
-        let reports = BTreeMap::from([(NodeId(1), report)]);
-        let (acks, through) = (ModelAckLevel::Durable, ModelReader::Owner);
-        let model = MeasuredLatencies::new(&view, placement, &reports, vec![], acks, through);
-        let model = model.expect("samples exist");
+        let placement = ModelPlacement { writer, reader, ..placement(3) };
+        let model = MeasuredLatencies::new(&view, placement, &samples).expect("samples exist");
         // Returns whether reads are fresh at once, whether they are local, and whether writes are.
         let outcome = |r, w, bound_ms| {
             let quorum = |name: &str| {
@@ -478,25 +423,14 @@ mod tests {
         assert_eq!(outcome(EachQuorum, LocalQuorum, Some(40.0)), [1.0, 0.0, 1.0]);
     }
 
-    /// Without samples there is no model, unless there is only one replica.
     #[test]
-    fn node_without_samples_uses_those_of_the_others() {
-        let model = |reports: &BTreeMap<NodeId, HopLatencyReport>, n| {
-            MeasuredLatencies::new(
-                &view(3),
-                ModelPlacement::everywhere(n),
-                reports,
-                vec![],
-                ModelAckLevel::Durable,
-                ModelReader::Owner,
-            )
-        };
-        assert_eq!(model(&BTreeMap::new(), 3).err(), Some(NothingMeasured));
-        assert!(model(&BTreeMap::new(), 1).is_ok());
-        let mut one_is_silent = reports(3);
-        one_is_silent.remove(&NodeId(2));
-        let measured = model(&one_is_silent, 3).expect("two nodes reported");
-        let [travel, commit] = measured.path(&measured.writes, 1, 0).trips[STEPS / 2];
-        assert!((travel - 40.0).abs() < 10.0 && (commit - 1.0).abs() < 0.25, "{travel} {commit}");
+    fn pair_without_samples_uses_those_of_the_others_and_no_samples_give_no_model() {
+        let model =
+            |samples| MeasuredLatencies::new(&fixtures::view(&["dc1"; 3]), placement(3), samples);
+        let (none, mut partial) = (HopSamples::default(), samples(3));
+        assert!(model(&none).is_none());
+        partial.writes.retain(|(from, _), _| *from != NodeId(2));
+        let [writes, _] = model(&partial).expect("two nodes reported").paths;
+        assert_eq!(writes[&(NodeId(2), NodeId(1))].trips[STEPS / 2], [40.0, 1.0]);
     }
 }

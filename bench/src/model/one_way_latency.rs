@@ -10,7 +10,7 @@
 
 use rand::Rng;
 
-/// The number of bins. Measured times are accurate to 25 %, so more would add nothing.
+/// The number of bins. A node reports 64 quantiles, so more would add nothing.
 const BINS: usize = 64;
 
 /// The number of EM iterations. More would start to fit the edges of the measured buckets.

@@ -1,31 +1,10 @@
-//! HTML helpers: escaping and tables.
+//! Tables in HTML.
 
 use std::fmt::{self, Display, Formatter};
 
+use atoll_output::chart::Escaped;
+
 use crate::SummaryTable;
-
-/// Displays text escaped for HTML elements and attributes.
-pub struct Escaped<'a>(pub &'a str);
-
-impl Display for Escaped<'_> {
-    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        for piece in self.0.split_inclusive(['&', '<', '>', '"']) {
-            let special = match piece.as_bytes().last() {
-                Some(b'&') => "&amp;",
-                Some(b'<') => "&lt;",
-                Some(b'>') => "&gt;",
-                Some(b'"') => "&quot;",
-                _ => {
-                    out.write_str(piece)?;
-                    continue;
-                }
-            };
-            out.write_str(&piece[..piece.len() - 1])?;
-            out.write_str(special)?;
-        }
-        Ok(())
-    }
-}
 
 /// Displays a table as HTML.
 pub struct Html<'a>(pub &'a SummaryTable);
@@ -48,18 +27,5 @@ impl Display for Html<'_> {
             out.write_str("</tr>\n")?;
         }
         out.write_str("</tbody></table></div>\n")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn html_special_characters_are_escaped() {
-        let escaped = |text| Escaped(text).to_string();
-        assert_eq!(escaped("a < b & \"c\" > µ"), "a &lt; b &amp; &quot;c&quot; &gt; µ");
-        assert_eq!(escaped("</table><script>"), "&lt;/table&gt;&lt;script&gt;");
-        assert_eq!(escaped(""), "");
     }
 }

@@ -1,91 +1,65 @@
-//! The chart of a sweep: read latency against freshness for each setting.
+//! The chart of a sweep: one row for each setting, with its latencies and its freshness.
 
-use super::{
+use atoll_output::chart::{
     axis::{Axis, AxisScale},
-    drawing::{MarkerShape, SvgDrawing, SvgPoint, TextAnchor},
-    figure::{ChartLayout, PageFigure, Series, horizontal_grid, vertical_grid},
+    drawing::{SvgDrawing, TextAnchor},
+    figure::{ChartLayout, PageFigure, READS, WRITES, vertical_grid},
 };
+
 use crate::{
-    ProbeDelayStats, SweepReport, SweepRow,
-    format::{fresh_percent, milliseconds, time},
+    Assessment, SweepReport,
+    format::{approximate_ms, time, whole_percent},
 };
 
-const FRONT: Series =
-    Series { class: "front", name: "Pareto-optimal", shape: MarkerShape::Diamond };
-const OTHER: Series = Series { class: "other", name: "dominated", shape: MarkerShape::Circle };
-
-/// The approximate width of a character and the height of a line, in pixels.
-const CHARACTER_WIDTH: f64 = 7.8;
-const LINE_HEIGHT: f64 = 14.0;
-
-/// A setting, its p99 read latency in milliseconds, and its probes without a delay.
-type SettingPoint<'a> = (&'a SweepRow, f64, ProbeDelayStats);
-
-/// Returns the chart, or `None` if no setting has both a read latency and probe results.
+/// Returns the chart of the compared settings, or `None` if there are none.
 pub fn figure(report: &SweepReport) -> Option<PageFigure> {
-    let points: Vec<SettingPoint> = (report.rows.iter())
-        .filter_map(|row| Some((row, row.knee.read_p99_ms?, row.fresh_at_0?)))
-        .filter(|(_, ms, probed)| *ms > 0.0 && probed.reads > 0)
-        .collect();
-    (!points.is_empty()).then(|| PageFigure {
-        title: "Read latency against the probability of an immediately fresh read",
+    let (rows, advice) = (report.compared(), report.advice.as_ref()?);
+    (!rows.is_empty()).then(|| PageFigure {
+        title: "Latency and freshness of each setting",
         caption:
-            "Up and to the left is better. Reads were sent as soon as the write was acknowledged. \
-             A hollow marker had no stale read and is drawn at 1 - 3/n, the highest value that n \
-             reads can establish. Pareto optimality also considers write latency, throughput and \
-             fault tolerance, so an optimal setting may look dominated in this chart."
+            "A marker is the median, and its line ends at the 99th percentile. The percentage \
+                  is that of the reads that were fresh immediately after a write."
                 .into(),
-        series: vec![FRONT, OTHER],
-        drawings: [ChartLayout::Wide, ChartLayout::Narrow].map(|layout| draw(&points, layout)),
+        series: vec![READS, WRITES],
+        drawings: [ChartLayout::Wide, ChartLayout::Narrow]
+            .map(|layout| draw(&rows, advice.best.as_ref(), layout)),
     })
 }
 
-fn draw(points: &[SettingPoint], layout: ChartLayout) -> SvgDrawing {
-    let (width, height) = (layout.width(), 400.0);
-    let (left, right, top, bottom) = (58.0, width - 14.0, 14.0, height - 44.0);
-    let mut drawing = SvgDrawing::new(width, height);
-    let all = || points.iter().map(|(_, ms, _)| *ms);
-    let (fastest, slowest) = (all().fold(f64::MAX, f64::min), all().fold(0.0, f64::max));
-    let x = Axis::new(AxisScale::Log, (fastest / 1.3, slowest * 1.8), (left, right));
-    let best = points.iter().map(|(.., probed)| probed.ceiling()).fold(0.9, f64::max);
-    let y = Axis::new(AxisScale::Nines, (0.0, 1.0 - (1.0 - best) * 0.5), (bottom, top));
-    horizontal_grid(&mut drawing, &y, 6, (left, right), |share| {
-        format!("{} %", (share * 1e8).round() / 1e6)
-    });
-    let title = "read p99 latency (log)";
-    vertical_grid(&mut drawing, (&x, title), layout, (left, right), (top, bottom), |ms| {
-        time((ms * 1000.0).round() as u64)
-    });
-    let position = |(_, ms, probed): &SettingPoint| {
-        (x.at(*ms), y.at(probed.share().unwrap_or(0.0).min(probed.ceiling())))
-    };
-    // The left end, baseline and width of each marker and of each label so far.
-    let mut taken: Vec<(SvgPoint, f64)> =
-        points.iter().map(position).map(|(x, y)| ((x - 5.0, y + 4.0), 10.0)).collect();
-    for point @ (row, ms, probed) in points {
-        let (at, name) = (position(point), row.name());
-        let Series { class, shape, .. } = if row.on_front { FRONT } else { OTHER };
-        let length = name.len() as f64 * CHARACTER_WIDTH;
-        let is_free = |(x, y): &SvgPoint| {
-            let collides = |((other_x, other_y), other_length): &(SvgPoint, f64)| {
-                (y - other_y).abs() < LINE_HEIGHT - 1.0
-                    && *x < other_x + other_length
-                    && *other_x < x + length
-            };
-            (top..bottom).contains(y) && !taken.iter().any(collides)
-        };
-        // Try the marker's own line first, then alternately the lines below and above it.
-        let start = (at.0 + 12.0).min(width - length);
-        let offsets = (0..24).flat_map(|lines| [lines, -lines]).map(f64::from);
-        let mut places = offsets.map(|lines| (start, at.1 + 4.0 + lines * LINE_HEIGHT));
-        let place = places.find(is_free).unwrap_or((start, at.1 + 4.0));
-        taken.push((place, length));
-        drawing.line(&format!("leader {class}"), at, (at.0.max(place.0 - 2.0), place.1 - 4.0));
-        drawing.text(&format!("name {class}"), place, TextAnchor::Start, &name);
-        let hollow = if probed.fresh == probed.reads { " hollow" } else { "" };
-        let fresh = fresh_percent(probed.reads, probed.fresh);
-        let tip = format!("{name}: p99 {} ms, {fresh} % immediately fresh", milliseconds(*ms));
-        drawing.mark(&format!("mark {class}{hollow}"), shape, at, &tip);
+fn draw(rows: &[Assessment], best: Option<&Assessment>, layout: ChartLayout) -> SvgDrawing {
+    // On a narrow screen, the labels are above the lines instead of beside them.
+    let (width, is_wide) = (layout.width(), layout == ChartLayout::Wide);
+    let (left, right, step) =
+        if is_wide { (340.0, width - 110.0, 34.0) } else { (14.0, width - 14.0, 52.0) };
+    let bottom = step * rows.len() as f64;
+    let mut drawing = SvgDrawing::new(width, bottom + 44.0);
+    let all = || rows.iter().flat_map(|row| [row.read, row.write]).flatten();
+    let fastest = all().map(|times| times.p50_ms).fold(1e6, f64::min).max(0.01);
+    let slowest = all().map(|times| times.p99_ms).fold(fastest, f64::max);
+    let x = Axis::new(AxisScale::Log, (fastest / 1.3, slowest * 1.3), (left, right));
+    let label = |ms: f64| time((ms * 1000.0).round() as u64);
+    vertical_grid(&mut drawing, (&x, "latency"), layout, (left, right), (0.0, bottom), label);
+    for (index, row) in rows.iter().enumerate() {
+        let (top, is_best) =
+            (step * index as f64, best.is_some_and(|it| it.setting == row.setting));
+        let (class, baseline) =
+            (if is_best { "best" } else { "title" }, top + if is_wide { 21.0 } else { 15.0 });
+        let mut name = row.setting.to_string();
+        if is_best {
+            drawing.bar("chosen", (0.0, top), (width, step), "recommended");
+            name += if is_wide { " (recommended)" } else { "" };
+        }
+        drawing.text(class, (4.0, baseline), TextAnchor::Start, &name);
+        let fresh = row.fresh_immediately.map(|share| whole_percent(share) + " fresh");
+        drawing.text(class, (width - 4.0, baseline), TextAnchor::End, &fresh.unwrap_or_default());
+        for (series, times, y) in [(READS, row.read, 23.0), (WRITES, row.write, 11.0)] {
+            let (Some(times), y) = (times, top + step - y) else { continue };
+            let (median, tail) = ((x.at(times.p50_ms), y), (x.at(times.p99_ms), y));
+            let [p50, p99] = [times.p50_ms, times.p99_ms].map(approximate_ms);
+            let tip = format!("{}: p50 {p50} ms, p99 {p99} ms", series.name);
+            drawing.line(&format!("line {}", series.class), median, tail);
+            drawing.mark(&format!("mark {}", series.class), series.shape, median, &tip);
+        }
     }
     drawing
 }

@@ -4,11 +4,12 @@
 //! In a long run, adjacent rows are merged (as histograms, not percentiles). A band behind each
 //! line then spans the lowest to the highest individual row, so that a bad second stays visible.
 
-use super::{
+use atoll_output::chart::{
     axis::{Axis, AxisScale},
     drawing::{SvgDrawing, SvgPoint, TextAnchor},
     figure::{ChartLayout, PageFigure, READS, WRITES, horizontal_grid},
 };
+
 use crate::{
     BenchReport, TimelineSpan,
     format::{grouped, time},

@@ -1,6 +1,6 @@
 //! The settings of a run with defaults filled in, so that a report can be read without the command.
 
-use atoll_ring::{ConsistencyLevel, Datacenter, Quorum, QuorumScope, QuorumSize, Threshold};
+use atoll_ring::{Datacenter, Quorum, Threshold};
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 
 use crate::{
@@ -30,7 +30,7 @@ pub struct Configuration {
     pub arrivals: Option<Arrivals>,
     /// The maximum number of outstanding operations in an open loop.
     pub outstanding_max: Option<u32>,
-    /// The bucket of all keys. Omitted for the default bucket.
+    /// The bucket of all keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bucket: Option<String>,
     /// True if the bucket is strong; the quorums below are then always a majority. Omitted if
@@ -116,18 +116,6 @@ fn number_or_text<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
     }
 }
 
-/// Returns the level from which a threshold was resolved.
-fn level(acks: Threshold) -> ConsistencyLevel {
-    match (acks.scope, acks.size) {
-        (QuorumScope::Local(_), QuorumSize::Majority) => ConsistencyLevel::LocalQuorum,
-        (QuorumScope::Local(_), _) => ConsistencyLevel::LocalOne,
-        (QuorumScope::Each, _) => ConsistencyLevel::EachQuorum,
-        (QuorumScope::Global, QuorumSize::Majority) => ConsistencyLevel::Quorum,
-        (QuorumScope::Global, QuorumSize::All) => ConsistencyLevel::All,
-        (QuorumScope::Global, _) => ConsistencyLevel::Count(acks.total),
-    }
-}
-
 impl Configuration {
     pub(crate) fn new(
         run: &RunSettings,
@@ -135,7 +123,7 @@ impl Configuration {
         read: &Quorum,
         write: &Quorum,
     ) -> Configuration {
-        let name = |acks| (!run.from.is_empty()).then(|| level(acks).to_string());
+        let name = |acks: Threshold| (!run.from.is_empty()).then(|| acks.level().to_string());
         let (load, concurrency, open) = match run.pace {
             _ if run.is_without_load() => ("probes", None, None),
             LoadPace::Closed(_) => ("closed", Some(run.sessions()), None),

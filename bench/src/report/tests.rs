@@ -171,6 +171,7 @@ fn report(run: &RunSettings, cpu: Option<f64>, stats: LoadStats) -> BenchReport 
             }],
         }),
         hop_samples: HopSamples::default(),
+        sampled: None,
     };
     BenchReport::new(run, cluster, machine, measurements)
 }

@@ -1,50 +1,56 @@
-//! The numbers behind the freshness chart.
+//! The freshness of a run: the points of its chart, and the same as a table.
 
 use super::SummaryTable;
 use crate::{
-    BenchReport, FreshAfter, ProbeDelayStats, Probes,
-    format::{fresh_percent, grouped, time},
+    BenchReport, FreshAfter, ProbeDelayStats,
+    format::{grouped, time, whole_percent},
 };
 
-/// Returns P(fresh | time since the ack), from the probes or else from the reads of the workload.
-/// One row combines all times after the last stale read.
-pub(super) fn table(report: &BenchReport) -> Option<SummaryTable> {
-    let (heading, mut points) = match &report.probes {
-        Some(probes) => ("probes after ack", probes.after.clone()),
-        None => ("reads after ack", FreshAfter::points(&report.staleness.by_time_since_ack)),
+/// The number of reads of the workload that a delay needs in order to be shown.
+const READS_MIN: u64 = 30;
+
+/// The number of characters of a bar for 100 %.
+const BAR_WIDTH: usize = 20;
+
+/// Returns P(fresh | time since the acknowledgement), from the probes or else from the reads of the
+/// workload, and the predicted fraction for each point if there is a prediction.
+pub(crate) fn points(report: &BenchReport) -> (Vec<ProbeDelayStats>, Vec<f64>) {
+    let Some(probes) = &report.probes else {
+        let mut points = FreshAfter::points(&report.staleness.by_time_since_ack);
+        points.retain(|point| point.reads >= READS_MIN);
+        return (points, Vec::new());
     };
-    points.retain(|point| point.reads > 0);
-    let last_stale = points.iter().rposition(|point| point.fresh < point.reads);
-    let (listed, later) = points.split_at(last_stale.map_or(0, |index| index + 1));
-    let row = |name: String, point: &ProbeDelayStats| {
-        let interval = point.confidence_interval;
-        // Without probes, the prediction is for other times.
-        let predictions = report.prediction.iter().filter(|_| report.probes.is_some());
-        let predicted = predictions.flat_map(|it| &it.after).find(|it| it.t_us == point.t_us);
+    let points: Vec<_> = probes.after.iter().copied().filter(|point| point.reads > 0).collect();
+    let predictions = report.prediction.iter().flat_map(|prediction| &prediction.after);
+    let predicted = predictions.filter(|it| points.iter().any(|point| point.t_us == it.t_us));
+    let predicted = predicted.map(|it| it.fresh).collect();
+    (points, predicted)
+}
+
+/// Returns the points as a table, or `None` if no read was stale. One row combines all delays after
+/// the last stale read.
+pub(super) fn table(report: &BenchReport) -> Option<SummaryTable> {
+    let (points, predicted) = points(report);
+    let (listed, later) = points.split_at(points.iter().rposition(|it| it.fresh < it.reads)? + 1);
+    let row = |index: usize, delay: String, point: &ProbeDelayStats| {
+        let (share, interval) = (point.share().unwrap_or_default(), point.confidence_interval);
+        let filled = ((share * BAR_WIDTH as f64) as usize).min(BAR_WIDTH);
         [
-            name,
+            delay,
+            "█".repeat(filled) + &"░".repeat(BAR_WIDTH - filled),
+            whole_percent(share),
+            format!("{} to {}", whole_percent(interval.low), whole_percent(interval.high)),
             grouped(point.reads),
-            fresh_percent(point.reads, point.fresh),
-            format!("{:.1} to {:.1}", (interval.low * 1e3).floor() / 10.0, interval.high * 100.0),
-            predicted.map(|it| format!("{:.1}", it.fresh * 100.0)).unwrap_or_default(),
+            predicted.get(index).map(|share| format!("{:.0} %", share * 100.0)).unwrap_or_default(),
         ]
     };
-    let mut rows: Vec<_> = listed.iter().map(|point| row(time(point.t_us), point)).collect();
+    let numbered = listed.iter().enumerate();
+    let mut rows: Vec<_> = numbered.map(|(index, it)| row(index, time(it.t_us), it)).collect();
     if let Some(first) = later.first() {
         let reads = later.iter().map(|point| point.reads).sum();
         let all = ProbeDelayStats::new(first.t_us, first.sent_us, reads, reads);
-        rows.push(row(format!("{} or more", time(first.t_us)), &all));
+        rows.push(row(listed.len(), format!("{} or more", time(first.t_us)), &all));
     }
-    SummaryTable::new([heading, "reads", "fresh %", "95 % interval", "predicted %"], rows)
-}
-
-/// Describes the delay from which 99.9 % of the probes were fresh.
-pub(super) fn three_nines(probes: &Probes) -> String {
-    match probes.fresh_from(0.999) {
-        Some(from) if from.certain => format!("after {}", time(from.t_us)),
-        Some(from) => {
-            format!("after {}, based on only {} reads", time(from.t_us), grouped(from.reads))
-        }
-        None => "at none of the delays".to_owned(),
-    }
+    let headings = ["time since the write", "", "fresh", "95 % interval", "reads", "predicted"];
+    SummaryTable::new(headings, rows)
 }

@@ -2,17 +2,33 @@
 
 use std::collections::BTreeMap;
 
+use atoll_output::freshness;
+
 use super::{ReportSummary, SummaryTable, fresh, or_dash, settings};
 use crate::{
     BenchReport, Latency, NodeUse, Operations,
-    format::{fresh_percent, grouped, grouped_rate, milliseconds, percent},
+    format::{grouped, grouped_rate, milliseconds, percent, whole_percent},
 };
 
 impl ReportSummary {
     /// Summarizes a run.
     pub fn from_run(report: &BenchReport) -> ReportSummary {
         let tables = [operations(report), fresh::table(report)];
+        let (points, _) = fresh::points(report);
+        let throughput = match report.reads.failed + report.writes.failed {
+            0 => format!("{} operations per second.", grouped_rate(report.ops_per_s)),
+            failed => format!(
+                "{} operations per second; {} failed.",
+                grouped_rate(report.ops_per_s),
+                grouped(failed)
+            ),
+        };
+        let conclusion = [
+            (report.ops_per_s > 0.0).then_some(throughput),
+            (!points.is_empty()).then(|| freshness::headline(&points) + "."),
+        ];
         ReportSummary {
+            conclusion: vec![conclusion.into_iter().flatten().collect::<Vec<_>>().join(" ")],
             settings: settings::describe(report),
             warnings: report.warnings(),
             tables: tables.into_iter().flatten().collect(),
@@ -87,7 +103,7 @@ fn row(
 /// Returns the results that are single values, without those that do not apply or are zero.
 fn details(report: &BenchReport) -> Vec<(&'static str, String)> {
     let count = |count: u64| (count > 0).then(|| grouped(count));
-    let share = |part: u64, all: u64| (all > 0).then(|| format!("{} %", fresh_percent(all, part)));
+    let share = |part: u64, all: u64| (all > 0).then(|| whole_percent(part as f64 / all as f64));
     let list = |counts: &BTreeMap<String, u64>| {
         let items = counts.iter().map(|(name, count)| format!("{name} {}", grouped(*count)));
         items.reduce(|all, next| format!("{all}, {next}"))
@@ -102,19 +118,17 @@ fn details(report: &BenchReport) -> Vec<(&'static str, String)> {
     });
     let behind =
         staleness.behind_mean.map(|mean| format!("mean {mean:.2}, max {}", staleness.behind_max));
-    let predicted = report.prediction.as_ref().map(|it| {
-        format!("reads {:.1} ms, writes {:.1} ms ({})", it.read_p99_ms, it.write_p99_ms, it.source)
-    });
     let conflicts = report.conflicts.unwrap_or_default();
     let mut rows = vec![
-        ("operations per second", (report.ops_per_s > 0.0).then(|| grouped_rate(report.ops_per_s))),
         ("failed reads", list(&report.reads.errors)),
         ("failed writes", list(&report.writes.errors)),
         ("effects of failed writes", list(&report.failed_write_effects)),
         ("staleness", stale),
         ("writes missed per stale read", behind),
-        ("99.9 % of the probes fresh", report.probes.as_ref().map(fresh::three_nines)),
-        ("predicted p99", predicted),
+        (
+            "estimate of the nodes",
+            report.sampled.filter(|it| it.stale > 0).map(|it| it.to_string()),
+        ),
         ("reads without a value", count(report.reads_missing)),
         ("reads with siblings", count(report.siblings.reads)),
         ("context reads by writers", count(report.context_reads)),

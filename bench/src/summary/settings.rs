@@ -13,7 +13,9 @@ pub(super) fn describe(report: &BenchReport) -> Vec<String> {
     let mut lines =
         vec![format!("{} nodes   {}   {}", report.cluster.nodes, quorum(run), workload(run))];
     lines.extend(locations(&run.from, &run.read_from));
-    lines.push(load_type(run));
+    let probes = report.probes.as_ref().filter(|_| run.load != "probes");
+    let probes = probes.map(|probes| format!("; also {} probes", grouped(probes.writes)));
+    lines.push(load_type(run) + &probes.unwrap_or_default());
     lines.push(format!(
         "{:.1} s after {} s of warm-up, seed {}; {}",
         report.seconds,

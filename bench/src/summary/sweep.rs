@@ -1,9 +1,9 @@
 //! The summary of a sweep.
 
-use super::{ReportSummary, SummaryTable, or_dash, settings::locations};
+use super::{ReportSummary, SummaryTable, advice, or_dash, settings::locations};
 use crate::{
     Latency, OverloadStep, SweepReport, SweepRow,
-    format::{fresh_percent, grouped, grouped_rate, milliseconds, time},
+    format::{grouped, grouped_rate, milliseconds},
 };
 
 impl ReportSummary {
@@ -11,7 +11,7 @@ impl ReportSummary {
     pub fn from_sweep(report: &SweepReport) -> ReportSummary {
         let SweepReport { rows, work, .. } = report;
         let mut settings = vec![format!(
-            "{} nodes   {} % reads   {} keys of {} bytes   {} s per rate",
+            "{} nodes   {} % reads   {} keys of {} bytes   {} s per measurement",
             report.cluster.nodes,
             work.read_ratio * 100.0,
             grouped(work.keys.into()),
@@ -19,86 +19,47 @@ impl ReportSummary {
             work.step_s,
         )];
         settings.extend(locations(&work.from, &work.read_from));
-        settings.push("each setting is shown at its knee; * marks the Pareto-optimal ones".into());
+        let interrupted = "interrupted: some settings are missing".to_owned();
+        let mut warnings = Vec::from_iter(report.interrupted.then_some(interrupted));
+        warnings.extend(report.skipped.iter().map(|it| {
+            format!(
+                "{} {}: {}",
+                if it.failed { "failed" } else { "skipped" },
+                it.setting,
+                it.reason
+            )
+        }));
         let steps = rows.iter().flat_map(|row| row.overload.iter().map(|it| overload_row(row, it)));
-        let tables = [
-            SummaryTable::new(KNEE_HEADINGS, rows.iter().map(knee_row).collect()),
-            SummaryTable::new(OVERLOAD_HEADINGS, steps.collect()),
-        ];
-        let tables = tables.into_iter().flatten().collect();
-        ReportSummary { settings, warnings: warnings(report), tables, details: Vec::new() }
-    }
-}
-
-/// Explains the marks that appear in the table, and lists the settings that it lacks.
-fn warnings(report: &SweepReport) -> Vec<String> {
-    let any = |applies: fn(&SweepRow) -> bool| report.rows.iter().any(applies);
-    let conditions = [
-        (report.interrupted, "interrupted: some settings are missing"),
-        (
-            any(|row| !row.knee_passed),
-            "+: no higher rate was tried, so this setting may sustain more",
-        ),
-        (
-            any(|row| !row.knee.on_time),
-            "!: the load generator was more than 1 ms behind schedule, which inflates the \
-             latencies",
-        ),
-    ];
-    let applying = conditions.into_iter().filter(|(applies, _)| *applies);
-    let skipped = report.skipped.iter().map(|setting| {
-        let outcome = if setting.failed { "failed" } else { "skipped" };
-        format!("{outcome} {}: {}", setting.name(), setting.reason)
-    });
-    applying.map(|(_, text)| text.to_owned()).chain(skipped).collect()
-}
-
-const KNEE_HEADINGS: [&str; 12] = [
-    "",
-    "setting",
-    "guarantee",
-    "ops/s",
-    "read p99 ms",
-    "write p99 ms",
-    "fresh at t=0 %",
-    "99.9 % fresh after",
-    "stale by: max ms",
-    "may fail: read",
-    "write",
-    "without loss",
-];
-
-/// Returns the table row of a setting, measured at its knee. The guarantee and the staleness are
-/// shown only for settings with named levels or a bound.
-fn knee_row(row: &SweepRow) -> [String; 12] {
-    let mark = |applies: bool, mark| if applies { mark } else { "" };
-    let has_levels = row.levels.is_some();
-    let staleness = row.staleness.filter(|_| has_levels);
-    [
-        mark(row.on_front, "*").to_owned(),
-        row.name(),
-        mark(has_levels, &row.consistency).to_owned(),
-        grouped_rate(row.knee.ops_per_s)
-            + mark(!row.knee_passed, "+")
-            + mark(!row.knee.on_time, "!"),
-        or_dash(row.knee.read_p99_ms, milliseconds),
-        or_dash(row.knee.write_p99_ms, milliseconds),
-        match row.fresh_at_0 {
-            _ if row.consistency == "strict" => "always".to_owned(),
-            Some(probed) if probed.fresh == probed.reads => {
-                format!("over {:.1}", probed.ceiling() * 100.0)
+        let mut tables = Vec::from_iter(SummaryTable::new(OVERLOAD_HEADINGS, steps.collect()));
+        let mut conclusion = Vec::new();
+        if let Some(advised) = &report.advice {
+            let mut steps: Vec<_> =
+                rows.iter().flat_map(|row| row.steps.iter().map(move |it| (row, it))).collect();
+            steps.sort_by_key(|(_, step)| step.rate);
+            let cells = steps.iter().map(|(row, step)| {
+                let rates = [
+                    row.peak_ops_per_s.map(grouped_rate).unwrap_or_default(),
+                    grouped(step.rate.into()),
+                ];
+                advice::row(row.setting.to_string(), rates, &step.result, advised)
+            });
+            tables.extend(advice::table(&advised.goals, cells.collect()));
+            settings.push(advice::describe(&advised.goals));
+            conclusion = advice::conclusion(advised);
+            if let Some(best) = report.steps().find(|it| Some(&it.result) == advised.best.as_ref())
+            {
+                let too_few = advice::too_few_probes(best, &advised.goals);
+                warnings.extend(
+                    too_few.filter(|_| best.probes > 0).map(|warning| warning + "; raise --for"),
+                );
+                let (n, options) = (best.result.setting.n, best.result.setting.options());
+                let command =
+                    if n.is_some() { "create NAME --kind register" } else { "alter NAME" };
+                conclusion.insert(1, format!("To use it: atoll bucket {command} {options}"));
             }
-            probed => or_dash(probed, |probed| fresh_percent(probed.reads, probed.fresh)),
-        },
-        match row.fresh_99_9 {
-            _ if row.consistency == "strict" => "0".to_owned(),
-            from => or_dash(from, |from| mark(!from.certain, "~").to_owned() + &time(from.t_us)),
-        },
-        staleness.map(|measured| milliseconds(measured.max_ms)).unwrap_or_default(),
-        or_dash(row.may_fail.read, |nodes| nodes.to_string()),
-        or_dash(row.may_fail.write, |nodes| nodes.to_string()),
-        row.may_fail.without_loss.to_string(),
-    ]
+        }
+        ReportSummary { settings, warnings, tables, details: Vec::new(), conclusion }
+    }
 }
 
 const OVERLOAD_HEADINGS: [&str; 11] = [
@@ -119,7 +80,7 @@ fn overload_row(row: &SweepRow, step: &OverloadStep) -> [String; 11] {
     let latency = |it: Latency| format!("{}, {}", milliseconds(it.p50), milliseconds(it.p99));
     let failed = step.failed_per_s.iter().map(|(error, rate)| format!("{rate} {error}"));
     [
-        row.name(),
+        row.setting.to_string(),
         grouped(step.arriving_per_s.into()),
         grouped_rate(step.sent_per_s),
         grouped_rate(step.goodput_per_s),

@@ -4,7 +4,8 @@
 //! A shared map is never stale, so any anomaly that the benchmark finds is due to the selected
 //! fault.
 //!
-//! There is a default bucket and a strong bucket, [`STRONG_BUCKET`].
+//! There is a default bucket and a strong bucket, [`STRONG_BUCKET`]. Further buckets share the
+//! map of the default bucket.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -24,9 +25,9 @@ use atoll_client::{ChangeCondition, Profile};
 use atoll_ring::{ClusterId, Epoch, Member, MemberState, NodeId, Partitions, View, ViewUpdate};
 use atoll_transport::{Authority, Caller, Handler, HandlerReply, Identity, Quic};
 use atoll_wire::{
-    BucketId, BucketsReply, ConsensusResult, Envelope, ErrorCode, Failure, GetRequest, NodeStatus,
-    ReadResponse, Receipt, Reply, Request, Role, ViewReply, WriteEffect, WriteRequest,
-    WriteResponse,
+    BucketChangeReply, BucketId, BucketsReply, ConsensusResult, Envelope, ErrorCode, Failure,
+    GetRequest, NodeStatus, ReadResponse, Receipt, RegistryChange, Reply, Request, Role, ViewReply,
+    WriteEffect, WriteRequest, WriteResponse,
     bucket::{BucketSpec, Properties, Registry},
 };
 use bytes::Bytes;
@@ -63,6 +64,7 @@ pub struct FakeCluster {
     pub is_dead: Arc<AtomicBool>,
     /// The strong keys: revision and value.
     pub strong_keys: StrongKeyMap,
+    buckets: Arc<Mutex<Registry>>,
     _dir: tempfile::TempDir,
 }
 
@@ -102,6 +104,7 @@ impl FakeCluster {
             properties: Properties::default(),
         };
         let (strong, _) = buckets.create(&creation, view.datacenters(), 1).unwrap();
+        let buckets = Arc::new(Mutex::new(buckets));
         let records = Arc::<Mutex<BTreeMap<Bytes, FakeRecord>>>::default();
         for (id, quic) in (1..).zip(nodes.iter().cloned()) {
             let node = Arc::new(FakeClusterNode {
@@ -133,7 +136,16 @@ impl FakeCluster {
             simulated_wan: None,
             file: None,
         };
-        FakeCluster { profile, siblings_max, reads, is_dead, strong_keys, _dir: dir }
+        FakeCluster { profile, siblings_max, reads, is_dead, strong_keys, buckets, _dir: dir }
+    }
+
+    /// Returns the numbers of live and of dropped buckets that a benchmark has created.
+    pub fn temporary_buckets(&self) -> (usize, usize) {
+        let buckets = self.buckets.lock().unwrap();
+        let own =
+            buckets.entries().filter(|(_, it)| it.definition.name.as_str().starts_with("bench-"));
+        let (dropped, live): (Vec<_>, Vec<_>) = own.partition(|(_, entry)| entry.dropped);
+        (live.len(), dropped.len())
     }
 }
 
@@ -175,7 +187,7 @@ struct FakeClusterNode {
     fault: FakeFault,
     view: Arc<View>,
     records: Arc<Mutex<BTreeMap<Bytes, FakeRecord>>>,
-    buckets: Registry,
+    buckets: Arc<Mutex<Registry>>,
     strong: BucketId,
     strong_keys: StrongKeyMap,
     events: AtomicU64,
@@ -211,9 +223,11 @@ impl Handler for FakeClusterNode {
                 Reply::View(ViewReply { view: postcard::to_stdvec(&update).unwrap().into() })
             }
             Request::Buckets(_) => {
-                let (digest, registry) = (self.buckets.digest(), self.buckets.encode().into());
+                let buckets = self.buckets.lock().unwrap();
+                let (digest, registry) = (buckets.digest(), buckets.encode().into());
                 Reply::Buckets(BucketsReply { digest, time_ms: None, registry })
             }
+            Request::BucketChange(request) => self.change_buckets(request.change),
             Request::Write(write) if envelope.bucket == self.strong => self.write_strong(write),
             Request::Get(get) if envelope.bucket == self.strong => self.read_strong(&get),
             Request::Write(write) if self.fault == FakeFault::CannedReplies => {
@@ -244,6 +258,19 @@ impl Handler for FakeClusterNode {
 }
 
 impl FakeClusterNode {
+    fn change_buckets(&self, change: RegistryChange) -> Reply {
+        let mut buckets = self.buckets.lock().unwrap();
+        let (bucket, changed) = match change {
+            RegistryChange::Create(spec) => {
+                buckets.create(&spec, self.view.datacenters(), 1).unwrap()
+            }
+            RegistryChange::Drop(id) => (id, buckets.drop_bucket(id).unwrap()),
+            other => panic!("the benchmark does not send {other:?}"),
+        };
+        let (acknowledged, missing) = (vec![1, 2, 3], Vec::new());
+        Reply::BucketChanged(BucketChangeReply { bucket, changed, acknowledged, missing })
+    }
+
     fn write(&self, write: WriteRequest) -> Reply {
         let mut observed = match write.context.is_empty() {
             true => CausalContext::new(),
@@ -381,6 +408,7 @@ impl FakeClusterNode {
 
     fn receipt(&self) -> Receipt {
         Receipt {
+            downgraded: false,
             epoch: self.view.epoch(),
             coordinator: self.id.0,
             n: 3,

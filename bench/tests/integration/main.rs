@@ -7,7 +7,6 @@ mod example;
 mod fake_cluster;
 mod format;
 mod model;
-mod model_advice;
 mod model_curve;
 mod page;
 mod paper_latencies;

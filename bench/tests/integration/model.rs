@@ -24,7 +24,7 @@ impl LatencyModel for FixedLatencies {
         for (hops, [write, ack, read, response]) in trial.hops.iter_mut().zip(&self.0) {
             *hops = WarsLatencies { write: *write, ack: *ack, read: *read, response: *response };
         }
-        trial.client_ms = self.1;
+        trial.client_ms = [self.1; 2];
     }
 }
 

@@ -1,9 +1,7 @@
 //! Summaries and HTML pages of runs and sweeps.
 
 use atoll_bench::{
-    BenchReport, ClusterSummary, Conflicts, Distribution, FreshFrom, MachineInfo, MayFail,
-    ProbeDelayStats, ReportSummary, SWEEP_SCHEMA, SweepLevels, SweepReport, SweepRow, SweepSkipped,
-    SweepStaleness, SweepStep, SweepWork, page, sweep_page,
+    BenchReport, Conflicts, ProbeDelayStats, ReportSummary, SweepReport, page, sweep_page,
 };
 
 use crate::example::SyntheticRun;
@@ -80,22 +78,20 @@ fn report_text_cannot_inject_html() {
 /// Each probe is (t in µs, reads, fresh). One row combines the delays after the last stale read.
 #[test]
 fn probe_summary_claims_only_what_was_measured() {
-    let check = |probes: &[(u64, u64, u64)], delays: &[&str], three_nines: &str| {
+    let check = |probes: &[(u64, u64, u64)], delays: &[&str], headline: &str| {
         let mut report = SyntheticRun { seconds: 2, ..SyntheticRun::default() }.report();
         let after =
             probes.iter().map(|&(t, reads, fresh)| ProbeDelayStats::new(t, t, reads, fresh));
         report.probes.as_mut().unwrap().after = after.collect();
-        let ReportSummary { tables, details, .. } = ReportSummary::from_run(&report);
-        assert_eq!(tables[1].rows.iter().map(|row| row[0].as_str()).collect::<Vec<_>>(), delays);
-        assert!(
-            details.contains(&("99.9 % of the probes fresh", three_nines.into())),
-            "{details:?}"
-        );
+        let ReportSummary { tables, conclusion, .. } = ReportSummary::from_run(&report);
+        let rows = tables[1..].iter().flat_map(|table| &table.rows);
+        assert_eq!(rows.map(|row| row[0].as_str()).collect::<Vec<_>>(), delays);
+        assert!(conclusion[0].ends_with(headline), "{conclusion:?}");
     };
-    check(&[(0, 100, 100), (1000, 200, 200)], &["0 or more"], "after 0, based on only 300 reads");
+    check(&[(0, 100, 100), (1000, 200, 200)], &[], "All 300 reads were fresh.");
     let many = [(0, 100, 60), (1000, 2000, 2000), (5000, 2000, 2000)];
-    check(&many, &["0", "1.0 ms or more"], "after 1.0 ms");
-    check(&[(0, 100, 60), (1000, 100, 90)], &["0", "1.0 ms"], "at none of the delays");
+    check(&many, &["0", "1 ms or more"], "and 100 % after 1 ms or more.");
+    check(&[(0, 100, 60), (1000, 100, 90)], &["0", "1 ms"], "and 90 % after 1 ms.");
 }
 
 #[test]
@@ -133,124 +129,27 @@ fn summary_lists_all_warnings() {
     }
 }
 
-/// Returns a sweep of all nine settings for three replicas. Larger quorums are slower and fresher.
+/// Returns a saved sweep over slow links, of which one setting was skipped.
 fn sweep() -> SweepReport {
-    let row = |r: u8, w: u8| {
-        let stale = if r + w > 3 { 0 } else { [0, 0, 900, 120][usize::from(r + w)] / u64::from(r) };
-        let knee = SweepStep {
-            rate: 20_000,
-            ops_per_s: 20_000.0 - 1500.0 * f64::from(r + w),
-            mean_ms: 1.0,
-            read_p99_ms: Some(1.5 * f64::from(r) + 0.01 * f64::from(w)),
-            write_p99_ms: Some(2.5 * f64::from(w)),
-            on_time: true,
-        };
-        SweepRow {
-            n: 3,
-            r,
-            w,
-            levels: None,
-            staleness: None,
-            consistency: if r + w > 3 { "strict" } else { "eventual" }.into(),
-            knee,
-            knee_passed: w != 3,
-            fresh_at_0: Some(ProbeDelayStats::new(0, 40, 3000, 3000 - stale)),
-            fresh_99_9: (r + w > 3).then_some(FreshFrom { t_us: 0, reads: 3000, certain: true }),
-            may_fail: MayFail { read: Some(3 - r), write: Some(3 - w), without_loss: w - 1 },
-            on_front: r + w <= 4,
-            steps: vec![knee],
-            overload: Vec::new(),
-        }
-    };
-    SweepReport {
-        schema: SWEEP_SCHEMA.into(),
-        version: "1.2.3".into(),
-        interrupted: false,
-        cluster: ClusterSummary { id: "0f".repeat(16), epoch: 1, nodes: 5, replicas: 3 },
-        machine: MachineInfo::detect(),
-        work: SweepWork {
-            keys: 10_000,
-            value_bytes: 1024,
-            read_ratio: 0.5,
-            distribution: Distribution::Uniform,
-            step_s: 3.0,
-            from: Vec::new(),
-            read_from: Vec::new(),
-        },
-        rows: (1..=3).flat_map(|r| (1..=3).map(move |w| row(r, w))).collect(),
-        skipped: vec![SweepSkipped {
-            n: 3,
-            r: 4,
-            w: 1,
-            levels: None,
-            reason: "r > n <3>".into(),
-            failed: false,
-        }],
-    }
+    serde_json::from_str(include_str!("../../golden/sweep.json")).expect("a golden document")
 }
 
-/// A skipped setting is listed with its reason. Set `ATOLL_PAGES=DIR` to save the page for
-/// inspection.
+/// A skipped setting is listed with its reason.
 #[test]
-fn each_setting_has_a_marker_and_a_row() {
-    let report = sweep();
+fn each_setting_has_a_marker_and_a_row_and_the_title_recommends_one() {
+    let mut report = sweep();
+    report.skipped[0].reason = "r > n <3>".into();
     let page = sweep_page(&report);
-    if let Some(dir) = std::env::var_os("ATOLL_PAGES") {
-        let path = std::path::Path::new(&dir).join("sweep.html");
-        std::fs::write(path, &page).expect("a writable directory");
-    }
-    assert!(page.len() < PAGE_BYTES_MAX, "{} bytes", page.len());
     for row in &report.rows {
         // The name is a label in both drawings, and a cell of the table.
-        let name = format!(">n={} r={} w={}<", row.n, row.r, row.w);
-        assert_eq!(page.matches(&name).count(), 3, "{name}");
+        assert_eq!(page.matches(&format!(">{}", row.setting)).count(), 3, "{}", row.setting);
     }
+    assert!(page.contains("<h1>Use r="), "{page}");
     assert!(page.contains("r &gt; n &lt;3&gt;") && !page.contains("NaN"));
 }
 
 #[test]
 fn empty_sweep_has_no_chart() {
-    let page = sweep_page(&SweepReport { rows: Vec::new(), ..sweep() });
-    assert!(page.contains("skipped n=3 r=4 w=1") && !page.contains("<svg"));
-}
-
-#[test]
-fn levels_and_bounds_are_shown_with_their_guarantee_and_staleness() {
-    let mut report = sweep();
-    let settings = [
-        ("local-one", "local-one", None, "eventual", 31.0, [0.2, 1.1]),
-        ("local-quorum", "local-quorum", None, "eventual", 30.0, [0.5, 2.0]),
-        ("each-quorum", "local-quorum", None, "strict", 0.0, [61.0, 2.0]),
-        ("local-quorum", "each-quorum", None, "strict", 0.0, [0.5, 63.0]),
-        ("quorum", "quorum", None, "strict", 0.0, [61.0, 63.0]),
-        ("each-quorum", "local-quorum", Some(200), "bounded", 31.5, [0.2, 2.0]),
-    ];
-    report.rows.truncate(settings.len());
-    for (row, setting) in report.rows.iter_mut().zip(settings) {
-        let (read, write, max_staleness_ms, consistency, max_ms, [read_ms, write_ms]) = setting;
-        row.levels = Some(SweepLevels { read: read.into(), write: write.into(), max_staleness_ms });
-        row.consistency = consistency.into();
-        row.knee.read_p99_ms = Some(read_ms + 1.0);
-        row.knee.write_p99_ms = Some(write_ms + 3.0);
-        row.staleness = Some(SweepStaleness {
-            checked: 1000,
-            stale: max_ms as u64,
-            max_ms,
-            one_replica_share: max_staleness_ms.map(|_| 0.99),
-            read_p50_ms: Some(read_ms),
-            write_p50_ms: Some(write_ms),
-        });
-    }
-    let page = sweep_page(&report);
-    if let Some(dir) = std::env::var_os("ATOLL_PAGES") {
-        std::fs::write(std::path::Path::new(&dir).join("levels.html"), &page).unwrap();
-    }
-    assert_eq!(page.matches("% immediately fresh").count(), 2 * settings.len());
-    let table = &ReportSummary::from_sweep(&report).tables[0];
-    let cell =
-        |heading| &table.rows[5][table.headings.iter().position(|it| *it == heading).unwrap()];
-    assert_eq!(
-        ["setting", "guarantee", "stale by: max ms"].map(cell),
-        ["max-staleness=200ms w=local-quorum", "bounded", "31.5"]
-    );
+    let page = sweep_page(&SweepReport { rows: Vec::new(), advice: None, ..sweep() });
+    assert!(page.contains("skipped r=4 w=1") && !page.contains("<svg"));
 }

@@ -2,7 +2,7 @@
 
 use std::{sync::atomic::Ordering, time::Duration};
 
-use atoll_bench::{BenchReport, LoadPace, OPERATIONS_PER_PROBE, Probes, Probing, RunSettings, run};
+use atoll_bench::{BenchReport, LoadPace, PROBE_RATE_DEFAULT, Probes, Probing, RunSettings, run};
 
 use crate::fake_cluster::{FakeCluster, FakeFault};
 
@@ -26,14 +26,17 @@ fn probed(fault: FakeFault, probing: Probing, reads: u64) -> (BenchReport, Probe
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        run(&settings, &nodes.profile, enough).await.unwrap()
+        let report = run(&settings, &nodes.profile, enough).await.unwrap();
+        let created = if settings.is_without_load() { 1 } else { 2 };
+        assert_eq!(nodes.temporary_buckets(), (0, created), "an interrupted run drops them too");
+        report
     });
     let probes = report.probes.clone().expect("probing was enabled");
     (report, probes)
 }
 
 fn probes_at(after: &[Duration], rate: u32) -> Probing {
-    Probing { after: after.into(), rate: Some(rate), alone: true }
+    Probing { after: after.into(), rate: Some(rate), alone: true, ..Probing::default() }
 }
 
 /// Each delay also receives its share of the probes.
@@ -48,8 +51,6 @@ fn correct_cluster_is_fresh_at_every_delay() {
         assert!(probed.reads > 50 && probed.fresh == probed.reads, "{probed:?}");
         assert!(probed.sent_us >= probed.t_us, "{probed:?}");
     }
-    let from = probes.fresh_from(0.9).unwrap();
-    assert_eq!((from.t_us, from.reads, from.certain), (0, probes.writes, true));
 }
 
 /// One of three nodes lags, so a third of the immediate probes are stale, whichever node
@@ -68,18 +69,15 @@ fn lagging_node_is_stale_only_at_delays_below_its_lag() {
         "{immediate:?}"
     );
     assert!(later.reads > 100 && later.fresh == later.reads, "{later:?}");
-    assert_eq!(probes.fresh_from(0.9).unwrap().t_us, later.t_us);
 }
 
-/// There is about one probe per [`OPERATIONS_PER_PROBE`] operations, and none is counted in the
-/// load's statistics.
+/// No probe is counted in the load's statistics.
 #[test]
 fn probes_under_load_are_rate_limited() {
     let (report, probes) = probed(FakeFault::None, Probing::default(), 4000);
     let (operations, started) =
         (report.reads.count + report.writes.count, probes.writes + probes.failed);
-    // at least ten per second even under a slow load
-    let planned = operations / u64::from(OPERATIONS_PER_PROBE) + (report.seconds * 10.0) as u64;
+    let planned = (report.seconds * f64::from(PROBE_RATE_DEFAULT)) as u64;
     assert!(
         (1..=2 * planned + 2).contains(&started),
         "{started} probes for {operations} operations, {planned} planned"
@@ -88,8 +86,7 @@ fn probes_under_load_are_rate_limited() {
 }
 
 #[test]
-fn writes_that_never_become_visible_have_no_freshness_delay() {
+fn writes_that_never_become_visible_are_never_fresh() {
     let (_, probes) = probed(FakeFault::EmptyReads, probes_at(&[Duration::ZERO], 1000), 2000);
     assert!(probes.writes > 0 && probes.after[0].fresh == 0);
-    assert_eq!(probes.fresh_from(0.5), None);
 }

@@ -33,7 +33,7 @@ fn invalid_report_gives_a_specific_error() {
         "unsupported schema atoll.bench/v1; expected atoll.bench/v2",
     );
     check(r#"{"schema": "atoll.get/v1"}"#, "unsupported schema atoll.get/v1");
-    check(r#"{"schema": "atoll.bench-sweep/v2"}"#, "malformed benchmark report: missing field");
+    check(r#"{"schema": "atoll.bench-sweep/v3"}"#, "malformed benchmark report: missing field");
     check(r#"{"schema": "atoll.bench/v2"}"#, "malformed benchmark report: missing field");
     check(r#"{"name": 7}"#, "not a benchmark report");
     check("[1, 2]", "not a benchmark report");

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, future::pending, time::Duration};
 
-use atoll_bench::{BenchError, RunSettings, SweepReport, SweepSettings, sweep};
+use atoll_bench::{Assessment, BenchError, Goals, RunSettings, SweepReport, SweepSettings, sweep};
 use atoll_client::ConsistencyLevel;
 
 use crate::fake_cluster::{FakeCluster, FakeFault};
@@ -17,6 +17,7 @@ fn tiny(r: &[u8]) -> SweepSettings {
     };
     SweepSettings {
         workload: work,
+        goals: Goals::default(),
         n: vec![3],
         r: r.iter().copied().map(ConsistencyLevel::Count).collect(),
         w: vec![ConsistencyLevel::Count(2)],
@@ -34,7 +35,9 @@ fn run_sweep(
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let nodes = FakeCluster::start(FakeFault::None);
-        sweep(settings, &nodes.profile, stop, on_progress).await
+        let result = sweep(settings, &nodes.profile, stop, on_progress).await;
+        assert_eq!(nodes.temporary_buckets(), (0, usize::from(result.is_ok())));
+        result
     })
 }
 
@@ -44,20 +47,37 @@ fn run_sweep(
 fn each_setting_has_its_row() {
     let report = run_sweep(&tiny(&[1, 2, 4]), pending(), drop).unwrap();
     assert!(!report.interrupted);
-    let settings: Vec<_> = report.rows.iter().map(|row| (row.n, row.r, row.w)).collect();
-    assert_eq!(settings, [(3, 1, 2), (3, 2, 2)]);
-    assert_eq!(report.skipped.iter().map(|it| it.r).collect::<Vec<_>>(), [4]);
-    for row in &report.rows {
+    assert_eq!(names(&report), ["n=3 r=1 w=2", "n=3 r=2 w=2"]);
+    assert_eq!(
+        Vec::from_iter(report.skipped.iter().map(|it| it.setting.to_string())),
+        ["n=3 r=4 w=2"]
+    );
+    for (row, r) in report.rows.iter().zip(1..) {
         assert_eq!(row.steps.iter().map(|step| step.rate).collect::<Vec<_>>(), [200, 400]);
-        assert!(row.steps.contains(&row.knee) && row.knee.ops_per_s > 0.0, "{row:?}");
-        let immediate = row.fresh_at_0.expect("the first probe has no delay");
-        assert!(immediate.reads > 0 && immediate.fresh == immediate.reads, "{immediate:?}");
-        assert_eq!((row.may_fail.read, row.may_fail.without_loss), (Some(3 - row.r), 1));
+        let Assessment { fresh_immediately, may_fail, .. } = row.steps[1].result;
+        assert!(row.steps[1].probes > 0 && fresh_immediately == Some(1.0), "{row:?}");
+        assert_eq!((may_fail.read, may_fail.nodes, may_fail.without_loss), (3 - r, 1, 1));
     }
-    assert!(report.rows.iter().any(|row| row.on_front));
+    let best = report.advice.as_ref().and_then(|advice| advice.best.as_ref());
+    assert!(report.rows.iter().any(|row| Some(&row.steps[1].result) == best), "{best:?}");
     let document = serde_json::to_string(&report).unwrap();
     let read: SweepReport = serde_json::from_str(&document).unwrap();
-    assert_eq!((read.schema.as_str(), read.rows), ("atoll.bench-sweep/v2", report.rows));
+    assert_eq!(serde_json::to_string(&read).unwrap(), document);
+}
+
+fn names(report: &SweepReport) -> Vec<String> {
+    report.rows.iter().map(|row| row.setting.to_string()).collect()
+}
+
+/// Regression test: each setting was shown at a rate of its own.
+#[test]
+fn settings_are_compared_at_one_rate_below_the_lowest_peak() {
+    let settings = SweepSettings { rates: Vec::new(), ..tiny(&[1, 2]) };
+    let report = run_sweep(&settings, pending(), drop).unwrap();
+    let [one, other] = &report.rows[..] else { panic!("{:?}", report.rows) };
+    assert_eq!((one.steps.len(), one.steps[0].rate), (1, other.steps[0].rate));
+    let rate = f64::from(one.steps[0].rate);
+    assert!(report.rows.iter().all(|row| row.peak_ops_per_s > Some(2.5 * rate)), "{report:?}");
 }
 
 /// A sweep interrupted during the second setting reports the first. One interrupted at the start
@@ -73,7 +93,7 @@ fn interrupted_sweep_reports_the_finished_settings() {
     let on_progress = |message: String| second.set(second.get() || message.starts_with("2 of 2"));
     let report = run_sweep(&tiny(&[1, 2]), until_second, on_progress).unwrap();
     assert!(report.interrupted);
-    assert_eq!(report.rows.iter().map(|row| row.r).collect::<Vec<_>>(), [1]);
+    assert_eq!(names(&report), ["n=3 r=1 w=2"]);
     assert!(matches!(run_sweep(&tiny(&[1]), async {}, drop), Err(BenchError::Interrupted)));
 }
 

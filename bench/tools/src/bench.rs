@@ -3,7 +3,7 @@
 //! The library does the measuring. Each subcommand has a module that parses its options, and
 //! [`mod@print`] formats the results.
 
-use std::{future::pending, io::ErrorKind};
+use std::io::ErrorKind;
 
 use atoll_bench::BenchError;
 use clap::Subcommand;
@@ -11,12 +11,12 @@ use futures_util::FutureExt as _;
 
 use crate::{
     exit::{CliError, Exit},
-    output::OutputFormat,
+    output::{self, OutputFormat},
     receipt::{self, RequestClass},
     request::cannot_connect,
 };
 
-mod print;
+pub mod print;
 mod report_file;
 mod run;
 mod show;
@@ -33,7 +33,7 @@ pub enum BenchCommand {
     /// Print a saved report, render it as a chart, or compare two
     #[command(after_help = show::HELP)]
     Show(show::BenchShowArgs),
-    /// Run a workload at increasing rates, to choose n, r and w or to test overload
+    /// Compare quorum settings at the same rate and recommend one, or test overload
     #[command(after_help = sweep::HELP)]
     Sweep(Box<sweep::SweepArgs>),
 }
@@ -51,12 +51,12 @@ pub async fn run(
     }
 }
 
-/// Completes when the user presses Ctrl-C. Never completes if the signal handler cannot be
-/// installed.
-async fn interrupt() {
-    if tokio::signal::ctrl_c().await.is_err() {
-        pending::<()>().await;
+/// Warns of each temporary bucket that could not be dropped, and fails if there is one.
+pub fn check_dropped(remaining: &[String]) -> Result<(), CliError> {
+    for name in remaining {
+        output::warn(format!("a temporary bucket remains; to remove it: atoll bucket drop {name}"));
     }
+    if remaining.is_empty() { Ok(()) } else { Err(CliError::silent(Exit::Degraded)) }
 }
 
 /// Converts a benchmark error into a CLI error with an exit code and a hint.
@@ -82,9 +82,17 @@ pub fn to_cli_error(error: BenchError) -> CliError {
         BenchError::Verify(ref error) => {
             CliError::new(receipt::failure(RequestClass::Read, error).exit, message)
         }
-        BenchError::NoBucket(ref error) | BenchError::Bucket { ref error, .. } => {
+        BenchError::NoBucket(ref error) => {
             CliError::new(receipt::failure(RequestClass::Write, error).exit, message)
         }
+        BenchError::Bucket(ref error) => CliError::new(
+            receipt::failure(RequestClass::Write, error).exit,
+            message,
+        )
+        .hint(
+            "this needs the right to manage `bench-*`; a benchmark can also use --bucket default",
+        ),
+        BenchError::NoSamples(_) => CliError::new(Exit::QuorumNotMet, message).hint("atoll status"),
         BenchError::NoThread(_) => CliError::new(Exit::Other, message),
         BenchError::Interrupted => CliError::new(Exit::Interrupted, message),
     }

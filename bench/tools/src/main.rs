@@ -19,6 +19,7 @@ use futures_util::FutureExt as _;
 mod bench;
 #[cfg(test)]
 mod examples;
+mod goals;
 #[cfg(test)]
 mod reference;
 mod tune;
@@ -33,7 +34,7 @@ enum ToolsCommand {
     /// Measure throughput, latency and stale reads
     #[command(subcommand)]
     Bench(BenchCommand),
-    /// Recommend R and W for a latency and staleness target
+    /// Recommend a bucket's quorums for your goals
     Tune(tune::TuneArgs),
     // `atoll` parses the remaining commands first and forwards them when it needs the tools.
     #[command(subcommand, hide = true)]

@@ -10,7 +10,7 @@ use crate::{
     object, range,
     range::{BoundFlags, PageFlags},
     reading,
-    request::{RequestFlags, StalenessFlag},
+    request::{RequestFlags, StalenessFlags},
     session_client::SessionClient,
 };
 
@@ -69,7 +69,7 @@ pub struct HasArgs {
     /// Element to test
     element: ByteName,
     #[command(flatten)]
-    staleness: StalenessFlag,
+    staleness: StalenessFlags,
     #[command(flatten)]
     request_flags: RequestFlags,
 }
@@ -84,7 +84,7 @@ pub struct MembersArgs {
     #[command(flatten)]
     paging: PageFlags,
     #[command(flatten)]
-    staleness: StalenessFlag,
+    staleness: StalenessFlags,
     #[command(flatten)]
     request_flags: RequestFlags,
 }
@@ -111,8 +111,11 @@ async fn has(args: HasArgs, cx: &Context) -> CliResult<Report> {
     let row = RowName { key: args.key, sort: Some(args.element) };
     let contains = session.read(&row).await?.value == ReadValue::Flag(true);
     let answer = if contains { "yes" } else { "no" };
-    let document = object! { schema: "atoll.contains/v1", ..row, contains };
-    Ok(Report::new(&document, answer, answer).exit_unless(contains, Exit::NotFound))
+    let downgraded = session.was_downgraded().then_some(true);
+    let document =
+        object! { schema: "atoll.contains/v1", ..row, contains, ?downgraded: downgraded };
+    session
+        .conclude(Ok(Report::new(&document, answer, answer).exit_unless(contains, Exit::NotFound)))
 }
 
 async fn members(args: MembersArgs, cx: &Context) -> CliResult<Report> {
@@ -122,17 +125,17 @@ async fn members(args: MembersArgs, cx: &Context) -> CliResult<Report> {
     let (report, count) =
         range::read(&session, &key, range, &paging, paging.limit.is_none()).await?;
     let empty = || CliError::new(Exit::NotFound, format!("no elements found in `{key}`"));
-    Ok(report.failing((count == 0 && !paging.count).then(empty)))
+    session.conclude(Ok(report.failing((count == 0 && !paging.count).then(empty))))
 }
 
 /// Connects for reads of a bucket that must hold sets.
 async fn connect(
     request_flags: &RequestFlags,
-    staleness: &StalenessFlag,
+    staleness: &StalenessFlags,
     cx: &Context,
 ) -> CliResult<SessionClient> {
     let mut session = SessionClient::connect(request_flags, cx).await?;
-    session.options.max_staleness = staleness.max_staleness;
+    staleness.apply(&mut session.options);
     reading::require_kind(Kind::Set, public_kind(&session.bucket().await?))?;
     Ok(session)
 }

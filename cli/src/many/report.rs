@@ -40,6 +40,8 @@ pub struct KeyReport {
     has_printed: bool,
     pub keys: u64,
     pub failed: u64,
+    /// The number of reads that were downgraded.
+    downgraded: u64,
     consecutive_failures: u64,
     /// True if the command must stop because too many consecutive keys have failed.
     pub has_given_up: bool,
@@ -79,6 +81,12 @@ impl KeyReport {
             self.rows.extend(rows());
         }
         self.keys += 1;
+        if let Ok(Some(Receipt { downgraded: true, .. })) = outcome {
+            self.downgraded += 1;
+            if !is_json {
+                output::warn(format!("{key}: the read was downgraded"));
+            }
+        }
         self.has_sort_keys = key.sort.is_some();
         self.consecutive_failures = if outcome.is_ok() { 0 } else { self.consecutive_failures + 1 };
         self.has_given_up |= self.consecutive_failures >= CONSECUTIVE_FAILURES_MAX;
@@ -109,7 +117,13 @@ impl KeyReport {
             self.json.push_str("\n  ]\n}\n");
         }
         self.print();
-        let Some(exit) = self.exit else { return Ok(()) };
+        let Some(exit) = self.exit else {
+            return if self.downgraded == 0 {
+                Ok(())
+            } else {
+                Err(CliError::silent(Exit::Downgraded))
+            };
+        };
         let mut message =
             format!("{} of {} keys failed; see the errors above", self.failed, self.keys);
         if self.has_given_up {

@@ -111,6 +111,7 @@ fn malicious_requests(node: u16) -> Vec<Request> {
             repair: ReadRepairMode::None,
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         }),
         Request::List(ListRequest {
             prefix: empty(),
@@ -204,6 +205,7 @@ fn random_request(rng: &mut SeededRng) -> Request {
             repair: ReadRepairMode::Blocking,
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         }),
         2 => Request::Many(ManyRequest { requests: tail }),
         3 => Request::List(ListRequest {

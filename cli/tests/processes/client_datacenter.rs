@@ -40,7 +40,7 @@ fn requests_stay_in_the_datacenter_that_they_name() {
     let tuned = json(&["tune", "--bucket", "pinned", "--survive", "0"]);
     let tuned: Value = serde_json::from_str(&tuned).expect("a document");
     assert_eq!(tuned["from"], "eu");
-    assert!(tuned["best"]["read_p99_ms"].as_f64() >= Some(19.0), "the link adds 20 ms: {tuned}");
+    assert!(tuned["best"]["read"]["p99_ms"].as_f64() >= Some(19.0), "the link adds 20 ms: {tuned}");
     let pinned = |query: &str| http.status_code(&format!("/v1/buckets/pinned/keys/k?{query}"));
     until("the gateway in eu reads the bucket in us", || pinned("r=quorum") == 200);
     assert_eq!(pinned("r=local-quorum&datacenter=us"), 200);

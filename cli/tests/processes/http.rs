@@ -620,8 +620,12 @@ fn console_link_is_exchanged_once_for_a_session_cookie() {
         .json();
     let points = measured["points"].as_array().expect("a list");
     assert_eq!(points.len(), 12, "{measured}");
-    assert!(points.iter().all(|point| point["stale"] == 0), "{measured}");
-    assert!(measured["title"].as_str().is_some_and(|title| title.ends_with("fresh immediately")));
+    assert!(points.iter().all(|point| point["fresh"] == point["reads"]), "{measured}");
+    assert!(measured["title"].as_str().is_some_and(|title| title.ends_with("reads were fresh")));
+    assert!(measured["figure"].as_str().is_some_and(|it| it.contains("<svg")), "{measured}");
+    let traffic =
+        gateway.request("GET", "/ui/freshness", &with_cookie, b"").assert_status(200).json();
+    assert!(traffic["buckets"].is_array(), "{traffic}");
     gateway.request("POST", "/ui/freshness?r=9", &with_cookie, b"").assert_status(400);
 }
 

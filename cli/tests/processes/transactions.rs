@@ -116,8 +116,14 @@ fn counter_set_and_mget_workloads_send_their_requests() {
     assert_eq!(run("counter", ["-c", "4"]), [0, 200]);
     assert_eq!(run("set", ["--rate", "200"]), [0, 200]);
     assert_eq!(run("mget", ["-c", "2"]), [200, 0]);
-    let get = |bucket| testnet.run(&["get", "bench:0000000063", "--bucket", bucket]).code;
-    assert_eq!([get("bench-counter"), get("bench-set")], [0, 0]);
+    assert!(!testnet.ok(&["bucket", "list"]).contains("bench-"), "temporary buckets are dropped");
+    for kind in ["counter", "set"] {
+        testnet.ok(&["bucket", "create", kind, "--kind", kind]);
+        let load =
+            format!("bench run --ops 10 --warmup 0s --keys 64 --workload {kind} --bucket {kind}");
+        testnet.ok(&load.split(' ').collect::<Vec<_>>());
+        testnet.ok(&["get", "bench:0000000063", "--bucket", kind]);
+    }
 }
 
 /// Regression test: each `atoll tx` is a new process with no cached revisions. After a restart of

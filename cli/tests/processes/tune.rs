@@ -8,50 +8,36 @@ use serde_json::Value;
 
 use crate::testnet::ProcessTestnet;
 
-/// `tune` recommends the cheapest setting that survives one node failure, and `--apply` writes it
-/// to the bucket. A benchmark with that setting reports measurements next to the prediction.
+/// `tune` measures an idle cluster, recommends a setting that survives one node failure, verifies
+/// it and writes it to the bucket. A benchmark reports measurements next to the prediction.
 #[test]
 #[ignore = "slow"]
 fn tune_recommends_and_applies_quorums_and_bench_checks_prediction() {
     let testnet = ProcessTestnet::up(3, 15_200);
     let load = ["bench", "run", "--for", "2s", "--warmup", "0s", "--keys", "200", "-c", "8"];
-    testnet.ok(&[&load[..], &["-r", "2", "-w", "2"]].concat());
-    testnet.ok(&["bucket", "create", "carts", "--kind", "register"]);
-    let lenient = ["--fresh", "50%", "--within", "10s", "--survive", "1"];
-    let advice = run_json(&testnet, &[&["tune", "--apply", "carts"], &lenient[..]].concat(), 0);
-    // With w = 1 an acknowledged write is lost with its node; r = 1 is the cheapest read.
-    assert_eq!((&advice["best"]["r"], &advice["best"]["w"]), (&1.into(), &2.into()), "{advice}");
-    let fresh = |r: u64, w: u64| {
-        let rows = advice["settings"].as_array().expect("rows");
-        let row = rows.iter().find(|row| row["r"] == r && row["w"] == w).expect("all settings");
-        row["fresh_after_ms"].as_f64().expect("a time")
+    testnet.ok(&["bucket", "create", "carts", "--kind", "counter", "-r", "3", "-w", "1"]);
+    let tune = |options: &str, code| {
+        let words: Vec<&str> =
+            ["tune", "--bucket", "carts"].into_iter().chain(options.split(' ')).collect();
+        run_json(&testnet, &words, code)
     };
-    assert_eq!((fresh(2, 2), fresh(1, 3), fresh(3, 1)), (0.0, 0.0, 0.0), "{advice}");
-    assert_eq!(advice["settings"].as_array().map(Vec::len), Some(9), "{advice}");
-    assert_eq!(
-        (&advice["applied"], &advice["reporting_nodes"]),
-        (&true.into(), &3.into()),
-        "{advice}"
-    );
+    let advice = tune("--fresh 50% --within 1s --verify --apply", 0);
+    // With w = 1 an acknowledged write is lost with its node, and w = 3 needs every node.
+    assert_eq!((&advice["best"]["w"], &advice["applied"]), (&2.into(), &true.into()), "{advice}");
+    assert!(advice["samples"].as_u64() >= Some(360) && advice["traffic"].is_null(), "{advice}");
+    assert!(advice["verification"]["probes"].as_u64() > Some(0), "{advice}");
+    assert!(advice["alternatives"].as_array().is_some_and(|all| all.len() <= 2), "{advice}");
     let carts = run_json(&testnet, &["bucket", "list", "carts"], 0);
-    assert_eq!(carts["properties"]["r"], "1", "{carts}");
     assert_eq!(carts["properties"]["w"], "2", "{carts}");
-    let text_output = testnet.ok(&[&["tune"], &lenient[..]].concat());
-    let reason = "the next cheaper setting, r=1 w=1, misses a target: tolerates no node failure";
-    assert!(
-        text_output.contains(reason)
-            && text_output.contains("atoll bucket alter default -r 1 -w 2"),
-        "{text_output}"
-    );
 
-    testnet.ok(&["tune", "--apply", "carts", "--fresh", "100%", "--within", "200ms"]);
-    let written = run_json(&testnet, &["put", "k", "v", "--bucket", "carts"], 0);
+    assert_eq!(tune("--apply --fresh 100% --within 200ms", 0)["applied"], true);
+    let written = run_json(&testnet, &["counter", "incr", "k", "--bucket", "carts"], 0);
     assert_eq!(written["receipt"]["guarantee"], "strict", "a bound covers only strict writes");
 
-    let strict = ["--fresh", "100%", "--within", "0s", "--survive", "2"];
-    let none = run_json(&testnet, &[&["tune"], &strict[..]].concat(), 1);
-    assert!(none["best"].is_null(), "{none}");
-    assert_eq!(none["alternatives"][0]["relax"], "--survive 1", "{none}");
+    let none = tune("--fresh 100% --within 0s --survive 2 --apply", 1);
+    assert!(none["best"].is_null() && none["applied"] == false, "{none}");
+    assert_eq!(none["relaxations"][0]["relax"], "--survive 1", "{none}");
+    assert_eq!(none["traffic"]["writes"], 1, "{none}");
 
     let check = ["-r", "1", "-w", "2", "--probe", "--probe-at", "0,5ms", "--probe-rate", "100"];
     let report = run_json(&testnet, &[&load[..], &check].concat(), 0);
@@ -64,6 +50,8 @@ fn tune_recommends_and_applies_quorums_and_bench_checks_prediction() {
     assert_eq!(times(expected), [0, 5000], "{expected}");
     assert_eq!(times(&report["probes"]), [0, 5000], "{report}");
     assert!(expected["rms_error_points"].is_number(), "{expected}");
+    assert!(report["sampled"]["sampled"].as_u64() > Some(0), "{report}");
+    assert!(!testnet.ok(&["bucket", "list"]).contains("bench-"), "temporary buckets are dropped");
 }
 
 fn run_json(testnet: &ProcessTestnet, arguments: &[&str], code: i32) -> Value {

@@ -122,7 +122,7 @@ class ExplorePage {
   }
 
   async start() {
-    const { settings } = await explain(BUCKET, this.replicas.key);
+    const { settings } = await explain(BUCKET, this.replicas.key, { cached: true });
     const onChange = () => this.run(() => this.loadGuarantees());
     this.quorum = await QuorumControl.create(settings.n, onChange);
     this.controls.prepend(this.quorum.element);
@@ -151,10 +151,14 @@ class ExplorePage {
     }
   }
 
-  /** Fetches and displays the owners and the guarantees for the current key and settings. */
-  async loadGuarantees() {
+  /**
+   * Fetches and displays the owners and the guarantees for the current key and settings. The
+   * latencies follow, because the nodes may have to measure them first.
+   */
+  async loadGuarantees(cached = true) {
     this.renderCommands();
-    const pending = (this.pendingExplain = explain(BUCKET, this.replicas.key, this.quorum.options));
+    const options = { ...this.quorum.options, cached };
+    const pending = (this.pendingExplain = explain(BUCKET, this.replicas.key, options));
     const { consistency, replicas, summary } = await pending;
     if (pending !== this.pendingExplain) return; // The settings have changed again.
     this.consistency = consistency;
@@ -171,6 +175,7 @@ class ExplorePage {
       lines.flatMap(({ label, text }) => [html("dt", capitalize(label)), html("dd", text)]),
     );
     this.render();
+    if (cached) this.loadGuarantees(false).catch(() => {}); // The page remains valid without them.
   }
 
   /** Sends a request on behalf of the user, which cancels a running demo. */

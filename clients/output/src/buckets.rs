@@ -91,6 +91,7 @@ fn property_map(properties: &Properties) -> BTreeMap<&'static str, String> {
         elements_max,
         compression,
         feed_retention_ms,
+        max_staleness_ms,
     } = properties;
     let duration = |ms: u64| humantime::format_duration(Duration::from_millis(ms)).to_string();
     let all = [
@@ -107,6 +108,7 @@ fn property_map(properties: &Properties) -> BTreeMap<&'static str, String> {
         (BucketProperty::ElementsMax, elements_max.map(|elements| elements.to_string())),
         (BucketProperty::Compression, compression.map(|algorithm| algorithm.to_string())),
         (BucketProperty::FeedRetention, feed_retention_ms.map(duration)),
+        (BucketProperty::MaxStaleness, max_staleness_ms.map(|ms| duration(ms.into()))),
     ];
     all.into_iter().filter_map(|(name, value)| Some((name.as_str(), value?))).collect()
 }

@@ -4,18 +4,25 @@ use std::{collections::BTreeSet, time::Duration};
 
 use atoll_client::{
     Client, Consistency, ConsistencyLevel, EventualReason, ExplainReply, Explanation,
-    LatencyEstimate, LatencySummary, LossTolerance, NodeId, Options, QuorumRequest, ReplicaHealth,
+    LatencyEstimate, LatencySamples, LossTolerance, NodeId, Options, QuorumRequest, ReplicaHealth,
     ReplicaInfo,
 };
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use crate::{name::RowName, object};
+use crate::{
+    format::{approximate_ms, significant},
+    name::RowName,
+    object,
+};
 
 mod datacenters;
 
 /// The time that a replica has to report whether it is read-only.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The number of samples below which an estimate has no 99th percentile.
+const P99_SAMPLES_MIN: u32 = 100;
 
 /// Asks the replicas that are not known to be down whether they are read-only. A replica that does
 /// not respond is assumed to be writable.
@@ -46,18 +53,20 @@ pub fn document(
     let quorum = &details.quorum;
     let tolerance = details.tolerance_with_read_only(|node| read_only.contains(&node));
     let [consistency, reason] = consistency(details, is_strong);
-    let time = |p50_micros, p99_micros, samples: u32| {
+    let time = |p50_micros, p99_micros, samples: u32, age_ms: u32| {
         object! {
-            p50_ms: ms(p50_micros),
-            p99_ms: ms(p99_micros),
+            p50_ms: significant(ms(p50_micros)),
+            // null: too few samples
+            p99_ms: (samples >= P99_SAMPLES_MIN).then(|| significant(ms(p99_micros))),
             samples,
+            age_ms,
         }
     };
-    // null: not measured yet
-    let measured =
-        |latency: LatencySummary| time(latency.p50_micros, latency.p99_micros, latency.samples);
-    let expected =
-        |latency: LatencyEstimate| time(latency.p50_micros, latency.p99_micros, latency.samples);
+    // null: not measured recently
+    let measured = |hop: &LatencySamples| {
+        Some(time(hop.quantile(0.5)?, hop.quantile(0.99)?, hop.count, hop.age_ms))
+    };
+    let expected = |it: LatencyEstimate| time(it.p50_micros, it.p99_micros, it.samples, it.age_ms);
     let replicas = details.replicas.iter().map(|replica| {
         object! {
             node: NodeId(replica.node).to_string(),
@@ -70,9 +79,9 @@ pub fn document(
                 ReplicaHealth::Up | ReplicaHealth::Unknown | ReplicaHealth::Silent | ReplicaHealth::Recovering => None,
             },
             ?ping_ms: (replica.round_trip_micros > 0).then(|| ms(replica.round_trip_micros)),
-            fetch: replica.fetch.map(measured),
-            written: replica.written.map(measured),
-            fsynced: replica.durable.map(measured),
+            fetch: measured(&replica.fetch),
+            written: measured(&replica.written),
+            fsynced: measured(&replica.durable),
         }
     });
     let levels = datacenters::levels(details);
@@ -104,6 +113,7 @@ pub fn document(
         may_fail: object! {
             read: tolerance.read,
             write: tolerance.write,
+            removal: tolerance.removal,
             without_loss: tolerance.loss.running,
             without_loss_and_power: tolerance.loss.after_power_loss,
         },
@@ -203,18 +213,29 @@ pub fn summary_lines(
         }
         None => "unavailable: too few nodes are up".into(),
     };
-    let time = |expected: Option<LatencyEstimate>, needed: u8| match expected {
-        Some(LatencyEstimate { p50_micros, p99_micros, samples }) => format!(
-            "p50 {:.1} ms, p99 {:.1} ms (measured by {}, {samples} samples)",
-            ms(p50_micros),
-            ms(p99_micros),
-            NodeId(details.node)
-        ),
-        None => format!(
-            "unknown: {} has recent measurements for {}",
-            NodeId(details.node),
-            if needed == 1 { "no owner".into() } else { format!("fewer than {needed} owners") }
-        ),
+    let removals = match tolerance.removal {
+        Some(count) => describe_tolerance(count),
+        None => "unavailable: too few owners are up".into(),
+    };
+    let removals = format!("{removals}; a delete or removal without a context reads owners first");
+    let node = NodeId(details.node);
+    let time = |expected: Option<LatencyEstimate>| match expected {
+        Some(LatencyEstimate { p50_micros, p99_micros, samples, age_ms }) => {
+            let p99 = format!(", p99 {} ms", approximate_ms(ms(p99_micros)));
+            format!(
+                "p50 {} ms{} (at {node}, from {samples} samples per replica in the last {} s)",
+                approximate_ms(ms(p50_micros)),
+                if samples < P99_SAMPLES_MIN { "" } else { &p99 },
+                age_ms.div_ceil(1000).max(1)
+            )
+        }
+        None => format!("unknown: too few replicas have recently responded to {node}"),
+    };
+    let write_latency = match details.expected_write() {
+        None if !details.owners.contains(&node.0) => {
+            format!("unknown: {node} forwards writes to an owner")
+        }
+        expected => time(expected),
     };
     let mut all = vec![["settings".into(), settings]];
     all.extend(moving.map(|text| ["moving".into(), text.into()]));
@@ -222,9 +243,12 @@ pub fn summary_lines(
         consistency(details, is_strong),
         ["reads".into(), reads],
         ["writes".into(), writes],
+    ]);
+    all.extend((tolerance.removal < tolerance.write).then(|| ["removals".into(), removals]));
+    all.extend([
         ["durability".into(), describe_durability(tolerance.loss)],
-        ["read latency".into(), time(details.expected_read(), quorum.r())],
-        ["write latency".into(), time(details.expected_write(), quorum.w())],
+        ["read latency".into(), time(details.expected_read())],
+        ["write latency".into(), write_latency],
     ]);
     all.extend(datacenters::summary_lines(details, is_strong));
     all.extend(datacenters::staleness_line(details).filter(|_| !is_strong));
@@ -322,13 +346,12 @@ mod tests {
                 ReplicaHealth::Up
             },
             round_trip_micros: 300,
-            fetch: (node < 3).then_some(LatencySummary {
-                p50_micros: 400,
-                p99_micros: 1600,
-                samples: 9,
-            }),
-            written: None,
-            durable: None,
+            fetch: LatencySamples::new(
+                [vec![412; 58], vec![1630; 2]].concat().into_iter().filter(|_| node < 3).collect(),
+                Duration::from_millis(2300),
+            ),
+            written: Default::default(),
+            durable: Default::default(),
         };
         ExplainReply {
             node: 1,
@@ -343,6 +366,7 @@ mod tests {
             joining,
             fallbacks: vec![5],
             replicas: [1, 2, 3, 4, 5].map(replica).to_vec(),
+            repair: Default::default(),
         }
     }
 
@@ -415,16 +439,18 @@ mod tests {
         assert!(summary[1].0 == "eventual" && summary[1].1.contains("--strict"));
         assert_eq!(summary[2], ("reads", "tolerates no further node failure"));
         assert_eq!(summary[3], ("writes", "tolerates 1 node failure"));
+        assert_eq!(summary[4].0, "removals");
+        assert!(summary[4].1.starts_with("tolerates no further node failure; a delete"));
         assert!(
-            summary[4]
+            summary[5]
                 .1
                 .starts_with("acknowledged writes survive the permanent loss of any 1 node")
         );
         assert_eq!(
-            summary[5],
-            ("read latency", "p50 0.4 ms, p99 1.6 ms (measured by n1, 18 samples)")
+            summary[6],
+            ("read latency", "p50 0.4 ms (at n1, from 60 samples per replica in the last 3 s)")
         );
-        assert_eq!(summary[6].1, "unknown: n1 has recent measurements for fewer than 2 owners");
+        assert_eq!(summary[7].1, "unknown: too few replicas have recently responded to n1");
     }
 
     /// Owners n1 and n2 and fallback n5 are up.

@@ -12,14 +12,20 @@
 //! | [`lock`], [`log`] | `atoll.lock/v1`, `log-append`, `log-trim`, `log-entry` and `log-page` |
 //! | [`feed`] | `atoll.changes/v1` |
 //! | [`explain`], [`status`], [`ring`], [`moves`], [`buckets`] | cluster state |
+//! | [`traffic`] | the staleness of the real reads of a bucket |
+//!
+//! The benchmark's reports and the web console share [`chart`], [`freshness`] and [`mod@format`].
 //!
 //! [`name`] and [`options`] parse command-line arguments and URL parameters. [`pretty`] and
 //! [`compact`] serialize a document so that JSON parsers do not round its integers.
 
 pub mod buckets;
+pub mod chart;
 pub mod expiry;
 pub mod explain;
 pub mod feed;
+pub mod format;
+pub mod freshness;
 mod json;
 pub mod key;
 pub mod lock;
@@ -33,6 +39,7 @@ pub mod receipt;
 pub mod ring;
 pub mod rows;
 pub mod status;
+pub mod traffic;
 pub mod vector_clock;
 
 pub use json::{compact, pretty, try_pretty};

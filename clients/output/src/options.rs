@@ -81,6 +81,17 @@ pub fn parse_max_staleness(text: &str) -> Result<Duration, String> {
     })
 }
 
+/// Parses the time after which a read may be downgraded.
+///
+/// # Errors
+/// Fails unless the text is a duration from 1 ms to 60 seconds.
+pub fn parse_downgrade_after(text: &str) -> Result<Duration, String> {
+    let time = parse_timeout(text).ok().filter(|time| time.as_millis() > 0);
+    time.ok_or_else(|| {
+        "expected a duration of at least 1ms and below the timeout, e.g. 20ms".into()
+    })
+}
+
 /// Parses a base64url-encoded causal context.
 pub fn parse_context(text: &str) -> Result<ContextToken, String> {
     let bytes = BASE64URL_NOPAD

@@ -75,7 +75,7 @@ fn datacenters(receipt: &Receipt, is_write: bool) -> Option<impl Serialize + use
         ..own,
         ?coordinator_datacenter: receipt.datacenter_of(receipt.coordinator),
         clauses: clauses.collect::<Vec<_>>(),
-        ?overlaps: receipt.consensus.is_none().then(overlaps),
+        ?overlaps: (receipt.consensus.is_none() && !receipt.downgraded).then(overlaps),
         ?may_be_lost_with: is_write.then(|| datacenters.may_be_lost_with()),
     })
 }
@@ -85,7 +85,10 @@ fn meets(receipt: &Receipt) -> Option<u8> {
     match receipt.guarantee() {
         Guarantee::Strict { overlaps_with: meets } => Some(meets),
         Guarantee::Bounded => meets(&Receipt { staleness: None, ..receipt.clone() }),
-        Guarantee::LocalStrict { .. } | Guarantee::Eventual | Guarantee::Linearizable => None,
+        Guarantee::LocalStrict { .. }
+        | Guarantee::Eventual
+        | Guarantee::Linearizable
+        | Guarantee::Downgraded => None,
     }
 }
 

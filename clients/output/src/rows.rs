@@ -34,8 +34,14 @@ fn row(row: &RowValue) -> impl Serialize + use<> {
 }
 
 /// Builds the `atoll.count/v1` document. The rows from `next` on have not been counted.
-pub fn counted(key: &ByteName, count: u64, next: Option<&Bytes>) -> impl Serialize {
-    object! { schema: "atoll.count/v1", key, count, next: next.map(page_text) }
+pub fn counted(
+    key: &ByteName,
+    count: u64,
+    next: Option<&Bytes>,
+    is_downgraded: bool,
+) -> impl Serialize {
+    let downgraded = is_downgraded.then_some(true);
+    object! { schema: "atoll.count/v1", key, count, next: next.map(page_text), ?downgraded: downgraded }
 }
 
 /// Builds the `atoll.range-delete/v1` document. The rows from `next` on have not been deleted.

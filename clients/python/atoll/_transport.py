@@ -13,6 +13,7 @@ import ssl
 import threading
 import time
 import urllib.parse
+import warnings
 import weakref
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -39,6 +40,15 @@ class Response:
     headers: http.client.HTTPMessage
     body: bytes
     document: Document
+
+
+def _is_downgraded(response: Response) -> bool:
+    """Returns true if the read, or any read of a batch, has not met its level."""
+    is_batch = response.document.get("schema") == "atoll.many/v1"
+    reads = response.document.get("found", []) if is_batch else []
+    receipts = [read.get("receipt") or {} for read in reads]
+    guarantees = [receipt.get("guarantee") for receipt in receipts]
+    return "downgraded" in (response.headers.get("Atoll-Guarantee"), *guarantees)
 
 
 class Backoff:
@@ -146,7 +156,11 @@ class Transport:
         while True:
             try:
                 response, content = self._attempt(method, request, backoff.deadline, is_pooled)
-                return interpret(response, content, schema)
+                result = interpret(response, content, schema)
+                if _is_downgraded(result):
+                    message = "a read was downgraded; its result may lack acknowledged writes"
+                    warnings.warn(message, errors.DowngradedWarning, stacklevel=2)
+                return result
             except AtollError as error:
                 if not is_write:
                     error.effect = NOT_APPLIED

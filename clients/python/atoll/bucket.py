@@ -37,10 +37,11 @@ from .values import GetResult, MapValue, Reading, WatchEvent, optional_int
 _Key = TypeVar("_Key", bound=Key)
 
 _QUORUM = ("n", "r", "w", "pr", "pw", "dw", "strict", "datacenter", "timeout", "via")
-_OPTIONS = (*_QUORUM, "repair", "max_staleness", "trace", "ttl", "keep_ttl", "token")
-_DURATIONS = ("timeout", "ttl", "max_staleness")
+_READING = ("repair", "max_staleness", "downgrade_after")
+_OPTIONS = (*_QUORUM, *_READING, "trace", "ttl", "keep_ttl", "token")
+_DURATIONS = ("timeout", "ttl", "max_staleness", "downgrade_after")
 _OPTIONS_BY_METHOD = {
-    "GET": (*_QUORUM, "token", "trace", "repair", "max_staleness"),
+    "GET": (*_QUORUM, "token", "trace", *_READING),
     "PUT": (*_QUORUM, "token", "trace", "ttl"),
     "POST": (*_QUORUM, "token", "trace", "ttl", "keep_ttl"),
     "DELETE": (*_QUORUM, "token", "trace"),
@@ -185,6 +186,8 @@ class Bucket:
 
     def members(self, key: Data) -> set[bytes]:
         """Returns all elements of a set. Use `range` to page through them or to count them."""
+        if self._session_tokens is not None and self._options.get("downgrade_after"):
+            raise InvalidRequestError("a read in a session cannot be downgraded")
         outside_session = Bucket(self._transport, self.name, self._options)
         elements = {row.sort for row in outside_session.range(key) if row.is_enabled()}
         tracked = list(self._session_tokens or ())
@@ -296,7 +299,7 @@ class Bucket:
             snapshot: Read at most one page of a strong bucket, as it was at one instant.
         """
         query = {
-            **self._select(("repair", "max_staleness")),
+            **self._select(_READING),
             **rows.bounds(start, stop, prefix),
             "reverse": reverse,
             "keys-only": keys_only,
@@ -518,7 +521,7 @@ class Bucket:
         if self._session_tokens is not None:
             raise InvalidRequestError("a session does not support batches; use the bucket itself")
         # The gateway rejects a fencing token here. Omitting it would bypass the fence.
-        names = (*_QUORUM, "ttl", "keep_ttl", "repair", "max_staleness", "token")
+        names = (*_QUORUM, "ttl", "keep_ttl", *_READING, "token")
         return with_query(f"{self._path}/many", self._select(names))
 
     def _request(

@@ -175,7 +175,7 @@ def _properties(properties: Document) -> Document:
     for name, value in properties.items():
         if name == "strict":
             name, value = "sloppy", None if value is None else not value
-        elif name in ("timeout", "ttl", "feed_retention") and value is not None:
+        elif name in ("timeout", "ttl", "feed_retention", "max_staleness") and value is not None:
             value = duration_text(value)
         converted[name.replace("_", "-")] = value
     return converted

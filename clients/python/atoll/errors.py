@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import warnings
 from typing import Any
 
 from ._encoding import Key
 
 NOT_APPLIED = "not applied"
 UNKNOWN = "unknown"
+
+
+class DowngradedWarning(UserWarning):
+    """A read with `downgrade_after` has returned without meeting its level."""
+
+
+# By default, Python shows a warning only once for each line that issues it.
+warnings.filterwarnings("always", category=DowngradedWarning, append=True)
 
 
 class AtollError(Exception):

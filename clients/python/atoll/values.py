@@ -18,6 +18,7 @@ class GetResult:
     revision: int | None = None  # strong keys only
     expires: str | None = None  # strong keys only; an RFC 3339 time
     staleness: float | None = field(default=None, compare=False)  # see `Reading.staleness`
+    downgraded: bool = field(default=False, compare=False)  # see `Reading.downgraded`
 
     @property
     def value(self) -> bytes | None:
@@ -71,12 +72,17 @@ class Reading:
         proof = self._document.get("receipt", {}).get("staleness")
         return None if proof is None else float(proof["age_ms"]) / 1000
 
+    @property
+    def downgraded(self) -> bool:
+        """True if a read with `downgrade_after` has returned without meeting its level."""
+        return bool(self._document.get("receipt", {}).get("guarantee") == "downgraded")
+
     def get(self) -> GetResult:
         document = self._expect("get", "register", "lww", "strong")
         entries = document.get("values", [document] if "base64" in document else [])
         values = [from_json(entry) for entry in entries]
-        revision = optional_int(document, "revision")
-        return GetResult(values, document.get("context"), revision, self.expires, self.staleness)
+        context, revision = document.get("context"), optional_int(document, "revision")
+        return GetResult(values, context, revision, self.expires, self.staleness, self.downgraded)
 
     def count(self) -> int:
         if self._expect("count", "counter", "strong")["kind"] == "counter":

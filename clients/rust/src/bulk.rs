@@ -158,7 +158,7 @@ impl BulkClient {
             }
             let mut plans = Vec::new();
             // An old value that equals the entry would suppress a necessary write.
-            let options = Options { max_staleness: None, ..self.options.clone() };
+            let options = self.options.before_write();
             for (at, read) in unfinished.drain(..).zip(self.read_with(&keys, &options).await) {
                 let plan = read.and_then(|ReadReply { value, expires_ms, context, .. }| {
                     let plan =

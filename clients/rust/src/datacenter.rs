@@ -128,6 +128,7 @@ impl Client {
         options: &Options,
         bucket: &Definition,
     ) -> Result<Quorum, RequestError> {
+        options.check_downgrade(bucket)?;
         let resolve = || bucket.quorum(&self.quorum_request(options), &self.view());
         if let Ok(quorum) = resolve() {
             return Ok(quorum);

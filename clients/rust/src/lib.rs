@@ -71,12 +71,13 @@ pub use atoll_ring::{
 pub use atoll_wire::{
     BucketChangeReply, BucketId, ConsensusResult, DatacenterLoss, DatacenterReceipt, DumpReply,
     DumpRequest, DumpedRow, ErrorCode, ExplainReply, Failure, GcBlocker, Guarantee,
-    HopLatencyReport, LatencyEstimate, LatencySummary, MoveReport, MovesReport, NodeHopLatencies,
-    NodeStatus, PartitionRepair, PeerStatus, PlacedLevel, ReadRepairMode, Receipt, ReplicaHealth,
-    ReplicaInfo, ReplicaOutcome, ReplicaReport, ResidualReport, RowKind, SparseHistogram,
-    Staleness, Trace, TraceEvent, TraceStep, WriteEffect, bucket,
+    HopLatencyQuery, HopLatencyReport, LatencyEstimate, LatencySamples, MoveReport, MovesReport,
+    NodeHopLatencies, NodeStatus, PartitionRepair, PeerStatus, PlacedLevel, ReadRepairMode,
+    Receipt, ReplicaHealth, ReplicaInfo, ReplicaOutcome, ReplicaReport, ResidualReport, RowKind,
+    SparseHistogram, Staleness, Trace, TraceEvent, TraceStep, WriteEffect, bucket,
     range::{Interval, RangeContent},
     row_key,
+    traffic::{TrafficCounts, TrafficReport},
 };
 pub use bulk::BulkClient;
 pub use connect::{Client, TransportSettings};
@@ -93,7 +94,9 @@ pub use options::{Options, TIMEOUT, Ttl};
 pub use prewrite_read::{MissedOwners, PrewriteRead};
 pub use probe::{StalenessPoint, StalenessProbe};
 pub use profile::{Profile, ProfileError, ProfileFile};
-pub use request::{Explanation, GetReply, ReadReply, SiblingValue, UpdatedValue, WriteReply};
+pub use request::{
+    Explanation, GetReply, PROBING_TIMEOUT, ReadReply, SiblingValue, UpdatedValue, WriteReply,
+};
 pub use ring::ProposeError;
 pub use rows::{BatchReply, DeletedPage, Range, RangePage, Row, RowChange, RowValue};
 pub use session::{

@@ -78,6 +78,7 @@ impl BatchedRequest {
             repair,
             newer_than: None,
             max_staleness_ms: options.max_staleness_ms(),
+            downgrade_after_ms: options.downgrade_after_ms(),
         };
         let operation = options.operation.unwrap_or_else(|| random.value());
         BatchedRequest { key: key.clone(), operation, request: KeyRequest::Get(get) }

@@ -4,7 +4,13 @@ use std::time::Duration;
 
 use atoll_paxos::ChangeCondition;
 use atoll_ring::{NodeId, QuorumRequest};
-use atoll_wire::{ReadRepairMode, WriteRequest, bucket::Properties};
+use atoll_wire::{
+    ErrorCode, ReadRepairMode, WriteRequest,
+    bucket::{Definition, Properties},
+    limits::NO_STALENESS_BOUND,
+};
+
+use crate::{Kind, RequestError};
 
 /// Options for one request. Unset options use the bucket's settings. If the bucket does not set
 /// them either, a request needs a majority of the replicas, waits for fsync, and times out after
@@ -21,8 +27,16 @@ pub struct Options {
     /// The read repair mode. Default: stale owners are repaired after the reply.
     pub repair: Option<ReadRepairMode>,
     /// The staleness bound of a read. One replica answers alone if it can prove that its copy is at
-    /// most this much older than the result of a strict read. Default: none.
+    /// most this much older than the result of a strict read. Default: the bucket's bound, unless
+    /// `quorum` sets the level of reads.
     pub max_staleness: Option<Duration>,
+    /// True if a read without `max_staleness` must not use the bucket's bound. Default: false.
+    pub ignore_bucket_bound: bool,
+    /// The time after which a read that has not met its level returns the best result that it has,
+    /// with [`Receipt::downgraded`](crate::Receipt::downgraded) set. It must be below the timeout.
+    /// Strong buckets, sessions and blocking repair refuse it, and methods that return no receipt
+    /// ignore it. Default: a read meets its level or fails.
+    pub downgrade_after: Option<Duration>,
     /// The timeout for the entire request, including forwarding. Default: 1 s. Maximum: 60 s.
     pub timeout: Option<Duration>,
     /// The time to live of a written value. For a counter, set, flag, max or map it applies to the
@@ -96,7 +110,40 @@ impl Ttl {
 impl Options {
     /// Returns the staleness bound in whole milliseconds, rounded down.
     pub(crate) fn max_staleness_ms(&self) -> Option<u32> {
-        self.max_staleness.map(|bound| u32::try_from(bound.as_millis()).unwrap_or(u32::MAX))
+        let ms = |bound: Duration| bound.as_millis().min((NO_STALENESS_BOUND - 1).into()) as u32;
+        self.max_staleness.map(ms).or(self.ignore_bucket_bound.then_some(NO_STALENESS_BOUND))
+    }
+
+    /// Returns these options for a read on which a write is based. It has no staleness bound, not
+    /// even the bucket's, and is never downgraded.
+    #[must_use]
+    pub fn before_write(&self) -> Options {
+        let (max_staleness, downgrade_after) = (None, None);
+        Options { max_staleness, downgrade_after, ignore_bucket_bound: true, ..self.clone() }
+    }
+
+    /// Returns the time until a downgrade in whole milliseconds, rounded down.
+    pub(crate) fn downgrade_after_ms(&self) -> Option<u32> {
+        self.downgrade_after.map(|time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX))
+    }
+
+    /// Checks that a bucket and the timeout allow the downgrade, if there is one.
+    pub(crate) fn check_downgrade(&self, bucket: &Definition) -> Result<(), RequestError> {
+        let Some(after_ms) = self.downgrade_after_ms() else { return Ok(()) };
+        let timeout_ms = self.timeout_ms(&bucket.properties);
+        let detail = if bucket.kind == Kind::Strong {
+            format!(
+                "bucket `{}` is strong, and its reads are always linearizable; omit downgrade-after",
+                bucket.name
+            )
+        } else if after_ms >= timeout_ms {
+            format!(
+                "downgrade-after is {after_ms}ms, but must be below the timeout of {timeout_ms}ms"
+            )
+        } else {
+            return Ok(());
+        };
+        Err(RequestError::refused(ErrorCode::BadQuorum, detail))
     }
 
     /// Returns the time to live in its wire representation.

@@ -57,6 +57,7 @@ impl PrewriteRead {
     where
         R: Future<Output = Result<ReadReply, RequestError>>,
     {
+        let options = &options.before_write();
         let error = match read(options.clone()).await {
             Ok(reply) => return Ok(PrewriteRead { context: reply.context, missed: None }),
             Err(error) => error,

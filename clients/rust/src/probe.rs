@@ -125,7 +125,7 @@ impl StalenessProbeKey<'_> {
             None => {
                 let datacenter = self.options.quorum.datacenter;
                 let quorum = QuorumRequest { datacenter, ..QuorumRequest::default() };
-                let majority = Options { quorum, max_staleness: None, ..self.options.clone() };
+                let majority = Options { quorum, ..self.options.before_write() };
                 client.get(key, &majority).await?.context
             }
         };

@@ -11,15 +11,21 @@ use atoll_ring::{Epoch, NodeId};
 use atoll_wire::{
     DotParts, ErrorCode, ExplainReply, ExplainRequest, Failure, GetRequest, HopLatencyQuery,
     HopLatencyReport, NodeStatus, ReadRepairMode, ReadResponse, Receipt, Reply, Request,
-    ReturnedValue, StatusQuery, WriteEffect, WriteRequest, WriteResponse, bucket::Definition,
+    ReturnedValue, StatusQuery, WriteEffect, WriteRequest, WriteResponse,
+    bucket::Definition,
     limits::KEY_BYTES_MAX,
+    traffic::{TrafficQuery, TrafficReport},
 };
 use bytes::Bytes;
+use futures_util::future::join_all;
 
 use crate::{
     Client, Options, RequestError, Row, retries, send::NodeResponse,
     session::counting::with_operation_id, strong::TOKENS_NEED_STRONG_BUCKET,
 };
+
+/// A timeout that leaves a node enough time to probe its peers.
+pub const PROBING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of a read.
 #[derive(Clone, Debug)]
@@ -243,6 +249,7 @@ impl Client {
             repair: ReadRepairMode::default(),
             newer_than: None,
             max_staleness_ms: options.max_staleness_ms(),
+            downgrade_after_ms: options.downgrade_after_ms(),
         };
         self.send_get(get, options).await
     }
@@ -263,6 +270,7 @@ impl Client {
             repair,
             newer_than,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         self.send_get(get, options).await
     }
@@ -402,21 +410,84 @@ impl Client {
         }
     }
 
+    /// Like [`Client::explain`], but lets a node that lacks current latencies measure them first,
+    /// which takes up to three seconds. Without `via`, it asks every nearby owner, and returns the
+    /// reply with the median latency.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn explain_measured(
+        &self,
+        key: &[u8],
+        options: &Options,
+    ) -> Result<Explanation, RequestError> {
+        let first = self.explain(key, options).await?;
+        let (details, node) = (&first.details, first.details.node);
+        let is_alike = |other: &u32| details.datacenters.of(*other) == details.datacenters.of(node);
+        let mut coordinators = vec![node];
+        if options.via.is_none() {
+            let others = details.timed_nodes().into_iter().filter(|it| *it != node && is_alike(it));
+            coordinators.extend(others.filter(|other| details.owners.contains(other)));
+        }
+        let measure = async |node| {
+            let options = Options { via: Some(NodeId(node)), ..options.clone() };
+            let known = self.explain(key, &options).await.ok()?;
+            if known.details.has_samples() {
+                return Some(known);
+            }
+            let measure_written = details.quorum.dw() < details.quorum.w();
+            let query = HopLatencyQuery { measure: known.details.timed_nodes(), measure_written };
+            self.hop_latencies(NodeId(node), query, PROBING_TIMEOUT).await.ok()?;
+            self.explain(key, &options).await.ok()
+        };
+        let mut all: Vec<_> =
+            join_all(coordinators.into_iter().map(measure)).await.into_iter().flatten().collect();
+        all.sort_by_cached_key(|it| {
+            let times = [it.details.expected_read(), it.details.expected_write()];
+            times
+                .map(|time| time.map_or(u64::MAX / 2, |it| it.p50_micros.into()))
+                .iter()
+                .sum::<u64>()
+        });
+        let median = all.len().saturating_sub(1) / 2;
+        Ok(all.into_iter().nth(median).unwrap_or(first))
+    }
+
     /// Returns the recent latencies from a node to its peers, for each hop of a request. Any client
-    /// may call this.
+    /// may call this. If the query asks for probes, the timeout should be [`PROBING_TIMEOUT`].
     ///
     /// # Errors
     /// See [`RequestError`].
     pub async fn hop_latencies(
         &self,
         node: NodeId,
+        query: HopLatencyQuery,
         timeout: Duration,
     ) -> Result<HopLatencyReport, RequestError> {
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
-        match self.send(&Bytes::new(), &Request::HopLatencies(HopLatencyQuery {}), &options).await?
-        {
+        match self.send(&Bytes::new(), &Request::HopLatencies(query), &options).await? {
             (_, Reply::HopLatencies(report)) => Ok(report),
             (node, _) => Err(invalid_reply(node, "expected hop latencies")),
+        }
+    }
+
+    /// Returns the counts of the requests to a bucket that a node has coordinated, and the
+    /// staleness of the reads that it has sampled. Requires the right to read the bucket.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn traffic(
+        &self,
+        node: NodeId,
+        bucket: &str,
+        timeout: Duration,
+    ) -> Result<TrafficReport, RequestError> {
+        let (bucket, timeout) = (Some(bucket.to_owned()), Some(timeout));
+        let options = Options { bucket, timeout, via: Some(node), ..Options::default() };
+        let (bucket, query) = (self.bucket(&options).await?, Request::Traffic(TrafficQuery {}));
+        match self.send_in_bucket(&bucket, &Bytes::new(), &query, &options).await? {
+            (_, Reply::Traffic(report)) => Ok(*report),
+            (node, _) => Err(invalid_reply(node, "expected the statistics of a bucket")),
         }
     }
 

@@ -186,7 +186,7 @@ impl Client {
         mut range: Range,
         options: &Options,
     ) -> Result<BTreeMap<Bytes, ContextToken>, RequestError> {
-        let mut contexts = BTreeMap::new();
+        let (mut contexts, options) = (BTreeMap::new(), &options.before_write());
         loop {
             let page = self.range(key, &range, options).await?;
             // Copies, because a slice would keep the values of its page in memory.
@@ -429,6 +429,7 @@ impl Client {
                 repair: options.repair(&bucket.properties),
                 max_staleness_ms: options.max_staleness_ms(),
                 intervals: range.intervals.encode(),
+                downgrade_after_ms: options.downgrade_after_ms(),
             })
         };
         let (node, reply) = self.send_for_key(&key, 0, request, options).await?;
@@ -465,6 +466,7 @@ impl Client {
     ) -> Result<u64, RequestError> {
         let (mut range, mut total) = (range.clone().content(RangeContent::Count), 0);
         let key = row_key::encode(key.as_ref(), b"");
+        let options = &Options { downgrade_after: None, ..options.clone() };
         loop {
             let page = self.read_page(key.clone(), &range, options).await?;
             total += page.count;
@@ -619,7 +621,7 @@ impl Client {
         options: &Options,
     ) -> Result<DeletedPage, RequestError> {
         let bucket = self.sorted_bucket(options).await?;
-        let options = &Options { operation: None, max_staleness: None, ..options.clone() };
+        let options = &Options { operation: None, ..options.before_write() };
         let range = range.clone().content(RangeContent::BeforeRemoval);
         let page = self.range(key, &range, options).await?;
         let mut deleted = 0;

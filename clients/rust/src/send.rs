@@ -20,8 +20,8 @@ use atoll_antientropy::Kind;
 use atoll_ring::{Datacenter, Epoch, NodeId, OwnerSet, Partition, Replication, View};
 use atoll_transport::{CallError, tls::DIAL_TIMEOUT};
 use atoll_wire::{
-    Channel, Envelope, ErrorCode, Failure, FrameError, GetRequest, ReplicaOutcome, ReplicaReport,
-    Reply, Request, Role, ViewQuery, WriteEffect,
+    Channel, Envelope, ErrorCode, Failure, FrameError, GetRequest, ReadResponse, Receipt,
+    ReplicaOutcome, ReplicaReport, Reply, Request, Role, ViewQuery, WriteEffect,
     messages::{Admission, ClientOperation, Effect},
 };
 use bytes::Bytes;
@@ -339,6 +339,13 @@ impl Client {
                                 // Otherwise, under load, a failed node is soon one suspect of many.
                                 self.routes.clear_suspicion(node);
                             }
+                            if let Reply::Found(ReadResponse { receipt, .. }) = &reply
+                                && receipt.downgraded
+                                && misses_its_neighbors(receipt, node, &view)
+                            {
+                                // Another coordinator may be able to meet the level.
+                                self.routes.suspect_after(node, ErrorCode::ReadQuorumNotMet);
+                            }
                             return Ok(NodeResponse { node, epoch, reply, latency });
                         }
                     };
@@ -454,9 +461,20 @@ fn is_overloaded(reply: &Reply) -> bool {
 }
 
 /// Returns true if the next request would probably fail in the same way, because the node is not
-/// serving or cannot reach its peers. A node that reaches a majority of the owners in its
-/// datacenter still serves the default levels.
+/// serving or cannot reach its peers.
 pub(crate) fn affects_all_requests(failure: &Failure, node: NodeId, view: &View) -> bool {
+    match failure.code {
+        ErrorCode::Starting | ErrorCode::Stopping | ErrorCode::Isolated => true,
+        ErrorCode::ReadQuorumNotMet | ErrorCode::WriteQuorumNotMet => {
+            failure.receipt.as_ref().is_none_or(|receipt| misses_its_neighbors(receipt, node, view))
+        }
+        _ => false,
+    }
+}
+
+/// Returns true unless a coordinator has reached a majority of the owners in its datacenter, which
+/// suffice for the default levels.
+fn misses_its_neighbors(receipt: &Receipt, node: NodeId, view: &View) -> bool {
     let is_neighbor = |replica: &&ReplicaReport| {
         replica.fallback_for.is_none()
             && view.datacenter_of(NodeId(replica.node)) == view.datacenter_of(node)
@@ -464,16 +482,8 @@ pub(crate) fn affects_all_requests(failure: &Failure, node: NodeId, view: &View)
     let is_missing = |replica: &&ReplicaReport| {
         matches!(replica.outcome, ReplicaOutcome::Down | ReplicaOutcome::Silent)
     };
-    match failure.code {
-        ErrorCode::Starting | ErrorCode::Stopping | ErrorCode::Isolated => true,
-        ErrorCode::ReadQuorumNotMet | ErrorCode::WriteQuorumNotMet => {
-            failure.receipt.as_ref().is_none_or(|receipt| {
-                let neighbors = receipt.replicas.iter().filter(is_neighbor);
-                2 * neighbors.clone().filter(is_missing).count() >= neighbors.count().max(1)
-            })
-        }
-        _ => false,
-    }
+    let neighbors = receipt.replicas.iter().filter(is_neighbor);
+    2 * neighbors.clone().filter(is_missing).count() >= neighbors.count().max(1)
 }
 
 /// Returns true if a failure is specific to the coordinator, so that another node may succeed.

@@ -400,6 +400,11 @@ impl Session<'_> {
         if !self.tracks_contexts || bucket.definition().kind == Kind::Strong {
             return client.range(key, range, options).await;
         }
+        if options.downgrade_after.is_some() {
+            let detail = "the read cannot be downgraded, because a session must observe its earlier \
+                          reads and writes; omit downgrade-after";
+            return Err(RequestError::refused(ErrorCode::BadQuorum, detail.to_owned()));
+        }
         if range.by_value {
             let detail = "a session cannot read by value; read without it, at a strict quorum";
             return Err(RequestError::refused(ErrorCode::BadRange, detail.to_owned()));

@@ -70,6 +70,7 @@ impl Client {
         element: impl AsRef<[u8]>,
         options: &Options,
     ) -> Result<bool, RequestError> {
+        let options = &Options { downgrade_after: None, ..options.clone() };
         match self.read(Row::new(key, element), options).await?.value {
             ReadValue::Flag(is_present) => Ok(is_present),
             other => {
@@ -99,8 +100,10 @@ impl Client {
         let mut set = SetRows::new(self, session, key, options);
         let (mut range, mut elements, mut end_ms) =
             (Range::all().limit(ROWS_MAX), Vec::new(), Some(0));
+        let mut downgraded = None;
         loop {
             let RangePage { rows, next, receipt, .. } = set.page(&range).await?;
+            let receipt = downgraded.take().unwrap_or(receipt);
             for row in rows {
                 end_ms = end_ms.zip(row.expires_ms).map(|(last, own)| own.max(last));
                 elements.push(row.sort_key);
@@ -121,7 +124,7 @@ impl Client {
                     receipt,
                 });
             }
-            range.page = next;
+            (range.page, downgraded) = (next, Some(receipt).filter(|it| it.downgraded));
         }
     }
 
@@ -214,7 +217,7 @@ impl<'a, 'client> SetRows<'a, 'client> {
 
     /// Changes every element that a strict read finds.
     async fn change_all(&mut self, operation: &Operation) -> Result<(), RequestError> {
-        self.options.max_staleness = None;
+        self.options = self.options.before_write();
         let mut range = Range::all().limit(ROWS_MAX).content(RangeContent::BeforeRemoval);
         loop {
             let RangePage { rows, next, .. } = self.page(&range).await?;

@@ -2,8 +2,8 @@
 //!
 //! A component lists its metrics in a table of [`Metric`]s, each with a function that reads its
 //! samples from a source. [`render`] turns the table into the text of a scrape, and [`describe`]
-//! into the reference page. Keys, buckets and user names are never used as labels, which keeps the
-//! number of series bounded and reveals no data.
+//! into the reference page. Keys and user names are never used as labels, which keeps the number of
+//! series bounded and reveals no data.
 
 mod histogram;
 pub mod process;

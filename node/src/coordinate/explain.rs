@@ -4,7 +4,7 @@
 use atoll_ring::{ConsistencyLevel, NodeId, PartitionOwners};
 use atoll_wire::{
     ExplainReply, ExplainRequest, Failure, NodeDatacenters, ReplicaHealth, ReplicaInfo, Reply,
-    explain::REPLICAS_MAX,
+    explain::REPLICAS_MAX, hop_latencies::HOP_SAMPLE_AGE_MAX,
 };
 
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
         route::KeyRoute,
         trust::{Purpose, Rows},
     },
-    request::{RequestContext, failed, peer_latency::Hop},
+    request::{RequestContext, failed},
 };
 
 /// Describes the placement of a key as seen by this node.
@@ -39,7 +39,9 @@ fn build_explanation(
 ) -> Result<ExplainReply, Failure> {
     let route = KeyRoute::new(&coordinator.replica, ctx.bucket, request.key.clone())?;
     let mut requested = request.quorum;
-    if let Some(bound_ms) = request.max_staleness_ms {
+    let properties = &route.definition().properties;
+    let max_staleness_ms = properties.staleness_bound(request.max_staleness_ms, &requested);
+    if let Some(bound_ms) = max_staleness_ms {
         // The read is strict, and its bound covers only writes that owners have acknowledged.
         let read = bounded_quorum(&requested, bound_ms, &route)?.read_requirements();
         (requested.r, requested.sloppy) = (Some(read.acks.level()), Some(false));
@@ -58,13 +60,13 @@ fn build_explanation(
     all.extend(&fallbacks);
     all.sort_by_key(|node| route.view.datacenter_of(*node));
     let mentioned = all.iter().copied().chain([coordinator.cluster.id]);
-    Ok(ExplainReply {
+    let mut reply = ExplainReply {
         node: coordinator.cluster.id.0,
         token: route.token().0,
         partition: route.partition.0,
         changed_in: route.view.last_changed(route.partition).0,
         quorum,
-        max_staleness_ms: request.max_staleness_ms,
+        max_staleness_ms,
         bucket_n: route.bucket_n(),
         owners: old,
         joining,
@@ -74,17 +76,24 @@ fn build_explanation(
             .map(|replica| describe_replica(coordinator, &route, replica, is_recovering(replica)))
             .collect(),
         fallbacks: ids(&fallbacks),
-    })
+        repair: properties.repair.unwrap_or_default(),
+    };
+    let (timed, now) = (reply.timed_nodes(), coordinator.clock.now());
+    for replica in reply.replicas.iter_mut().filter(|replica| timed.contains(&replica.node)) {
+        let hops = coordinator.peer_latencies.recent(NodeId(replica.node), now, HOP_SAMPLE_AGE_MAX);
+        (replica.fetch, replica.written, replica.durable) =
+            (hops.fetch, hops.written, hops.durable);
+    }
+    Ok(reply)
 }
 
-/// Returns the health and latencies of one replica as seen by this node.
+/// Returns the health of one replica as seen by this node.
 fn describe_replica(
     coordinator: &Coordinator,
     route: &KeyRoute,
     replica: NodeId,
     is_recovering: bool,
 ) -> ReplicaInfo {
-    let measured = |hop| coordinator.peer_latencies.get(replica, hop);
     let member = route.view.member(replica);
     let (health, round_trip_micros) = match replica == coordinator.cluster.id {
         true if !coordinator.replica.trust.counts(Rows::Key(&route.row), Purpose::ShowKey) => {
@@ -101,8 +110,8 @@ fn describe_replica(
         zone: member.map(|member| member.zone.clone()).unwrap_or_default(),
         health,
         round_trip_micros,
-        fetch: measured(Hop::Fetch),
-        written: measured(Hop::Written),
-        durable: measured(Hop::Durable),
+        fetch: Default::default(),
+        written: Default::default(),
+        durable: Default::default(),
     }
 }

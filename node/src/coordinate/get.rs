@@ -27,6 +27,9 @@
 //! ([`ReadOptions::required_context`]). Until it does, the read queries further owners, then
 //! fallbacks, and then retries until the deadline.
 //!
+//! A read that allows a downgrade returns at that time with the responses that it has, or with the
+//! first one after it. It returns sooner if no further response can arrive.
+//!
 //! Stale owners receive the joined state in the background, before the reply (`repair = blocking`),
 //! or not at all, depending on the repair mode. An owner that has only a corrupt record does not
 //! count toward the quorum, but is repaired like any other.
@@ -41,7 +44,8 @@ use atoll_ring::{
 use atoll_transport::BoxFuture;
 use atoll_wire::{
     ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, Receipt, RecoveryStatus,
-    ReplicaOutcome, ReplicaReport, Reply, TraceEvent, WriteEffect, limits::VALUE_BYTES_MAX,
+    ReplicaOutcome, ReplicaReport, Reply, TraceEvent, WriteEffect, histogram,
+    limits::{NO_STALENESS_BOUND, VALUE_BYTES_MAX},
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -53,7 +57,8 @@ use tokio::{
 };
 
 use super::{
-    Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, fallbacks::Fallbacks, replanning_exhausted,
+    Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, downgrade_time, fallbacks::Fallbacks,
+    replanning_exhausted,
 };
 use crate::{
     fast_paths,
@@ -61,7 +66,7 @@ use crate::{
     replica::{
         self, KeyState, fence, route::KeyRoute, strong::is_strong, watermarks::KeyWatermark,
     },
-    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, micros, peer_latency::Hop},
+    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, hedge, micros, peer_latency::Hop},
     storage::record::StoredRecord,
     strong,
 };
@@ -81,11 +86,14 @@ pub(crate) async fn get(
     get: GetRequest,
     ctx: RequestContext,
 ) -> Reply {
-    let started_at = coordinator.clock.now();
+    let (started_at, key) = (coordinator.clock.now(), get.key.clone());
     let read = pin!(try_get(&coordinator, get, ctx));
     match coordinator.cluster.read_unless_isolated(ctx, read).await {
         Ok(response) => {
             coordinator.request_stats.record_read(coordinator.clock.now() - started_at, &response);
+            if response.receipt.coordinator == coordinator.cluster.id.0 {
+                coordinator.traffic.record_read(ctx, key, &response, started_at);
+            }
             Reply::Found(response)
         }
         Err(failure) => {
@@ -100,13 +108,17 @@ async fn try_get(
     get: GetRequest,
     ctx: RequestContext,
 ) -> Result<ReadResponse, Failure> {
-    if get.max_staleness_ms.is_none() && is_strong(&coordinator.replica, ctx.bucket) {
+    let is_bounded = get.max_staleness_ms.is_some_and(|ms| ms != NO_STALENESS_BOUND);
+    let is_relaxed = is_bounded || get.downgrade_after_ms.is_some();
+    if !is_relaxed && is_strong(&coordinator.replica, ctx.bucket) {
         return Box::pin(strong::read::get(&coordinator.strong, get, ctx)).await;
     }
     loop {
         let route = KeyRoute::new(&coordinator.replica, ctx.bucket, get.key.clone())?;
         let planned = route.view.clone();
-        let failure = if let Some(bound_ms) = get.max_staleness_ms {
+        let bound =
+            route.definition().properties.staleness_bound(get.max_staleness_ms, &get.quorum);
+        let failure = if let Some(bound_ms) = bound {
             match Box::pin(bounded::get(coordinator, &get, route, bound_ms, ctx)).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
@@ -149,11 +161,21 @@ pub(super) async fn read_state(
     options: ReadOptions,
     ctx: RequestContext,
 ) -> Result<WatermarkedState, Failure> {
+    Ok(read_state_or_downgrade(coordinator, route, options, ctx).await?.0)
+}
+
+/// Like [`read_state`], and also returns true if the read was downgraded.
+pub(super) async fn read_state_or_downgrade(
+    coordinator: &Arc<Coordinator>,
+    route: &KeyRoute,
+    options: ReadOptions,
+    ctx: RequestContext,
+) -> Result<(WatermarkedState, bool), Failure> {
     let read = pin!(read(coordinator, route.clone(), options, ctx));
     let (read, joined) = coordinator.cluster.read_unless_isolated(ctx, read).await?;
-    let state = joined.clone();
+    let result = (joined.clone(), read.is_downgraded);
     drop(read.into_reply(joined)); // Stale replicas are repaired as after any other read.
-    Ok(state)
+    Ok(result)
 }
 
 /// Retries a read until it succeeds or the deadline passes. It replans after each view change, and
@@ -220,6 +242,8 @@ pub(super) struct ReadOptions {
     pub(super) in_session: bool,
     /// The causal context that the result must cover.
     pub(super) required_context: CausalContext,
+    /// The time from which the read may return without meeting its level.
+    pub(super) downgrade_at: Option<Instant>,
 }
 
 impl ReadOptions {
@@ -233,7 +257,9 @@ impl ReadOptions {
         let in_session = session.is_some();
         let required_context =
             route.open_context(&coordinator.cluster, session.unwrap_or_default())?;
-        Ok(ReadOptions { quorum, repair: get.repair, in_session, required_context })
+        let (repair, now) = (get.repair, coordinator.clock.now());
+        let downgrade_at = downgrade_time(get.downgrade_after_ms, route, repair, in_session, now)?;
+        Ok(ReadOptions { quorum, repair, in_session, required_context, downgrade_at })
     }
 
     /// Returns true if replicas must respond with durable state only.
@@ -297,6 +323,8 @@ struct QuorumRead {
     permit: Option<LargeReadPermit>,
     /// The size in bytes of a state that was too large to fetch without a permit, or 0.
     too_large: usize,
+    /// True if the read returns without having met its level.
+    is_downgraded: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -324,6 +352,9 @@ impl QuorumRead {
     async fn outcome(mut self: Box<Self>) -> ReadAttemptOutcome {
         self.wait_for_quorum().await;
         let mut verdict = self.tally.outcome();
+        if verdict != TallyOutcome::Reached && self.may_downgrade() {
+            (verdict, self.is_downgraded) = (TallyOutcome::Reached, true);
+        }
         if verdict == TallyOutcome::Failed
             && self.has_recovering_replica()
             && Box::pin(self.query_all_replicas()).await
@@ -382,13 +413,23 @@ impl QuorumRead {
         self.known_context.covers(&self.options.required_context)
     }
 
-    /// Returns true if more responses are needed, either for the quorum or for the session's
-    /// context.
+    /// Returns true if the request allows a downgrade, and a replica that counts has responded.
+    fn may_downgrade(&self) -> bool {
+        self.options.downgrade_at.is_some()
+            && self.reports.iter().any(|report| report.outcome == ReplicaOutcome::Current)
+    }
+
+    /// Returns true if more responses are needed: for the quorum, for the session's context, or to
+    /// improve a downgraded result.
     fn needs_more_responses(&self) -> bool {
+        let is_due = |at| self.coordinator.clock.now() >= at;
         match self.tally.outcome() {
-            TallyOutcome::Pending => true,
             TallyOutcome::Reached => !self.satisfies_session(),
-            TallyOutcome::Failed => false,
+            _ if self.may_downgrade() && self.options.downgrade_at.is_some_and(is_due) => false,
+            TallyOutcome::Pending => true,
+            TallyOutcome::Failed => {
+                self.options.downgrade_at.is_some() && !self.in_flight.is_empty()
+            }
         }
     }
 
@@ -581,9 +622,15 @@ impl QuorumRead {
     fn p95(&self, owner: NodeId) -> Option<Duration> {
         let coordinator = &self.coordinator;
         if owner != coordinator.cluster.id
-            && let Some(p95) = coordinator.peer_latencies.p95(owner, Hop::Fetch)
+            && let Some(p95) = coordinator.peer_latencies.percentile(
+                owner,
+                Hop::Fetch,
+                95,
+                hedge::SAMPLES_MIN.into(),
+            )
         {
-            return Some(p95);
+            // Rounding up spares a replica whose latency is constant.
+            return Some(histogram::upper_bound(histogram::bucket(p95)));
         }
         let round_trip = coordinator.cluster.failure_detector.round_trip(owner);
         Some(coordinator.hedge.p95()?.max(round_trip * 5 / 4))
@@ -755,7 +802,7 @@ fn record_local_read(
 ) -> Instant {
     coordinator.traces.record(ctx, TraceEvent::LocalRead);
     let now = coordinator.clock.now();
-    coordinator.peer_latencies.add(coordinator.cluster.id, Hop::Fetch, now - started_at);
+    coordinator.peer_latencies.add(coordinator.cluster.id, Hop::Fetch, now - started_at, now);
     now
 }
 

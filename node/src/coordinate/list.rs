@@ -167,7 +167,8 @@ async fn list_partition(
     // All keys of a partition have the same owners.
     let route =
         KeyRoute::for_partition(&coordinator.replica, ctx.bucket, Partition(cursor.partition))?;
-    let Some(bound_ms) = list.max_staleness_ms else {
+    let bound = route.definition().properties.staleness_bound(list.max_staleness_ms, &list.quorum);
+    let Some(bound_ms) = bound else {
         let quorum = super::quorum(&list.quorum, &route)?;
         return scan_partition(coordinator, list, cursor, route, quorum, None, ctx).await;
     };
@@ -195,7 +196,8 @@ async fn scan_partition(
         by_token: cursor.by_token,
     };
     let query = |owner| scan_owner(&coordinator.replica, &route, owner, &request, ctx);
-    let responses = scan_quorum(&coordinator.replica, &route, &quorum, proof, query).await?;
+    let (responses, _) =
+        scan_quorum(&coordinator.replica, &route, &quorum, proof, None, query).await?;
     let rows_scanned = responses.values().map(|response| response.examined).sum();
     let is_distant = responses.keys().any(|owner| is_distant(&route, *owner));
     let ends = responses.values().filter(|response| !response.last.is_empty());
@@ -257,8 +259,13 @@ async fn has_value(
     let (_, key) = rows::bucket_and_key(row).expect("the row key was validated");
     let route = KeyRoute { key, row: row.clone(), ..route.clone() };
     let required_context = atoll_antientropy::CausalContext::new();
-    let options =
-        ReadOptions { quorum, repair: ReadRepairMode::Async, in_session: false, required_context };
+    let options = ReadOptions {
+        quorum,
+        repair: ReadRepairMode::Async,
+        in_session: false,
+        required_context,
+        downgrade_at: None,
+    };
     let state = route.scope().wrap(read_state(coordinator, &route, options, ctx)).await?.state;
     Ok(state.has_value(coordinator.cluster.time.for_state(&state)?))
 }

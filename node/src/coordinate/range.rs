@@ -8,7 +8,13 @@
 //! For each position that it covers, a page shows what a get with the same `r` could have returned
 //! while the page was read. See `docs/internals/rows.md`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use atoll_antientropy::{
     CausalContext, CrdtState, Dot, GcWatermark, Kind, ReadValue, WatermarkedState,
@@ -30,8 +36,8 @@ use smallvec::SmallVec;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    Coordinator, PLANS_MAX,
-    get::{ReadOptions, read_state},
+    Coordinator, PLANS_MAX, downgrade_time,
+    get::{ReadOptions, read_state_or_downgrade},
     proof::{BoundedRead, Proof, bounded_quorum},
     replanning_exhausted,
     scan_quorum::{ScanResponse, is_counted, scan_quorum},
@@ -62,9 +68,16 @@ const SCANNED_ROWS_MAX: u64 = 200_000;
 /// Returns one page of rows.
 pub(crate) async fn range(
     coordinator: Arc<Coordinator>,
-    request: RangeRequest,
+    mut request: RangeRequest,
     ctx: RequestContext,
 ) -> Reply {
+    let entry = coordinator.replica.buckets.entry(ctx.bucket);
+    let mut properties = entry.map(|entry| entry.definition.properties).unwrap_or_default();
+    if request.content == RangeContent::BeforeRemoval {
+        (request.downgrade_after_ms, properties.max_staleness_ms) = (None, None);
+    }
+    request.max_staleness_ms =
+        properties.staleness_bound(request.max_staleness_ms, &request.quorum);
     let read = std::pin::pin!(try_range(&coordinator, &request, ctx));
     match coordinator.cluster.read_unless_isolated(ctx, read).await {
         Ok(page) => Reply::Range(page),
@@ -87,6 +100,8 @@ async fn try_range(
         positions = positions.after(&start);
     }
     let quorum = resolve_quorum(request, &route)?;
+    let (after_ms, now) = (request.downgrade_after_ms, coordinator.clock.now());
+    let downgrade_at = downgrade_time(after_ms, &route, request.repair, false, now)?;
     let bounded = request.max_staleness_ms.map(|bound_ms| {
         let replica = &coordinator.replica;
         BoundedRead::new(replica, route.clone(), Rows::WithPrefix, request.quorum, bound_ms)
@@ -94,10 +109,16 @@ async fn try_range(
     let bounded = bounded.transpose()?;
     let proof = match &bounded {
         // With blocking repair, the rows must be on a quorum before they are returned.
-        Some(bounded) if request.repair != ReadRepairMode::Blocking => bounded.proof(ctx).await,
+        Some(bounded) if request.repair != ReadRepairMode::Blocking => {
+            timeout_at(downgrade_at.unwrap_or(ctx.deadline), bounded.proof(ctx))
+                .await
+                .ok()
+                .flatten()
+        }
         Some(_) | None => None,
     };
-    let mut read = RangeRead { coordinator, request, ctx, route, quorum, bounded, proof };
+    let mut read =
+        RangeRead { coordinator, request, ctx, route, quorum, bounded, proof, downgrade_at };
     let page = if request.snapshot {
         Box::pin(read.snapshot(&positions)).await?
     } else {
@@ -110,6 +131,9 @@ async fn try_range(
         })?
     };
     coordinator.request_stats.count_read();
+    if request.content != RangeContent::BeforeRemoval {
+        coordinator.traffic.count_page(ctx.bucket);
+    }
     Ok(RangeReply {
         next: page.end.map(|end| request.page_token(scope, &end)).unwrap_or_default(),
         count: page.count as u64,
@@ -173,6 +197,8 @@ struct RangeRead<'a> {
     bounded: Option<BoundedRead<'a>>,
     /// The owner that satisfies the staleness bound alone, if any.
     proof: Option<Proof>,
+    /// The time from which a round may end without meeting the level.
+    downgrade_at: Option<Instant>,
 }
 
 /// A page that is being filled.
@@ -269,7 +295,8 @@ impl RangeRead<'_> {
         }
         let mut receipt = self.receipt(round, &repairs);
         receipt.repaired = repairs.start(self);
-        if page.receipt.as_ref().is_none_or(|earlier| earlier.repaired.is_empty()) {
+        let is_ordinary = |earlier: &Receipt| earlier.repaired.is_empty() && !earlier.downgraded;
+        if receipt.downgraded || page.receipt.as_ref().is_none_or(is_ordinary) {
             page.receipt = Some(receipt);
         }
         Ok(())
@@ -425,7 +452,7 @@ impl RangeRead<'_> {
         for (index, row) in rows.iter().enumerate() {
             let known = self.resolve_from_copies(round, row, repairs)?;
             if known.is_none() {
-                gets.push(async move { (index, self.get(row.position).await) });
+                gets.push(async move { (index, self.get(round, row.position).await) });
             }
             resolved.push(known.unwrap_or_default());
         }
@@ -526,7 +553,7 @@ impl RangeRead<'_> {
         self.route.for_row([&self.route.key, sort_key].concat().into())
     }
 
-    async fn get(&self, position: &Bytes) -> Result<CrdtState, Failure> {
+    async fn get(&self, round: &Round, position: &Bytes) -> Result<CrdtState, Failure> {
         let route = self.row_route(&self.split(position).1);
         if route.kind == Kind::Strong {
             return Ok(strong::get(&self.coordinator.strong, route.key, self.ctx).await?.0);
@@ -536,8 +563,12 @@ impl RangeRead<'_> {
             repair: self.request.repair,
             in_session: false,
             required_context: CausalContext::new(),
+            downgrade_at: self.downgrade_at,
         };
-        Ok(read_state(self.coordinator, &route, options, self.ctx).await?.state)
+        let (read, is_downgraded) =
+            read_state_or_downgrade(self.coordinator, &route, options, self.ctx).await?;
+        round.is_downgraded.fetch_or(is_downgraded, Ordering::Relaxed);
+        Ok(read.state)
     }
 
     /// Converts the state of a row to the content that the client has requested.
@@ -591,6 +622,8 @@ struct Round {
     frontier: Option<Bytes>,
     has_states: bool,
     reports: Vec<ReplicaReport>,
+    /// True if the pages, or the get of one of their rows, do not meet the level.
+    is_downgraded: AtomicBool,
 }
 
 /// The owners' copies of one row, in the order of [`Round::pages`].
@@ -730,9 +763,10 @@ impl RangeRead<'_> {
             record(owner, outcome);
             page
         };
-        let pages = scan_quorum(replica, route, &self.quorum, self.proof, query).await;
+        let pages =
+            scan_quorum(replica, route, &self.quorum, self.proof, self.downgrade_at, query).await;
         let reports = reports.into_inner();
-        let mut pages = pages.map_err(|failure| {
+        let (mut pages, is_downgraded) = pages.map_err(|failure| {
             let receipt = Receipt::for_read(&route.view, owners, &self.quorum, me, reports.clone());
             Failure { receipt: Some(Box::new(receipt)), ..failure }
         })?;
@@ -743,7 +777,14 @@ impl RangeRead<'_> {
             true => local_end,
             false => intervals.nearest(ends.chain(local_end)),
         };
-        Ok(Round { pages, local_rows, frontier, has_states: scan.with_states, reports })
+        Ok(Round {
+            pages,
+            local_rows,
+            frontier,
+            has_states: scan.with_states,
+            reports,
+            is_downgraded: is_downgraded.into(),
+        })
     }
 
     /// Returns the outcome of a response for the receipt, and the page unless it must be ignored.
@@ -814,7 +855,8 @@ impl RangeRead<'_> {
         let owners = route.owners(self.quorum.n());
         let receipt = Receipt::for_read(&route.view, owners, &self.quorum, route.local_id, reports);
         let staleness = self.bounded.as_ref().map(|it| it.staleness(self.proof, round.pages.len()));
-        Receipt { consensus, staleness, ..receipt }
+        let downgraded = round.is_downgraded.load(Ordering::Relaxed);
+        Receipt { consensus, staleness: staleness.filter(|_| !downgraded), downgraded, ..receipt }
     }
 }
 

@@ -99,6 +99,7 @@ impl PlannedWrite<'_> {
             repair: ReadRepairMode::Async,
             in_session: false,
             required_context,
+            downgrade_at: None,
         };
         let joined = Box::pin(read_state(self.coordinator, &self.route, options, self.ctx)).await;
         let joined = joined.map_err(prior_read_failure)?;
@@ -140,6 +141,7 @@ impl PlannedWrite<'_> {
             repair: ReadRepairMode::None,
             in_session: false,
             required_context,
+            downgrade_at: None,
         };
         let read = Box::pin(read_state(self.coordinator, &self.route, options, self.ctx)).await;
         read.map_err(|failure| Failure {

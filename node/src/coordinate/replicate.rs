@@ -70,6 +70,8 @@ pub(super) struct Replication {
     context: CausalContext,
     session: Option<CausalContext>,
     event: DotEvent,
+    /// False for the deletion of expired values.
+    has_client: bool,
     returned: ReturnedValue,
     /// A quarter of the remaining time. A replica that has not responded within it is replaced.
     response_timeout: Duration,
@@ -139,6 +141,7 @@ impl Replication {
         fallbacks: Fallbacks,
     ) -> Box<Self> {
         let requested_quorum = write.change.request.quorum;
+        let has_client = write.change.expired_by_ms.is_none();
         let PlannedWrite { coordinator, ctx, route, quorum, slot, context, session, .. } = write;
         let LocalWrite { event, deltas, on_disk, returned } = local_write;
         let now = coordinator.clock.now();
@@ -158,6 +161,7 @@ impl Replication {
             context,
             session,
             event,
+            has_client,
             returned,
             response_timeout,
             sent_at: now,
@@ -434,6 +438,10 @@ impl Replication {
         let response = match verdict {
             TallyOutcome::Reached => {
                 let dot = self.dot();
+                if self.has_client {
+                    let (acks, now) = (self.quorum.w(), coordinator.clock.now());
+                    coordinator.traffic.record_acknowledgement(&self.route, &event, acks, now);
+                }
                 let returned = std::mem::take(&mut self.returned);
                 Ok(WriteResponse {
                     context,
@@ -576,6 +584,7 @@ impl Replication {
                         local_id,
                         Hop::from(step.requested_ack),
                         now - queued,
+                        now,
                     );
                 }
             }

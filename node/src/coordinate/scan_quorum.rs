@@ -10,6 +10,7 @@ use std::{
 use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{ErrorCode, Failure, RecoveryStatus};
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use tokio::time::Instant;
 
 use super::proof::Proof;
 use crate::{
@@ -31,19 +32,22 @@ pub(super) trait ScanResponse {
 /// unverified owners, which do not count. `scan_owner` returns `None` if an owner fails.
 ///
 /// The owner that has a `proof` suffices, unless it has lost data or the partition has changed.
+/// With `downgrade_at`, one response that counts suffices from that time, or when no more can
+/// arrive. The second result is true if the responses do not meet r for that reason.
 pub(super) async fn scan_quorum<R: ScanResponse, F: Future<Output = Option<R>>>(
     replica: &LocalReplica,
     route: &KeyRoute,
     quorum: &Quorum,
     proof: Option<Proof>,
+    downgrade_at: Option<Instant>,
     scan_owner: impl Fn(NodeId) -> F,
-) -> Result<BTreeMap<NodeId, R>, Failure> {
+) -> Result<(BTreeMap<NodeId, R>, bool), Failure> {
     if let Some(Proof { owner, epoch, .. }) = proof
         && epoch >= route.view.last_changed(route.partition)
         && let Some(response) = scan_owner(owner).await
         && response.recovery_status() == RecoveryStatus::Verified
     {
-        return Ok(BTreeMap::from([(owner, response)]));
+        return Ok((BTreeMap::from([(owner, response)]), false));
     }
     let owners = route.owners_to_read(quorum.n());
     let (mut order, clauses) = (owners.all(), quorum.read_requirements().clauses(owners));
@@ -56,6 +60,9 @@ pub(super) async fn scan_quorum<R: ScanResponse, F: Future<Output = Option<R>>>(
     let mut pending = FuturesUnordered::new();
     loop {
         let (mut to_query, mut has_quorum) = (BTreeSet::new(), true);
+        let is_usable = |response| is_counted(route, quorum, response);
+        let may_downgrade = downgrade_at.is_some() && responses.values().any(is_usable);
+        let until_downgrade = downgrade_at.map(|at| at.saturating_duration_since(Instant::now()));
         for clause in &clauses {
             let set = &clause.owners;
             let is_pooled = mutation::is_on(Mutation::ScanPoolsOwnerSets);
@@ -75,7 +82,9 @@ pub(super) async fn scan_quorum<R: ScanResponse, F: Future<Output = Option<R>>>(
                 && order.iter().all(|owner| !set.contains(owner) || tried.contains(owner))
             {
                 if all_owners_responded(route, &responses) {
-                    return Ok(responses);
+                    return Ok((responses, false));
+                } else if may_downgrade {
+                    return Ok((responses, true));
                 }
                 // The remaining owners can still complete the responses of unverified ones.
                 let untried = || order.iter().filter(|owner| !tried.contains(*owner));
@@ -111,8 +120,9 @@ pub(super) async fn scan_quorum<R: ScanResponse, F: Future<Output = Option<R>>>(
                 return Err(Failure::refused(ErrorCode::ReadQuorumNotMet, detail));
             }
         }
-        if has_quorum {
-            return Ok(responses);
+        let is_due = until_downgrade == Some(Duration::ZERO);
+        if has_quorum || (may_downgrade && is_due) {
+            return Ok((responses, !has_quorum));
         }
         tried.extend(&to_query);
         for owner in to_query.iter().copied() {
@@ -121,12 +131,16 @@ pub(super) async fn scan_quorum<R: ScanResponse, F: Future<Output = Option<R>>>(
         let receive = async {
             for _ in 0..to_query.len().max(1) {
                 responses.extend(pending.next().await.flatten());
+                if is_due {
+                    break;
+                }
             }
         };
         // After the delay, the pending scans continue and the next iteration adds owners.
         let round_trip = |owner: &NodeId| replica.cluster.failure_detector.round_trip(*owner);
         let delay =
             tried.iter().map(|owner| 2 * round_trip(owner)).fold(SCAN_HEDGE_DELAY, Duration::max);
+        let delay = until_downgrade.filter(|_| !is_due).map_or(delay, |time| time.min(delay));
         let _ = tokio::time::timeout(delay, receive).await;
     }
 }

@@ -123,7 +123,7 @@ pub(super) fn send_to_replica(
         let outcome = match call.await {
             Ok(ack) if ack.durable || requested_ack == AckLevel::Written => {
                 let now = coordinator.clock.now();
-                coordinator.peer_latencies.add(to, Hop::from(requested_ack), now - sent);
+                coordinator.peer_latencies.add(to, Hop::from(requested_ack), now - sent, now);
                 coordinator.cluster.failure_detector.record_write_ack(to, now);
                 coordinator.traces.merge_remote(ctx, ack.trace);
                 Ok(StoredAs::new(ack.may_be_outdated))

@@ -183,6 +183,7 @@ pub(crate) async fn write(
     match outcome {
         Ok(WriteOutcome::Stored(stored)) => {
             coordinator.request_stats.record_write(coordinator.clock.now() - started_at);
+            coordinator.traffic.count_write(ctx.bucket);
             Reply::Written(stored)
         }
         Ok(WriteOutcome::Forwarded(reply)) => reply,

@@ -3,12 +3,12 @@
 
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 
-use atoll_metrics::{Metric, MetricDescription, counter, gauge, histogram, seconds};
+use atoll_metrics::{Metric, MetricDescription, Samples, counter, gauge, histogram, seconds};
 use atoll_ring::{DatacenterSet, NodeId, Replication, View};
-use atoll_wire::NodeStatus;
+use atoll_wire::{NodeStatus, traffic::TrafficCounts};
 
 use super::Node;
-use crate::membership::LogStatus;
+use crate::{coordinate::traffic::BucketTraffic, membership::LogStatus};
 
 /// The state from which one scrape is computed.
 struct NodeSnapshot {
@@ -51,6 +51,42 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
         "atoll_reads_behind_total",
         "Reads in which an owner returned stale data.",
         |source, out| out.set(source.status.reads_behind),
+    ),
+    counter(
+        "atoll_sampled_reads_total",
+        "Completed reads of a `bucket` that were compared with all replicas.",
+        |source, out| source.export_sampled(out, |counts| counts.sampled),
+    ),
+    counter(
+        "atoll_sampled_stale_reads_total",
+        "Sampled reads of a `bucket` that missed a write acknowledged before they began.",
+        |source, out| source.export_sampled(out, |counts| counts.stale),
+    ),
+    counter(
+        "atoll_sampled_incomplete_reads_total",
+        "Sampled reads of a `bucket` that an unreachable replica could not check at once.",
+        |source, out| source.export_sampled(out, |counts| counts.incomplete),
+    ),
+    histogram(
+        "atoll_sampled_staleness_seconds",
+        "Time from the acknowledgement of the oldest missed write to the start of a sampled stale \
+         read, by `bucket`.",
+        |source, out| {
+            source.for_each_sampled(|name, bucket| {
+                out.histogram(&[("bucket", name)], &bucket.stale_by)
+            });
+        },
+    ),
+    counter(
+        "atoll_estimated_reads_total",
+        "Reads of a `bucket` that the sampled reads stand for.",
+        |source, out| source.export_sampled(out, |counts| counts.estimated_reads),
+    ),
+    counter(
+        "atoll_estimated_stale_reads_total",
+        "Reads of a `bucket` that the sampled stale reads stand for. Divide its rate by that of \
+         atoll_estimated_reads_total for the fraction of stale reads.",
+        |source, out| source.export_sampled(out, |counts| counts.estimated_stale),
     ),
     counter(
         "atoll_bounded_reads_total",
@@ -314,6 +350,25 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
 ];
 
 impl NodeSnapshot {
+    /// Visits the buckets of which a read was sampled, with their names.
+    fn for_each_sampled(&self, mut visit: impl FnMut(&str, &BucketTraffic)) {
+        let registry = self.node.replica.buckets.registry();
+        self.node.coordinator.traffic.for_each(|id, bucket| {
+            let Some(entry) = registry.entry(id).filter(|_| bucket.total.sampled > 0) else {
+                return;
+            };
+            let name = entry.definition.name.as_str();
+            // A bucket that only `name@id` selects would duplicate the series of another.
+            if registry.resolve(name).is_ok_and(|(selected, _)| selected == id) {
+                visit(name, bucket);
+            }
+        });
+    }
+
+    fn export_sampled(&self, out: &mut Samples, select: fn(&TrafficCounts) -> u64) {
+        self.for_each_sampled(|name, bucket| out.add(&[("bucket", name)], select(&bucket.total)));
+    }
+
     fn partitions_without_majority(&self, datacenters: DatacenterSet) -> usize {
         let up = self.status.peers.iter().filter(|peer| peer.up).map(|peer| NodeId(peer.node));
         let is_serving = self.status.starting_reason.is_empty();

@@ -23,8 +23,8 @@ use crate::{
         catch_up,
     },
     coordinate::{
-        explain::explain, feed::changes, get::get, list::list, many::many, proof, range::range,
-        write::write,
+        explain::explain, feed::changes, get::get, hop_latencies, list::list, many::many, proof,
+        range::range, traffic, write::write,
     },
     fast_paths,
     gc::{member, residual},
@@ -102,11 +102,14 @@ impl Handler for Node {
 
     fn accepts_direct_read(&self, envelope: &Envelope, get: &GetRequest) -> bool {
         let buckets = &self.replica.buckets;
-        let r = || get.quorum.r.or_else(|| buckets.entry(envelope.bucket)?.definition.properties.r);
+        let properties = || Some(buckets.entry(envelope.bucket)?.definition.properties);
+        let r = || get.quorum.r.or_else(|| properties()?.r);
         self.uses_locks
             && get.session.is_none()
-            && (get.max_staleness_ms.is_some()
-                || matches!(r(), Some(ConsistencyLevel::Count(1) | ConsistencyLevel::LocalOne))
+            && (matches!(r(), Some(ConsistencyLevel::Count(1) | ConsistencyLevel::LocalOne))
+                || properties().is_some_and(|it| {
+                    it.staleness_bound(get.max_staleness_ms, &get.quorum).is_some()
+                })
                 || buckets.replication(envelope.bucket).n == 1)
             && !replica::strong::is_strong(&self.replica, envelope.bucket)
             && self.reads_inline()
@@ -296,9 +299,21 @@ impl Node {
                 self.replica.disk.check_writable()?;
                 Reply::Status(Box::new(permissions::visible_status(&caller, self.status()))).into()
             }
-            Request::HopLatencies(_) => {
-                Reply::HopLatencies(self.coordinator.peer_latencies.report()).into()
+            Request::HopLatencies(query) => {
+                HandlerReply::defer(hop_latencies::report(self.coordinator.clone(), query))
             }
+            Request::Probe(probe) => HandlerReply::defer(async move {
+                let probed = hop_latencies::handle_probe(&self.replica, &probe);
+                probed.await.map_or_else(failed, Reply::Probed)
+            }),
+            Request::Traffic(_) => Reply::Traffic(Box::new(
+                self.coordinator.traffic.report(ctx.bucket, self.clock.now()),
+            ))
+            .into(),
+            Request::CheckReads(args) => HandlerReply::defer(async move {
+                let checked = traffic::check::handle_request(&self.coordinator, &args);
+                checked.await.map_or_else(failed, Reply::CheckedReads)
+            }),
             Request::History(query) => Reply::History(self.history_report(&query)).into(),
 
             // Cluster control.

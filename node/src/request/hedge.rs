@@ -10,9 +10,10 @@ use std::{
     time::Duration,
 };
 
+use atoll_wire::histogram::{HISTOGRAM_BUCKETS, bucket, upper_bound};
 use parking_lot::Mutex;
 
-use crate::{request::peer_latency::DecayingHistogram, threads::PerThread};
+use crate::threads::PerThread;
 
 /// Reads needed to earn one hedge: 5 %.
 const READS_PER_HEDGE: u32 = 20;
@@ -22,7 +23,10 @@ const READS_PER_HEDGE: u32 = 20;
 const SAVED_MAX: u32 = 10;
 
 /// Minimum number of latency samples before any read is hedged.
-pub(super) const SAMPLES_MIN: u16 = 64;
+pub(crate) const SAMPLES_MIN: u16 = 64;
+
+/// The number of samples at which all counts are halved.
+const SAMPLES_MAX: u16 = 1024;
 
 /// The recent response times of all owners in this datacenter, and the hedge budget. Each thread
 /// has its own, as it has its own connections.
@@ -89,9 +93,72 @@ impl HedgeState {
     }
 }
 
+/// A histogram of recent latencies, with the buckets of [`atoll_wire::histogram`]. All counts are
+/// halved whenever the total reaches [`SAMPLES_MAX`].
+struct DecayingHistogram {
+    /// The sample count per bucket; see [`atoll_wire::histogram`].
+    counts: [u16; HISTOGRAM_BUCKETS],
+    total: u16,
+}
+
+impl Default for DecayingHistogram {
+    fn default() -> Self {
+        DecayingHistogram { counts: [0; HISTOGRAM_BUCKETS], total: 0 }
+    }
+}
+
+impl DecayingHistogram {
+    fn add(&mut self, time: Duration) {
+        self.counts[bucket(time)] += 1;
+        self.total += 1;
+        if self.total >= SAMPLES_MAX {
+            self.counts.iter_mut().for_each(|count| *count /= 2);
+            self.total = self.counts.iter().sum();
+        }
+    }
+
+    /// Returns the number of samples after decay.
+    fn total(&self) -> u16 {
+        self.total
+    }
+
+    /// Returns the latency exceeded by at most one in `one_in` samples (100 gives p99),
+    /// overestimated by at most 25 %.
+    fn tail_quantile(&self, one_in: u16) -> Option<Duration> {
+        let may_exceed = self.total / one_in;
+        let mut slower = 0;
+        for index in (0..HISTOGRAM_BUCKETS).rev() {
+            slower += self.counts[index];
+            if slower > may_exceed {
+                return Some(upper_bound(index));
+            }
+        }
+        None
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn quantiles_are_at_most_a_quarter_above_the_exact_value() {
+        for scale in [3, 40, 1_000, 70_000] {
+            let mut times: Vec<u64> = (0..500).map(|i| scale + i * i % 997 * scale / 100).collect();
+            let mut histogram = DecayingHistogram::default();
+            times.iter().for_each(|time| histogram.add(Duration::from_micros(*time)));
+            times.sort_unstable();
+            for one_in in [2, 20, 100] {
+                let exact = times[500 - 500 / usize::from(one_in) - 1];
+                let exact = Duration::from_micros(exact);
+                let estimate = histogram.tail_quantile(one_in).expect("500 samples");
+                assert!(
+                    exact <= estimate && estimate <= exact * 5 / 4,
+                    "{exact:?} {estimate:?} {one_in}"
+                );
+            }
+        }
+    }
 
     fn ms(ms: u64) -> Duration {
         Duration::from_millis(ms)

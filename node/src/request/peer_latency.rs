@@ -12,26 +12,28 @@
 //! node has hops too: its `Written` and `Durable` are local commits, which wait for the disk but
 //! not the network.
 //!
-//! Measurement is always on. A sample costs a lookup and an addition, and each node takes 650
-//! bytes. Only responses are counted, so an unresponsive node keeps its last values;
-//! [`crate::cluster::failure_detector`] tracks liveness.
+//! Measurement is always on, and keeps the latest [`SAMPLES_MAX`] samples of each hop with their
+//! times. Only responses are counted; [`crate::cluster::failure_detector`] tracks liveness.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use atoll_ring::NodeId;
 use atoll_wire::{
-    AckLevel, HOP_REPORT_NODES_MAX, HopLatencyReport, LatencySummary, NodeHopLatencies,
-    SparseHistogram,
-    histogram::{HISTOGRAM_BUCKETS, bucket, upper_bound},
+    AckLevel, LatencySamples, NodeHopLatencies,
+    hop_latencies::{HOP_PROBES, HOP_SAMPLE_AGE_CURRENT},
 };
 use parking_lot::{Mutex, MutexGuard};
+use tokio::time::Instant;
 
 use crate::threads::PerThread;
 
-/// Number of samples at which all counts are halved.
-const SAMPLES_MAX: u16 = 1024;
+/// The number of samples that are kept for each node and hop.
+const SAMPLES_MAX: usize = 512;
 
-/// The number of samples that a thread collects before it locks the histograms.
+/// The number of samples that a thread collects before it locks the shared ones.
 const BUFFERED_MAX: usize = 64;
 
 /// A round trip to one replica within a request.
@@ -54,140 +56,106 @@ impl From<AckLevel> for Hop {
     }
 }
 
-/// The latency histograms of all replicas.
+/// The recent latencies of all replicas.
 #[derive(Default)]
 pub(crate) struct PeerLatencies {
-    nodes: Mutex<HistogramsByNode>,
+    nodes: Mutex<SamplesByNode>,
     /// Locked before `nodes`.
     buffers: PerThread<Mutex<SampleBuffer>>,
 }
 
-type HistogramsByNode = BTreeMap<NodeId, [DecayingHistogram; 3]>;
+type SamplesByNode = BTreeMap<NodeId, [VecDeque<Sample>; 3]>;
 
-/// The samples of one thread that are not in the histograms yet.
+#[derive(Clone, Copy)]
+struct Sample {
+    received_at: Instant,
+    micros: u32,
+}
+
+/// The samples of one thread that are not shared yet.
 #[derive(Default)]
 struct SampleBuffer {
-    samples: Vec<(NodeId, Hop, Duration)>,
-    /// The results of [`PeerLatencies::p95`] since the last flush.
-    p95s: BTreeMap<(NodeId, Hop), Duration>,
+    samples: Vec<(NodeId, Hop, Sample)>,
+    /// The results of [`PeerLatencies::percentile`], and the number of samples since the first.
+    percentiles: BTreeMap<(NodeId, Hop, usize), Duration>,
+    added: usize,
 }
 
 impl PeerLatencies {
-    /// Records a replica's response time.
-    pub(crate) fn add(&self, node: NodeId, hop: Hop, latency: Duration) {
+    /// Records the time that a replica took for a response that arrived at `now`.
+    pub(crate) fn add(&self, node: NodeId, hop: Hop, latency: Duration, now: Instant) {
+        let micros = u32::try_from(latency.as_micros()).unwrap_or(u32::MAX);
         let mut buffer = self.buffers.local().lock();
-        buffer.samples.push((node, hop, latency));
+        buffer.samples.push((node, hop, Sample { received_at: now, micros }));
+        buffer.added += 1;
         if buffer.samples.len() >= BUFFERED_MAX {
             self.flush(&mut buffer);
         }
     }
 
     fn flush(&self, buffer: &mut SampleBuffer) {
-        buffer.p95s.clear();
+        if buffer.added >= SAMPLES_MAX / 2 {
+            (buffer.percentiles, buffer.added) = Default::default();
+        }
         let mut nodes = self.nodes.lock();
-        for (node, hop, latency) in buffer.samples.drain(..) {
-            nodes.entry(node).or_default()[hop as usize].add(latency);
+        for (node, hop, sample) in buffer.samples.drain(..) {
+            let samples = &mut nodes.entry(node).or_default()[hop as usize];
+            if samples.len() == SAMPLES_MAX {
+                samples.pop_front();
+            }
+            samples.push_back(sample);
         }
     }
 
-    /// Returns the histograms with the samples of all threads.
-    fn flushed(&self) -> MutexGuard<'_, HistogramsByNode> {
+    /// Returns the samples of all threads.
+    fn flushed(&self) -> MutexGuard<'_, SamplesByNode> {
         self.buffers.iter().for_each(|buffer| self.flush(&mut buffer.lock()));
         self.nodes.lock()
     }
 
-    /// Returns a replica's p50 and p99 for a hop, or `None` if there are no samples.
-    pub(crate) fn get(&self, node: NodeId, hop: Hop) -> Option<LatencySummary> {
-        let nodes = self.flushed();
-        let histogram = &nodes.get(&node)?[hop as usize];
-        let micros = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
-        Some(LatencySummary {
-            p50_micros: micros(histogram.tail_quantile(2)?),
-            p99_micros: micros(histogram.tail_quantile(100)?),
-            samples: u32::from(histogram.total()),
-        })
+    /// Returns a replica's current samples, or else its latest ones that are at most `age_max` old.
+    pub(crate) fn recent(&self, node: NodeId, now: Instant, age_max: Duration) -> NodeHopLatencies {
+        let hops = self.flushed().get(&node).cloned().unwrap_or_default();
+        let age = |sample: &Sample| now.saturating_duration_since(sample.received_at);
+        let [fetch, written, durable] = hops.map(|mut samples| {
+            samples.retain(|sample| age(sample) <= age_max);
+            samples.make_contiguous().sort_by_key(age);
+            let current = samples.partition_point(|sample| age(sample) <= HOP_SAMPLE_AGE_CURRENT);
+            samples.truncate(current.max(HOP_PROBES as usize));
+            let oldest = samples.back().map(age).unwrap_or_default();
+            LatencySamples::new(samples.iter().map(|sample| sample.micros).collect(), oldest)
+        });
+        NodeHopLatencies { node: node.0, is_down: false, fetch, written, durable }
     }
 
-    /// Returns a replica's p95 for a hop, or `None` if there are too few samples for hedging. It
-    /// may omit the samples that are still buffered.
-    pub(crate) fn p95(&self, node: NodeId, hop: Hop) -> Option<Duration> {
+    /// Returns a percentile (0 to 99) of a replica's samples of any age, or `None` if there are
+    /// fewer than `samples_min`. The result is cached, and may omit the latest samples.
+    pub(crate) fn percentile(
+        &self,
+        node: NodeId,
+        hop: Hop,
+        percent: usize,
+        samples_min: usize,
+    ) -> Option<Duration> {
         let mut buffer = self.buffers.local().lock();
-        if let Some(p95) = buffer.p95s.get(&(node, hop)) {
-            return Some(*p95);
+        if let Some(time) = buffer.percentiles.get(&(node, hop, percent)) {
+            return Some(*time);
         }
+        self.flush(&mut buffer);
         let nodes = self.nodes.lock();
-        let histogram = &nodes.get(&node)?[hop as usize];
-        let p95 = histogram.tail_quantile(20);
-        let p95 = p95.filter(|_| histogram.total() >= super::hedge::SAMPLES_MIN)?;
-        buffer.p95s.insert((node, hop), p95);
-        Some(p95)
+        let samples =
+            Some(&nodes.get(&node)?[hop as usize]).filter(|it| it.len() >= samples_min)?;
+        let mut micros: Vec<u32> = samples.iter().map(|sample| sample.micros).collect();
+        drop(nodes);
+        let index = micros.len() * percent / 100;
+        let time = Duration::from_micros((*micros.select_nth_unstable(index).1).into());
+        buffer.percentiles.insert((node, hop, percent), time);
+        Some(time)
     }
 
-    /// Returns the full histograms. In a large cluster, includes only the nodes with the most
-    /// samples.
-    pub(crate) fn report(&self) -> HopLatencyReport {
-        let nodes = self.flushed();
-        let mut busiest: Vec<_> = nodes.iter().collect();
-        busiest.sort_by_key(|(_, hops)| Reverse(hops.iter().map(|hop| hop.total()).max()));
-        busiest.truncate(HOP_REPORT_NODES_MAX);
-        let node_report = |(node, hops): (&NodeId, &[DecayingHistogram; 3])| {
-            let [fetch, written, durable] = hops.each_ref().map(DecayingHistogram::times);
-            NodeHopLatencies { node: node.0, fetch, written, durable }
-        };
-        HopLatencyReport { nodes: busiest.into_iter().map(node_report).collect() }
-    }
-
-    /// Drops the histograms of nodes that are no longer members.
+    /// Drops the samples of nodes that are no longer members.
     pub(crate) fn follow(&self, is_member: impl Fn(NodeId) -> bool) {
         self.flushed().retain(|node, _| is_member(*node));
-    }
-}
-
-/// A histogram of recent latencies, with the buckets of [`atoll_wire::histogram`]. All counts are
-/// halved whenever the total reaches [`SAMPLES_MAX`].
-pub(crate) struct DecayingHistogram {
-    /// The sample count per bucket; see [`atoll_wire::histogram`].
-    counts: [u16; HISTOGRAM_BUCKETS],
-    total: u16,
-}
-
-impl Default for DecayingHistogram {
-    fn default() -> Self {
-        DecayingHistogram { counts: [0; HISTOGRAM_BUCKETS], total: 0 }
-    }
-}
-
-impl DecayingHistogram {
-    pub(crate) fn add(&mut self, time: Duration) {
-        self.counts[bucket(time)] += 1;
-        self.total += 1;
-        if self.total >= SAMPLES_MAX {
-            self.counts.iter_mut().for_each(|count| *count /= 2);
-            self.total = self.counts.iter().sum();
-        }
-    }
-
-    /// Returns the number of samples after decay.
-    pub(crate) fn total(&self) -> u16 {
-        self.total
-    }
-
-    fn times(&self) -> SparseHistogram {
-        SparseHistogram::from_counts(self.counts.map(u64::from))
-    }
-
-    /// Returns the latency exceeded by at most one in `one_in` samples (100 gives p99),
-    /// overestimated by at most 25 %.
-    pub(crate) fn tail_quantile(&self, one_in: u16) -> Option<Duration> {
-        let may_exceed = self.total / one_in;
-        let mut slower = 0;
-        for index in (0..HISTOGRAM_BUCKETS).rev() {
-            slower += self.counts[index];
-            if slower > may_exceed {
-                return Some(upper_bound(index));
-            }
-        }
-        None
     }
 }
 
@@ -195,64 +163,47 @@ impl DecayingHistogram {
 mod tests {
     use super::*;
 
-    #[test]
-    fn quantiles_are_at_most_a_quarter_above_the_exact_value() {
-        for scale in [3, 40, 1_000, 70_000] {
-            let mut times: Vec<u64> = (0..500).map(|i| scale + i * i % 997 * scale / 100).collect();
-            let mut histogram = DecayingHistogram::default();
-            times.iter().for_each(|time| histogram.add(Duration::from_micros(*time)));
-            times.sort_unstable();
-            for one_in in [2, 20, 100] {
-                let exact = times[500 - 500 / usize::from(one_in) - 1];
-                let exact = Duration::from_micros(exact);
-                let estimate = histogram.tail_quantile(one_in).expect("500 samples");
-                assert!(
-                    exact <= estimate && estimate <= exact * 5 / 4,
-                    "{exact:?} {estimate:?} {one_in}"
-                );
-            }
-        }
-    }
+    const MINUTE: Duration = Duration::from_secs(60);
 
     #[test]
-    fn cached_p95_follows_new_samples() {
-        let (measured, node) = (PeerLatencies::default(), NodeId(1));
+    fn cached_percentile_follows_new_samples() {
+        let (measured, node, now) = (PeerLatencies::default(), NodeId(1), Instant::now());
+        assert_eq!(measured.percentile(node, Hop::Fetch, 95, 1), None);
         for latency in [1, 50].map(Duration::from_millis) {
-            (0..BUFFERED_MAX).for_each(|_| measured.add(node, Hop::Fetch, latency));
-            let p95 = measured.p95(node, Hop::Fetch).expect("there are enough samples");
-            assert!((latency..=latency * 5 / 4).contains(&p95), "{p95:?} after {latency:?}");
+            (0..SAMPLES_MAX).for_each(|_| measured.add(node, Hop::Fetch, latency, now));
+            assert_eq!(measured.percentile(node, Hop::Fetch, 95, 1), Some(latency));
         }
     }
 
-    /// Also checks that unmeasured hops report nothing and that old samples decay.
     #[test]
     fn latencies_are_tracked_separately_per_node_and_hop() {
-        let measured = PeerLatencies::default();
+        let (measured, now) = (PeerLatencies::default(), Instant::now());
         let (ms, near, far) = (Duration::from_millis, NodeId(1), NodeId(2));
-        assert_eq!(measured.get(near, Hop::Fetch), None);
         for _ in 0..10 {
-            measured.add(near, Hop::Fetch, ms(1));
-            measured.add(far, Hop::Durable, ms(50));
+            measured.add(near, Hop::Fetch, ms(1), now);
+            measured.add(far, Hop::Durable, ms(50), now);
         }
-        let close = |summary: Option<LatencySummary>, expected: Duration| {
-            let p50 = Duration::from_micros(summary.expect("measured").p50_micros.into());
-            expected <= p50 && p50 <= expected * 5 / 4
+        let medians = |node| {
+            let hops = measured.recent(node, now, MINUTE);
+            [hops.fetch, hops.written, hops.durable].map(|samples| samples.quantile(0.5))
         };
-        assert!(close(measured.get(near, Hop::Fetch), ms(1)));
-        assert!(close(measured.get(far, Hop::Durable), ms(50)));
-        assert_eq!(measured.get(far, Hop::Fetch), None);
-        assert_eq!(measured.get(far, Hop::Durable).map(|summary| summary.samples), Some(10));
-        let report = measured.report().nodes;
-        let totals = |hops: &NodeHopLatencies| {
-            (hops.node, hops.fetch.total(), hops.written.total(), hops.durable.total())
-        };
-        let totals: Vec<_> = report.iter().map(totals).collect();
-        assert_eq!(totals, [(near.0, 10, 0, 0), (far.0, 0, 0, 10)]);
-        for _ in 0..20 * SAMPLES_MAX {
-            measured.add(near, Hop::Fetch, ms(9));
-        }
-        assert!(close(measured.get(near, Hop::Fetch), ms(9)));
+        assert_eq!(medians(near), [Some(1000), None, None]);
+        assert_eq!(medians(far), [None, None, Some(50_000)]);
         measured.follow(|node| node == far);
-        assert_eq!(measured.get(near, Hop::Fetch), None);
+        assert_eq!(medians(near), [None; 3]);
+    }
+
+    #[test]
+    fn old_samples_are_not_reported_and_the_age_is_that_of_the_oldest_reported_one() {
+        let (measured, node, start) = (PeerLatencies::default(), NodeId(1), Instant::now());
+        let (ms, seconds) = (Duration::from_millis, Duration::from_secs);
+        (0..300).for_each(|_| measured.add(node, Hop::Fetch, ms(1), start));
+        (0..30).for_each(|_| measured.add(node, Hop::Fetch, ms(100), start + seconds(8)));
+        let fetch = measured.recent(node, start + seconds(10), seconds(5)).fetch;
+        assert_eq!((fetch.count, fetch.age_ms, fetch.quantile(0.0)), (30, 2000, Some(100_000)));
+        (0..40).for_each(|_| measured.add(node, Hop::Fetch, ms(7), start + seconds(9)));
+        let latest = measured.recent(node, start + seconds(10), seconds(5)).fetch;
+        assert_eq!((latest.count, latest.quantile(1.0)), (40, Some(7000)));
+        assert_eq!(measured.recent(node, start + MINUTE, seconds(5)).fetch.count, 0);
     }
 }

@@ -309,6 +309,8 @@ pub const ROUNDS: &[u8] = b"rounds";
 pub const MIN_ROUND: &[u8] = b"round-floor";
 /// The other members' handoff reports, written at a clean stop.
 pub const HANDOFF_REPORTS: &[u8] = b"handoff-reports";
+/// Never present. A latency probe deletes it, to measure a commit.
+pub const PROBE: &[u8] = b"probe";
 /// The position of the scrub.
 pub const SCRUB: &[u8] = b"scrub";
 /// The number of starts that did not follow a clean stop.

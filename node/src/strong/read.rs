@@ -164,6 +164,7 @@ pub(super) async fn force_new_round(
             repair: Default::default(),
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         tokio::select! { biased;
             answer = cluster.call(owner, get, route.terms(Policy::REQUEST, ctx)) => {

@@ -176,6 +176,7 @@ async fn poll_key(
             repair: ReadRepairMode::default(),
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         let response = read::get(&strong, get, ctx).await;
         let mut delay = if response.is_ok() { IDLE_POLL_INTERVAL } else { REREAD_DELAY };

@@ -205,6 +205,7 @@ impl TestBucket {
             repair: options.repair,
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         match self.client.call(via, Request::Get(get), options.timeout_ms).await? {
             Reply::Found(found) => Ok(found),

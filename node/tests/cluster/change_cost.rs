@@ -134,6 +134,7 @@ impl MeasuredCluster {
                 recovery_delay: atoll_node::RECOVERY_DELAY,
                 unverified_start: atoll_node::UnverifiedStart::Serve,
                 clock_bound: atoll_node::CLOCK_BOUND,
+                staleness_samples: 0,
                 certificate: Arc::default(),
             });
             let node = node.await.expect("the in-memory store does not fail");

@@ -66,6 +66,8 @@ pub struct TestCluster {
     /// Applies to nodes that are started afterwards. Most tests use `None`, so that tombstones and
     /// expired values remain for inspection.
     pub gc_period: Option<Duration>,
+    /// The reads per second that a node checks for staleness. Default 0, which sends no messages.
+    pub staleness_samples: u32,
     /// True while anti-entropy is paused; see [`TestCluster::enable_anti_entropy`].
     anti_entropy_paused: bool,
     /// The N of each bucket that a test has created with fewer replicas than the cluster default.
@@ -245,6 +247,7 @@ impl TestCluster {
             scrub_period: SCRUB_PERIOD,
             unverified_start: UnverifiedStart::Serve,
             gc_period: None,
+            staleness_samples: 0,
         };
         for id in 1..=nodes {
             cluster.stores.insert(NodeId(id), Arc::new(MemoryStore::new()));
@@ -331,6 +334,7 @@ impl TestCluster {
             unverified_start: self.unverified_start,
             gc_period: self.gc_period,
             clock_bound: atoll_node::CLOCK_BOUND,
+            staleness_samples: self.staleness_samples,
             id,
             view: self.stored_view(id).unwrap_or_else(|| self.view.clone()),
             secret: ClusterSecret([3; 32]),
@@ -870,6 +874,7 @@ impl TestClient {
             repair: options.repair,
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         match self.call(via, Request::Get(get), options.timeout_ms).await? {
             Reply::Found(found) => Ok(found),

@@ -331,7 +331,9 @@ async fn explanation_states_the_effect_of_losing_each_datacenter() {
             losses.iter().map(|loss| (loss.writes_succeed, loss.keeps_acknowledged_writes));
         assert_eq!(effects.collect::<Vec<_>>(), [in_eu, elsewhere, elsewhere], "{level}");
     }
-    cluster.get(via, "k", &r(3)).await.expect("all owners are up");
+    for _ in 0..20 {
+        cluster.get(via, "k", &r(9)).await.expect("all owners are up");
+    }
     let (local, each) = (explain(LocalQuorum).await, explain(EachQuorum).await);
     let read_ms = [&local, &each].map(|it| it.expected_read().expect("measured").p50_micros / 1000);
     assert!(read_ms[0] < 2 && (55..80).contains(&read_ms[1]), "{read_ms:?}");

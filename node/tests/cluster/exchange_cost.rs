@@ -192,6 +192,7 @@ async fn start(
         recovery_delay: atoll_node::RECOVERY_DELAY,
         unverified_start: atoll_node::UnverifiedStart::Serve,
         clock_bound: atoll_node::CLOCK_BOUND,
+        staleness_samples: 0,
         id: NodeId(id),
         view: view.clone(),
         secret: ClusterSecret([3; 32]),

@@ -166,7 +166,7 @@ async fn expected_latencies_match_the_measured_ones() {
         let expected = expected.expect("measured");
         let estimate = Duration::from_micros(expected.p50_micros.into());
         assert!(exact <= estimate && estimate <= exact * 5 / 4 + ms(1), "{exact:?} {estimate:?}");
-        assert!(expected.samples >= 40, "{expected:?}");
+        assert!(expected.samples >= 20, "{expected:?}");
     };
     assert_close(explanation.expected_read(), ms(4));
     assert_close(explanation.expected_write(), ms(4) + SYNC_TIME);
@@ -242,4 +242,50 @@ async fn explain_applies_the_bucket_defaults() {
         (2, 2, 1, 2)
     );
     assert!(!explanation.quorum.sloppy());
+}
+
+/// Regression test: samples never aged, so a prediction described links that no longer existed.
+#[tokio::test(start_paused = true)]
+async fn old_samples_expire_and_probes_replace_them() {
+    let cluster = TestCluster::start(3).await;
+    let (via, client) = (NodeId(1), cluster.client());
+    for _ in 0..50 {
+        cluster.put(via, "k", "v", &blind(), &w(3)).await.expect("all are up");
+        cluster.get(via, "k", &r(3)).await.expect("all are up");
+    }
+    let explain = async || client.explain(via, "k", &DEFAULT).await.expect("the node is up");
+    assert!(explain().await.expected_read().is_some_and(|it| it.p50_micros < 10_000));
+    for peer in [2, 3] {
+        cluster.network.set_delay(via, NodeId(peer), Duration::from_millis(100));
+    }
+    tokio::time::sleep(Duration::from_millis(600)).await;
+    assert!(!explain().await.has_samples(), "the client must ask for probes");
+
+    let query = atoll_wire::HopLatencyQuery { measure: vec![1, 2, 3], measure_written: false };
+    client.call(via, atoll_wire::Request::HopLatencies(query), 5000).await.expect("the node is up");
+    let measured = explain().await;
+    for estimate in [measured.expected_read(), measured.expected_write()] {
+        let estimate = estimate.expect("the probes have succeeded");
+        assert!((100_000..110_000).contains(&estimate.p50_micros), "{estimate:?}");
+        assert!(estimate.samples == 40 && estimate.age_ms <= 1200, "{estimate:?}");
+    }
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert_eq!(explain().await.expected_read(), None);
+}
+
+/// Regression test: with w = 1, `explain` promised that two nodes may fail, although a delete
+/// without a context needs all three.
+#[tokio::test(start_paused = true)]
+async fn reported_tolerance_of_removals_matches_their_behavior() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.put(NodeId(1), "k", "v", &blind(), &w(3)).await.expect("all are up");
+    let [one, two] = [1, 2].map(|acks| RequestOptions { r: Some(1), w: Some(acks), ..SLOPPY });
+    for (options, expected) in [(&one, Some(0)), (&two, Some(1))] {
+        let explanation = cluster.client().explain(NodeId(1), "k", options).await;
+        assert_eq!(explanation.expect("the node is up").tolerance().removal, expected);
+    }
+    cluster.crash(NodeId(3));
+    cluster.settle().await;
+    cluster.delete(NodeId(1), "k", &blind(), &one).await.expect_err("its read needs every owner");
+    cluster.delete(NodeId(1), "k", &blind(), &two).await.expect("two owners suffice");
 }

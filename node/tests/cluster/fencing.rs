@@ -713,6 +713,7 @@ async fn clients_with_an_old_view_are_served() {
                     repair: ReadRepairMode::Async,
                     newer_than: None,
                     max_staleness_ms: None,
+                    downgrade_after_ms: None,
                 });
                 let port = fixture.cluster.network.port(NodeId(98));
                 let (_, reply) = port

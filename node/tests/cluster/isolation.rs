@@ -69,6 +69,7 @@ fn get(newer_than: Option<u64>) -> Request {
         repair: ReadRepairMode::Async,
         newer_than,
         max_staleness_ms: None,
+        downgrade_after_ms: None,
     })
 }
 

@@ -50,6 +50,7 @@ pub fn get(bucket: &TestBucket, key: &str, options: &RequestOptions) -> ManyItem
         repair: ReadRepairMode::Async,
         newer_than: None,
         max_staleness_ms: None,
+        downgrade_after_ms: None,
     };
     ManyItem { operation: bucket.client().next_operation(), request: KeyRequest::Get(get) }
 }

@@ -156,6 +156,7 @@ impl NodeSetup {
             recovery_delay: atoll_node::RECOVERY_DELAY,
             unverified_start: atoll_node::UnverifiedStart::Serve,
             clock_bound: atoll_node::CLOCK_BOUND,
+            staleness_samples: 0,
             id,
             view: Arc::new(self.view),
             secret: ClusterSecret([3; 32]),

@@ -129,6 +129,7 @@ pub fn get_request(key: &str) -> GetRequest {
         repair: DEFAULT.repair,
         newer_than: None,
         max_staleness_ms: None,
+        downgrade_after_ms: None,
     }
 }
 

@@ -241,3 +241,22 @@ async fn rows_with_the_longest_names_are_restored_to_a_wiped_owner() {
     assert_eq!(cluster.store(c).rows(Keyspace::Data), 300);
     assert_eq!(cluster.status(c).await.unverified_partitions, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn page_is_downgraded_only_if_its_level_is_not_met_in_time() {
+    let (mut cluster, rows, [a, b, c]) = Rows::start(Kind::Register).await;
+    rows.batch(a, "a=1 b=2", &w(3)).await.expect("all are up");
+    let request = RangeRequest { quorum: r(3).quorum(), downgrade_after_ms: Some(20), ..all() };
+    let check = async |is_downgraded| {
+        let started_at = tokio::time::Instant::now();
+        let page = rows.page(a, request.clone()).await.expect("one owner responds");
+        assert_eq!((page.count, page.receipt.downgraded), (2, is_downgraded));
+        assert!(started_at.elapsed() < Duration::from_millis(30), "{:?}", started_at.elapsed());
+    };
+    check(false).await;
+    cluster.network.set_delay(c, a, Duration::from_millis(100));
+    check(true).await;
+    cluster.crash_all(&[b, c]);
+    cluster.settle().await;
+    check(true).await;
+}

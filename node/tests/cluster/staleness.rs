@@ -45,6 +45,7 @@ pub fn request(key: &str, bound_ms: u32) -> GetRequest {
         repair: ReadRepairMode::None,
         newer_than: None,
         max_staleness_ms: Some(bound_ms),
+        downgrade_after_ms: None,
     }
 }
 
@@ -359,7 +360,7 @@ async fn strong_buckets_invalid_bounds_and_sloppy_quorums_are_refused() {
     for (client, get, reason) in [
         (strong.client(), request("k", 200), "register, lww, counter"),
         (&client, request("k", 0), "from 1ms to 24h"),
-        (&client, request("k", u32::MAX), "from 1ms to 24h"),
+        (&client, request("k", u32::MAX - 1), "from 1ms to 24h"),
         (&client, GetRequest { quorum, ..request("k", 200) }, "always strict"),
     ] {
         let failure = send(client, READER, get).await.expect_err(reason);
@@ -388,4 +389,21 @@ async fn polling_is_rate_limited_stops_when_idle_and_resumes_with_a_comparison()
     cluster.settle().await;
     assert!(messages_in_a_second().await < idle + 20);
     assert!(assert_never_stale(&cluster, READER, 200, acknowledged).await >= 45);
+}
+
+#[tokio::test(start_paused = true)]
+async fn bound_of_a_bucket_applies_unless_a_read_sets_its_level() {
+    let cluster = TestCluster::start(3).await;
+    let properties = Properties { max_staleness_ms: Some(200), ..Properties::default() };
+    let bucket = TestBucket::create_with(&cluster, Kind::Register, properties).await;
+    let bound_of = async |max_staleness_ms, r| {
+        let quorum = QuorumRequest { r, ..QuorumRequest::default() };
+        let get = GetRequest { max_staleness_ms, quorum, ..request("k", 1) };
+        let found = send(bucket.client(), READER, get).await.expect("all are up");
+        found.receipt.staleness.map(|staleness| staleness.bound_ms)
+    };
+    assert_eq!(bound_of(None, None).await, Some(200));
+    assert_eq!(bound_of(Some(atoll_wire::limits::NO_STALENESS_BOUND), None).await, None);
+    assert_eq!(bound_of(Some(50), None).await, Some(50));
+    assert_eq!(bound_of(None, Some(ConsistencyLevel::Quorum)).await, None);
 }

@@ -60,7 +60,15 @@ fn range(content: RangeContent, bound_ms: u32) -> Request {
 async fn read_all(bucket: &TestBucket, via: NodeId) -> Vec<Result<usize, ErrorCode>> {
     let (quorum, max_staleness_ms) = (QuorumRequest::default(), Some(BOUND_MS));
     let (key, repair) = (row("room", "a").into(), ReadRepairMode::None);
-    let get = GetRequest { key, session: None, quorum, repair, newer_than: None, max_staleness_ms };
+    let get = GetRequest {
+        key,
+        session: None,
+        quorum,
+        repair,
+        newer_than: None,
+        max_staleness_ms,
+        downgrade_after_ms: None,
+    };
     let (prefix, page) = (Bytes::new(), Bytes::new());
     let list = ListRequest { prefix, page, limit: 100, quorum, rows: true, max_staleness_ms };
     let ranges = [RangeContent::Values, RangeContent::Count].map(|it| range(it, BOUND_MS));

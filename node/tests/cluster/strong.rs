@@ -123,6 +123,7 @@ impl StrongBucket {
             repair: ReadRepairMode::Async,
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         match self.0.client().call(via, Request::Get(get), timeout_ms).await? {
             Reply::Found(found) => {
@@ -155,6 +156,7 @@ impl StrongBucket {
             repair,
             newer_than: Some(after_revision),
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         let found = match self.0.client().call(via, Request::Get(get), 20_000).await {
             Ok(Reply::Found(found)) => found,

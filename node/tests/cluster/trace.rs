@@ -214,6 +214,7 @@ async fn node_limits_concurrent_traces_and_reports_untraced_requests() {
         repair: ReadRepairMode::Async,
         newer_than: None,
         max_staleness_ms: None,
+        downgrade_after_ms: None,
     };
     let reply = client.call(via, Request::Get(get), 1000).await.expect("the owners are up");
     let Reply::Found(found) = reply else { panic!("{reply:?}") };

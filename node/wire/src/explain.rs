@@ -1,15 +1,15 @@
 //! Explains how a request would be executed, without executing it.
 //!
-//! The node replies immediately from its view, failure detector and latency measurements, and does
-//! not contact the replicas. Either side can derive the consequences (whether the quorum is strict,
+//! The node replies immediately from its view, failure detector and recent latencies, and does not
+//! contact the replicas. Either side can derive the consequences (whether the quorum is strict,
 //! how many nodes may fail, the expected latency) with [`atoll_ring::Tolerance`] and
 //! [`atoll_ring::Consistency`].
 
 use std::{fmt, marker::PhantomData};
 
 use atoll_ring::{
-    Consistency, Datacenter, NodeId, PartitionOwners, Quorum, QuorumClause, QuorumRequest,
-    QuorumRequirements, QuorumScope, QuorumSize, Threshold, Tolerance, clause_time,
+    Consistency, Datacenter, NodeId, PartitionOwners, Quorum, QuorumRequest, QuorumRequirements,
+    QuorumScope, QuorumSize, Threshold, Tolerance, clause_time,
 };
 use bytes::Bytes;
 use serde::{
@@ -17,7 +17,10 @@ use serde::{
     de::{Error as _, SeqAccess, Visitor},
 };
 
-use crate::NodeDatacenters;
+use crate::{
+    LatencySamples, NodeDatacenters, ReadRepairMode,
+    hop_latencies::{HOP_SAMPLE_AGE_CURRENT, HOP_SAMPLES_MIN},
+};
 
 /// Requests the execution plan for a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,7 +46,7 @@ pub struct ExplainReply {
     pub changed_in: u64,
     /// The quorum settings, with the bucket's defaults filled in.
     pub quorum: Quorum,
-    /// The staleness bound of the request, in milliseconds.
+    /// The staleness bound of the request or the bucket, in milliseconds.
     pub max_staleness_ms: Option<u32>,
     /// The bucket's replication factor per datacenter.
     pub bucket_n: u8,
@@ -58,10 +61,12 @@ pub struct ExplainReply {
     /// Details of each node listed above, without duplicates; at most [`REPLICAS_MAX`].
     #[serde(deserialize_with = "bounded_nodes::<_, _, REPLICAS_MAX>")]
     pub replicas: Vec<ReplicaInfo>,
+    /// The bucket's read repair mode.
+    pub repair: ReadRepairMode,
 }
 
 /// The maximum number of nodes involved with one key: two owner sets of 16, plus the fallbacks that
-/// a request may contact. Longer lists are rejected because a 7-byte entry grows 16-fold when
+/// a request may contact. Longer lists are rejected because a 13-byte entry grows 12-fold when
 /// decoded.
 pub const REPLICAS_MAX: usize = 64;
 
@@ -78,12 +83,12 @@ pub struct ReplicaInfo {
     /// node.
     pub round_trip_micros: u32,
     /// The latency of fetching a record.
-    pub fetch: Option<LatencySummary>,
+    pub fetch: LatencySamples,
     /// The latency of a write that is acknowledged once it is visible to reads.
-    pub written: Option<LatencySummary>,
+    pub written: LatencySamples,
     /// The latency of a write that is acknowledged after fsync. For the responding node, its commit
     /// latency.
-    pub durable: Option<LatencySummary>,
+    pub durable: LatencySamples,
 }
 
 /// The health of a node, as seen by another node.
@@ -115,27 +120,21 @@ impl ReplicaHealth {
     }
 }
 
-/// Recent latency percentiles. They are histogram upper bounds and overestimate by at most 25%.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LatencySummary {
-    /// The median latency in microseconds.
+/// The estimated latency of a request at its coordinator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LatencyEstimate {
+    /// The median in microseconds.
     pub p50_micros: u32,
     /// The 99th percentile in microseconds.
     pub p99_micros: u32,
-    /// The number of samples.
+    /// The number of samples of the replica that has the fewest.
     pub samples: u32,
+    /// The age of the oldest sample in milliseconds.
+    pub age_ms: u32,
 }
 
-/// The estimated latency of a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LatencyEstimate {
-    /// The latency if every replica responds at its median.
-    pub p50_micros: u32,
-    /// The latency if every replica responds at its 99th percentile.
-    pub p99_micros: u32,
-    /// The total number of samples over all owners.
-    pub samples: u32,
-}
+/// The number of simulated requests behind a [`LatencyEstimate`].
+const TRIALS: usize = 1000;
 
 /// The effect of losing every node in one datacenter, in addition to the nodes that are down.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -185,10 +184,12 @@ impl ExplainReply {
             there.filter(|node| !is_unwritable(NodeId(**node))).count()
         };
         let (owners, quorum) = (self.partition_owners(), &self.quorum);
-        Tolerance {
-            read: Tolerance::with_fallbacks(owners, quorum, fallbacks, is_unreadable).read,
-            ..Tolerance::with_fallbacks(owners, quorum, fallbacks, is_unwritable)
-        }
+        let reading = Tolerance::with_fallbacks(owners, quorum, fallbacks, is_unreadable);
+        let writing = Tolerance::with_fallbacks(owners, quorum, fallbacks, is_unwritable);
+        let is_blocking = self.repair == ReadRepairMode::Blocking;
+        let read = if is_blocking { reading.blocking_read } else { reading.read };
+        // A read-only node accepts removals.
+        Tolerance { read, write: writing.write, ..reading }
     }
 
     /// Returns the effect of losing each datacenter that stores the key. The list is empty in a
@@ -241,35 +242,83 @@ impl ExplainReply {
     }
 
     /// Estimates the latency of a read coordinated by this node. Returns `None` if too few owners
-    /// have measurements.
+    /// have recent samples.
     pub fn expected_read(&self) -> Option<LatencyEstimate> {
-        let fetch = |replica: &ReplicaInfo| {
-            self.or_ping(replica, replica.fetch).filter(|_| self.counts_for_reads(replica.node))
+        let (owners, mut reading) = (self.partition_owners(), self.quorum.read_requirements());
+        let smallest_bound = self.smallest_bound_micros().unwrap_or(u32::MAX) / 1000;
+        if self.max_staleness_ms.is_some_and(|bound| bound > smallest_bound) {
+            reading = QuorumRequirements::counts(1, 0, 0);
+        }
+        let clauses = reading.clauses(owners);
+        let measured = |node: NodeId| {
+            self.samples(node.0, |replica| &replica.fetch).filter(|_| self.counts_for_reads(node.0))
         };
-        self.estimate(self.quorum.read_requirements(), |clause| clause.acks, fetch)
+        // A read queries only the nearest owners that suffice.
+        let median = |node| measured(node)?.quantile(0.5);
+        let farthest = clause_time(&clauses, |clause| clause.acks, median)?;
+        let queried = |node| measured(node).filter(|_| median(node) <= Some(farthest));
+        let time =
+            |trial| clause_time(&clauses, |it| it.acks, |node| draw(queried(node)?, node, trial));
+        estimate(time, owners.all().into_iter().filter_map(measured))
     }
 
-    /// Estimates the latency of a write coordinated by this node. Returns `None` if too few owners
-    /// have measurements.
+    /// Estimates the latency of a write coordinated by this node. Returns `None` if too few
+    /// replicas have recent samples, or if this node would forward the write to an owner.
     pub fn expected_write(&self) -> Option<LatencyEstimate> {
-        let writing = self.quorum.write_requirements();
-        let written = |replica: &ReplicaInfo| self.or_ping(replica, replica.written);
-        let fsynced = |replica: &ReplicaInfo| self.or_ping(replica, replica.durable);
-        if self.quorum.dw() == self.quorum.w() {
-            return self.estimate(writing, |clause| clause.acks, fsynced);
+        let owners = Some(self.partition_owners()).filter(|it| it.contains(NodeId(self.node)))?;
+        let clauses = self.quorum.write_requirements().clauses(owners);
+        let durable = |owner| self.samples(self.substitute(owner)?, |replica| &replica.durable);
+        let written = |owner: NodeId| match self.is_reachable(owner.0) {
+            true if self.quorum.dw() < self.quorum.w() => self.samples(owner.0, |it| &it.written),
+            _ => durable(owner), // A fallback always syncs.
+        };
+        let time = |trial| {
+            let written = |owner| draw(written(owner)?, owner, trial);
+            let acknowledged = clause_time(&clauses, |clause| clause.acks, written)?;
+            if self.quorum.dw() == 0 || self.quorum.dw() == self.quorum.w() {
+                return Some(acknowledged);
+            }
+            // The durable acknowledgement is requested after the fast one has arrived.
+            let both = |it| Some(written(it)?.saturating_add(draw(durable(it)?, it, trial)?));
+            Some(acknowledged.max(clause_time(&clauses, |clause| clause.durable, both)?))
+        };
+        estimate(time, owners.all().into_iter().filter_map(written))
+    }
+
+    /// Returns the node that takes a write for an owner: itself, or a fallback if it is down.
+    fn substitute(&self, owner: NodeId) -> Option<u32> {
+        if self.is_reachable(owner.0) {
+            return Some(owner.0);
         }
-        let fast = self.estimate(writing, |clause| clause.acks, written)?;
-        if self.quorum.dw() == 0 {
-            return Some(fast);
-        }
-        // The durable acknowledgement is requested after the fast one has arrived.
-        let first = self.estimate(writing, |clause| clause.durable, written)?;
-        let durable = self.estimate(writing, |clause| clause.durable, fsynced)?;
-        Some(LatencyEstimate {
-            p50_micros: fast.p50_micros.max(first.p50_micros.saturating_add(durable.p50_micros)),
-            p99_micros: fast.p99_micros.max(first.p99_micros.saturating_add(durable.p99_micros)),
-            samples: fast.samples.min(durable.samples),
+        let is_beside = |node: &&u32| self.datacenters.of(**node) == self.datacenters.of(owner.0);
+        let mut down = self.owners.iter().filter(is_beside).filter(|it| !self.is_reachable(**it));
+        let rank = down.position(|node| *node == owner.0).filter(|_| self.quorum.sloppy())?;
+        self.fallbacks
+            .iter()
+            .filter(is_beside)
+            .filter(|it| self.is_reachable(**it))
+            .nth(rank)
+            .copied()
+    }
+
+    /// Returns true if every node that the estimates use has enough current samples.
+    pub fn has_samples(&self) -> bool {
+        let is_unsynced = self.quorum.dw() < self.quorum.w();
+        let is_current = |it: &LatencySamples| {
+            it.count >= HOP_SAMPLES_MIN
+                && u128::from(it.age_ms) <= HOP_SAMPLE_AGE_CURRENT.as_millis()
+        };
+        self.timed_nodes().into_iter().filter_map(|node| self.replica(node)).all(|it| {
+            is_current(&it.fetch)
+                && is_current(&it.durable)
+                && (!is_unsynced || is_current(&it.written))
         })
+    }
+
+    /// Returns the nodes whose latencies the estimates use.
+    pub fn timed_nodes(&self) -> Vec<u32> {
+        let owners = self.partition_owners().all().into_iter();
+        owners.filter_map(|owner| self.substitute(owner)).collect()
     }
 
     /// Returns the details of the given node.
@@ -298,41 +347,35 @@ impl ExplainReply {
         self.datacenters.owners(&self.owners, self.joining.as_deref())
     }
 
-    /// Substitutes the ping time for a missing measurement of a replica in another datacenter.
-    /// Local requests never measure such a replica, and the distance dominates its latency.
-    fn or_ping(
+    /// Returns the samples of one hop to a reachable node, if there are enough.
+    fn samples(
         &self,
-        replica: &ReplicaInfo,
-        measured: Option<LatencySummary>,
-    ) -> Option<LatencySummary> {
-        let micros = replica.round_trip_micros;
-        let is_distant = self.datacenters.of(replica.node) != self.datacenters.of(self.node);
-        let ping = LatencySummary { p50_micros: micros, p99_micros: micros, samples: 0 };
-        measured.or((is_distant && micros > 0).then_some(ping))
+        node: u32,
+        hop: fn(&ReplicaInfo) -> &LatencySamples,
+    ) -> Option<&LatencySamples> {
+        let samples = hop(self.replica(node).filter(|_| self.is_reachable(node))?);
+        (samples.count >= HOP_SAMPLES_MIN).then_some(samples)
     }
+}
 
-    /// Estimates a request's latency from the hop latencies of the reachable owners.
-    fn estimate(
-        &self,
-        requirements: QuorumRequirements,
-        needed: fn(&QuorumClause) -> u8,
-        hop: impl Fn(&ReplicaInfo) -> Option<LatencySummary>,
-    ) -> Option<LatencyEstimate> {
-        let clauses = requirements.clauses(self.partition_owners());
-        let combine = |time: &dyn Fn(NodeId) -> Option<u32>| clause_time(&clauses, needed, time);
-        let measured = |node: NodeId| {
-            self.replica(node.0).filter(|_| self.is_reachable(node.0)).and_then(&hop)
-        };
-        let all = self.partition_owners().all();
-        Some(LatencyEstimate {
-            p50_micros: combine(&|node| measured(node).map(|latency| latency.p50_micros))?,
-            p99_micros: combine(&|node| measured(node).map(|latency| latency.p99_micros))?,
-            samples: all
-                .into_iter()
-                .filter_map(measured)
-                .fold(0, |sum, measured| sum.saturating_add(measured.samples)),
-        })
-    }
+/// Returns a node's latency in one simulated request. A hash replaces random numbers, so that the
+/// nodes are independent and the result is repeatable.
+fn draw(samples: &LatencySamples, node: NodeId, trial: usize) -> Option<u32> {
+    let hash = blake3::hash(&(u64::from(node.0) << 32 | trial as u64).to_le_bytes());
+    samples.quantile(f64::from(hash.as_bytes()[0]) / 256.0)
+}
+
+/// Summarizes the latencies of simulated requests, which were drawn from `samples`.
+fn estimate<'a>(
+    time: impl Fn(usize) -> Option<u32>,
+    samples: impl Iterator<Item = &'a LatencySamples>,
+) -> Option<LatencyEstimate> {
+    let mut times = (0..TRIALS).map(time).collect::<Option<Vec<u32>>>()?;
+    times.sort_unstable();
+    let (samples, age_ms) =
+        samples.fold((u32::MAX, 0), |(count, age), it| (count.min(it.count), it.age_ms.max(age)));
+    let (p50_micros, p99_micros) = (times[TRIALS / 2], times[TRIALS * 99 / 100]);
+    Some(LatencyEstimate { p50_micros, p99_micros, samples, age_ms })
 }
 
 /// Deserializes a list of at most `MAX` elements.

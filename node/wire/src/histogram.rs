@@ -29,6 +29,11 @@ impl SparseHistogram {
         SparseHistogram { counts: all.filter(|(_, count)| *count > 0).collect() }
     }
 
+    /// Creates a histogram with one sample.
+    pub fn of(time: Duration) -> SparseHistogram {
+        SparseHistogram::from_counts(std::array::from_fn(|index| u64::from(index == bucket(time))))
+    }
+
     /// Returns the number of samples.
     pub fn total(&self) -> u64 {
         self.dense_counts().iter().fold(0, |total, count| total.saturating_add(*count))

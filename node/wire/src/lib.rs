@@ -14,6 +14,7 @@
 //! - [`changes`]: polls of a change log, for reads with a staleness bound
 //! - [`explain`], [`trace`]: the plan of a request and the trace of its execution
 //! - [`hop_latencies`], [`histogram`]: latency measurements
+//! - [`traffic`]: the requests to a bucket and the staleness of its reads
 //! - [`tails`]: repair reports and pages of raw states
 //! - [`faults`]: fault injection
 //!
@@ -55,6 +56,7 @@ pub mod row_key;
 pub mod strong;
 pub mod tails;
 pub mod trace;
+pub mod traffic;
 pub mod trust;
 
 pub use access::{
@@ -67,8 +69,7 @@ pub use batch::{BatchReply, InternodeBatch};
 pub use bucket::BucketId;
 pub use datacenters::{DatacenterNodes, DatacenterReceipt, NodeDatacenters, PlacedLevel};
 pub use explain::{
-    DatacenterLoss, ExplainReply, ExplainRequest, LatencyEstimate, LatencySummary, ReplicaHealth,
-    ReplicaInfo,
+    DatacenterLoss, ExplainReply, ExplainRequest, LatencyEstimate, ReplicaHealth, ReplicaInfo,
 };
 pub use failure::{ErrorCode, Failure, WriteEffect};
 pub use faults::{FaultList, FaultListError, FaultsReport, FaultsRequest};
@@ -79,7 +80,7 @@ pub use gc::{
 };
 pub use histogram::SparseHistogram;
 pub use hop_latencies::{
-    HOP_REPORT_NODES_MAX, HopLatencyQuery, HopLatencyReport, NodeHopLatencies,
+    HOP_REPORT_NODES_MAX, HopLatencyQuery, HopLatencyReport, LatencySamples, NodeHopLatencies,
 };
 pub use keys::{ListReply, ListRequest, PageError, PageToken, ScanReply, ScanRequest, ScannedRow};
 pub use many::{KeyRequest, ManyItem, ManyReply, ManyRequest};
@@ -114,4 +115,4 @@ pub const PROTOCOL: u16 = 5;
 
 /// The ALPN protocol name. It changes only when adjacent versions become incompatible. The TLS
 /// handshake rejects a peer that offers no common name.
-pub const ALPN: &[u8] = b"atoll/11";
+pub const ALPN: &[u8] = b"atoll/12";

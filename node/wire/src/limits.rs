@@ -109,6 +109,9 @@ pub const PARTITIONS_TAIL_BYTES_MAX: usize = 4 << 20;
 /// The largest staleness bound of a read: 24 hours.
 pub const STALENESS_MS_MAX: u32 = 24 * 60 * 60 * 1000;
 
+/// The value of a read's staleness bound that requests none, not even that of its bucket.
+pub const NO_STALENESS_BOUND: u32 = u32::MAX;
+
 /// Maximum tail size of a Merkle tree comparison. It fits the roots of 65,536 partitions, or the
 /// leaf entries of 32,768 keys. Larger comparisons use several requests.
 pub const COMPARE_TAIL_BYTES_MAX: usize = 512 << 10;

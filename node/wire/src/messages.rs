@@ -14,7 +14,7 @@ use crate::{
     feed,
     frame::{EncodedFrame, FLAG_FAILED, FLAG_REPLY, encode},
     gc, history, hop_latencies, keys, limits, many, membership, range, relay, reply, request,
-    strong, tails,
+    strong, tails, traffic,
 };
 
 /// The body of a request, which determines the type of its reply.
@@ -393,6 +393,9 @@ messages! {
     /// Requests the response latencies of the node's peers.
     HopLatencies = 22: hop_latencies::HopLatencyQuery => HopLatencies(hop_latencies::HopLatencyReport);
         USERS, Control, Shared, NO_RIGHT, NO_DATA, Reads;
+    /// Requests the counts of the requests to a bucket, and the staleness of its reads.
+    Traffic = 30: traffic::TrafficQuery => Traffic(Box<traffic::TrafficReport>);
+        USERS, Direct, Shared, READ, NO_DATA, Reads;
     /// Requests the node's recent statistics and events.
     History = 28: history::HistoryQuery => History(history::HistoryReport);
         USERS, Control, Shared, NO_RIGHT, NO_DATA, Reads;
@@ -468,6 +471,12 @@ messages! {
     /// Asks whether the receiver reaches another process with the ID of the starting sender.
     Duplicate = 60: DuplicateQuery => Duplicate(DuplicateReply);
         NODES, Startup, Background, NO_RIGHT, NO_DATA, Reads;
+    /// Measures the latency of a round trip, with or without a commit.
+    Probe = 61: hop_latencies::LatencyProbe => Probed(hop_latencies::LatencyProbeReply);
+        NODES, Direct, Shared, NO_RIGHT, NO_DATA, Reads;
+    /// Asks which writes some completed reads have missed.
+    CheckReads = 62: traffic::CheckReads { reads <= KEYS_TAIL_BYTES_MAX } => CheckedReads(traffic::CheckedReads);
+        NODES, Direct, Shared, NO_RIGHT, DATA, Reads;
 }
 
 /// A request of any kind, whose caller matches the reply.

@@ -43,6 +43,9 @@ pub struct RangeRequest {
     pub repair: ReadRepairMode,
     /// The staleness bound in milliseconds; see [`GetRequest`](crate::GetRequest).
     pub max_staleness_ms: Option<u32>,
+    /// The time in milliseconds after which the level is given up; see
+    /// [`GetRequest`](crate::GetRequest).
+    pub downgrade_after_ms: Option<u32>,
     /// Tail: the encoded [`Intervals`].
     #[serde(skip)]
     pub intervals: Bytes,

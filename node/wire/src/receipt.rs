@@ -88,6 +88,7 @@ impl Receipt {
             consensus: None,
             staleness: None,
             datacenters,
+            downgraded: false,
         }
     }
 

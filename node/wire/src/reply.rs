@@ -396,6 +396,8 @@ pub struct Receipt {
     pub staleness: Option<Staleness>,
     /// The level and the datacenters of the replicas; `None` in a cluster with one datacenter.
     pub datacenters: Option<Box<crate::DatacenterReceipt>>,
+    /// True if a read has returned with fewer responses than it needed, as its request allowed.
+    pub downgraded: bool,
 }
 
 /// The proven freshness of a read with a staleness bound.
@@ -429,6 +431,7 @@ impl Receipt {
     /// Returns the consistency guarantee that follows from the request's settings.
     pub fn guarantee(&self) -> Guarantee {
         match self.owners_needed {
+            _ if self.downgraded => Guarantee::Downgraded,
             _ if self.staleness.is_some() => Guarantee::Bounded,
             _ if self.consensus.is_some() => Guarantee::Linearizable,
             0 => Guarantee::Eventual,
@@ -465,6 +468,8 @@ pub enum Guarantee {
     /// The read had a staleness bound. It is as strict as its quorum for the writes that are older
     /// than the proven age in [`Receipt::staleness`].
     Bounded,
+    /// The read has not met its level in the time that it allowed. It may miss any write.
+    Downgraded,
 }
 
 impl Guarantee {
@@ -476,6 +481,7 @@ impl Guarantee {
             Guarantee::Eventual => "eventual",
             Guarantee::Linearizable => "linearizable",
             Guarantee::Bounded => "bounded",
+            Guarantee::Downgraded => "downgraded",
         }
     }
 }

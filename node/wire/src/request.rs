@@ -274,7 +274,7 @@ impl WriteRequest {
 }
 
 /// Reads a key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GetRequest {
     /// The key.
     pub key: Bytes,
@@ -291,6 +291,9 @@ pub struct GetRequest {
     /// The staleness bound in milliseconds. If it is set, one replica may answer alone when it can
     /// prove that its copy is at most this much older than the result of a strict read.
     pub max_staleness_ms: Option<u32>,
+    /// The time in milliseconds after which the read returns the responses that it has, even if
+    /// they do not meet its level. Strong keys, sessions and blocking repair do not allow it.
+    pub downgrade_after_ms: Option<u32>,
 }
 
 /// The way in which a read repairs stale owners.

@@ -54,7 +54,8 @@ fn common_settings_have_the_expected_tolerance() {
         let actual =
             Tolerance::for_owners(PartitionOwners::single(&owners), &quorum, fallbacks, is_down);
         let loss = LossTolerance { running, after_power_loss };
-        assert_eq!(actual, Tolerance { read, write, loss }, "{quorum:?} without {down:?}");
+        let actual = (actual.read, actual.write, actual.loss);
+        assert_eq!(actual, (read, write, loss), "{quorum:?} without {down:?}");
     };
     check(STRICT, &[], Some(1), Some(1), 1, Some(1));
     check(STRICT, &[2], Some(0), Some(0), 1, Some(1));

@@ -198,6 +198,7 @@ impl AccessRound<'_> {
                 repair,
                 newer_than,
                 max_staleness_ms: None,
+                downgrade_after_ms: None,
             })
         };
         loop {

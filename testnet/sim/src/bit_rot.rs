@@ -418,6 +418,7 @@ impl BitRotScenario {
             repair,
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         let id = self.world.get_mut().next_op();
         match self.call(via, key, id, Request::Get(get)).await? {

@@ -628,6 +628,7 @@ impl PendingStart {
             scrub_period: SCRUB_PERIOD,
             recovery_delay: atoll_node::RECOVERY_DELAY,
             clock_bound: atoll_node::CLOCK_BOUND,
+            staleness_samples: 10,
             certificate: Arc::default(),
         };
         Ok(StartedNode { node: Node::start(parts).await?, writer })

@@ -121,6 +121,7 @@ impl Watcher {
                 repair: ReadRepairMode::Async,
                 newer_than: Some(self.state().0),
                 max_staleness_ms: None,
+                downgrade_after_ms: None,
             })
         };
         let reply = send_raw(world, (client_address(self.number), via), KEY, WAIT, get).await;

@@ -21,7 +21,7 @@ pub fn report(report: &BenchReport, format: OutputFormat) {
     }
 }
 
-/// Prints the report of a sweep. The plain format has only the rows of its tables.
+/// Prints the report of a sweep.
 pub fn sweep(report: &SweepReport, format: OutputFormat) {
     match format {
         OutputFormat::Json => output::json(report),
@@ -29,7 +29,8 @@ pub fn sweep(report: &SweepReport, format: OutputFormat) {
     }
 }
 
-fn summary(summary: &ReportSummary, format: OutputFormat) {
+/// Prints a summary. The plain format has only the rows of its tables.
+pub fn summary(summary: &ReportSummary, format: OutputFormat) {
     if format == OutputFormat::Table {
         println!("{}", summary.settings.join("\n"));
         for warning in &summary.warnings {
@@ -40,13 +41,20 @@ fn summary(summary: &ReportSummary, format: OutputFormat) {
         if format == OutputFormat::Table {
             println!();
         }
-        output::rows(format, &table.headings, &table.rows);
+        let headings: Vec<&str> = table.headings.iter().map(String::as_str).collect();
+        output::rows(format, &headings, &table.rows);
     }
     if !summary.details.is_empty() {
         println!();
     }
     for (label, value) in &summary.details {
         println!("{label}: {value}");
+    }
+    if let Some((first, rest)) =
+        summary.conclusion.split_first().filter(|_| format == OutputFormat::Table)
+    {
+        println!("\n\x1b[1m{first}\x1b[0m");
+        rest.iter().for_each(|line| println!("{line}"));
     }
 }
 

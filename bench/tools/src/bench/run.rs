@@ -6,14 +6,15 @@ use std::{
 };
 
 use atoll_bench::{
-    Arrivals, LoadPace, OUTSTANDING_MAX_DEFAULT, OpenLoop, Probing, ReadCoordinator, RunSettings,
-    Transfers, parse::count, run_with_faults,
+    Arrivals, LoadPace, OUTSTANDING_MAX_DEFAULT, OpenLoop, Probing, ReadCoordinator, Requests,
+    RunSettings, Transfers, parse::count, run_with_faults,
 };
 use atoll_cli::interrupt::Interrupt;
+use atoll_client::bucket::DEFAULT_BUCKET;
 use atoll_output::options::parse_max_staleness;
 use clap::{Args, ValueEnum};
 
-use super::{interrupt, print, report_file::ReportFile, to_cli_error, workload::WorkloadArgs};
+use super::{check_dropped, print, report_file::ReportFile, to_cli_error, workload::WorkloadArgs};
 use crate::{
     bench::timed_faults::{RunFaults, TimedFault},
     exit::{CliError, Exit},
@@ -86,13 +87,17 @@ pub struct BenchRunArgs {
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Visibility probes")]
 pub struct ProbeArgs {
-    /// Also write dedicated probe keys, and read each at a fixed delay after its acknowledgement
+    /// Write dedicated probe keys, and read each at a fixed delay after its acknowledgement
+    /// [default: if the workload has gets and puts, and no history is recorded]
     #[arg(long)]
     probe: bool,
-    /// Delays to cycle through, e.g. 0,1ms,5ms [default: twelve delays from 0 to 200 ms]
+    /// Send no probes
+    #[arg(long, conflicts_with_all = ["probe", "probe_at", "probe_rate", "probe_only"])]
+    no_probes: bool,
+    /// Delays to cycle through, e.g. 0,1ms,5ms [default: twelve delays from 0 to 1 s]
     #[arg(long, value_name = "TIMES", value_delimiter = ',', value_parser = humantime::parse_duration)]
     probe_at: Vec<Duration>,
-    /// Probes per second [default: one for every 750 operations, or 200 without a load]
+    /// Probes per second [default: 200, or fewer for values above 5 KiB]
     #[arg(long, value_name = "N", value_parser = count)]
     probe_rate: Option<u32>,
     /// Run only the probes, without a workload
@@ -138,9 +143,9 @@ Examples:
   atoll bench run --dist hotspot:90/1                    90 % of the operations on 1 % of the keys
   atoll bench run --rate 5k                              open loop, Poisson arrivals
   atoll bench run --rate 5k --arrivals uniform           open loop, evenly spaced arrivals
-  atoll bench run -r 1 -w 1 --probe                      time until a write is visible
+  atoll bench run --rate 150 --keys 50 --html run.html   a small run, with charts
   atoll bench run -r 1 -w 1 --probe-only --probe-at 0,1ms,5ms --for 60s
-  atoll bench run --from eu --read-from us --probe       staleness between two datacenters
+  atoll bench run --from eu --read-from us               staleness between two datacenters
   atoll bench run --from eu,us --max-staleness 200ms     bounded reads in both datacenters
   atoll testnet up --allow-faults                        required for the next example
   atoll bench run --for 60s --fault 'at 20s partition n1,n2 n3,n4,n5 for 10s' --fault 'at 40s kill n3 for 5s'
@@ -166,9 +171,10 @@ per request. transfers moves money between accounts (account/0000000 and so on, 
 transactions, and checks the total in snapshots and at the end. These do not measure staleness.
 
 Reads use a random coordinator. A read is stale if its context does not cover a write that was
-acknowledged before the read began. The keys (`bench:0000000000` and so on) are written to the
-default bucket or to --bucket, and are not deleted afterwards. With --history the run uses new keys
-(`bench-3f9a01cc:0000000000`), because a history must include every write to its keys.
+acknowledged before the read began. The keys (`bench:0000000000` and so on) are written to a
+temporary bucket, which is dropped afterwards, or to --bucket, where they remain. With --history the
+bucket is kept for the check, and the run uses new keys (`bench-3f9a01cc:0000000000`), because a
+history must include every write to its keys.
 
 With several datacenters, the report adds the staleness for each pair of them and the traffic on the
 WAN. On a testnet, the clients are located in --from and --read-from. On a real cluster, requests
@@ -200,11 +206,11 @@ pub async fn run(
     let saved = save.as_deref().map(ReportFile::create_new).transpose()?;
     let page = html.as_deref().map(ReportFile::create_or_overwrite).transpose()?;
     let started = SystemTime::now().duration_since(UNIX_EPOCH).ok();
+    // Signals are caught so that the faults are undone and the temporary buckets are dropped.
+    let interrupt = Interrupt::install()?;
     let (result, healed) = match timed_faults.is_empty() {
-        true => (atoll_bench::run(&settings, &profile, interrupt()).await, Ok(())),
+        true => (atoll_bench::run(&settings, &profile, interrupt.wait()).await, Ok(())),
         false => {
-            // catch signals so that the faults are always undone
-            let interrupt = Interrupt::install()?;
             let run_faults = RunFaults::prepare(cluster, &timed_faults).await?;
             let on_edge = async |index, edge| run_faults.apply_edge(index, edge).await;
             let result =
@@ -230,7 +236,13 @@ pub async fn run(
     if let Some(file) = &settings.history {
         let file = file.display();
         eprintln!("history written to {file}; to check it: atoll testnet check {file}");
+        if let (None, Some(bucket)) = (&settings.bucket, &report.configuration.bucket)
+            && bucket != DEFAULT_BUCKET
+        {
+            eprintln!("the check reads the keys; afterwards: atoll bucket drop {bucket}");
+        }
     }
+    let dropped = check_dropped(&report.remaining_buckets);
     healed?;
     if let Some(violation) = report.bounded.and_then(|bounded| bounded.violation()) {
         return Err(CliError::new(Exit::Violated, violation));
@@ -249,7 +261,7 @@ pub async fn run(
         Some(message) => Err(CliError::new(Exit::Degraded, message).hint("atoll status")),
         // the report states the reason
         None if report.ended_early.is_some() => Err(CliError::silent(Exit::Degraded)),
-        None => Ok(()),
+        None => dropped,
     }
 }
 
@@ -276,6 +288,7 @@ fn replay_command(mut arguments: impl Iterator<Item = String>) -> String {
 
 impl BenchRunArgs {
     fn into_settings(self) -> Result<RunSettings, CliError> {
+        let probes_by_default = !self.probes.no_probes && self.history.is_none();
         let settings = RunSettings {
             length: self.length.unwrap_or(if self.ops.is_some() {
                 MAX_OPS_DURATION
@@ -297,7 +310,12 @@ impl BenchRunArgs {
             probing: self.probes.probing(),
             ..RunSettings::default()
         };
-        self.workload.apply(settings)
+        let mut settings = self.workload.apply(settings)?;
+        let is_mixed = settings.read_ratio > 0.0 && settings.read_ratio < 1.0;
+        if probes_by_default && is_mixed && settings.requests == Requests::GetPut {
+            settings.probing.get_or_insert(Probing { is_optional: true, ..Probing::default() });
+        }
+        Ok(settings)
     }
 
     fn pace(&self) -> Result<LoadPace, CliError> {
@@ -326,7 +344,7 @@ impl BenchRunArgs {
 impl ProbeArgs {
     /// Returns the probe settings, or `None` if no probe option was given.
     pub fn probing(self) -> Option<Probing> {
-        let ProbeArgs { probe, mut probe_at, probe_rate, probe_only } = self;
+        let ProbeArgs { probe, mut probe_at, probe_rate, probe_only, .. } = self;
         probe_at.sort_unstable();
         probe_at.dedup();
         let is_enabled = probe || probe_only || probe_rate.is_some() || !probe_at.is_empty();
@@ -335,6 +353,7 @@ impl ProbeArgs {
             after: if probe_at.is_empty() { default.after } else { probe_at },
             rate: probe_rate,
             alone: probe_only,
+            ..default
         })
     }
 }

@@ -95,7 +95,7 @@ fn compare(
         };
         table.rows = diff.metrics.iter().map(row).collect();
     }
-    Report::table(&diff, &table.headings, table.rows, "").print(format);
+    Report::table(&diff, &Diff::HEADINGS, table.rows, "").print(format);
     let violations: Vec<String> = limits.iter().flat_map(|limit| diff.violations(limit)).collect();
     match violations.is_empty() {
         true => Ok(()),

@@ -3,13 +3,15 @@
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use atoll_bench::{RunSettings, SweepSettings, parse::count};
+use atoll_cli::interrupt::Interrupt;
 use atoll_client::{ConsistencyLevel, QuorumRequest};
 use atoll_output::options::parse_max_staleness;
 use clap::Args;
 
-use super::{interrupt, print, report_file::ReportFile, to_cli_error, workload::WorkloadArgs};
+use super::{check_dropped, print, report_file::ReportFile, to_cli_error, workload::WorkloadArgs};
 use crate::{
     exit::{CliError, Exit},
+    goals::GoalArgs,
     output::OutputFormat,
 };
 
@@ -26,21 +28,21 @@ pub struct SweepArgs {
     /// Write levels to test [default: 1 to N, or the datacenter levels]
     #[arg(short, value_name = "W")]
     w: Option<LevelList>,
-    /// Staleness bounds to test in addition, e.g. 100ms,1s [default: no bounds, or 100ms,200ms,1s
-    /// with several datacenters and no levels]
+    /// Staleness bounds to test in addition, e.g. 100ms,1s [default: no bounds, or 200ms with
+    /// several datacenters and no levels]
     #[arg(long, value_name = "TIMES", value_delimiter = ',', value_parser = parse_max_staleness)]
     max_staleness: Vec<Duration>,
     /// Use strict quorums (owners only) in all settings [default: sloppy quorums, with fallbacks]
     #[arg(long)]
     strict: bool,
-    /// Operations per second to test, e.g. 1k,2k,4k [default: 25 % to 120 % of the closed-loop
-    /// throughput]
-    #[arg(long, value_name = "RATES", value_delimiter = ',', value_parser = count)]
+    /// Operations per second for all settings, e.g. 2k or 1k,2k,4k [default: a third of the peak
+    /// throughput of the slowest setting]
+    #[arg(long = "rate", alias = "rates", value_name = "RATES", value_delimiter = ',', value_parser = count)]
     rates: Vec<u32>,
     /// Measurement duration for each rate
     #[arg(long = "for", value_name = "TIME", default_value = "3s", value_parser = humantime::parse_duration)]
     length: Duration,
-    /// Continue past the knee and report goodput, rejections, CPU and memory for each rate
+    /// Exceed the peak throughput and report goodput, rejections, CPU and memory for each rate
     #[arg(long)]
     overload: bool,
     #[command(flatten)]
@@ -48,6 +50,8 @@ pub struct SweepArgs {
     /// Write the results as a self-contained HTML page
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
+    #[command(flatten)]
+    goals: GoalArgs,
 }
 
 pub const HELP: &str = "\
@@ -55,21 +59,23 @@ Examples:
   atoll bench sweep                          all R and W at the cluster's replication factor
   atoll bench sweep --strict -r 1,2 -w 2..3  four settings with strict quorums
   atoll bench sweep --workload b --for 10s   a read-heavy workload
+  atoll bench sweep --rate 150 --keys 50     a small run
+  atoll bench sweep --strict --fresh 100%    the fastest setting with a guarantee
   atoll bench sweep --from eu --read-from us --max-staleness 50ms,200ms --html sweep.html
   atoll bench sweep --overload --for 10s     up to four times the load that the cluster can serve
   atoll bench sweep --html sweep.html        also write an HTML page
   atoll bench sweep -o json > sweep.json     for scripts and for `atoll bench show`
 
-Each setting runs the same workload at increasing rates. Its row shows the results at the knee: the
-rate with the best ratio of throughput to latency. A star marks Pareto-optimal settings. A read is
-fresh if it returns the writes acknowledged before it; ~ marks an estimate from too few reads.
-Invalid combinations, such as R > N, are skipped and listed.
+Each setting first runs at full speed, unless --rate is given, and then at the same offered rate as
+the others. The recommendation is the fastest setting that meets the goals at the highest rate. A
+read is fresh if it returns the write before it. Invalid combinations, such as R > N, are skipped
+and listed.
 
-With several datacenters, the default settings are local-one, local-quorum, each-quorum and quorum,
-and three staleness bounds. On a testnet the workers are spread over all datacenters unless --from
-or --read-from is given. The table then adds the guarantee and the measured staleness.
+With several datacenters, the default settings combine local-one, local-quorum, each-quorum, quorum
+and a staleness bound. On a testnet the workers are spread over all datacenters unless --from or
+--read-from is given.
 
---overload runs 0.5, 1, 2, 4 and again 0.5 times the closed-loop throughput, or --rates in the given
+--overload runs 0.5, 1, 2, 4 and again 0.5 times the peak throughput, or the rates in the given
 order; R and W default to a majority. Client-side throttling is off at the highest rate. Do not
 use it on a cluster that serves other clients.
 
@@ -136,23 +142,24 @@ pub async fn sweep(
     let profile = crate::request::profile(cluster)?;
     let page = html.as_deref().map(ReportFile::create_or_overwrite).transpose()?;
     let print_progress = |message| eprintln!("\x1b[2m{message}\x1b[0m");
-    let report = atoll_bench::sweep(&sweep, &profile, interrupt(), print_progress)
+    let report = atoll_bench::sweep(&sweep, &profile, Interrupt::install()?.wait(), print_progress)
         .await
         .map_err(to_cli_error)?;
     print::sweep(&report, format);
     if let Some(file) = page {
         file.write(&atoll_bench::sweep_page(&report))?;
     }
+    let dropped = check_dropped(&report.remaining_buckets);
     let failed: Vec<_> = report.skipped.iter().filter(|setting| setting.failed).collect();
     match (report.interrupted, report.rows.is_empty(), failed.first()) {
         (true, _, _) => Err(CliError::silent(Exit::Interrupted)),
         (false, true, _) => Err(CliError::new(Exit::Other, "no setting could be measured")),
         (false, false, Some(first)) => {
-            let (count, name, reason) = (failed.len(), first.name(), &first.reason);
+            let (count, name, reason) = (failed.len(), first.setting, &first.reason);
             let message = format!("{count} settings failed; the first was {name}: {reason}");
             Err(CliError::new(Exit::Degraded, message).hint("atoll status"))
         }
-        (false, false, None) => Ok(()),
+        (false, false, None) => dropped,
     }
 }
 
@@ -181,8 +188,18 @@ impl SweepArgs {
         let mut rates = self.rates;
         if !self.overload {
             rates.sort_unstable();
+            rates.dedup();
         }
-        Ok(SweepSettings { workload: work, n, r, w, max_staleness, rates, overload: self.overload })
+        Ok(SweepSettings {
+            workload: work,
+            goals: self.goals.goals(),
+            n,
+            r,
+            w,
+            max_staleness,
+            rates,
+            overload: self.overload,
+        })
     }
 }
 

@@ -26,8 +26,8 @@ pub struct WorkloadArgs {
     /// Number of accounts that each transfer changes, 2 to 10 [default: 2]
     #[arg(long, value_name = "N")]
     accounts_per_transfer: Option<u8>,
-    /// The bucket to use [default: the default bucket, or bench-counter, bench-set or
-    /// bench-transfers]
+    /// An existing bucket to use, in which the keys remain [default: a temporary bucket with the
+    /// settings of `default`]
     #[arg(long, value_name = "NAME")]
     bucket: Option<String>,
     /// Number of keys, e.g. 100k [default: 10k; 1000 for sweeps and for counter, set, mget and

@@ -52,7 +52,7 @@ fn saved_sweep_is_shown_but_cannot_be_compared_with_a_run() {
     fs::write(dir.path().join("sweep.json"), golden).unwrap();
     let (code, output, _) = bench(dir.path(), &["show", "sweep.json", "--html", "sweep.html"]);
     assert_eq!(code, 0);
-    assert!(output.contains("without loss") && output.contains("skipped n=2 r=3 w=1"), "{output}");
+    assert!(output.contains("recommended") && output.contains("skipped r=4 w=1"), "{output}");
     let page = fs::read_to_string(dir.path().join("sweep.html")).unwrap();
     assert!(page.starts_with("<!doctype html>") && page.trim_end().ends_with("</html>"));
     let (_, again, _) = bench(dir.path(), &["show", "sweep.json", "-o", "json"]);

@@ -220,6 +220,9 @@ fn set(properties: &mut Properties, property: BucketProperty, text: &str) -> Res
         BucketProperty::ElementsMax => properties.elements_max = Some(parse(text)?),
         BucketProperty::Compression => properties.compression = Some(parse(text)?),
         BucketProperty::FeedRetention => properties.feed_retention_ms = Some(ms()?),
+        BucketProperty::MaxStaleness => {
+            properties.max_staleness_ms = Some(u32::try_from(ms()?).unwrap_or(u32::MAX));
+        }
     }
     Ok(())
 }

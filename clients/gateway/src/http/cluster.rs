@@ -97,7 +97,10 @@ pub(crate) async fn explain(request: &GatewayRequest) -> Result<Response, HttpPr
     }
     let row = request.name().row_for_placement(request.bucket().layout.sorted);
     request.check_row(&row, RequestKind::Read).await?;
-    let explanation = client.explain(&row, &options).await;
+    let explanation = match request.query.cached {
+        true => client.explain(&row, &options).await,
+        false => client.explain_measured(&row, &options).await,
+    };
     let explanation =
         explanation.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
     let read_only = explain_output::read_only_nodes(client, &explanation.details).await;

@@ -15,11 +15,6 @@ pub(crate) mod live;
 
 use std::sync::Arc;
 
-use crate::{
-    clock,
-    quota::connections::ConnectionHandle,
-    tokens::{SESSION_TTL, TokenGrant},
-};
 use atoll_output::{compact, object};
 use atoll_wire::Right;
 use axum::{
@@ -27,12 +22,17 @@ use axum::{
     extract::{Path, RawQuery, State},
     http::{HeaderMap, HeaderValue, header},
     response::{IntoResponse as _, Redirect, Response},
-    routing::{MethodRouter, delete, get, post, put},
+    routing::{MethodRouter, delete, get, put},
 };
 
-use crate::http::{
-    gateway::HttpGateway, guard, keys::document, problem::HttpProblem, query::Query,
-    request::RequestUsage, resources::RequiredAccess,
+use crate::{
+    clock,
+    http::{
+        gateway::HttpGateway, guard, keys::document, problem::HttpProblem, query::Query,
+        request::RequestUsage, resources::RequiredAccess,
+    },
+    quota::connections::ConnectionHandle,
+    tokens::{SESSION_TTL, TokenGrant},
 };
 
 /// A static file: name, media type and content.
@@ -69,7 +69,7 @@ pub(crate) fn routes() -> Router<Arc<HttpGateway>> {
         .route("/ui/events", get(events))
         .route("/ui/history/{seconds}/{scope}", get(charts))
         .route("/ui/access/{bucket}", get(access))
-        .route("/ui/freshness", post(measure))
+        .route("/ui/freshness", get(traffic).post(measure))
         .route("/ui/cut", delete(heal))
         .route("/ui/cut/{name}", put(isolate));
     for asset in FILES {
@@ -192,6 +192,16 @@ async fn set_isolated(gateway: &HttpGateway, headers: &HeaderMap, name: Option<&
         Ok::<_, HttpProblem>(document(&object! { cut: cut::isolated(&gateway.client).await }))
     };
     changed.await.into_response()
+}
+
+/// Returns the staleness that the nodes have measured for the real traffic of each bucket.
+async fn traffic(
+    State(gateway): State<Arc<HttpGateway>>,
+    headers: HeaderMap,
+) -> Result<Response, HttpProblem> {
+    let grant = authorize(&gateway, &headers, RequiredAccess::Token)?;
+    let may_read = |bucket: &str| grant.as_ref().is_some_and(|it| it.allows(Right::Read, bucket));
+    Ok(document(&freshness::traffic(&gateway.client, may_read).await?))
 }
 
 /// Measures how soon a read sees a write with the levels in the query.

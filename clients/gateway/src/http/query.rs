@@ -11,8 +11,8 @@ use atoll_output::{
     feed::{parse_cursor, parse_part},
     key::parse_page,
     options::{
-        QUORUM, parse_duration, parse_fencing_token, parse_flag, parse_max_staleness, parse_ttl,
-        set_option,
+        QUORUM, parse_downgrade_after, parse_duration, parse_fencing_token, parse_flag,
+        parse_max_staleness, parse_ttl, set_option,
     },
 };
 use atoll_ring::Quorum;
@@ -94,6 +94,8 @@ pub(crate) struct Query {
     /// The name under which a lock is held.
     pub(crate) holder: Option<String>,
     pub(crate) keep_place: bool,
+    /// True if an explanation must not wait for measurements.
+    pub(crate) cached: bool,
     pub(crate) feed: super::feed::FeedQuery,
     /// The node to report on.
     pub(crate) node: Option<NodeId>,
@@ -160,6 +162,18 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
         STALENESS,
         "Accept a result that is at most this much older than that of a strict read, from `1ms` to \
          `24h`. The response header `Atoll-Staleness` has the proven age in milliseconds.",
+    ),
+    parameter(
+        "downgrade-after",
+        TIMEOUT,
+        "If the read has not met its level after this time, such as `20ms`, return the best result \
+         so far with the header `Atoll-Guarantee: downgraded`. It must be below the timeout. Strong \
+         buckets and sessions refuse it.",
+    ),
+    parameter(
+        "cached",
+        ParameterFormat::Flag,
+        "Respond at once. Otherwise a node without recent latencies measures them for a second.",
     ),
     parameter("ttl", TTL, "Time to live, e.g. `1h`; `forever` disables expiry."),
     parameter(
@@ -318,6 +332,8 @@ impl Query {
                 self.options.repair = Some(mode.ok_or("expected async, blocking or none")?);
             }
             "max-staleness" => self.options.max_staleness = Some(parse_max_staleness(text)?),
+            "downgrade-after" => self.options.downgrade_after = Some(parse_downgrade_after(text)?),
+            "cached" => self.cached = parse_flag(text)?,
             "keep-ttl" => self.options.keep_ttl = parse_flag(text)?,
             "ttl" => self.options.ttl = parse_ttl(text)?,
             "token" => self.options.token = parse_fencing_token(text)?,

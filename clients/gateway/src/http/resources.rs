@@ -179,7 +179,11 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/keys/{key}",
         endpoint: Endpoint::Read,
         access: RequiredAccess::Right(Right::Read),
-        parameter_groups: &[QUORUM, ROW, &["repair", "max-staleness", "trace", "dot", "token"]],
+        parameter_groups: &[
+            QUORUM,
+            ROW,
+            &["repair", "max-staleness", "downgrade-after", "trace", "dot", "token"],
+        ],
         headers: &[SESSION, IF_NONE_MATCH_ON_READ],
         body: None,
         description: "Read a key",
@@ -241,7 +245,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
             KEY,
             RANGE,
             &["limit", "reverse", "count", "keys-only", "by", "snapshot"],
-            &["repair", "max-staleness"],
+            &["repair", "max-staleness", "downgrade-after"],
         ],
         headers: &[],
         body: None,
@@ -406,7 +410,10 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/many",
         endpoint: Endpoint::Many,
         access: RequiredAccess::Right(Right::Read), // changes also require the write permission
-        parameter_groups: &[QUORUM, &["repair", "max-staleness", "ttl", "keep-ttl"]],
+        parameter_groups: &[
+            QUORUM,
+            &["repair", "max-staleness", "downgrade-after", "ttl", "keep-ttl"],
+        ],
         headers: &[],
         body: Some(BodyKind::Many),
         description: "Write and read up to 256 keys independently",
@@ -448,7 +455,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
     cluster_resource("/v1/buckets", Endpoint::Buckets, "List the buckets that the token may read"),
     Resource {
         access: RequiredAccess::Right(Right::Read),
-        parameter_groups: &[QUORUM, ROW],
+        parameter_groups: &[QUORUM, ROW, &["cached"]],
         ..cluster_resource(
             "/v1/explain/{bucket}/{key}",
             Endpoint::Explain,

@@ -48,16 +48,19 @@ pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProbl
     let (client, query, key) = (&request.gateway.client, &request.query, request.key());
     let mut range = selected_range(request).map_err(problem)?;
     let (started, mut count) = (Instant::now(), 0);
+    let mut downgraded = None;
     let page = loop {
-        let page = client.range(key.bytes(), &range, &query.options).await.map_err(problem)?;
+        let mut page = client.range(key.bytes(), &range, &query.options).await.map_err(problem)?;
+        page.receipt = downgraded.take().unwrap_or(page.receipt);
         count += page.count;
         if !page.rows.is_empty() || page.next.is_none() || started.elapsed() >= SCAN_TIME {
             break page;
         }
-        range = range.page(page.next);
+        (range, downgraded) =
+            (range.page(page.next), Some(page.receipt).filter(|it| it.downgraded));
     };
     let mut response = match query.range.count {
-        true => document(&rows::counted(&key, count, page.next.as_ref())),
+        true => document(&rows::counted(&key, count, page.next.as_ref(), page.receipt.downgraded)),
         false => document(&rows::page(&key, public_kind(request.bucket()), &page)),
     };
     add_receipt_headers(response.headers_mut(), &page.receipt);

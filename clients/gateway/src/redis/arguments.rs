@@ -3,7 +3,7 @@
 use std::{borrow::Cow, str::FromStr};
 
 use atoll_client::Options;
-use atoll_output::options::{QUORUM, parse_max_staleness, set_option};
+use atoll_output::options::{QUORUM, parse_downgrade_after, parse_max_staleness, set_option};
 use atoll_ring::Quorum;
 use bytes::Bytes;
 
@@ -121,17 +121,19 @@ pub fn parse_options(text: &str) -> std::result::Result<Options, String> {
 pub(crate) fn apply_all_options(mut options: Options, argv: &[Bytes]) -> RedisResult<Options> {
     let [other, ..] = apply_leading_options(&mut options, argv)? else { return Ok(options) };
     Err(format!(
-        "ERR unknown option `{}`; expected one of {}, sloppy, max-staleness",
+        "ERR unknown option `{}`; expected one of {}, sloppy, max-staleness, downgrade-after",
         keyword(other),
         QUORUM.join(", ")
     )
     .into())
 }
 
-/// Returns true if the options at the start of `argv`, applied to `options`, set a staleness bound.
+/// Returns true if the options at the start of `argv`, applied to `options`, set a staleness bound
+/// or allow a downgrade.
 pub(crate) fn sets_staleness_bound(options: &Options, argv: &[Bytes]) -> bool {
-    let mut options = Options { max_staleness: None, ..options.clone() };
-    apply_leading_options(&mut options, argv).is_ok() && options.max_staleness.is_some()
+    let mut options = Options { max_staleness: None, downgrade_after: None, ..options.clone() };
+    apply_leading_options(&mut options, argv).is_ok()
+        && options.max_staleness.or(options.downgrade_after).is_some()
 }
 
 /// Applies the options at the start of `argv` and returns the remaining arguments.
@@ -144,12 +146,16 @@ pub(crate) fn apply_leading_options<'a>(
         if name == "strict" || name == "sloppy" {
             options.quorum.sloppy = Some(name == "sloppy");
             argv = rest;
-        } else if name == "max-staleness" {
+        } else if name == "max-staleness" || name == "downgrade-after" {
             let value =
-                keyword(rest.first().ok_or("ERR `max-staleness` requires a value".to_owned())?);
-            let bound = (value != "NONE").then(|| parse_max_staleness(&value.to_lowercase()));
-            options.max_staleness =
-                bound.transpose().map_err(|reason| format!("ERR `{name}`: {reason}"))?;
+                keyword(rest.first().ok_or_else(|| format!("ERR `{name}` requires a value"))?);
+            let (option, parse): (_, fn(&str) -> _) = match name.as_str() {
+                "max-staleness" => (&mut options.max_staleness, parse_max_staleness),
+                _ => (&mut options.downgrade_after, parse_downgrade_after),
+            };
+            let time = (value != "NONE").then(|| parse(&value.to_lowercase()));
+            *option = time.transpose().map_err(|reason| format!("ERR `{name}`: {reason}"))?;
+            options.ignore_bucket_bound |= name == "max-staleness";
             argv = &rest[1..];
         } else if QUORUM.contains(&name.as_str()) {
             let value =

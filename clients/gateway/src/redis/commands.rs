@@ -18,6 +18,8 @@ mod table;
 use atoll_client::Options;
 use atoll_wire::Right;
 use bytes::Bytes;
+use listing::ListingCommand;
+pub(crate) use strings::index_range;
 
 use crate::redis::{
     arguments::integer,
@@ -28,8 +30,6 @@ use crate::redis::{
     selection::Selection,
     session::RedisSession,
 };
-use listing::ListingCommand;
-pub(crate) use strings::index_range;
 
 /// The maximum number of elements that a command loads, counting a key each time it is named.
 /// It bounds the time for which one command occupies the gateway's thread.
@@ -148,7 +148,7 @@ impl CommandCall {
         if !matches!(command.action, CommandAction::Data(KeyAccess::Read, ..))
             && !command.only_lists()
         {
-            options.max_staleness = None; // A write must not be based on an old value.
+            options = options.before_write();
         }
         Ok(CommandCall { command, argv, options, is_bound_explicit: false, sequence, script: None })
     }

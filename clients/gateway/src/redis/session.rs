@@ -10,26 +10,28 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
-
-use crate::{quota::connections::ConnectionHandle, tokens::TokenGrant};
 use atoll_client::{Kind, Options, QuorumRequest};
 use atoll_wire::Right;
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-use crate::redis::{
-    RedisGateway,
-    arguments::{apply_leading_options, integer, sets_staleness_bound},
-    commands::{CommandAction, CommandCall, TransactionCommand},
-    error::{RedisError, RedisResult},
-    gateway::check_database,
-    reply::{RespReply, RespVersion},
-    scripting::ConnectionScripts,
-    store::{
-        DatabaseHandle,
-        history::ConnectionHistory,
-        strong::{COMMAND_TIMEOUT, KeyVersions, check_key_count},
+use crate::{
+    quota::connections::ConnectionHandle,
+    redis::{
+        RedisGateway,
+        arguments::{apply_leading_options, integer, sets_staleness_bound},
+        commands::{CommandAction, CommandCall, TransactionCommand},
+        error::{RedisError, RedisResult},
+        gateway::check_database,
+        reply::{RespReply, RespVersion},
+        scripting::ConnectionScripts,
+        store::{
+            DatabaseHandle,
+            history::ConnectionHistory,
+            strong::{COMMAND_TIMEOUT, KeyVersions, check_key_count},
+        },
     },
+    tokens::TokenGrant,
 };
 
 /// The last reply of a connection whose token is no longer valid.
@@ -188,8 +190,9 @@ impl<'a> RedisSession<'a> {
     ) -> Vec<RedisResult<RespReply>> {
         // a script may be slow, so it must not delay the replies to ordinary commands before it
         let class = |call: &CommandCall| {
-            let Options { quorum, via, timeout, max_staleness, .. } = call.options;
-            let bound = max_staleness.map(|bound| (bound, call.is_bound_explicit));
+            let Options { quorum, via, timeout, max_staleness, downgrade_after, .. } = call.options;
+            let is_explicit = max_staleness.or(downgrade_after).map(|_| call.is_bound_explicit);
+            let bound = (max_staleness, downgrade_after, is_explicit);
             (call.is_evaluation(), quorum, via, timeout, bound)
         };
         let alike = calls.iter().take_while(|call| class(call) == class(&calls[0])).count();
@@ -356,10 +359,12 @@ impl<'a> RedisSession<'a> {
         let mut options = Options { bucket: Some(name.clone()), ..call.options.clone() };
         if definition.kind == Kind::Strong {
             // a strong read is never stale, so it meets the token's default bound
-            if options.max_staleness.take().is_some() && call.is_bound_explicit {
+            let relaxed = options.max_staleness.take().or(options.downgrade_after.take());
+            if relaxed.is_some() && call.is_bound_explicit {
                 return Err(format!(
                     "ERR database {} is strong, and its reads are never stale; use \
-                     `max-staleness none` or select a database that is not strong",
+                     `max-staleness none` and `downgrade-after none`, or select a database that is \
+                     not strong",
                     self.database
                 )
                 .into());

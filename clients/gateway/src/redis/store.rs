@@ -18,22 +18,24 @@ use std::{
 use atoll_client::{BucketId, KeysPage, Kind, Options, ReadReply, ReadValue, Ttl, row_key};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use history::ConnectionHistory;
 use parking_lot::Mutex;
+use rows::{LoadBudget, StoredRows};
 use tokio::time::Instant;
 
-use crate::clock;
-use crate::quota::connections::ConnectionHandle;
-use crate::redis::{
-    RedisGateway,
-    budget::MemoryReservation,
-    commands::CommandCall,
-    error::{RedisError, RedisResult},
-    keys::{KeySet, KeySlot},
-    reply::RespReply,
-    selection::Selection,
+use crate::{
+    clock,
+    quota::connections::ConnectionHandle,
+    redis::{
+        RedisGateway,
+        budget::MemoryReservation,
+        commands::CommandCall,
+        error::{RedisError, RedisResult},
+        keys::{KeySet, KeySlot},
+        reply::RespReply,
+        selection::Selection,
+    },
 };
-use history::ConnectionHistory;
-use rows::{LoadBudget, StoredRows};
 
 /// The maximum number of concurrent requests of one command.
 const FAN_OUT_MAX: usize = 16;
@@ -215,12 +217,10 @@ impl<'a> DatabaseHandle<'a> {
         let key = &self.record_key(key);
         let read = match last_write {
             Some(last_write) => {
-                Box::pin(self.gateway.client.read_in_session(
-                    key,
-                    &last_write.context,
-                    &self.options,
-                ))
-                .await
+                // A connection always reads its own writes.
+                let options = Options { downgrade_after: None, ..self.options.clone() };
+                Box::pin(self.gateway.client.read_in_session(key, &last_write.context, &options))
+                    .await
             }
             None => self.gateway.client.read(key, &self.options).await,
         };

@@ -89,7 +89,15 @@ impl RowRead<'_> {
             false => ReadRepairMode::Blocking,
         };
         let key = self.route.key.clone();
-        GetRequest { key, session: None, quorum, repair, newer_than: None, max_staleness_ms: None }
+        GetRequest {
+            key,
+            session: None,
+            quorum,
+            repair,
+            newer_than: None,
+            max_staleness_ms: None,
+            downgrade_after_ms: None,
+        }
     }
 
     /// Returns the state of a majority, and whether it holds the intent of an undecided
@@ -107,6 +115,7 @@ impl RowRead<'_> {
             repair: get.repair,
             in_session: false,
             required_context: CausalContext::new(),
+            downgrade_at: None,
         };
         Ok((read_state(coordinator, &self.route, options, self.ctx).await?, false))
     }

@@ -2,13 +2,13 @@
 //!
 //! A coordinator that has a [proof](crate::coordinate::proof) answers from its own copy. Otherwise
 //! it forwards the read to a nearby owner that has one, or performs the strict read. It never
-//! returns data whose age is not proven.
+//! returns data whose age is not proven, unless the request allows a downgrade.
 
 use std::sync::{Arc, atomic::Ordering};
 
 use atoll_ring::{ConsistencyLevel, QuorumRequest};
 use atoll_wire::{Failure, GetRequest, ReadRepairMode, ReadResponse, Staleness};
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
 use super::{ReadOptions, ReadTarget, read};
 use crate::{
@@ -39,14 +39,17 @@ pub(super) async fn get(
             if let Some(response) = local.await? {
                 return Ok(response);
             }
-            if let Some(response) = forward(coordinator, &bounded, &route, get, ctx).await {
+            // The search for a proof must not delay a downgrade.
+            let limit = options.downgrade_at.unwrap_or(ctx.deadline);
+            let forwarded = timeout_at(limit, forward(coordinator, &bounded, &route, get, ctx));
+            if let Ok(Some(response)) = forwarded.await {
                 return Ok(response);
             }
         }
         let (read, joined) = read(coordinator, route.clone(), options.clone(), ctx).await?;
         let staleness = bounded.staleness(None, read.responses.len());
         let mut response = read.into_reply(joined)?;
-        response.receipt.staleness = Some(staleness);
+        response.receipt.staleness = Some(staleness).filter(|_| !response.receipt.downgraded);
         Ok(response)
     };
     let result: Result<ReadResponse, Failure> = attempts.await;
@@ -55,8 +58,8 @@ pub(super) async fn get(
     }
     let counter = match result.as_ref().map(|response| response.receipt.staleness) {
         Ok(Some(Staleness { from_one_replica: true, .. })) => &counters.reads_from_one_replica,
-        Ok(_) => &counters.reads_from_several,
-        Err(_) => &counters.reads_failed,
+        Ok(Some(_)) => &counters.reads_from_several,
+        Ok(None) | Err(_) => &counters.reads_failed,
     };
     counter.fetch_add(1, Ordering::Relaxed);
     result.inspect(|_| coordinator.request_stats.count_read()).map_err(|it| bounded.explain(it))
@@ -78,7 +81,7 @@ async fn read_own_copy(
 
     let request = QuorumRequest { pr: None, ..*request };
     let one = strict_quorum(&request, ConsistencyLevel::Count(1), route)?;
-    let local_options = ReadOptions { quorum: one, ..options.clone() };
+    let local_options = ReadOptions { quorum: one, downgrade_at: None, ..options.clone() };
     let (mut read, joined) = read(coordinator, route.clone(), local_options, ctx).await?;
     // The record has only grown since the votes were counted, unless it was lost or handed off.
     let me = ReadTarget::Owner(replica.cluster.id);

@@ -120,7 +120,7 @@ fn fetch(
         }
         if let Ok(reply) = &mut result {
             if !durable {
-                coordinator.peer_latencies.add(node, Hop::Fetch, latency);
+                coordinator.peer_latencies.add(node, Hop::Fetch, latency, sent_at + latency);
             }
             coordinator.traces.merge_remote(ctx, reply.trace.take());
         }

@@ -82,6 +82,7 @@ impl QuorumRead {
             local_state: None,
             permit,
             too_large: 0,
+            is_downgraded: false,
             started: coordinator.clock.now(),
             route,
             options,
@@ -102,7 +103,7 @@ impl QuorumRead {
         let remaining = self.ctx.deadline.saturating_duration_since(self.started);
         let timeout = READ_RESPONSE_TIMEOUT_MAX.min(remaining / RESPONSE_TIMEOUT_DIVISOR);
         let mut give_up_at = self.started + timeout;
-        let mut hedge_at = self.first_hedge_time();
+        let (mut hedge_at, mut downgrade_at) = (self.first_hedge_time(), self.options.downgrade_at);
         while self.needs_more_responses() && !self.is_stale() && self.too_large == 0 {
             if self.in_flight.is_empty() {
                 if self.query_replacement(None)
@@ -113,7 +114,7 @@ impl QuorumRead {
                 }
                 return;
             }
-            let timers = [hedge_at, self.distant.wait_until];
+            let timers = [hedge_at, self.distant.wait_until, downgrade_at];
             let next = timers.into_iter().flatten().fold(give_up_at, Instant::min);
             tokio::select! { biased;
                 Some((target, fetched)) = self.in_flight.next() => {
@@ -122,6 +123,8 @@ impl QuorumRead {
                 () = tokio::time::sleep_until(next.min(self.ctx.deadline)) => {
                     if Instant::now() >= self.ctx.deadline {
                         return;
+                    } else if downgrade_at.take_if(|at| *at <= next).is_some() {
+                        continue;
                     } else if self.distant.wait_until.take_if(|at| *at <= next).is_some() {
                         self.stop_waiting_for_digest();
                     } else if hedge_at.take_if(|at| *at <= next).is_some() {

@@ -159,6 +159,7 @@ impl QuorumRead {
         let owners = route.owners(quorum.n());
         Receipt {
             repaired: self.repaired.clone(),
+            downgraded: self.is_downgraded,
             ..Receipt::for_read(&route.view, owners, quorum, route.local_id, replicas)
         }
     }

@@ -246,9 +246,8 @@ impl Replication {
         let transfer = coordinator.cluster.transfer_time(relay, self.state.len());
         let wait = match self.is_needed(group) {
             true => {
-                let usual = coordinator.peer_latencies.get(relay, Hop::from(group.ack));
-                let usual = Duration::from_micros(usual.map_or(0, |it| it.p50_micros.into()));
-                transfer.max(usual).min(self.response_timeout)
+                let usual = coordinator.peer_latencies.percentile(relay, group.ack.into(), 50, 1);
+                transfer.max(usual.unwrap_or_default() * 9 / 8).min(self.response_timeout)
             }
             false => self.relay_wait(),
         };
@@ -320,12 +319,13 @@ impl Replication {
             }
         }
         let (live, hop) = (group.live.clone(), Hop::from(group.ack));
+        let now = self.coordinator.clock.now();
         self.coordinator.cluster.record_relay_latency(datacenter, latency);
         for (owner, vote) in reply.votes.into_iter().filter(|(owner, _)| live.contains(owner)) {
             let outcome = match vote {
                 RelayedVote::Stored { may_be_outdated, fence } => {
                     self.coordinator.cluster.restart_fence.observe(owner, fence);
-                    self.coordinator.peer_latencies.add(owner, hop, latency);
+                    self.coordinator.peer_latencies.add(owner, hop, latency, now);
                     Ok(StoredAs::new(may_be_outdated))
                 }
                 RelayedVote::Stale(_) => Err(ReplicaRefusal::Stale),

@@ -138,6 +138,7 @@ impl RaftGroup {
             recovery_delay: atoll_node::RECOVERY_DELAY,
             unverified_start: self.unverified_start,
             clock_bound: atoll_node::CLOCK_BOUND,
+            staleness_samples: 0,
             certificate: Arc::default(),
         };
         let node = Node::start(parts).await.expect("the in-memory store does not fail");
@@ -306,6 +307,7 @@ impl RaftGroup {
             repair: ReadRepairMode::None,
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         });
         match self.call(id, Role::Client, get).await {
             Reply::Found(found) => {

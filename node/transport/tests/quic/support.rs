@@ -214,6 +214,7 @@ impl StubNode {
                 quorum: Quorum::new(&QuorumRequest::default(), 3).unwrap(),
                 max_staleness_ms: None,
                 datacenters: Default::default(),
+                repair: Default::default(),
                 bucket_n: 3,
                 owners: Vec::new(),
                 joining: None,
@@ -268,6 +269,9 @@ impl StubNode {
             Request::Propose(_) => Reply::Proposed(ProposeReply { epoch: 6 }),
             Request::Moves(_) => Reply::Moves(MovesReport::default()),
             Request::HopLatencies(_) => Reply::HopLatencies(HopLatencyReport::default()),
+            Request::Traffic(_) => Reply::Traffic(Box::default()),
+            Request::Probe(_) => Reply::Probed(atoll_wire::hop_latencies::LatencyProbeReply {}),
+            Request::CheckReads(_) => Reply::CheckedReads(Default::default()),
             Request::History(_) => Reply::History(Default::default()),
             Request::BucketChange(_) => Reply::BucketChanged(BucketChangeReply {
                 bucket: BucketId([0; 16]),
@@ -384,6 +388,7 @@ fn write_response(value: &[u8]) -> WriteResponse {
 
 fn receipt() -> Receipt {
     Receipt {
+        downgraded: false,
         epoch: Epoch(5),
         coordinator: 1,
         n: 1,
@@ -481,6 +486,7 @@ pub fn get(length: usize) -> Request {
         repair: ReadRepairMode::Async,
         newer_than: None,
         max_staleness_ms: None,
+        downgrade_after_ms: None,
     })
 }
 
@@ -572,7 +578,12 @@ pub fn sample_request(kind: MessageKind) -> Request {
             Request::Propose(ProposeRequest { command: Bytes::from_static(b"command") })
         }
         MessageKind::Moves => Request::Moves(MovesQuery {}),
-        MessageKind::HopLatencies => Request::HopLatencies(HopLatencyQuery {}),
+        MessageKind::HopLatencies => Request::HopLatencies(HopLatencyQuery::default()),
+        MessageKind::Traffic => Request::Traffic(atoll_wire::traffic::TrafficQuery {}),
+        MessageKind::Probe => {
+            Request::Probe(atoll_wire::hop_latencies::LatencyProbe { commit: None })
+        }
+        MessageKind::CheckReads => Request::CheckReads(Default::default()),
         MessageKind::History => Request::History(Default::default()),
         MessageKind::BucketChange => {
             let creation = BucketSpec {

@@ -350,8 +350,8 @@ pub enum DefinitionError {
     Quorum(#[from] QuorumError),
     /// Consistency levels were set on a strong bucket.
     #[error(
-        "r, w, pr, pw, dw, sloppy and repair cannot be set on a strong bucket: it always uses a \
-         majority of the owners"
+        "r, w, pr, pw, dw, sloppy, repair and max-staleness cannot be set on a strong bucket: it \
+         always uses a majority of the owners"
     )]
     LevelsOnStrongBucket,
     /// A bucket without sort keys has an index.
@@ -372,6 +372,9 @@ pub enum DefinitionError {
     /// The feed retention is out of range.
     #[error("the feed retention must be from 1 second to 365 days")]
     Retention,
+    /// The staleness bound is out of range.
+    #[error("the staleness bound must be from 1ms to 24h")]
+    Staleness,
     /// The timeout is out of range.
     #[error("invalid timeout of {ms} ms: must be 1 to {TIMEOUT_MS_MAX} ms")]
     Timeout {

@@ -13,7 +13,10 @@ use serde::{Deserialize, Serialize};
 use super::DefinitionError;
 use crate::{
     ReadRepairMode,
-    limits::{ELEMENTS_MAX, TIMEOUT_MS_MAX, TTL_MS_MAX, VALUE_BYTES_MAX},
+    limits::{
+        ELEMENTS_MAX, NO_STALENESS_BOUND, STALENESS_MS_MAX, TIMEOUT_MS_MAX, TTL_MS_MAX,
+        VALUE_BYTES_MAX,
+    },
 };
 
 /// The mutable settings of a bucket. `None` selects the built-in default.
@@ -51,6 +54,9 @@ pub struct Properties {
     /// The time in milliseconds within which a consumer of the change feed must catch up, from one
     /// second to 365 days. The names of deleted rows are kept that long. Default: 24 hours.
     pub feed_retention_ms: Option<u64>,
+    /// The staleness bound in milliseconds, from 1 ms to 24 hours, of the reads that choose neither
+    /// a bound nor a level. Default: no bound.
+    pub max_staleness_ms: Option<u32>,
 }
 
 /// The algorithm that compresses the records of a bucket on disk.
@@ -95,9 +101,14 @@ impl Properties {
         let (r, w) = (self.r, self.w);
         Quorum::new(&QuorumRequest { r, w, ..QuorumRequest::default() }, REPLICAS_MAX)?;
         if kind == Kind::Strong
-            && (self.quorum() != QuorumRequest::default() || self.repair.is_some())
+            && (self.quorum() != QuorumRequest::default()
+                || self.repair.is_some()
+                || self.max_staleness_ms.is_some())
         {
             return Err(DefinitionError::LevelsOnStrongBucket);
+        }
+        if self.max_staleness_ms.is_some_and(|ms| !(1..=STALENESS_MS_MAX).contains(&ms)) {
+            return Err(DefinitionError::Staleness);
         }
         match self.timeout_ms {
             Some(ms) if ms == 0 || ms > TIMEOUT_MS_MAX => {
@@ -188,6 +199,14 @@ impl Properties {
         (filled, resolve(&filled))
     }
 
+    /// Returns the staleness bound of a read in milliseconds: the requested one, or the bucket's
+    /// unless the request sets `r`, `pr` or `sloppy`, or is for [`NO_STALENESS_BOUND`].
+    pub fn staleness_bound(&self, requested: Option<u32>, quorum: &QuorumRequest) -> Option<u32> {
+        let has_level = quorum.r.is_some() || quorum.pr.is_some() || quorum.sloppy.is_some();
+        let bound = requested.or(self.max_staleness_ms.filter(|_| !has_level));
+        bound.filter(|ms| *ms != NO_STALENESS_BOUND)
+    }
+
     /// Returns the maximum value size in bytes.
     pub fn value_bytes_max(&self) -> usize {
         self.value_bytes_max.map_or(VALUE_BYTES_MAX, |bytes| bytes as usize)
@@ -216,6 +235,7 @@ impl Properties {
             elements_max: set.elements_max.or(self.elements_max),
             compression: set.compression.or(self.compression),
             feed_retention_ms: set.feed_retention_ms.or(self.feed_retention_ms),
+            max_staleness_ms: set.max_staleness_ms.or(self.max_staleness_ms),
         };
         for property in &update.unset {
             match property {
@@ -232,6 +252,7 @@ impl Properties {
                 BucketProperty::ElementsMax => after.elements_max = None,
                 BucketProperty::Compression => after.compression = None,
                 BucketProperty::FeedRetention => after.feed_retention_ms = None,
+                BucketProperty::MaxStaleness => after.max_staleness_ms = None,
             }
         }
         after
@@ -276,11 +297,13 @@ pub enum BucketProperty {
     Compression,
     /// See [`Properties::feed_retention_ms`].
     FeedRetention,
+    /// See [`Properties::max_staleness_ms`].
+    MaxStaleness,
 }
 
 impl BucketProperty {
     /// All properties.
-    pub const ALL: [BucketProperty; 13] = [
+    pub const ALL: [BucketProperty; 14] = [
         BucketProperty::R,
         BucketProperty::W,
         BucketProperty::Pr,
@@ -294,6 +317,7 @@ impl BucketProperty {
         BucketProperty::ElementsMax,
         BucketProperty::Compression,
         BucketProperty::FeedRetention,
+        BucketProperty::MaxStaleness,
     ];
 
     /// Returns the name used in settings.
@@ -312,6 +336,7 @@ impl BucketProperty {
             BucketProperty::ElementsMax => "elements-max",
             BucketProperty::Compression => "compression",
             BucketProperty::FeedRetention => "feed-retention",
+            BucketProperty::MaxStaleness => "max-staleness",
         }
     }
 }

@@ -549,7 +549,7 @@ fn peers_of_zeros() -> Vec<u8> {
     frame(MessageKind::Status.number(), 1, &[head, &count, &vec![0; peers * 5 + 10]].concat(), &[])
 }
 
-/// Returns a header filled with 7-byte replica entries, which exceeds the decoder's limit.
+/// Returns a header filled with 13-byte replica entries, which exceeds the decoder's limit.
 fn replicas_of_zeros() -> Vec<u8> {
     let quorum = Quorum::new(&QuorumRequest::default(), 3).expect("a valid quorum");
     let explained = ExplainReply {
@@ -560,6 +560,7 @@ fn replicas_of_zeros() -> Vec<u8> {
         quorum,
         max_staleness_ms: None,
         datacenters: Default::default(),
+        repair: Default::default(),
         bucket_n: 3,
         owners: Vec::new(),
         joining: None,
@@ -568,20 +569,20 @@ fn replicas_of_zeros() -> Vec<u8> {
     };
     let explained = postcard::to_stdvec(&explained).expect("in memory");
     let head = [&EPOCH[..], &explained].concat();
-    let head = &head[..head.len() - 1]; // Omit the replica count.
-    let replicas = (HEADER_BYTES_MAX - head.len() - 3) / 7;
+    let head = &head[..head.len() - 2]; // Omit the replica count and the repair mode.
+    let replicas = (HEADER_BYTES_MAX - head.len() - 3) / 13;
     let count = postcard::to_stdvec(&replicas).expect("in memory");
-    frame(MessageKind::Explain.number(), 1, &[head, &count, &vec![0; replicas * 7]].concat(), &[])
+    frame(MessageKind::Explain.number(), 1, &[head, &count, &vec![0; replicas * 13]].concat(), &[])
 }
 
-/// Returns a report with one 4-byte node entry more than the limit.
+/// Returns a report with one 11-byte node entry more than the limit.
 fn nodes_of_zeros() -> Vec<u8> {
     let nodes = HOP_REPORT_NODES_MAX + 1;
     let count = postcard::to_stdvec(&nodes).expect("in memory");
     frame(
         MessageKind::HopLatencies.number(),
         1,
-        &[&EPOCH[..], &count, &vec![0; nodes * 4]].concat(),
+        &[&EPOCH[..], &count, &vec![0; nodes * 11]].concat(),
         &[],
     )
 }

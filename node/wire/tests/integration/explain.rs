@@ -1,7 +1,9 @@
 //! Tests of `node/wire/src/explain.rs`.
 
+use std::time::Duration;
+
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
-use atoll_wire::{ExplainReply, LatencySummary, ReplicaHealth, ReplicaInfo};
+use atoll_wire::{ExplainReply, LatencySamples, ReplicaHealth, ReplicaInfo};
 
 /// A down node serves neither reads nor writes. A recovering node serves only writes.
 #[test]
@@ -24,12 +26,10 @@ fn recovering_replica_reduces_only_read_tolerance() {
 fn explain_reply(request: &QuorumRequest, times: &[Option<u32>], down: &[u32]) -> ExplainReply {
     let replicas = (1..).zip(times).map(|(node, time)| {
         let hop = |scale: u32| {
-            let measured = |time| LatencySummary {
-                p50_micros: time * scale,
-                p99_micros: time * scale * 10,
-                samples: 100,
-            };
-            time.map(measured)
+            // One sample in four is ten times as slow.
+            let micros =
+                |time| (0..100).map(|it| time * scale * if it < 25 { 10 } else { 1 }).collect();
+            LatencySamples::new(time.map(micros).unwrap_or_default(), Duration::from_secs(2))
         };
         let health = match down.contains(&node) {
             true => ReplicaHealth::Down("gone".into()),
@@ -53,6 +53,7 @@ fn explain_reply(request: &QuorumRequest, times: &[Option<u32>], down: &[u32]) -
         quorum: Quorum::new(request, 3).expect("a quorum"),
         max_staleness_ms: None,
         datacenters: Default::default(),
+        repair: Default::default(),
         bucket_n: 3,
         owners: vec![1, 2, 3],
         joining: None,

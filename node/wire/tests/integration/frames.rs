@@ -388,7 +388,9 @@ fn tail_cap(kind: MessageKind, flags: u16) -> usize {
     match (kind, flags) {
         (MessageKind::Write, 0 | FLAG_FAILED) => atoll_wire::limits::WRITE_TAIL_BYTES_MAX,
         (MessageKind::Write, flags) if flags & FLAG_FAILED != 0 => STATE_TAIL_BYTES_MAX,
-        (MessageKind::Range | MessageKind::RangeScan, 0) => KEYS_TAIL_BYTES_MAX,
+        (MessageKind::Range | MessageKind::RangeScan | MessageKind::CheckReads, 0) => {
+            KEYS_TAIL_BYTES_MAX
+        }
         (MessageKind::Range | MessageKind::RangeScan, FLAG_REPLY) => DUMP_TAIL_BYTES_MAX,
         (MessageKind::StrongWrite, 0) => OPERATION_TAIL_BYTES_MAX,
         (MessageKind::Transact, 0) => TRANSACTION_TAIL_BYTES_MAX,
@@ -631,6 +633,7 @@ fn plain_envelope() -> Envelope {
 
 fn empty_receipt() -> Receipt {
     Receipt {
+        downgraded: false,
         epoch: Epoch(0),
         coordinator: 0,
         n: 0,

@@ -17,6 +17,7 @@ fn write_violation_names_the_unmet_requirement() {
             ReplicaReport { node: *node, outcome: *outcome, micros: 1, fallback_for: *fallback_for }
         };
         let receipt = Receipt {
+            downgraded: false,
             epoch: Epoch(1),
             coordinator: 1,
             n: 3,

@@ -21,6 +21,9 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::Range, [false, true, true]),
         (MessageKind::Explain, [false, true, true]),
         (MessageKind::HopLatencies, [false, true, true]),
+        (MessageKind::Traffic, [false, true, true]),
+        (MessageKind::Probe, [true, false, false]),
+        (MessageKind::CheckReads, [true, false, false]),
         (MessageKind::History, [false, true, true]),
         (MessageKind::RepairStatus, [false, false, true]),
         (MessageKind::RepairRun, [false, false, true]),
@@ -50,6 +53,7 @@ fn data_requests_of_clients_need_a_right() {
         let rules = kind.rules();
         let expected = match (rules.carries_data, rules.effect) {
             _ if kind == MessageKind::Many => None, // Each key is checked separately.
+            _ if kind == MessageKind::Traffic => Some(Right::Read), // It describes one bucket.
             (false, _) => None,
             (true, Effect::Reads) => Some(Right::Read),
             (true, Effect::Repeatable | Effect::Once) => Some(Right::Write),

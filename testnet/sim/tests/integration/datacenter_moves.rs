@@ -123,6 +123,7 @@ fn remaining_owners_copy_strong_keys_when_the_majority_shrinks() {
             repair: ReadRepairMode::Async,
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         });
         let reply = bucket.client().call(NodeId(2), get, 2000).await.expect("two of three");
         let Reply::Found(found) = reply else { panic!("unexpected reply to a get: {reply:?}") };

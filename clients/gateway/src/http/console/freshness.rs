@@ -1,4 +1,4 @@
-//! Measures how soon a read sees a write. `console/freshness.js` draws the result.
+//! Measures how soon a read sees a write. `console/freshness.js` shows the result.
 
 use std::time::Duration;
 
@@ -6,25 +6,25 @@ use atoll_client::{
     Client, Kind, Options, StalenessPoint, StalenessProbe,
     bucket::{BucketSpec, Properties},
 };
-use atoll_output::object;
+use atoll_output::{
+    freshness::{self, DELAYS_US, ProbeDelayStats},
+    object,
+    traffic::RecentTraffic,
+};
+use futures_util::future::join_all;
 use serde::Serialize;
 use tokio::sync::Mutex;
 
 use crate::http::problem::{HttpProblem, RequestKind};
 
-/// A claim about 99.9 % of reads needs about 3,000 reads without a stale one.
 const DURATION: Duration = Duration::from_secs(10);
-const PROBES_PER_S: u32 = 320;
-
-/// Delays from the acknowledgement of a write to the read, in microseconds.
-const DELAYS_US: [u64; 12] =
-    [0, 100, 200, 500, 1000, 2000, 5000, 10_000, 20_000, 50_000, 100_000, 200_000];
-
-/// The share of fresh reads that the title reports on.
-const TARGET: f64 = 0.999;
+const PROBES_PER_S: u32 = 200;
 
 /// The bucket that holds the probes' keys. They are reused by the next measurement.
 const BUCKET: &str = "console-probes";
+
+/// The number of buckets whose traffic is requested at once.
+const BUCKETS_PER_BATCH: usize = 32;
 
 /// Runs one measurement at a time, because two would overwrite each other's keys.
 #[derive(Default)]
@@ -33,7 +33,7 @@ pub(crate) struct Freshness {
 }
 
 impl Freshness {
-    /// Runs the probes and returns a summary and one point per delay.
+    /// Runs the probes and returns a summary, one point per delay and the chart as HTML.
     pub(crate) async fn measure(
         &self,
         client: &Client,
@@ -60,94 +60,40 @@ impl Freshness {
         let mut points = client.probe_staleness(&probe, &options).await.map_err(failed)?;
         let failures: u32 = points.iter().map(|point| point.failed).sum();
         points.retain(|point| point.reads > 0);
-        let document = |point: &StalenessPoint| {
-            let (low, high) = fresh_interval(point.reads, point.stale);
-            object! {
-                delay_ms: milliseconds(point.delay),
-                actual_delay_ms: milliseconds(point.actual_delay),
-                reads: point.reads,
-                stale: point.stale,
-                fresh_low: low,
-                fresh_high: high,
-            }
+        let micros = |time: Duration| time.as_micros() as u64;
+        let stats = |it: &StalenessPoint| {
+            let (reads, fresh) = (it.reads.into(), (it.reads - it.stale).into());
+            ProbeDelayStats::new(micros(it.delay), micros(it.actual_delay), reads, fresh)
         };
+        let points: Vec<ProbeDelayStats> = points.iter().map(stats).collect();
         Ok(object! {
-            title: title(&points),
+            title: freshness::headline(&points),
             failed: failures,
-            points: points.iter().map(document).collect::<Vec<_>>(),
+            figure: freshness::figure(&points, &[]).map(|figure| figure.to_string()),
+            points,
         })
     }
 }
 
-/// Summarizes the result. The title names a percentage only if there were enough reads to
-/// support it with 95 % confidence.
-fn title(points: &[StalenessPoint]) -> String {
-    if points.is_empty() {
-        return "No probe succeeded".into();
-    }
-    // Pool the delays from the longest one downwards while each meets the target by itself.
-    let meets_target = |point: &&StalenessPoint| {
-        f64::from(point.reads - point.stale) / f64::from(point.reads) >= TARGET
+/// Returns the recent traffic and its staleness for each bucket in use that the caller may read.
+pub(crate) async fn traffic(
+    client: &Client,
+    may_read: impl Fn(&str) -> bool,
+) -> Result<impl Serialize + 'static, HttpProblem> {
+    let registry = client.buckets(None, Duration::from_secs(1)).await;
+    let registry = registry.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
+    let live =
+        registry.entries().filter(|(_, it)| !it.dropped && it.definition.kind != Kind::Strong);
+    let names = live.map(|(_, entry)| entry.definition.name.to_string());
+    let describe = async |bucket: String| {
+        let traffic = RecentTraffic::fetch(client, &bucket).await?;
+        let (mix, staleness) = (traffic.to_string(), traffic.staleness.to_string());
+        Some(object! { bucket, mix, staleness, traffic })
     };
-    let fresh: Vec<_> = points.iter().rev().take_while(meets_target).collect();
-    let Some(first) = fresh.last() else {
-        return "Some reads are stale for longer than was measured".into();
-    };
-    let reads: u32 = fresh.iter().map(|point| point.reads).sum();
-    let lower_bound = match fresh.iter().map(|point| point.stale).sum() {
-        0 => 1.0 - 3.0 / f64::from(reads), // the rule of three
-        stale => fresh_interval(reads, stale).0,
-    };
-    let share = if lower_bound >= TARGET { "99.9 % of reads" } else { "Nearly all reads" };
-    match first.delay {
-        Duration::ZERO => format!("{share} are fresh immediately"),
-        delay => format!("{share} are fresh after {} ms", milliseconds(delay)),
+    let names: Vec<String> = names.filter(|name| name != BUCKET && may_read(name)).collect();
+    let mut buckets = Vec::new();
+    for batch in names.chunks(BUCKETS_PER_BATCH) {
+        buckets.extend(join_all(batch.iter().cloned().map(describe)).await.into_iter().flatten());
     }
-}
-
-/// Returns the 95 % Wilson score interval of the share of fresh reads.
-fn fresh_interval(reads: u32, stale: u32) -> (f64, f64) {
-    const Z: f64 = 1.959_964;
-    let n = f64::from(reads);
-    let share = f64::from(reads - stale) / n;
-    let center = share + Z * Z / (2.0 * n);
-    let radius = Z * (share * (1.0 - share) / n + Z * Z / (4.0 * n * n)).sqrt();
-    let bound = |value: f64| (value / (1.0 + Z * Z / n)).clamp(0.0, 1.0);
-    (bound(center - radius), bound(center + radius))
-}
-
-fn milliseconds(duration: Duration) -> f64 {
-    duration.as_micros() as f64 / 1000.0
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the title for these numbers of reads and stale reads at 0, 1, 2, ... ms.
-    fn title_for(counts: &[(u32, u32)]) -> String {
-        let point = |(&(reads, stale), ms): (&(u32, u32), u64)| StalenessPoint {
-            delay: Duration::from_millis(ms),
-            reads,
-            stale,
-            ..StalenessPoint::default()
-        };
-        title(&counts.iter().zip(0..).map(point).collect::<Vec<_>>())
-    }
-
-    #[test]
-    fn title_claims_only_what_the_sample_supports() {
-        assert_eq!(title_for(&[(1600, 0), (1600, 0)]), "99.9 % of reads are fresh immediately");
-        assert_eq!(title_for(&[(1600, 9), (1600, 0)]), "Nearly all reads are fresh after 1 ms");
-        assert_eq!(title_for(&[(1600, 1), (1600, 1)]), "Nearly all reads are fresh immediately");
-        assert!(title_for(&[(9000, 0), (100, 1)]).starts_with("Some reads are stale"));
-        assert_eq!(title_for(&[]), "No probe succeeded");
-    }
-
-    #[test]
-    fn interval_matches_a_published_example() {
-        // Newcombe, Statistics in Medicine 17 (1998), table II: 81 of 263.
-        let (low, high) = fresh_interval(263, 263 - 81);
-        assert!((low - 0.2553).abs() < 1e-4 && (high - 0.3662).abs() < 1e-4, "{low} {high}");
-    }
+    Ok(object! { buckets })
 }

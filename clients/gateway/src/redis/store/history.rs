@@ -106,9 +106,11 @@ impl ConnectionHistory {
             NodeId(replica.node) == coordinator
                 && matches!(replica.outcome, ReplicaOutcome::Current | ReplicaOutcome::Behind)
         });
+        // One replica may have answered for the whole quorum.
+        let is_bounded = read.staleness.is_some();
         match (read.n.saturating_sub(copies as u8), &read.datacenters) {
-            (others, _) if read.needed > others => None,
-            (others, None) if copies > 1 => Some(Repetition::FromOwners(others + 1)),
+            (others, _) if !is_bounded && read.needed > others => None,
+            (others, None) if !is_bounded && copies > 1 => Some(Repetition::FromOwners(others + 1)),
             _ => (!has_answered).then_some(Repetition::Via(coordinator)),
         }
     }
@@ -150,9 +152,10 @@ impl ConnectionHistory {
     }
 
     /// Keeps the receipt with the highest sequence number, since pipelined commands finish in any
-    /// order. A command's write takes precedence over its reads.
+    /// order. A command's write takes precedence over its reads, and a downgraded read over others.
     fn record_receipt(&mut self, sequence: u64, is_write: bool, receipt: &Receipt) {
-        if self.last.as_ref().is_none_or(|last| (last.0, last.1) <= (sequence, is_write)) {
+        let rank = (sequence, is_write, receipt.downgraded);
+        if self.last.as_ref().is_none_or(|last| (last.0, last.1, last.2.downgraded) <= rank) {
             self.last = Some((sequence, is_write, receipt.clone()));
         }
     }

@@ -64,6 +64,11 @@ impl DatabaseHandle<'_> {
         if options.max_staleness.is_some() {
             options.quorum.sloppy = None; // A read with a bound is always strict.
         }
+        if options.downgrade_after.is_some()
+            && self.history.lock().last_write(self.bucket, key).is_some()
+        {
+            options.downgrade_after = None; // A connection always reads its own writes.
+        }
         KeyRows {
             client: &self.gateway.client,
             bucket: self.bucket,

@@ -12,7 +12,7 @@ use atoll_wire::{
     CoverageRequest, DumpReply, DumpRequest, DumpedRow, EntriesReply, EntriesRequest, Envelope,
     ErrorCode, ExplainReply, ExplainRequest, Failure, FaultList, FaultsReport, FaultsRequest,
     FetchReply, FetchRequest, GetRequest, Hello, HelloReply, HopLatencyQuery, HopLatencyReport,
-    InternodeBatch, LatencySummary, ListReply, ListRequest, ManyReply, ManyRequest, MessageKind,
+    InternodeBatch, LatencySamples, ListReply, ListRequest, ManyReply, ManyRequest, MessageKind,
     MovesQuery, MovesReport, NodeHopLatencies, NodeStart, NodeStatus, PartitionRepair, PeerStatus,
     Ping, Pong, ProposeReply, ProposeRequest, RaftReply, RaftRequest, ReadRepairMode, ReadResponse,
     RecallReply, RecallRequest, Receipt, RecoveryStatus, RegistryChange, RepairQuery, RepairReport,
@@ -123,7 +123,9 @@ pub(super) fn request() -> impl Strategy<Value = Request> {
             quorum,
             max_staleness_ms: None
         })),
-        Just(Request::HopLatencies(HopLatencyQuery {})),
+        (vec(any::<u32>(), 0..4), any::<bool>()).prop_map(|(measure, measure_written)| {
+            Request::HopLatencies(HopLatencyQuery { measure, measure_written })
+        }),
         bytes().prop_map(|requests| Request::Batch(InternodeBatch { requests })),
         (any::<u16>(), bytes(), any::<u16>()).prop_map(|(partition, after, limit)| {
             Request::Scan(ScanRequest {
@@ -194,7 +196,8 @@ pub(super) fn request() -> impl Strategy<Value = Request> {
                 quorum,
                 repair,
                 newer_than: None,
-                max_staleness_ms: None
+                max_staleness_ms: None,
+                downgrade_after_ms: None
             })
         ),
         (bytes(), ack, option::of(any::<u32>()), bytes()).prop_map(
@@ -277,6 +280,7 @@ fn properties() -> BoxedStrategy<Properties> {
                 elements_max,
                 compression: elements_max.map(|_| atoll_wire::bucket::Compression::None),
                 feed_retention_ms: elements_max.map(u64::from),
+                max_staleness_ms: timeout_ms,
             }
         })
         .boxed()
@@ -429,6 +433,7 @@ fn receipt() -> BoxedStrategy<Receipt> {
             )| {
                 let (hinted, unhinted, repaired) = nodes;
                 Receipt {
+                    downgraded: false,
                     epoch: Epoch(epoch),
                     coordinator,
                     n,
@@ -465,13 +470,14 @@ fn trace() -> impl Strategy<Value = Box<Trace>> {
         .prop_map(|(steps, untraced, omitted)| Box::new(Trace { steps, untraced, omitted }))
 }
 
+fn latency_samples() -> impl Strategy<Value = LatencySamples> {
+    (any::<(u32, u32)>(), vec(any::<u32>(), 0..4))
+        .prop_map(|((count, age_ms), micros)| LatencySamples { count, age_ms, micros })
+}
+
 /// Generates explain replies. The quorum is valid, because an invalid one fails to decode.
 fn explain_reply() -> BoxedStrategy<ExplainReply> {
-    let measured = || {
-        option::of(any::<(u32, u32, u32)>().prop_map(|(p50_micros, p99_micros, samples)| {
-            LatencySummary { p50_micros, p99_micros, samples }
-        }))
-    };
+    let measured = latency_samples;
     let health = prop_oneof![
         select(vec![
             ReplicaHealth::Up,
@@ -496,6 +502,7 @@ fn explain_reply() -> BoxedStrategy<ExplainReply> {
             quorum: Quorum::new(&QuorumRequest::default(), n).expect("n is above 0"),
             max_staleness_ms: None,
             datacenters: Default::default(),
+            repair: Default::default(),
             bucket_n: head.4,
             owners,
             joining,
@@ -721,11 +728,13 @@ pub(super) fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
         write_response().prop_map(|stored| (MessageKind::Write, Reply::Written(stored))),
         read_response().prop_map(|found| (MessageKind::Get, Reply::Found(found))),
         explain_reply().prop_map(|all| (MessageKind::Explain, Reply::Explained(Box::new(all)))),
-        vec(any::<(u32, [u64; 3])>(), 0..4).prop_map(|nodes| {
-            let latencies = |(node, [fetch, written, durable]): (u32, [u64; 3])| {
-                let (fetch, written, durable) =
-                    (histogram(fetch), histogram(written), histogram(durable));
-                NodeHopLatencies { node, fetch, written, durable }
+        vec((any::<(u32, bool)>(), latency_samples(), latency_samples()), 0..4).prop_map(|nodes| {
+            let latencies = |((node, is_down), fetch, durable)| NodeHopLatencies {
+                node,
+                is_down,
+                fetch,
+                written: Default::default(),
+                durable,
             };
             let nodes = nodes.into_iter().map(latencies).collect();
             (MessageKind::HopLatencies, Reply::HopLatencies(HopLatencyReport { nodes }))

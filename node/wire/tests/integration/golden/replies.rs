@@ -6,7 +6,7 @@ use atoll_ring::{Epoch, NodeId, Quorum, QuorumRequest};
 use atoll_wire::{
     BackupPage, BackupStatus, BatchReply, BucketChangeReply, BucketId, BucketsReply, CompareReply,
     ConsensusResult, CoverageReply, DumpReply, DumpedRow, EntriesReply, ErrorCode, ExplainReply,
-    Failure, FaultsReport, FetchReply, GcReply, HelloReply, HopLatencyReport, LatencySummary,
+    Failure, FaultsReport, FetchReply, GcReply, HelloReply, HopLatencyReport, LatencySamples,
     ListReply, ManyReply, MessageKind, MoveReport, MovesReport, NodeHopLatencies, NodeStatus,
     PartitionRepair, PeerStatus, Pong, ProposeReply, RaftReply, ReadResponse, RecallReply, Receipt,
     RecoveryStatus, RelayedVote, RepairReport, RepairStarted, ReplicaHealth, ReplicaInfo,
@@ -17,10 +17,12 @@ use atoll_wire::{
     feed::{FeedEntry, FeedNotified, FeedReply, FeedRow, FeedScanReply, MarkerScanReply},
     histogram::HISTOGRAM_BUCKETS,
     history::{HistoryEvent, HistoryEventKind, HistoryReport, HistorySample},
+    hop_latencies::LatencyProbeReply,
     keys::RepairScanReply,
     membership::InquiryMessage,
     messages::DuplicateReply,
     range::{OwnerRow, RangeReply, RangeRow, RangeScanReply},
+    traffic::{CheckedReads, ReadFinding, TrafficCounts, TrafficReport},
 };
 use bytes::Bytes;
 
@@ -250,6 +252,20 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
         (
             MessageKind::Faults,
             Reply::Faults(Box::new(FaultsReport { list: faults(), wall_ms: 1_790_000_000_123 })),
+        ),
+        (MessageKind::Traffic, Reply::Traffic(Box::new(traffic_report()))),
+        (MessageKind::Probe, Reply::Probed(LatencyProbeReply {})),
+        (
+            MessageKind::CheckReads,
+            Reply::CheckedReads(CheckedReads {
+                received_micros: 920,
+                replied_micros: 921,
+                findings: vec![ReadFinding {
+                    is_checked: true,
+                    acknowledged: Some((922, 2)),
+                    absent_coordinator: Some(923),
+                }],
+            }),
         ),
         (
             MessageKind::HopLatencies,
@@ -490,6 +506,7 @@ pub(crate) fn receipt() -> Receipt {
         ReplicaReport { node, fallback_for, outcome, micros: 1000 + node }
     };
     Receipt {
+        downgraded: false,
         epoch: Epoch(298),
         coordinator: 6,
         n: 5,
@@ -528,8 +545,10 @@ fn trace() -> Trace {
 }
 
 fn explain_reply() -> ExplainReply {
-    let measured = |scale: u32| {
-        Some(LatencySummary { p50_micros: 10 * scale, p99_micros: 20 * scale, samples: 30 * scale })
+    let measured = |scale: u32| LatencySamples {
+        count: 30 * scale,
+        age_ms: 40 * scale,
+        micros: vec![10 * scale, 20 * scale],
     };
     let replica = |(node, health): (u32, ReplicaHealth)| ReplicaInfo {
         node,
@@ -537,7 +556,7 @@ fn explain_reply() -> ExplainReply {
         health,
         round_trip_micros: 400 + node,
         fetch: measured(node),
-        written: None,
+        written: LatencySamples::default(),
         durable: measured(1000 * node),
     };
     let healths = [
@@ -556,6 +575,7 @@ fn explain_reply() -> ExplainReply {
         quorum: Quorum::new(&settings, 3).expect("a valid quorum"),
         max_staleness_ms: None,
         datacenters: Default::default(),
+        repair: Default::default(),
         bucket_n: 4,
         owners: vec![1, 2, 3],
         joining: Some(vec![1, 2, 4]),
@@ -567,14 +587,26 @@ fn explain_reply() -> ExplainReply {
 fn hop_latencies() -> Vec<NodeHopLatencies> {
     let far = NodeHopLatencies {
         node: 3,
-        fetch: histogram(&[(40, 900), (41, 100)]),
-        written: SparseHistogram::default(),
-        durable: histogram(&[(50, 1), (HISTOGRAM_BUCKETS - 1, 1)]),
+        is_down: false,
+        fetch: LatencySamples { count: 900, age_ms: 901, micros: vec![40, 41] },
+        written: LatencySamples::default(),
+        durable: LatencySamples { count: 902, age_ms: 903, micros: vec![50, u32::MAX] },
     };
-    vec![
-        NodeHopLatencies { node: 1, fetch: histogram(&[(0, 7)]), ..NodeHopLatencies::default() },
-        far,
-    ]
+    vec![NodeHopLatencies { node: 1, is_down: true, ..NodeHopLatencies::default() }, far]
+}
+
+fn traffic_report() -> TrafficReport {
+    let total = TrafficCounts {
+        reads: 910,
+        writes: 911,
+        sampled: 912,
+        stale: 913,
+        incomplete: 914,
+        estimated_reads: 915,
+        estimated_stale: 916,
+        stale_by: histogram(&[(50, 1), (HISTOGRAM_BUCKETS - 1, 1)]),
+    };
+    TrafficReport { total, recent: TrafficCounts::default(), span_ms: 917, age_ms: 918 }
 }
 
 fn histogram(counts: &[(usize, u64)]) -> SparseHistogram {

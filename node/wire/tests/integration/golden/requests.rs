@@ -45,6 +45,7 @@ pub(super) fn requests() -> Vec<Request> {
         repair: ReadRepairMode::Blocking,
         newer_than: None,
         max_staleness_ms: None,
+        downgrade_after_ms: Some(20),
     };
     vec![
         Request::Hello(Hello {
@@ -107,6 +108,7 @@ pub(super) fn requests() -> Vec<Request> {
             quorum,
             repair: ReadRepairMode::Blocking,
             intervals: Intervals { list: vec![Interval::prefix(b"2026")], reverse: true }.encode(),
+            downgrade_after_ms: None,
         }),
         Request::RangeScan(RangeScan {
             key: row_key::encode(b"room:7", b""),
@@ -206,7 +208,14 @@ pub(super) fn requests() -> Vec<Request> {
         }),
         Request::Explain(ExplainRequest { key: key.clone(), quorum, max_staleness_ms: None }),
         Request::Faults(FaultsRequest { list: Some(Box::new(faults())) }),
-        Request::HopLatencies(HopLatencyQuery {}),
+        Request::HopLatencies(HopLatencyQuery { measure: vec![2, 3], measure_written: true }),
+        Request::Traffic(atoll_wire::traffic::TrafficQuery {}),
+        Request::Probe(atoll_wire::hop_latencies::LatencyProbe {
+            commit: Some(atoll_wire::AckLevel::Durable),
+        }),
+        Request::CheckReads(atoll_wire::traffic::CheckReads {
+            reads: Bytes::from_static(b"reads, as they are"),
+        }),
         Request::History(HistoryQuery {
             resolution: 1,
             samples_from_ms: 60_000,
@@ -306,6 +315,7 @@ fn bucket_spec() -> BucketSpec {
             elements_max: Some(323),
             compression: Some(atoll_wire::bucket::Compression::None),
             feed_retention_ms: Some(3_600_000),
+            max_staleness_ms: Some(324),
         },
     }
 }

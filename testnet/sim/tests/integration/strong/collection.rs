@@ -66,6 +66,7 @@ impl StrongFixture {
             repair,
             newer_than,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         let reply = self.call(via, Request::Get(get)).await?;
         let Reply::Found(found) = reply else { panic!("{reply:?}") };

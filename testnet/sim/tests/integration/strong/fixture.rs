@@ -67,6 +67,7 @@ impl StrongFixture {
             repair: ReadRepairMode::Async,
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         let reply = self.call(via, Request::Get(get)).await?;
         let Reply::Found(response) = reply else { panic!("{reply:?}") };

@@ -93,6 +93,7 @@ fn watch_from_a_lost_revision_is_rejected() {
             repair,
             newer_than: Some(lost),
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         let reply = fixture.call(via, Request::Get(get)).await;
         reply.is_err_and(|failure| failure.code == ErrorCode::PositionLost)

@@ -103,6 +103,7 @@ fn vote_from_before_a_restart_does_not_count() {
             repair: ReadRepairMode::Async,
             newer_than: None,
             max_staleness_ms: None,
+            downgrade_after_ms: None,
         };
         let first = tokio::spawn(async move { client.call(d, Request::Get(get), 20_000).await });
         sleep(Duration::from_millis(500)).await;

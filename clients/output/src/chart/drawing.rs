@@ -1,11 +1,11 @@
 //! An SVG builder. Later elements are drawn on top of earlier ones.
 //!
 //! Coordinates are roughly in pixels, from the top left. Appearance is defined by CSS classes in
-//! `style.css`, so one drawing works in light mode, dark mode and print.
+//! a style sheet, so one drawing works in light mode, dark mode and print.
 
 use std::fmt::{Display, Write as _};
 
-use super::html::Escaped;
+use super::Escaped;
 
 /// The (x, y) coordinates from the top left.
 pub type SvgPoint = (f64, f64);
@@ -21,24 +21,32 @@ pub struct SvgDrawing {
 /// The horizontal alignment of text relative to its position.
 #[derive(Clone, Copy, Debug)]
 pub enum TextAnchor {
+    /// The text begins there.
     Start,
+    /// The text is centered there.
     Middle,
+    /// The text ends there.
     End,
 }
 
 /// The shape of a marker. Each series has its own, so that charts do not rely on color.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkerShape {
+    /// A circle.
     Circle,
+    /// A square.
     Square,
+    /// A square on its corner.
     Diamond,
 }
 
 impl SvgDrawing {
+    /// Creates an empty drawing.
     pub fn new(width: f64, height: f64) -> SvgDrawing {
         SvgDrawing { width, height, body: String::new() }
     }
 
+    /// Draws a straight line.
     pub fn line(&mut self, class: &str, from: SvgPoint, to: SvgPoint) {
         self.path(class, &[from, to]);
     }
@@ -69,6 +77,7 @@ impl SvgDrawing {
         ));
     }
 
+    /// Draws text whose baseline passes through `at`.
     pub fn text(&mut self, class: &str, at: SvgPoint, anchor: TextAnchor, text: &str) {
         let anchor = match anchor {
             TextAnchor::Start => "",

@@ -1,4 +1,4 @@
-//! Number formatting shared by the terminal summary, the HTML page and comparisons.
+//! Number formatting for measurements and predictions.
 
 /// Formats a number with thousands separators: 1,234,567.
 pub fn grouped(number: u64) -> String {
@@ -27,6 +27,32 @@ pub fn milliseconds(value: f64) -> String {
     }
 }
 
+/// Rounds a positive number to two significant digits, but to no less than a tenth. A prediction is
+/// no more precise than that.
+pub fn significant(value: f64) -> f64 {
+    match 10f64.powf(value.log10().floor() - 1.0) {
+        unit if unit >= 1.0 => (value / unit).round() * unit,
+        _ => (value * 10.0).round().max(1.0) / 10.0,
+    }
+}
+
+/// Formats predicted milliseconds without the unit; see [`significant`].
+pub fn approximate_ms(value: f64) -> String {
+    match significant(value) {
+        value if value < 10.0 => format!("{value:.1}"),
+        value => grouped(value as u64),
+    }
+}
+
+/// Formats a fraction as a percentage with the sign, rounded down so that only 1 gives `100 %`. It
+/// has a decimal place only above 99 %.
+pub fn whole_percent(share: f64) -> String {
+    match (share * 1000.0 + 1e-9).floor() / 10.0 {
+        percent if percent > 99.0 && percent < 100.0 => format!("{percent:.1} %"),
+        percent => format!("{:.0} %", percent.floor()),
+    }
+}
+
 /// Formats a fraction as a percentage without the sign. Small values get more digits so that they
 /// do not appear as zero.
 pub fn percent(share: f64) -> String {
@@ -37,18 +63,11 @@ pub fn percent(share: f64) -> String {
     }
 }
 
-/// Formats the percentage of fresh reads without the sign, never rounding up to 100.
-pub fn fresh_percent(reads: u64, fresh: u64) -> String {
-    match fresh as f64 / reads as f64 * 100.0 {
-        percent if fresh == reads || percent < 99.9 => format!("{percent:.2}"),
-        percent => format!("{:.4}", (percent * 1e4).floor() / 1e4),
-    }
-}
-
 /// Formats microseconds in a suitable unit.
 pub fn time(micros: u64) -> String {
-    let digits =
-        |value: f64| if value < 10.0 { format!("{value:.1}") } else { format!("{value:.0}") };
+    let digits = |value: f64| {
+        (if value < 10.0 { (value * 10.0).round() / 10.0 } else { value.round() }).to_string()
+    };
     match micros {
         0 => "0".to_owned(),
         1..1000 => format!("{micros} µs"),

@@ -7,8 +7,6 @@ pub enum AxisScale {
     Linear,
     /// Equal ratios are equally long.
     Log,
-    /// For fractions near 1: the distance from 90 % to 99 % equals that from 99 % to 99.9 %.
-    Nines,
 }
 
 /// A range of values mapped to a range of pixels.
@@ -25,7 +23,6 @@ impl AxisScale {
         match self {
             AxisScale::Linear => value,
             AxisScale::Log => value.max(f64::MIN_POSITIVE).log10(),
-            AxisScale::Nines => -(1.0 - value).max(1e-12).log10(),
         }
     }
 }
@@ -43,12 +40,6 @@ impl Axis {
         let (from, to) = self.scaled;
         let part = ((self.scale.transform(value) - from) / (to - from)).clamp(0.0, 1.0);
         self.pixels.0 + part * (self.pixels.1 - self.pixels.0)
-    }
-
-    /// Returns true if the axis does not start at zero, so that heights are not comparable. Always
-    /// false for a logarithmic axis.
-    pub fn is_cut(&self) -> bool {
-        self.scaled.0 != 0.0 && self.scale != AxisScale::Log
     }
 
     /// Returns about `max_ticks` or fewer round values on the axis.
@@ -78,12 +69,6 @@ impl Axis {
                 let fits = |ticks: &Vec<f64>| ticks.len() <= max_ticks + 1;
                 finer.into_iter().map(all).find(fits).unwrap_or_else(|| all(&[1.0]))
             }
-            AxisScale::Nines => {
-                let every = (((to - from) / tick_budget).ceil() as usize).max(1);
-                let nines = (0..=to as i32).step_by(every).map(|nines| 1.0 - 10f64.powi(-nines));
-                let half = (from == 0.0 && to < 5.0).then_some(0.5);
-                nines.chain(half).filter(|value| self.contains(*value)).collect()
-            }
         }
     }
 
@@ -107,7 +92,6 @@ mod tests {
         };
         check(AxisScale::Linear, (0.0, 50.0), &[(0.0, 100.0), (10.0, 80.0), (70.0, 0.0)]);
         check(AxisScale::Log, (1.0, 100.0), &[(0.0, 100.0), (10.0, 50.0), (100.0, 0.0)]);
-        check(AxisScale::Nines, (0.0, 0.99), &[(0.0, 100.0), (0.9, 50.0), (1.0, 0.0)]);
     }
 
     #[test]
@@ -125,7 +109,5 @@ mod tests {
         check(AxisScale::Linear, (0.97, 1.0), 3, &[0.97, 0.98, 0.99, 1.0]);
         check(AxisScale::Log, (0.3, 40.0), 10, &[0.5, 1.0, 2.0, 5.0, 10.0, 20.0]);
         check(AxisScale::Log, (1.0, 1e6), 7, &[1.0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6]);
-        check(AxisScale::Nines, (0.0, 0.9995), 6, &[0.0, 0.9, 0.99, 0.999, 0.5]);
-        check(AxisScale::Nines, (0.9, 0.9995), 6, &[0.9, 0.99, 0.999]);
     }
 }

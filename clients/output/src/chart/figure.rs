@@ -7,20 +7,25 @@
 use std::fmt::{self, Display, Formatter};
 
 use super::{
+    Escaped,
     axis::Axis,
     drawing::{MarkerShape, SvgDrawing, TextAnchor},
-    html::Escaped,
 };
 
 /// A data series. Its CSS class sets the color and line style, and its shape marks the points.
 #[derive(Clone, Copy, Debug)]
 pub struct Series {
+    /// The CSS class.
     pub class: &'static str,
+    /// The label in the legend.
     pub name: &'static str,
+    /// The marker.
     pub shape: MarkerShape,
 }
 
+/// The series of reads.
 pub const READS: Series = Series { class: "reads", name: "reads", shape: MarkerShape::Circle };
+/// The series of writes.
 pub const WRITES: Series = Series { class: "writes", name: "writes", shape: MarkerShape::Square };
 
 /// The width available to a drawing.
@@ -38,12 +43,14 @@ pub struct PageFigure {
     pub title: &'static str,
     /// An explanation of how to read the chart.
     pub caption: String,
+    /// The series in the legend.
     pub series: Vec<Series>,
     /// The drawings for wide and narrow screens.
     pub drawings: [SvgDrawing; 2],
 }
 
 impl ChartLayout {
+    /// Returns the width in pixels.
     pub fn width(self) -> f64 {
         match self {
             ChartLayout::Wide => 1040.0,
