@@ -153,7 +153,7 @@ async fn connect_and_run(
     let result = run_in_bucket(run, &sites, &mut own, faults, stop.as_mut()).await;
     let remaining_buckets = own.remove(sites.first_client()).await;
     sites.close().await;
-    let (run, mut measurements) = result?;
+    let (run, mut measurements) = result.map_err(|error| error.leaving(&remaining_buckets))?;
     let location = |site: usize| view.datacenter_id(sites.all[site].datacenter);
     let (read, write) = (measurements.read, measurements.write);
     let samples = mem::take(&mut measurements.hop_samples);
@@ -169,7 +169,8 @@ async fn connect_and_run(
     report.remaining_buckets = remaining_buckets;
     if let Some((model, probes)) = model.zip(report.probes.as_ref()) {
         let predicted = model.predict(&[(read, write, run.max_staleness)]).remove(0);
-        let source = format!("measured by {} nodes", view.members().len() - samples.down.len());
+        let nodes = view.members().len() - samples.down.len();
+        let source = format!("measured by {}", crate::format::counted(nodes as u64, "node"));
         report.prediction = Some(Prediction::new(&predicted, source, probes));
     }
     Ok(report)
@@ -245,6 +246,24 @@ pub enum BenchError {
     /// Stopped before anything was measured.
     #[error("interrupted before anything was measured")]
     Interrupted,
+    /// The run has failed, and its temporary buckets could not be dropped either.
+    #[error("{cause}")]
+    BucketsRemain {
+        /// The failure of the run.
+        cause: Box<BenchError>,
+        /// The names of the buckets.
+        remaining: Vec<String>,
+    },
+}
+
+impl BenchError {
+    /// Adds the temporary buckets that remain after the failure, if there are any.
+    pub(crate) fn leaving(self, remaining: &[String]) -> BenchError {
+        match remaining {
+            [] => self,
+            _ => BenchError::BucketsRemain { cause: Box::new(self), remaining: remaining.into() },
+        }
+    }
 }
 
 /// Connects the clients that the workers share. Each has its own connection to each node.

@@ -3,7 +3,8 @@
 use std::{collections::BTreeSet, fs::File, future::pending, io::BufReader, time::Duration};
 
 use atoll_bench::{
-    Arrivals, BenchError, BenchReport, Distribution, LoadPace, OpenLoop, RunSettings, run,
+    Arrivals, BenchError, BenchReport, Distribution, LoadPace, OpenLoop, ReadCoordinator,
+    RunSettings, run,
 };
 use atoll_check::{CheckResult, Checker, HistoryEvent, Property, RegisterOperation, read_history};
 use atoll_client::QuorumRequest;
@@ -88,7 +89,10 @@ fn correct_cluster_has_no_violations() {
 #[test]
 fn stuck_or_empty_nodes_cause_violations() {
     let violated = |fault| {
-        let (_, _, verdict) = recorded(fault, RunSettings { read_ratio: 0.8, ..tiny() });
+        // The client would avoid a node that a busy machine has delayed.
+        let settings =
+            RunSettings { read_ratio: 0.8, read_coordinator: ReadCoordinator::Any, ..tiny() };
+        let (_, _, verdict) = recorded(fault, settings);
         verdict.violation_counts.into_keys().collect::<BTreeSet<Property>>()
     };
     assert_eq!(violated(FakeFault::EmptyReads), [Property::ReadsSeeWrites].into());

@@ -38,16 +38,18 @@ fn report(fault: FakeFault, settings: &RunSettings) -> BenchReport {
 }
 
 /// Runs a fixed number of operations, so that the result does not depend on the machine's speed.
+/// Reads go to every node, because the client would avoid one that a busy machine has delayed.
 fn report_after_ops(fault: FakeFault, settings: RunSettings, operations: u64) -> BenchReport {
     report(fault, &with_op_limit(operations, settings))
 }
 
 fn with_op_limit(operations: u64, settings: RunSettings) -> RunSettings {
-    RunSettings { ops: Some(operations), length: Duration::from_secs(3600), ..settings }
+    let (length, read_coordinator) = (Duration::from_secs(3600), ReadCoordinator::Any);
+    RunSettings { ops: Some(operations), length, read_coordinator, ..settings }
 }
 
 /// With any settings, nothing is stale or missing, single-writer keys have no siblings, and every
-/// node coordinates reads.
+/// node coordinates reads if the run chooses among all members.
 #[test]
 fn correct_cluster_gets_a_clean_report() {
     let check = |settings: &RunSettings| {
@@ -65,7 +67,7 @@ fn correct_cluster_gets_a_clean_report() {
         if !settings.shared_keys {
             assert_eq!(report.siblings.reads, 0);
         }
-        if settings.read_ratio == 1.0 {
+        if settings.read_coordinator == ReadCoordinator::Any {
             let coordinators: Vec<&str> =
                 report.reads_by_coordinator.keys().map(String::as_str).collect();
             assert_eq!(coordinators, ["n1", "n2", "n3"]);
@@ -124,9 +126,7 @@ fn read_modify_writes_replace_what_they_read() {
     assert!(rmw_stats.latency_ms.unwrap().p50 >= baseline.writes.latency_ms.unwrap().p50);
 
     with_nodes(FakeFault::OneIsStuck, async |nodes| {
-        let read_coordinator = ReadCoordinator::Any;
-        let settings = RunSettings { read_coordinator, ..settings_for(Workload::F) };
-        let settings = with_op_limit(3000, settings);
+        let settings = with_op_limit(3000, settings_for(Workload::F));
         let report = run(&settings, &nodes.profile, pending()).await.unwrap();
         assert!(report.siblings.reads > 0);
         let siblings_max = nodes.siblings_max.load(Ordering::Relaxed);
@@ -138,8 +138,7 @@ fn read_modify_writes_replace_what_they_read() {
 /// reads of updated keys must be stale.
 #[test]
 fn stuck_node_causes_stale_reads() {
-    let settings =
-        RunSettings { read_ratio: 0.8, read_coordinator: ReadCoordinator::Any, ..tiny() };
+    let settings = RunSettings { read_ratio: 0.8, ..tiny() };
     let report = report_after_ops(FakeFault::OneIsStuck, settings, 1500);
     let share = report.staleness.share.unwrap();
     assert!((0.1..0.5).contains(&share), "{:?}", report.staleness);
@@ -338,6 +337,26 @@ fn cluster_failure_is_reported_as_a_stall() {
         assert!(band.from_s >= 0.3 && band.from_s <= since + 0.25, "{band:?}, dead since {since}");
         let last = report.time_line.last().unwrap();
         assert!(last.reads.failed > 0 && last.reads.latencies_us.total() == 0);
+    });
+}
+
+/// The nodes fail during the preload, so they cannot drop the bucket of the run either.
+#[test]
+fn failed_run_names_the_bucket_that_it_could_not_drop() {
+    with_nodes(FakeFault::None, async |nodes| {
+        let kill = async {
+            while nodes.siblings_max.load(Ordering::Relaxed) == 0 {
+                tokio::task::yield_now().await;
+            }
+            nodes.is_dead.store(true, Ordering::Relaxed);
+        };
+        let settings = RunSettings { keys: 100_000, timeout: Duration::from_secs(1), ..tiny() };
+        let (result, ()) = tokio::join!(run(&settings, &nodes.profile, pending()), kill);
+        let Err(BenchError::BucketsRemain { cause, remaining }) = result else {
+            panic!("{result:?}")
+        };
+        assert!(matches!(*cause, BenchError::Preload { .. }), "{cause}");
+        assert!(matches!(&remaining[..], [name] if name.starts_with("bench-")), "{remaining:?}");
     });
 }
 

@@ -95,5 +95,9 @@ pub fn to_cli_error(error: BenchError) -> CliError {
         BenchError::NoSamples(_) => CliError::new(Exit::QuorumNotMet, message).hint("atoll status"),
         BenchError::NoThread(_) => CliError::new(Exit::Other, message),
         BenchError::Interrupted => CliError::new(Exit::Interrupted, message),
+        BenchError::BucketsRemain { cause, remaining } => {
+            drop(check_dropped(&remaining)); // The exit code is that of the cause.
+            to_cli_error(*cause)
+        }
     }
 }
