@@ -72,8 +72,7 @@ impl fmt::Display for Loss {
         match self {
             Loss::Datacenter => f.write_str("a datacenter"),
             Loss::Nodes(0) => f.write_str("no node"),
-            Loss::Nodes(1) => f.write_str("1 node"),
-            Loss::Nodes(nodes) => write!(f, "{nodes} nodes"),
+            Loss::Nodes(nodes) => f.write_str(&crate::format::counted((*nodes).into(), "node")),
         }
     }
 }
@@ -305,7 +304,7 @@ impl Advice {
     }
 }
 
-/// Returns the smallest change for each of the smallest sets of goals that stand in the way.
+/// Returns the smallest change for each of the smallest sets of goals that cannot be met together.
 fn relaxations(cheapest_first: &[&Assessment], goals: &Goals) -> Vec<Relaxation> {
     let mut nearest = BTreeMap::<Vec<Goal>, (Vec<f64>, Relaxation)>::new();
     for it in cheapest_first {

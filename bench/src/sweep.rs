@@ -204,11 +204,11 @@ impl<Stop: Future<Output = ()>> SweepRunner<'_, Stop> {
         }
         let lowest_peak =
             rows.iter().filter_map(|(_, row)| row.peak_ops_per_s).fold(f64::MAX, f64::min);
-        let whole = |rate: f64| (significant(rate) as u32).clamp(1, RATE_MAX);
+        let rounded = |rate: f64| (significant(rate) as u32).clamp(1, RATE_MAX);
         for (index, (candidate, row)) in rows.iter_mut().enumerate() {
             let rates = match (row.peak_ops_per_s, overload) {
-                (Some(peak), true) => OVERLOAD_SHARES.map(|share| whole(peak * share)).into(),
-                (Some(_), false) => vec![whole(lowest_peak / 3.0)],
+                (Some(peak), true) => OVERLOAD_SHARES.map(|share| rounded(peak * share)).into(),
+                (Some(_), false) => vec![rounded(lowest_peak / 3.0)],
                 (None, _) => rates.clone(),
             };
             for &rate in &rates {

@@ -123,9 +123,9 @@ pub async fn tune(
     let measured = run(&verification(&best, &settings.goals, name), profile, stop).await;
     report.remaining_buckets = own.remove(&client).await;
     client.close().await;
-    let measured = measured?;
+    let measured = measured.map_err(|error| error.leaving(&report.remaining_buckets))?;
     if measured.interrupted {
-        return Err(BenchError::Interrupted);
+        return Err(BenchError::Interrupted.leaving(&report.remaining_buckets));
     }
     let mut verification = best.measured(&measured, &settings.goals);
     if verification.lacks_probes(&settings.goals) && verification.result.misses.is_empty() {

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-pub use atoll_output::{object, unless_empty};
+pub use atoll_output::{format::counted, object, unless_empty};
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use serde::Serialize;
@@ -57,11 +57,6 @@ pub fn strings(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
 /// Formats items as a comma-separated list.
 pub fn list(items: impl IntoIterator<Item = impl ToString>) -> String {
     strings(items).join(", ")
-}
-
-/// Formats a count with a noun that has a regular plural, e.g. `2 rows`.
-pub fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Formats a time in milliseconds since 1970 in whole seconds, at most the end of the year 9999.

@@ -3,15 +3,17 @@
 use atoll_ring::Datacenter;
 
 use crate::{
-    Arrivals, BenchReport, Configuration, Distribution, MachineInfo, Workload, format::grouped,
-    load::typed::MULTI_GET_KEYS, report::round,
+    Arrivals, BenchReport, Configuration, Distribution, MachineInfo, Workload,
+    format::{counted, grouped},
+    load::typed::MULTI_GET_KEYS,
+    report::round,
 };
 
 /// Returns the lines above the results.
 pub(super) fn describe(report: &BenchReport) -> Vec<String> {
     let run = &report.configuration;
-    let mut lines =
-        vec![format!("{} nodes   {}   {}", report.cluster.nodes, quorum(run), workload(run))];
+    let nodes = counted(report.cluster.nodes as u64, "node");
+    let mut lines = vec![format!("{nodes}   {}   {}", quorum(run), workload(run))];
     lines.extend(locations(&run.from, &run.read_from));
     let probes = report.probes.as_ref().filter(|_| run.load != "probes");
     let probes = probes.map(|probes| format!("; also {} probes", grouped(probes.writes)));

@@ -3,7 +3,7 @@
 use super::{ReportSummary, SummaryTable, advice, or_dash, settings::locations};
 use crate::{
     Latency, OverloadStep, SweepReport, SweepRow,
-    format::{grouped, grouped_rate, milliseconds},
+    format::{counted, grouped, grouped_rate, milliseconds},
 };
 
 impl ReportSummary {
@@ -11,8 +11,8 @@ impl ReportSummary {
     pub fn from_sweep(report: &SweepReport) -> ReportSummary {
         let SweepReport { rows, work, .. } = report;
         let mut settings = vec![format!(
-            "{} nodes   {} % reads   {} keys of {} bytes   {} s per measurement",
-            report.cluster.nodes,
+            "{}   {} % reads   {} keys of {} bytes   {} s per measurement",
+            counted(report.cluster.nodes as u64, "node"),
             work.read_ratio * 100.0,
             grouped(work.keys.into()),
             grouped(work.value_bytes as u64),

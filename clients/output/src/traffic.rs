@@ -6,7 +6,7 @@ use atoll_client::{Client, NodeId, TrafficCounts, TrafficReport};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::format::{approximate_ms, grouped, significant};
+use crate::format::{approximate_ms, counted, grouped, significant};
 
 /// The time that a node has to report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -70,7 +70,7 @@ impl RecentTraffic {
 impl fmt::Display for RecentTraffic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (percent, all) = (self.read_share() * 100.0, self.reads.saturating_add(self.writes));
-        write!(f, "{percent:.0} % reads ({} requests in {} s", grouped(all), self.span_s)?;
+        write!(f, "{percent:.0} % reads ({} in {} s", counted(all, "request"), self.span_s)?;
         if self.silent_nodes > 0 {
             write!(f, ", without {} of the nodes", self.silent_nodes)?;
         }

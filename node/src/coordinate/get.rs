@@ -247,6 +247,12 @@ pub(super) struct ReadOptions {
 }
 
 impl ReadOptions {
+    /// Returns the options of a read outside a session, which must meet its level.
+    pub(super) fn new(quorum: Quorum, repair: ReadRepairMode) -> Self {
+        let required_context = CausalContext::new();
+        ReadOptions { quorum, repair, in_session: false, required_context, downgrade_at: None }
+    }
+
     fn for_request(
         coordinator: &Coordinator,
         get: &GetRequest,

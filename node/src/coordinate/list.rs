@@ -258,14 +258,7 @@ async fn has_value(
 ) -> Result<bool, Failure> {
     let (_, key) = rows::bucket_and_key(row).expect("the row key was validated");
     let route = KeyRoute { key, row: row.clone(), ..route.clone() };
-    let required_context = atoll_antientropy::CausalContext::new();
-    let options = ReadOptions {
-        quorum,
-        repair: ReadRepairMode::Async,
-        in_session: false,
-        required_context,
-        downgrade_at: None,
-    };
+    let options = ReadOptions::new(quorum, ReadRepairMode::Async);
     let state = route.scope().wrap(read_state(coordinator, &route, options, ctx)).await?.state;
     Ok(state.has_value(coordinator.cluster.time.for_state(&state)?))
 }

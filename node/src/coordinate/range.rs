@@ -16,9 +16,7 @@ use std::{
     },
 };
 
-use atoll_antientropy::{
-    CausalContext, CrdtState, Dot, GcWatermark, Kind, ReadValue, WatermarkedState,
-};
+use atoll_antientropy::{CrdtState, Dot, GcWatermark, Kind, ReadValue, WatermarkedState};
 use atoll_paxos::Ballot;
 use atoll_ring::{ConsistencyLevel, NodeId, Quorum, QuorumRequest};
 use atoll_wire::{
@@ -559,11 +557,8 @@ impl RangeRead<'_> {
             return Ok(strong::get(&self.coordinator.strong, route.key, self.ctx).await?.0);
         }
         let options = ReadOptions {
-            quorum: self.quorum,
-            repair: self.request.repair,
-            in_session: false,
-            required_context: CausalContext::new(),
             downgrade_at: self.downgrade_at,
+            ..ReadOptions::new(self.quorum, self.request.repair)
         };
         let (read, is_downgraded) =
             read_state_or_downgrade(self.coordinator, &route, options, self.ctx).await?;

@@ -94,13 +94,8 @@ impl PlannedWrite<'_> {
         required_context: CausalContext,
     ) -> Result<WatermarkedState, Failure> {
         let quorum = self.quorum.read_before_removal(self.change.request.quorum.r.is_some());
-        let options = ReadOptions {
-            quorum,
-            repair: ReadRepairMode::Async,
-            in_session: false,
-            required_context,
-            downgrade_at: None,
-        };
+        let options =
+            ReadOptions { required_context, ..ReadOptions::new(quorum, ReadRepairMode::Async) };
         let joined = Box::pin(read_state(self.coordinator, &self.route, options, self.ctx)).await;
         let joined = joined.map_err(prior_read_failure)?;
         // Evaluate at time 0, so that expired values count: they still use space and can be
@@ -136,13 +131,8 @@ impl PlannedWrite<'_> {
         quorum: Quorum,
         required_context: CausalContext,
     ) -> Result<WatermarkedState, Failure> {
-        let options = ReadOptions {
-            quorum,
-            repair: ReadRepairMode::None,
-            in_session: false,
-            required_context,
-            downgrade_at: None,
-        };
+        let options =
+            ReadOptions { required_context, ..ReadOptions::new(quorum, ReadRepairMode::None) };
         let read = Box::pin(read_state(self.coordinator, &self.route, options, self.ctx)).await;
         read.map_err(|failure| Failure {
             detail: format!("nothing was changed: {}", failure.detail),

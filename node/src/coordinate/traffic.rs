@@ -140,19 +140,19 @@ impl Traffic {
             *key_reads += 1;
             // The operation ID is the client's random number, unless an application reuses one.
             let random = xxh3_64_with_seed(&key_reads.to_le_bytes(), ctx.operation as u64);
-            let place = match reservoir.len() < self.samples_max {
+            let slot = match reservoir.len() < self.samples_max {
                 true => reservoir.len(),
                 false => (random % *key_reads) as usize,
             };
-            if place < self.samples_max {
+            if slot < self.samples_max {
                 let context = response.context.clone();
                 let read = CompletedRead { bucket: ctx.bucket, key, context };
                 let value_bytes = response.reading.len();
                 let has_responded = |it: &&ReplicaReport| matches!(it.outcome, Current | Behind);
                 let responses = response.receipt.replicas.iter().filter(has_responded).count();
                 reservoir.push(SampledRead { read, started_at, value_bytes, responses, weight: 0 });
-                if place + 1 < reservoir.len() {
-                    reservoir.swap_remove(place);
+                if slot + 1 < reservoir.len() {
+                    reservoir.swap_remove(slot);
                 }
             }
         });
@@ -233,7 +233,7 @@ impl Traffic {
 
 /// Ends each interval that had requests, and starts the check of its samples. Never returns.
 pub(crate) async fn collect_loop(coordinator: Arc<Coordinator>) {
-    let (traffic, mut turn) = (&coordinator.traffic, 0u64);
+    let (traffic, mut round) = (&coordinator.traffic, 0u64);
     loop {
         traffic.activity.notified().await;
         tokio::time::sleep(INTERVAL).await;
@@ -244,8 +244,8 @@ pub(crate) async fn collect_loop(coordinator: Arc<Coordinator>) {
         let bytes: usize = samples.iter().map(|it| it.value_bytes + it.read.context.len()).sum();
         let one_in = samples.len().div_ceil(traffic.samples_max.max(1));
         let one_in = one_in.max(bytes.div_ceil(SAMPLED_BYTES_MAX)) as u64;
-        turn += 1;
-        let mut number = turn;
+        round += 1;
+        let mut number = round;
         samples.retain_mut(|sample| {
             (number, sample.weight) = (number + 1, sample.weight * one_in);
             // The key is a slice of the request's frame, which must not stay in memory.

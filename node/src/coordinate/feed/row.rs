@@ -7,7 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_antientropy::{CausalContext, CrdtState, Digest, Dot, Kind, WatermarkedState};
+use atoll_antientropy::{CrdtState, Digest, Dot, Kind, WatermarkedState};
 use atoll_paxos::Stamped as _;
 use atoll_ring::{ConsistencyLevel, NodeId, QuorumRequest};
 use atoll_wire::{Failure, FetchRequest, GetRequest, ReadRepairMode, feed::FeedRow};
@@ -110,13 +110,7 @@ impl RowRead<'_> {
             let has_intent = record.header().has_intent;
             return Ok((record.0.into(), has_intent && !mutation::is_on(Mutation::FeedPastIntent)));
         }
-        let options = ReadOptions {
-            quorum: coordinate::quorum(&get.quorum, &self.route)?,
-            repair: get.repair,
-            in_session: false,
-            required_context: CausalContext::new(),
-            downgrade_at: None,
-        };
+        let options = ReadOptions::new(coordinate::quorum(&get.quorum, &self.route)?, get.repair);
         Ok((read_state(coordinator, &self.route, options, self.ctx).await?, false))
     }
 

@@ -59,7 +59,7 @@ pub(super) async fn run(coordinator: Arc<Coordinator>, samples: Vec<SampledRead>
     };
     let mut checks: Vec<OpenCheck> = samples.into_iter().filter_map(open).collect();
     for attempt in 0..ATTEMPTS {
-        ask_owners(&coordinator, &mut checks).await;
+        query_owners(&coordinator, &mut checks).await;
         for check in checks.iter().filter(|check| attempt == 0 || check.is_stale) {
             count(&coordinator, check, attempt == 0);
         }
@@ -90,7 +90,7 @@ fn count(coordinator: &Coordinator, check: &OpenCheck, is_first_attempt: bool) {
 }
 
 /// Sends one message to each owner that has reads to check, and records its findings.
-async fn ask_owners(coordinator: &Coordinator, checks: &mut [OpenCheck]) {
+async fn query_owners(coordinator: &Coordinator, checks: &mut [OpenCheck]) {
     let mut by_owner: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     for (index, check) in checks.iter().enumerate() {
         check.owners.iter().for_each(|owner| by_owner.entry(*owner).or_default().push(index));
@@ -98,7 +98,7 @@ async fn ask_owners(coordinator: &Coordinator, checks: &mut [OpenCheck]) {
     by_owner.retain(|owner, _| !coordinator.cluster.failure_detector.is_down(*owner));
     let calls = by_owner.iter().map(|(owner, indexes)| {
         let reads = CompletedRead::encode_all(indexes.iter().map(|it| &checks[*it].sample.read));
-        ask(coordinator, *owner, CheckReads { reads })
+        query_owner(coordinator, *owner, CheckReads { reads })
     });
     let replies = join_all(Vec::from_iter(calls)).await;
     for ((owner, indexes), reply) in by_owner.into_iter().zip(replies) {
@@ -127,7 +127,7 @@ async fn ask_owners(coordinator: &Coordinator, checks: &mut [OpenCheck]) {
 
 /// Returns an owner's reply, and the microseconds that convert its times to those of this node: the
 /// estimate and an upper bound.
-async fn ask(
+async fn query_owner(
     coordinator: &Coordinator,
     owner: NodeId,
     request: CheckReads,
