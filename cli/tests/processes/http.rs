@@ -656,6 +656,11 @@ impl HttpTestClient {
         self.get(path).status
     }
 
+    /// Returns the guarantee of a successful GET request.
+    pub fn guarantee(&self, path: &str) -> String {
+        self.get(path).assert_status(200).header("atoll-guarantee").into()
+    }
+
     /// Returns the value of a metric without labels.
     pub fn metric(&self, name: &str) -> Option<u64> {
         let text = String::from_utf8(self.get("/metrics").assert_status(200).body).expect("text");

@@ -13,6 +13,7 @@ mod command_count;
 mod concurrent_clients;
 mod damage;
 mod data_loss;
+mod downgrade;
 mod dump;
 mod executables;
 mod explain;

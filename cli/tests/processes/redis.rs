@@ -372,7 +372,7 @@ impl RedisTestClient {
         }
     }
 
-    fn command(&mut self, line: &str) -> String {
+    pub fn command(&mut self, line: &str) -> String {
         self.send([line]);
         self.reply()
     }

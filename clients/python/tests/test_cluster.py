@@ -217,6 +217,18 @@ class ClientTest(unittest.TestCase):
         for result in (bounded.get("bounded"), bounded.get_many(["bounded"])["bounded"]):
             self.assertTrue(0 <= result.staleness <= 0.2, result)
 
+    def test_downgraded_read_is_marked_and_warns(self) -> None:
+        self.atoll.bucket("default", w="all").put("downgraded", "value")
+        bucket = self.atoll.bucket("default", r="all", timeout=30, downgrade_after=20)
+        self.assertFalse(bucket.get("downgraded").downgraded)
+        self.run_atoll("testnet", "fault", "add", "isolate", "n3")
+        with self.assertWarns(atoll.DowngradedWarning):
+            result = bucket.with_options(downgrade_after=0.02).get("downgraded")
+            self.run_atoll("testnet", "heal")
+            # The other tests need all nodes.
+            self.assertTrue(any(not bucket.get("downgraded").downgraded for _ in range(100_000)))
+        self.assertTrue(result.downgraded)
+
     def test_listing_does_not_ignore_a_staleness_bound(self) -> None:
         self.assertEqual(list(self.atoll.bucket("default", max_staleness=1).keys("unused")), [])
         with self.assertRaisesRegex(AtollError, "staleness bound"):
