@@ -19,6 +19,10 @@ const ISOLATION_DURATION: Duration = Duration::from_secs(30);
 /// The timeout of a request to a node.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The timeout of each request of a change. It is generous, because a timeout leaves the change
+/// applied on only some nodes.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// The name of the fault in a node's fault list, which `atoll testnet fault ls` and `heal`
 /// recognize.
 const FAULT_NAME: &str = "partition";
@@ -82,7 +86,7 @@ pub(crate) async fn set_isolated(client: &Client, name: Option<&str>) -> Result<
         })?,
     };
     let update_node = async |node: NodeId| {
-        let report = client.faults(node, None, NODE_TIMEOUT).await?;
+        let report = client.faults(node, None, CHANGE_TIMEOUT).await?;
         let (mut list, now_ms) = (report.list, report.wall_ms);
         list.links.retain(|rule| rule.name != FAULT_NAME);
         let is_cut = |other: &NodeId| inside.contains(other) != inside.contains(&node);
@@ -93,7 +97,7 @@ pub(crate) async fn set_isolated(client: &Client, name: Option<&str>) -> Result<
             when,
             ..LinkFault::new(*other, FAULT_NAME)
         }));
-        client.faults(node, Some(list), NODE_TIMEOUT).await
+        client.faults(node, Some(list), CHANGE_TIMEOUT).await
     };
     let changed = try_join_all(members.iter().map(|node| update_node(*node))).await;
     changed.map(drop).map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))
