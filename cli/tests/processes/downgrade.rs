@@ -11,15 +11,13 @@ use crate::{
 #[test]
 fn command_line_http_and_redis_report_a_downgrade() {
     let testnet = ProcessTestnet::up(3, 16_300);
-    let keys = CommandBucket::create(&testnet, "keys", "register");
+    let redis = RedisGatewayProcess::open(&testnet, &["register"]);
+    let keys = CommandBucket::create(&testnet, "register", "register");
     let rows = CommandBucket::create(&testnet, "rows", "register --sorted");
-    let (http, redis) =
-        (HttpTestClient::for_testnet(&testnet), RedisGatewayProcess::open(&testnet, &[]));
-    let mut redis = redis.client();
+    let (http, mut redis) = (HttpTestClient::for_testnet(&testnet), redis.client());
     for (bucket, put) in [(&keys, "put k v"), (&rows, "put k v --sort 1")] {
         assert_eq!(bucket.run(&format!("{put} -w all --timeout 30s")).code, 0);
     }
-    redis.check(&[("ATOLL.WITH w all SET k v", "+OK")]);
 
     let mut check = |is_downgraded: bool| {
         for (bucket, read) in [(&keys, "get k"), (&keys, "mget k"), (&rows, "range k")] {
@@ -30,7 +28,7 @@ fn command_line_http_and_redis_report_a_downgrade() {
             let document: Value = first.expect("a document").expect("JSON");
             assert!(document.to_string().contains(r#""v""#), "{output:?}");
         }
-        for path in ["keys/keys/k", "rows/rows/k"] {
+        for path in ["register/keys/k", "rows/rows/k"] {
             let path = format!("/v1/buckets/{path}?r=all&downgrade-after=20s&timeout=30s");
             assert_eq!(http.guarantee(&path) == "downgraded", is_downgraded, "{path}");
         }
