@@ -86,7 +86,7 @@ fn ten_seeds_pass_and_cover_most_faults() {
 fn topology_changes_cause_no_violations() {
     let settings = SimSettings { kinds: vec![SimFaultKind::Ring], ..settings() };
     let mut all = SimStats::default();
-    run_many(&[1, 2, 3, 4, 5], &settings, 2, |result| {
+    run_many(&Vec::from_iter(1..=10), &settings, 2, |result| {
         assert!(result.violations.is_empty(), "seed {}: {:?}", result.seed, result.violations);
         all.add(&result.stats);
         RunControl::Continue
