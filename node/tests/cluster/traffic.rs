@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use atoll_node::storage::commit::ColdReads;
 use atoll_ring::NodeId;
 use atoll_wire::{
     ReadRepairMode, Reply, Request,
@@ -65,6 +66,22 @@ async fn missed_write_is_counted_with_its_age_despite_a_wrong_clock() {
     let stale_by = reads.stale_by.tail_quantile(2).expect("one read was stale");
     assert!((ms(35)..ms(55)).contains(&stale_by), "{stale_by:?}");
     assert_eq!(counts(&cluster, WRITER).await.writes, 4);
+}
+
+/// A load would also put the record into the cache, where it hides later damage from reads.
+#[tokio::test(start_paused = true)]
+async fn check_does_not_load_a_recently_written_record() {
+    let cluster = start().await;
+    let disk = cluster.node(NodeId(3)).disk();
+    let (delay, cached_for) = ((ms(1), ms(1)), ms(5));
+    disk.simulate_cold_reads(ColdReads { seed: 1, misses_per_mille: 1000, delay, cached_for });
+    cluster.put(WRITER, "k", "v", &blind(), &w(3)).await.expect("all owners are up");
+    sleep(ms(500)).await;
+    let before = disk.read_counts().pooled;
+    cluster.get(READER, "k", &local()).await.expect("the reader is up");
+    let reads = counts(&cluster, READER).await;
+    assert_eq!((reads.sampled, reads.stale, reads.incomplete), (1, 0, 0));
+    assert_eq!(disk.read_counts().pooled, before);
 }
 
 /// The read misses a write that the writer has stored, but has not acknowledged yet.

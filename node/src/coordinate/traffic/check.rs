@@ -9,12 +9,13 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_antientropy::{ContextToken, DotInterval, INTERVALS_MAX};
+use atoll_antientropy::{CausalContext, ContextToken, DotInterval, INTERVALS_MAX, Lifetime};
 use atoll_ring::NodeId;
 use atoll_wire::{
     ErrorCode, Failure, SparseHistogram,
     traffic::{CheckReads, CheckedReads, CompletedRead, ReadFinding, TrafficCounts},
 };
+use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 
@@ -22,7 +23,8 @@ use super::SampledRead;
 use crate::{
     cluster::call::Policy,
     coordinate::Coordinator,
-    replica::{self, route::KeyRoute, watermarks::KeyWatermark},
+    replica::{self, LocalReplica, route::KeyRoute, watermarks::KeyWatermark},
+    storage::StoreError,
 };
 
 /// The number of times that an owner is asked, and the timeout of and the pause after each.
@@ -200,13 +202,13 @@ async fn check(coordinator: &Coordinator, read: CompletedRead) -> Option<ReadFin
         true => Default::default(),
         false => ContextToken::from(read.context).peek().ok()?,
     };
-    let load = || (replica::read(replica, &route.row), KeyWatermark::for_row(replica, &route.row));
+    let load = || (read_context(replica, &route.row), KeyWatermark::for_row(replica, &route.row));
     let (record, watermark) = replica.disk.in_partition(&route.row, load).await;
     let mut finding = ReadFinding { is_checked: true, ..ReadFinding::default() };
-    let Some(record) = record.ok()? else { return Some(finding) };
+    let Some((known, lifetime)) = record.ok()? else { return Some(finding) };
     // The reader may have collected a tombstone first. A token cannot hold a very long context.
-    let known = record.state.context();
-    if (observed.is_empty() && record.state.is_tombstone()) || known.intervals() > INTERVALS_MAX {
+    let is_tombstone = matches!(lifetime, Lifetime::Tombstone | Lifetime::PermanentTombstone);
+    if (observed.is_empty() && is_tombstone) || known.intervals() > INTERVALS_MAX {
         return Some(finding);
     }
     let (owners, lifecycle) = (route.owners(route.bucket_n()), &replica.lifecycle);
@@ -227,6 +229,20 @@ async fn check(coordinator: &Coordinator, read: CompletedRead) -> Option<ReadFin
         finding.acknowledged = finding.acknowledged.into_iter().chain(acknowledged).min();
     }
     Some(finding)
+}
+
+/// Returns the context and the lifetime of a record. The value of a recently written record is not
+/// loaded, so that the checks neither read the disk nor fill the cache of an owner that serves no
+/// reads of the key.
+fn read_context(
+    replica: &LocalReplica,
+    row: &Bytes,
+) -> Result<Option<(CausalContext, Lifetime)>, StoreError> {
+    if let Some(cached) = replica.disk.causal_summary(row) {
+        return Ok(Some((cached.part.context().clone(), cached.part.lifetime())));
+    }
+    let record = replica::read(replica, row)?;
+    Ok(record.map(|record| (record.state.context().clone(), record.state.lifetime())))
 }
 
 #[cfg(test)]
