@@ -1,5 +1,7 @@
 //! The `atoll-peers` command.
 
+#![allow(clippy::disallowed_macros, reason = "only the commands must survive a closed stream")]
+
 use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 
 use atoll_peers::{

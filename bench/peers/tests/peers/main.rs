@@ -1,6 +1,8 @@
 //! Tests the contract of every driver, against an in-memory store and against the real servers if
 //! they are installed.
 
+#![allow(clippy::disallowed_macros, reason = "only the commands must survive a closed stream")]
+
 mod config;
 mod memory;
 mod report;
