@@ -29,6 +29,8 @@ use crate::{
     residual::DeletedDataStats,
 };
 
+mod builds;
+
 /// The timeout of a request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -49,7 +51,7 @@ Examples:
                                                                rows that are also ordered by value
   atoll put cart:7 'two apples' --bucket carts
 
-The kind, N, datacenters, --sorted, --index and --feed are fixed; other properties can be altered.
+The kind, N, datacenters and --sorted are fixed; other properties can be altered.
 The command succeeds if an identical bucket already exists, and exits with 8 if a different bucket
 has the name.")]
     Create(BucketCreateArgs),
@@ -72,12 +74,15 @@ refers to the one with the smaller ID; use NAME@ID for the other.")]
         #[arg(long)]
         all: bool,
     },
-    /// Change the request defaults and limits of a bucket
+    /// Change the request defaults, limits, change feed or value index of a bucket
     #[command(after_help = "\
 Examples:
   atoll bucket alter carts -w all --timeout 2s
   atoll bucket alter carts --unset w --unset timeout      revert to the defaults
   atoll bucket alter default --repair blocking
+  atoll bucket alter pages --feed --wait                  add a change feed to the existing rows
+  atoll bucket alter scores --index value --wait          add or replace the value index
+  atoll bucket alter scores --unset feed --unset index    remove them
 
 The kind, N and datacenters cannot be changed. Create a new bucket and copy the data instead.")]
     Alter(BucketAlterArgs),
@@ -125,7 +130,7 @@ pub struct BucketCreateArgs {
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     datacenters: Vec<Datacenter>,
 
-    /// Keep a change feed for `atoll changes`; it cannot be added later
+    /// Keep a change feed for `atoll changes`
     #[arg(long)]
     feed: bool,
 
@@ -153,14 +158,21 @@ pub struct BucketAlterArgs {
     /// Accepted only to report that it cannot be altered
     #[arg(long, hide = true)]
     sorted: bool,
-    /// Accepted only to report that it cannot be altered
-    #[arg(long, hide = true)]
+
+    /// Add or replace the value index of a sorted bucket: `value` for register and lww, or the name
+    /// of such a field for map
+    #[arg(long, value_name = "value|FIELD")]
     index: Option<String>,
-    /// Accepted only to report that it cannot be altered
-    #[arg(long, hide = true)]
+
+    /// Add a change feed, which begins with the existing rows
+    #[arg(long)]
     feed: bool,
 
-    /// Reset a property to its default; may be repeated
+    /// Wait until every node has built or removed the feed and the index, and show the progress
+    #[arg(long)]
+    wait: bool,
+
+    /// Reset a property to its default, or remove the feed or the index; may be repeated
     #[arg(long, value_name = "PROPERTY", value_parser = name_parser(BucketProperty::ALL, BucketProperty::as_str))]
     unset: Vec<BucketProperty>,
 
@@ -290,12 +302,17 @@ async fn create(client: &Client, args: BucketCreateArgs) -> CliResult<Report> {
 }
 
 impl BucketAlterArgs {
+    fn update(&self) -> PropertyUpdate {
+        let (set, unset) = (self.properties.properties(), self.unset.clone());
+        PropertyUpdate { unset, feed: self.feed, index: self.index.clone(), set }
+    }
+
     /// Validates the arguments without contacting the cluster.
     fn check(&self) -> CliResult<()> {
         let immutable = [
             ("kind", self.kind.is_some()),
             ("N", self.n.is_some()),
-            ("layout", self.sorted || self.feed || self.index.is_some()),
+            ("sort keys", self.sorted),
             ("datacenters", self.datacenters.is_some()),
         ];
         if let Some((property, _)) = immutable.into_iter().find(|(_, is_given)| *is_given) {
@@ -304,7 +321,7 @@ impl BucketAlterArgs {
             let hint = format!("create a new bucket and copy the data from `{}`", self.name);
             return Err(CliError::refused(message).hint(hint));
         }
-        if self.unset.is_empty() && self.properties.properties() == Properties::default() {
+        if self.update() == PropertyUpdate::default() && !self.wait {
             let message = "no properties to alter were specified";
             return Err(CliError::refused(message).hint("see `atoll bucket alter --help`"));
         }
@@ -314,10 +331,11 @@ impl BucketAlterArgs {
 
 async fn alter(client: &Client, args: &BucketAlterArgs) -> CliResult<Report> {
     let (id, _) = resolve_bucket(client, &args.name).await?;
-    let update = PropertyUpdate { set: args.properties.properties(), unset: args.unset.clone() };
-    let reply = client.alter_bucket(id, update, &Options::default()).await.map_err(read_error)?;
+    let reply =
+        client.alter_bucket(id, args.update(), &Options::default()).await.map_err(read_error)?;
     let action = if reply.changed { "altered" } else { "unchanged" };
-    Ok(report(client, action, &args.name, &reply))
+    let failure = if args.wait { builds::wait(client, &[id]).await.err() } else { None };
+    Ok(report(client, action, &args.name, &reply).failing(failure))
 }
 
 async fn drop_bucket(client: &Client, name: &str, yes: bool, cx: &Context) -> CliResult<Report> {
@@ -392,12 +410,14 @@ fn format_kind(bucket: &BucketDocument) -> String {
 
 async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Report> {
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
-    let buckets = buckets::documents(&registry, |entry| all || !entry.dropped);
+    let mut buckets = buckets::documents(&registry, |entry| all || !entry.dropped);
+    let all_builds = client.index_builds(REQUEST_TIMEOUT / 5).await;
+    buckets.iter_mut().for_each(|bucket| bucket.set_builds(&all_builds));
     let state = |bucket: &BucketDocument| match (bucket.dropped, bucket.conflict) {
-        (true, _) => "dropped",
-        _ if bucket.incomplete => "incomplete restore",
-        (false, true) => "conflict",
-        (false, false) => "",
+        (true, _) => "dropped".into(),
+        _ if bucket.incomplete => "incomplete restore".into(),
+        (false, true) => "conflict".into(),
+        (false, false) => builds::summary(&bucket.builds).unwrap_or_default(),
     };
     // Plain output has the column at the end, so that the others keep their positions.
     let has_pinned = buckets.iter().any(|bucket| !bucket.datacenters.is_empty());
@@ -431,7 +451,8 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Rep
 async fn show(client: &Client, name: &str) -> CliResult<Report> {
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
     let (id, entry) = registry.resolve(name).map_err(CliError::refused)?;
-    let bucket = &document(&registry, id, entry);
+    let bucket = &mut document(&registry, id, entry);
+    bucket.set_builds(&client.index_builds(REQUEST_TIMEOUT / 5).await);
     let others = registry.live_entries(&bucket.name).into_iter().filter(|(other, _)| *other != id);
     let others: Vec<String> =
         others.map(|(other, entry)| document(&registry, other, entry).qualified_name).collect();
@@ -510,6 +531,9 @@ applied on  {} of {} nodes",
     );
     for (node, description) in outdated {
         text += &format!("\n            {node}: {description}");
+    }
+    for build in &bucket.builds {
+        text += &format!("\nbuild       {}", builds::describe(build));
     }
     if !others.is_empty() {
         text += &format!("\nconflict    same name as {}", others.join(", "));

@@ -294,7 +294,9 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         E::OutcomeForgotten => (Exit::Other, ""),
         E::PositionLost => (Exit::PositionLost, ""),
         E::PositionTrimmed => (Exit::PositionTrimmed, ""),
-        E::SessionNotSatisfied | E::StalenessBoundNotMet => (Exit::QuorumNotMet, ""),
+        E::SessionNotSatisfied | E::StalenessBoundNotMet | E::IndexBuilding => {
+            (Exit::QuorumNotMet, "")
+        }
         E::NothingToDelete => (Exit::NotFound, ""), // no action is needed
         E::ContextMalformed => {
             (Exit::Refused, "copy the complete context from `atoll get KEY -o json`")
@@ -469,6 +471,7 @@ mod tests {
             (E::SessionNotSatisfied, 6, no_hint),
             (E::OutcomeForgotten, 1, no_hint),
             (E::StalenessBoundNotMet, 6, no_hint),
+            (E::IndexBuilding, 6, no_hint),
             (E::Corrupt, 1, with_hint),
             (E::ReadOnly, 1, with_hint),
             (E::Stopping, 1, with_hint),

@@ -45,6 +45,14 @@ pub enum Mutation {
     FeedAgeByStamp,
     /// The age of a feed cursor counts from its last page that had caught up.
     FeedAgeByCatchUp,
+    /// A node that enables a feed keeps its horizon.
+    FeedEnabledWithoutHorizon,
+    /// A node answers scans of an index that it is still building.
+    UnbuiltCounts,
+    /// An index that is removed and added again is considered complete.
+    BuiltSurvivesDrop,
+    /// A node that has lost a bucket's definition considers the indexes complete when it learns it.
+    RelearnedIndexCounts,
     /// A request with a revoked certificate is served.
     IgnoreRevocation,
     /// Access is checked when a request arrives, and not again while it waits.
@@ -329,7 +337,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 156] = [
+    pub const ALL: [Mutation; 160] = [
         Mutation::FeedConfidenceWindow,
         Mutation::FeedHighestDot,
         Mutation::FeedOneOwner,
@@ -347,6 +355,10 @@ impl Mutation {
         Mutation::FeedHorizonNotCopied,
         Mutation::FeedAgeByStamp,
         Mutation::FeedAgeByCatchUp,
+        Mutation::FeedEnabledWithoutHorizon,
+        Mutation::UnbuiltCounts,
+        Mutation::BuiltSurvivesDrop,
+        Mutation::RelearnedIndexCounts,
         Mutation::IgnoreRevocation,
         Mutation::CheckAccessOnce,
         Mutation::SkipAccessBarrier,

@@ -335,6 +335,7 @@ impl Node {
         self.tasks.spawn(repair::ranges::repair(self.replica.clone()));
         self.tasks.spawn(rebalance::copy::copy_loop(self.rebalance.clone()));
         self.tasks.spawn(rebalance::clean::cleanup_loop(self.rebalance.clone()));
+        self.tasks.spawn(crate::replica::index_builder::build_loop(self.replica.clone()));
         let purge = buckets::purge::purge_loop(self.replica.clone());
         let feeds = feed::maintenance::maintain(self.replica.clone());
         self.tasks.spawn(async {

@@ -22,6 +22,7 @@ pub(crate) mod fence;
 mod fetch_handler;
 pub(crate) mod freshness;
 pub(crate) mod hints;
+pub(crate) mod index_builder;
 mod joins;
 pub(crate) mod lifecycle;
 pub(crate) mod lifetimes;

@@ -74,7 +74,7 @@ impl Setting {
             Some(_) => BucketProperty::R,
             None => BucketProperty::MaxStaleness,
         };
-        PropertyUpdate { set, unset: vec![unset] }
+        PropertyUpdate { set, unset: vec![unset], ..PropertyUpdate::default() }
     }
 
     /// Returns the setting as options of `atoll bucket alter` or `atoll bench run`.

@@ -26,6 +26,7 @@ mod growth;
 mod growth_under_kills;
 mod history_check;
 mod http;
+mod indexes;
 mod isolation;
 mod kills;
 mod kinds;

@@ -4,9 +4,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use atoll_client::{
     BucketChangeReply, BucketId, NodeId,
-    bucket::{BucketProperty, Definition, Properties, Registry, RegistryEntry},
+    bucket::{BucketProperty, Definition, IndexBuild, Properties, Registry, RegistryEntry},
 };
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use crate::object;
 
@@ -47,6 +47,27 @@ pub struct BucketDocument {
     pub version: u64,
     /// The bucket's request defaults and limits, in command-line syntax.
     pub properties: BTreeMap<&'static str, String>,
+    /// The unfinished builds of the feed and the value index, each with `node`, `index`, `state`,
+    /// `percent` and `rows`. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "serialize_builds")]
+    pub builds: Vec<(NodeId, IndexBuild)>,
+}
+
+impl BucketDocument {
+    /// Selects the bucket's builds from the result of [`atoll_client::Client::index_builds`].
+    pub fn set_builds(&mut self, all: &[(NodeId, IndexBuild)]) {
+        self.builds =
+            all.iter().filter(|(_, it)| it.bucket.to_string() == self.id).copied().collect();
+    }
+}
+
+fn serialize_builds<S: Serializer>(
+    all: &[(NodeId, IndexBuild)],
+    out: S,
+) -> Result<S::Ok, S::Error> {
+    out.collect_seq(all.iter().map(|&(node, IndexBuild { index, state, percent, rows, .. })| {
+        object! { node: node.to_string(), index, state, percent, rows }
+    }))
 }
 
 /// Builds the document for one entry of the bucket registry.
@@ -65,13 +86,14 @@ pub fn document(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> Buc
         index: entry.definition.layout.index.clone(),
         n: *n,
         datacenters: datacenters.names().iter().map(ToString::to_string).collect(),
-        feed: id.has_feed(),
+        feed: entry.definition.layout.feed,
         generation: *generation,
         dropped: entry.dropped,
         incomplete: entry.is_staged,
         conflict: !entry.dropped && !entry.is_staged && active.len() > 1,
         version: entry.version.number,
         properties: property_map(properties),
+        builds: Vec::new(),
     }
 }
 

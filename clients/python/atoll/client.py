@@ -139,10 +139,17 @@ class Atoll:
         return self.bucket(name)
 
     def alter_bucket(self, name: str, **properties: object) -> BucketChange:
-        """Changes the properties of a bucket. None resets a property to its default."""
+        """Changes the properties of a bucket. None resets a property to its default.
+
+        `feed=True` adds a change feed, and `index` adds or replaces the value index; None removes
+        them. The nodes build them in the background, and reads that need them fail until then.
+        """
         # The gateway explains that these cannot be changed.
-        fixed = ("kind", "n", "datacenters", "sorted", "index", "feed")
+        fixed = ("kind", "n", "datacenters", "sorted")
         body = {field: properties.pop(field, None) for field in fixed}
+        for field, removed in (("feed", False), ("index", "")):
+            if field in properties:
+                body[field] = properties.pop(field) or removed
         return self._change("POST", name, {**body, "properties": _properties(properties)})
 
     def drop_bucket(self, name: str) -> BucketChange:

@@ -462,6 +462,18 @@ class ClientTest(unittest.TestCase):
             with bank.lock("cut", ttl=2, on_lost=lost.set) as lease:
                 self.assertTrue(renewed.wait(60) and lease.wait_lost(60) and lost.wait(60))
 
+    def test_feed_and_index_are_added_kept_and_removed(self) -> None:
+        self.admin.create_bucket("ranked", "lww", sorted=True)
+        for change, expected in [
+            ({"feed": True, "index": "value"}, (True, "value")),
+            ({"timeout": 10}, (True, "value")),
+            ({"feed": None, "index": None}, (False, None)),
+        ]:
+            self.assertTrue(self.admin.alter_bucket("ranked", **change).changed)
+            info = self.admin.bucket_info("ranked")
+            self.assertEqual((info.feed, info.index), expected)
+        self.admin.drop_bucket("ranked")
+
     def test_bucket_is_created_altered_dropped_and_created_again(self) -> None:
         self.assertRaises(atoll.PermissionDeniedError, self.atoll.create_bucket, "shop a", "set")
         token = self.create_token("shop", "--allow", "manage", "--buckets", "shop*")

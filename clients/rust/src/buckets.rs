@@ -6,13 +6,17 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_ring::{NodeId, Quorum};
+use atoll_ring::{MemberState, NodeId, Quorum};
 use atoll_wire::{
     AccessChange, AccessControl, BucketChange, BucketChangeReply, BucketId, BucketsQuery,
     RegistryChange, Reply, Request,
-    bucket::{BucketSpec, DEFAULT_BUCKET, Definition, PropertyUpdate, Registry, RegistryEntry},
+    bucket::{
+        BucketSpec, BuildState, DEFAULT_BUCKET, Definition, IndexBuild, IndexKind, PropertyUpdate,
+        REPORTED_BUILDS_MAX, Registry, RegistryEntry,
+    },
 };
 use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::{sync::watch, time::Instant};
 
@@ -160,14 +164,43 @@ impl Client {
         node: NodeId,
         timeout: Duration,
     ) -> Result<Registry, RequestError> {
-        self.fetch_registry(Some(node), timeout).await
+        Ok(self.fetch_registry(Some(node), timeout).await?.0)
+    }
+
+    /// Returns the change feeds and value indexes that each member has yet to build or remove, in
+    /// the order of the members. The indexes of a bucket that has no entry are complete everywhere.
+    /// A member that does not respond within `timeout` has an entry for every index.
+    pub async fn index_builds(&self, timeout: Duration) -> Vec<(NodeId, IndexBuild)> {
+        let view = self.view();
+        let members = view.members().iter().filter(|member| member.state != MemberState::Dead);
+        let query = async |node| (node, self.fetch_registry(Some(node), timeout).await.ok());
+        let replies = join_all(members.map(|member| query(member.id))).await;
+        let (newest, mut all) = (self.buckets.cached().0, Vec::new());
+        for (node, reply) in replies {
+            let state = if reply.is_some() { BuildState::Pending } else { BuildState::Unreachable };
+            let (own, builds) =
+                reply.unwrap_or_else(|| (Registry::new(view.bucket_n()), Vec::new()));
+            for (bucket, entry) in newest.entries().filter(|(_, entry)| !entry.dropped) {
+                for index in IndexKind::ALL {
+                    let hash =
+                        |entry: &Arc<RegistryEntry>| entry.definition.layout.index_hash(index);
+                    let is_unknown = own.entry(bucket).and_then(hash) != hash(entry)
+                        || (builds.len() == REPORTED_BUILDS_MAX && hash(entry).is_some());
+                    let unknown = IndexBuild { bucket, index, state, percent: 0, rows: 0 };
+                    let reported =
+                        builds.iter().find(|it| (it.bucket, it.index) == (bucket, index));
+                    all.extend(reported.or(is_unknown.then_some(&unknown)).map(|it| (node, *it)));
+                }
+            }
+        }
+        all
     }
 
     async fn fetch_registry(
         &self,
         via: Option<NodeId>,
         timeout: Duration,
-    ) -> Result<Registry, RequestError> {
+    ) -> Result<(Registry, Vec<IndexBuild>), RequestError> {
         let options = Options { timeout: Some(timeout), via, ..Options::default() };
         let query = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
         let sent_at = Instant::now();
@@ -177,7 +210,7 @@ impl Client {
                 let registry = Registry::decode(&reply.registry, self.view().bucket_n())
                     .map_err(|error| invalid_reply(node, &error.to_string()))?;
                 self.buckets.merge(&registry);
-                Ok(registry)
+                Ok((registry, reply.builds))
             }
             (node, _) => Err(invalid_reply(node, "expected bucket definitions")),
         }
@@ -239,6 +272,9 @@ impl Client {
     }
 
     /// Changes the properties of a bucket. Its kind, N and datacenters cannot be changed.
+    ///
+    /// If the change adds a change feed or a value index, the nodes build it in the background;
+    /// see [`Client::index_builds`].
     ///
     /// # Errors
     /// See [`RequestError`].

@@ -121,7 +121,7 @@ impl Change {
 }
 
 impl Client {
-    /// Reads one page of the change feed of a bucket that was created with a feed. Without a
+    /// Reads one page of the change feed of a bucket that has one. Without a
     /// cursor, the feed begins with all existing rows.
     ///
     /// After a row changes, the feed delivers its current state at least once, and never an older
@@ -132,6 +132,7 @@ impl Client {
     /// See [`RequestError`]: `wrong kind` if the bucket has no feed, `bad range` for an invalid
     /// filter, and `bad page` for a cursor of another bucket or filter. `position lost` means that
     /// the cursor may have missed a delete: discard the copy and start again without a cursor.
+    /// `index building` means that the feed is not ready yet; see [`Client::index_builds`].
     pub async fn changes(
         &self,
         filter: &Filter,
@@ -142,11 +143,11 @@ impl Client {
             FeedRequest { cursor: cursor.cloned().unwrap_or_default(), ..filter.0.clone() };
         let bucket = self.bucket(options).await?;
         let page = self.feed_page(&bucket, &request, options).await;
-        // The cached definition may be that of a dropped bucket with the same name.
+        // The cached definition may predate the feed, or be that of a dropped bucket.
         let code = page.as_ref().err().and_then(RequestError::code);
         if matches!(code, Some(ErrorCode::WrongKind | ErrorCode::BucketDropped)) {
             let refreshed = self.refresh_bucket(options).await?;
-            if refreshed.id != bucket.id {
+            if refreshed.definition() != bucket.definition() {
                 return self.feed_page(&refreshed, &request, options).await;
             }
         }

@@ -395,7 +395,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`RequestError`]: `wrong kind` if the bucket is not sorted or lacks the index,
-    /// `bad range`, and `bad page` for the token of another read.
+    /// `index building`, `bad range`, and `bad page` for the token of another read.
     pub async fn range(
         &self,
         key: impl AsRef<[u8]>,

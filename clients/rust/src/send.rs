@@ -537,6 +537,7 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::ConditionNotMet
         | ErrorCode::NotANumber
         | ErrorCode::TokenTooOld
+        | ErrorCode::IndexBuilding
         | ErrorCode::PositionLost
         | ErrorCode::PositionTrimmed
         | ErrorCode::BadDatacenter

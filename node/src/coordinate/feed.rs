@@ -17,7 +17,10 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::Coordinator;
 use crate::{
     mutation::{self, Mutation},
-    replica::feed::{earliest_now_ms, notifications::POLL_INTERVAL},
+    replica::{
+        feed::{earliest_now_ms, notifications::POLL_INTERVAL},
+        index_builder::building_failure,
+    },
     request::{RequestContext, failed},
 };
 
@@ -78,14 +81,18 @@ async fn try_changes(
     loop {
         let notified = waiter.as_mut().map_or(0, |waiter| *waiter.notified.borrow_and_update());
         replica.watches.check_not_draining()?;
+        // The feed may have been removed while the request was waiting.
+        request.filter(&replica.buckets.active(ctx.bucket)?.definition, view.partitions())?;
         let deadline = ctx.deadline.min(coordinator.clock.now() + pass_time);
         let ctx = RequestContext { deadline, ..ctx };
         let pass = FeedPass { coordinator, request, filter: &filter, retention_ms, may_wait, ctx };
         let (next, rows) = match pass.run(cursor.as_ref()).await {
             Ok(page) => page,
             Err(failure)
-                if failure.code == ErrorCode::ReadQuorumNotMet
-                    && coordinator.clock.now() + RETRY_DELAY < give_up_at =>
+                if matches!(
+                    failure.code,
+                    ErrorCode::ReadQuorumNotMet | ErrorCode::IndexBuilding
+                ) && coordinator.clock.now() + RETRY_DELAY < give_up_at =>
             {
                 sleep(RETRY_DELAY).await;
                 continue;
@@ -144,17 +151,21 @@ impl FeedPass<'_> {
         let answers = Answers::collect(self, &cursor, limit).await?;
         let shortfall = match answers.coverage(&cluster.view(), cursor.since_ms) {
             Coverage::Complete => None,
+            Coverage::Missing(_) if answers.is_building => Some(building_failure()),
             Coverage::Missing(partition) => Some(unavailable(format!(
                 "too few owners of partition {partition} responded with complete data"
             ))),
             // The time of a new cursor passes the horizons after twice the clock bound.
             Coverage::Expired if previous.is_none() => {
-                return Err(unavailable("nodes have just started to recover lost data".into()));
+                return Err(unavailable(
+                    "nodes have just added the feed or started to recover lost data".into(),
+                ));
             }
             Coverage::Expired => {
                 let detail = "the cursor may have missed a delete: it is further behind than the \
-                              bucket's feed retention, or the cluster has lost data. Discard your \
-                              copy and read the feed again without a cursor";
+                              bucket's feed retention, the feed was removed and added again, or \
+                              the cluster has lost data. Discard your copy and read the feed again \
+                              without a cursor";
                 return Err(Failure::refused(ErrorCode::PositionLost, detail));
             }
         };

@@ -13,7 +13,7 @@ use atoll_antientropy::{
 use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{
     AckLevel, ErrorCode, Failure, ReturnedValue,
-    limits::{SIBLINGS_MAX, SORT_KEY_BYTES_MAX, STATE_BYTES_MAX},
+    limits::{SIBLINGS_MAX, STATE_BYTES_MAX},
 };
 
 use super::{
@@ -440,18 +440,6 @@ impl PlannedWrite<'_> {
                 elements, definition.name
             );
             return Err(Failure::refused(ErrorCode::TooManyElements, detail));
-        }
-        let indexed = self
-            .route
-            .bucket
-            .is_indexed()
-            .then(|| definition.layout.indexed_values(&after.read(0)));
-        if let Some(long) = indexed.iter().flatten().find(|it| it.len() > SORT_KEY_BYTES_MAX) {
-            let detail = format!(
-                "an indexed value may have at most {SORT_KEY_BYTES_MAX} bytes, but this one has {}",
-                long.len()
-            );
-            return Err(Failure::refused(ErrorCode::ValueTooLarge, detail));
         }
         check_size(after, before.bytes, self.change)
     }

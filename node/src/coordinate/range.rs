@@ -22,6 +22,7 @@ use atoll_ring::{ConsistencyLevel, NodeId, Quorum, QuorumRequest};
 use atoll_wire::{
     ConsensusResult, ErrorCode, Failure, PageToken, ReadRepairMode, Receipt, RecoveryStatus,
     ReplicaOutcome, ReplicaReport, ReplicateRequest, Reply, WriteEffect,
+    bucket::IndexKind,
     limits::{RANGE_PAGE_BYTES, RANGE_SCAN_ROWS_MAX, ROWS_MAX},
     range::{Intervals, OwnerRow, RangeContent, RangeReply, RangeRequest, RangeRow, RangeScan},
     row_batch::{self, BatchRow},
@@ -45,6 +46,7 @@ use crate::{
     mutation::{self, Mutation},
     replica::{
         freshness::Rows,
+        index_builder::building_failure,
         range_scan::{OwnerPage, OwnerScan},
         route::KeyRoute,
         strong::StrongState,
@@ -92,7 +94,10 @@ async fn try_range(
     ctx: RequestContext,
 ) -> Result<RangeReply, Failure> {
     let route = KeyRoute::for_range(&coordinator.replica, ctx.bucket, request.key.clone())?;
-    let scope = PageToken::scope(route.view.cluster(), ctx.bucket);
+    let mut scope = PageToken::scope(route.view.cluster(), ctx.bucket);
+    // A position in one value index means nothing in another.
+    let index = scanned_index(request, &route).unwrap_or(0).to_le_bytes();
+    scope.0.iter_mut().zip(index).for_each(|(byte, mask)| *byte ^= mask);
     let mut positions = validate(request, &route)?;
     if let Some(start) = request.start(scope)? {
         positions = positions.after(&start);
@@ -141,6 +146,11 @@ async fn try_range(
     })
 }
 
+/// Returns the hash of the bucket's value index if it has one and the read is by value.
+fn scanned_index(request: &RangeRequest, route: &KeyRoute) -> Option<u64> {
+    request.by_value.then(|| route.definition().layout.index_hash(IndexKind::Values))?
+}
+
 /// Validates a request and returns the positions that it selects.
 fn validate(request: &RangeRequest, route: &KeyRoute) -> Result<Intervals, Failure> {
     let bad_range = |detail: String| Failure::refused(ErrorCode::BadRange, detail);
@@ -152,8 +162,10 @@ fn validate(request: &RangeRequest, route: &KeyRoute) -> Result<Intervals, Failu
         return Err(bad_range(format!("invalid limit {limit}: must be 1 to {ROWS_MAX} rows")));
     }
     let name = &route.definition().name;
-    if request.by_value && !route.bucket.is_indexed() {
-        let detail = format!("bucket `{name}` has no value index; create a bucket with --index");
+    if request.by_value && route.definition().layout.index.is_none() {
+        let detail = format!(
+            "bucket `{name}` has no value index; add one with `atoll bucket alter --index`"
+        );
         return Err(Failure::refused(ErrorCode::WrongKind, detail));
     }
     if request.snapshot && route.kind != Kind::Strong {
@@ -674,6 +686,7 @@ impl RangeRead<'_> {
             key: self.route.key.clone(),
             limit: u16::try_from(rows_max).expect("a round has at most 10,000 rows"),
             by_value: self.request.by_value,
+            index: scanned_index(self.request, &self.route),
             // Without states, a row that may have expired needs a get, and thus a quorum.
             with_states: needs_values || is_strong || self.request.by_value || self.proof.is_some(),
             durable: is_strong || self.request.repair == ReadRepairMode::Blocking,
@@ -744,12 +757,12 @@ impl RangeRead<'_> {
                     (outcome, micros(started_at, replica.clock.now()));
             }
         };
-        let (local, scan) = (&local, &scan);
+        let (local, scan, is_building) = (&local, &scan, &AtomicBool::new(false));
         let query = |owner| async move {
             record(owner, ReplicaOutcome::Pending);
             let response = match local.as_ref().filter(|_| owner == me) {
                 Some(local) => Ok(local.clone()),
-                None => self.scan_owner(owner, intervals, scan).await,
+                None => self.scan_owner(owner, intervals, scan, is_building).await,
             };
             let (outcome, page) = match response {
                 Ok(page) => self.classify(page),
@@ -763,6 +776,8 @@ impl RangeRead<'_> {
         let reports = reports.into_inner();
         let (mut pages, is_downgraded) = pages.map_err(|failure| {
             let receipt = Receipt::for_read(&route.view, owners, &self.quorum, me, reports.clone());
+            let failure =
+                if is_building.load(Ordering::Relaxed) { building_failure() } else { failure };
             Failure { receipt: Some(Box::new(receipt)), ..failure }
         })?;
         // Under such an owner's watermark, a row that it has lost would appear deleted.
@@ -798,19 +813,25 @@ impl RangeRead<'_> {
         }
     }
 
+    /// Scans one owner. Sets `is_building` if it refuses because its value index is not complete.
     async fn scan_owner(
         &self,
         owner: NodeId,
         intervals: &Intervals,
         request: &RangeScan,
+        is_building: &AtomicBool,
     ) -> Result<OwnerPage, ReplicaOutcome> {
         let (replica, route, deadline) =
             (&*self.coordinator.replica, &self.route, self.ctx.deadline);
         let cluster = &replica.cluster;
+        let refused = |failure: &Failure| {
+            is_building.fetch_or(failure.code == ErrorCode::IndexBuilding, Ordering::Relaxed);
+            ReplicaOutcome::Refused
+        };
         if owner == cluster.id {
             let read = OwnerScan { replica, route, request, intervals }.run(route.epoch());
             let read = timeout_at(deadline, read).await.map_err(|_| ReplicaOutcome::Silent)?;
-            return read.map_err(|_| ReplicaOutcome::Refused);
+            return read.map_err(|failure| refused(&failure));
         }
         if cluster.failure_detector.is_down(owner) {
             return unreachable_owner();
@@ -820,8 +841,8 @@ impl RangeRead<'_> {
                 let rows = OwnerRow::decode_all(&header.rows).ok_or(ReplicaOutcome::Refused)?;
                 Ok(OwnerPage { header, rows })
             }
-            Err(CallFailure::Refused(_) | CallFailure::Outdated(..)) => {
-                Err(ReplicaOutcome::Refused)
+            Err(CallFailure::Refused(failure) | CallFailure::Outdated(_, failure)) => {
+                Err(refused(&failure))
             }
             Err(CallFailure::Unreachable(_)) => unreachable_owner(),
             Err(CallFailure::TimedOut) => Err(ReplicaOutcome::Silent),

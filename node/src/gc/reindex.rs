@@ -1,5 +1,5 @@
-//! Rebuilds the [lifetime index](crate::replica::lifetimes) and the
-//! [value index](crate::replica::value_index) after corruption.
+//! Rebuilds the [lifetime index](crate::replica::lifetimes) after corruption, and restarts the
+//! builds of the [value indexes](crate::replica::value_index).
 //!
 //! The storage guard records the affected partitions in a metadata row, which is deleted when they
 //! are done. A rebuild only adds the missing index rows. The sweeps delete stale ones.
@@ -7,12 +7,12 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_ring::Partition;
-use atoll_wire::AckLevel;
+use atoll_wire::{AckLevel, bucket::IndexKind};
 use bytes::Bytes;
 
 use super::GarbageCollector;
 use crate::{
-    replica::{self, lifetimes, value_index},
+    replica::lifetimes,
     storage::{
         Keyspace, RowScan, RowWrite, StoreError, lifetime_rows, rows, summary::RecordSummary,
     },
@@ -41,10 +41,13 @@ async fn rebuild_requested(collector: &GarbageCollector) -> Result<(), StoreErro
     for (row, _) in disk.scan(Keyspace::Meta, rows::REINDEX, None, usize::MAX)? {
         let Some(range) = rows::partitions_of_reindex(&row) else { continue };
         tracing::warn!(?range, "rebuilding the indexes of expiry times, tombstones and values");
-        for partition in collector.cluster.view().partitions().all() {
+        let partitions = collector.cluster.view().partitions();
+        let affected =
+            u32::from(*range.start())..partitions.count().min(u32::from(*range.end()) + 1);
+        collector.replica.buckets.builds.restart(|(_, kind)| kind == IndexKind::Values, affected);
+        for partition in partitions.all() {
             if range.contains(&partition.0) {
                 rebuild(collector, partition).await?;
-                rebuild_values(collector, partition).await?;
             }
         }
         let done = RowWrite { space: Keyspace::Meta, row, value: None };
@@ -68,29 +71,6 @@ async fn rebuild(collector: &GarbageCollector, partition: Partition) -> Result<(
         replica.disk.prefetch_digests(indexed.clone()).await;
         for row in &indexed {
             Scope::Partition(partition).run(|| lifetimes::rewrite_entry(replica, row))?;
-        }
-    }
-    Ok(())
-}
-
-async fn rebuild_values(
-    collector: &GarbageCollector,
-    partition: Partition,
-) -> Result<(), StoreError> {
-    let replica = &collector.replica;
-    for bucket in replica.buckets.indexed() {
-        let scan = RowScan::new(Keyspace::Data, &rows::data(partition, bucket, b""), None);
-        let mut pages = replica.disk.pages(RowScan { rows_max: PAGE_ROWS, ..scan });
-        while let Some(page) = pages.next().await? {
-            for (row, _) in &page {
-                let rewrite = || {
-                    let record = replica::read(replica, row)?;
-                    record.inspect(|it| value_index::rewrite_entries(replica, row, &it.state));
-                    Ok::<_, StoreError>(())
-                };
-                replica.disk.in_partition(row, rewrite).await?;
-            }
-            replica.disk.all_queued(AckLevel::Written).done().await?;
         }
     }
     Ok(())

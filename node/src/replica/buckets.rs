@@ -7,11 +7,13 @@
 //!
 //! A definition is persisted before the bucket's first row. Both go through the same commit queue,
 //! so a crash never leaves a row of an unknown bucket. [`handlers`] executes changes, [`gossip`]
-//! spreads them, and [`purge`] removes the data of dropped buckets.
+//! spreads them, and [`purge`] removes the data of dropped buckets. [`builds`] follows the changes
+//! of their indexes.
 //!
 //! ```text
 //!   meta   bucket/<id>      the entry, postcard
 //!          retired/<id>     the N and datacenters of a dropped bucket whose entry was removed
+//!          index/<id><kind> the state of a feed index or value index, postcard
 //!          access           grants and revocations, postcard
 //!          revision-floor   the minimum for new revisions, and the high-water mark
 //! ```
@@ -46,6 +48,7 @@ use crate::{
     threads::{ReadMostly, Scope},
 };
 
+pub(crate) mod builds;
 pub(crate) mod gossip;
 pub(crate) mod handlers;
 pub(crate) mod purge;
@@ -66,8 +69,9 @@ pub(crate) struct BucketCatalog {
     min_revision: AtomicU64,
     /// Notified when a bucket is dropped.
     dropped: Notify,
-    /// Notified when a bucket with a change feed is added or changed.
+    /// Notified when a bucket changes while any has a change feed.
     pub(crate) feed_changed: Notify,
+    pub(crate) builds: builds::IndexBuilds,
     gossip: gossip::BucketGossip,
 }
 
@@ -92,6 +96,11 @@ pub(crate) fn read_min_revision(disk: &CommitQueue) -> Result<MinRevision, Store
 fn all_replications(registry: &Registry) -> BTreeSet<Replication> {
     let entries = registry.entries().map(|(_, entry)| entry.definition.replication());
     entries.chain(registry.retired().values().copied()).collect()
+}
+
+/// Returns the active buckets that have a change feed.
+fn feeds(registry: &Registry) -> impl Iterator<Item = (BucketId, &Arc<RegistryEntry>)> {
+    registry.entries().filter(|(_, entry)| entry.definition.layout.feed && !entry.dropped)
 }
 
 /// Returns true if any bucket is strong.
@@ -130,6 +139,8 @@ impl BucketCatalog {
         let (dropped, gossip) = (Notify::new(), gossip::BucketGossip::default());
         let (access, _) = watch::channel(registry.access().clone());
         let any_strong = AtomicBool::new(has_strong(&registry));
+        let builds = builds::IndexBuilds::open(disk.clone(), &registry)?;
+        *disk.feeds.write() = feeds(&registry).map(|(id, _)| id).collect();
         let state = ReadMostly::new(CatalogState {
             replications: all_replications(&registry),
             registry,
@@ -147,6 +158,7 @@ impl BucketCatalog {
             min_revision,
             dropped,
             feed_changed: Notify::new(),
+            builds,
             gossip,
         })
     }
@@ -202,11 +214,12 @@ impl BucketCatalog {
 
     /// Returns the active buckets that have a change feed.
     pub(crate) fn with_feed(&self) -> Vec<(BucketId, Arc<RegistryEntry>)> {
-        self.read(|state| {
-            let all =
-                state.registry.entries().filter(|(id, entry)| id.has_feed() && !entry.dropped);
-            all.map(|(id, entry)| (id, entry.clone())).collect()
-        })
+        self.read(|state| feeds(&state.registry).map(|(id, entry)| (id, entry.clone())).collect())
+    }
+
+    /// Returns true if the bucket is active and has a change feed.
+    pub(crate) fn has_feed(&self, bucket: BucketId) -> bool {
+        self.disk.feeds.read().contains(&bucket)
     }
 
     /// Returns the bucket's entry if it can be read and written.
@@ -271,11 +284,12 @@ impl BucketCatalog {
         })
     }
 
-    /// Returns the buckets that have a value index.
-    pub(crate) fn indexed(&self) -> Vec<BucketId> {
-        self.read(|state| {
-            state.registry.entries().map(|(id, _)| id).filter(|id| id.is_indexed()).collect()
-        })
+    /// Returns true if the bucket is active and has a value index.
+    pub(crate) fn is_indexed(&self, bucket: BucketId) -> bool {
+        let is_indexed =
+            |it: &Arc<RegistryEntry>| it.definition.layout.index.is_some() && !it.dropped;
+        bucket.is_sorted()
+            && self.read(|state| state.registry.entry(bucket).is_some_and(is_indexed))
     }
 
     /// Returns true if any bucket, including dropped ones, is strong.
@@ -390,9 +404,6 @@ impl BucketCatalog {
     /// Queues the changed parts of the registry for disk. Writes queued later become durable no
     /// earlier.
     fn persist(&self, state: &mut CatalogState, changed: &[BucketId]) -> CommitTicket {
-        if changed.iter().any(|bucket| bucket.has_feed()) {
-            self.feed_changed.notify_one();
-        }
         Scope::Node.assert_held();
         let access = state.registry.access().clone();
         let replace_if_changed = |current: &mut Arc<AccessControl>| {
@@ -407,7 +418,7 @@ impl BucketCatalog {
         if changed.is_empty() && !access_changed && !min_revision_changed {
             return self.disk.synced();
         }
-        let mut writes = Vec::with_capacity(changed.len() + 1);
+        let mut writes = self.builds.follow(&state.registry, changed);
         if access_changed {
             self.barrier.get().inspect(|barrier| barrier.require(&access));
             writes.push(meta::write(Bytes::from_static(rows::ACCESS), &access.encode()));
@@ -439,6 +450,10 @@ impl BucketCatalog {
             if entry.dropped {
                 self.dropped.notify_waiters();
             }
+        }
+        *self.disk.feeds.write() = feeds(&state.registry).map(|(id, _)| id).collect();
+        if feeds(&state.registry).next().is_some() {
+            self.feed_changed.notify_one();
         }
         state.digest = state.registry.digest();
         state.replications = all_replications(&state.registry);

@@ -5,7 +5,7 @@
 //!   entries.rs         moves a record's entry in the commit that changes the record
 //!   scan.rs            returns entries to a coordinator
 //!   markers.rs         copies delete markers from other owners, and drops old ones
-//!   maintenance.rs     repairs the index after data loss, and removes dropped buckets from it
+//!   maintenance.rs     checks the index for corruption and stale rows, and expires markers
 //!   notifications.rs   wakes the requests that wait for a change
 //! ```
 //!
@@ -16,13 +16,17 @@ use std::{collections::BTreeMap, sync::Arc};
 use atoll_ring::{MemberState, NodeId, Partition, View};
 use atoll_wire::{
     AckLevel, BucketId,
+    bucket::IndexKind,
     feed::{FeedPosition, FeedStamp},
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::LocalReplica;
+use super::{
+    LocalReplica,
+    buckets::builds::{ALL_PARTITIONS, IndexBuilds},
+};
 use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
@@ -84,8 +88,6 @@ struct StoredState {
     horizons: BTreeMap<BucketId, u64>,
     /// The last value of [`feed_rows::DAMAGE`] that was acted on.
     handled_damage: Option<Bytes>,
-    /// True while entries may be missing or stale.
-    needs_repair: bool,
     /// For each bucket, earlier ends of the index, each with a time before which it had no later
     /// entry. Unlike the times in the stamps, these do not depend on one clock.
     checkpoints: BTreeMap<BucketId, Vec<(FeedStamp, u64)>>,
@@ -179,6 +181,26 @@ impl FeedIndex {
         }
     }
 
+    /// Acts on a feed that was added or removed. An added feed has no markers of earlier deletes,
+    /// so its horizon is now.
+    pub(super) fn begin(&self, bucket: BucketId, is_added: bool) {
+        if !is_added {
+            let mut state = self.state.lock();
+            state.stored.checkpoints.remove(&bucket);
+            state.stored.horizons.remove(&bucket);
+            self.save(&mut state);
+        } else if !mutation::is_on(Mutation::FeedEnabledWithoutHorizon) {
+            self.raise_horizon(bucket, self.latest_now_ms());
+        }
+    }
+
+    /// Returns true if even a new cursor would be older than the bucket's own horizon.
+    pub(super) fn is_too_new(&self, bucket: BucketId) -> bool {
+        self.lower_future_horizons();
+        let horizon_ms = self.state.lock().stored.horizons.get(&bucket).copied();
+        horizon_ms > earliest_now_ms(&self.cluster)
+    }
+
     /// Records the end of the index at `now_ms`, which must not be in the future, if a checkpoint
     /// is due. Keeps those of one retention, and one before it.
     fn add_checkpoint(&self, bucket: BucketId, now_ms: u64, retention_ms: u64) {
@@ -221,16 +243,16 @@ impl FeedIndex {
 
     /// Renames the index, sets all horizons to now and schedules a repair, because the node has
     /// lost entries or markers.
-    fn reset(&self, state: &mut IndexState, is_wiped: bool) {
+    fn reset(&self, state: &mut IndexState, builds: &IndexBuilds, is_wiped: bool) {
         state.stored.names = vec![random_name(state.end().index.into())];
         let time = if is_wiped { &mut state.stored.wiped_ms } else { &mut state.stored.loss_ms };
         *time = self.latest_now_ms();
-        state.stored.needs_repair = true;
+        builds.restart(|(_, kind)| kind == IndexKind::Feed, ALL_PARTITIONS);
         self.save(state);
     }
 
-    /// Acts on new corruption of the index. Returns its name, and whether it needs a repair.
-    fn check(&self) -> Result<(u32, bool), StoreError> {
+    /// Acts on new corruption of the index.
+    fn check(&self, builds: &IndexBuilds) -> Result<(), StoreError> {
         let count = Some(self.disk.guard().damage_count());
         let is_checked = count == Some(0) || self.state.lock().checked_at >= count;
         if !is_checked {
@@ -238,12 +260,11 @@ impl FeedIndex {
             let mut state = self.state.lock();
             if damage != state.stored.handled_damage {
                 state.stored.handled_damage = damage;
-                self.reset(&mut state, false);
+                self.reset(&mut state, builds, false);
             }
             state.checked_at = count;
         }
-        let state = self.state.lock();
-        Ok((state.end().index, state.stored.needs_repair))
+        Ok(())
     }
 }
 
@@ -261,7 +282,7 @@ pub(crate) fn earliest_now_ms(cluster: &Cluster) -> Option<u64> {
 /// Resets the index after this node has lost data.
 pub(crate) fn record_data_loss(replica: &LocalReplica) {
     let is_wiped = replica.watermarks.between(Partition(0), Partition(u16::MAX)).is_empty();
-    replica.feed.reset(&mut replica.feed.state.lock(), is_wiped);
+    replica.feed.reset(&mut replica.feed.state.lock(), &replica.buckets.builds, is_wiped);
 }
 
 /// Sets all horizons to now, because rows may have disappeared without a delete.

@@ -8,6 +8,7 @@ use atoll_antientropy::Kind;
 use atoll_ring::Epoch;
 use atoll_wire::{
     AckLevel, Envelope, ErrorCode, Failure, RecoveryStatus, Reply,
+    bucket::IndexKind,
     limits::{RANGE_PAGE_BYTES, RANGE_SCAN_ROWS_MAX},
     range::{Interval, Intervals, OwnerRow, RangeScan, RangeScanReply},
     row_key,
@@ -16,6 +17,7 @@ use bytes::Bytes;
 
 use super::{
     LocalReplica, deltas, fence,
+    index_builder::building_failure,
     route::KeyRoute,
     trust::{Purpose, ScanStatus},
     value_index,
@@ -87,9 +89,13 @@ impl OwnerScan<'_> {
         let watermark = || KeyWatermark::of_intact_rows(replica, &self.route.row);
         for _ in 0..ATTEMPTS_MAX {
             self.check_plan(planned)?;
+            let index_run = self.index_run()?;
             let (corruption, before) = (replica.corruption_generation(), watermark());
             let mut page = self.read().await?;
-            if corruption != replica.corruption_generation() || before != watermark() {
+            if corruption != replica.corruption_generation()
+                || before != watermark()
+                || index_run != self.index_run()?
+            {
                 continue;
             }
             if mutation::is_on(Mutation::RangeWatermarkReadLater) && page.rows.is_empty() {
@@ -105,6 +111,17 @@ impl OwnerScan<'_> {
             return Ok(page);
         }
         Err(super::verifying(&replica.cluster))
+    }
+
+    /// Checks that a scan by value can rely on the index, and returns a number that changes when
+    /// the index is built again.
+    fn index_run(&self) -> Result<u64, Failure> {
+        let OwnerScan { replica, route, request, .. } = *self;
+        if !request.by_value {
+            return Ok(0);
+        }
+        let (builds, id) = (&replica.buckets.builds, (route.bucket, IndexKind::Values));
+        builds.complete_run(id, request.index, Some(route.partition)).ok_or_else(building_failure)
     }
 
     fn check_plan(&self, planned: Epoch) -> Result<(), Failure> {

@@ -6,7 +6,7 @@
 //!
 //! The entries are in [`Keyspace::ValueIndex`], have empty values and are never replicated. They
 //! are written in the commit of their record. Corruption can leave a stale entry, which the first
-//! scan that meets it deletes, or lose entries, which [`crate::gc`] then rebuilds.
+//! scan that meets it deletes, or lose entries, which [`super::index_builder`] then restores.
 
 use atoll_antientropy::{CrdtState, Lifetime};
 use atoll_ring::Partition;
@@ -19,7 +19,7 @@ use crate::storage::{Keyspace, RowWrite, StoreError, rows, summary::RecordSummar
 /// Returns the index entries of a record. Expired values keep theirs until they are deleted.
 pub(super) fn entries(replica: &LocalReplica, row: &Bytes, state: &CrdtState) -> Vec<Bytes> {
     let build = || {
-        let (bucket, key) = rows::bucket_and_key(row).filter(|(bucket, _)| bucket.is_indexed())?;
+        let (bucket, key) = rows::bucket_and_key(row)?;
         let (_, sort_key) = row_key::decode(&key)?;
         let prefix = &row[..row.len() - sort_key.len()];
         let values =
@@ -38,9 +38,8 @@ pub(super) fn update(
     after: Option<&CrdtState>,
     writes: &mut Vec<RowWrite>,
 ) {
-    let bucket = bucket_of_row(row);
-    // The purge of a dropped bucket removes its entries without reading the records.
-    if !bucket.is_indexed() || replica.buckets.active(bucket).is_err() {
+    // The purge of a removed index deletes its entries without reading the records.
+    if !replica.buckets.is_indexed(bucket_of_row(row)) {
         return;
     }
     let current = after.map(|state| entries(replica, row, state)).unwrap_or_default();
@@ -64,7 +63,13 @@ pub(crate) fn rewrite_entries(replica: &LocalReplica, row: &Bytes, state: &CrdtS
     }
 }
 
-/// Returns true if entries of this partition may be missing.
+/// Writes the entries of the record in a data row, if there is one.
+pub(super) fn repair(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreError> {
+    super::read(replica, row)?.inspect(|record| rewrite_entries(replica, row, &record.state));
+    Ok(())
+}
+
+/// Returns true if entries of this partition may be missing because of corruption.
 pub(super) fn is_being_rebuilt(
     replica: &LocalReplica,
     partition: Partition,

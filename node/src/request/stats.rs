@@ -72,6 +72,7 @@ impl RequestStats {
                 | ErrorCode::StaleView
                 | ErrorCode::SessionNotSatisfied
                 | ErrorCode::StalenessBoundNotMet
+                | ErrorCode::IndexBuilding
         );
         if unmet {
             self.unmet.fetch_add(1, Ordering::Relaxed);

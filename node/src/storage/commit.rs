@@ -18,7 +18,7 @@
 //! is opened ([`CommitQueue::lost`]). The engine detects neither.
 
 use std::{
-    collections::{BTreeMap, hash_map::Entry},
+    collections::{BTreeMap, BTreeSet, hash_map::Entry},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
@@ -28,7 +28,7 @@ use std::{
 
 use atoll_antientropy::Digest;
 use atoll_metrics::Histogram;
-use atoll_wire::AckLevel;
+use atoll_wire::{AckLevel, BucketId};
 use bytes::Bytes;
 use foldhash::HashMap;
 use parking_lot::Mutex;
@@ -45,7 +45,7 @@ use super::{
 use crate::{
     fast_paths,
     mutation::{self, Mutation},
-    threads::{self, Scope, Striped},
+    threads::{self, ReadMostly, Scope, Striped},
 };
 
 mod io_pool;
@@ -85,6 +85,8 @@ pub struct CommitQueue {
     lost: Option<String>,
     causal_cache: CausalCache,
     turns: RowTurns,
+    /// The buckets with a change feed, whose records are prefetched together with their stamps.
+    pub(crate) feeds: ReadMostly<BTreeSet<BucketId>>,
 }
 
 struct CommitState {
@@ -250,8 +252,8 @@ impl CommitQueue {
         });
         let (queue, causal_cache) =
             (Mutex::new(Some(BatchSender::new(sender))), CausalCache::default());
-        let (is_closed, turns) = Default::default();
-        Ok((CommitQueue { shared, queue, is_closed, lost, causal_cache, turns }, receiver))
+        let (is_closed, turns, feeds) = Default::default();
+        Ok((CommitQueue { shared, queue, is_closed, lost, causal_cache, turns, feeds }, receiver))
     }
 
     /// Returns the value of a row, including queued writes. A row that is not cached abandons a

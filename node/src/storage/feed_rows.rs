@@ -48,13 +48,11 @@ impl FeedRowKind {
         [&bucket.0[..], &[self as u8], rest].concat().into()
     }
 
-    /// Returns the key of the stamp row or marker of a data row, or `None` if its bucket has no
-    /// feed.
+    /// Returns the key of the stamp row or marker of a data row, or `None` if it is malformed.
     pub fn row_for(self, data_row: &[u8]) -> Option<Bytes> {
         let (partition, name) = data_row.split_first_chunk::<2>()?;
         let (bucket, key) = name.split_first_chunk::<BUCKET_BYTES>()?;
-        let row = || [&bucket[..], &[self as u8], partition, key].concat().into();
-        BucketId(*bucket).has_feed().then(row)
+        Some([&bucket[..], &[self as u8], partition, key].concat().into())
     }
 }
 

@@ -9,8 +9,8 @@
 //! |---|---|
 //! | `Data`, `Digests` | a [`DamagedRange`], until `repair::ranges` releases it |
 //! | `Meta`, `Mirror` | copied from the other; if both are bad, [`Store::lost`] at next start |
-//! | `Lifetimes` | its partitions are indexed again (`gc::reindex`) |
-//! | `Feed` | the index is renamed and repaired (`replica::feed`) |
+//! | `Lifetimes`, `ValueIndex` | their partitions are indexed again (`gc::reindex`) |
+//! | `Feed` | the index is renamed and built again (`replica::feed`) |
 //! | `Hints` | none: the write also went to the replicas that acknowledged it |
 //! | `Quarantine` | none: the quarantined row keys are also in `Meta` |
 //!
@@ -218,6 +218,8 @@ impl GuardedStore {
             let reason = "both copies of some of the node's metadata were corrupt";
             tracing::error!("{reason}; its next start will assume that it has lost data");
             writes.push(meta::write(Bytes::from_static(rows::METADATA_LOST), reason.as_bytes()));
+            // A request to rebuild an index may have been among it.
+            writes.push(meta::write(reindex(&RowRange::ALL), b""));
         }
         let quarantine = [rows::RANGE, rows::QUARANTINED].map(RowRange::for_prefix);
         let is_quarantine =
@@ -227,7 +229,7 @@ impl GuardedStore {
             writes.extend(state.add_damage(&RowRange::ALL, RangeLoss::Records));
             writes.extend(state.add_damage(&RowRange::ALL, RangeLoss::Digests));
         }
-        if !reports.is_empty() {
+        if !reports.is_empty() || !reconciled.lost.is_empty() {
             let count = self.count.fetch_add(1, Ordering::SeqCst) + 1;
             writes.push(meta::write_number(Bytes::from_static(rows::DAMAGE_COUNT), count));
             writes.extend(reports.into_keys().map(removal));

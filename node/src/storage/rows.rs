@@ -242,13 +242,13 @@ pub fn quarantined(data_row: &[u8]) -> Bytes {
 }
 
 /// Returns true if a metadata row is valid for any incarnation and therefore belongs in a backup:
-/// buckets, grants, the ring, GC watermarks and unverified data. Assigned dots, votes and records
-/// of peers apply to one incarnation only, and a restored node starts a new one.
+/// buckets, indexes, grants, the ring, GC watermarks and unverified data. Assigned dots, votes and
+/// records of peers apply to one incarnation only, and a restored node starts a new one.
 pub fn belongs_in_backup(row: &[u8]) -> bool {
-    [BUCKET, RETIRED, HISTORY, UNVERIFIED, WATERMARK, RANGE, QUARANTINED, REINDEX]
+    [BUCKET, RETIRED, HISTORY, UNVERIFIED, WATERMARK, RANGE, QUARANTINED, REINDEX, INDEX]
         .iter()
         .any(|prefix| row.starts_with(prefix))
-        || [VIEW, ACCESS, MIN_REVISION, super::feed_rows::STATE].contains(&row)
+        || [VIEW, ACCESS, MIN_REVISION, DAMAGE_COUNT, super::feed_rows::STATE].contains(&row)
 }
 
 /// The prefix of the rows that record quarantined ranges.
@@ -257,6 +257,8 @@ pub const RANGE: &[u8] = b"range/";
 pub const QUARANTINED: &[u8] = b"quarantined/";
 /// The prefix of the rows that request a rebuild of the lifetime index.
 pub const REINDEX: &[u8] = b"reindex/";
+/// The prefix of the rows that hold the state of each feed index and value index.
+pub const INDEX: &[u8] = b"index/";
 /// The prefix of the rows that hold unprocessed corruption reports.
 pub const DAMAGE: &[u8] = b"damage/";
 /// The number of times that corruption has been processed; absent means 0.

@@ -187,7 +187,8 @@ async fn invalid_bucket_change_is_rejected_and_changes_nothing() {
     let before = agreed_registry(&cluster).await;
     let default = cluster.bucket();
     let set = Properties { r: Some(ConsistencyLevel::Count(3)), ..Properties::default() };
-    let alter = |bucket| RegistryChange::Alter(bucket, PropertyUpdate { set, unset: Vec::new() });
+    let alter =
+        |bucket| RegistryChange::Alter(bucket, PropertyUpdate { set, ..PropertyUpdate::default() });
     let cases = [
         (creation("a", Kind::Set, 2), ErrorCode::BucketExists),
         (creation("a", Kind::Register, 3), ErrorCode::BucketExists),
@@ -591,7 +592,7 @@ async fn unset_request_options_use_the_bucket_defaults() {
         value_bytes_max: Some(3),
         ..Properties::default()
     };
-    let alteration = PropertyUpdate { set, unset: Vec::new() };
+    let alteration = PropertyUpdate { set, ..PropertyUpdate::default() };
     change(&cluster, N2, RegistryChange::Alter(bucket, alteration))
         .await
         .expect("the bucket change is valid");

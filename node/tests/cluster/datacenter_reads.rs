@@ -303,7 +303,10 @@ async fn bucket_defaults_may_count_all_owners_but_no_more() {
     let cluster = start("eu=3,us=3").await;
     let alter = async |count| {
         let set = Properties { w: Some(Count(count)), ..Properties::default() };
-        let change = RegistryChange::Alter(cluster.bucket(), PropertyUpdate { set, unset: vec![] });
+        let change = RegistryChange::Alter(
+            cluster.bucket(),
+            PropertyUpdate { set, ..PropertyUpdate::default() },
+        );
         let change = BucketChange { change, requested_ms: 0, registry: Bytes::new() };
         cluster.client().call(NodeId(1), Request::BucketChange(change), 1000).await
     };

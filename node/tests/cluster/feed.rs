@@ -17,6 +17,7 @@ use crate::{
     cluster::{DEFAULT, blind, incompressible_text, w},
 };
 
+mod builds;
 mod consumer;
 mod faults;
 

@@ -129,7 +129,7 @@ async fn batch_with_one_invalid_row_changes_nothing() {
         ("a=1 b=1 a=2".into(), ErrorCode::BadOperation),
         (numbered(0..1001, "1"), ErrorCode::BadOperation),
         (format!("a=1 {long}=1"), ErrorCode::KeyLength),
-        (format!("a=1 b={long}"), ErrorCode::ValueTooLarge),
+        (format!("a=1 b={}", "x".repeat((1 << 20) + 1)), ErrorCode::ValueTooLarge),
     ] {
         let failure = rows.batch(a, &changes, &w(3)).await.unwrap_err();
         assert_eq!((failure.code, failure.effect), (code, WriteEffect::NotApplied));

@@ -14,6 +14,7 @@ use atoll_ring::{DatacenterSet, Partition, Token};
 use serde::{Deserialize, Serialize};
 
 pub mod definition;
+mod indexes;
 mod layout;
 pub mod min_revision;
 pub mod properties;
@@ -22,6 +23,7 @@ pub mod registry;
 /// The value kinds, re-exported from `antientropy`.
 pub use atoll_antientropy::Kind;
 pub use definition::{BucketName, BucketSpec, Definition, DefinitionError, PinnedDatacenters};
+pub use indexes::{BuildState, IndexBuild, IndexKind, REPORTED_BUILDS_MAX};
 pub use layout::Layout;
 pub use min_revision::MinRevision;
 pub use properties::{BucketProperty, Compression, Properties, PropertyUpdate};
@@ -33,8 +35,8 @@ pub use registry::{
 /// The ID of a bucket: 16 bytes of the BLAKE3 hash of its name, kind, N, generation and, if it is
 /// pinned, its datacenters.
 ///
-/// If the bucket has a [`Layout`], the last four bytes are a tag and the layout's flags, so that a
-/// node can place and index a record without its bucket's definition.
+/// If the bucket is [sorted](Layout::sorted), the last four bytes are a tag and a flag, so that a
+/// node can place a record without its bucket's definition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct BucketId(pub [u8; 16]);
 
@@ -42,8 +44,6 @@ const LAYOUT_TAG: [u8; 3] = *b"row";
 const LAYOUT_TAG_AT: usize = 12;
 const FLAGS_AT: usize = 15;
 const SORTED: u8 = 1;
-const INDEXED: u8 = 2;
-const FEED: u8 = 4;
 
 impl BucketId {
     /// Computes the ID of a definition. `kind` is the name of the kind, `n` is the replication
@@ -73,43 +73,25 @@ impl BucketId {
         BucketId(*hash.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
     }
 
-    /// Returns the ID of the same definition with this layout.
+    /// Returns the ID of the same definition with this layout, of which only the sort keys count.
     #[must_use]
     pub fn with_layout(mut self, layout: &Layout) -> Self {
-        let flag = |is_set, flag| if is_set { flag } else { 0 };
-        let flags = flag(layout.sorted, SORTED)
-            | flag(layout.index.is_some(), INDEXED)
-            | flag(layout.feed, FEED);
-        if flags != 0 {
+        if layout.sorted {
             let mut hash = blake3::Hasher::new_derive_key("atoll 2026 bucket layout");
-            hash.update(&self.0).update(layout.to_string().as_bytes());
+            hash.update(&self.0).update(b" --sorted");
             self.0 = *hash.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes");
             self.0[LAYOUT_TAG_AT..FLAGS_AT].copy_from_slice(&LAYOUT_TAG);
         }
         // The hash of a plain bucket may contain the tag by chance.
         if self.0[LAYOUT_TAG_AT..FLAGS_AT] == LAYOUT_TAG {
-            self.0[FLAGS_AT] = flags;
+            self.0[FLAGS_AT] = if layout.sorted { SORTED } else { 0 };
         }
         self
     }
 
-    fn has_flag(self, flag: u8) -> bool {
-        self.0[LAYOUT_TAG_AT..FLAGS_AT] == LAYOUT_TAG && self.0[FLAGS_AT] & flag != 0
-    }
-
     /// Returns true if the bucket has sort keys.
     pub fn is_sorted(self) -> bool {
-        self.has_flag(SORTED)
-    }
-
-    /// Returns true if the bucket has a value index.
-    pub fn is_indexed(self) -> bool {
-        self.has_flag(INDEXED)
-    }
-
-    /// Returns true if the bucket has a change feed.
-    pub fn has_feed(self) -> bool {
-        self.has_flag(FEED)
+        self.0[LAYOUT_TAG_AT..FLAGS_AT] == LAYOUT_TAG && self.0[FLAGS_AT] == SORTED
     }
 
     /// Returns the position of a record on the ring. All rows of a key have the same one.

@@ -162,6 +162,8 @@ codes! {
     OutcomeForgotten = 110, "outcome forgotten";
     /// No replica could prove that it is fresh enough, and too few owners answered for a quorum.
     StalenessBoundNotMet = 111, "staleness bound not met";
+    /// Too few owners have finished building the change feed or the value index. Retry later.
+    IndexBuilding = 112, "index building";
     /// The node's copy of this key is corrupt.
     Corrupt = 200, "corrupt";
     /// The node accepts no writes.

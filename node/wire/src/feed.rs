@@ -352,7 +352,7 @@ impl FeedRequest {
         let bad_range = |detail: String| Err(Failure::refused(ErrorCode::BadRange, detail));
         if !bucket.layout.feed {
             let detail = format!(
-                "bucket `{}` has no change feed; create a bucket with --feed to follow its changes",
+                "bucket `{0}` has no change feed; add one with `atoll bucket alter {0} --feed`",
                 bucket.name
             );
             return Err(Failure::refused(ErrorCode::WrongKind, detail));

@@ -170,6 +170,9 @@ pub struct RangeScan {
     /// The [hash](OwnerRow::hash_all) of the caller's rows in the intervals. An owner that has the
     /// same rows omits them.
     pub known_hash: Option<[u8; 16]>,
+    /// In a scan by value, the [hash](crate::bucket::Layout::index_hash) of the index's definition.
+    /// An owner that has another definition, or is still building the index, refuses the scan.
+    pub index: Option<u64>,
     /// Tail: the encoded [`Intervals`] of positions.
     #[serde(skip)]
     pub intervals: Bytes,

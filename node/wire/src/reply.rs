@@ -79,6 +79,9 @@ pub struct BucketsReply {
     pub digest: u64,
     /// The cluster time in milliseconds since 1970, if the node knows it.
     pub time_ms: Option<u64>,
+    /// The node's unfinished index builds, at most [`crate::bucket::REPORTED_BUILDS_MAX`]. They are
+    /// reported only to a caller that names no digest.
+    pub builds: Vec<crate::bucket::IndexBuild>,
     /// Tail: the [`crate::bucket::Registry`]; empty if the caller's digest matches.
     #[serde(skip)]
     pub registry: Bytes,

@@ -141,6 +141,10 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::FeedMarkersNotCopied
         | Mutation::FeedHorizonNotCopied
         | Mutation::FeedAgeByCatchUp
+        | Mutation::FeedEnabledWithoutHorizon
+        | Mutation::UnbuiltCounts
+        | Mutation::BuiltSurvivesDrop
+        | Mutation::RelearnedIndexCounts
         | Mutation::FeedAgeByStamp => SearchScope::ScenarioTest,
         Mutation::RangeIgnoresVoteAge => SearchScope::Staleness,
         Mutation::TrustOtherRole => SearchScope::Model,

@@ -3,7 +3,10 @@
 use serde_json::{Value, json};
 
 use super::HttpTestClient;
-use crate::{rows::CommandBucket, testnet::ProcessTestnet};
+use crate::{
+    rows::CommandBucket,
+    testnet::{ProcessTestnet, until},
+};
 
 #[test]
 fn rows_are_addressed_by_sort_key_and_mistakes_have_their_error_codes() {
@@ -45,7 +48,7 @@ fn rows_are_addressed_by_sort_key_and_mistakes_have_their_error_codes() {
         let problem = gateway.request(method, &url(path), &[], b"").json();
         assert_eq!([&problem["status"], &problem["code"]], [status, code], "{path}: {problem}");
     }
-    assert_eq!(gateway.put(&url("keys/k?sort=a"), &[0; 1025]).json()["code"], 3);
+    gateway.put(&url("keys/long?sort=a"), &[0; 1025]).assert_status(200);
     assert_eq!(gateway.get("/v1/buckets/default/keys/k?sort=a").json()["code"], 15);
     assert_eq!(batch(json!([])).json()["code"], 18);
     gateway.request("GET", &url("rows/k"), &[("Atoll-Session", "new")], b"").assert_status(400);
@@ -55,4 +58,36 @@ fn rows_are_addressed_by_sort_key_and_mistakes_have_their_error_codes() {
     assert_eq!(reader.get(&url("rows/k?count")).json()["count"], 2);
     let deleted = gateway.request("DELETE", &url("rows/k?all"), &[], b"").json();
     assert_eq!((&deleted["deleted"], &deleted["next"]), (&json!(2), &Value::Null));
+}
+
+#[test]
+fn feed_and_index_are_added_and_removed_and_their_builds_are_shown() {
+    let testnet = ProcessTestnet::shared(3);
+    let scores = CommandBucket::create(testnet, "http-builds", "lww --sorted");
+    scores.plain("batch k -e 'put ann 3' -e 'put bob 1'");
+    let create = "serve token create builder --allow manage --buckets http-builds";
+    let token = testnet.ok(&create.split(' ').collect::<Vec<_>>()).trim().to_owned();
+    let gateway = HttpTestClient { token, ..HttpTestClient::for_testnet(testnet) };
+    until("the gateway knows the new token", || gateway.get("/v1/ring").status == 200);
+    let url = |path: &str| format!("/v1/buckets/http-builds{path}");
+    let alter = |body: Value| gateway.request("POST", &url(""), &[], body.to_string().as_bytes());
+    gateway.get(&url("/changes")).assert_problem(409, "wrong kind");
+    alter(json!({"index": "score"})).assert_status(400);
+
+    alter(json!({"feed": true, "index": "value"})).assert_status(200);
+    until("the builds have finished", || {
+        let builds = gateway.get(&url("")).assert_status(200).json()["builds"].clone();
+        assert!(builds.is_null() || builds[0]["state"].is_string(), "{builds}");
+        builds.is_null()
+    });
+    let rows = gateway.get(&url("/rows/k?by=value")).assert_status(200).json();
+    assert_eq!([&rows["rows"][0]["sort"], &rows["rows"][1]["sort"]], ["bob", "ann"]);
+    assert_eq!(gateway.get(&url("/changes")).assert_status(200).json()["changes"][0]["key"], "k");
+
+    alter(json!({"feed": null, "index": null, "properties": {"w": "all"}})).assert_status(200);
+    let bucket = gateway.get(&url("")).json();
+    assert_eq!((&bucket["feed"], &bucket["index"]), (&json!(true), &json!("value")));
+    alter(json!({"feed": false, "index": ""})).assert_status(200);
+    gateway.get(&url("/changes")).assert_problem(409, "wrong kind");
+    gateway.get(&url("/rows/k?by=value")).assert_problem(409, "wrong kind");
 }

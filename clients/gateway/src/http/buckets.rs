@@ -5,6 +5,7 @@
 //!   PUT    /v1/buckets/patients          {"kind": "map", "datacenters": ["eu"]}
 //!   GET    /v1/buckets/carts
 //!   POST   /v1/buckets/carts             {"properties": {"w": "all", "ttl": null}}
+//!   POST   /v1/buckets/carts             {"feed": true, "index": ""}
 //!   DELETE /v1/buckets/carts@5f0c21aa
 //! ```
 //!
@@ -49,9 +50,12 @@ struct BucketSettings {
     properties: BTreeMap<String, Value>,
 }
 
-/// Handles GET: returns the bucket's current definition.
+/// Handles GET: returns the bucket's current definition, and the builds of its indexes.
 pub(crate) async fn show(request: &GatewayRequest) -> Result<Response, HttpProblem> {
-    let (_, bucket) = resolve(request, RequestKind::Read).await?;
+    let (_, mut bucket) = resolve(request, RequestKind::Read).await?;
+    if bucket.feed || bucket.index.is_some() {
+        bucket.set_builds(&request.gateway.client.index_builds(NODE_TIMEOUT / 5).await);
+    }
     Ok(document(&buckets::single(&bucket)))
 }
 
@@ -69,7 +73,7 @@ pub(crate) async fn create(request: &GatewayRequest) -> Result<Response, HttpPro
     Ok(response)
 }
 
-/// Handles POST: sets properties, and resets those that are `null`.
+/// Handles POST: sets properties, resets those that are `null`, and adds or removes indexes.
 pub(crate) async fn alter(request: &GatewayRequest) -> Result<Response, HttpProblem> {
     let update = parse_alteration(&request.body.bytes).map_err(HttpProblem::bad_request)?;
     let (id, bucket) = resolve(request, RequestKind::BeforeWrite).await?;
@@ -150,9 +154,9 @@ fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
                     new bucket and copy the data"
             .into());
     }
-    if sorted.is_some() || index.is_some() {
+    if sorted.is_some() {
         return Err(
-            "cannot change the layout of a bucket after it has been created; create a new \
+            "cannot change the sort keys of a bucket after it has been created; create a new \
                     bucket and copy the data"
                 .into(),
         );
@@ -162,15 +166,16 @@ fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
                     a new bucket and copy the data"
             .into());
     }
-    if feed.is_some() {
-        return Err(
-            "cannot add or remove a change feed; create a new bucket and copy the data".into()
-        );
+    if properties.is_empty() && feed.is_none() && index.is_none() {
+        return Err("no `properties`, `feed` or `index` to alter were specified".into());
     }
-    if properties.is_empty() {
-        return Err("no `properties` to alter were specified".into());
-    }
-    parse_update(properties)
+    let mut update =
+        PropertyUpdate { feed: feed == Some(true), index, ..parse_update(properties)? };
+    update.unset.extend((feed == Some(false)).then_some(BucketProperty::Feed));
+    update
+        .unset
+        .extend(update.index.take_if(|name| name.is_empty()).map(|_| BucketProperty::Index));
+    Ok(update)
 }
 
 fn parse_update(properties: BTreeMap<String, Value>) -> Result<PropertyUpdate, String> {
@@ -220,6 +225,9 @@ fn set(properties: &mut Properties, property: BucketProperty, text: &str) -> Res
         BucketProperty::ElementsMax => properties.elements_max = Some(parse(text)?),
         BucketProperty::Compression => properties.compression = Some(parse(text)?),
         BucketProperty::FeedRetention => properties.feed_retention_ms = Some(ms()?),
+        BucketProperty::Feed | BucketProperty::Index => {
+            return Err("set it beside `properties`".into());
+        }
         BucketProperty::MaxStaleness => {
             properties.max_staleness_ms = Some(u32::try_from(ms()?).unwrap_or(u32::MAX));
         }
@@ -239,7 +247,7 @@ pub(crate) fn settings_schema() -> Value {
         "properties": {
             "kind": {"type": "string", "enum": Kind::ALL.map(Kind::as_str)},
             "sorted": {"type": "boolean", "description": "Whether the bucket has sort keys"},
-            "index": {"type": "string", "description": "`value`, or the name of a map field"},
+            "index": {"type": "string", "description": "`value`, or the name of a map field; an empty string removes the index"},
             "n": {"type": "integer", "minimum": 1, "maximum": u8::MAX},
             "feed": {"type": "boolean", "description": "Whether the bucket has a change feed"},
             "properties": {
@@ -272,6 +280,8 @@ mod tests {
             assert!(error.contains(reason), "{json}: {error}");
         };
         alter("{}", "no `properties`");
+        alter(r#"{"properties": {"feed": true}}"#, "`feed`: set it beside `properties`");
+        alter(r#"{"feed": null, "index": null}"#, "no `properties`, `feed` or `index`");
         alter(r#"{"n": 2, "properties": {"w": 1}}"#, "cannot change the kind or N");
     }
 }

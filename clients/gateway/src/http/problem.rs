@@ -259,6 +259,7 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
         | E::RingFrozen
         | E::SessionNotSatisfied
         | E::StalenessBoundNotMet
+        | E::IndexBuilding
         | E::Corrupt
         | E::ReadOnly
         | E::Stopping

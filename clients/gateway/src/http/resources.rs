@@ -445,7 +445,11 @@ pub(crate) const RESOURCES: &[Resource] = &[
     },
     Resource {
         body: Some(BodyKind::Bucket),
-        ..bucket_resource(Method::Post, Endpoint::AlterBucket, "Change the properties of a bucket")
+        ..bucket_resource(
+            Method::Post,
+            Endpoint::AlterBucket,
+            "Change the properties, feed or index of a bucket",
+        )
     },
     bucket_resource(
         Method::Delete,

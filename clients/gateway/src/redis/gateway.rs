@@ -163,7 +163,7 @@ pub(crate) fn check_database(bucket: &Definition) -> Result<(), String> {
     match kind {
         Kind::Map if layout.index.as_deref() == Some(INDEX) => Ok(()),
         Kind::Map => Err(format!(
-            "bucket `{name}` was created with `--kind map{layout}`, but a Redis database needs \
+            "bucket `{name}` has the options `--kind map{layout}`, but a Redis database needs \
              `--kind map --sorted --index {INDEX}`; create such a bucket, or name \
              `{LARGE_DATABASE}` in --databases or `redis_databases` to have one created"
         )),

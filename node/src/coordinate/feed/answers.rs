@@ -8,7 +8,7 @@ use std::{
 use atoll_antientropy::Digest;
 use atoll_ring::{MemberState, NodeId, Partition, Replication, View};
 use atoll_wire::{
-    Failure,
+    ErrorCode, Failure,
     feed::{FeedCursor, FeedEntry, FeedFilter, FeedPosition, FeedScan, FeedScanReply},
 };
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::FeedPass;
 use crate::{
-    cluster::call::Policy,
+    cluster::call::{CallFailure, Policy},
     mutation::{self, Mutation},
     replica::feed::scan::scan,
 };
@@ -31,6 +31,8 @@ pub(super) struct Answers<'a> {
     filter: &'a FeedFilter,
     replication: Replication,
     by_node: BTreeMap<NodeId, (FeedScanReply, Vec<FeedEntry>)>,
+    /// True if a member has refused its scan because its index is not complete.
+    pub(super) is_building: bool,
 }
 
 /// The extent to which a set of responses shows the writes that a majority has acknowledged.
@@ -83,10 +85,16 @@ impl<'a> Answers<'a> {
             pending.push(timeout_at(deadline, scan_member(pass, node, request, deadline)));
             max_wait = max_wait.max(STRAGGLER_WAIT + 2 * cluster.failure_detector.round_trip(node));
         }
-        let mut answers = Answers { filter, replication, by_node: BTreeMap::new() };
+        let mut answers =
+            Answers { filter, replication, by_node: BTreeMap::new(), is_building: false };
         loop {
             match timeout(max_wait, pending.next()).await {
-                Ok(Some(answer)) => answers.by_node.extend(answer.ok().flatten()),
+                Ok(Some(Ok(Err(failure)))) => {
+                    answers.is_building |= failure.code == ErrorCode::IndexBuilding
+                }
+                Ok(Some(answer)) => {
+                    answers.by_node.extend(answer.ok().and_then(Result::ok).flatten())
+                }
                 Err(_)
                     if answers.coverage(&cluster.view(), cursor.since_ms) != Coverage::Complete => {
                 }
@@ -197,23 +205,25 @@ impl<'a> Answers<'a> {
     }
 }
 
-/// Scans one member. On success, the local view is at least as new as the member's.
+/// Scans one member. On success, the local view is at least as new as the member's. Returns
+/// `None` if there is no valid response, and an error if the member refuses.
 async fn scan_member(
     pass: &FeedPass<'_>,
     node: NodeId,
     request: FeedScan,
     deadline: Instant,
-) -> Option<(NodeId, (FeedScanReply, Vec<FeedEntry>))> {
+) -> Result<Option<(NodeId, (FeedScanReply, Vec<FeedEntry>))>, Failure> {
     let (cluster, ctx) = (&pass.coordinator.cluster, pass.ctx);
     let reply = if node == cluster.id {
-        scan(&pass.coordinator.replica, node, ctx.bucket, &request).await.ok()?
+        scan(&pass.coordinator.replica, node, ctx.bucket, &request).await?
     } else {
         // Without an operation ID, the scans of an idle consumer do not slow down background work.
-        cluster
-            .call(node, request, Policy::BULK_IN_VIEW.until(deadline).bucket(ctx.bucket))
-            .await
-            .ok()?
+        let terms = Policy::BULK_IN_VIEW.until(deadline).bucket(ctx.bucket);
+        match cluster.call(node, request, terms).await {
+            Ok(reply) => reply,
+            Err(CallFailure::Refused(failure)) => return Err(*failure),
+            Err(_) => return Ok(None),
+        }
     };
-    let entries = FeedEntry::decode_all(&reply.entries)?;
-    Some((node, (reply, entries)))
+    Ok(FeedEntry::decode_all(&reply.entries).map(|entries| (node, (reply, entries))))
 }

@@ -19,7 +19,7 @@ use super::gossip;
 use crate::{
     audit::AuditLog,
     replica::{
-        LocalReplica,
+        LocalReplica, index_builder,
         permissions::{self, Permissions},
         strong::min_revision,
     },
@@ -36,8 +36,9 @@ pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller
     }
     let digest = replica.buckets.digest();
     let time_ms = replica.cluster.time.now_ms().ok();
+    let builds = if query.known_digest == 0 { index_builder::report(replica) } else { Vec::new() };
     if query.known_digest == digest {
-        return Reply::Buckets(BucketsReply { digest, time_ms, registry: Bytes::new() });
+        return Reply::Buckets(BucketsReply { digest, time_ms, builds, registry: Bytes::new() });
     }
     if let Some(hashes) = &query.tokens {
         let access = replica.buckets.access().borrow().clone();
@@ -46,6 +47,7 @@ pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller
         return Reply::Buckets(BucketsReply {
             digest,
             time_ms,
+            builds: Vec::new(),
             registry: registry.encode().into(),
         });
     }
@@ -54,7 +56,7 @@ pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller
         let visible = registry.access().visible_to(&caller.holder.name);
         registry.set_access(visible);
     }
-    Reply::Buckets(BucketsReply { digest, time_ms, registry: registry.encode().into() })
+    Reply::Buckets(BucketsReply { digest, time_ms, builds, registry: registry.encode().into() })
 }
 
 /// Fails while the node is starting, because it may not have the revocations that it missed yet.
@@ -141,7 +143,13 @@ async fn apply_change(
     change: &RegistryChange,
     deadline: Instant,
 ) -> Result<BucketChangeReply, Failure> {
-    replica.check_change_allowed(matches!(change, RegistryChange::Drop(_)))?;
+    replica.check_change_allowed(match change {
+        // Removing an index frees space.
+        RegistryChange::Alter(_, it) => {
+            !it.feed && it.index.is_none() && it.set == Default::default()
+        }
+        other => matches!(other, RegistryChange::Drop(_)),
+    })?;
     let (me, view) = (replica.cluster.id.0, replica.cluster.view());
 
     if matches!(change, RegistryChange::Create(_) | RegistryChange::Stage(_)) {

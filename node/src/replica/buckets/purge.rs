@@ -4,15 +4,16 @@
 //! Once a node knows of a drop, it rejects all writes to the bucket, including those from nodes
 //! that do not know yet. One pass over the bucket's rows therefore finds everything, at the cost of
 //! one seek per partition. A metadata row records that the pass is complete. It is valid until the
-//! store is found to be corrupt, because discarding corrupt data may expose older rows.
+//! store is found to be corrupt, because discarding corrupt data may expose older rows. The
+//! [index builder](crate::replica::index_builder) removes the bucket's feed and value index.
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use atoll_wire::{AckLevel, BucketId};
 
-use super::{CatalogState, bucket_of_row};
+use super::{CatalogState, bucket_of_row, builds::ALL_PARTITIONS};
 use crate::{
-    replica::{self, LocalReplica, value_index},
+    replica::{self, LocalReplica},
     storage::{Keyspace, RowScan, StoreError, meta, rows},
     threads::Scope,
 };
@@ -40,11 +41,8 @@ async fn purge(replica: &LocalReplica) -> Result<(), StoreError> {
     let mut removed = 0;
     for bucket in &buckets {
         removed += purge_records(replica, *bucket).await?;
-        replica::feed::maintenance::purge(replica, *bucket).await?;
-        if bucket.is_indexed() {
-            purge_value_index(replica, *bucket).await?;
-        }
     }
+    replica.buckets.builds.restart(|(bucket, _)| buckets.contains(&bucket), ALL_PARTITIONS);
     replica.trust.discard_keys(|row| buckets.contains(&bucket_of_row(row))).await?;
     removed += purge_hints(replica, &buckets).await?;
     let marker = |bucket: &BucketId| meta::write_number(rows::purged(*bucket), damage_count);
@@ -102,21 +100,6 @@ async fn purge_records(replica: &LocalReplica, bucket: BucketId) -> Result<u64, 
         }
     }
     Ok(removed)
-}
-
-async fn purge_value_index(replica: &LocalReplica, bucket: BucketId) -> Result<(), StoreError> {
-    for partition in replica.cluster.view().partitions().all() {
-        let prefix = rows::data(partition, bucket, b"");
-        let mut pages = replica.disk.pages(RowScan::new(Keyspace::ValueIndex, &prefix, None));
-        while let Some(page) = pages.next().await? {
-            if !page.is_empty() {
-                let removals = page.into_iter().map(|(row, _)| value_index::removal(row)).collect();
-                let write = || replica.disk.write(removals, AckLevel::Written);
-                Scope::Partition(partition).run(write).done().await?;
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Removes the hints of the buckets and returns their number.

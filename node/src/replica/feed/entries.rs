@@ -42,7 +42,7 @@ pub(super) struct IndexedRecord<'a> {
 impl<'a> IndexedRecord<'a> {
     /// Looks up a data row. Returns `None` if it is not part of a feed.
     pub(super) fn find(replica: &'a LocalReplica, row: &Bytes) -> Result<Option<Self>, StoreError> {
-        let Some(stamp_row) = FeedRowKind::Stamp.row_for(row) else { return Ok(None) };
+        let Some(stamp_row) = stamp_row(replica, row) else { return Ok(None) };
         let name = rows::partition_of_data(row).zip(rows::bucket_and_key(row));
         let (partition, (bucket, key)) = name.expect("a row with a stamp row is well formed");
         if key.starts_with(RESERVED_KEY_PREFIX) && is_strong(replica, bucket) {
@@ -86,10 +86,15 @@ impl<'a> IndexedRecord<'a> {
     }
 }
 
+/// Returns the key of the stamp row of a data row, or `None` if its bucket has no feed.
+fn stamp_row(replica: &LocalReplica, row: &Bytes) -> Option<Bytes> {
+    replica.buckets.has_feed(bucket_of_row(row)).then(|| FeedRowKind::Stamp.row_for(row))?
+}
+
 /// Loads the row that [`update`] reads, while the step can still be repeated after a cache miss.
 pub(crate) fn preload(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreError> {
-    let stamp_row = FeedRowKind::Stamp.row_for(row);
-    stamp_row.map_or(Ok(()), |stamp_row| replica.disk.get(Keyspace::Feed, &stamp_row).map(drop))
+    stamp_row(replica, row)
+        .map_or(Ok(()), |stamp_row| replica.disk.get(Keyspace::Feed, &stamp_row).map(drop))
 }
 
 /// Adds the index rows for a record whose summary changes. `None` means that there is no record.
@@ -100,7 +105,7 @@ pub(crate) fn update(
     after: Option<RecordSummary>,
     writes: &mut Vec<RowWrite>,
 ) {
-    if !bucket_of_row(row).has_feed() {
+    if !replica.buckets.has_feed(bucket_of_row(row)) {
         return;
     }
     let [before, after] = [before, after].map(|it| it.filter(|it| it.digest != *ONLY_PROMISE));
@@ -112,8 +117,7 @@ pub(crate) fn update(
     if let Some(after) = after {
         return record.append(Some(after.digest), writes);
     }
-    let is_handed_off = !fence::stores_bucket(replica, record.partition, record.bucket)
-        || replica.buckets.is_dropped(record.bucket);
+    let is_handed_off = !fence::stores_bucket(replica, record.partition, record.bucket);
     let skips_marker = mutation::is_on(Mutation::FeedNoMarkers)
         || (mutation::is_on(Mutation::FeedNoMarkerAfterDamage)
             && replica.trust.is_quarantined(row));
@@ -135,7 +139,6 @@ pub(crate) fn repair(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreErr
     let entry = record.entry_row.as_ref().map_or(Ok(None), |row| disk.get(Keyspace::Feed, row))?;
     let expected = |digest| feed_rows::encode_entry(record.partition, &record.key, Some(digest));
     match stored_digest(replica, row)? {
-        _ if replica.buckets.is_dropped(record.bucket) => {}
         Some(digest) if entry == Some(expected(digest)) => {}
         Some(digest) => record.append(Some(digest), &mut writes),
         None if entry.is_none() => record.remove(&mut writes),

@@ -1,4 +1,5 @@
-//! Background work on the feed index: its repair, the expiry of markers and the removal of buckets.
+//! Background work on the feed index: the checks for corruption and stale rows, and the expiry of
+//! markers.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -12,12 +13,11 @@ use super::{
     markers,
 };
 use crate::{
-    replica::{LocalReplica, buckets::bucket_of_row},
+    replica::LocalReplica,
     storage::{
         Keyspace, RowScan, StoreError,
         commit::pages::PagedScan,
         feed_rows::{self, FeedRowKind},
-        rows,
     },
 };
 
@@ -31,7 +31,7 @@ const SWEEPS_PER_RETENTION: u32 = 4;
 /// The number of rows that are handled between two yields.
 const PAGE_ROWS: usize = 256;
 
-/// Repairs the index when necessary and drops expired markers. Returns only if storage fails.
+/// Checks the index for corruption and drops expired markers. Returns only if storage fails.
 pub(crate) async fn maintain(replica: Arc<LocalReplica>) {
     let mut swept_at = BTreeMap::new();
     while run_once(&replica, &mut swept_at).await.is_ok() {
@@ -52,14 +52,8 @@ async fn run_once(
         return Ok(());
     }
     feed.lower_future_horizons();
-    if let (name, true) = feed.check()? {
-        tracing::info!("checking the feed index against the records");
-        repair(replica).await?;
-        let mut state = feed.state.lock();
-        state.stored.needs_repair = state.end().index != name;
-        feed.save(&mut state);
-    }
-    swept_at.retain(|bucket, _| !replica.buckets.is_dropped(*bucket));
+    feed.check(&replica.buckets.builds)?;
+    swept_at.retain(|bucket, _| replica.buckets.has_feed(*bucket));
     for (bucket, entry) in buckets {
         let retention_ms = entry.definition.properties.feed_retention_ms;
         let retention_ms = retention_ms.unwrap_or(RETENTION_MS_DEFAULT);
@@ -76,27 +70,18 @@ async fn run_once(
     Ok(())
 }
 
-/// Removes the stale entries and adds the missing ones.
-async fn repair(replica: &LocalReplica) -> Result<(), StoreError> {
-    let mut index = pages(replica, Keyspace::Feed, b"");
-    while let Some(page) = index.next().await? {
-        for (index_row, value) in page {
-            let Some(row) = feed_rows::data_row(&index_row, &value) else { continue };
-            let step = || match FeedRowKind::of(&index_row) {
-                Some(FeedRowKind::Entry) => remove_if_stale(replica, &row, &index_row),
-                _ => entries::repair(replica, &row),
-            };
-            replica.disk.in_partition(&row, step).await?;
-        }
-    }
-    let mut digests = pages(replica, Keyspace::Digests, b"");
-    while let Some(page) = digests.next().await? {
-        for (digest_row, _) in page {
-            let row = rows::data_of_digest(&digest_row);
-            if bucket_of_row(&row).has_feed() {
-                replica.disk.in_partition(&row, || entries::repair(replica, &row)).await?;
-            }
-        }
+/// Removes or corrects those of these rows of the index that do not match their records.
+pub(crate) async fn check_rows(
+    replica: &LocalReplica,
+    page: &[(Bytes, Bytes)],
+) -> Result<(), StoreError> {
+    for (index_row, value) in page {
+        let Some(row) = feed_rows::data_row(index_row, value) else { continue };
+        let step = || match FeedRowKind::of(index_row) {
+            Some(FeedRowKind::Entry) => remove_if_stale(replica, &row, index_row),
+            _ => entries::repair(replica, &row),
+        };
+        replica.disk.in_partition(&row, step).await?;
     }
     Ok(())
 }
@@ -108,24 +93,6 @@ fn remove_if_stale(replica: &LocalReplica, row: &Bytes, entry: &Bytes) -> Result
     let end = replica.feed.state.lock().end().stamp;
     if current.as_ref() != Some(entry) || feed_rows::stamp_of_entry(entry) > Some(end) {
         queue(replica, vec![feed_rows::write(entry.clone(), None)]);
-    }
-    Ok(())
-}
-
-/// Removes what remains of a dropped bucket after its records: markers, their entries and the
-/// horizon.
-pub(crate) async fn purge(replica: &LocalReplica, bucket: BucketId) -> Result<(), StoreError> {
-    if !bucket.has_feed() {
-        return Ok(());
-    }
-    let mut scan = pages(replica, Keyspace::Feed, &bucket.0);
-    while let Some(page) = scan.next().await? {
-        queue(replica, page.into_iter().map(|(row, _)| feed_rows::write(row, None)).collect());
-    }
-    let mut state = replica.feed.state.lock();
-    let had_checkpoints = state.stored.checkpoints.remove(&bucket).is_some();
-    if state.stored.horizons.remove(&bucket).is_some() || had_checkpoints {
-        replica.feed.save(&mut state);
     }
     Ok(())
 }

@@ -4,6 +4,7 @@
 use atoll_ring::{NodeId, Partition};
 use atoll_wire::{
     BucketId, Failure, Shard, ShardWatermarks,
+    bucket::IndexKind,
     feed::{MarkerScan, MarkerScanReply},
     limits::ROWS_MAX,
 };
@@ -50,8 +51,13 @@ pub(crate) async fn scan(
         reply.next = keys.get(ROWS_MAX - 1).cloned().or(page.next.as_ref().map(key_of));
         reply.keys = MarkerScanReply::encode_keys(&keys);
     }
-    replica.feed.check()?;
-    let (horizon_ms, wiped_ms) = replica.feed.horizon_parts(bucket);
+    let (feed, buckets) = (&replica.feed, &replica.buckets);
+    feed.check(&buckets.builds)?;
+    let (mut horizon_ms, wiped_ms) = feed.horizon_parts(bucket);
+    // A node that has not enabled the feed removes records without leaving markers.
+    if !buckets.is_unknown(bucket) && !buckets.builds.has_started((bucket, IndexKind::Feed)) {
+        horizon_ms = feed.latest_now_ms();
+    }
     Ok(MarkerScanReply { horizon_ms, wiped_ms, ..reply })
 }
 
@@ -133,7 +139,7 @@ async fn copy(
         }
         for key in page.decode_keys()? {
             let row = rows::data(partition?, bucket, &key);
-            replica.disk.in_partition(&row, || add(replica, bucket, &row)).await.ok()?;
+            replica.disk.in_partition(&row, || add(replica, &row)).await.ok()?;
         }
         replica.disk.wait_for_room().await.ok()?;
         let Some(next) = page.next else { return Some(page.wiped_ms) };
@@ -143,10 +149,8 @@ async fn copy(
 
 /// Stores a copied marker. It gets a new entry even if it had one, which may describe an earlier
 /// delete of the same row.
-fn add(replica: &LocalReplica, bucket: BucketId, row: &Bytes) -> Result<(), StoreError> {
-    if let Some(record) = IndexedRecord::find(replica, row)?
-        && !replica.buckets.is_dropped(bucket)
-    {
+fn add(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreError> {
+    if let Some(record) = IndexedRecord::find(replica, row)? {
         let mut writes = Vec::new();
         record.append(stored_digest(replica, row)?, &mut writes);
         record.mark(&mut writes);

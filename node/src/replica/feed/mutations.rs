@@ -22,7 +22,7 @@ const WINDOW_MS: u64 = 1000;
 /// Returns true if the enabled mutation hides a new state from consumers. A cursor that is a time
 /// or a dot has already passed such a state when it arrives.
 pub(crate) fn hides(replica: &LocalReplica, row: &Bytes, is_own: bool, state: &CrdtState) -> bool {
-    if !bucket_of_row(row).has_feed() {
+    if !replica.buckets.has_feed(bucket_of_row(row)) {
         return false;
     }
     if mutation::is_on(Mutation::FeedConfidenceWindow) {

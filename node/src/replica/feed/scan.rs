@@ -2,7 +2,8 @@
 
 use atoll_ring::NodeId;
 use atoll_wire::{
-    BucketId, ErrorCode, Failure,
+    BucketId, Failure,
+    bucket::IndexKind,
     feed::{FeedEntry, FeedScan, FeedScanReply, FeedStamp},
     limits::ROWS_MAX,
 };
@@ -10,6 +11,7 @@ use atoll_wire::{
 use crate::{
     replica::{
         LocalReplica,
+        index_builder::building_failure,
         trust::{Purpose, Rows},
     },
     storage::{
@@ -25,14 +27,14 @@ const PAGES_MAX: usize = 16;
 /// Scans the index of a bucket for a coordinator.
 ///
 /// # Errors
-/// The bucket is not active, the index is being repaired, or the storage failed.
+/// The bucket is not active, the index is missing or being built, or the storage failed.
 pub(crate) async fn scan(
     replica: &LocalReplica,
     coordinator: NodeId,
     bucket: BucketId,
     request: &FeedScan,
 ) -> Result<FeedScanReply, Failure> {
-    replica.buckets.active(bucket)?;
+    let run = complete_run(replica, bucket)?;
     let (feed, view) = (&replica.feed, replica.cluster.view());
     if request.subscribe {
         feed.notifications.subscribe(bucket, &request.filter, coordinator, replica.clock.now());
@@ -45,7 +47,6 @@ pub(crate) async fn scan(
             .filter(|at| !replica.trust.counts(Rows::Bucket(*at, bucket), Purpose::Feed))
             .for_each(|partition| reply.set_unverified(partition));
     }
-    let name = intact_name(replica)?;
     reply.end = feed.next_position();
     reply.index_end = reply.end.stamp;
     threads::wait_for_steps(); // An entry with a lower stamp may not be queued yet.
@@ -59,23 +60,19 @@ pub(crate) async fn scan(
     }
     // A crash must not move an entry back to a place that the consumer has passed.
     replica.disk.synced().done().await?;
-    if intact_name(replica)? != name {
-        return Err(being_repaired(replica));
+    if complete_run(replica, bucket)? != run {
+        return Err(building_failure());
     }
     reply.horizon_ms = feed.horizon_ms(bucket);
     Ok(reply)
 }
 
-fn intact_name(replica: &LocalReplica) -> Result<u32, Failure> {
-    match replica.feed.check()? {
-        (name, false) => Ok(name),
-        (_, true) => Err(being_repaired(replica)),
-    }
-}
-
-fn being_repaired(replica: &LocalReplica) -> Failure {
-    let detail = format!("{} is repairing its feed index", replica.cluster.id);
-    Failure::refused(ErrorCode::Corrupt, detail)
+/// Checks that the bucket's index is complete, and returns a number that changes if it is not.
+fn complete_run(replica: &LocalReplica, bucket: BucketId) -> Result<u64, Failure> {
+    let (builds, kind) = (&replica.buckets.builds, IndexKind::Feed);
+    replica.feed.check(builds)?;
+    let definition = replica.buckets.active(bucket)?.definition.layout.index_hash(kind);
+    builds.complete_run((bucket, kind), definition, None).ok_or_else(building_failure)
 }
 
 /// Returns the matching entries, and the stamp at which the scan stopped unless it reached the end.

@@ -120,8 +120,11 @@ impl CommitQueue {
     async fn prefetch_rows(&self, mut rows: Vec<(Keyspace, Bytes)>) {
         // A step that changes a digest also reads the record's place in the feed index.
         let digests = rows.iter().filter(|(space, _)| *space == Keyspace::Digests);
-        let stamps =
-            digests.filter_map(|(_, row)| FeedRowKind::Stamp.row_for(&rows::data_of_digest(row)));
+        let stamps = digests.filter_map(|(_, row)| {
+            let row = rows::data_of_digest(row);
+            let (bucket, _) = rows::bucket_and_key(&row)?;
+            self.feeds.read().contains(&bucket).then(|| FeedRowKind::Stamp.row_for(&row))?
+        });
         let stamps: Vec<_> = stamps.map(|row| (Keyspace::Feed, row)).collect();
         rows.extend(stamps);
         let job = |rows: &[(Keyspace, Bytes)]| {

@@ -279,9 +279,12 @@ impl StubNode {
                 acknowledged: vec![1],
                 missing: Vec::new(),
             }),
-            Request::Buckets(_) => {
-                Reply::Buckets(BucketsReply { digest: 0, time_ms: None, registry: Bytes::new() })
-            }
+            Request::Buckets(_) => Reply::Buckets(BucketsReply {
+                digest: 0,
+                time_ms: None,
+                builds: Vec::new(),
+                registry: Bytes::new(),
+            }),
             Request::Raft(raft) => Reply::Raft(RaftReply { message: raft.message }),
             Request::Copy(_) => Reply::Copied(DumpReply::new(&[], false)),
             Request::Feed(_) => Reply::Feed(Default::default()),

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 use super::{BucketId, DEFAULT_BUCKET, Layout, Properties};
 use crate::limits::{BUCKET_N_MAX, ELEMENTS_MAX, NAME_BYTES_MAX, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
 
-/// The definition of a bucket. The first six fields determine its ID and never change.
+/// The definition of a bucket. The first five fields and [`Layout::sorted`] determine its ID and
+/// never change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Definition {
     /// The bucket name.
@@ -82,7 +83,7 @@ impl Definition {
         if !self.datacenters.0.is_sorted_by(|(first, _), (second, _)| first < second) {
             return Err(DefinitionError::DatacenterOrder);
         }
-        let is_plain = self.layout == Layout::default() && self.datacenters.0.is_empty();
+        let is_plain = !self.layout.sorted && self.datacenters.0.is_empty();
         if self.is_default() && (self.kind != Kind::Register || !is_plain) {
             return Err(DefinitionError::Default);
         }
@@ -355,7 +356,9 @@ pub enum DefinitionError {
     )]
     LevelsOnStrongBucket,
     /// A bucket without sort keys has an index.
-    #[error("an index orders the rows of one key, so --index requires --sorted")]
+    #[error(
+        "an index orders the rows of one key, so --index requires a bucket created with --sorted"
+    )]
     IndexNotSorted,
     /// The index does not match the bucket's kind.
     #[error(
@@ -367,7 +370,7 @@ pub enum DefinitionError {
         kind: Kind,
     },
     /// A bucket without a change feed has a feed retention.
-    #[error("--feed-retention applies only to a bucket that is created with --feed")]
+    #[error("--feed-retention applies only to a bucket with a change feed; add --feed")]
     RetentionWithoutFeed,
     /// The feed retention is out of range.
     #[error("the feed retention must be from 1 second to 365 days")]

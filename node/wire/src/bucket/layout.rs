@@ -6,10 +6,14 @@ use atoll_antientropy::{Kind, ReadValue};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Definition, DefinitionError};
-use crate::{ErrorCode, Failure, limits::NAME_BYTES_MAX};
+use super::{BucketProperty, Definition, DefinitionError, PropertyUpdate};
+use crate::{
+    ErrorCode, Failure,
+    limits::{NAME_BYTES_MAX, SORT_KEY_BYTES_MAX},
+};
 
-/// The layout options of a bucket. They are fixed at its creation and are part of its ID.
+/// The layout options of a bucket. `sorted` is fixed at its creation and is part of its ID. The
+/// indexes can be [altered](PropertyUpdate).
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Layout {
     /// If true, a key holds any number of rows, which are ordered by their sort keys.
@@ -30,6 +34,17 @@ impl Layout {
         Layout { sorted: true, ..Layout::default() }
     }
 
+    /// Returns this layout with the update applied, without validating the result.
+    pub(super) fn with_update(&self, update: &PropertyUpdate) -> Layout {
+        let is_kept = |property| !update.unset.contains(&property);
+        let index = update.index.clone().or_else(|| self.index.clone());
+        Layout {
+            sorted: self.sorted,
+            index: index.filter(|_| is_kept(BucketProperty::Index)),
+            feed: (self.feed || update.feed) && is_kept(BucketProperty::Feed),
+        }
+    }
+
     pub(super) fn check(&self, kind: Kind) -> Result<(), DefinitionError> {
         match (self.index.as_deref(), kind) {
             (None, _) => Ok(()),
@@ -41,7 +56,8 @@ impl Layout {
     }
 
     /// Returns the values under which the index lists a row, in ascending order. A row with
-    /// siblings has several, and a row without the indexed field has none.
+    /// siblings has several, and a row without the indexed field has none. Each is cut to its first
+    /// [`SORT_KEY_BYTES_MAX`] bytes.
     pub fn indexed_values(&self, value: &ReadValue) -> Vec<Bytes> {
         let Some(name) = &self.index else { return Vec::new() };
         let siblings = |value: &ReadValue| match value {
@@ -56,6 +72,7 @@ impl Layout {
             }
             value => siblings(value),
         };
+        values.iter_mut().for_each(|value| value.truncate(SORT_KEY_BYTES_MAX));
         values.sort_unstable();
         values.dedup();
         values

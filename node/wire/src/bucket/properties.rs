@@ -251,7 +251,10 @@ impl Properties {
                 BucketProperty::ValueBytesMax => after.value_bytes_max = None,
                 BucketProperty::ElementsMax => after.elements_max = None,
                 BucketProperty::Compression => after.compression = None,
-                BucketProperty::FeedRetention => after.feed_retention_ms = None,
+                BucketProperty::FeedRetention | BucketProperty::Feed => {
+                    after.feed_retention_ms = None
+                }
+                BucketProperty::Index => {}
                 BucketProperty::MaxStaleness => after.max_staleness_ms = None,
             }
         }
@@ -264,6 +267,11 @@ impl Properties {
 pub struct PropertyUpdate {
     /// The properties to reset to their defaults. Takes precedence over `set`.
     pub unset: Vec<BucketProperty>,
+    /// If true, the bucket gets a change feed. Unsetting [`BucketProperty::Feed`] removes it.
+    pub feed: bool,
+    /// The new [value index](super::Layout::index), which replaces the present one. Unsetting
+    /// [`BucketProperty::Index`] removes it.
+    pub index: Option<String>,
     /// The new values. This must be the last field, because `Properties` may gain fields.
     pub set: Properties,
 }
@@ -299,11 +307,15 @@ pub enum BucketProperty {
     FeedRetention,
     /// See [`Properties::max_staleness_ms`].
     MaxStaleness,
+    /// See [`Layout::feed`](super::Layout::feed). Unsetting it also unsets the retention.
+    Feed,
+    /// See [`Layout::index`](super::Layout::index).
+    Index,
 }
 
 impl BucketProperty {
     /// All properties.
-    pub const ALL: [BucketProperty; 14] = [
+    pub const ALL: [BucketProperty; 16] = [
         BucketProperty::R,
         BucketProperty::W,
         BucketProperty::Pr,
@@ -318,6 +330,8 @@ impl BucketProperty {
         BucketProperty::Compression,
         BucketProperty::FeedRetention,
         BucketProperty::MaxStaleness,
+        BucketProperty::Feed,
+        BucketProperty::Index,
     ];
 
     /// Returns the name used in settings.
@@ -337,6 +351,8 @@ impl BucketProperty {
             BucketProperty::Compression => "compression",
             BucketProperty::FeedRetention => "feed-retention",
             BucketProperty::MaxStaleness => "max-staleness",
+            BucketProperty::Feed => "feed",
+            BucketProperty::Index => "index",
         }
     }
 }

@@ -55,7 +55,7 @@ pub struct Registry {
 /// The registry's record of one bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RegistryEntry {
-    /// The version of the latest known change to the properties.
+    /// The version of the latest known change to the properties or indexes.
     pub version: PropertiesVersion,
     /// True if the bucket was dropped. This is permanent: its data is deleted, and a new bucket
     /// with the same name has a different ID.
@@ -122,8 +122,8 @@ impl RegistryEntry {
             && self.is_staged >= other.is_staged
     }
 
-    fn rank(&self) -> (PropertiesVersion, &super::Properties) {
-        (self.version, &self.definition.properties)
+    fn rank(&self) -> (PropertiesVersion, &Definition) {
+        (self.version, &self.definition)
     }
 
     /// Merges two entries with the same ID.
@@ -411,7 +411,7 @@ impl Registry {
         Ok(id)
     }
 
-    /// Alters the properties of a bucket. Returns true if they changed.
+    /// Alters the properties and indexes of a bucket. Returns true if they changed.
     ///
     /// # Errors
     /// Fails without modifying the registry if the bucket does not exist or the result is invalid.
@@ -422,10 +422,11 @@ impl Registry {
         node: u32,
     ) -> Result<bool, BucketChangeError> {
         let mut entry = RegistryEntry::clone(self.live_entry(id)?);
-        let before = entry.definition.properties;
-        entry.definition.properties = before.with_update(update);
+        let before = entry.definition.clone();
+        entry.definition.properties = before.properties.with_update(update);
+        entry.definition.layout = before.layout.with_update(update);
         entry.definition.check()?;
-        if entry.definition.properties == before {
+        if entry.definition == before {
             return Ok(false);
         }
         let number = entry.version.number.checked_add(1).ok_or(BucketChangeError::TooMany)?;

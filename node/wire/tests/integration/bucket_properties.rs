@@ -42,10 +42,15 @@ fn request_settings_override_bucket_defaults() {
 fn update_sets_and_unsets_only_named_properties() {
     let before = Properties { r: ONE, w: ONE, ttl_ms: Some(5), ..Properties::default() };
     let set = Properties { r: TWO, ttl_ms: Some(6), ..Properties::default() };
-    let after = before.with_update(&PropertyUpdate { set, unset: vec![BucketProperty::Ttl] });
+    let after = before.with_update(&PropertyUpdate {
+        set,
+        unset: vec![BucketProperty::Ttl],
+        ..PropertyUpdate::default()
+    });
     assert_eq!(after, Properties { r: TWO, w: ONE, ..Properties::default() });
     assert_eq!(before.with_update(&PropertyUpdate::default()), before);
-    let all = PropertyUpdate { set, unset: BucketProperty::ALL.to_vec() };
+    let all =
+        PropertyUpdate { set, unset: BucketProperty::ALL.to_vec(), ..PropertyUpdate::default() };
     assert_eq!(before.with_update(&all), Properties::default());
 }
 

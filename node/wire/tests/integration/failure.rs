@@ -64,6 +64,7 @@ fn error_code_numbers_are_stable() {
         (109, "session not satisfied"),
         (110, "outcome forgotten"),
         (111, "staleness bound not met"),
+        (112, "index building"),
         (200, "corrupt"),
         (201, "read-only"),
         (202, "stopping"),

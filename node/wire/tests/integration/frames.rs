@@ -590,9 +590,12 @@ fn write_with_tail(
             requested_ms: 0,
             registry: tail,
         })),
-        (MessageKind::Buckets, FLAG_REPLY) => {
-            reply(Reply::Buckets(BucketsReply { digest: 1, time_ms: None, registry: tail }))
-        }
+        (MessageKind::Buckets, FLAG_REPLY) => reply(Reply::Buckets(BucketsReply {
+            digest: 1,
+            time_ms: None,
+            builds: Vec::new(),
+            registry: tail,
+        })),
         (MessageKind::Covered, FLAG_REPLY) => reply(Reply::Covering(CoverageReply { flags: tail })),
         (MessageKind::Feed, FLAG_REPLY) => {
             reply(Reply::Feed(FeedReply { rows: tail, ..Default::default() }))

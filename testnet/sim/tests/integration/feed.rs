@@ -1,10 +1,12 @@
-//! Checks that each rule of the change feed is tested: a mutation that violates it fails a node
-//! test that otherwise passes.
+//! Checks that each rule of the change feed and of index builds is tested: a mutation that violates
+//! it fails a node test that otherwise passes.
 
 use std::panic::catch_unwind;
 
 use atoll_node::mutation::{self, Mutation};
 
+#[path = "../../../../node/tests/cluster/feed/builds.rs"]
+mod builds;
 #[path = "../../../../node/tests/cluster/feed/consumer.rs"]
 mod consumer;
 #[path = "../../../../node/tests/cluster/feed/faults.rs"]
@@ -16,7 +18,7 @@ type Scenario = fn();
 fn each_feed_mutation_is_detected() {
     use Mutation::*;
     use scenarios::*;
-    let table: [(&[Mutation], Scenario); 10] = [
+    let table: [(&[Mutation], Scenario); 14] = [
         (&[FeedPastIntent], transaction_that_commits_on_another_key_is_delivered),
         (
             &[FeedOnlyCoordinatorLogs, FeedOneOwner],
@@ -39,6 +41,13 @@ fn each_feed_mutation_is_detected() {
             corrupt_record_that_is_repaired_to_nothing_is_delivered_as_deleted,
         ),
         (&[FeedSameLogAfterLoss], cursor_survives_the_loss_of_one_disk),
+        (&[UnbuiltCounts], builds::owner_that_is_building_does_not_count),
+        (&[BuiltSurvivesDrop], builds::index_that_returns_is_built_again),
+        (&[RelearnedIndexCounts], builds::build_is_not_forgotten_with_the_definition),
+        (
+            &[FeedEnabledWithoutHorizon],
+            builds::cursor_of_a_feed_that_was_removed_and_added_again_is_refused,
+        ),
     ];
     let mut missed = Vec::new();
     for (mutations, scenario) in table {

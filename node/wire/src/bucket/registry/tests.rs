@@ -80,7 +80,8 @@ fn reachable() -> impl Strategy<Value = [Registry; 3]> {
                 RegistryAction::Alter(position, level) => {
                     let r = Some(ConsistencyLevel::Count(level));
                     let set = Properties { r, ..Properties::default() };
-                    let update = PropertyUpdate { set, unset: Vec::new() };
+                    let unset = Vec::from_iter((level == 1).then_some(BucketProperty::Feed));
+                    let update = PropertyUpdate { set, unset, feed: level == 2, index: None };
                     if let Some(id) = nth(registry, position) {
                         let _ = registry.alter(id, &update, node);
                     }
@@ -264,7 +265,10 @@ fn default_bucket_cannot_be_dropped() {
     assert_eq!(id, BucketId::default_bucket(3));
     assert_eq!(registry.drop_bucket(id), Err(BucketChangeError::CannotDropDefault));
     let set = Properties { w: Some(ConsistencyLevel::All), ..Properties::default() };
-    assert_eq!(registry.alter(id, &PropertyUpdate { set, unset: Vec::new() }, 1), Ok(true));
+    assert_eq!(
+        registry.alter(id, &PropertyUpdate { set, ..PropertyUpdate::default() }, 1),
+        Ok(true)
+    );
     let mut forged = registry.clone();
     let dropped = RegistryEntry {
         dropped: true,
@@ -290,7 +294,7 @@ fn concurrent_alterations_resolve_to_greater_version() {
     let mut remote = local.clone();
     let set = |r: u8| PropertyUpdate {
         set: Properties { r: Some(ConsistencyLevel::Count(r)), ..Properties::default() },
-        unset: Vec::new(),
+        ..PropertyUpdate::default()
     };
     assert_eq!(local.alter(id, &set(1), 5), Ok(true));
     assert_eq!(remote.alter(id, &set(2), 4), Ok(true));
@@ -312,7 +316,11 @@ fn concurrent_alterations_resolve_to_greater_version() {
     assert_eq!(read(&joined(&both, &after)), read(&after));
     // An update that changes no value does not create a version.
     assert_eq!(after.alter(id, &set(2), 9), Ok(false));
-    let unset = PropertyUpdate { set: Properties::default(), unset: vec![BucketProperty::R] };
+    let unset = PropertyUpdate {
+        set: Properties::default(),
+        unset: vec![BucketProperty::R],
+        ..PropertyUpdate::default()
+    };
     assert_eq!(after.alter(id, &unset, 9), Ok(true));
     assert_eq!(read(&after).0, None);
     let bad = set(17); // Counts up to 16 are checked against the view, in the node.
@@ -436,4 +444,31 @@ fn staged_bucket_gets_its_name_only_when_it_is_published() {
         assert!(selected(&peer) == staged && peer.entries[&old].dropped);
         assert_eq!(peer.drop_bucket(staged).is_err(), name == "default");
     }
+}
+
+/// A node that has lost data can reuse a version for another change.
+#[test]
+fn indexes_keep_the_id_and_converge_if_a_version_is_reused() {
+    let mut local = Registry::new(3);
+    let id = create(&mut local, "a", Kind::Lww, 3);
+    let mut remote = local.clone();
+    let (feed, index) = (true, Some("value".into()));
+    let unsorted = local.alter(id, &PropertyUpdate { feed, index, ..Default::default() }, 1);
+    assert_eq!((unsorted, &local), (Err(DefinitionError::IndexNotSorted.into()), &remote));
+
+    let add = PropertyUpdate { feed, ..Default::default() };
+    let remove = PropertyUpdate { unset: vec![BucketProperty::Feed], ..Default::default() };
+    let set = Properties { w: Some(ConsistencyLevel::All), ..Properties::default() };
+    let w = PropertyUpdate { set, ..Default::default() };
+    assert_eq!([&add, &remove, &add].map(|it| local.alter(id, it, 1)), [const { Ok(true) }; 3]);
+    let both = PropertyUpdate {
+        unset: vec![BucketProperty::W, BucketProperty::Feed],
+        ..Default::default()
+    };
+    assert_eq!([&w, &add, &both].map(|it| remote.alter(id, it, 1)), [const { Ok(true) }; 3]);
+    assert_eq!(local.entry(id).expect("it exists").definition.id(), id);
+    let before = local.clone();
+    local.join(&remote);
+    remote.join(&before);
+    assert_eq!(local, remote);
 }

@@ -226,8 +226,13 @@ pub(super) fn request() -> impl Strategy<Value = Request> {
 /// Generates bucket requests.
 fn bucket_requests() -> BoxedStrategy<Request> {
     let bucket = || any::<[u8; 16]>().prop_map(BucketId);
-    let alteration = (properties(), vec(select(&BucketProperty::ALL[..]), 0..4))
-        .prop_map(|(set, unset)| PropertyUpdate { set, unset });
+    let alteration = (
+        properties(),
+        vec(select(&BucketProperty::ALL[..]), 0..4),
+        any::<bool>(),
+        proptest::option::of("[a-z]{0,8}"),
+    )
+        .prop_map(|(set, unset, feed, index)| PropertyUpdate { set, unset, feed, index });
     let kind = select(&ValueKind::ALL[..]);
     let change = prop_oneof![
         (any::<String>(), kind, option::of(any::<u8>()), properties()).prop_map(
@@ -759,7 +764,12 @@ fn bucket_replies() -> BoxedStrategy<(MessageKind, Reply)> {
         },
     );
     let all = (any::<u64>(), bytes()).prop_map(|(digest, registry)| {
-        Reply::Buckets(BucketsReply { digest, time_ms: digest.checked_mul(2), registry })
+        Reply::Buckets(BucketsReply {
+            digest,
+            time_ms: digest.checked_mul(2),
+            builds: Vec::new(),
+            registry,
+        })
     });
     prop_oneof![
         changed.prop_map(|reply| (MessageKind::BucketChange, reply)),

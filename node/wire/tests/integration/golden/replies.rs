@@ -245,6 +245,13 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
             Reply::Buckets(BucketsReply {
                 time_ms: Some(1_800_000_000_001),
                 digest: 0x7172_7374_7576_7778,
+                builds: vec![atoll_wire::bucket::IndexBuild {
+                    bucket: BucketId([7; 16]),
+                    index: atoll_wire::bucket::IndexKind::Values,
+                    state: atoll_wire::bucket::BuildState::DiskFull,
+                    percent: 40,
+                    rows: 81_920,
+                }],
                 registry: Bytes::from_static(b"a registry, as it is"),
             }),
         ),

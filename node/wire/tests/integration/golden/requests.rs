@@ -117,6 +117,7 @@ pub(super) fn requests() -> Vec<Request> {
             with_states: true,
             durable: false,
             known_hash: Some([9; 16]),
+            index: Some(0x0102_0304_0506_0708),
             intervals: Intervals { list: vec![Interval::default()], reverse: false }.encode(),
         }),
         Request::Scan(ScanRequest {

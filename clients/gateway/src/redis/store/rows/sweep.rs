@@ -9,7 +9,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{KeyRows, format::Generation};
+use super::{
+    KeyRows,
+    format::{Generation, INDEX},
+};
 use crate::redis::{
     error::{RedisError, RedisResult},
     store::{DatabaseHandle, history::ConnectionHistory},
@@ -81,8 +84,8 @@ pub(crate) async fn run(client: &Client, databases: &[String]) {
 
 /// Visits each key once. The failure of one key is reported after the others have been visited.
 async fn sweep(client: &Client, name: &str) -> RedisResult<()> {
-    let (bucket, _) = client.bucket_named(name).await.map_err(RedisError::from_read)?;
-    if !bucket.is_indexed() {
+    let (bucket, definition) = client.bucket_named(name).await.map_err(RedisError::from_read)?;
+    if definition.layout.index.as_deref() != Some(INDEX) {
         return Ok(());
     }
     let options =

@@ -1,0 +1,123 @@
+//! Adding and removing the change feed and the value index of a bucket that has rows.
+
+use std::{
+    io::{BufRead as _, BufReader},
+    process::Stdio,
+    time::{Duration, Instant},
+};
+
+use atoll_client::{Filter, Operation, Options, RowChange};
+use serde_json::{Value, json};
+
+use crate::{
+    rows::CommandBucket,
+    testnet::{ProcessTestnet, until},
+};
+
+fn words(command: &str) -> Vec<&str> {
+    command.split(' ').collect()
+}
+
+#[tokio::test]
+async fn feed_and_index_are_added_to_existing_rows_and_removed() {
+    let testnet = ProcessTestnet::shared(3);
+    let scores = CommandBucket::create(testnet, "indexes-scores", "lww --sorted");
+    scores.plain("batch game -e 'put ann 3' -e 'put bob 1'");
+    scores.fails("changes", 2, "atoll bucket alter indexes-scores --feed");
+    let client = testnet.client().await;
+    let options = Options { bucket: Some("indexes-scores".into()), ..Options::default() };
+    let alter = |flags: &str| testnet.run(&words(&format!("bucket alter indexes-scores {flags}")));
+    for (flags, cause) in [
+        ("--feed --index score", "use `--index value`"),
+        ("--feed-retention 1h", "add --feed"),
+        ("--sorted", "cannot change the sort keys"),
+        ("--unset indexes", "feed, index"),
+    ] {
+        let output = alter(flags);
+        assert!(output.code == 2 && output.stderr.contains(cause), "{flags}: {output:?}");
+    }
+    let unsorted = testnet.run(&words("bucket alter default --index value"));
+    assert!(unsorted.code == 2 && unsorted.stderr.contains("--sorted"), "{unsorted:?}");
+    let show = || -> Value {
+        serde_json::from_str(&testnet.ok(&words("bucket list indexes-scores -o json"))).unwrap()
+    };
+    let before = show();
+    assert_eq!((&before["version"], &before["feed"]), (&json!(1), &json!(false)));
+
+    let added = alter("--feed --feed-retention 1h --index value --wait");
+    assert_eq!(added.code, 0, "{added:?}");
+    let after = show();
+    assert_eq!((&after["feed"], &after["index"]), (&json!(true), &json!("value")));
+    assert_eq!((&after["id"], &after["builds"]), (&before["id"], &Value::Null));
+    assert_eq!(scores.plain("range game --by-value"), "bob\t1\nann\t3\n");
+    assert!(scores.plain("changes").contains("ann"));
+    // This client has cached the definition without the feed.
+    let page = client.changes(&Filter::all(), None, &options).await.expect("the feed is built");
+    assert!(!page.changes.is_empty());
+
+    assert_eq!(alter("--unset feed --unset index --wait").code, 0);
+    assert_eq!(show()["properties"], before["properties"], "the retention is gone");
+    scores.fails("changes", 2, "has no change feed");
+    scores.fails("range game --by-value", 2, "has no value index");
+}
+
+#[test]
+fn paused_and_unreachable_builds_are_shown_and_fail_reads_and_waits() {
+    let testnet = ProcessTestnet::up_with_faults(3, 29_340);
+    let scores = CommandBucket::create(&testnet, "scores", "lww --sorted");
+    scores.plain("batch game -e 'put ann 3' -e 'put bob 1' -w all");
+    testnet.ok(&words("testnet fault add disk-full n3"));
+    until("n3 is read-only", || testnet.run(&["status"]).stdout.contains("free space"));
+    testnet.until_ok(&words("bucket alter scores --index value"));
+    let listed = testnet.ok(&words("bucket list scores -o json"));
+    let builds = serde_json::from_str::<Value>(&listed).unwrap()["builds"].clone();
+    let paused =
+        json!({"node": "n3", "index": "index", "state": "disk-full", "percent": 0, "rows": 0});
+    assert!(builds.as_array().is_some_and(|builds| builds.contains(&paused)), "{listed}");
+    until("the list shows the paused build", || {
+        testnet.ok(&words("bucket list")).contains("index on n3: paused at 0%")
+    });
+    scores.fails("range game --by-value -r all", 6, "finished building");
+
+    let mut wait = testnet.command(&words("bucket alter scores --wait"));
+    let mut wait = wait.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("it starts");
+    let mut lines = BufReader::new(wait.stderr.take().expect("a pipe")).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("index on n3: paused at 0%")));
+    testnet.ok(&words("testnet kill n3"));
+    assert_eq!(lines.filter(|line| line.contains("cannot confirm the builds on n3")).count(), 1);
+    assert_eq!(wait.wait().expect("it ends").code(), Some(5));
+    assert_eq!(scores.plain("range game --by-value"), "bob\t1\nann\t3\n");
+}
+
+/// Run it with `cargo test --release --workspace --test processes build_rate -- --ignored
+/// --nocapture`.
+#[tokio::test]
+#[ignore = "a measurement"]
+#[expect(clippy::disallowed_macros, reason = "the measurement prints its result")]
+async fn build_rate_of_an_idle_node() {
+    const KEYS: u32 = 1000;
+    const ROWS_PER_KEY: u32 = 1000;
+    let testnet = ProcessTestnet::up_with_partitions(1, 29_360, 256);
+    CommandBucket::create(&testnet, "rate", "lww --sorted");
+    let client = testnet.client().await;
+    let options = Options { bucket: Some("rate".into()), ..Options::default() };
+    for key in 0..KEYS {
+        let change = |row: u32| RowChange {
+            sort_key: format!("row {row:06}").into(),
+            operation: Operation::Put {
+                value: format!("{:032}", (key + row).wrapping_mul(2_654_435_761)).into(),
+                expires_ms: None,
+            },
+            context: None,
+        };
+        let rows = Vec::from_iter((0..ROWS_PER_KEY).map(change));
+        client.batch(format!("key {key}"), &rows, &options).await.expect("the node is up");
+    }
+    for flags in ["--index value", "--feed"] {
+        tokio::time::sleep(Duration::from_secs(5)).await; // The node is then idle.
+        let started_at = Instant::now();
+        testnet.ok(&words(&format!("bucket alter rate {flags} --wait")));
+        let rate = f64::from(KEYS * ROWS_PER_KEY) / started_at.elapsed().as_secs_f64();
+        println!("{flags}: {rate:.0} rows/s");
+    }
+}

@@ -1,0 +1,166 @@
+//! Builds the feed and value indexes from the records, and purges those that were removed.
+//!
+//! Writes maintain an index from the moment at which the node stores its definition. The builder
+//! adds the older records, one page at a time and in turn for all [builds](super::buckets::builds).
+//! It is the only task that does so, so a page of a superseded build cannot undo a later one.
+
+use std::{sync::Arc, time::Duration};
+
+use atoll_ring::Partition;
+use atoll_wire::{
+    AckLevel, ErrorCode, Failure,
+    bucket::{BuildState, IndexBuild, IndexKind, REPORTED_BUILDS_MAX},
+};
+use bytes::Bytes;
+
+use super::{
+    LocalReplica,
+    buckets::builds::{Build, IndexId, Stage},
+    feed, value_index,
+};
+use crate::storage::{
+    Keyspace, RowScan, RowWrite, ScanDirection, StoreError, commit::scope_of, rows,
+};
+
+/// The delay before builds that cannot proceed are tried again.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The work for one row, as a share of the pacer's slice. A page has 256 to 1,024 rows.
+const ROW_COST_BYTES: usize = 128;
+
+/// Runs the builds as they are requested. Returns only if storage fails.
+pub(crate) async fn build_loop(replica: Arc<LocalReplica>) {
+    while replica.pacer.throttle(finish_builds(&replica)).await.is_ok() {
+        replica.buckets.builds.started.notified().await;
+    }
+}
+
+async fn finish_builds(replica: &LocalReplica) -> Result<(), StoreError> {
+    loop {
+        let mut builds = replica.buckets.builds.unfinished();
+        if builds.is_empty() {
+            return Ok(());
+        }
+        builds.retain(|(id, build)| !must_wait(replica, *id, build));
+        if builds.is_empty() {
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        for (id, mut build) in builds {
+            step(replica, id, &mut build).await?;
+            replica.buckets.builds.advance(id, build);
+            // Client writes would otherwise wait behind many pages.
+            if replica.disk.queued_bytes() > replica.pacer.slice_bytes() as u64 {
+                replica.disk.all_queued(AckLevel::Written).done().await?;
+            }
+        }
+    }
+}
+
+/// Returns true if a build needs disk space, or if a new feed would not accept a cursor yet.
+fn must_wait(replica: &LocalReplica, (bucket, kind): IndexId, build: &Build) -> bool {
+    let is_last = build.remaining.len() == 1 && build.stage == Stage::Fill;
+    build.definition.is_some()
+        && build.stage != Stage::Start
+        && (replica.disk_space.check().is_err()
+            || (kind == IndexKind::Feed && is_last && replica.feed.is_too_new(bucket)))
+}
+
+/// Processes one page, and moves `build` past it.
+async fn step(replica: &LocalReplica, id: IndexId, build: &mut Build) -> Result<(), StoreError> {
+    let ((bucket, kind), is_wanted) = (id, build.definition.is_some());
+    build.remaining.end = build.remaining.end.min(replica.cluster.view().partitions().count());
+    let partition = Partition(build.remaining.start.try_into().expect("a partition number"));
+    let records = rows::data(partition, bucket, b"");
+    let (space, prefix, direction) = match (build.stage, kind) {
+        (Stage::Start, _) => {
+            tracing::info!(%bucket, ?kind, is_wanted, "the definition of an index has changed");
+            if kind == IndexKind::Feed {
+                replica.feed.begin(bucket, is_wanted);
+            }
+            build.stage = Stage::Sweep;
+            return Ok(());
+        }
+        // Writes append to the feed index, so a forward scan might never reach its end.
+        (Stage::Sweep, IndexKind::Feed) => (Keyspace::Feed, &bucket.0[..], ScanDirection::Reverse),
+        (Stage::Sweep, IndexKind::Values) => {
+            (Keyspace::ValueIndex, &*records, ScanDirection::Forward)
+        }
+        (Stage::Fill, _) => (Keyspace::Data, &*records, ScanDirection::Forward),
+    };
+    let (rows_max, heads_only) =
+        (replica.pacer.slice_bytes() / ROW_COST_BYTES, space == Keyspace::Data);
+    let scan = RowScan::new(space, prefix, build.after.take());
+    let page = replica.disk.read_page(RowScan { rows_max, heads_only, direction, ..scan }).await?;
+    let names = page.rows.iter().map(|(row, _)| row.clone());
+    if build.stage == Stage::Fill {
+        build.rows += page.rows.len() as u64;
+        fill(replica, kind, names.collect()).await?;
+    } else if kind == IndexKind::Feed && is_wanted {
+        // The delete markers cannot be derived from the records, so they must stay.
+        feed::maintenance::check_rows(replica, &page.rows).await?;
+    } else if !page.rows.is_empty() {
+        let removals = names.map(|row| RowWrite { space, row, value: None }).collect();
+        drop(scope_of(space, prefix).run(|| replica.disk.write(removals, AckLevel::Written)));
+        replica.disk_space.record_removal();
+    }
+    build.after = page.next;
+    match (build.stage, kind) {
+        _ if build.after.is_some() => {}
+        (Stage::Sweep, _) if is_wanted => build.stage = Stage::Fill,
+        // One sweep covers all partitions of the feed index.
+        (Stage::Sweep, IndexKind::Feed) => build.remaining = 0..0,
+        (_, IndexKind::Feed) => build.remaining.start += 1,
+        (_, IndexKind::Values) => {
+            (build.remaining.start, build.stage) = (build.remaining.start + 1, Stage::Sweep);
+        }
+    }
+    Ok(())
+}
+
+/// Adds the entries of the records that these data rows hold now.
+async fn fill(replica: &LocalReplica, kind: IndexKind, rows: Vec<Bytes>) -> Result<(), StoreError> {
+    let index: fn(&LocalReplica, &Bytes) -> Result<(), StoreError> = match kind {
+        IndexKind::Feed => {
+            replica.disk.prefetch_digests(rows.iter().cloned()).await;
+            feed::entries::repair
+        }
+        IndexKind::Values => {
+            let records = rows.iter().map(|row| (Keyspace::Data, row.clone()));
+            replica.disk.prefetch_uncached(records.collect()).await;
+            value_index::repair
+        }
+    };
+    for row in &rows {
+        replica.disk.in_partition(row, || index(replica, row)).await?;
+    }
+    Ok(())
+}
+
+/// Returns the progress of the unfinished builds.
+pub(crate) fn report(replica: &LocalReplica) -> Vec<IndexBuild> {
+    let count = replica.cluster.view().partitions().count();
+    let describe = |((bucket, index), build): (IndexId, Build)| {
+        let state = match build.definition {
+            None => BuildState::Removing,
+            Some(_) if replica.disk_space.check().is_err() => BuildState::DiskFull,
+            Some(_) => BuildState::Building,
+        };
+        let percent = (100 * build.remaining.start / count) as u8;
+        IndexBuild { bucket, index, state, percent, rows: build.rows }
+    };
+    replica
+        .buckets
+        .builds
+        .unfinished()
+        .into_iter()
+        .take(REPORTED_BUILDS_MAX)
+        .map(describe)
+        .collect()
+}
+
+/// Returns the error of a scan or a request that needs an index which is not complete.
+pub(crate) fn building_failure() -> Failure {
+    let detail = "too few owners have finished building the bucket's change feed or value index; \
+                  try again later (`atoll bucket list` shows the progress)";
+    Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::IndexBuilding, detail) }
+}
