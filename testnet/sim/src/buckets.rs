@@ -39,7 +39,7 @@ const LOCK_BUCKET: &str = "locks";
 const LOG_BUCKET: &str = "logs";
 
 /// The key whose rows a sorted bucket holds.
-const SORTED_KEY: &str = "k\0";
+pub(crate) const SORTED_KEY: &str = "k\0";
 
 /// The options that the buckets of a run share.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,18 +50,22 @@ pub struct BucketOptions {
     pub feed_retention_ms: Option<u64>,
     /// The TTL, if there is one.
     pub ttl_ms: Option<u64>,
+    /// True if indexes are altered. The maps are then rows, and only the bucket of most registers
+    /// begins with a feed.
+    pub alters_indexes: bool,
 }
 
 impl BucketOptions {
     /// Returns every bucket that a run may use, starting with that of most registers.
     pub(crate) fn buckets(self, cluster: &profile::Layout) -> Vec<(BucketId, Definition)> {
-        let BucketOptions { has_rows, feed_retention_ms, ttl_ms } = self;
+        let BucketOptions { has_rows, feed_retention_ms, ttl_ms, alters_indexes } = self;
         let first = if self == BucketOptions::default() { DEFAULT_BUCKET } else { REGISTER_BUCKET };
         let registers = [first, NARROW_BUCKET, WIDE_BUCKET].map(|name| (name, Kind::Register));
         let others = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Register);
         let others = others.map(|kind| (kind.as_str(), kind));
         let define = |(name, kind): (&str, Kind)| {
             let is_indexed = has_rows && name == REGISTER_BUCKET;
+            let feed_retention_ms = feed_retention_ms.filter(|_| !alters_indexes || name == first);
             let is_pinned = name == NARROW_BUCKET && cluster.pins_narrow_bucket;
             let pinned = is_pinned.then_some((DatacenterId(0), cluster.nodes[0]));
             let definition = Definition {
@@ -77,6 +81,7 @@ impl BucketOptions {
                 layout: Layout {
                     sorted: is_indexed
                         || name == LOG_BUCKET
+                        || (alters_indexes && kind == Kind::Map)
                         || (has_rows && matches!(name, "strong" | "flag")),
                     index: is_indexed.then(|| Layout::WHOLE_VALUE.into()),
                     feed: feed_retention_ms.is_some(),

@@ -84,7 +84,7 @@ pub struct SimCluster {
     pub keys: Vec<String>,
     /// The buckets, whether or not they exist yet.
     pub(crate) buckets: Vec<(BucketId, Definition)>,
-    bucket_options: BucketOptions,
+    pub(crate) bucket_options: BucketOptions,
     /// Notified when a node starts serving.
     pub node_ready: Arc<Notify>,
     machines: BTreeMap<NodeId, SimMachine>,

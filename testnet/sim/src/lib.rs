@@ -34,6 +34,7 @@ pub mod durable_copies;
 pub mod engine_disk;
 pub mod faults;
 pub mod feed;
+pub mod indexes;
 pub mod kv679;
 pub mod many;
 pub mod mutations;

@@ -27,6 +27,9 @@ pub enum SimProfile {
     /// One datacenter, a TTL on every bucket, and one wall clock that is wrong by more than the TTL
     /// in either direction. A third of the seeds each use rows and change feeds.
     Expiry,
+    /// Like `Feed`, always with rows, and with a client that adds, removes and redefines the feeds
+    /// and value indexes.
+    Indexes,
 }
 
 impl SimProfile {
@@ -39,6 +42,7 @@ impl SimProfile {
             SimProfile::Staleness => "staleness",
             SimProfile::Rows => "rows",
             SimProfile::Expiry => "expiry",
+            SimProfile::Indexes => "indexes",
         }
     }
 }
@@ -80,7 +84,9 @@ impl Layout {
     pub fn draw(profile: SimProfile, seed: u64, nodes: u32) -> Layout {
         let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xdc46).next_u64());
         match profile {
-            SimProfile::Basic | SimProfile::Feed | SimProfile::Expiry => Layout::single(nodes),
+            SimProfile::Basic | SimProfile::Feed | SimProfile::Expiry | SimProfile::Indexes => {
+                Layout::single(nodes)
+            }
             SimProfile::Staleness if rng.happens(600) => Layout::single(nodes),
             SimProfile::Rows if rng.happens(800) => Layout::single(nodes),
             SimProfile::Rows | SimProfile::Staleness | SimProfile::Datacenters => Layout {

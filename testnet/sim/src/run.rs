@@ -41,7 +41,7 @@ use crate::{
     cluster::{RowContent, SimCluster, decode_row},
     durable_copies,
     faults::SimFaultKind,
-    feed,
+    feed, indexes,
     mutations::{
         SearchScope, affects_recovery, affects_strong_keys, affects_watches, search_scope,
     },
@@ -230,8 +230,11 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         fault_kinds.extend(drawn.collect::<Vec<_>>());
     }
     let has_ttl = settings.profile == SimProfile::Expiry;
-    let has_feeds = settings.profile == SimProfile::Feed || (has_ttl && seed % 3 == 1);
+    let alters_indexes = settings.profile == SimProfile::Indexes;
+    let has_feeds =
+        settings.profile == SimProfile::Feed || alters_indexes || (has_ttl && seed % 3 == 1);
     let has_rows = settings.profile == SimProfile::Rows
+        || alters_indexes
         || ((has_feeds || has_ttl || readers > 0) && seed.is_multiple_of(3));
     if has_ttl {
         cluster.machine(NodeId(1)).clock.jump(rng.choose(&[-2, 2]) * TTL_MS.cast_signed());
@@ -240,6 +243,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         has_rows,
         feed_retention_ms: has_feeds.then(|| rng.choose(&feed::RETENTIONS_MS)),
         ttl_ms: has_ttl.then_some(TTL_MS),
+        alters_indexes,
     });
     if cluster.needs_correct_clocks() {
         // No node can detect this fault, so none can tell a consumer that its copy is too new. It
@@ -351,6 +355,12 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         let connect = |number| clients::connect(&world, number, rng.split());
         let clients = join_all((0..workers).chain(numbers).map(connect)).await;
         let (worker_clients, consumer_clients) = clients.split_at(plan.workers.len());
+        let mut index_rng = stream(seed, 0x1d35);
+        let connect =
+            alters_indexes.then(|| clients::connect(&world, indexes::CLIENT, index_rng.split()));
+        let index_clients = join_all(connect).await;
+        let index_task =
+            join_all(index_clients.iter().map(|it| indexes::run(&world, it, index_rng.split())));
         let until = Instant::now() + phase;
         let faults = async {
             nemesis.run(&world, until).await;
@@ -372,9 +382,14 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         let followers =
             FuturesUnordered::from_iter(followers.map(|(it, client)| it.run(&world, client)));
         let backup_tasks = join_all(backups.iter().map(|client| client.run(&world)));
-        let (.., backups) =
-            join5(faults, operator_task, worker_tasks.count(), followers.count(), backup_tasks)
-                .await;
+        let (.., backups) = join5(
+            faults,
+            operator_task,
+            worker_tasks.count(),
+            join(followers.count(), index_task),
+            backup_tasks,
+        )
+        .await;
         backups.iter().flatten().for_each(|backup| backup.check(&mut world.borrow_mut()));
         if has_ring_faults {
             finish_topology_changes(&world, &mut nemesis, &mut operator).await;
@@ -582,6 +597,9 @@ async fn await_convergence(
     }
     for key in &keys {
         final_reader.read_from_all_owners(key).await;
+    }
+    if world.borrow().cluster.bucket_options.alters_indexes {
+        indexes::finish(world).await;
     }
     final_reader.check_value_indexes().await;
     join_all(consumers.iter_mut().map(|consumer| consumer.finish(world))).await;

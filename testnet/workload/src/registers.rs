@@ -294,10 +294,8 @@ async fn send(
         }
         return reply.is_ok();
     }
-    // An indexed value has at most 1,024 bytes.
-    let padding_max = if key.bucket.layout.index.is_some() { 1000 } else { usize::MAX };
     let padding = worker.environment.value_padding(&mut worker.rng);
-    let change = request.change(op, padding.min(padding_max));
+    let change = request.change(op, padding);
     let context = request.context.as_ref().map(|issued| &issued.token);
     let reply = match session {
         Some(session) => session.change(&key.row, &change, context, options).await,
