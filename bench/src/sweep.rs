@@ -146,8 +146,10 @@ impl SweepSettings {
     fn settings(&self, subject: &Subject<'_>) -> Vec<Setting> {
         let spans = subject.spans_datacenters();
         let mut all = Vec::new();
-        for n in or_default(&self.n, vec![subject.view.replica_count(subject.bucket.replication())])
-        {
+        for n in or_default(
+            &self.n,
+            vec![subject.view.replica_count(subject.bucket.replication(subject.view))],
+        ) {
             let usual = if spans { LocalQuorum } else { Count(n / 2 + 1) };
             let (reads, writes) = match (self.overload, spans) {
                 (true, _) => (vec![usual], vec![usual]),

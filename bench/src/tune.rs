@@ -176,7 +176,7 @@ fn advise(
     let mut candidates = subject.candidates(current)?;
 
     let (writer, reader) = (view.datacenter_id(from), view.datacenter_id(read_from));
-    let (replication, read_coordinator) = (bucket.replication(), ReadCoordinator::Owners);
+    let (replication, read_coordinator) = (bucket.replication(view), ReadCoordinator::Owners);
     let placement = ModelPlacement { replication, writer, reader, read_coordinator };
     let mut down: Vec<String> = samples.down.iter().map(ToString::to_string).collect();
     let commits =
@@ -220,7 +220,7 @@ fn advise(
     let report = TuneReport {
         schema: "atoll.tune/v2",
         bucket: settings.bucket.clone(),
-        n: bucket.n,
+        n: replication.n,
         from,
         read_from,
         traffic: traffic.clone(),
@@ -277,7 +277,11 @@ async fn observe(
             round_trips.clear();
         }
     }
-    let bucket = Definition { kind: Kind::Register, layout: Layout::default(), ..bucket };
+    // The model uses registers. That changes the ID, so the view no longer supplies the replication.
+    let (initial_n, initial_pin) =
+        (bucket.replication(&client.view()).n, bucket.pin(&client.view()));
+    let (kind, layout) = (Kind::Register, Layout::default());
+    let bucket = Definition { kind, layout, initial_n, initial_pin, ..bucket };
     Ok(Observation { bucket, samples, traffic })
 }
 
@@ -304,7 +308,9 @@ impl Subject<'_> {
     fn candidates(&self, current: Setting) -> Result<Vec<Candidate>, BenchError> {
         let levels: Vec<ConsistencyLevel> = match self.spans_datacenters() {
             true => vec![LocalOne, LocalQuorum, ConsistencyLevel::Quorum, EachQuorum, All],
-            false => (1..=self.view.replica_count(self.bucket.replication())).map(Count).collect(),
+            false => (1..=self.view.replica_count(self.bucket.replication(self.view)))
+                .map(Count)
+                .collect(),
         };
         let within = self.goals.within_ms.min(STALENESS_MS_MAX.into()) as u32;
         let mut bounds = Vec::from_iter(Some(within).filter(|ms| *ms >= BOUNDS_MS[0]));

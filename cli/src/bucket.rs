@@ -30,6 +30,7 @@ use crate::{
 };
 
 mod builds;
+mod replication;
 
 /// The timeout of a request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -51,7 +52,7 @@ Examples:
                                                                rows that are also ordered by value
   atoll put cart:7 'two apples' --bucket carts
 
-The kind, N, datacenters and --sorted are fixed; other properties can be altered.
+The kind and --sorted are fixed; other properties can be altered.
 The command succeeds if an identical bucket already exists, and exits with 8 if a different bucket
 has the name.")]
     Create(BucketCreateArgs),
@@ -74,7 +75,7 @@ refers to the one with the smaller ID; use NAME@ID for the other.")]
         #[arg(long)]
         all: bool,
     },
-    /// Change the request defaults, limits, change feed or value index of a bucket
+    /// Change the N, datacenters, request defaults, limits, change feed or value index of a bucket
     #[command(after_help = "\
 Examples:
   atoll bucket alter carts -w all --timeout 2s
@@ -83,8 +84,12 @@ Examples:
   atoll bucket alter pages --feed --wait                  add a change feed to the existing rows
   atoll bucket alter scores --index value --wait          add or replace the value index
   atoll bucket alter scores --unset feed --unset index    remove them
+  atoll bucket alter default carts --n 3 --wait           keep three copies of each key
+  atoll bucket alter accounts --datacenters eu            store the bucket only in eu
 
-The kind, N and datacenters cannot be changed. Create a new bucket and copy the data instead.")]
+--n and --datacenters move data while the bucket stays in use. They need an operator certificate,
+show a plan, and appear in `atoll ring moves`. One command either adds or removes owners, so a move
+from eu to us goes through `--datacenters eu,us`. The kind and --sorted cannot be changed.")]
     Alter(BucketAlterArgs),
     /// Permanently delete a bucket and all its data
     #[command(after_help = "\
@@ -149,13 +154,6 @@ pub struct BucketAlterArgs {
     kind: Option<Kind>,
 
     /// Accepted only to report that it cannot be altered
-    #[arg(short, long, hide = true)]
-    n: Option<u8>,
-
-    /// Accepted only to report that it cannot be altered
-    #[arg(long, hide = true)]
-    datacenters: Option<String>,
-    /// Accepted only to report that it cannot be altered
     #[arg(long, hide = true)]
     sorted: bool,
 
@@ -168,13 +166,16 @@ pub struct BucketAlterArgs {
     #[arg(long)]
     feed: bool,
 
-    /// Wait until every node has built or removed the feed and the index, and show the progress
+    /// Wait until the change is complete on every node, and show the progress
     #[arg(long)]
     wait: bool,
 
     /// Reset a property to its default, or remove the feed or the index; may be repeated
     #[arg(long, value_name = "PROPERTY", value_parser = name_parser(BucketProperty::ALL, BucketProperty::as_str))]
     unset: Vec<BucketProperty>,
+
+    #[command(flatten)]
+    replication: replication::ReplicationArgs,
 
     #[command(flatten)]
     properties: PropertyFlags,
@@ -274,6 +275,9 @@ impl PropertyFlags {
 pub async fn run(command: BucketCommand, cx: &Context) -> CliResult<Report> {
     if let BucketCommand::Alter(args) = &command {
         args.check()?;
+        if args.replication.is_given() {
+            return replication::run(args, cx).await;
+        }
     }
     let client = cx.connect().await?;
     match command {
@@ -311,9 +315,7 @@ impl BucketAlterArgs {
     fn check(&self) -> CliResult<()> {
         let immutable = [
             ("kind", self.kind.is_some()),
-            ("N", self.n.is_some()),
             ("sort keys", self.sorted),
-            ("datacenters", self.datacenters.is_some()),
         ];
         if let Some((property, _)) = immutable.into_iter().find(|(_, is_given)| *is_given) {
             let message =
@@ -321,7 +323,12 @@ impl BucketAlterArgs {
             let hint = format!("create a new bucket and copy the data from `{}`", self.name);
             return Err(CliError::refused(message).hint(hint));
         }
-        if self.update() == PropertyUpdate::default() && !self.wait {
+        let has_properties = self.update() != PropertyUpdate::default();
+        if has_properties && self.replication.is_given() {
+            let message = "--n and --datacenters cannot be combined with other changes";
+            return Err(CliError::unchanged(message).hint("run `atoll bucket alter` once for each"));
+        }
+        if !has_properties && !self.replication.is_given() && !self.wait {
             let message = "no properties to alter were specified";
             return Err(CliError::refused(message).hint("see `atoll bucket alter --help`"));
         }
@@ -341,7 +348,10 @@ async fn alter(client: &Client, args: &BucketAlterArgs) -> CliResult<Report> {
 async fn drop_bucket(client: &Client, name: &str, yes: bool, cx: &Context) -> CliResult<Report> {
     let (id, entry) = resolve_bucket(client, name).await?;
     if !yes {
-        let (kind, n) = (atoll_client::public_kind(&entry.definition), entry.definition.n);
+        let (kind, n) = (
+            atoll_client::public_kind(&entry.definition),
+            entry.definition.replication(&client.view()).n,
+        );
         confirm(&format!(
             "Drop bucket `{name}` ({kind}, N={n}, {}) and all its data?",
             short_id(id)
@@ -410,12 +420,13 @@ fn format_kind(bucket: &BucketDocument) -> String {
 
 async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Report> {
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
-    let mut buckets = buckets::documents(&registry, |entry| all || !entry.dropped);
+    let mut buckets = buckets::documents(&client.view(), &registry, |entry| all || !entry.dropped);
     let all_builds = client.index_builds(REQUEST_TIMEOUT / 5).await;
     buckets.iter_mut().for_each(|bucket| bucket.set_builds(&all_builds));
     let state = |bucket: &BucketDocument| match (bucket.dropped, bucket.conflict) {
         (true, _) => "dropped".into(),
         _ if bucket.incomplete => "incomplete restore".into(),
+        _ if let Some(altering) = &bucket.altering => altering.to_string(),
         (false, true) => "conflict".into(),
         (false, false) => builds::summary(&bucket.builds).unwrap_or_default(),
     };
@@ -451,11 +462,11 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Rep
 async fn show(client: &Client, name: &str) -> CliResult<Report> {
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
     let (id, entry) = registry.resolve(name).map_err(CliError::refused)?;
-    let bucket = &mut document(&registry, id, entry);
+    let bucket = &mut document(&client.view(), &registry, id, entry);
     bucket.set_builds(&client.index_builds(REQUEST_TIMEOUT / 5).await);
     let others = registry.live_entries(&bucket.name).into_iter().filter(|(other, _)| *other != id);
     let others: Vec<String> =
-        others.map(|(other, entry)| document(&registry, other, entry).qualified_name).collect();
+        others.map(|(other, entry)| buckets::qualified_name(&registry, other, entry)).collect();
     let mut nodes = BTreeMap::new();
     for member in client.view().members() {
         let description = match client.buckets_of(member.id, REQUEST_TIMEOUT / 5).await {
@@ -532,6 +543,7 @@ applied on  {} of {} nodes",
     for (node, description) in outdated {
         text += &format!("\n            {node}: {description}");
     }
+    text.extend(bucket.altering.iter().map(|altering| format!("\nstate       {altering}")));
     for build in &bucket.builds {
         text += &format!("\nbuild       {}", builds::describe(build));
     }

@@ -12,6 +12,7 @@ use std::{
 };
 
 use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, ProposeError, RequestError, View};
+use atoll_output::buckets::{self, BucketWarning};
 use atoll_ring::{Epoch, MembershipCommand, RebalancePlan, Rejected, TopologyChange};
 use clap::Args;
 use plan::CostEstimate;
@@ -82,10 +83,11 @@ pub async fn show_and_commit(
     let statuses = statuses(client, view).await;
     check_dead(&rebalance_plan.change, &statuses)?;
     check_started(&rebalance_plan.change, &statuses)?;
-    datacenters::check_removal(client, view, &rebalance_plan.change, &statuses).await?;
+    datacenters::check_removal(view, &rebalance_plan.change, &statuses)?;
+    let buckets = review_buckets(client, view, &rebalance_plan.change, &statuses).await?;
     let cost = CostEstimate::for_plan(view, rebalance_plan, &statuses);
     if format == OutputFormat::Table {
-        plan::print(view, rebalance_plan, &cost, &statuses);
+        plan::print(view, rebalance_plan, &cost, &statuses, &buckets);
         println!();
     }
     if !commit.yes {
@@ -93,7 +95,7 @@ pub async fn show_and_commit(
     }
     let epoch = commit_plan(client, rebalance_plan, stale_policy, commit.yes).await?;
     let change = rebalance_plan.change.to_string();
-    let plan_fields = plan::document(rebalance_plan, &cost);
+    let plan_fields = plan::document(rebalance_plan, &cost, &buckets);
     let document = object! {
         schema: "atoll.ring-change/v1",
         cluster: view.cluster().to_string(),
@@ -110,6 +112,25 @@ pub async fn show_and_commit(
     Report::new(&document, epoch.0, summary).print(format);
     client.wait_for_epoch(epoch, VIEW_TIMEOUT).await;
     if commit.wait { watch::until_complete(client, &rebalance_plan.change).await } else { Ok(()) }
+}
+
+/// Checks a change against the buckets, and returns the warnings that will apply after it.
+pub async fn review_buckets(
+    client: &Client,
+    view: &View,
+    change: &TopologyChange,
+    statuses: &[(NodeId, Option<NodeStatus>)],
+) -> CliResult<Vec<BucketWarning>> {
+    let responding = statuses.iter().filter_map(|(node, status)| Some((*node, status.as_ref()?)));
+    let source = responding.min_by_key(|(_, status)| !status.starting_reason.is_empty());
+    let registry = client.buckets(source.map(|(node, _)| node), NODE_TIMEOUT).await;
+    let registry = registry.map_err(|error| request_error(&error))?;
+    registry.check_ring_change(view, change).map_err(|it| CliError::unchanged(it.detail))?;
+    let after = view.with_change(change).map_err(|reason| rejected(&reason))?;
+    let mut warnings = buckets::warnings(&after, &registry);
+    // Without its moves, an alteration looks cancelled.
+    warnings.retain(|warning| !change.is_alteration() || warning.problem != "alteration_cancelled");
+    Ok(warnings)
 }
 
 /// Commits a plan. If `is_unattended` is true, the user did not confirm it, so any new plan for the
@@ -239,6 +260,8 @@ impl AffectedNodes {
             | TopologyChange::Rezone { .. }
             | TopologyChange::Replicas { .. }
             | TopologyChange::RemoveDeadDatacenter { .. }
+            | TopologyChange::Replication(_)
+            | TopologyChange::ResumeAlteration { .. }
             | TopologyChange::Rebalance => (None, None, None),
         };
         AffectedNodes { joining, leaving, dead }

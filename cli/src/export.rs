@@ -121,7 +121,7 @@ pub async fn run(args: ExportArgs, cx: &Context) -> CliResult<Report> {
         sorted: definition.layout.sorted,
         index: definition.layout.index.clone(),
         feed: definition.layout.feed,
-        datacenters: definition.datacenters.names().iter().map(ToString::to_string).collect(),
+        datacenters: crate::output::strings(definition.pin(&bulk.client().view()).names()),
         taken_ms: bulk.client().time().now_ms(),
     };
     let (bucket, kind) = (header.bucket.clone(), atoll_client::public_kind(definition));

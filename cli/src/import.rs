@@ -212,7 +212,7 @@ impl ImportArgs {
             }
             Err(error) => Err(read_error(error)),
             Ok((_, definition)) => {
-                let targets = definition.datacenters.names();
+                let targets = definition.pin(&client.view()).names();
                 let is_within_pin = !targets.is_empty()
                     && targets.iter().all(|name| header.datacenters.contains(&name.to_string()));
                 if !pinned.is_empty() && !is_within_pin {

@@ -43,6 +43,8 @@ Examples:
     Moves(moves::MovesArgs),
     /// Cancel the remaining partition moves
     Cancel(moves::CancelArgs),
+    /// Finish or undo a cancelled change of the N or the datacenters of buckets
+    Resume(moves::ResumeArgs),
     /// List past topology changes by epoch
     History(history::HistoryArgs),
 }
@@ -55,6 +57,7 @@ pub async fn run(command: RingCommand, cx: &Context) -> CliResult<Report> {
         RingCommand::Commit(args) => plan::commit(args, cx).await,
         RingCommand::Moves(args) => moves::run(&args, cx).await,
         RingCommand::Cancel(args) => moves::cancel(args, cx).await,
+        RingCommand::Resume(args) => moves::resume(args, cx).await,
         RingCommand::History(args) => history::run(&args, cx).await,
     }
 }
@@ -118,7 +121,7 @@ pub async fn locate_key(client: &Client, key: &RowName, bucket: &str) -> CliResu
     }
     let token = id.token(&key.row_for_placement(id.is_sorted()));
     let partition = view.partition(token);
-    let owners = view.owners(partition).of(definition.replication()).all();
+    let owners = view.bucket_owners(partition, id.on_ring(&definition)).all();
     Ok(KeyPlacement { view, token, partition, owners })
 }
 

@@ -111,6 +111,7 @@ fn summary(status: &ClusterStatus) -> String {
     lines.extend(status.removal_wait.iter().map(|it| format!("{it}, or run `atoll ring cancel`")));
     lines.extend(status.trust_lines());
     lines.extend(cancelled_change_warning(view));
+    lines.extend(status.bucket_warnings.iter().map(ToString::to_string));
     lines.join("\n")
 }
 

@@ -63,11 +63,16 @@ impl TransferFlags {
             let defaults =
                 Options { bucket: Some(bucket.to_owned()), quorum, ..Options::default() };
             let filled = client.quorum(&defaults).await.map_err(read_error)?;
-            let datacenters = client.view().populated_datacenters();
-            quorum.r = Some(match datacenters.intersection(definition.datacenters.ids()).len() {
-                0 | 1 => ConsistencyLevel::Count(filled.r().max(filled.replicas() / 2 + 1)),
+            let view = client.view();
+            let stored = view.replication(definition.on_ring()).wider().datacenters;
+            // A named level stays correct if the bucket is altered during the transfer.
+            quorum.r = Some(match view.populated_datacenters().intersection(stored).len() {
                 // A bucket whose reads ask all replicas may acknowledge writes on a single one.
                 _ if filled.r() == filled.replicas() => ConsistencyLevel::All,
+                0 | 1 if filled.r() > filled.replicas() / 2 + 1 => {
+                    ConsistencyLevel::Count(filled.r())
+                }
+                0 | 1 => ConsistencyLevel::Quorum,
                 _ => ConsistencyLevel::EachQuorum,
             });
         }

@@ -295,17 +295,19 @@ impl Backups {
         let buckets: BTreeSet<_> = registry
             .entries()
             .filter(|(_, entry)| !entry.dropped)
-            .map(|(_, it)| (it.definition.replication(), it.definition.kind == Kind::Strong))
+            .map(|(id, it)| {
+                (view.class_of(id.on_ring(&it.definition)), it.definition.kind == Kind::Strong)
+            })
             .collect();
         let mut status = BackupStatus {
             epoch,
             buckets: buckets.iter().copied().collect(),
             incomplete: Vec::new(),
         };
-        for (replication, _) in buckets.into_iter().filter(|(_, is_strong)| *is_strong) {
+        for (bucket, _) in buckets.into_iter().filter(|(_, is_strong)| *is_strong) {
             for partition in view.partitions().all() {
-                if view.owners(partition).of(replication).contains(replica.cluster.id)
-                    && !replica.trust.counts(Rows::Strong(partition, replication), Purpose::Scan)
+                if view.bucket_owners(partition, bucket).contains(replica.cluster.id)
+                    && !replica.trust.counts(Rows::Strong(partition, bucket), Purpose::Scan)
                 {
                     status.mark_incomplete(partition.0);
                 }

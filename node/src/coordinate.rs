@@ -25,6 +25,7 @@ use tokio::{
 use crate::{
     clock::Clock,
     cluster::Cluster,
+    mutation::{self, Mutation},
     replica::{LocalReplica, permissions::Permissions, route::KeyRoute},
     request::{
         hedge::HedgePolicy, peer_latency::PeerLatencies, stats::RequestStats, trace::Traces,
@@ -133,7 +134,13 @@ pub(crate) fn quorum(request: &QuorumRequest, route: &KeyRoute) -> Result<Quorum
     if request.datacenter.is_none() && route.view.has_several_datacenters() {
         request.datacenter = route.view.member(route.local_id).map(|member| member.datacenter);
     }
-    route.definition().quorum(&request, &route.view).map_err(|error| {
+    let (view, bucket) = (&route.view, route.on_ring());
+    let (mut transition, mut stored) =
+        (view.replication(bucket), view.replication_in(route.partition, bucket).wider());
+    if mutation::is_on(Mutation::CountsNotLevels) {
+        (transition, stored) = (atoll_ring::Transition::settled(transition.to), transition.to);
+    }
+    route.definition().quorum_during(&request, view, transition, stored).map_err(|error| {
         let is_datacenter = error.is_about_datacenter();
         let code = if is_datacenter { ErrorCode::BadDatacenter } else { ErrorCode::BadQuorum };
         Failure::refused(code, error.to_string())

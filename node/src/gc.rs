@@ -191,7 +191,8 @@ fn leader(cluster: &Cluster) -> NodeId {
 
 /// Returns the number of partitions whose shards fit in one message. It is a power of two.
 fn partitions_per_request(replica: &LocalReplica) -> u16 {
-    let fitting = (SHARDS_MAX / (2 * replica.buckets.replication_count())).max(1);
+    let altered = replica.cluster.view().altered_buckets().len();
+    let fitting = (SHARDS_MAX / (2 * replica.buckets.replication_count() + altered)).max(1);
     ROUND_PARTITIONS_MAX.min(1 << fitting.ilog2())
 }
 

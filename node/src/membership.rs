@@ -180,10 +180,10 @@ pub(crate) async fn propose(
         return failed(Failure::refused(ErrorCode::NotPermitted, detail));
     }
     if let MembershipCommand::Change { change, .. } = &command
-        && let Some(remaining) = membership.cluster.view().datacenters_after_removal(change)
-        && let Err(reason) = membership.buckets.registry().check_datacenters_remain(remaining)
+        && let Err(refusal) =
+            membership.buckets.registry().check_ring_change(&membership.cluster.view(), change)
     {
-        return failed(Failure::refused(ErrorCode::RingRejected, reason));
+        return failed(refusal);
     }
     match membership.log.propose(command).await {
         Ok(epoch) => {
@@ -201,6 +201,9 @@ pub(crate) async fn propose(
             "{} is not the leader of the membership log; send the request to {leader}",
             membership.cluster.id
         )),
+        Err(MembershipProposeError::Rejected(Rejected::BadAlteration { reason })) => {
+            failed(Failure::refused(ErrorCode::BadBucket, reason))
+        }
         Err(MembershipProposeError::Rejected(reason)) => {
             failed(Failure::refused(ErrorCode::RingRejected, reason.to_string()))
         }

@@ -11,6 +11,26 @@ use atoll_antientropy::{CausalContext, ChangeError, CrdtState, Operation, WriteS
 /// One deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutation {
+    /// An alteration gives a bucket its new owners without copying to them.
+    SwitchAtOnce,
+    /// In an alteration, the owners that keep a bucket copy nothing.
+    NoCopyOnShrink,
+    /// In an alteration, the new owners copy only from the first old owner.
+    OneSource,
+    /// During an alteration, a level becomes one count that is derived from the new N.
+    CountsNotLevels,
+    /// An altered bucket takes the GC watermark of the buckets with its new replication.
+    SharedShard,
+    /// The GC shard of an altered bucket does not inherit the previous watermark.
+    EmptyWatermark,
+    /// A GC round ignores the hints and members of a datacenter that a bucket has left.
+    ForgetOldDatacenters,
+    /// The Merkle trees are not rebuilt when an alteration moves a bucket to another tree.
+    KeepTreesAfterAlter,
+    /// A comparison after data loss still counts when an alteration has added a bucket.
+    RecoverOldBucketsOnly,
+    /// Rows stay in a datacenter that their bucket has left.
+    KeepUnpinnedRows,
     /// A feed cursor is a time of writing, kept one second behind the present.
     FeedConfidenceWindow,
     /// A feed cursor is the highest dot of each coordinator.
@@ -337,7 +357,17 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 160] = [
+    pub const ALL: [Mutation; 170] = [
+        Mutation::SwitchAtOnce,
+        Mutation::NoCopyOnShrink,
+        Mutation::OneSource,
+        Mutation::CountsNotLevels,
+        Mutation::SharedShard,
+        Mutation::EmptyWatermark,
+        Mutation::ForgetOldDatacenters,
+        Mutation::KeepTreesAfterAlter,
+        Mutation::RecoverOldBucketsOnly,
+        Mutation::KeepUnpinnedRows,
         Mutation::FeedConfidenceWindow,
         Mutation::FeedHighestDot,
         Mutation::FeedOneOwner,

@@ -12,6 +12,9 @@
 //! is everything that must be copied. A page is joined only while this node's view has the session,
 //! and a copy from one session does not count for another.
 //!
+//! An alteration is a move in which only the altered buckets change their owners. Each of their new
+//! owners copies them from all old ones.
+//!
 //! After a crash, the Merkle trees show which rows are already present. An owner that has lost its
 //! data uses the same streaming to refill its partitions ([`rebuild`]).
 //!
@@ -24,7 +27,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, View, leaving};
+use atoll_ring::{Epoch, NodeId, Partition, View, leaving};
 use atoll_wire::{BucketId, MoveReport, MovesReport, limits::RECORD_KEY_BYTES_MAX};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -199,7 +202,7 @@ impl Rebalance {
                 && view.last_changed(*partition) == progress.session
         });
         for partition in view.moves().keys() {
-            let PartitionOwners::Joint { old, new } = view.owners(*partition) else { continue };
+            let Some((old, new)) = view.moving_owners(*partition) else { continue };
             let is_joining = job::required_copies(view, *partition).iter().any(|(_, to)| *to == me);
             if is_joining || leaving(&old, &new).contains(&me) {
                 let session = view.last_changed(*partition);

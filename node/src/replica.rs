@@ -156,6 +156,16 @@ impl LocalReplica {
         })
     }
 
+    /// Returns the owners of a bucket's keys in a partition, according to the current view.
+    pub(crate) fn owners_of(
+        &self,
+        partition: atoll_ring::Partition,
+        bucket: BucketId,
+    ) -> atoll_ring::PartitionOwners {
+        let bucket = self.buckets.on_ring(bucket);
+        self.cluster.with_view(|view| view.bucket_owners(partition, bucket))
+    }
+
     /// Checks that storage is working and the disk has free space.
     ///
     /// # Errors

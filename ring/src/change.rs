@@ -202,7 +202,10 @@ impl View {
                     return Err(Rejected::OtherEpoch { planned_for: *planned_for, current: base });
                 }
                 self.apply_to_members(change)?;
-                self.schedule_moves(moves)?;
+                match change.is_alteration() {
+                    true => self.schedule_alteration(moves)?,
+                    false => self.schedule_moves(moves)?,
+                }
             }
             MembershipCommand::Begin { partitions } => self.begin(partitions)?,
             MembershipCommand::Finish { partitions } => self.finish(partitions)?,
@@ -324,8 +327,12 @@ impl View {
         }
     }
 
-    /// Returns the next view with the change applied to the members but no moves scheduled.
-    pub(crate) fn with_change(&self, change: &TopologyChange) -> Result<View, Rejected> {
+    /// Returns the members, replica counts and buckets that result from a change, as a view in
+    /// which its moves are not scheduled. It serves only to plan and describe the change.
+    ///
+    /// # Errors
+    /// The change is not valid for this view.
+    pub fn with_change(&self, change: &TopologyChange) -> Result<View, Rejected> {
         let mut next = self.clone();
         next.epoch = Epoch(self.epoch.0.saturating_add(1));
         next.apply_to_members(change)?;
@@ -343,6 +350,9 @@ impl View {
         );
         if moving > 0 && !removes_dead_node {
             return Err(Rejected::Busy { moves: moving });
+        }
+        if self.is_alteration_running() {
+            self.cancel()?; // It would wait for the dead node forever.
         }
         match change {
             TopologyChange::Join { node } => self.join(*node)?,
@@ -377,6 +387,8 @@ impl View {
                 self.remove_dead_datacenter(*datacenter)?;
             }
             TopologyChange::Rebalance => {}
+            TopologyChange::Replication(alteration) => self.start_alteration(alteration)?,
+            TopologyChange::ResumeAlteration { reverse } => self.resume_alteration(*reverse)?,
         }
         self.preference = Preference::new(self.partitions, self.eligible().map(|member| member.id));
         Ok(())
@@ -477,6 +489,16 @@ impl View {
         self.check_completeness()
     }
 
+    /// Schedules the moves of an alteration, which must be those of all unfinished partitions.
+    fn schedule_alteration(&mut self, moves: &targets::Targets) -> Result<(), Rejected> {
+        self.wanted = self.alteration_moves();
+        if self.wanted != *moves {
+            let reason = "the plan does not list the present owners of each partition".into();
+            return Err(Rejected::BadAlteration { reason });
+        }
+        Ok(())
+    }
+
     /// Checks that after all moves every partition has `replicas` owners, all of them active.
     /// Otherwise an incomplete plan file could leave a node in the leaving state indefinitely.
     fn check_completeness(&self) -> Result<(), Rejected> {
@@ -531,6 +553,9 @@ impl View {
             if !self.moves.contains_key(partition) || self.last_changed[index] != *start_epoch {
                 return Err(bad("the move is no longer in progress"));
             }
+            if self.is_altering(*partition) {
+                self.finish_altering(*partition);
+            }
             let PartitionMove { target } = self.moves.remove(partition).expect("checked above");
             self.owners[index] = target;
             self.last_changed[index] = self.epoch;
@@ -543,6 +568,7 @@ impl View {
             return Err(Rejected::NothingMoves);
         }
         self.wanted.clear();
+        self.forget_unstarted_alteration();
         for partition in std::mem::take(&mut self.moves).into_keys() {
             self.last_changed[partition.index()] = self.epoch;
         }

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, DATACENTERS_MAX, Datacenter, DatacenterEntry, Epoch, Member, MemberState, NodeId,
-    Partition, PartitionMove, Partitions, Preference, RemovedMember, View, bounded,
+    Partition, PartitionMove, Partitions, Preference, RemovedMember, View,
+    alteration::AlterationTable,
+    bounded,
     change::VOTERS_MAX,
     placement::{MEMBERS_MAX, PlacementError, REPLICAS_MAX},
     token::PARTITIONS_MAX,
@@ -127,7 +129,7 @@ pub enum ViewError {
         /// The duplicate owner.
         owner: NodeId,
     },
-    /// The target owners of a move equal the current owners.
+    /// The target owners of a move equal the current owners, although no bucket is being altered.
     #[error("partition {partition} moves to its current owners")]
     MoveToItself {
         /// The partition.
@@ -155,6 +157,9 @@ pub enum ViewError {
         /// The view's own epoch.
         epoch: Epoch,
     },
+    /// The altered buckets or their finished partitions are out of order or out of range.
+    #[error("the table of altered buckets is invalid")]
+    AlterationTable,
 }
 
 /// A deserialized view that has not been validated yet.
@@ -181,6 +186,8 @@ pub(crate) struct ViewDocument {
     pub(crate) moves: BTreeMap<Partition, PartitionMove>,
     #[serde(deserialize_with = "bounded::wanted")]
     pub(crate) wanted: BTreeMap<Partition, Vec<NodeId>>,
+    #[serde(default)]
+    pub(crate) alterations: AlterationTable,
 }
 
 /// The maximum number of removed members that a view records.
@@ -206,7 +213,9 @@ impl TryFrom<ViewDocument> for View {
             last_changed,
             moves,
             wanted,
+            mut alterations,
         } = document;
+        alterations.update();
         let eligible = members.iter().filter(|member| member.state == MemberState::Active);
         let preference = Preference::new(partitions, eligible.map(|member| member.id));
         let mut view = View {
@@ -222,6 +231,7 @@ impl TryFrom<ViewDocument> for View {
             last_changed,
             moves,
             wanted,
+            alterations,
             preference,
             presence: Presence::NONE,
         };
@@ -247,6 +257,7 @@ impl View {
             last_changed: self.last_changed.clone(),
             moves: self.moves.clone(),
             wanted: self.wanted.clone(),
+            alterations: self.alterations.clone(),
         }
     }
 
@@ -256,8 +267,8 @@ impl View {
             return Err(ViewError::EpochZero);
         }
         self.check_datacenters()?;
-        // The loss of a datacenter can leave fewer replicas than the N of the default bucket.
-        let n_max = if self.datacenters.len() == 1 { self.max_replicas() } else { REPLICAS_MAX };
+        self.check_alterations()?;
+        let n_max = if self.has_initial_n() { self.max_replicas() } else { REPLICAS_MAX };
         if !(1..=n_max).contains(&self.bucket_n) {
             let (replicas, bucket_n) = (self.max_replicas(), self.bucket_n);
             return Err(ViewError::Copies { replicas, bucket_n });
@@ -283,7 +294,7 @@ impl View {
                 return Err(ViewError::NoSuchPartition { partition });
             }
             self.check_owners(partition, target)?;
-            if *target == self.owners[partition.index()] {
+            if self.is_altering(partition) && self.alteration_progress().is_none() {
                 return Err(ViewError::MoveToItself { partition });
             }
         }
@@ -292,11 +303,17 @@ impl View {
                 return Err(ViewError::NoSuchPartition { partition });
             }
             self.check_owners(partition, target)?;
-            if target == self.target_owners(partition) {
+            if target == self.target_owners(partition) && self.alteration_progress().is_none() {
                 return Err(ViewError::MoveToItself { partition });
             }
         }
         Ok(())
+    }
+
+    /// Returns true if every partition must have as many owners as the default bucket's initial N.
+    /// It may have fewer after the loss of a datacenter, or after an alteration of that bucket.
+    fn has_initial_n(&self) -> bool {
+        self.datacenters.len() == 1 && self.default_bucket().id.is_none()
     }
 
     /// Checks that node IDs are unique and not reserved, and that the voters are members in
@@ -331,7 +348,7 @@ impl View {
     }
 
     fn check_owners(&self, partition: Partition, owners: &[NodeId]) -> Result<(), ViewError> {
-        let len_min = if self.datacenters.len() == 1 { self.bucket_n } else { 1 };
+        let len_min = if self.has_initial_n() { self.bucket_n } else { 1 };
         let valid_lengths = usize::from(len_min)..=usize::from(REPLICAS_MAX);
         if !valid_lengths.contains(&owners.len()) {
             let replicas = self.replicas();

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The first byte of an encoded view.
-const FORMAT: u8 = 4;
+const FORMAT: u8 = 5;
 
 impl View {
     /// Returns the canonical binary form of the view.

@@ -10,6 +10,7 @@
 //! - `quorum` validates consistency levels, `tally` counts responses, and `tolerance` derives the
 //!   resulting guarantees and the number of tolerated failures.
 //! - `change` is the membership state machine, and `rejected` lists its errors.
+//! - `alteration` changes the N and the datacenters of buckets.
 //! - `plan` computes the partition moves of a topology change, and `targets` encodes them.
 //! - `voters` selects the Raft voters, and `update` brings an outdated view up to date.
 //!
@@ -17,6 +18,7 @@
 //! apply a membership change independently and obtain the same owner table.
 
 mod address;
+mod alteration;
 mod bounded;
 mod change;
 mod datacenter;
@@ -38,6 +40,7 @@ mod view;
 mod voters;
 
 pub use address::{Address, AddressError};
+pub use alteration::{ALTERED_BUCKETS_MAX, Alteration, RingBucket, Transition};
 pub use bounded::list as bounded_list;
 pub use change::{
     MembershipCommand, MembershipEntry, ReplicaCounts, TopologyChange, VOTERS_MAX, ZONE_BYTES_MAX,

@@ -167,6 +167,12 @@ impl PartitionOwners {
         PartitionOwners::Joint { old: OwnerList::new(old), new: OwnerList::new(new) }
     }
 
+    /// Returns true if there are old and new owners.
+    #[must_use]
+    pub fn is_joint(self) -> bool {
+        matches!(self, PartitionOwners::Joint { .. })
+    }
+
     /// Returns the lists that each require a quorum: one, or the old and the new one.
     pub fn lists(&self) -> impl Iterator<Item = &OwnerList> {
         let (first, second) = match self {

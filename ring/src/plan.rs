@@ -44,7 +44,8 @@ pub struct RebalancePlan {
     pub slots_moved: usize,
     /// The effect on each node that owns partitions before or after the change, sorted by ID.
     pub nodes: Vec<NodeShare>,
-    /// The balance before the change, or `None` if there are no active members.
+    /// The balance before the change, or `None` if there are no active members or the change is an
+    /// alteration.
     pub balance_before: Option<Balance>,
     /// The balance after all moves.
     pub balance_after: Option<Balance>,
@@ -62,6 +63,9 @@ impl RebalancePlan {
     /// The change is not valid for this view.
     pub fn new(view: &View, change: &TopologyChange) -> Result<RebalancePlan, Rejected> {
         let changed_view = view.with_change(change)?;
+        if change.is_alteration() {
+            return Ok(RebalancePlan::for_alteration(view.epoch(), &changed_view, change));
+        }
         let before = changed_view.target_table();
         let (after, warnings) = changed_view.table_for(change, &before)?;
         let changed =
@@ -83,6 +87,26 @@ impl RebalancePlan {
         })
     }
 
+    /// Plans the alteration that `view` contains. Its slots are those of the altered buckets.
+    fn for_alteration(base: Epoch, view: &View, change: &TopologyChange) -> RebalancePlan {
+        let moves = view.alteration_moves();
+        let lists = moves.values().map(|owners| view.altering(&view.owner_list(owners)));
+        let (before, after): (Vec<_>, Vec<_>) =
+            lists.map(|(old, new)| (old.to_vec(), new.to_vec())).unzip();
+        let nodes = NodeShare::for_all_nodes(view, &before, &after);
+        RebalancePlan {
+            base,
+            change: change.clone(),
+            order: order(view, &moves),
+            slots_moved: nodes.iter().map(|share| share.incoming as usize).sum(),
+            nodes,
+            balance_before: None,
+            balance_after: None,
+            warnings: Vec::new(),
+            moves,
+        }
+    }
+
     /// Returns the command that commits this plan to the membership log.
     #[must_use]
     pub fn command(&self) -> MembershipCommand {
@@ -94,11 +118,12 @@ impl RebalancePlan {
     /// default bucket are not counted, because only buckets with a greater N have keys for them.
     #[must_use]
     pub fn bytes(&self, view: &View, size: impl Fn(Partition) -> u64) -> u64 {
+        let default_n = view.replication(view.default_bucket()).wider().n;
         let copies = |(partition, target): (&Partition, &Vec<NodeId>)| {
             let new = view.owner_list(target);
             let slots = changed_slots(&view.owner_list(view.target_owners(*partition)), &new);
             let has_data = |(holder, to): &&(Option<NodeId>, NodeId)| {
-                holder.is_some() || new.rank(*to) <= Some(view.bucket_n())
+                holder.is_some() || new.rank(*to) <= Some(default_n)
             };
             size(*partition) * slots.iter().filter(has_data).count() as u64
         };
@@ -338,6 +363,10 @@ impl View {
     /// destination of a copy, except dead nodes.
     fn participants(&self, old: &[NodeId], new: &[NodeId]) -> BTreeSet<NodeId> {
         let (old, new) = (&self.owner_list(old), &self.owner_list(new));
+        if old == new {
+            let (old, new) = self.altering(old);
+            return old.iter().chain(&new).copied().collect();
+        }
         let mut needed: BTreeSet<NodeId> = leaving(old, new).into_iter().collect();
         for (from, to) in copies(old, new) {
             needed.insert(to);
@@ -393,7 +422,9 @@ impl View {
                 TopologyChange::Replicas { replicas: ReplicaCounts::PerDatacenter(named) } => {
                     !named.0.contains_key(&entry.name)
                 }
-                TopologyChange::RemoveDeadDatacenter { .. } => true,
+                TopologyChange::RemoveDeadDatacenter { .. }
+                | TopologyChange::Replication(_)
+                | TopologyChange::ResumeAlteration { .. } => true,
                 TopologyChange::Replicas { .. } | TopologyChange::Rebalance => false,
             }
     }

@@ -25,7 +25,8 @@ use std::{fmt, num::NonZeroU8, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Datacenter, DatacenterId, DatacenterSet, NodeId, OwnerList, PartitionOwners, Replication, View,
+    Datacenter, DatacenterId, DatacenterSet, NodeId, OwnerList, PartitionOwners, Replication,
+    Transition, View,
 };
 
 mod clauses;
@@ -358,7 +359,7 @@ pub enum QuorumError {
         /// The datacenters in which the level is available, separated by commas.
         choices: String,
     },
-    /// The request's datacenter is being added or removed.
+    /// The request's datacenter is being added to or removed from the cluster or the bucket.
     #[error(
         "{level} cannot be used in datacenter {name} while it is being added or removed; use \
          quorum, or one of these datacenters: {choices}"
@@ -722,22 +723,67 @@ impl Quorum {
         view: &View,
         replication: Replication,
     ) -> Result<Quorum, QuorumError> {
-        let known = |name| {
-            view.datacenter_id(name).ok_or_else(|| QuorumError::UnknownDatacenter {
-                name,
-                choices: view.datacenter_names(view.populated_datacenters()),
-            })
-        };
-        let local = request.datacenter.map(known).transpose()?;
-        if view.datacenters().len() == 1 {
-            return Quorum::new(request, replication.n);
-        }
-        Resolver { view, replication, local }.resolve(request)
+        Quorum::resolve_during(request, view, Transition::settled(replication), replication)
     }
+
+    /// Like [`Quorum::resolve`], for a bucket that may be in an unfinished alteration. `stored` is
+    /// its replication in the request's partition, or the wider one while that moves.
+    ///
+    /// Whatever the partition, numbers must fit the narrower replication, and a datacenter that the
+    /// bucket enters or leaves is treated like one that is being added or removed.
+    ///
+    /// # Errors
+    /// See [`Quorum::resolve`].
+    pub fn resolve_during(
+        request: &QuorumRequest,
+        view: &View,
+        transition: Transition,
+        stored: Replication,
+    ) -> Result<Quorum, QuorumError> {
+        if !transition.is_settled() {
+            Quorum::by_name(request, view, transition, transition.narrower())?;
+        } else if view.datacenters().len() == 1 {
+            named_datacenter(request, view)?;
+            return Quorum::new(request, stored.n);
+        }
+        Quorum::by_name(request, view, transition, stored)
+    }
+
+    /// Like [`Quorum::resolve_during`], but never reduces a named level to a count, and compares
+    /// numbers only with `stored`.
+    ///
+    /// # Errors
+    /// See [`Quorum::resolve`].
+    pub fn by_name(
+        request: &QuorumRequest,
+        view: &View,
+        transition: Transition,
+        stored: Replication,
+    ) -> Result<Quorum, QuorumError> {
+        let local = named_datacenter(request, view)?;
+        Resolver { view, transition, replication: stored, local }.resolve(request)
+    }
+}
+
+/// Returns the ID of the datacenter that a request names, if any.
+fn named_datacenter(
+    request: &QuorumRequest,
+    view: &View,
+) -> Result<Option<DatacenterId>, QuorumError> {
+    let known = |name| {
+        view.datacenter_id(name).ok_or_else(|| QuorumError::UnknownDatacenter {
+            name,
+            choices: view.datacenter_names(view.populated_datacenters()),
+        })
+    };
+    request.datacenter.map(known).transpose()
 }
 
 struct Resolver<'a> {
     view: &'a View,
+    /// Determines the datacenters in which levels are available.
+    transition: Transition,
+    /// Determines the totals.
     replication: Replication,
     /// The datacenter that the request names.
     local: Option<DatacenterId>,
@@ -746,7 +792,7 @@ struct Resolver<'a> {
 impl Resolver<'_> {
     /// Returns the datacenters that store the bucket or soon will.
     fn datacenters(&self) -> DatacenterSet {
-        self.view.populated_datacenters().intersection(self.replication.datacenters)
+        self.view.populated_datacenters().intersection(self.transition.wider().datacenters)
     }
 
     /// Resolves a request. Named levels are not reduced to counts, even for a bucket in one
@@ -835,7 +881,7 @@ impl Resolver<'_> {
 
     /// Returns the datacenters in which local levels are available for the bucket.
     fn choices(&self) -> DatacenterSet {
-        self.view.serving_datacenters().intersection(self.replication.datacenters)
+        self.view.serving_datacenters().intersection(self.transition.narrower().datacenters)
     }
 
     /// Returns the datacenter to which a local level refers.

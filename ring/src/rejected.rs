@@ -249,4 +249,10 @@ pub enum Rejected {
         /// The ID.
         node: NodeId,
     },
+    /// The N or the datacenters of a bucket cannot be changed as requested.
+    #[error("{reason}")]
+    BadAlteration {
+        /// The cause, and the valid choices or the next step.
+        reason: String,
+    },
 }

@@ -30,7 +30,7 @@ use crate::token::PARTITIONS_MAX;
 use crate::{NodeId, Partition, bounded};
 
 /// The target owners of each moving partition.
-type Targets = BTreeMap<Partition, Vec<NodeId>>;
+pub(crate) type Targets = BTreeMap<Partition, Vec<NodeId>>;
 
 /// The format number, which is the first byte of the encoding.
 const FORMAT: u8 = 1;

@@ -12,7 +12,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Address, ClusterId, DATACENTERS_MAX, Datacenter, DatacenterEntry, DatacenterId, DatacenterSet,
     Epoch, Member, MemberState, NodeId, OwnerList, Partition, PartitionOwners, Partitions,
-    Preference, REPLICAS_MAX, Replicas, Replication, Token, bounded,
+    Preference, REPLICAS_MAX, Replicas, Replication, Token,
+    alteration::AlterationTable,
+    bounded,
     document::ViewError,
     placement::{self, MEMBERS_MAX, Placement, PlacementError, PlacementWarning},
     voters,
@@ -37,6 +39,7 @@ pub struct View {
     pub(crate) last_changed: Vec<Epoch>,
     pub(crate) moves: BTreeMap<Partition, PartitionMove>,
     pub(crate) wanted: BTreeMap<Partition, Vec<NodeId>>,
+    pub(crate) alterations: AlterationTable,
     /// Derived from the members and not serialized.
     pub(crate) preference: Preference,
     /// Derived from the owners and not serialized.
@@ -101,6 +104,7 @@ impl View {
             owners: Vec::new(),
             moves: BTreeMap::new(),
             wanted: BTreeMap::new(),
+            alterations: AlterationTable::default(),
             presence: Presence::NONE,
         };
         view.check_datacenters()?;
@@ -146,8 +150,9 @@ impl View {
         self.partitions
     }
 
-    /// Returns the replication factor of the default bucket, which is the largest initial replica
-    /// count of a datacenter. It is part of the bucket's storage keys, so it never changes.
+    /// Returns the N with which the default bucket was created, which is the largest initial
+    /// replica count of a datacenter. It is part of the bucket's ID, so it never changes. For the
+    /// current N, see [`View::default_bucket`].
     #[must_use]
     pub fn bucket_n(&self) -> u8 {
         self.bucket_n
@@ -200,7 +205,7 @@ impl View {
     }
 
     /// Returns the current owners of a partition: one set, or two while it moves. This is a table
-    /// lookup.
+    /// lookup. An alteration does not change them; see [`View::bucket_owners`].
     ///
     /// # Panics
     /// If the partition does not exist; see [`Partitions::contains`].
@@ -208,10 +213,10 @@ impl View {
     pub fn owners(&self, partition: Partition) -> PartitionOwners {
         let owners = self.owner_list(&self.owners[partition.index()]);
         match self.moves.get(&partition) {
-            None => PartitionOwners::One(owners),
-            Some(PartitionMove { target }) => {
+            Some(PartitionMove { target }) if **target != *owners => {
                 PartitionOwners::Joint { old: owners, new: self.owner_list(target) }
             }
+            Some(_) | None => PartitionOwners::One(owners),
         }
     }
 
@@ -284,7 +289,7 @@ pub struct RemovedMember {
 /// An active move: the `joint` stage of `old → joint → new`, with two owner sets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PartitionMove {
-    /// The ordered owners after the move.
+    /// The ordered owners after the move. In an alteration, they are the present ones.
     #[serde(deserialize_with = "bounded::owners")]
     pub target: Vec<NodeId>,
 }
@@ -370,7 +375,14 @@ impl View {
     /// Returns the largest replica count of any datacenter, which is the largest N of a new bucket.
     #[must_use]
     pub fn max_replicas(&self) -> u8 {
-        self.datacenters.iter().map(|entry| entry.replicas).max().unwrap_or(0)
+        self.max_replicas_in(DatacenterSet::ALL)
+    }
+
+    /// Returns the largest replica count of any of these datacenters.
+    #[must_use]
+    pub fn max_replicas_in(&self, datacenters: DatacenterSet) -> u8 {
+        let entries = self.datacenters.iter().filter(|entry| datacenters.contains(entry.id));
+        entries.map(|entry| entry.replicas).max().unwrap_or(0)
     }
 
     /// Returns the number of owners that store each key of a bucket once all moves have completed.

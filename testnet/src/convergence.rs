@@ -22,7 +22,7 @@ use atoll_check::{
 };
 use atoll_cli::exit::{CliError, CliResult, Exit};
 use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, Options, RequestError};
-use atoll_ring::{Partition, Replication};
+use atoll_ring::{Partition, RingBucket};
 use atoll_wire::BucketId;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
@@ -39,8 +39,8 @@ pub struct ConvergenceWaiter<'a> {
 #[derive(Clone)]
 struct HistoryKey {
     name: String,
-    /// The replication of its bucket.
-    replication: Replication,
+    /// Its bucket.
+    bucket: RingBucket,
     /// The kind of its bucket.
     kind: Kind,
     as_register: bool,
@@ -86,19 +86,19 @@ impl<'a> ConvergenceWaiter<'a> {
         &mut self,
         name: &str,
         as_register: bool,
-        buckets: &mut BTreeMap<String, (BucketId, Kind, Replication)>,
+        buckets: &mut BTreeMap<String, (BucketId, Kind, RingBucket)>,
     ) -> Result<(), RequestError> {
         let view = self.client.view();
         let (bucket, bytes) =
             name.split_once('/').unwrap_or((atoll_wire::bucket::DEFAULT_BUCKET, name));
         if !buckets.contains_key(bucket) {
             let (id, definition) = self.client.bucket_named(bucket).await?;
-            buckets.insert(bucket.to_owned(), (id, definition.kind, definition.replication()));
+            buckets.insert(bucket.to_owned(), (id, definition.kind, definition.on_ring()));
         }
-        let (id, kind, replication) = buckets[bucket];
+        let (id, kind, bucket) = buckets[bucket];
         let bytes = Bytes::copy_from_slice(bytes.as_bytes());
         let partition = view.partition(id.token(&bytes));
-        let key = HistoryKey { name: name.to_owned(), replication, kind, as_register };
+        let key = HistoryKey { name: name.to_owned(), bucket, kind, as_register };
         self.keys.entry(partition).or_default().insert(bytes, key);
         Ok(())
     }
@@ -165,7 +165,6 @@ impl<'a> ConvergenceWaiter<'a> {
             ReplicaScan { events: vec![HistoryEvent::Converged { at_us }], differing: 0 };
         for (partition, keys) in &self.keys {
             let view = self.client.view();
-            let owners = view.owners(*partition);
             // For each key: the first owner's state, and whether another owner differs.
             let mut first: BTreeMap<&Bytes, (_, bool)> = BTreeMap::new();
             for node in self.members() {
@@ -177,8 +176,8 @@ impl<'a> ConvergenceWaiter<'a> {
                 let mut watermarks = BTreeMap::new();
                 for (bytes, key) in keys {
                     let state = rows.get(bytes);
-                    let is_owner = owners.of(key.replication).contains(node);
-                    let shard = (key.replication, key.kind.deletes_unobserved_writes());
+                    let is_owner = view.bucket_owners(*partition, key.bucket).contains(node);
+                    let shard = (view.class_of(key.bucket), key.kind.deletes_unobserved_writes());
                     let watermark = match watermarks.entry(shard) {
                         Entry::Occupied(cached) => cached.into_mut(),
                         Entry::Vacant(new) => {

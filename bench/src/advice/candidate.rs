@@ -145,7 +145,7 @@ pub(crate) struct Candidate {
 impl Subject<'_> {
     /// Returns true if more than one datacenter stores the bucket.
     pub fn spans_datacenters(&self) -> bool {
-        spans_datacenters(self.view, self.bucket.replication())
+        spans_datacenters(self.view, self.bucket.replication(self.view))
     }
 
     /// Returns the setting with these levels, and with the `dw` that the goals call for.
@@ -184,7 +184,7 @@ impl Subject<'_> {
         };
         run.check()?;
         let run = run.for_bucket(self.bucket, self.view, run.from[0])?;
-        let bucket = BenchBucket::new(BucketId([0; 16]), self.bucket);
+        let bucket = BenchBucket::new(BucketId([0; 16]), self.bucket, self.view);
         let resolve = |name: &Datacenter| SiteQuorums::resolve(&run, &bucket, self.view, *name);
         let resolve_all = |names: &[Datacenter]| {
             names.iter().map(resolve).collect::<Result<Vec<_>, _>>().map_err(BenchError::Quorum)
@@ -237,7 +237,7 @@ impl Subject<'_> {
     }
 
     fn owners(&self) -> impl Iterator<Item = PartitionOwners> {
-        let replication = self.bucket.replication();
+        let replication = self.bucket.replication(self.view);
         self.view
             .partitions()
             .all()

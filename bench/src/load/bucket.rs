@@ -54,16 +54,13 @@ impl OwnBuckets {
         let (name, kind) = (format!("bench-{:08x}", rand::random::<u32>()), requests.kind());
         // The replicas of a datacenter may have been reduced since the template was created.
         let view = client.view();
-        let storing = view
-            .datacenters()
-            .iter()
-            .filter(|it| template.replication().datacenters.contains(it.id));
-        let most = storing.map(|entry| entry.replicas).max().unwrap_or(1);
+        let replication = template.replication(&view);
+        let most = view.max_replicas_in(replication.datacenters).max(1);
         let spec = BucketSpec {
             name: name.clone(),
             kind: kind.unwrap_or(Kind::Register),
-            n: Some(template.n.min(most)),
-            datacenters: template.datacenters.0.iter().map(|(_, name)| *name).collect(),
+            n: Some(replication.n.min(most)),
+            datacenters: template.pin(&view).names(),
             layout: Layout { sorted: requests.uses_rows(), ..Layout::default() },
             properties: if kind == Some(Kind::Strong) { Properties::default() } else { properties },
         };
@@ -125,9 +122,9 @@ async fn change_everywhere(
 
 impl BenchBucket {
     /// Extracts the properties of a bucket.
-    pub fn new(id: BucketId, definition: &Definition) -> BenchBucket {
+    pub fn new(id: BucketId, definition: &Definition, view: &View) -> BenchBucket {
         let is_strong = definition.kind == Kind::Strong;
-        BenchBucket { id, replication: definition.replication(), is_strong }
+        BenchBucket { id, replication: definition.replication(view), is_strong }
     }
 
     /// Looks up or creates the buckets of a run, and returns that of its load with the effective
@@ -154,7 +151,10 @@ impl BenchBucket {
         if let Some(probing) = &mut run.probing {
             probing.bucket.get_or_insert(name.clone());
         }
-        Ok((BenchBucket::new(id, &definition), RunSettings { bucket: Some(name), ..run }))
+        Ok((
+            BenchBucket::new(id, &definition, &client.view()),
+            RunSettings { bucket: Some(name), ..run },
+        ))
     }
 }
 
@@ -168,8 +168,8 @@ fn default_bounded_level(
     let r = Some(ConsistencyLevel::EachQuorum);
     let request = QuorumRequest { r, ..*run };
     let request =
-        strict(&bucket.properties.fill(&request, view.replica_count(bucket.replication())));
-    match Quorum::resolve(&request, view, bucket.replication()) {
+        strict(&bucket.properties.fill(&request, view.replica_count(bucket.replication(view))));
+    match Quorum::resolve(&request, view, bucket.replication(view)) {
         Ok(quorum) if !overlaps(&quorum, &quorum) => ConsistencyLevel::All,
         Ok(_) | Err(_) => ConsistencyLevel::EachQuorum,
     }
@@ -222,7 +222,7 @@ impl RunSettings {
                     quorum.r = Some(default_bounded_level(&request, bucket, view));
                 }
                 let quorum =
-                    bucket.properties.fill(&quorum, view.replica_count(bucket.replication()));
+                    bucket.properties.fill(&quorum, view.replica_count(bucket.replication(view)));
                 Ok(RunSettings { quorum, max_staleness, ..self.clone() })
             }
         }
@@ -254,8 +254,8 @@ mod tests {
         let definition = Definition {
             name: BucketName::try_from("b".to_owned()).unwrap(),
             kind,
-            n: 3,
-            datacenters: atoll_wire::bucket::PinnedDatacenters::default(),
+            initial_n: 3,
+            initial_pin: atoll_wire::bucket::PinnedDatacenters::default(),
             layout: Default::default(),
             generation: 0,
             properties,

@@ -35,8 +35,8 @@ pub(crate) fn definition(properties: Properties) -> Definition {
     Definition {
         name: BucketName::try_from("b".to_owned()).expect("a valid name"),
         kind: Kind::Register,
-        n: 3,
-        datacenters: Default::default(),
+        initial_n: 3,
+        initial_pin: Default::default(),
         layout: Default::default(),
         generation: 0,
         properties,

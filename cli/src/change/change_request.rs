@@ -93,9 +93,9 @@ Examples:
   atoll cluster replicas eu=3 us=3           add datacenter us, after its nodes have joined
   atoll cluster replicas us=0                remove it; its nodes can then leave
 
-A datacenter that is not named keeps its count. One datacenter must keep at least the initial count.
-Existing buckets keep their N, which applies in each datacenter; additional owners are used by
-buckets with a higher N.")]
+A datacenter that is not named keeps its count. One must have at least the N of `default`.
+Existing buckets keep their N, which applies in each datacenter, until `atoll bucket alter --n`
+changes it. The plan names these buckets.")]
 pub struct RebalanceArgs {
     /// New number of owners per partition in a datacenter, from 0 to the number of its nodes
     #[arg(value_name = "DATACENTER=N")]

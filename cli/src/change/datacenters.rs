@@ -1,15 +1,13 @@
 //! Checks and notes for the topology changes that add or remove a datacenter.
 
-use atoll_client::{Client, NodeId, NodeStatus, View};
+use atoll_client::{NodeId, NodeStatus, View};
 use atoll_ring::TopologyChange;
 
-use super::{NODE_TIMEOUT, is_reachable, request_error};
+use super::is_reachable;
 use crate::{CliError, CliResult};
 
-/// Refuses to declare a datacenter dead while one of its nodes is reachable, and to remove the last
-/// datacenter of a pinned bucket.
-pub async fn check_removal(
-    client: &Client,
+/// Refuses to declare a datacenter dead while one of its nodes is reachable.
+pub fn check_removal(
     view: &View,
     change: &TopologyChange,
     statuses: &[(NodeId, Option<NodeStatus>)],
@@ -23,11 +21,7 @@ pub async fn check_removal(
         let hint = format!("atoll cluster replicas {datacenter}=0");
         return Err(CliError::unchanged(message).hint(hint));
     }
-    let Some(remaining) = view.datacenters_after_removal(change) else { return Ok(()) };
-    let responding = statuses.iter().find(|(_, status)| status.is_some()).map(|(node, _)| *node);
-    let registry = client.buckets(responding, NODE_TIMEOUT).await;
-    let registry = registry.map_err(|error| request_error(&error))?;
-    registry.check_datacenters_remain(remaining).map_err(CliError::unchanged)
+    Ok(())
 }
 
 /// Returns the members of the datacenter that a change declares dead, if it does.
@@ -42,11 +36,20 @@ pub fn dead_nodes(view: &View, change: &TopologyChange) -> impl Iterator<Item = 
 /// Returns the consequence of a change for a datacenter, if the operator must know of one.
 pub fn warning(view: &View, change: &TopologyChange) -> Option<String> {
     match change {
-        TopologyChange::RemoveDeadDatacenter { datacenter } => Some(format!(
-            "writes that only {datacenter} has stored are lost, including those acknowledged at \
-             local-quorum. A datacenter that is only cut off looks the same from here: make sure \
-             that its nodes are stopped"
-        )),
+        TopologyChange::RemoveDeadDatacenter { datacenter } => {
+            let pin = |view: &View| view.replication(view.default_bucket()).narrower().datacenters;
+            let default = match pin(view) == pin(&view.with_change(change).ok()?) {
+                true => "",
+                false => {
+                    ". The bucket `default` is stored only there: it loses its data and its pin"
+                }
+            };
+            Some(format!(
+                "writes that only {datacenter} has stored are lost, including those acknowledged \
+                 at local-quorum. A datacenter that is only cut off looks the same from here: \
+                 make sure that its nodes are stopped{default}"
+            ))
+        }
         TopologyChange::Join { node } => {
             let name = view.member(*node)?.datacenter;
             (view.replicas_in(view.datacenter_id(name)?) == 0).then(|| {

@@ -3,10 +3,11 @@
 //! Sizes and durations are estimates. Nodes report only their total disk usage, so all partitions
 //! are assumed to be the same size, and the transfer rate depends on the load.
 
-use std::time::Duration;
+use std::{cmp::Ordering, collections::BTreeSet, time::Duration};
 
 use atoll_client::{NodeId, NodeStatus, View};
-use atoll_ring::{MemberState, NodeShare, RebalancePlan};
+use atoll_output::buckets::BucketWarning;
+use atoll_ring::{MemberState, NodeShare, RebalancePlan, Transition};
 use serde::Serialize;
 
 use super::{AffectedNodes, datacenters, is_reachable};
@@ -35,7 +36,7 @@ impl TransferRate {
 /// The estimated cost of a plan.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CostEstimate {
-    /// The number of bytes to copy, or `None` if no node reported its disk usage.
+    /// The number of bytes to copy, or `None` for an alteration or if no node reported its usage.
     pub bytes: Option<u64>,
     /// The duration without and with client load.
     pub time: Option<(Duration, Duration)>,
@@ -59,7 +60,9 @@ impl CostEstimate {
                 slots += owned;
             }
         }
-        let Some(partition_bytes) = stored_bytes.checked_div(slots) else {
+        // The nodes do not report the size of individual buckets.
+        let size = stored_bytes.checked_div(slots).filter(|_| !plan.change.is_alteration());
+        let Some(partition_bytes) = size else {
             return CostEstimate::default();
         };
         let busiest =
@@ -72,7 +75,11 @@ impl CostEstimate {
 }
 
 /// Returns the JSON fields that summarize a plan and its cost.
-pub fn document(plan: &RebalancePlan, cost: &CostEstimate) -> impl Serialize + use<> {
+pub fn document(
+    plan: &RebalancePlan,
+    cost: &CostEstimate,
+    buckets: &[BucketWarning],
+) -> impl Serialize + use<> {
     object! {
         partitions: plan.moves.len(),
         copies: plan.slots_moved,
@@ -82,6 +89,7 @@ pub fn document(plan: &RebalancePlan, cost: &CostEstimate) -> impl Serialize + u
         ?fullest_percent_before: plan.balance_before.map(|balance| balance.percent),
         ?fullest_percent_after: plan.balance_after.map(|balance| balance.percent),
         warnings: output::strings(&plan.warnings),
+        bucket_warnings: buckets.to_vec(),
     }
 }
 
@@ -91,10 +99,11 @@ pub fn print(
     plan: &RebalancePlan,
     cost: &CostEstimate,
     statuses: &[(NodeId, Option<NodeStatus>)],
+    buckets: &[BucketWarning],
 ) {
     println!("{}", summary_line(view, plan, cost));
     output::rows(OutputFormat::Table, HEADINGS, &rows(plan));
-    for line in notes(view, plan, statuses) {
+    for line in notes(view, plan, statuses, buckets) {
         println!("{line}");
     }
 }
@@ -105,9 +114,10 @@ pub fn print_to_stderr(
     plan: &RebalancePlan,
     cost: &CostEstimate,
     statuses: &[(NodeId, Option<NodeStatus>)],
+    buckets: &[BucketWarning],
 ) {
     eprintln!("{}", summary_line(view, plan, cost));
-    for line in notes(view, plan, statuses) {
+    for line in notes(view, plan, statuses, buckets) {
         eprintln!("{line}");
     }
 }
@@ -142,6 +152,7 @@ fn notes(
     view: &View,
     plan: &RebalancePlan,
     statuses: &[(NodeId, Option<NodeStatus>)],
+    buckets: &[BucketWarning],
 ) -> Vec<String> {
     let mut lines = Vec::new();
     if let (Some(before), Some(after)) = (plan.balance_before, plan.balance_after) {
@@ -153,14 +164,16 @@ fn notes(
     let mut warn = |text: String| lines.push(output::warning(text));
     plan.warnings.iter().for_each(|warning| warn(warning.to_string()));
     datacenters::warning(view, &plan.change).into_iter().for_each(&mut warn);
+    alteration_warnings(view, plan).into_iter().for_each(&mut warn);
+    buckets.iter().for_each(|warning| warn(format!("after this change, {warning}")));
     let declared_dead = AffectedNodes::for_change(&plan.change).dead;
     let declared_dead: Vec<NodeId> =
         datacenters::dead_nodes(view, &plan.change).chain(declared_dead).collect();
     for (node, _) in statuses {
-        let is_involved = plan
-            .nodes
-            .iter()
-            .any(|share| share.node == *node && (share.incoming > 0 || share.outgoing > 0));
+        let is_involved = plan.nodes.iter().any(|share| {
+            share.node == *node
+                && (share.incoming + share.outgoing > 0 || plan.change.is_alteration())
+        });
         let is_dead = view.member(*node).is_some_and(|member| member.state == MemberState::Dead);
         if !is_reachable(*node, statuses)
             && is_involved
@@ -174,6 +187,40 @@ fn notes(
         }
     }
     lines
+}
+
+/// Returns the consequences of an alteration for the requests of clients, and a note if the change
+/// cancels one.
+fn alteration_warnings(view: &View, plan: &RebalancePlan) -> Vec<String> {
+    if view.is_alteration_running() {
+        return vec!["this cancels the running alteration".into()];
+    }
+    let after = view.with_change(&plan.change).ok().filter(|_| plan.change.is_alteration());
+    let (mut warnings, Some(after)) = (BTreeSet::new(), after) else { return Vec::new() };
+    for Transition { from, to } in after.altered_buckets().map(|bucket| after.replication(bucket)) {
+        let (old, new) = (after.replica_count(from), after.replica_count(to));
+        warnings.extend(match old.cmp(&new) {
+            Ordering::Less => Some(format!(
+                "numeric levels, such as R = W = {}, may stop overlapping with {new} copies of \
+                 each key; `quorum` and `all` adapt",
+                old / 2 + 1
+            )),
+            Ordering::Greater => Some(format!(
+                "each key will have {new} instead of {old} copies, and numeric levels above {new} \
+                 are refused"
+            )),
+            Ordering::Equal => None,
+        });
+        let stored = from.datacenters.intersection(after.target_datacenters()).iter();
+        for left in stored.filter(|id| !to.datacenters.contains(*id)) {
+            let name = after.datacenter_name(left).unwrap_or_default();
+            warnings.insert(format!(
+                "local consistency levels stop working in {name} for these buckets: move their \
+                 clients first"
+            ));
+        }
+    }
+    warnings.into_iter().collect()
 }
 
 /// Formats a size in binary units.
@@ -271,7 +318,7 @@ mod tests {
             summary.contains("join n4") && summary.contains("48 copies, about 48 MiB"),
             "{summary}"
         );
-        let warnings = notes(&view, &plan, &unreachable).join("\n");
+        let warnings = notes(&view, &plan, &unreachable, &[]).join("\n");
         assert!(
             warnings.contains("n4 is not responding") && warnings.contains("% of its fair share")
         );

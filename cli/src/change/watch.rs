@@ -4,14 +4,14 @@
 
 use std::{collections::BTreeSet, io::IsTerminal as _, sync::Arc, time::Duration};
 
-use atoll_client::{Client, MovesReport, NodeId, View};
+use atoll_client::{Client, MovesReport, NodeId, NodeStatus, View};
 use atoll_output::ring::frozen;
-use atoll_ring::{Partition, TopologyChange};
+use atoll_ring::{MemberState, Partition, TopologyChange, Transition};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    CliResult,
-    change::{AffectedNodes, NODE_TIMEOUT, datacenters},
+    CliError, CliResult, Exit,
+    change::{AffectedNodes, NODE_TIMEOUT, datacenters, statuses},
     output,
 };
 
@@ -21,7 +21,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval between progress lines when stderr is not a terminal.
 const PRINT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Waits until all partitions have moved and the leaving node, if any, has been removed.
+/// Waits until all partitions have moved and the leaving node, if any, has been removed. After an
+/// alteration, it also waits until the former owners have deleted their rows.
+///
+/// # Errors
+/// The alteration was cancelled.
 pub async fn until_complete(
     client: &Arc<Client>,
     topology_change: &TopologyChange,
@@ -33,7 +37,17 @@ pub async fn until_complete(
         let still_leaving = leaving.filter(|node| view.member(*node).is_some());
         let still_leaving =
             still_leaving.or_else(|| datacenters::dead_nodes(&view, topology_change).next());
-        if remaining_moves(&view) == 0 && still_leaving.is_none() {
+        let is_alteration = topology_change.is_alteration();
+        let has_moved = match is_alteration {
+            true => !view.is_alteration_running(),
+            false => remaining_moves(&view) == 0 && still_leaving.is_none(),
+        };
+        if has_moved && is_alteration && is_cancelled(&view, topology_change) {
+            line.clear();
+            let error = CliError::new(Exit::Other, "the alteration was cancelled");
+            return Err(error.hint("see `atoll bucket list`, then repeat the command"));
+        }
+        if has_moved && (!is_alteration || is_cleaned_up(client, &view).await) {
             line.clear();
             eprintln!("done at epoch {}", view.epoch());
             return Ok(());
@@ -50,6 +64,27 @@ pub async fn until_complete(
     }
 }
 
+/// Returns true if an alteration that is no longer running has not reached its target.
+fn is_cancelled(view: &View, change: &TopologyChange) -> bool {
+    let TopologyChange::Replication(alteration) = change else {
+        return view.alteration_progress().is_some();
+    };
+    alteration.buckets.iter().any(|(_, bucket)| {
+        alteration.target(view, *bucket).map(Transition::settled) != Ok(view.replication(*bucket))
+    })
+}
+
+/// Returns true if every live member has this view, and no rows that it does not own.
+async fn is_cleaned_up(client: &Arc<Client>, view: &View) -> bool {
+    let is_dead = |node: &NodeId| view.member(*node).is_none_or(|it| it.state == MemberState::Dead);
+    let is_current =
+        |status: &Option<NodeStatus>| status.as_ref().is_some_and(|it| it.epoch >= view.epoch().0);
+    statuses(client, view).await.iter().all(|(node, status)| is_dead(node) || is_current(status))
+        && client.moves(NODE_TIMEOUT).await.iter().all(|(node, report)| {
+            is_dead(node) || report.as_ref().is_ok_and(|report| report.orphans == 0)
+        })
+}
+
 /// Returns the number of partitions that are moving or waiting to move.
 pub fn remaining_moves(view: &View) -> usize {
     let is_waiting = |partition: &&Partition| !view.moves().contains_key(partition);
@@ -63,6 +98,10 @@ pub fn progress(view: &View, reports: &[&MovesReport], still_leaving: Option<Nod
         (0, Some(node)) => {
             let hints: u64 = reports.iter().map(|report| report.hints).sum();
             format!("{node} has handed off all partitions and is leaving; {hints} hints pending")
+        }
+        (0, None) => {
+            let orphans: u64 = reports.iter().map(|report| report.orphans).sum();
+            format!("all partitions have moved; {orphans} rows await handoff from former owners")
         }
         (_, _) => format!("{moving} partitions moving, {pending} pending"),
     };

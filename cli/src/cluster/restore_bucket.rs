@@ -99,7 +99,8 @@ pub(super) async fn run(
     let target = args.target.clone().unwrap_or_else(|| bucket.definition().name.as_str().into());
     bucket.is_renamed = target != bucket.definition().name.as_str();
     let (bucket, client) = (Arc::new(bucket), cx.connect().await?);
-    let spec = target_spec(&client, bucket.definition(), &target, args.overwrite).await?;
+    let spec =
+        target_spec(&client, (bucket.definition(), set.view()), &target, args.overwrite).await?;
     let (source, allows_loss) = ((set.clone(), bucket.clone()), args.allow_corrupt_keys);
     let survey = unblocked(move || survey(&source.0, &source.1, allows_loss)).await?;
     // Only the cluster of the backup knows how far its revisions have advanced since.
@@ -138,7 +139,7 @@ pub(super) async fn run(
 /// Returns the definition of the restored bucket, after checking that it may have this name.
 async fn target_spec(
     client: &Client,
-    source: &Definition,
+    (source, backup_view): (&Definition, &atoll_ring::View),
     target: &str,
     overwrite: bool,
 ) -> CliResult<BucketSpec> {
@@ -154,21 +155,22 @@ async fn target_spec(
         Err(error) => return Err(read_error(error)),
     };
     let Definition { kind, layout, properties, .. } = source.clone();
-    let (name, datacenters) = (target.to_owned(), source.datacenters.names());
+    let (name, datacenters) = (target.to_owned(), source.pin(backup_view).names());
+    let n = source.replication(backup_view).n;
     let mut spec = BucketSpec { name, kind, n: None, datacenters, layout, properties };
     let view = client.view();
     if let (Err(_), Some(existing)) = (spec.placement(view.datacenters()), &existing) {
-        spec.datacenters = existing.datacenters.names();
+        spec.datacenters = existing.pin(&view).names();
     }
     let (n_max, _) = spec.placement(view.datacenters()).map_err(|error| {
         refused(error.to_string()).hint(
             "create the bucket in the datacenters that should store it, then pass --overwrite",
         )
     })?;
-    if n_max < source.n {
-        output::warn(format!("the cluster allows only N={n_max}; the backup has N={}", source.n));
+    if n_max < n {
+        output::warn(format!("the cluster allows only N={n_max}; the backup has N={n}"));
     }
-    Ok(BucketSpec { n: Some(n_max.min(source.n)), ..spec })
+    Ok(BucketSpec { n: Some(n_max.min(n)), ..spec })
 }
 
 /// Reads the whole bucket, so that a damaged backup is refused before anything is written.

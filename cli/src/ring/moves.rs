@@ -1,4 +1,4 @@
-//! `atoll ring moves` and `atoll ring cancel`: show and cancel partition moves.
+//! `atoll ring moves`, `cancel` and `resume`: show, cancel and resume partition moves.
 
 use std::collections::BTreeMap;
 
@@ -9,8 +9,8 @@ use clap::Args;
 use crate::{
     CliResult, Context, Report, cells, change,
     change::{
-        NODE_TIMEOUT, confirm, plan as plan_output, propose, rejected, watch,
-        watch::remaining_moves,
+        NODE_TIMEOUT, change_request::ChangeOptions, confirm, plan as plan_output, propose,
+        rejected, watch, watch::remaining_moves,
     },
     object,
 };
@@ -38,11 +38,35 @@ Example:
 
 Partitions that are moving or waiting to move stay with their current owners, and leaving nodes
 remain members. Completed moves are not reverted. Afterwards, run `atoll cluster rebalance` or
-request the change again.")]
+request the change again. A cancelled `bucket alter` continues with `atoll ring resume`.")]
 pub struct CancelArgs {
     /// Do not prompt for confirmation
     #[arg(short, long)]
     yes: bool,
+}
+
+/// The arguments of `atoll ring resume`.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  atoll ring resume --wait
+  atoll ring resume --reverse --wait
+
+After a cancelled `atoll bucket alter --n` or `--datacenters`, the finished partitions have the new
+replication and the others the old one. No other alteration can start until this command has made
+them equal.")]
+pub struct ResumeArgs {
+    /// Return the finished partitions to the previous N and datacenters
+    #[arg(long)]
+    reverse: bool,
+
+    #[command(flatten)]
+    options: ChangeOptions,
+}
+
+/// Runs `atoll ring resume`.
+pub async fn resume(args: ResumeArgs, cx: &Context) -> CliResult<Report> {
+    args.options.apply(TopologyChange::ResumeAlteration { reverse: args.reverse }, cx).await
 }
 
 /// Runs `atoll ring moves`.
@@ -134,9 +158,15 @@ pub async fn cancel(args: CancelArgs, cx: &Context) -> CliResult<Report> {
         moving,
         waiting,
     };
+    let next = match (view.is_alteration_running(), client.view().alteration_progress()) {
+        (true, Some(_)) => {
+            "To continue later, or with --reverse to undo them, run:\n  atoll ring resume"
+        }
+        (true, None) => "The buckets are unchanged.",
+        (false, _) => "To rebalance later, run:\n  atoll cluster rebalance",
+    };
     let summary = format!(
-        "\x1b[1mcancelled\x1b[0m at epoch {epoch}. Completed moves were not reverted. To rebalance \
-         later, run:\n  atoll cluster rebalance"
+        "\x1b[1mcancelled\x1b[0m at epoch {epoch}. Completed moves were not reverted. {next}"
     );
     Ok(Report::new(&document, epoch, summary))
 }

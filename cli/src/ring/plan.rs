@@ -56,20 +56,21 @@ pub async fn dry_run(topology_change: &TopologyChange, cx: &Context) -> CliResul
     let view = client.view();
     let plan = RebalancePlan::new(&view, topology_change).map_err(|reason| rejected(&reason))?;
     let statuses = statuses(&client, &view).await;
-    datacenters::check_removal(&client, &view, topology_change, &statuses).await?;
+    datacenters::check_removal(&view, topology_change, &statuses)?;
+    let buckets = change::review_buckets(&client, &view, topology_change, &statuses).await?;
     check_dead(topology_change, &statuses)?;
     let cost = CostEstimate::for_plan(&view, &plan, &statuses);
     if cx.format == OutputFormat::Table && std::io::stdout().is_terminal() {
-        plan_output::print(&view, &plan, &cost, &statuses);
+        plan_output::print(&view, &plan, &cost, &statuses, &buckets);
         return Ok(Report::default());
     }
     if cx.format != OutputFormat::Json {
-        plan_output::print_to_stderr(&view, &plan, &cost, &statuses);
+        plan_output::print_to_stderr(&view, &plan, &cost, &statuses, &buckets);
     }
     output::json(&PlanFile {
         schema: SCHEMA.into(),
         cluster: view.cluster(),
-        summary: plan_output::document(&plan, &cost),
+        summary: plan_output::document(&plan, &cost, &buckets),
         plan,
     });
     Ok(Report::default())
@@ -157,7 +158,7 @@ mod tests {
         assert!(!plan.moves.is_empty());
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("leave.plan");
-        let summary = plan_output::document(&plan, &CostEstimate::default());
+        let summary = plan_output::document(&plan, &CostEstimate::default(), &[]);
         let document = PlanFile { schema: SCHEMA.into(), cluster, summary, plan: plan.clone() };
         std::fs::write(&path, serde_json::to_string_pretty(&document).unwrap()).unwrap();
         let document = read(&path).unwrap();

@@ -88,7 +88,7 @@ fn invalid_bucket_commands_report_the_violated_rule() {
         (&["create", "b", "--kind", "map", "--elements-max", "1001"], 2, "1 to 1000"),
         (&["create", "a", "--kind", "set", "--n", "2"], 8, "already exists, as counter"),
         (&["alter", "a", "--kind", "set"], 2, "cannot change the kind of a bucket"),
-        (&["alter", "a", "--n", "3"], 2, "cannot change the N of a bucket"),
+        (&["alter", "a", "--n", "4"], 2, "choose --n from 1 to 3"),
         (&["alter", "a"], 2, "no properties to alter"),
         (&["alter", "b", "-r", "1"], 2, "no bucket `b`"),
         (&["alter", "a", "-w", "3"], 2, "w=3"),

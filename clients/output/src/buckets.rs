@@ -3,12 +3,16 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use atoll_client::{
-    BucketChangeReply, BucketId, NodeId,
-    bucket::{BucketProperty, Definition, IndexBuild, Properties, Registry, RegistryEntry},
+    BucketChangeReply, BucketId, NodeId, View,
+    bucket::{BucketProperty, Definition, IndexBuild, PinnedDatacenters, Properties, Registry, RegistryEntry},
 };
 use serde::{Serialize, Serializer};
 
 use crate::object;
+
+mod warnings;
+
+pub use warnings::{BucketWarning, warnings};
 
 /// The JSON representation of a bucket.
 #[derive(Serialize)]
@@ -32,6 +36,10 @@ pub struct BucketDocument {
     /// The datacenters to which the bucket is pinned. Omitted if it is stored in all of them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub datacenters: Vec<String>,
+    /// The unfinished change of `n` and `datacenters`, which show its target. Omitted if there is
+    /// none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub altering: Option<AlterationDocument>,
     /// True if the bucket has a change feed.
     pub feed: bool,
     /// The number of earlier buckets with the same name.
@@ -70,22 +78,67 @@ fn serialize_builds<S: Serializer>(
     }))
 }
 
+/// The progress of a change of a bucket's N or datacenters.
+#[derive(Serialize)]
+pub struct AlterationDocument {
+    /// The replication factor of the partitions that have not finished.
+    pub from_n: u8,
+    /// Their datacenters. Omitted if the bucket was stored in all of them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub from_datacenters: Vec<String>,
+    /// The number of finished partitions.
+    pub finished: usize,
+    /// The number of all partitions.
+    pub partitions: u32,
+    /// True if the alteration waits for `atoll ring resume`.
+    pub cancelled: bool,
+}
+
+impl std::fmt::Display for AlterationDocument {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let state = if self.cancelled { "alteration cancelled" } else { "altering" };
+        write!(f, "{state}: {} of {} partitions finished", self.finished, self.partitions)
+    }
+}
+
+/// Returns the name that selects a bucket: `NAME`, or `NAME@ID` if `NAME` does not resolve to it.
+pub fn qualified_name(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> String {
+    let name = entry.definition.name.as_str();
+    match registry.resolve(name).is_ok_and(|(first, _)| first == id) {
+        true => name.to_owned(),
+        false => format!("{name}@{}", short_id(id)),
+    }
+}
+
 /// Builds the document for one entry of the bucket registry.
-pub fn document(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> BucketDocument {
-    let Definition { name, n, datacenters, generation, properties, .. } = &entry.definition;
+pub fn document(
+    view: &View,
+    registry: &Registry,
+    id: BucketId,
+    entry: &RegistryEntry,
+) -> BucketDocument {
+    let Definition { name, generation, properties, .. } = &entry.definition;
     let active = registry.live_entries(name.as_str());
-    let owns_name = active.first().is_some_and(|(first, _)| *first == id);
-    let qualified_name =
-        if owns_name { name.to_string() } else { format!("{name}@{}", short_id(id)) };
+    let transition = view.replication(id.on_ring(&entry.definition));
+    let names = |pin: PinnedDatacenters| pin.names().iter().map(ToString::to_string).collect();
+    let progress = view.alteration_progress().filter(|_| !transition.is_settled());
+    let altering = progress.map(|finished| AlterationDocument {
+        from_n: transition.from.n,
+        from_datacenters: names(PinnedDatacenters::from_ids(transition.from.datacenters, view)),
+        finished,
+        partitions: view.partitions().count(),
+        cancelled: !view.is_alteration_running(),
+    });
     BucketDocument {
         name: name.to_string(),
         id: id.to_string(),
-        qualified_name,
+        qualified_name: qualified_name(registry, id, entry),
         kind: atoll_client::public_kind(&entry.definition).to_string(),
         sorted: entry.definition.layout.sorted,
         index: entry.definition.layout.index.clone(),
-        n: *n,
-        datacenters: datacenters.names().iter().map(ToString::to_string).collect(),
+        n: transition.to.n,
+        datacenters: names(entry.definition.pin(view)),
+        altering,
         feed: entry.definition.layout.feed,
         generation: *generation,
         dropped: entry.dropped,
@@ -179,12 +232,13 @@ pub fn propagation(reply: &BucketChangeReply) -> Propagation {
 
 /// Returns the documents of the buckets that match `predicate`, sorted by name.
 pub fn documents(
+    view: &View,
     registry: &Registry,
     predicate: impl Fn(&RegistryEntry) -> bool,
 ) -> Vec<BucketDocument> {
     let selected = registry.entries().filter(|(_, entry)| predicate(entry));
     let mut buckets: Vec<BucketDocument> =
-        selected.map(|(id, entry)| document(registry, id, entry)).collect();
+        selected.map(|(id, entry)| document(view, registry, id, entry)).collect();
     buckets.sort_by(|a, b| {
         (&a.name, a.dropped, &a.qualified_name).cmp(&(&b.name, b.dropped, &b.qualified_name))
     });

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use atoll_client::{MoveReport, MovesReport, NodeId, View};
-use atoll_ring::{Partition, PartitionOwners};
+use atoll_ring::Partition;
 use serde::Serialize;
 
 use crate::ring::frozen;
@@ -93,10 +93,7 @@ impl MoveDocument {
         partition: Partition,
         move_reports: impl Iterator<Item = &'a MoveReport>,
     ) -> MoveDocument {
-        let (old, new) = match view.owners(partition) {
-            PartitionOwners::One(owners) => (owners, owners),
-            PartitionOwners::Joint { old, new } => (old, new),
-        };
+        let (old, new) = view.moving_owners(partition).expect("the partition is moving");
         let difference = |nodes: &[NodeId], excluded: &[NodeId]| -> Vec<String> {
             nodes.iter().filter(|node| !excluded.contains(node)).map(NodeId::to_string).collect()
         };

@@ -25,7 +25,12 @@ pub use self::{
     connectivity::Connectivity,
     stopping::StopCheck,
 };
-use crate::{expiry::CertificateExpiry, moves::MovesDocument, object, ring, unless_empty};
+use crate::{
+    buckets::{self, BucketWarning},
+    expiry::CertificateExpiry,
+    moves::MovesDocument,
+    object, ring, unless_empty,
+};
 
 /// A snapshot of the status of all cluster members.
 pub struct ClusterStatus {
@@ -50,6 +55,8 @@ pub struct ClusterStatus {
     pub voters_wait: Option<String>,
     /// The reason why the removal of a datacenter cannot finish.
     pub removal_wait: Option<String>,
+    /// The buckets whose durability or availability differs from what the ring suggests.
+    pub bucket_warnings: Vec<BucketWarning>,
 }
 
 /// The part of the ring that a member owns, and how a pending change alters it.
@@ -92,11 +99,15 @@ impl ClusterStatus {
         let responses = join_all(view.members().iter().map(query_member)).await;
         let registry = fetch_registry(client, &responses, timeout);
         let (reports, registry) = join(client.moves(timeout), registry).await;
-        let buckets = registry.iter().flat_map(|it| it.entries()).filter(|(_, it)| !it.dropped);
-        let replications = buckets.map(|(_, entry)| entry.definition.replication()).collect();
+        let live = registry.iter().flat_map(|it| it.entries()).filter(|(_, it)| !it.dropped);
+        // Each partition of a bucket that is being altered has one or both of its replications.
+        let transitions = live.map(|(id, entry)| view.replication(id.on_ring(&entry.definition)));
+        let replications = transitions.flat_map(|it| [it.from, it.to]).collect();
+        let bucket_warnings = registry.iter().flat_map(|it| buckets::warnings(&view, it)).collect();
         let (nodes, availability) = diagnose(&view, responses, &replications);
         let remaining = view.target_datacenters();
-        let removal_wait = registry.and_then(|it| it.check_datacenters_remain(remaining).err());
+        let removal_wait =
+            registry.and_then(|it| it.check_datacenters_remain(&view, remaining).err());
         let reports = reports.into_iter();
         let reports = reports.filter_map(|(node, report)| Some((node, report.ok()?))).collect();
         let moves = MovesDocument::from_reports(&view, &reports);
@@ -116,6 +127,7 @@ impl ClusterStatus {
             voters_reachable,
             voters_wait,
             removal_wait,
+            bucket_warnings,
         }
     }
 
@@ -146,6 +158,7 @@ impl ClusterStatus {
             voters_reachable: None,
             voters_wait: None,
             removal_wait: None,
+            bucket_warnings: Vec::new(),
         }
     }
 
@@ -187,6 +200,7 @@ impl ClusterStatus {
             replicas: self.view.replicas(),
             datacenters: ring::datacenters(&self.view),
             ?removal_wait: self.removal_wait.as_ref(),
+            bucket_warnings: &self.bucket_warnings,
             ?leader: self.leader.map(|node| node.to_string()),
             // present if the leader has failed and no successor is known yet
             ?leader_problem: self.leader_problem,

@@ -144,7 +144,7 @@ class Atoll:
         `feed=True` adds a change feed, and `index` adds or replaces the value index; None removes
         them. The nodes build them in the background, and reads that need them fail until then.
         """
-        # The gateway explains that these cannot be changed.
+        # The gateway explains that these are not properties.
         fixed = ("kind", "n", "datacenters", "sorted")
         body = {field: properties.pop(field, None) for field in fixed}
         for field, removed in (("feed", False), ("index", "")):

@@ -85,7 +85,7 @@ impl Client {
         }
         let bucket = self.bucket(options).await?;
         if let ChangeTarget::Write { write, value_bytes } = target {
-            self.resolve_quorum(options, bucket.definition()).await?;
+            self.resolve_quorum(options, &bucket).await?;
             check_limits(&write.key, value_bytes, bucket.definition())?;
         }
         let mut timeout = options.timeout_ms(&bucket.definition().properties);

@@ -62,6 +62,10 @@ impl ResolvedBucket {
     pub(crate) fn definition(&self) -> &Definition {
         &self.entry.definition
     }
+
+    pub(crate) fn on_ring(&self) -> atoll_ring::RingBucket {
+        self.id.on_ring(self.definition())
+    }
 }
 
 impl BucketCache {
@@ -271,7 +275,8 @@ impl Client {
         self.change_buckets(change, options).await
     }
 
-    /// Changes the properties of a bucket. Its kind, N and datacenters cannot be changed.
+    /// Changes the properties of a bucket. Its kind cannot be changed, and its N and datacenters
+    /// are changed through the ring; see [`atoll_ring::Alteration`].
     ///
     /// If the change adds a change feed or a value index, the nodes build it in the background;
     /// see [`Client::index_builds`].
@@ -341,6 +346,6 @@ impl Client {
     /// The settings are inconsistent, or the bucket does not exist.
     pub async fn quorum(&self, options: &Options) -> Result<Quorum, RequestError> {
         let bucket = self.bucket(options).await?;
-        self.resolve_quorum(options, bucket.definition()).await
+        self.resolve_quorum(options, &bucket).await
     }
 }

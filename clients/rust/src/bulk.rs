@@ -68,7 +68,7 @@ impl BulkClient {
     ) -> Result<BulkClient, RequestError> {
         let client: Arc<Client> = client.into();
         let bucket = client.bucket(&options).await?;
-        client.resolve_quorum(&options, bucket.definition()).await?;
+        client.resolve_quorum(&options, &bucket).await?;
         // With the ID, a bucket that is dropped and created again is an error and not a new target.
         let name = format!("{}@{}", bucket.definition().name, bucket.id);
         Ok(BulkClient {

@@ -8,7 +8,7 @@
 use std::{fmt, time::Duration};
 
 use atoll_ring::{Datacenter, Member, MemberState, NodeId, Quorum, QuorumRequest, View};
-use atoll_wire::{Request, ViewQuery, bucket::Definition};
+use atoll_wire::{Request, ViewQuery};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::RwLock;
@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use crate::{Client, Options, RequestError};
+use crate::{Client, Options, RequestError, buckets::ResolvedBucket};
 
 /// A datacenter within this round-trip time is taken to be the client's own.
 const OWN_DATACENTER_MAX: Duration = Duration::from_millis(5);
@@ -122,14 +122,18 @@ impl Client {
     }
 
     /// Resolves the quorum of a request. Before it rejects the request, it refreshes the view,
-    /// because a datacenter may have been added since the last reply.
+    /// because a datacenter may have been added or the bucket altered since the last reply.
     pub(crate) async fn resolve_quorum(
         &self,
         options: &Options,
-        bucket: &Definition,
+        bucket: &ResolvedBucket,
     ) -> Result<Quorum, RequestError> {
-        options.check_downgrade(bucket)?;
-        let resolve = || bucket.quorum(&self.quorum_request(options), &self.view());
+        options.check_downgrade(bucket.definition())?;
+        let resolve = || {
+            let (request, view) = (self.quorum_request(options), self.view());
+            let transition = view.replication(bucket.on_ring());
+            bucket.definition().quorum_during(&request, &view, transition, transition.wider())
+        };
         if let Ok(quorum) = resolve() {
             return Ok(quorum);
         }

@@ -167,7 +167,7 @@ impl Client {
         options: &Options,
     ) -> Result<KeysPage, RequestError> {
         let bucket = self.bucket(options).await?;
-        self.resolve_quorum(options, bucket.definition()).await?;
+        self.resolve_quorum(options, &bucket).await?;
         let list = Request::List(ListRequest {
             prefix: Bytes::copy_from_slice(prefix),
             page: page.cloned().unwrap_or_default(),

@@ -485,7 +485,7 @@ impl Log<'_> {
     async fn append_as(&self, value: Bytes, id: Option<u128>) -> Result<u64, RequestError> {
         // An entry that exceeds a limit must not consume an offset.
         let bucket = self.client.bucket(&self.options).await?;
-        self.client.resolve_quorum(&self.options, bucket.definition()).await?;
+        self.client.resolve_quorum(&self.options, &bucket).await?;
         check_limits(&self.key(&sort_key(u64::MAX)), value.len(), bucket.definition())?;
         let group = self.client.append_groups.join(self);
         let offset = self.write_entry(&value, id).await?;

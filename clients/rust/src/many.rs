@@ -219,7 +219,7 @@ impl Client {
             Ok(bucket) => bucket,
             Err(error) => return requests.iter().map(|_| Err(error.clone())).collect(),
         };
-        if let Err(error) = self.resolve_quorum(options, bucket.definition()).await {
+        if let Err(error) = self.resolve_quorum(options, &bucket).await {
             return requests.iter().map(|_| Err(error.clone())).collect();
         }
         let mut remaining = Vec::new();

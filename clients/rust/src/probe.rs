@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use atoll_ring::Replication;
+use atoll_ring::RingBucket;
 use futures_util::future::join_all;
 use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -58,7 +58,7 @@ struct StalenessProbeKey<'a> {
     client: &'a Client,
     options: &'a Options,
     bucket: BucketId,
-    replication: Replication,
+    on_ring: RingBucket,
     name: String,
     /// The context of the last write; `None` if the key must be read before the next one.
     context: Option<ContextToken>,
@@ -80,10 +80,10 @@ impl Client {
         options: &Options,
     ) -> Result<Vec<StalenessPoint>, RequestError> {
         let bucket = self.bucket(options).await?;
-        let (bucket, replication) = (bucket.id, bucket.definition().replication());
+        let (bucket, on_ring) = (bucket.id, bucket.on_ring());
         let key = |number: u32| {
             let name = format!("probe:{number}");
-            StalenessProbeKey { client: self, options, bucket, replication, name, context: None }
+            StalenessProbeKey { client: self, options, bucket, on_ring, name, context: None }
         };
         key(0).probe(Duration::ZERO).await?;
         let start = Instant::now();
@@ -131,8 +131,8 @@ impl StalenessProbeKey<'_> {
         };
         // The client would prefer an idle owner, which is often the one that has just written.
         let view = client.view();
-        let owners = view.owners(view.partition(self.bucket.token(key)));
-        let mut owners = owners.of(self.replication).all();
+        let partition = view.partition(self.bucket.token(key));
+        let mut owners = view.bucket_owners(partition, self.on_ring).all();
         owners.retain(|owner| client.is_local(*owner, self.options));
         let via = owners.choose(&mut &client.random).copied();
 

@@ -378,7 +378,7 @@ impl Client {
         options: &Options,
     ) -> Result<Explanation, RequestError> {
         let bucket = self.bucket(options).await?;
-        self.resolve_quorum(options, bucket.definition()).await?;
+        self.resolve_quorum(options, &bucket).await?;
         check_limits(key, 0, bucket.definition())?;
         let key = Bytes::copy_from_slice(key);
         let explain = Request::Explain(ExplainRequest {
@@ -503,7 +503,7 @@ impl Client {
     ) -> Result<(NodeId, Reply), RequestError> {
         let mut bucket = self.bucket(options).await?;
         loop {
-            self.resolve_quorum(options, bucket.definition()).await?;
+            self.resolve_quorum(options, &bucket).await?;
             check_limits(key, value_bytes, bucket.definition())?;
             let mut request = request(bucket.definition());
             if let Request::Get(GetRequest { quorum, .. })

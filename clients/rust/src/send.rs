@@ -17,7 +17,7 @@
 use std::{borrow::Cow, time::Duration};
 
 use atoll_antientropy::Kind;
-use atoll_ring::{Datacenter, Epoch, NodeId, OwnerSet, Partition, Replication, View};
+use atoll_ring::{Datacenter, Epoch, NodeId, OwnerSet, Partition, RingBucket, View};
 use atoll_transport::{CallError, tls::DIAL_TIMEOUT};
 use atoll_wire::{
     Channel, Envelope, ErrorCode, Failure, FrameError, GetRequest, ReadResponse, Receipt,
@@ -615,8 +615,7 @@ impl Client {
         partition: Partition,
         options: &Options,
     ) -> (Vec<NodeId>, bool) {
-        let replication = bucket.definition().replication();
-        preferred_owners(view, partition, replication, self.request_datacenter(options))
+        preferred_owners(view, partition, bucket.on_ring(), self.request_datacenter(options))
     }
 
     /// Returns the possible coordinators in order: the node named in `options`, or else the key's
@@ -752,10 +751,10 @@ fn is_in(view: &View, node: NodeId, datacenter: Option<Datacenter>) -> bool {
 fn preferred_owners(
     view: &View,
     partition: Partition,
-    replication: Replication,
+    bucket: RingBucket,
     datacenter: Option<Datacenter>,
 ) -> (Vec<NodeId>, bool) {
-    let mut owners = view.owners(partition).of(replication).all();
+    let mut owners = view.bucket_owners(partition, bucket).all();
     let is_away = !owners.iter().any(|owner| is_in(view, *owner, datacenter));
     owners.retain(|owner| is_away || is_in(view, *owner, datacenter));
     (owners, is_away)
@@ -763,7 +762,7 @@ fn preferred_owners(
 
 #[cfg(test)]
 mod tests {
-    use atoll_ring::DatacenterSet;
+    use atoll_ring::{DatacenterSet, Replication};
 
     use super::*;
     use crate::datacenter::tests::view;
@@ -780,7 +779,7 @@ mod tests {
             (1, DatacenterSet::ALL, "ap", "eu us", true),
         ] {
             for partition in view.partitions().all() {
-                let replication = Replication { n, datacenters };
+                let replication = Replication { n, datacenters }.into();
                 let preferred = preferred_owners(&view, partition, replication, from.parse().ok());
                 let name = |node: &NodeId| view.member(*node).unwrap().datacenter.to_string();
                 let mut names: Vec<String> = preferred.0.iter().map(name).collect();

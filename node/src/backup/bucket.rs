@@ -126,7 +126,7 @@ impl BackupBucket {
             BackupBucketError::NotFound { name: name.into(), source, buckets }
         })?;
         let definition = entry.definition.clone();
-        coverage.buckets.insert((definition.replication(), definition.kind == Kind::Strong));
+        coverage.buckets.insert((id.on_ring(&definition), definition.kind == Kind::Strong));
         coverage.check(set.view()).map_err(BackupBucketError::Uncovered)?;
         let highest_revision = registry.min_revision().highest();
         Ok(BackupBucket {
@@ -291,9 +291,9 @@ impl BackupBucket {
         &self,
         partition: Partition,
     ) -> Result<BTreeMap<NodeId, GcWatermark>, BackupFileError> {
-        let replication = self.definition.replication();
-        let row = rows::watermark(Shard::new(partition, replication, self.definition.kind));
-        let owners = self.set.view().owners(partition).of(replication);
+        let (view, bucket) = (self.set.view(), self.id.on_ring(&self.definition));
+        let row = rows::watermark(Shard::new(view, partition, bucket, self.definition.kind));
+        let owners = view.bucket_owners(partition, bucket);
         let read = |(id, node): (&NodeId, &BackupNode)| {
             let sealed =
                 node.store.read(Keyspace::Meta, &row).map_err(self.set.store_error(*id))?;
@@ -305,7 +305,8 @@ impl BackupBucket {
 
     /// Returns the ranges in which a node may have lost records of this bucket.
     fn lost_ranges<'a>(&self, node: &'a BackupNode) -> impl Iterator<Item = &'a RowRange> {
-        let (ranges, n) = (node.metadata.ranges.iter(), self.definition.n);
+        let n = self.set.view().replication(self.id.on_ring(&self.definition)).narrower().n;
+        let ranges = node.metadata.ranges.iter();
         let lost = ranges.filter(move |(_, loss)| loss.copies().is_some_and(|copies| n <= copies));
         lost.map(|(range, _)| range)
     }
@@ -317,7 +318,7 @@ impl BackupBucket {
             let limit = if self.is_strong() { owners.len() / 2 + 1 } else { owners.len() };
             owners.is_empty() || missing < limit
         };
-        match self.set.view().owners(partition).of(self.definition.replication()) {
+        match self.set.view().bucket_owners(partition, self.id.on_ring(&self.definition)) {
             PartitionOwners::One(owners) => is_enough(&owners),
             PartitionOwners::Joint { old, new } => is_enough(&old) && is_enough(&new),
         }

@@ -9,7 +9,7 @@ use std::{
     fmt,
 };
 
-use atoll_ring::{NodeId, Partition, PartitionOwners, Replication, View};
+use atoll_ring::{NodeId, Partition, PartitionOwners, Replication, RingBucket, View};
 use atoll_wire::BackupStatus;
 
 use crate::mutation::{self, Mutation};
@@ -19,8 +19,8 @@ use crate::mutation::{self, Mutation};
 pub struct BackupCoverage {
     /// The included nodes, each with the partitions in which it may have lost strong records.
     pub nodes: BTreeMap<NodeId, BTreeSet<Partition>>,
-    /// The distinct combinations of replication and "is strong" among the buckets.
-    pub buckets: BTreeSet<(Replication, bool)>,
+    /// The distinct combinations of class and "is strong" among the buckets.
+    pub buckets: BTreeSet<(RingBucket, bool)>,
 }
 
 /// Partitions for which a backup has too few replicas.
@@ -55,7 +55,8 @@ impl BackupCoverage {
         if mutation::is_on(Mutation::BackupIgnoresCoverage) {
             return Ok(());
         }
-        for (replication, is_strong) in self.buckets.iter().copied() {
+        for (bucket, is_strong) in self.buckets.iter().copied() {
+            let replication = view.replication(bucket).narrower();
             let Replication { n, datacenters } = replication;
             let datacenters = match replication.is_pinned() {
                 true => view.datacenter_names(datacenters),
@@ -65,7 +66,7 @@ impl BackupCoverage {
             let mut uncovered =
                 CoverageGap { n, datacenters, is_strong, partitions, absent, incomplete };
             for partition in view.partitions().all() {
-                match view.owners(partition).of(replication) {
+                match view.bucket_owners(partition, bucket) {
                     PartitionOwners::One(owners) => {
                         self.check_owners(partition, &owners, &mut uncovered)
                     }

@@ -112,7 +112,7 @@ impl ConsistentCut {
             for member in live.filter(|member| !excluded.contains(&member.id)) {
                 coverage.add(member.id, &BackupStatus::default());
             }
-            coverage.buckets.insert((atoll_ring::Replication::everywhere(view.bucket_n()), false));
+            coverage.buckets.insert((view.default_bucket(), false));
             let mut cut = ConsistentCut { backup, view, coverage };
             // A short limit suffices on most networks, and costs least if the client dies.
             let limit = max_pause / (1 << 3_u32.saturating_sub(attempt));

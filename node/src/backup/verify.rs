@@ -246,7 +246,10 @@ impl<'a> BackupContents<'a> {
             if let Some((bucket, _)) = rows::bucket_and_key(row)
                 && let Some(partition) = rows::partition_of_data(row)
                 && let Some(entry) = self.registry.entry(bucket)
-                && self.view.owners(partition).of(entry.definition.replication()).contains(node)
+                && self
+                    .view
+                    .bucket_owners(partition, bucket.on_ring(&entry.definition))
+                    .contains(node)
                 && let Some(value) = store.read(Keyspace::Data, row)?
                 && let Some(record) = StoredRecord::decode(row, &value).ok().and_then(strong_record)
                 && record.stamp > newest.stamp
@@ -296,8 +299,11 @@ impl<'a> BackupContents<'a> {
 
     fn coverage(&self, set: &BackupSet) -> BackupCoverage {
         let live = self.registry.entries().filter(|(_, entry)| !entry.dropped);
-        let buckets = live.map(|(_, entry)| {
-            (entry.definition.replication(), entry.definition.kind == Kind::Strong)
+        let buckets = live.map(|(id, entry)| {
+            (
+                self.view.class_of(id.on_ring(&entry.definition)),
+                entry.definition.kind == Kind::Strong,
+            )
         });
         let incomplete = |node| {
             let partitions = set.node(node).into_iter().flat_map(|node| &node.incomplete);

@@ -10,7 +10,7 @@
 
 use std::{collections::VecDeque, sync::Arc};
 
-use atoll_ring::{DATACENTERS_MAX, NodeId, Partition, Quorum, Replication, View};
+use atoll_ring::{DATACENTERS_MAX, NodeId, Partition, Quorum, RingBucket, View};
 
 use crate::{
     cluster::Cluster,
@@ -26,7 +26,7 @@ const FALLBACKS_MAX: usize = 8;
 /// needed.
 #[derive(Clone)]
 pub(crate) struct Fallbacks {
-    route: Option<(Arc<View>, Partition, Replication)>,
+    route: Option<(Arc<View>, Partition, RingBucket)>,
     excluded: Option<NodeId>,
     remaining: Option<VecDeque<NodeId>>,
 }
@@ -39,7 +39,7 @@ impl Fallbacks {
 
     /// Returns all candidate fallbacks, including this node if it is not an owner.
     pub(crate) fn for_route(route: &KeyRoute) -> Self {
-        let placement = (route.view.clone(), route.partition, route.definition().replication());
+        let placement = (route.view.clone(), route.partition, route.on_ring());
         Fallbacks { route: Some(placement), excluded: None, remaining: None }
     }
 
@@ -74,8 +74,8 @@ impl Fallbacks {
 
     fn remaining(&mut self) -> &mut VecDeque<NodeId> {
         self.remaining.get_or_insert_with(|| {
-            let Some((view, partition, replication)) = &self.route else { return VecDeque::new() };
-            let owners = view.owners(*partition).of(*replication);
+            let Some((view, partition, bucket)) = &self.route else { return VecDeque::new() };
+            let owners = view.bucket_owners(*partition, *bucket);
             let (datacenters, mut taken) = (owners.datacenters(), [0; DATACENTERS_MAX]);
             let has_room = |node: &NodeId| {
                 view.datacenter_of(*node).filter(|id| datacenters.contains(*id)).is_some_and(|id| {

@@ -106,7 +106,7 @@ async fn try_changes(
             Some(waiter) => {
                 let until = (started + wait).min(coordinator.clock.now() + POLL_INTERVAL);
                 if timeout_at(until, waiter.notified.changed()).await.is_ok() {
-                    let all = notified + u64::from(view.replica_count(bucket.replication()));
+                    let all = notified + u64::from(view.replica_count(bucket.replication(&view)));
                     drop(timeout(LINGER, waiter.notified.wait_for(|count| *count >= all)).await);
                 }
                 give_up_at = coordinator.clock.now() + pass_time / 2;

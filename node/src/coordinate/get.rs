@@ -115,7 +115,7 @@ async fn try_get(
     }
     loop {
         let route = KeyRoute::new(&coordinator.replica, ctx.bucket, get.key.clone())?;
-        let planned = route.view.clone();
+        let (planned, location) = (route.view.clone(), (route.partition, route.on_ring()));
         let bound =
             route.definition().properties.staleness_bound(get.max_staleness_ms, &get.quorum);
         let failure = if let Some(bound_ms) = bound {
@@ -139,7 +139,7 @@ async fn try_get(
             }
         };
         if failure.code != ErrorCode::StaleView
-            || !must_resolve_again(&planned, &coordinator.cluster.view())
+            || !must_resolve_again(&planned, &coordinator.cluster.view(), location)
         {
             return Err(failure);
         }
@@ -147,11 +147,16 @@ async fn try_get(
 }
 
 /// Returns true if a level may have other totals in the `current` view than in the `planned` one.
-/// With one datacenter, the totals depend only on the bucket.
-fn must_resolve_again(planned: &View, current: &View) -> bool {
-    current.datacenters().len() > 1
-        && (current.populated_datacenters() != planned.populated_datacenters()
-            || current.replica_counts() != planned.replica_counts())
+/// With one datacenter, the totals depend only on the bucket's replication in the partition.
+fn must_resolve_again(
+    planned: &View,
+    current: &View,
+    (partition, bucket): (atoll_ring::Partition, atoll_ring::RingBucket),
+) -> bool {
+    current.replication_in(partition, bucket) != planned.replication_in(partition, bucket)
+        || (current.datacenters().len() > 1
+            && (current.populated_datacenters() != planned.populated_datacenters()
+                || current.replica_counts() != planned.replica_counts()))
 }
 
 /// Reads the joined state of a key on behalf of a write coordinator.
@@ -181,8 +186,9 @@ pub(super) async fn read_state_or_downgrade(
 /// Retries a read until it succeeds or the deadline passes. It replans after each view change, and
 /// retries while writes that the session has observed are still propagating.
 ///
-/// Fails with `StaleView` if the datacenters or their replica counts changed, because the quorum in
-/// `options` was resolved for the previous ones: a majority of three owners is not one of six.
+/// Fails with `StaleView` if the bucket's replication, the datacenters or their replica counts
+/// changed, because the quorum in `options` was resolved for the previous ones: a majority of three
+/// owners is not one of six.
 async fn read(
     coordinator: &Arc<Coordinator>,
     mut route: KeyRoute,
@@ -224,8 +230,8 @@ async fn read(
         }
         let planned = route.view.clone();
         route = route.refresh(&coordinator.cluster);
-        if must_resolve_again(&planned, &route.view) {
-            let detail = "the replica counts of the datacenters changed during the read; try again";
+        if must_resolve_again(&planned, &route.view, (route.partition, route.on_ring())) {
+            let detail = "the number of replicas changed during the read; try again";
             let failure = Failure::refused(ErrorCode::StaleView, detail);
             return Err(Failure { retry_after_ms: 100, ..failure });
         }

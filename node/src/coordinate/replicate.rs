@@ -882,8 +882,8 @@ impl Replication {
     /// Returns true if an owner has not acknowledged the write and still owns the key. A former
     /// owner does not need the write, and a new owner receives it through the move.
     fn needs_hint(&self, owner: NodeId) -> bool {
-        let owners = self.coordinator.cluster.view().owners(self.route.partition);
-        owners.of(self.route.definition().replication()).contains(owner)
+        let view = self.coordinator.cluster.view();
+        view.bucket_owners(self.route.partition, self.route.on_ring()).contains(owner)
             && !self.tracker.tally.has_acked(owner)
     }
 }

@@ -19,8 +19,8 @@
 //! None of this applies to a shard that [needs all members](Shard::needs_all_members). An absent
 //! member may have coordinated a write there that only the tombstone itself can suppress.
 //!
-//! A member never coordinates or stores a write of a bucket that is pinned to other datacenters, so
-//! its absence does not affect the shards of such buckets.
+//! A member never coordinates or stores a write of a bucket that has always been pinned to other
+//! datacenters, so its absence does not affect the shards of such buckets.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -44,7 +44,10 @@ use crate::{
     cluster::{Cluster, probe_schedule},
     config::RECOVERY_DELAY,
     mutation::{self, Mutation},
-    replica::{LocalReplica, watermarks::owns},
+    replica::{
+        LocalReplica,
+        watermarks::{datacenters_of, owns},
+    },
     storage::{Keyspace, RowScan, RowWrite, StoreError, meta, rows},
     threads::Scope,
 };
@@ -237,7 +240,10 @@ pub(super) async fn build_report(
             _ => Scope::Partition(partition).run(|| incarnation.reservations.issued(partition)),
         };
         let datacenters = DatacenterSet::ALL;
-        report.insert(Shard { partition, copies: 1, datacenters, needs_all_members: false }, dots);
+        report.insert(
+            Shard { partition, copies: 1, datacenters, needs_all_members: false, altered: None },
+            dots,
+        );
     }
     let hinted = partitions_with_hints(replica, range).await?;
     report.retain(|Shard { partition, .. }, _| {
@@ -285,7 +291,7 @@ pub(super) fn down_members(cluster: &Cluster) -> Vec<NodeId> {
 fn in_datacenters_of(view: &View, me: NodeId, absent: &[NodeId], shard: Shard) -> Vec<NodeId> {
     let datacenters = match view.datacenter_of(me) {
         Some(own) if mutation::is_on(Mutation::CollectWithinDatacenter) => DatacenterSet::only(own),
-        _ => shard.datacenters,
+        _ => datacenters_of(view, shard),
     };
     let may_hold =
         |member: &NodeId| view.datacenter_of(*member).is_none_or(|id| datacenters.contains(id));
@@ -305,7 +311,7 @@ pub(super) fn find_needed(
         let mut members = view.members().iter().filter(is_there);
         members.all(|member| absent.contains(&member.id) && member.state != MemberState::Dead)
     };
-    let storing = view.owners(shard.partition).of(shard.replication()).datacenters();
+    let storing = view.bucket_owners(shard.partition, shard.on_ring()).datacenters();
     if let Some(id) = storing.iter().find(is_cut_off) {
         let name = view.datacenter_names(DatacenterSet::only(id));
         return Some(format!(

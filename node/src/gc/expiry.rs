@@ -179,7 +179,7 @@ async fn delete(collector: &GarbageCollector, due: DueKey) -> Result<bool, Store
 fn cutoff_ms(replica: &LocalReplica, partition: Partition, past_ms: u64) -> Option<u64> {
     let cluster = &replica.cluster;
     let mut owners = cluster.view().owners(partition);
-    if replica.buckets.any_pinned() {
+    if replica.buckets.any_pinned(&cluster.view()) {
         // The owners in other datacenters may not store the value.
         owners = owners.in_datacenter(owners.datacenter_of(cluster.id)?);
     }

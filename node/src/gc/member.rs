@@ -26,7 +26,7 @@ use crate::{
         LocalReplica,
         strong::horizon,
         trust::{Purpose, Rows},
-        watermarks::{owns, shards_of},
+        watermarks::{datacenters_of, owns, shards_of},
     },
     request::failed,
     storage::StoreError,
@@ -160,10 +160,11 @@ async fn fence(
     };
     let mut blocked = BlockedPartitions::new();
     watermarks.retain(|shard, watermark| {
-        // A hint is addressed to a datacenter that stores its bucket.
+        // A hint is addressed to a datacenter that stores its bucket, or once did.
+        let datacenters = datacenters_of(&collector.cluster.view(), *shard);
         let has_hints = hinted
             .get(&shard.partition)
-            .is_some_and(|addressed| !addressed.intersection(shard.datacenters).is_empty());
+            .is_some_and(|addressed| !addressed.intersection(datacenters).is_empty());
         let reason = find_blocker(collector, *shard, watermark, has_hints, absent);
         reason.map(|reason| blocked.insert(shard.partition, reason)).is_none()
     });

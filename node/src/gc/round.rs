@@ -135,7 +135,7 @@ impl GcRound<'_> {
                 current.get(owner).and_then(|(_, watermarks)| watermarks.get(&shard))
                     == Some(&watermark)
             };
-            if self.view.owners(partition).of(shard.replication()).all().iter().all(has_watermark) {
+            if self.view.bucket_owners(partition, shard.on_ring()).all().iter().all(has_watermark) {
                 continue;
             }
             let me = self.collector.cluster.id;

@@ -376,9 +376,13 @@ impl NodeSnapshot {
         let lacks_majority = |owners: &[NodeId]| {
             owners.iter().filter(|owner| up.contains(owner)).count() <= owners.len() / 2
         };
-        let partitions = self.view.partitions().all();
-        let owners = partitions.map(|partition| self.view.owners(partition));
-        let replication = Replication { n: self.view.bucket_n(), datacenters };
+        let (partitions, bucket) = (self.view.partitions().all(), self.view.default_bucket());
+        let stored = self.view.replication(bucket);
+        if stored.narrower().datacenters.intersection(datacenters).is_empty() {
+            return 0;
+        }
+        let owners = partitions.map(|partition| self.view.bucket_owners(partition, bucket));
+        let replication = Replication { n: stored.wider().n, datacenters };
         let sets = owners.map(|owners| owners.of(replication).sets());
         sets.filter(|sets| sets.iter().any(|set| lacks_majority(set))).count()
     }

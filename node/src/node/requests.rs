@@ -110,7 +110,7 @@ impl Handler for Node {
                 || properties().is_some_and(|it| {
                     it.staleness_bound(get.max_staleness_ms, &get.quorum).is_some()
                 })
-                || buckets.replication(envelope.bucket).n == 1)
+                || self.view().replication(buckets.on_ring(envelope.bucket)).wider().n == 1)
             && !replica::strong::is_strong(&self.replica, envelope.bucket)
             && self.reads_inline()
     }

@@ -19,6 +19,7 @@ use crate::{
     replica::{
         record_writes::removal_writes,
         strong::{min_revision, moves},
+        watermarks,
     },
     storage::{Keyspace, RowWrite, StoreError, meta, rows},
     threads::Scope,
@@ -69,6 +70,7 @@ impl Node {
                 false => self.replica.disk.write(extra_writes, AckLevel::Durable).done().await,
             };
         }
+        watermarks::inherit(&self.replica, &next);
         let leftovers = moves::clear_regained_partitions(&self.replica, &next).await?;
         Scope::Node.wrap(self.install(next, history, extra_writes, &leftovers)).await
     }

@@ -1,6 +1,6 @@
 //! Cleanup: a former owner hands off and deletes its rows of partitions that it no longer owns. An
 //! owner that moved down the preference list does the same for buckets whose replication factor no
-//! longer includes it.
+//! longer includes it, and so does one that an alteration has removed from a bucket.
 //!
 //! Each row is verified individually. It is deleted only after an owner has confirmed an identical
 //! durable copy or has fsynced the row sent to it, and only if the row is unchanged and still
@@ -9,7 +9,7 @@
 
 use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
 
-use atoll_ring::{Epoch, NodeId, Partition, Replication};
+use atoll_ring::{Epoch, NodeId, Partition, RingBucket};
 use atoll_wire::{AckLevel, CoverageRequest, ReplicateRequest};
 use bytes::Bytes;
 use futures_util::{
@@ -154,13 +154,15 @@ async fn survey(replica: &LocalReplica, clean: &mut CleanPartitions) -> Result<(
     Ok(())
 }
 
-/// Returns true if this node does not own the partition, or is beyond the first N owners for some
-/// bucket.
+/// Returns true if this node does not own the partition, is beyond the first N owners for some
+/// bucket, or does not store some altered bucket.
 fn may_have_orphans(replica: &LocalReplica, partition: Partition) -> bool {
-    match replica.cluster.view().owners(partition).min_n(replica.cluster.id) {
-        None => true,
-        Some(from) => replica.buckets.any_with_copies(1..from),
-    }
+    let (view, me) = (replica.cluster.view(), replica.cluster.id);
+    let Some(from) = view.owners(partition).min_n(me) else { return true };
+    let is_elsewhere = |bucket| !view.bucket_owners(partition, bucket).contains(me);
+    replica.buckets.any_with_copies(&view, 1..from)
+        || (view.altered_buckets().any(is_elsewhere)
+            && !mutation::is_on(Mutation::KeepUnpinnedRows))
 }
 
 /// Returns true if this node should not store the row. Rows of dropped buckets are purged
@@ -255,21 +257,21 @@ async fn hand_off_partition(
         }
         let work = rebalance.replica.pacer.begin().await;
         let (page, next) = scan_orphans(&rebalance.replica, partition, after).await?;
-        let (mut strong, mut by_replication) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let (mut strong, mut by_class) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
         for (row, digest) in page {
             let bucket = bucket_of_row(&row);
-            let replication = rebalance.replica.buckets.replication(bucket);
-            let has_owners =
-                || !rebalance.cluster.view().owners(partition).of(replication).all().is_empty();
+            let class =
+                rebalance.cluster.view().class_of(rebalance.replica.buckets.on_ring(bucket));
+            let has_owners = || !rebalance.replica.owners_of(partition, bucket).all().is_empty();
             match is_strong(&rebalance.replica, bucket) && has_owners() {
                 true => strong.push((row, digest)),
-                false => by_replication.entry(replication).or_default().push((row, digest)),
+                false => by_class.entry(class).or_default().push((row, digest)),
             }
         }
         delete_orphans(&rebalance.replica, partition, &strong).await?; // The owners have them.
         work.end().await;
-        for (replication, page) in by_replication {
-            complete &= hand_off_page(rebalance, partition, replication, page).await?;
+        for (class, page) in by_class {
+            complete &= hand_off_page(rebalance, partition, class, page).await?;
         }
         after = next;
         if after.is_none() {
@@ -292,18 +294,18 @@ async fn release_quarantined(
     replica.trust.discard_keys(|row| is_here(row) && is_orphan(replica, partition, row)).await
 }
 
-/// Hands off rows of buckets with this replication. Returns true if an owner has them all.
+/// Hands off rows of buckets of this class. Returns true if an owner has them all.
 async fn hand_off_page(
     rebalance: &Rebalance,
     partition: Partition,
-    replication: Replication,
+    class: RingBucket,
     page: Vec<DigestedRow>,
 ) -> Result<bool, StoreError> {
     if mutation::is_on(Mutation::DeleteEarly) {
         delete_orphans(&rebalance.replica, partition, &page).await?;
         return Ok(true);
     }
-    let Some(owner) = handoff_target(rebalance, partition, replication) else { return Ok(false) };
+    let Some(owner) = handoff_target(rebalance, partition, class) else { return Ok(false) };
     let rows = page.iter().map(|(row, digest)| (&row[..], *digest));
     let request = CoverageRequest::new(partition.0, rows);
     let terms = Policy::BULK.within(CALL_TIMEOUT);
@@ -399,11 +401,11 @@ fn delete_orphan(
 fn handoff_target(
     rebalance: &Rebalance,
     partition: Partition,
-    replication: Replication,
+    class: RingBucket,
 ) -> Option<NodeId> {
     let view = rebalance.cluster.view();
     let successor = rebalance.state.lock().successors.get(&partition).copied();
-    let owners = view.owners(partition).of(replication).all();
+    let owners = view.bucket_owners(partition, class).all();
     let mut up: Vec<NodeId> = owners
         .into_iter()
         .filter(|owner| !rebalance.cluster.failure_detector.is_down(*owner))

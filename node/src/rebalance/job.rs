@@ -1,7 +1,7 @@
 //! Derives from a view which data a node must copy. Does no I/O.
 
 use atoll_ring::{
-    Epoch, MemberState, NodeId, Partition, PartitionOwners, Replication, View, copies,
+    Epoch, MemberState, NodeId, Partition, PartitionOwners, RingBucket, View, copies,
 };
 use atoll_wire::CopyRequest;
 
@@ -32,14 +32,14 @@ pub(super) struct CopyJob {
 
 impl CopyJob {
     /// Returns the copy that `node` must perform for a partition, if any. `strong` lists the
-    /// replication of the strong buckets.
+    /// classes of the strong buckets.
     pub(super) fn for_partition(
         view: &View,
         node: NodeId,
         partition: Partition,
-        strong: &[Replication],
+        strong: &[RingBucket],
     ) -> Option<CopyJob> {
-        let PartitionOwners::Joint { old, new } = view.owners(partition) else { return None };
+        let (old, new) = view.moving_owners(partition)?;
         let required = required_copies(view, partition);
         let needed = required.iter().filter(|(_, to)| *to == node);
         let needed: Vec<Option<NodeId>> = needed.map(|(from, _)| *from).collect();
@@ -65,6 +65,9 @@ impl CopyJob {
         let is_remote = |source: &NodeId| old.datacenter_of(*source) != Some(datacenter);
         if mutation::is_on(Mutation::CopyFromOwnDatacenterOnly) && !sources.iter().all(is_remote) {
             sources.retain(|source| !is_remote(source));
+        }
+        if mutation::is_on(Mutation::OneSource) && view.is_altering(partition) {
+            sources.retain(|source| *source == old[0]);
         }
         let first = new.in_datacenter(datacenter)[0];
         let is_seeded = first != node && needs_all(first) && sources.iter().any(is_remote);
@@ -98,7 +101,7 @@ impl CopyJob {
                 &view,
                 replica.cluster.id,
                 self.partition,
-                &replica.buckets.strong_replications(),
+                &replica.buckets.strong_classes(&view),
             )
             .as_ref()
                 == Some(self)
@@ -108,7 +111,14 @@ impl CopyJob {
 /// Returns the (source, destination) copies that a partition's move requires. A source of `None`
 /// means every old owner.
 pub(crate) fn required_copies(view: &View, partition: Partition) -> Vec<(Option<NodeId>, NodeId)> {
-    let PartitionOwners::Joint { old, new } = view.owners(partition) else { return Vec::new() };
+    let Some((old, new)) = view.moving_owners(partition) else { return Vec::new() };
+    if view.is_altering(partition) {
+        let is_skipped = |owner: &NodeId| {
+            mutation::is_on(Mutation::SwitchAtOnce)
+                || (mutation::is_on(Mutation::NoCopyOnShrink) && old.contains(owner))
+        };
+        return new.iter().filter(|owner| !is_skipped(owner)).map(|owner| (None, *owner)).collect();
+    }
     let mut needed = copies(&old, &new);
     if mutation::is_on(Mutation::CountBeforeCopy) {
         needed.retain(|(from, to)| from.is_some() && !old.contains(to));

@@ -86,8 +86,8 @@ fn join_row(
     let incoming = WatermarkedState::from(incoming);
     if incoming.state.kind() == Kind::Strong && !job.is_rebuild() {
         let (view, me) = (replica.cluster.view(), replica.cluster.id);
-        let replication = replica.buckets.replication(bucket_of_row(row));
-        if moves::sources(&view, me, job.partition, replication).is_empty() {
+        let bucket = replica.buckets.on_ring(bucket_of_row(row));
+        if moves::sources(&view, me, job.partition, bucket).is_empty() {
             return Some(Vec::new());
         }
         return owner::store_moved_record(replica, row, StrongState(incoming.state)).ok();

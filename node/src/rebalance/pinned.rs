@@ -49,6 +49,6 @@ pub(super) async fn retain_safe_moves(
         let remaining = remaining(partition);
         remaining == view.owners(partition).datacenters()
             || (!removed_owners(partition).iter().any(|owner| silent.contains(owner))
-                && registry.check_datacenters_remain(remaining).is_ok())
+                && registry.check_datacenters_remain(view, remaining).is_ok())
     });
 }

@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use atoll_ring::{NodeId, Partition, Replication};
+use atoll_ring::{NodeId, Partition, RingBucket};
 use atoll_wire::{
     BucketId, CopyRequest, CopyRows, DumpReply, DumpedRow, ErrorCode, Failure, RecoveryStatus,
     limits::{DUMP_ROWS_MAX, RECORD_KEY_BYTES_MAX},
@@ -94,7 +94,7 @@ fn may_send(rebalance: &Rebalance, peer: NodeId, request: &CopyRequest) -> Resul
         );
         return Err(Failure::refused(ErrorCode::StaleView, detail));
     }
-    let (me, strong) = (replica.cluster.id, replica.buckets.strong_replications());
+    let (me, strong) = (replica.cluster.id, replica.buckets.strong_classes(&view));
     let job = CopyJob::for_partition(&view, peer, partition, &strong);
     let Some(job) = job.filter(|job| job.sources.contains(&me)) else {
         return Err(malformed(format!("{peer} does not copy from {me}")));
@@ -106,9 +106,9 @@ fn may_send(rebalance: &Rebalance, peer: NodeId, request: &CopyRequest) -> Resul
     let not_yet = |detail: String, retry_after_ms| {
         Err(Failure { retry_after_ms, ..Failure::refused(ErrorCode::Corrupt, detail) })
     };
-    let is_barred = |replication: &Replication| {
-        moves::sources(&view, peer, partition, *replication).contains(&me)
-            && !replica.trust.counts(Rows::Strong(partition, *replication), Purpose::StreamStrong)
+    let is_barred = |bucket: &RingBucket| {
+        moves::sources(&view, peer, partition, *bucket).contains(&me)
+            && !replica.trust.counts(Rows::Strong(partition, *bucket), Purpose::StreamStrong)
     };
     if strong.iter().any(is_barred) {
         let detail = format!(
@@ -118,8 +118,10 @@ fn may_send(rebalance: &Rebalance, peer: NodeId, request: &CopyRequest) -> Resul
         );
         return not_yet(detail, 1000);
     }
-    // Only a range that affects a bucket which the peer will store holds up the copy.
-    let rows = Rows::Rank(partition, view.owners(partition).min_n(peer).unwrap_or(0));
+    // Only a range that affects a bucket which the peer will store holds up the copy. In an
+    // alteration, that bucket may so far have had any N.
+    let rank = view.owners(partition).min_n(peer).filter(|_| !view.is_altering(partition));
+    let rows = Rows::Rank(partition, rank.unwrap_or(0));
     match replica.trust.status(rows, Purpose::Stream) {
         RecoveryStatus::Verified => Ok(()),
         RecoveryStatus::Recovering | RecoveryStatus::Corrupt => {
@@ -158,7 +160,7 @@ impl<'a> CopyPage<'a> {
     ) -> Result<CopyPage<'a>, StoreError> {
         let (view, partition) = (replica.cluster.view(), Partition(request.partition));
         let job =
-            CopyJob::for_partition(&view, peer, partition, &replica.buckets.strong_replications());
+            CopyJob::for_partition(&view, peer, partition, &replica.buckets.strong_classes(&view));
         let limit = page_bytes_max(replica);
         let mut page = CopyPage {
             replica,
@@ -175,7 +177,7 @@ impl<'a> CopyPage<'a> {
         let from = view.owners(partition).min_n(peer).unwrap_or(u8::MAX);
         match request.rows {
             // In most clusters, no bucket uses a newly added slot.
-            _ if !replica.buckets.any_with_copies(from..u8::MAX) => {}
+            _ if !replica.buckets.any_with_copies(&view, from..u8::MAX) => {}
             CopyRows::AllRecords => page.add_all_records().await?,
             CopyRows::Tokens(first, last) if first > last => {}
             CopyRows::Tokens(first, last) => page.add_token_range(first, last).await?,
@@ -321,11 +323,12 @@ impl<'a> CopyPage<'a> {
         let is_source = if self.request.session == CopyRequest::REBUILD_SESSION {
             fence::stores_bucket(replica, partition, bucket)
         } else if is_strong(replica, bucket) {
-            let (view, replication) = (replica.cluster.view(), replica.buckets.replication(bucket));
-            let sources = moves::sources(&view, peer, partition, replication);
+            let (view, bucket) = (replica.cluster.view(), replica.buckets.on_ring(bucket));
+            let sources = moves::sources(&view, peer, partition, bucket);
             sources.contains(&replica.cluster.id) || (self.is_seed && !sources.is_empty())
         } else {
-            true
+            replica.owners_of(partition, bucket).is_joint()
+                || mutation::is_on(Mutation::SkipBarrier)
         };
         is_source
             && !replica.buckets.is_dropped(bucket)

@@ -19,7 +19,7 @@ use std::{
 };
 
 use atoll_antientropy::merkle::{HashWidth, MerkleTree};
-use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, changed_slots};
+use atoll_ring::{Epoch, NodeId, Partition, changed_slots};
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
@@ -285,10 +285,7 @@ impl<'a> MerkleExchange<'a> {
 
 /// Returns true if this node or the peer is taking over a slot of the partition and copying it.
 fn is_copied(cluster: &Cluster, peer: NodeId, partition: Partition) -> bool {
-    match cluster.view().owners(partition) {
-        PartitionOwners::One(_) => false,
-        PartitionOwners::Joint { old, new } => changed_slots(&old, &new)
-            .iter()
-            .any(|(_, joining)| *joining == cluster.id || *joining == peer),
-    }
+    cluster.view().moving_owners(partition).is_some_and(|(old, new)| {
+        changed_slots(&old, &new).iter().any(|(_, joining)| [cluster.id, peer].contains(joining))
+    })
 }

@@ -278,8 +278,8 @@ async fn send_to_others(
     timeout: Duration,
 ) -> Delivery {
     let view = replica.cluster.view();
-    let owners = view.owners(view.partition(hint.bucket.token(&hint.write.key)));
-    let mut owners = owners.of(replica.buckets.replication(hint.bucket)).all();
+    let partition = view.partition(hint.bucket.token(&hint.write.key));
+    let mut owners = replica.owners_of(partition, hint.bucket).all();
     owners.sort_by_key(|owner| replica.cluster.is_remote(*owner));
     for owner in owners.into_iter().filter(|owner| *owner != target) {
         let is_up = owner == replica.cluster.id || replica.cluster.failure_detector.is_up(owner);

@@ -188,7 +188,7 @@ pub(super) async fn compare(
         return Ok(OwnerComparison::Incomplete);
     };
     let view = replica.cluster.view();
-    let bucket_owners = view.owners(partition).of(replica.buckets.replication(bucket));
+    let bucket_owners = view.bucket_owners(partition, replica.buckets.on_ring(bucket));
     let owners = view.live_owners(bucket_owners);
     let (PartitionOwners::One(old_owners) | PartitionOwners::Joint { old: old_owners, .. }) =
         bucket_owners;

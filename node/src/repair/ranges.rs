@@ -332,8 +332,10 @@ impl RangeRepairPass<'_> {
         let owned = registry.entries().filter(|(id, entry)| {
             !entry.dropped && fence::stores_bucket(replica, self.partition, *id)
         });
+        // The owners that an alteration adds may not have the bucket yet.
+        let replication_of = |bucket| view.replication_in(self.partition, bucket).narrower();
         let owned: BTreeSet<Replication> =
-            owned.map(|(_, entry)| entry.definition.replication()).collect();
+            owned.map(|(id, entry)| replication_of(id.on_ring(&entry.definition))).collect();
         for pinned in owned.iter().filter(|it| it.is_pinned() && it.n <= affected) {
             let has_intact_owner = intact.clone().any(|(peer, response)| {
                 old_owners.of(*pinned).contains(peer) && response.damaged_copies < pinned.n
@@ -342,8 +344,8 @@ impl RangeRepairPass<'_> {
                 damaged_copies = damaged_copies.max(pinned.n);
             }
         }
-        let replication_of = |row: &Bytes| replica.buckets.replication(bucket_of_row(row));
-        let copies_of = |row: &Bytes| replication_of(row).n;
+        let bucket_of = |row: &Bytes| replica.buckets.on_ring(bucket_of_row(row));
+        let copies_of = |row: &Bytes| replication_of(bucket_of(row)).n;
         digests.retain(|row, _| {
             let is_repairable = self.is_accepted || copies_of(row) > damaged_copies;
             self.stores_row(row) && is_repairable && copies_of(row) <= affected
@@ -352,7 +354,8 @@ impl RangeRepairPass<'_> {
             let local_digest = by_node
                 .get(&replica.cluster.id)
                 .filter(|local_digest| **local_digest != ScannedRow::DAMAGED);
-            let bucket_owners = view.live_owners(owners.of(replication_of(row)));
+            let bucket_owners =
+                view.live_owners(view.bucket_owners(self.partition, bucket_of(row)));
             local_digest.is_none()
                 || bucket_owners.iter().any(|owner_id| by_node.get(owner_id) != local_digest)
         };
@@ -477,10 +480,11 @@ pub(crate) async fn handle_scan(
         }
     }
     let covering = ranges.iter().filter(|range| range.rows.intersection(&page).is_some());
-    let datacenter = caller.and_then(|caller| replica.cluster.view().datacenter_of(caller));
+    let view = replica.cluster.view();
+    let datacenter = caller.and_then(|caller| view.datacenter_of(caller));
     let is_shared = |row: &Bytes| {
-        let datacenters = replica.buckets.replication(bucket_of_row(row)).datacenters;
-        datacenter.is_none_or(|id| datacenters.contains(id))
+        let stored = view.replication_in(partition, replica.buckets.on_ring(bucket_of_row(row)));
+        datacenter.is_none_or(|id| stored.wider().datacenters.contains(id))
     };
     let listed = digests.into_iter().filter(|(row, _)| page.contains(row) && is_shared(row));
     let listed: Vec<_> =

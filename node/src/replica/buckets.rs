@@ -2,7 +2,7 @@
 //!
 //! The rules for changing and merging registries are in [`atoll_wire::bucket`]. This module
 //! persists the registry, one row per definition, and provides the lookups that the rest of the
-//! node needs: a bucket's replication ([`BucketCatalog::replication`]) and whether it is usable
+//! node needs: a bucket's place on the ring ([`BucketCatalog::on_ring`]) and whether it is usable
 //! ([`BucketCatalog::active`]).
 //!
 //! A definition is persisted before the bucket's first row. Both go through the same commit queue,
@@ -29,7 +29,7 @@ use std::{
 };
 
 use atoll_antientropy::Kind;
-use atoll_ring::{NodeId, Replication};
+use atoll_ring::{NodeId, Replication, RingBucket, Transition, View};
 use atoll_wire::{
     AccessControl, AckLevel, BucketId, ErrorCode, Failure,
     bucket::{MinRevision, Registry, RegistryEntry},
@@ -78,7 +78,7 @@ pub(crate) struct BucketCatalog {
 struct CatalogState {
     registry: Registry,
     digest: u64,
-    /// The distinct replications of all current and dropped buckets.
+    /// The distinct initial replications of all current and dropped buckets.
     replications: BTreeSet<Replication>,
     /// The minimum revision as last queued for disk.
     stored_min_revision: MinRevision,
@@ -94,7 +94,7 @@ pub(crate) fn read_min_revision(disk: &CommitQueue) -> Result<MinRevision, Store
 }
 
 fn all_replications(registry: &Registry) -> BTreeSet<Replication> {
-    let entries = registry.entries().map(|(_, entry)| entry.definition.replication());
+    let entries = registry.entries().map(|(_, entry)| entry.definition.initial_replication());
     entries.chain(registry.retired().values().copied()).collect()
 }
 
@@ -209,7 +209,7 @@ impl BucketCatalog {
 
     /// Returns true if the bucket is not in the registry, not even as dropped.
     pub(crate) fn is_unknown(&self, bucket: BucketId) -> bool {
-        self.replication(bucket).n == 0
+        self.on_ring(bucket).initial.n == 0
     }
 
     /// Returns the active buckets that have a change feed.
@@ -246,32 +246,38 @@ impl BucketCatalog {
         }
     }
 
-    /// Returns which owners store a bucket. Its N is 0 if the bucket is unknown. A dropped bucket
-    /// keeps its replication so that its remaining rows can be found.
-    pub(crate) fn replication(&self, bucket: BucketId) -> Replication {
+    /// Returns the value from which a view derives a bucket's owners. Its N is 0 if the bucket is
+    /// unknown. A dropped bucket keeps its owners so that its remaining rows can be found.
+    pub(crate) fn on_ring(&self, bucket: BucketId) -> RingBucket {
         let known = self.read(|state| match state.registry.entry(bucket) {
-            Some(entry) => Some(entry.definition.replication()),
+            Some(entry) => Some(entry.definition.initial_replication()),
             None => state.registry.retired().get(&bucket).copied(),
         });
         match known {
             Some(Replication { n, .. }) if mutation::is_on(Mutation::IgnorePin) => {
-                Replication::everywhere(n)
+                Replication::everywhere(n).into()
             }
-            known => known.unwrap_or(Replication::everywhere(0)),
+            Some(initial) => RingBucket { initial, id: Some(bucket.0) },
+            None => Replication::everywhere(0).into(),
         }
     }
 
-    /// Returns true if any bucket, including dropped ones, has a replication factor in the range.
-    pub(crate) fn any_with_copies(&self, copies: Range<u8>) -> bool {
-        self.read(|state| state.replications.iter().any(|it| copies.contains(&it.n)))
+    /// Returns true if any bucket, including dropped ones, may have a replication factor in the
+    /// range.
+    pub(crate) fn any_with_copies(&self, view: &View, copies: Range<u8>) -> bool {
+        let has_copies = |it: &Replication| copies.contains(&it.n);
+        let mut altered = view.altered_buckets().map(|bucket| view.replication(bucket));
+        self.read(|state| state.replications.iter().any(has_copies))
+            || altered.any(|Transition { from, to }| has_copies(&from) || has_copies(&to))
     }
 
-    /// Returns true if any bucket, including dropped ones, is pinned to specific datacenters.
-    pub(crate) fn any_pinned(&self) -> bool {
-        self.read(|state| state.replications.iter().any(|it| it.is_pinned()))
+    /// Returns true if any bucket, including dropped ones, may be pinned to specific datacenters.
+    pub(crate) fn any_pinned(&self, view: &View) -> bool {
+        view.altered_buckets().len() > 0
+            || self.read(|state| state.replications.iter().any(|it| it.is_pinned()))
     }
 
-    /// Returns the number of distinct replications of all buckets, including dropped ones.
+    /// Returns the number of distinct initial replications of all buckets, including dropped ones.
     pub(crate) fn replication_count(&self) -> usize {
         self.read(|state| state.replications.len())
     }
@@ -302,12 +308,13 @@ impl BucketCatalog {
         self.any_strong() && self.entry(bucket).is_some_and(|it| it.definition.kind == Kind::Strong)
     }
 
-    /// Returns the distinct replications of all strong buckets.
-    pub(crate) fn strong_replications(&self) -> Vec<Replication> {
+    /// Returns the distinct [classes](View::class_of) of all strong buckets.
+    pub(crate) fn strong_classes(&self, view: &View) -> Vec<RingBucket> {
         self.read(|state| {
-            let all = state.registry.entries().map(|(_, entry)| &entry.definition);
-            let strong = all.filter(|it| it.kind == Kind::Strong).map(|it| it.replication());
-            Vec::from_iter(strong.collect::<BTreeSet<_>>())
+            let all = state.registry.entries().map(|(id, entry)| (id, &entry.definition));
+            let strong = all.filter(|(_, definition)| definition.kind == Kind::Strong);
+            let classes = strong.map(|(id, definition)| view.class_of(id.on_ring(definition)));
+            Vec::from_iter(classes.collect::<BTreeSet<_>>())
         })
     }
 

@@ -305,7 +305,7 @@ pub(crate) fn follow_view(replica: &LocalReplica, before: &View, next: &View) {
         2 * owners.iter().filter(|owner| is_dead(next, **owner)).count() > owners.len()
     };
     for (bucket, entry) in replica.buckets.with_feed() {
-        let owners = |partition| next.owners(partition).of(entry.definition.replication());
+        let owners = |partition| next.bucket_owners(partition, bucket.on_ring(&entry.definition));
         if next.partitions().all().any(|at| owners(at).lists().any(|list| is_lost(list))) {
             replica.feed.raise_horizon(bucket, replica.feed.latest_now_ms());
         }

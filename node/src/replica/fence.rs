@@ -85,26 +85,34 @@ pub(crate) fn node_stores_bucket(
     partition: Partition,
     bucket: BucketId,
 ) -> bool {
-    let mut replication = replica.buckets.replication(bucket);
+    let mut bucket = replica.buckets.on_ring(bucket);
     if mutation::is_on(Mutation::StoreOutsidePinnedDatacenters) {
-        replication.datacenters = DatacenterSet::ALL;
+        bucket.initial.datacenters = DatacenterSet::ALL;
     }
-    replica.cluster.view().owners(partition).of(replication).contains(owner)
+    replica.cluster.with_view(|view| view.bucket_owners(partition, bucket).contains(owner))
 }
 
-/// Rejects data of a bucket that is pinned to datacenters other than this node's.
-fn require_datacenter(replica: &LocalReplica, bucket: BucketId) -> Result<(), Failure> {
-    let (me, replication) = (replica.cluster.id, replica.buckets.replication(bucket));
-    if !replication.is_pinned() {
+/// Rejects data of a bucket that is pinned to datacenters other than this node's. The error is
+/// retryable if the pin has been altered, because the sender may have another view.
+fn require_datacenter(
+    replica: &LocalReplica,
+    partition: Partition,
+    bucket: BucketId,
+) -> Result<(), Failure> {
+    let (me, view, bucket) =
+        (replica.cluster.id, replica.cluster.view(), replica.buckets.on_ring(bucket));
+    let stored = view.replication_in(partition, bucket).wider();
+    if !stored.is_pinned()
+        || view.datacenter_of(me).is_some_and(|own| stored.datacenters.contains(own))
+    {
         return Ok(());
     }
-    let view = replica.cluster.view();
-    if view.datacenter_of(me).is_some_and(|own| replication.datacenters.contains(own)) {
-        return Ok(());
-    }
-    let names = view.datacenter_names(replication.datacenters);
+    let names = view.datacenter_names(stored.datacenters);
     let detail = format!("{me} cannot store keys of a bucket that is pinned to {names}");
-    Err(Failure::refused(ErrorCode::BadDatacenter, detail))
+    Err(match view.class_of(bucket).id {
+        Some(_) => stale(detail),
+        None => Failure::refused(ErrorCode::BadDatacenter, detail),
+    })
 }
 
 /// Rejects an owner-only operation on a node that is not an owner. The sender has a different view;
@@ -117,9 +125,9 @@ pub(crate) fn require_ownership(
     match stores_bucket(replica, partition, bucket) || mutation::is_on(Mutation::SkipFence) {
         true => Ok(()),
         false => {
-            require_datacenter(replica, bucket)?;
+            require_datacenter(replica, partition, bucket)?;
             let (me, epoch) = (replica.cluster.id, replica.cluster.view().epoch());
-            let copies = replica.buckets.replication(bucket).n;
+            let copies = replica.owners_of(partition, bucket).max_len();
             Err(stale(format!(
                 "{me} is not among the first {copies} owners of partition {partition} at epoch \
                  {epoch}"
@@ -137,7 +145,7 @@ pub(crate) fn require_hint_target(
     bucket: BucketId,
     planned: Epoch,
 ) -> Result<(), Failure> {
-    require_datacenter(replica, bucket)?;
+    require_datacenter(replica, partition, bucket)?;
     let epoch = replica.cluster.view().epoch();
     let detail = format!("{owner} does not own the key (partition {partition}) at epoch {epoch}");
     match node_stores_bucket(replica, owner, partition, bucket) {

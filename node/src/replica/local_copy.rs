@@ -185,10 +185,8 @@ pub(crate) fn joined_hints(
     key: &[u8],
 ) -> Result<KeyState, StoreError> {
     let (partition, row) = row_of(&replica.cluster, bucket, key);
-    let view = replica.cluster.view();
     let mut joined: Option<CrdtState> = None;
-    let owners = view.owners(partition);
-    for owner in owners.of(replica.buckets.replication(bucket)).all() {
+    for owner in replica.owners_of(partition, bucket).all() {
         match replica.hints.read(owner, &row)? {
             LocalCopy::Missing => {}
             LocalCopy::Present(StoredRecord { state: hint, .. }) => match &mut joined {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use atoll_antientropy::{CausalContext, ContextToken, Dot, INTERVALS_MAX, Kind, TokenError};
-use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, Replication, Token, View};
+use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, RingBucket, Token, View};
 use atoll_wire::{
     BucketId, Envelope, ErrorCode, Failure, RESERVED_KEY_PREFIX,
     bucket::{Definition, RegistryEntry},
@@ -160,9 +160,14 @@ impl KeyRoute {
         self.bucket.token(&self.key)
     }
 
-    /// Returns the bucket's replication factor.
+    /// Returns the value from which a view derives the bucket's owners.
+    pub(crate) fn on_ring(&self) -> RingBucket {
+        self.bucket.on_ring(self.definition())
+    }
+
+    /// Returns the bucket's replication factor in this partition: the larger one while it changes.
     pub(crate) fn bucket_n(&self) -> u8 {
-        self.definition().n
+        self.view.replication_in(self.partition, self.on_ring()).wider().n
     }
 
     /// Returns the bucket's definition as of the start of the request.
@@ -172,7 +177,8 @@ impl KeyRoute {
 
     /// Returns the first `n` owners in each datacenter that stores the bucket.
     pub(crate) fn owners(&self, n: u8) -> PartitionOwners {
-        self.view.owners(self.partition).of(Replication { n, ..self.definition().replication() })
+        let owners = self.view.bucket_owners(self.partition, self.on_ring());
+        if n < self.bucket_n() { owners.first(n) } else { owners }
     }
 
     /// Returns the owners that a read may query: all of the first `n`.

@@ -27,8 +27,8 @@ use atoll_antientropy::{
     merkle::{CellId, DEPTH_MAX, FingerprintKey, MerkleTree, partition_hash},
 };
 use atoll_ring::{
-    DatacenterId, DatacenterSet, NodeId, Partition, PartitionOwners, Partitions, Replication,
-    Token, View,
+    DatacenterId, DatacenterSet, NodeId, Partition, Partitions, Replication, RingBucket, Token,
+    View,
 };
 use atoll_wire::BucketId;
 use bytes::Bytes;
@@ -36,6 +36,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
 
 use crate::{
+    mutation::{self, Mutation},
     replica::buckets::{BucketCatalog, bucket_of_row},
     storage::{
         Keyspace, RowScan, RowWrite, StoreError, commit::CommitQueue, rows, summary::RecordSummary,
@@ -91,9 +92,21 @@ struct TreesState {
     /// appear with several priorities.
     to_build: BTreeSet<(BuildPriority, Partition)>,
     building: Option<TreeBuild>,
+    /// The view from which the layouts were derived, if it has altered buckets.
+    view: Option<View>,
 }
 
 impl TreesState {
+    fn set_view(&mut self, view: &View) {
+        self.view = (view.altered_buckets().len() > 0).then(|| view.clone());
+    }
+
+    /// Returns the replication under which a partition's trees hold a bucket.
+    fn replication(&self, partition: Partition, bucket: RingBucket) -> Replication {
+        let stored = |view: &View| view.replication_in(partition, bucket).wider();
+        self.view.as_ref().map_or(bucket.initial, stored)
+    }
+
     fn partition(&self, partition: Partition) -> Option<&PartitionTrees> {
         self.owned.get(partition.index())?.as_ref()
     }
@@ -138,13 +151,18 @@ struct TreeLayout {
     /// The largest N that has its own tree.
     max_n: u8,
     datacenter: DatacenterId,
+    /// The [`View::storage_digest`], because an alteration moves a bucket to another tree.
+    alterations: u64,
 }
 
 impl TreeLayout {
     /// Returns the layout of a node, or `None` if it is not an owner.
-    fn new(owners: PartitionOwners, me: NodeId) -> Option<TreeLayout> {
+    fn new(view: &View, partition: Partition, me: NodeId) -> Option<TreeLayout> {
+        let owners = view.owners(partition);
+        let is_ignored = mutation::is_on(Mutation::KeepTreesAfterAlter);
+        let alterations = if is_ignored { 0 } else { view.storage_digest(partition) };
         let (min_n, datacenter) = (owners.min_n(me)?, owners.datacenter_of(me)?);
-        Some(TreeLayout { min_n, max_n: owners.max_len(), datacenter })
+        Some(TreeLayout { min_n, max_n: owners.max_len(), datacenter, alterations })
     }
 
     /// Returns the tree for buckets with this replication, or `None` if they are not stored here.
@@ -234,8 +252,9 @@ impl MerkleTrees {
             build_requested: Notify::new(),
             build_ended: Notify::new(),
         };
-        let layouts = partitions.all().map(|partition| TreeLayout::new(view.owners(partition), me));
+        let layouts = partitions.all().map(|partition| TreeLayout::new(view, partition, me));
         let mut state = TreesState { owned: trees.load(layouts)?, ..TreesState::default() };
+        state.set_view(view);
         for (partition, owned) in partitions.all().zip(&state.owned) {
             let Some(owned) = owned else { continue };
             if !owned.is_built {
@@ -253,7 +272,7 @@ impl MerkleTrees {
             && trees.disk.guard().ranges(|_| true).is_empty()
         {
             for partition in missing {
-                let layout = TreeLayout::new(view.owners(partition), me).expect("it is owned");
+                let layout = TreeLayout::new(view, partition, me).expect("it is owned");
                 trees.install(partition, PartitionTrees::unbuilt(layout));
             }
         }
@@ -271,8 +290,9 @@ impl MerkleTrees {
     /// Applies a new view without reading the disk: requests trees for newly owned partitions, and
     /// drops those of partitions that are no longer owned.
     pub(crate) fn follow(&self, view: &View, me: NodeId) {
+        self.state.lock().set_view(view);
         for partition in self.partitions.all() {
-            let next = TreeLayout::new(view.owners(partition), me);
+            let next = TreeLayout::new(view, partition, me);
             let before = self.state.lock().partition(partition).map(|owned| owned.layout);
             if next == before {
                 continue;
@@ -282,7 +302,7 @@ impl MerkleTrees {
             if let (Some(mut owned), Some(layout)) = (previous, next)
                 && owned.is_built
                 && layout == (TreeLayout { min_n: layout.min_n, ..owned.layout })
-                && !self.buckets.any_with_copies(layout.min_n..owned.layout.min_n)
+                && !self.buckets.any_with_copies(view, layout.min_n..owned.layout.min_n)
             {
                 owned.trees.retain(|n, _| *n >= layout.min_n);
                 self.install(partition, PartitionTrees { layout, ..owned });
@@ -304,9 +324,10 @@ impl MerkleTrees {
         let partition = rows::partition_of_data(row).filter(|_| before != after)?;
         let version = |summary| self.version(row, summary);
         let (before, after, bucket) = (before.map(version), after.map(version), bucket_of_row(row));
-        let replication = self.buckets.replication(bucket);
+        let on_ring = self.buckets.on_ring(bucket);
         let mut state = self.state.lock();
-        let TreesState { owned, to_build, building } = &mut *state;
+        let replication = state.replication(partition, on_ring);
+        let TreesState { owned, to_build, building, .. } = &mut *state;
         let owned = owned.get_mut(partition.index())?.as_mut()?;
         let (n, pin) = (owned.layout.tree(replication)?, owned.layout.pin(replication));
         let change = KeyChange { n, pin, token, bucket, before, after };
@@ -381,8 +402,9 @@ impl MerkleTrees {
 
     /// Returns true if this node keeps the tree and a bucket's rows belong in it.
     pub(crate) fn contains(&self, name: TreeName, bucket: BucketId) -> bool {
-        let replication = self.buckets.replication(bucket);
-        let layout = self.state.lock().partition(name.partition).map(|owned| owned.layout);
+        let (bucket, state) = (self.buckets.on_ring(bucket), self.state.lock());
+        let replication = state.replication(name.partition, bucket);
+        let layout = state.partition(name.partition).map(|owned| owned.layout);
         layout.and_then(|layout| layout.tree(replication)) == Some(name.n)
             && name.remote.is_none_or(|remote| replication.datacenters.contains(remote))
     }

@@ -27,7 +27,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{NodeId, Partition, PartitionOwners, Replication, View};
+use atoll_ring::{NodeId, Partition, PartitionOwners, RingBucket, View};
 use atoll_wire::{BucketId, RecoveryStatus, Shard};
 use bytes::Bytes;
 
@@ -61,8 +61,8 @@ pub(crate) enum Rows<'a> {
     Key(&'a Bytes),
     /// The keys of a bucket in a partition.
     Bucket(Partition, BucketId),
-    /// The keys of the strong buckets with this replication.
-    Strong(Partition, Replication),
+    /// The keys of the strong buckets of this class.
+    Strong(Partition, RingBucket),
     /// The keys that share a GC watermark.
     Shard(Shard),
     /// The keys of the buckets with at least this many replicas, which the owner of that rank has.
@@ -295,7 +295,7 @@ impl Trust {
         purpose: Purpose,
     ) -> ScanStatus {
         let (rows, mut checks) = (Rows::Bucket(partition, bucket), purpose.checks());
-        let (copies, mut damaged_ranges) = (self.buckets.replication(bucket).n, Vec::new());
+        let (copies, mut damaged_ranges) = (self.copies(rows), Vec::new());
         while let [check @ (Check::Ranges | Check::Digests), rest @ ..] = checks {
             damaged_ranges.extend(self.failing_ranges(Rows::Rank(partition, copies), *check));
             checks = rest;
@@ -351,19 +351,27 @@ impl Trust {
             && rows.bucket().is_none_or(|bucket| self.buckets.is_strong(bucket))
     }
 
-    /// Returns the replication that all of the rows have, if there is one.
-    fn replication(&self, rows: Rows<'_>) -> Option<Replication> {
-        match rows {
-            Rows::Strong(_, replication) => Some(replication),
-            Rows::Shard(shard) => Some(shard.replication()),
-            _ => rows.bucket().map(|bucket| self.buckets.replication(bucket)),
-        }
+    /// Returns the partition and the bucket class that all of the rows have, if they have the same.
+    fn location(&self, rows: Rows<'_>) -> Option<(Partition, RingBucket)> {
+        let bucket = match rows {
+            Rows::Strong(_, bucket) => bucket,
+            Rows::Shard(shard) => shard.on_ring(),
+            _ => self.buckets.on_ring(rows.bucket()?),
+        };
+        Some((rows.partition()?, bucket))
+    }
+
+    /// Returns the N that all of the rows have, or else 0. While it changes, this is the smaller
+    /// one, because the additional owners may not have the rows.
+    fn copies(&self, rows: Rows<'_>) -> u8 {
+        let Some((partition, bucket)) = self.location(rows) else { return 0 };
+        self.cluster.with_view(|view| view.replication_in(partition, bucket).narrower().n)
     }
 
     /// Returns the partition and the owners that all of the rows have, if they have the same.
     fn placement(&self, rows: Rows<'_>) -> Option<(Partition, PartitionOwners)> {
-        let (partition, replication) = (rows.partition()?, self.replication(rows)?);
-        Some((partition, self.cluster.view().owners(partition).of(replication)))
+        let (partition, bucket) = self.location(rows)?;
+        Some((partition, self.cluster.view().bucket_owners(partition, bucket)))
     }
 
     /// Returns a summary of the states.

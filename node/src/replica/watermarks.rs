@@ -6,14 +6,17 @@
 //! the same moment. The assertion does not hold for a key whose record was corrupt, or for a shard
 //! that this node no longer owns.
 //!
+//! A bucket gets a shard of its own when it is first altered. That shard inherits the watermark and
+//! the fence of the previous one, because the tombstones below them may already be gone.
+//!
 //! ```text
-//!   meta   `floor/<partition><N><datacenters><needs all members>`   the encoded watermark
+//!   meta   `floor/<partition><N><datacenters><needs all members>[<bucket>]`   the watermark
 //! ```
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};
 
 use atoll_antientropy::{CrdtState, Dot, GcWatermark, WatermarkedState};
-use atoll_ring::{DatacenterSet, NodeId, Partition, View};
+use atoll_ring::{DatacenterSet, NodeId, Partition, RingBucket, View};
 use atoll_wire::{AckLevel, BucketId, ErrorCode, Failure, Shard, ShardWatermarks};
 use bytes::Bytes;
 
@@ -42,6 +45,22 @@ struct WatermarkTables {
     attempts: u64,
     /// Corrupt records found since startup.
     corruptions: u64,
+    /// The shards, in partition 0, of the buckets that are first altered in the view that is being
+    /// installed. Until then, they follow every change of their previous shards.
+    heirs: Vec<Shard>,
+}
+
+impl WatermarkTables {
+    /// Adds a copy of each watermark for the heirs of its shard.
+    fn with_heirs(&self, mut watermarks: ShardWatermarks) -> ShardWatermarks {
+        for (shard, watermark) in watermarks.clone() {
+            let heirs = self.heirs.iter().map(|heir| Shard { partition: shard.partition, ..*heir });
+            for heir in heirs.filter(|heir| shard == Shard { altered: None, ..*heir }) {
+                watermarks.entry(heir).or_default().join(&watermark);
+            }
+        }
+        watermarks
+    }
 }
 
 /// The GC watermarks that apply to one key.
@@ -159,8 +178,42 @@ pub(crate) fn shard_of_bucket(
     partition: Partition,
     bucket: BucketId,
 ) -> Option<Shard> {
-    let bucket = replica.buckets.entry(bucket)?;
-    Some(Shard::new(partition, bucket.definition.replication(), bucket.definition.kind))
+    let definition = &replica.buckets.entry(bucket)?.definition;
+    let (mut bucket, kind) = (bucket.on_ring(definition), definition.kind);
+    if mutation::is_on(Mutation::SharedShard) {
+        bucket = replica.cluster.view().replication(bucket).to.into();
+    }
+    Some(replica.cluster.with_view(|view| Shard::new(view, partition, bucket, kind)))
+}
+
+/// Passes watermarks and fences on to the shards of the buckets that are first altered in `next`,
+/// until that view is published. The writes are queued before those of the view.
+///
+/// A node that does not know such a bucket has never stored or collected any of its rows.
+pub(crate) fn inherit(replica: &LocalReplica, next: &View) {
+    let view = replica.cluster.view();
+    let heir = |bucket: RingBucket| {
+        let kind = replica.buckets.entry(BucketId(bucket.id?))?.definition.kind;
+        Some(Shard::new(next, Partition(0), bucket, kind))
+    };
+    let new = next.altered_buckets().filter(|bucket| view.class_of(*bucket).id.is_none());
+    let heirs: Vec<Shard> = new.filter_map(heir).collect();
+    if heirs.is_empty() || mutation::is_on(Mutation::EmptyWatermark) {
+        return;
+    }
+    let store = &replica.watermarks;
+    store.tables.write().heirs = heirs;
+    let fences = store.tables.read().fences.clone();
+    store.fence(&fences);
+    store.rewrite();
+}
+
+/// Returns the datacenters whose members may hold hints or orphaned rows of a shard.
+pub(crate) fn datacenters_of(view: &View, shard: Shard) -> DatacenterSet {
+    match mutation::is_on(Mutation::ForgetOldDatacenters) {
+        true => view.replication(shard.on_ring()).wider().datacenters,
+        false => view.datacenters_ever(shard.on_ring()),
+    }
 }
 
 impl WatermarkStore {
@@ -187,6 +240,7 @@ impl WatermarkStore {
     /// Drops the watermarks of shards that this node no longer owns, before any of their rows is
     /// handed off.
     pub(crate) fn follow(&self, view: &View, me: NodeId) {
+        self.tables.write().heirs.clear();
         if !mutation::is_on(Mutation::KeepWatermark) {
             self.drop_where(|shard| !owns(view, me, shard));
         }
@@ -218,6 +272,7 @@ impl WatermarkStore {
 
     pub(crate) fn raise(&self, watermarks: ShardWatermarks) {
         let mut tables = self.tables.write();
+        let watermarks = tables.with_heirs(watermarks);
         let raise = |(shard, watermark)| {
             let current = tables.current.entry(shard).or_default();
             current.join(&watermark);
@@ -240,8 +295,8 @@ impl WatermarkStore {
     /// have ended when this returns.
     pub(crate) fn fence(&self, watermarks: &ShardWatermarks) {
         let mut tables = self.tables.write();
-        for (shard, watermark) in watermarks {
-            tables.fences.entry(*shard).or_default().join(watermark);
+        for (shard, watermark) in tables.with_heirs(watermarks.clone()) {
+            tables.fences.entry(shard).or_default().join(&watermark);
         }
         drop(tables);
         threads::wait_for_steps(); // A running step may have passed the old fence.
@@ -295,13 +350,18 @@ impl Drop for AwaitGuard<'_> {
 
 /// Returns true if a node is one of the owners of a shard.
 pub(crate) fn owns(view: &View, node: NodeId, shard: Shard) -> bool {
-    view.owners(shard.partition).of(shard.replication()).contains(node)
+    view.bucket_owners(shard.partition, shard.on_ring()).contains(node)
 }
 
 /// Returns the range of all shards of the partitions from `first` to `last`.
 pub(crate) fn shards_of(first: Partition, last: Partition) -> RangeInclusive<Shard> {
     let datacenters = DatacenterSet::EMPTY;
-    let shard =
-        |partition, copies| Shard { partition, copies, datacenters, needs_all_members: false };
+    let shard = |partition, copies| Shard {
+        partition,
+        copies,
+        datacenters,
+        needs_all_members: false,
+        altered: None,
+    };
     shard(first, 0)..=shard(last, u8::MAX)
 }

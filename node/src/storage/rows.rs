@@ -133,17 +133,22 @@ pub fn watermark(shard: Shard) -> Bytes {
     row.put_u8(shard.copies);
     row.put_u32(shard.datacenters.0);
     row.put_u8(shard.needs_all_members.into());
+    row.extend(shard.altered.iter().flatten());
     row.freeze()
 }
 
 /// Decodes a watermark row. Returns `None` if it is corrupt.
 pub fn read_watermark(row: &[u8], sealed: &Bytes) -> Option<(Shard, GcWatermark)> {
-    let fields: [u8; 8] = row.strip_prefix(WATERMARK)?.try_into().ok()?;
-    let [high, low, copies, datacenters @ .., class] = fields;
+    let (fields, bucket) = row.strip_prefix(WATERMARK)?.split_first_chunk::<8>()?;
+    let [high, low, copies, datacenters @ .., class] = *fields;
+    let altered = if bucket.is_empty() { None } else { Some(bucket.try_into().ok()?) };
     let datacenters = DatacenterSet(u32::from_be_bytes(datacenters));
     let decoded = GcWatermark::decode(&super::meta::open(row, sealed).ok()?).ok()?;
     let partition = Partition(u16::from_be_bytes([high, low]));
-    Some((Shard { partition, copies, datacenters, needs_all_members: class != 0 }, decoded))
+    Some((
+        Shard { partition, copies, datacenters, needs_all_members: class != 0, altered },
+        decoded,
+    ))
 }
 
 /// Returns the partition in a data or digest row key.

@@ -780,6 +780,7 @@ async fn invalid_gc_steps_are_rejected() {
             copies,
             datacenters: atoll_ring::DatacenterSet::ALL,
             needs_all_members: false,
+            altered: None,
         };
         encode_watermarks(&[(shard, Default::default())].into())
     };

@@ -186,7 +186,9 @@ async fn bucket_pinned_to_a_datacenter_that_is_being_added_does_not_prevent_a_ba
     let scheduled = with_second_datacenter(&cluster.view);
     let us = scheduled.datacenter_id(datacenter("us")).expect("n4 is registered");
     let mut coverage = BackupCoverage::default();
-    coverage.buckets.insert((Replication { n: 1, datacenters: DatacenterSet::only(us) }, false));
+    coverage
+        .buckets
+        .insert((Replication { n: 1, datacenters: DatacenterSet::only(us) }.into(), false));
     coverage.nodes.extend((1..=4).map(|id| (NodeId(id), Default::default())));
     assert_eq!(coverage.check(&scheduled), Ok(()));
     assert_eq!(coverage.check(&with_moves_begun(&scheduled)), Ok(()));

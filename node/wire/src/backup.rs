@@ -69,8 +69,8 @@ impl BackupExtent {
 pub struct BackupStatus {
     /// The epoch of the node's view; 0 after the snapshot is confirmed.
     pub epoch: u64,
-    /// The distinct combinations of replication and "is strong" among the node's buckets.
-    pub buckets: Vec<(atoll_ring::Replication, bool)>,
+    /// The distinct combinations of class and "is strong" among the node's buckets.
+    pub buckets: Vec<(atoll_ring::RingBucket, bool)>,
     /// The partitions in which the node may lack strong records that it once acknowledged, as a
     /// bitmap: partition `p` is bit `p % 8` of byte `p / 8`.
     pub incomplete: Vec<u8>,

@@ -10,7 +10,7 @@
 
 use std::fmt;
 
-use atoll_ring::{DatacenterSet, Partition, Token};
+use atoll_ring::{Partition, RingBucket, Token};
 use serde::{Deserialize, Serialize};
 
 pub mod definition;
@@ -19,6 +19,7 @@ mod layout;
 pub mod min_revision;
 pub mod properties;
 pub mod registry;
+mod ring_changes;
 
 /// The value kinds, re-exported from `antientropy`.
 pub use atoll_antientropy::Kind;
@@ -32,8 +33,8 @@ pub use registry::{
     ResolveBucketError,
 };
 
-/// The ID of a bucket: 16 bytes of the BLAKE3 hash of its name, kind, N, generation and, if it is
-/// pinned, its datacenters.
+/// The ID of a bucket: 16 bytes of the BLAKE3 hash of its name, kind, generation, initial N and,
+/// if it was created with a pin, those datacenters.
 ///
 /// If the bucket is [sorted](Layout::sorted), the last four bytes are a tag and a flag, so that a
 /// node can place a record without its bucket's definition.
@@ -94,6 +95,11 @@ impl BucketId {
         self.0[LAYOUT_TAG_AT..FLAGS_AT] == LAYOUT_TAG && self.0[FLAGS_AT] == SORTED
     }
 
+    /// Returns the value from which a view derives the owners of this bucket, given its definition.
+    pub fn on_ring(self, definition: &Definition) -> RingBucket {
+        RingBucket { initial: definition.initial_replication(), id: Some(self.0) }
+    }
+
     /// Returns the position of a record on the ring. All rows of a key have the same one.
     pub fn token(self, record_key: &[u8]) -> Token {
         match self.is_sorted() {
@@ -131,37 +137,5 @@ impl fmt::Debug for BucketId {
 impl fmt::Display for BucketId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, f)
-    }
-}
-
-// Finds the buckets that the removal of a datacenter would leave without owners.
-
-/// The number of bucket names in the message.
-const NAMES_MAX: usize = 10;
-
-impl Registry {
-    /// Checks that every bucket is stored in one of the `remaining` datacenters.
-    ///
-    /// # Errors
-    /// Returns a message that names the other buckets and the next step.
-    pub fn check_datacenters_remain(&self, remaining: DatacenterSet) -> Result<(), String> {
-        let live = self.entries().filter(|(_, entry)| !entry.dropped);
-        let stranded: Vec<&str> = live
-            .map(|(_, entry)| &entry.definition)
-            .filter(|it| it.replication().datacenters.intersection(remaining).is_empty())
-            .map(|definition| definition.name.as_str())
-            .collect();
-        if stranded.is_empty() {
-            return Ok(());
-        }
-        let mut names = stranded[..stranded.len().min(NAMES_MAX)].join(", ");
-        if stranded.len() > NAMES_MAX {
-            names += &format!(" and {} more", stranded.len() - NAMES_MAX);
-        }
-        Err(format!(
-            "the datacenter cannot be removed, because these buckets are pinned to no other: \
-             {names}; copy their data to other buckets, from a backup if the datacenter is lost, \
-             then drop them (`atoll bucket drop`)"
-        ))
     }
 }

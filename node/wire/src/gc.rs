@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use atoll_antientropy::{GcWatermark, Kind};
-use atoll_ring::{DatacenterSet, Partition, Replication};
+use atoll_ring::{DatacenterSet, Partition, Replication, RingBucket, View};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -15,29 +15,36 @@ use crate::{
 
 /// The keys that share a GC watermark: those of one partition in buckets with the same N and
 /// datacenters. They have the same owners, and need the same members for a GC round.
+///
+/// An altered bucket has a shard of its own. A round on other buckets does not compare all of its
+/// owners, so their watermark could cover values that it has not yet replicated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Shard {
     /// The partition.
     pub partition: Partition,
-    /// The N of the buckets.
+    /// The initial N of the buckets.
     pub copies: u8,
-    /// The datacenters that store the buckets.
+    /// The initial datacenters of the buckets.
     pub datacenters: DatacenterSet,
     /// True for the buckets whose tombstones cannot be collected while any member is down.
     pub needs_all_members: bool,
+    /// The ID of the shard's only bucket, if that has been altered.
+    pub altered: Option<[u8; 16]>,
 }
 
 impl Shard {
-    /// Returns the shard of a partition's keys in a bucket with this replication and kind.
-    pub fn new(partition: Partition, replication: Replication, kind: Kind) -> Shard {
-        let Replication { n: copies, datacenters } = replication;
+    /// Returns the shard of a partition's keys in a bucket of this kind.
+    pub fn new(view: &View, partition: Partition, bucket: RingBucket, kind: Kind) -> Shard {
+        let RingBucket { initial: Replication { n: copies, datacenters }, id: altered } =
+            view.class_of(bucket);
         let needs_all_members = kind.deletes_unobserved_writes();
-        Shard { partition, copies, datacenters, needs_all_members }
+        Shard { partition, copies, datacenters, needs_all_members, altered }
     }
 
-    /// Returns which owners of the partition store the shard.
-    pub fn replication(self) -> Replication {
-        Replication { n: self.copies, datacenters: self.datacenters }
+    /// Returns the value from which a view derives the owners of the shard.
+    pub fn on_ring(self) -> RingBucket {
+        let initial = Replication { n: self.copies, datacenters: self.datacenters };
+        RingBucket { initial, id: self.altered }
     }
 }
 

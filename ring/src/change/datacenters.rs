@@ -106,7 +106,7 @@ impl View {
 
     pub(super) fn set_replicas(&mut self, requested: &ReplicaCounts) -> Result<(), Rejected> {
         // The loss of a datacenter can leave fewer replicas than the N of the default bucket.
-        let min = self.bucket_n.min(self.max_replicas());
+        let min = self.replication(self.default_bucket()).wider().n.min(self.max_replicas());
         let counts = match requested {
             ReplicaCounts::PerDatacenter(named) => named.0.clone(),
             ReplicaCounts::Each(count) => {
@@ -166,6 +166,7 @@ impl View {
             dead.push(member.id);
         }
         dead.into_iter().for_each(|node| self.end_moves_to(node));
+        self.unpin_lost_default();
         Ok(())
     }
 }

@@ -5,7 +5,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Datacenter, DatacenterError, Member, NodeId, Replicas, ViewError};
+use crate::{Alteration, Datacenter, DatacenterError, Member, NodeId, Replicas, ViewError};
 
 /// A topology change requested by an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,6 +62,22 @@ pub enum TopologyChange {
         /// The failed datacenter.
         datacenter: Datacenter,
     },
+    /// Changes the N or the datacenters of buckets.
+    Replication(Alteration),
+    /// Continues a cancelled alteration.
+    ResumeAlteration {
+        /// True to give the finished partitions their previous replication instead.
+        reverse: bool,
+    },
+}
+
+impl TopologyChange {
+    /// Returns true if the change concerns the replication of buckets, and no partition changes
+    /// its owners.
+    #[must_use]
+    pub fn is_alteration(&self) -> bool {
+        matches!(self, TopologyChange::Replication(_) | TopologyChange::ResumeAlteration { .. })
+    }
 }
 
 impl fmt::Display for TopologyChange {
@@ -86,6 +102,14 @@ impl fmt::Display for TopologyChange {
             TopologyChange::Rebalance => write!(f, "rebalance"),
             TopologyChange::RemoveDeadDatacenter { datacenter } => {
                 write!(f, "remove dead datacenter {datacenter}")
+            }
+            TopologyChange::Replication(alteration) => alteration.fmt(f),
+            TopologyChange::ResumeAlteration { reverse } => {
+                write!(
+                    f,
+                    "{} the cancelled alteration",
+                    if *reverse { "reverse" } else { "resume" }
+                )
             }
         }
     }

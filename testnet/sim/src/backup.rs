@@ -218,8 +218,8 @@ fn resolve(
 ) -> BTreeMap<String, (u64, Option<i64>)> {
     let cluster = &world.cluster;
     let newest = |key: &str| {
-        let (name, owners) = (cluster.row(key), view.owners(cluster.partition(key)));
-        let owners = owners.of(cluster.replication(key)).all();
+        let name = cluster.row(key);
+        let owners = view.bucket_owners(cluster.partition(key), cluster.on_ring(key)).all();
         let read = |store: &EngineStore| {
             let value = store.read(Keyspace::Data, &name).expect("the store was verified")?;
             StoredRecord::decode(&name, &value).ok()

@@ -7,7 +7,7 @@ use std::{cell::RefCell, time::Duration};
 
 use atoll_antientropy::Kind;
 use atoll_node::storage::rows;
-use atoll_ring::{DatacenterId, NodeId, Replication};
+use atoll_ring::{DatacenterId, NodeId, RingBucket};
 use atoll_wire::{
     BucketChange, BucketId, RESERVED_KEY_PREFIX, RegistryChange, Reply, Request,
     bucket::{BucketSpec, DEFAULT_BUCKET, Definition, Layout, PinnedDatacenters, Properties},
@@ -71,12 +71,12 @@ impl BucketOptions {
             let definition = Definition {
                 name: name.to_owned().try_into().expect("a valid name"),
                 kind,
-                n: match name {
+                initial_n: match name {
                     NARROW_BUCKET => 2,
                     WIDE_BUCKET => WIDE_REPLICAS,
                     _ => REPLICATION_FACTOR,
                 },
-                datacenters: PinnedDatacenters(pinned.into_iter().collect()),
+                initial_pin: PinnedDatacenters(pinned.into_iter().collect()),
                 generation: 0,
                 layout: Layout {
                     sorted: is_indexed
@@ -117,9 +117,10 @@ impl SimCluster {
         &self.find_bucket(key).1
     }
 
-    /// Returns which owners of its partition store a key.
-    pub fn replication(&self, key: &str) -> Replication {
-        self.definition(key).replication()
+    /// Returns the value from which a view derives the owners of a key.
+    pub fn on_ring(&self, key: &str) -> RingBucket {
+        let (id, definition) = self.find_bucket(key);
+        id.on_ring(definition)
     }
 
     /// Returns the bucket and the record key of a name.
@@ -176,8 +177,8 @@ pub async fn create<K: AsRef<str>>(world: &RefCell<SimWorld>, from: NodeId, keys
         let change = RegistryChange::Create(BucketSpec {
             name: bucket.name.as_str().into(),
             kind: bucket.kind,
-            n: Some(bucket.n),
-            datacenters: bucket.datacenters.names(),
+            n: Some(bucket.initial_n),
+            datacenters: bucket.initial_pin.names(),
             layout: bucket.layout,
             properties: bucket.properties,
         });

@@ -179,6 +179,10 @@ impl Environment for SimEnvironment<'_> {
         *self.0.borrow_mut().stats.errors.entry(label).or_default() += 1;
     }
 
+    fn has_alterations(&self) -> bool {
+        self.0.borrow().has_alterations
+    }
+
     fn durable_min(&self) -> u8 {
         0
     }

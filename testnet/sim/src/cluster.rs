@@ -490,7 +490,7 @@ impl SimCluster {
 
     /// Returns the owners of a key, including future owners while its partition is moving.
     pub fn owners(&self, key: &str) -> Vec<NodeId> {
-        self.head().owners(self.partition(key)).of(self.replication(key)).all()
+        self.head().bucket_owners(self.partition(key), self.on_ring(key)).all()
     }
 
     fn token(&self, key: &str) -> Token {
@@ -675,12 +675,16 @@ impl SimCluster {
         }
     }
 
-    /// Returns true if the node alone stores the pinned bucket in some partition. After a data
-    /// loss, it cannot prove that the partition was empty and must wait for an operator.
-    pub fn is_only_owner_of_pinned_partition(&self, node: NodeId) -> bool {
-        let (head, pinned) = (self.head(), self.replication(NARROW_KEYS[0]));
-        let is_only_owner =
-            |partition| head.owners(partition).of(pinned).lists().any(|owners| **owners == [node]);
-        pinned.is_pinned() && head.partitions().all().any(is_only_owner)
+    /// Returns true if the node alone stores, or will store, the pinned bucket or an altered one in
+    /// some partition. After a data loss, it cannot prove that the partition was empty and must
+    /// wait for an operator.
+    pub fn is_only_owner_of_partition(&self, node: NodeId) -> bool {
+        let (head, narrow) = (self.head(), self.on_ring(NARROW_KEYS[0]));
+        let pinned = narrow.initial.is_pinned().then_some(narrow);
+        let is_only_owner = |bucket| {
+            let owners = |partition| head.owners(partition).of(head.replication(bucket).narrower());
+            head.partitions().all().any(|at| owners(at).lists().any(|list| **list == [node]))
+        };
+        head.altered_buckets().chain(pinned).any(is_only_owner)
     }
 }

@@ -11,11 +11,11 @@ use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use atoll_antientropy::{CrdtState, Dot, GcWatermark, WatermarkedState};
 use atoll_node::storage::{Keyspace, memory::MemoryStore, rows};
-use atoll_ring::{NodeId, PartitionOwners};
+use atoll_ring::{NodeId, PartitionOwners, View};
 use atoll_wire::Shard;
 use bytes::Bytes;
 
-use crate::cluster::{RowContent, SimCluster, decode_row};
+use crate::cluster::{RowContent, SimCluster, decode_row, stored_view};
 
 /// The join of all durable copies, by data row.
 pub struct DurableState(BTreeMap<Bytes, WatermarkedState>);
@@ -62,16 +62,22 @@ impl DurableState {
 
 /// Returns the synced GC watermark that applies to a key on a disk.
 pub fn synced_watermark(cluster: &SimCluster, store: &MemoryStore, key: &str) -> GcWatermark {
-    let row = rows::watermark(Shard::new(
-        cluster.partition(key),
-        cluster.replication(key),
-        cluster.definition(key).kind,
-    ));
     let applies = store.synced_row(Keyspace::Quarantine, &cluster.row(key)).is_none();
-    let sealed = store.synced_row(Keyspace::Meta, &row).filter(|_| applies);
-    sealed
-        .and_then(|sealed| rows::read_watermark(&row, &sealed))
-        .map_or(GcWatermark::NONE, |(_, own)| own)
+    let read = |shard| {
+        let row = rows::watermark(shard);
+        let sealed = store.synced_row(Keyspace::Meta, &row).filter(|_| applies);
+        sealed.and_then(|sealed| rows::read_watermark(&row, &sealed)).map(|(_, own)| own)
+    };
+    let (head, bucket) = (cluster.head(), cluster.on_ring(key));
+    let shard = |view: &View| {
+        Shard::new(view, cluster.partition(key), bucket, cluster.definition(key).kind)
+    };
+    let own = shard(&head);
+    // A disk that has missed the bucket's first alteration still uses the previous shard.
+    let is_outdated = || stored_view(store).is_none_or(|view| shard(&view) != own);
+    let shared =
+        || (own.altered.is_some() && is_outdated()).then(|| read(Shard { altered: None, ..own }));
+    read(own).or_else(|| shared()?).unwrap_or_default()
 }
 
 /// Returns the data rows for which a disk may have a record or a GC watermark.
@@ -171,7 +177,11 @@ fn is_retained_elsewhere(
         {
             return true;
         }
-        let owners = rows::partition_of_data(row).map(|partition| head.owners(partition));
+        let bucket = head.class_of(cluster.on_ring(&cluster.key_name(row)));
+        let owners = rows::partition_of_data(row).map(|partition| match bucket.id {
+            Some(_) => head.bucket_owners(partition, bucket),
+            None => head.owners(partition),
+        });
         let mut remaining = WatermarkedState::from(CrdtState::unknown(lost.state.kind()));
         for holder in cluster.nodes() {
             let is_retained = |holder: NodeId| {
@@ -200,7 +210,7 @@ pub fn other_owners_cover(cluster: &SimCluster, node: NodeId) -> bool {
     candidate_rows(cluster, store).iter().all(|row| {
         let Some(own) = synced_replica(cluster, store, row) else { return true };
         let Some(partition) = rows::partition_of_data(row) else { return true };
-        let owners = head.owners(partition).of(cluster.replication(&cluster.key_name(row)));
+        let owners = head.bucket_owners(partition, cluster.on_ring(&cluster.key_name(row)));
         let (PartitionOwners::One(owners) | PartitionOwners::Joint { old: owners, .. }) = owners;
         if !owners.contains(&node) {
             return true;

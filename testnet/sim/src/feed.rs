@@ -219,7 +219,7 @@ impl FeedConsumer {
 
     /// Records the start of a read of each register, from enough owners to meet every majority.
     fn begin_reads(&self, world: &RefCell<SimWorld>) -> Vec<Op> {
-        let (n, get) = (self.bucket.n, RegisterOperation::Get);
+        let (n, get) = (self.bucket.initial_n, RegisterOperation::Get);
         let levels = Levels { n, need: n.div_ceil(2), owners: n.div_ceil(2), ..Levels::NONE };
         let begin = |key: &String| {
             SimEnvironment(world).begin(self.number, key.as_bytes(), get, None, levels)

@@ -120,6 +120,16 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
             SearchScope::SingleFault(SimFaultKind::Corruption)
         }
         Mutation::TrustOwnClock => SearchScope::Expiry,
+        Mutation::SwitchAtOnce
+        | Mutation::NoCopyOnShrink
+        | Mutation::OneSource
+        | Mutation::CountsNotLevels
+        | Mutation::SharedShard
+        | Mutation::EmptyWatermark
+        | Mutation::ForgetOldDatacenters
+        | Mutation::KeepTreesAfterAlter
+        | Mutation::RecoverOldBucketsOnly
+        | Mutation::KeepUnpinnedRows => SearchScope::ScenarioTest,
         Mutation::IgnoreRevocation
         | Mutation::CheckAccessOnce
         | Mutation::SkipAccessBarrier

@@ -2,16 +2,17 @@
 //!
 //! It adds nodes, decommissions and replaces members, removes nodes that it has shut
 //! down, changes weights, zones and the number of owners per partition, and may cancel at any step.
+//! In the profile `alterations`, it mostly changes the N and the datacenters of buckets.
 //! Like the CLI, it sends its commands over the network to any node and retries if there is no
 //! response. A change is planned only after the previous one has finished or been canceled; only
 //! the removal of a dead node may interrupt it. At the end, [`Operator::finish_changes`] leaves no
 //! change incomplete.
 
-use std::{cell::RefCell, sync::Arc, time::Duration};
+use std::{cell::RefCell, collections::BTreeSet, sync::Arc, time::Duration};
 
 use atoll_node::{membership::registration_request, storage::memory::MemoryStore};
 use atoll_ring::{
-    Datacenter, Epoch, Member, MemberState, MembershipCommand, NodeId, RebalancePlan,
+    Alteration, Datacenter, Epoch, Member, MemberState, MembershipCommand, NodeId, RebalancePlan,
     ReplicaCounts, Replicas, TopologyChange, View,
 };
 use atoll_transport::rng::SeededRng;
@@ -150,6 +151,14 @@ impl Operator {
         if is_busy(&head) && !self.rng.happens(100) {
             return; // moves are pending; occasionally propose anyway, to test the rejection
         }
+        if world.borrow().has_alterations && self.rng.happens(750) {
+            let change = self.alteration(&world.borrow(), &head);
+            if self.plan_and_propose(world, change).await {
+                world.borrow_mut().stats.count("alterations of buckets");
+                self.follow_change(world).await;
+            }
+            return;
+        }
         let Member { id: member_id, datacenter, .. } =
             *self.rng.choose(&head.eligible().collect::<Vec<_>>());
         let DatacenterMembers { active, joining, replicas } = members_in(&head, datacenter);
@@ -210,6 +219,34 @@ impl Operator {
         if self.plan_and_propose(world, topology_change).await {
             self.follow_change(world).await;
         }
+    }
+
+    /// Draws an alteration of some buckets, or the step that must precede one. It may be invalid.
+    fn alteration(&mut self, world: &SimWorld, head: &View) -> TopologyChange {
+        if head.misplaced_count() > 0 {
+            return TopologyChange::Rebalance;
+        }
+        if head.alteration_progress().is_some() {
+            return TopologyChange::ResumeAlteration { reverse: self.rng.happens(400) };
+        }
+        let keys: Vec<&String> = world.all_keys().collect();
+        let bucket = |_| {
+            let key = self.rng.choose(&keys);
+            (world.cluster.definition(key).name.to_string(), world.cluster.on_ring(key))
+        };
+        let buckets: BTreeSet<_> = (0..4).map(bucket).collect();
+        let available = head.replica_counts().0.into_keys().collect::<Vec<_>>();
+        let datacenters = (available.len() > 1 && self.rng.happens(600)).then(|| {
+            // An empty list stands for all.
+            available.into_iter().filter(|_| self.rng.happens(400)).collect()
+        });
+        let n = self.rng.between(1, head.max_replicas().into()) as u8;
+        let n = (datacenters.is_none() || self.rng.happens(200)).then_some(n);
+        TopologyChange::Replication(Alteration {
+            buckets: buckets.into_iter().collect(),
+            n,
+            datacenters,
+        })
     }
 
     /// Returns the valid numbers of owners per partition, other than the current one.
@@ -406,7 +443,9 @@ impl Operator {
             };
             let outcome = match response {
                 Reply::Proposed(_) => Some(ProposalOutcome::Done),
-                Reply::Failed(failure) if failure.code == ErrorCode::RingRejected => {
+                Reply::Failed(failure)
+                    if matches!(failure.code, ErrorCode::RingRejected | ErrorCode::BadBucket) =>
+                {
                     // An earlier attempt may have been committed although its response was lost.
                     let done = is_committed(&world.borrow(), start_epoch, &command);
                     Some(if done {

@@ -30,6 +30,9 @@ pub enum SimProfile {
     /// Like `Feed`, always with rows, and with a client that adds, removes and redefines the feeds
     /// and value indexes.
     Indexes,
+    /// One or several datacenters, and an operator who also changes the N and the datacenters of
+    /// buckets, and cancels, resumes and reverses such changes. Every third seed uses rows.
+    Alterations,
 }
 
 impl SimProfile {
@@ -43,6 +46,7 @@ impl SimProfile {
             SimProfile::Rows => "rows",
             SimProfile::Expiry => "expiry",
             SimProfile::Indexes => "indexes",
+            SimProfile::Alterations => "alterations",
         }
     }
 }
@@ -89,7 +93,11 @@ impl Layout {
             }
             SimProfile::Staleness if rng.happens(600) => Layout::single(nodes),
             SimProfile::Rows if rng.happens(800) => Layout::single(nodes),
-            SimProfile::Rows | SimProfile::Staleness | SimProfile::Datacenters => Layout {
+            SimProfile::Alterations if rng.happens(400) => Layout::single(nodes),
+            SimProfile::Alterations
+            | SimProfile::Rows
+            | SimProfile::Staleness
+            | SimProfile::Datacenters => Layout {
                 wan_delay: Duration::from_millis(rng.choose(&[2, 30, 30, 75])),
                 pins_narrow_bucket: rng.happens(500),
                 ..Layout::new(rng.choose(&DATACENTER_LAYOUTS))

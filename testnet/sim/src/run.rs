@@ -229,13 +229,20 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
             [cut, cut, blackout].into_iter().filter(is_allowed).filter(|_| rng.happens(600));
         fault_kinds.extend(drawn.collect::<Vec<_>>());
     }
+    let has_alterations = settings.profile == SimProfile::Alterations;
+    if has_alterations {
+        // An alteration is a ring change; see `draw_disk_copy_faults`.
+        let replaced = [SimFaultKind::Rollback, SimFaultKind::Twin, SimFaultKind::Ring];
+        fault_kinds.retain(|kind| !replaced.contains(kind));
+        fault_kinds.push(SimFaultKind::Ring);
+    }
     let has_ttl = settings.profile == SimProfile::Expiry;
     let alters_indexes = settings.profile == SimProfile::Indexes;
     let has_feeds =
         settings.profile == SimProfile::Feed || alters_indexes || (has_ttl && seed % 3 == 1);
     let has_rows = settings.profile == SimProfile::Rows
         || alters_indexes
-        || ((has_feeds || has_ttl || readers > 0) && seed.is_multiple_of(3));
+        || ((has_feeds || has_ttl || has_alterations || readers > 0) && seed.is_multiple_of(3));
     if has_ttl {
         cluster.machine(NodeId(1)).clock.jump(rng.choose(&[-2, 2]) * TTL_MS.cast_signed());
     }
@@ -333,6 +340,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     recorder.event(HistoryEvent::Format(atoll_check::history::FORMAT));
     let world = RefCell::new(SimWorld::new(cluster, recorder));
     world.borrow_mut().use_keys(&plan.keys);
+    world.borrow_mut().has_alterations = has_alterations;
     // The clients are numbered in this order: workers, operator, watchers, backups, consumers.
     let workers = u32::try_from(plan.workers.len()).expect("a few workers");
     let backup_client = workers + 1 + if has_watchers { watch::CLIENTS } else { 0 };
@@ -482,7 +490,7 @@ fn count_promoted_owners(
     after: &View,
 ) -> u64 {
     let count_for_key = |key: &String| {
-        let (at, copies) = (cluster.partition(key), cluster.definition(key).n);
+        let (at, copies) = (cluster.partition(key), cluster.definition(key).initial_n);
         let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) = before.owners(at);
         let replica_set = after.owners(at).first(copies).all();
         let is_new = |(slot, node): &(usize, NodeId)| {
@@ -747,7 +755,7 @@ fn find_orphan(cluster: &SimCluster, head: &View, node: NodeId) -> Option<String
     let rows = durable_copies::all_rows(&cluster.machine(node).store, Keyspace::Data);
     let (row, _) = rows.iter().find(|(row, _)| {
         let at = rows::partition_of_data(row).expect("a data row contains its partition");
-        !head.owners(at).of(cluster.replication(&cluster.key_name(row))).contains(node)
+        !head.bucket_owners(at, cluster.on_ring(&cluster.key_name(row))).contains(node)
     })?;
     Some(format!("{node} still stores {} but is not one of its replicas", cluster.key_name(row)))
 }

@@ -46,6 +46,8 @@ pub struct SimWorld {
     pub recovering: BTreeMap<NodeId, bool>,
     /// Corrupt records that are not yet repaired.
     pub damaged: BTreeSet<(NodeId, Bytes)>,
+    /// True if the operator alters buckets.
+    pub has_alterations: bool,
     /// True when the clients must stop.
     pub is_finished: bool,
     last_op: Op,
@@ -68,6 +70,7 @@ impl SimWorld {
             disrupted_node: None,
             recovering: BTreeMap::new(),
             damaged: BTreeSet::new(),
+            has_alterations: false,
             is_finished: false,
             last_op: 0,
             unsynced: Vec::new(),
@@ -153,7 +156,7 @@ impl SimWorld {
         (self.strong_keys.is_empty() || others_are_intact)
             && (affected < minority || self.recovering.contains_key(&node))
             && self.has_other_verified_owner(node)
-            && !self.cluster.is_only_owner_of_pinned_partition(node)
+            && !self.cluster.is_only_owner_of_partition(node)
     }
 
     /// Describes the partitions whose strong keys a node has not yet synchronized with all other
@@ -205,7 +208,7 @@ impl SimWorld {
                 let is_confirmed = |owner: &&NodeId| !unconfirmed.contains(&(*partition, **owner));
                 set.iter().filter(is_confirmed).count() <= set.len() / 2
             };
-            let is_lost = match head.owners(*partition).of(cluster.replication(strong)) {
+            let is_lost = match head.bucket_owners(*partition, cluster.on_ring(strong)) {
                 PartitionOwners::One(set) => is_lost(&set),
                 PartitionOwners::Joint { old, new } => is_lost(&old) || is_lost(&new),
             };
@@ -223,7 +226,7 @@ impl SimWorld {
         }
         let head = cluster.head();
         let sets =
-            |key: &String| match head.owners(cluster.partition(key)).of(cluster.replication(key)) {
+            |key: &String| match head.bucket_owners(cluster.partition(key), cluster.on_ring(key)) {
                 PartitionOwners::One(set) => vec![set.to_vec()],
                 PartitionOwners::Joint { old, new } => vec![old.to_vec(), new.to_vec()],
             };

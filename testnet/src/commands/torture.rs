@@ -109,6 +109,11 @@ pub struct TortureArgs {
     #[arg(long, value_name = "NAME", conflicts_with_all = ["nodes", "base_port"])]
     name: Option<String>,
 
+    /// Use only named consistency levels, so that `atoll bucket alter` may change the N and the
+    /// datacenters of `default` and the buckets `torture-*` during the run
+    #[arg(long, requires = "name")]
+    allow_alter: bool,
+
     /// Lowest UDP port; the first free block at or above it is used [default: 7401]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
     base_port: Option<u16>,
@@ -346,6 +351,7 @@ impl TortureEnvironment {
                 true => self.testnet.spec().replicas.min(2),
                 false => 1,
             },
+            has_alterations: args.allow_alter,
             has_clock_faults: kinds.contains(&FaultKind::Clock),
         };
         let load = TortureLoad::prepare(&load, profile).await.map_err(to_cli_error)?;

@@ -61,6 +61,7 @@ pub struct Key {
     /// The name in the history.
     pub(crate) name: String,
     pub(crate) bucket: Definition,
+    pub(crate) on_ring: atoll_ring::RingBucket,
     pub(crate) key: String,
     /// Empty unless the bucket is sorted.
     pub(crate) sort_key: String,
@@ -91,6 +92,7 @@ impl Key {
             id: id.into(),
             name: name.into(),
             bucket: bucket.clone(),
+            on_ring: bucket.on_ring(),
             key: key.into(),
             sort_key: if bucket.layout.sorted { sort_key.into() } else { String::new() },
             token: bucket.id().token(&row),
@@ -106,7 +108,7 @@ impl Key {
     }
 
     pub(crate) fn owners(&self, view: &View) -> Vec<NodeId> {
-        view.owners(view.partition(self.token)).of(self.bucket.replication()).all()
+        view.bucket_owners(view.partition(self.token), self.on_ring).all()
     }
 
     /// Records a returned context, unless it is empty.

@@ -61,6 +61,10 @@ pub trait Environment {
     /// Returns the minimum number of replicas that must fsync a write.
     fn durable_min(&self) -> u8;
 
+    /// Returns true if the N and the datacenters of buckets may change. Requests then use named
+    /// levels, because numbers that overlap for one N may not for the next.
+    fn has_alterations(&self) -> bool;
+
     /// Draws the number of bytes by which a convergent value exceeds the minimum length.
     fn value_padding(&self, rng: &mut SeededRng) -> usize {
         if rng.happens(30) { 2000 } else { 0 }
@@ -224,11 +228,13 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Returns the worker's datacenter if the cluster has several.
+    /// Returns the worker's datacenter if it uses named levels: with several datacenters, or with
+    /// alterations.
     fn datacenter(&self) -> Option<Datacenter> {
         let view = self.environment.view();
         let all = view.datacenters();
-        (all.len() > 1).then(|| all[self.number as usize % all.len()].name)
+        (all.len() > 1 || self.environment.has_alterations())
+            .then(|| all[self.number as usize % all.len()].name)
     }
 
     /// Completes the options of a request. Unless they name a coordinator, it is left to the client
@@ -257,7 +263,12 @@ impl<'a> Worker<'a> {
     /// Resolves the levels of a request in the latest view. They may be unavailable while a
     /// datacenter is added or removed.
     fn resolve(&self, request: &QuorumRequest, key: &Key) -> Option<Quorum> {
-        Quorum::resolve(request, &self.environment.view(), key.bucket.replication()).ok()
+        let view = self.environment.view();
+        let transition = view.replication(key.on_ring);
+        match self.environment.has_alterations() {
+            true => Quorum::by_name(request, &view, transition, transition.narrower()).ok(),
+            false => Quorum::resolve(request, &view, transition.to).ok(),
+        }
     }
 
     /// Returns the levels to use in place of `counted`: named ones if the cluster has several
@@ -271,6 +282,10 @@ impl<'a> Worker<'a> {
             let (level, sloppy) = (Some(level), Some(self.rng.happens(300)));
             request =
                 QuorumRequest { r: level, w: level, sloppy, datacenter, ..Default::default() };
+            if level == Some(Count(1)) && self.environment.has_alterations() {
+                // One named level makes the history record both by name.
+                *(if is_write { &mut request.r } else { &mut request.w }) = Some(Quorum);
+            }
             if self.resolve(&request, key).is_none() {
                 // The worker's datacenter has no replicas of the key.
                 (request.r, request.w) = (Some(EachQuorum), Some(EachQuorum));
@@ -289,7 +304,7 @@ impl<'a> Worker<'a> {
         let owners = u8::try_from(key.owners(&self.environment.view()).len()).unwrap_or(u8::MAX);
         let (r, w) = match datacenter {
             Some(_) => (all, all),
-            None => (count(key.bucket.n.min(owners)), None),
+            None => (count(key.bucket.initial_n.min(owners)), None),
         };
         let quorum = QuorumRequest { r, w, sloppy: Some(false), datacenter, ..Default::default() };
         Options { quorum, ..key.options(2000) }

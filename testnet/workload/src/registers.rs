@@ -233,7 +233,7 @@ impl<'a> Planner<'a> {
             repair: Some(rng.choose(&[Async, Async, Blocking, ReadRepairMode::None])),
             ..key.options(rng.choose(&[150, 400, 400, 1000, 1000, 3000]))
         };
-        let quorum = self.counted_levels(worker, key.bucket.n, operation == Get, strict);
+        let quorum = self.counted_levels(worker, key.bucket.initial_n, operation == Get, strict);
         let context = context.filter(|_| operation != Get).cloned();
         Some(RegisterRequest { key, operation, context, options: Options { quorum, ..options } })
     }

@@ -86,6 +86,8 @@ pub struct TortureSettings {
     pub durable_min: u8,
     /// True if clocks may be wrong, so that the cluster may forget operation IDs early.
     pub has_clock_faults: bool,
+    /// See [`Environment::has_alterations`].
+    pub has_alterations: bool,
 }
 
 /// A cluster event to record in the history.
@@ -320,6 +322,10 @@ impl Environment for TestnetEnvironment {
 
     fn count_error(&self, label: &'static str) {
         *self.report.borrow_mut().errors.entry(label).or_default() += 1;
+    }
+
+    fn has_alterations(&self) -> bool {
+        self.run.has_alterations
     }
 
     fn durable_min(&self) -> u8 {

@@ -89,7 +89,7 @@ impl<'a> TypedWorker<'a> {
             6 => newest_first.nth(rng.below(SHARED_CONTEXTS_MAX as u64) as usize),
             _ => None,
         };
-        let required = key.bucket.n.min(match self.in_session {
+        let required = key.bucket.initial_n.min(match self.in_session {
             true => rng.choose(&[1, 1, 1, 1, 1, 2]),
             false => rng.choose(&[1, 2, 2, 2, 3]),
         });

@@ -106,7 +106,7 @@ async fn resolve(
     let registry = request.gateway.client.buckets(None, NODE_TIMEOUT).await.map_err(problem)?;
     let (id, entry) =
         registry.resolve(&request.target.bucket).map_err(|error| problem(error.into()))?;
-    Ok((id, buckets::document(&registry, id, entry)))
+    Ok((id, buckets::document(&request.gateway.client.view(), &registry, id, entry)))
 }
 
 fn change_response(
@@ -149,9 +149,9 @@ fn parse_creation(name: &str, json: &[u8]) -> Result<BucketSpec, String> {
 fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
     let BucketSettings { kind, sorted, index, feed, n, datacenters, properties } =
         parse_settings(json)?;
-    if kind.is_some() || n.is_some() {
-        return Err("cannot change the kind or N of a bucket after it has been created; create a \
-                    new bucket and copy the data"
+    if kind.is_some() {
+        return Err("cannot change the kind of a bucket after it has been created; create a new \
+                    bucket and copy the data"
             .into());
     }
     if sorted.is_some() {
@@ -161,10 +161,13 @@ fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
                 .into(),
         );
     }
-    if datacenters.is_some() {
-        return Err("cannot change the datacenters of a bucket after it has been created; create \
-                    a new bucket and copy the data"
-            .into());
+    if n.is_some() || datacenters.is_some() {
+        return Err(
+            "cannot change the N or the datacenters of a bucket through HTTP, because that \
+                    moves data between nodes; an operator can run `atoll bucket alter NAME --n N` \
+                    or `--datacenters NAMES`"
+                .into(),
+        );
     }
     if properties.is_empty() && feed.is_none() && index.is_none() {
         return Err("no `properties`, `feed` or `index` to alter were specified".into());
@@ -282,6 +285,6 @@ mod tests {
         alter("{}", "no `properties`");
         alter(r#"{"properties": {"feed": true}}"#, "`feed`: set it beside `properties`");
         alter(r#"{"feed": null, "index": null}"#, "no `properties`, `feed` or `index`");
-        alter(r#"{"n": 2, "properties": {"w": 1}}"#, "cannot change the kind or N");
+        alter(r#"{"n": 2, "properties": {"w": 1}}"#, "atoll bucket alter NAME --n N");
     }
 }

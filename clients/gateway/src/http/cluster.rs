@@ -79,7 +79,7 @@ impl StatusCache {
 pub(crate) async fn buckets(request: &GatewayRequest) -> Result<Response, HttpProblem> {
     let registry = request.gateway.client.buckets(None, NODE_TIMEOUT).await;
     let registry = registry.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
-    let all = documents::documents(&registry, |entry| {
+    let all = documents::documents(&request.gateway.client.view(), &registry, |entry| {
         let name = entry.definition.name.as_str();
         let may_read = request.grant.as_ref().is_some_and(|grant| grant.allows(Right::Read, name));
         may_read && !entry.dropped

@@ -9,7 +9,7 @@ use atoll_client::{
     Client, Kind, Options, RequestError,
     bucket::{BucketSpec, Definition, Layout, Properties, ResolveBucketError},
 };
-use atoll_ring::{Quorum, QuorumError, Replication};
+use atoll_ring::{Quorum, QuorumError, RingBucket};
 use atoll_transport::Https;
 use futures_util::future::BoxFuture;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
@@ -44,8 +44,8 @@ pub struct RedisGateway {
     pub(crate) databases: Vec<String>,
     /// The first database that was strong at startup. Error messages suggest it.
     first_strong: Option<usize>,
-    /// The replication of each database at startup.
-    replications: Vec<Replication>,
+    /// The bucket of each database at startup.
+    buckets: Vec<RingBucket>,
     pub(crate) queues: StrongQueues,
     pub(crate) purges: sweep::PurgeQueue,
     pub(crate) scripts: ScriptEngine,
@@ -69,10 +69,10 @@ impl RedisGateway {
         databases: Vec<String>,
     ) -> Result<Arc<RedisGateway>, RequestError> {
         assert!(!databases.is_empty(), "at least one database is required");
-        let (mut kinds, mut replications) = (Vec::new(), Vec::new());
+        let (mut kinds, mut buckets) = (Vec::new(), Vec::new());
         for name in &databases {
             kinds.push(open_database(&client, name).await?);
-            replications.push(client.bucket_named(name).await?.1.replication());
+            buckets.push(client.bucket_named(name).await?.1.on_ring());
         }
         Ok(Arc::new_cyclic(|this| RedisGateway {
             this: this.clone(),
@@ -80,7 +80,7 @@ impl RedisGateway {
             tokens,
             databases,
             first_strong: kinds.iter().position(|kind| *kind == Kind::Strong),
-            replications,
+            buckets,
             queues: StrongQueues::default(),
             purges: sweep::PurgeQueue::default(),
             scripts: ScriptEngine::default(),
@@ -105,8 +105,9 @@ impl RedisGateway {
     /// reason why the database with the most replicas does not.
     pub(crate) fn check_quorum(&self, options: &Options) -> Result<(), QuorumError> {
         let (request, view) = (self.client.quorum_request(options), self.client.view());
-        let results = self.replications.iter().map(|replication| {
-            (Quorum::resolve(&request, &view, *replication), view.replica_count(*replication))
+        let results = self.buckets.iter().map(|bucket| {
+            let replication = view.replication(*bucket).to;
+            (Quorum::resolve(&request, &view, replication), view.replica_count(replication))
         });
         let best = results.max_by_key(|(quorum, replicas)| (quorum.is_ok(), *replicas));
         best.map_or(Ok(()), |(quorum, _)| quorum.map(drop))

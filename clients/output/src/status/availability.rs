@@ -24,7 +24,8 @@ pub struct Availability {
     pub available: bool,
     /// One sentence for people. The wording may change.
     pub summary: String,
-    /// The counts for each replication factor in use, starting with that of the default bucket.
+    /// The counts for each replication factor in use, starting with that of the default bucket
+    /// unless it is pinned to other datacenters.
     pub by_n: Vec<ReplicaAvailability>,
     /// The availability at `local-quorum` in each serving datacenter, if there are several.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -110,11 +111,12 @@ impl Availability {
             let n = partitions.all().map(|it| owners(it).max_len()).max().unwrap_or(0);
             Replication { n, datacenters }
         };
-        let default = effective(&Replication::everywhere(view.bucket_n()));
+        let default = effective(&view.replication(view.default_bucket()).to);
         let mut others: BTreeSet<Replication> = replications.iter().map(effective).collect();
-        others.retain(|other| *other != default && other.n > 0);
+        others.remove(&default);
         let by_n: Vec<_> = std::iter::once(default)
             .chain(others)
+            .filter(|replication| replication.n > 0)
             .map(|replication| ReplicaAvailability {
                 pinned_to: (replication.datacenters != scope)
                     .then(|| view.datacenter_names(replication.datacenters)),
@@ -130,6 +132,9 @@ impl Availability {
     }
 
     /// Returns the counts for the replication factor of the default bucket.
+    ///
+    /// # Panics
+    /// If these are the counts of one datacenter, which stores no bucket.
     pub fn default_bucket(&self) -> &ReplicaAvailability {
         &self.by_n[0]
     }
@@ -217,7 +222,7 @@ pub(super) fn partitions_below_quorum(
     via: Option<NodeId>,
 ) -> usize {
     let lacks_quorum = |partition: &_| {
-        let owners = view.owners(*partition).first(quorum.n());
+        let owners = view.bucket_owners(*partition, view.default_bucket()).first(quorum.n());
         let mut clauses = quorum.read_requirements().clauses(owners);
         clauses.extend(quorum.write_requirements().clauses(owners));
         let coordinators = via.map_or_else(|| owners.all(), |node| vec![node]);

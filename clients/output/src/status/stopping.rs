@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use atoll_client::{Kind, NodeId, View};
 use atoll_ring::{
-    DatacenterId, DatacenterSet, PartitionOwners, Quorum, QuorumClause, QuorumRequest, Replication,
+    DatacenterId, DatacenterSet, PartitionOwners, Quorum, QuorumClause, QuorumRequest, RingBucket,
 };
 use atoll_wire::bucket::Definition;
 use serde::Serialize;
@@ -62,7 +62,8 @@ impl StopCheck {
         let affected: DatacenterSet =
             nodes.iter().filter_map(|it| view.datacenter_of(*it)).collect();
         for bucket in buckets {
-            let (name, stored_in) = (bucket.name.as_str(), bucket.replication().datacenters);
+            let (name, stored_in) =
+                (bucket.name.as_str(), view.replication(bucket.on_ring()).wider().datacenters);
             for id in
                 affected.intersection(stored_in).intersection(view.populated_datacenters()).iter()
             {
@@ -113,18 +114,19 @@ impl StopCheck {
 /// The replicas that the requests of a bucket need by default.
 #[derive(Clone, Copy, PartialEq)]
 struct Requirement {
-    replication: Replication,
+    bucket: RingBucket,
     /// The quorum and the datacenter of the clients, or `None` for a majority of all owners.
     quorum: Option<(Quorum, DatacenterId)>,
 }
 
 impl Requirement {
     fn for_bucket(view: &View, bucket: &Definition, clients_in: DatacenterId) -> Requirement {
-        let (datacenter, replication) = (view.datacenter_name(clients_in), bucket.replication());
+        let (datacenter, class) =
+            (view.datacenter_name(clients_in), view.class_of(bucket.on_ring()));
         let request = QuorumRequest { datacenter, ..QuorumRequest::default() };
         let quorum = bucket.quorum(&request, view);
         let quorum = quorum.ok().filter(|_| bucket.kind != Kind::Strong);
-        Requirement { replication, quorum: quorum.map(|quorum| (quorum, clients_in)) }
+        Requirement { bucket: class, quorum: quorum.map(|quorum| (quorum, clients_in)) }
     }
 }
 
@@ -140,7 +142,6 @@ impl Remaining {
 
     /// Returns true if one of the owners could coordinate reads and writes.
     fn meets(&self, view: &View, owners: PartitionOwners, requirement: Requirement) -> bool {
-        let owners = owners.of(requirement.replication);
         let all = owners.all();
         all.iter().filter_map(|owner| self.0.get(owner)).any(|peers| {
             let up = |nodes: &[NodeId]| nodes.iter().filter(|it| peers.contains(it)).count();
@@ -171,15 +172,24 @@ impl Remaining {
 
     /// Describes the partitions that would not meet the requirement of these buckets, if any.
     fn explain(&self, view: &View, requirement: Requirement, buckets: &[&str]) -> Option<String> {
+        let (transition, is_altering) =
+            (view.replication(requirement.bucket), view.is_alteration_running());
         let loses_quorum = |partition: &_| {
-            let scheduled = view.scheduled_moves().get(partition);
-            let scheduled = scheduled.map(|new| PartitionOwners::One(view.owner_list(new)));
-            let mut stages = scheduled.into_iter().chain([view.owners(*partition)]);
+            let scheduled = view.scheduled_moves().get(partition).map(|new| {
+                // A topology change keeps the partition's replication, and an alteration replaces it.
+                let replication = match is_altering {
+                    true => transition.to,
+                    false => view.replication_in(*partition, requirement.bucket).to,
+                };
+                PartitionOwners::One(view.owner_list(new).of(replication))
+            });
+            let current = view.bucket_owners(*partition, requirement.bucket);
+            let mut stages = scheduled.into_iter().chain([current]);
             stages.any(|owners| !self.meets(view, owners, requirement))
         };
         let count = view.partitions().all().filter(loses_quorum).count();
         let quorum = match requirement.quorum {
-            None => format!("a majority (N = {})", requirement.replication.n),
+            None => format!("a majority (N = {})", transition.narrower().n),
             Some((_, id)) if view.has_several_datacenters() => {
                 let name = view.datacenter_names(DatacenterSet::only(id));
                 format!("the default quorum of clients in {name}")

@@ -100,6 +100,7 @@ impl TestCluster {
             voters_reachable: None,
             voters_wait: None,
             removal_wait: None,
+            bucket_warnings: Vec::new(),
         }
     }
 
@@ -374,8 +375,11 @@ fn stop_is_ok_only_while_the_other_nodes_are_fully_serving() {
 #[test]
 fn stop_check_covers_every_bucket_and_scheduled_moves() {
     let mut cluster = TestCluster::new(5);
-    let single =
-        Definition { n: 1, kind: atoll_client::Kind::Strong, ..Definition::default_bucket(3) };
+    let single = Definition {
+        initial_n: 1,
+        kind: atoll_client::Kind::Strong,
+        ..Definition::default_bucket(3)
+    };
     let lost = cluster.partitions_with(1, 1, &[1]);
     assert_eq!(
         cluster.stop_check(&[single], &[1]).reasons,

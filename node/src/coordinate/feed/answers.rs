@@ -6,7 +6,7 @@ use std::{
 };
 
 use atoll_antientropy::Digest;
-use atoll_ring::{MemberState, NodeId, Partition, Replication, View};
+use atoll_ring::{MemberState, NodeId, Partition, RingBucket, View};
 use atoll_wire::{
     ErrorCode, Failure,
     feed::{FeedCursor, FeedEntry, FeedFilter, FeedPosition, FeedScan, FeedScanReply},
@@ -29,7 +29,7 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(100);
 /// The responses to the scans of one pass.
 pub(super) struct Answers<'a> {
     filter: &'a FeedFilter,
-    replication: Replication,
+    bucket: RingBucket,
     by_node: BTreeMap<NodeId, (FeedScanReply, Vec<FeedEntry>)>,
     /// True if a member has refused its scan because its index is not complete.
     pub(super) is_building: bool,
@@ -61,11 +61,12 @@ impl<'a> Answers<'a> {
         limit: u16,
     ) -> Result<Self, Failure> {
         let (cluster, filter) = (&pass.coordinator.cluster, pass.filter);
-        let replication =
-            pass.coordinator.replica.buckets.active(pass.ctx.bucket)?.definition.replication();
+        let entry = pass.coordinator.replica.buckets.active(pass.ctx.bucket)?;
+        let bucket = pass.ctx.bucket.on_ring(&entry.definition);
         let (view, now) = (cluster.view(), cluster.clock.now());
+        let replication = view.replication(bucket).wider();
         let mut nodes: Vec<NodeId> = match filter.partitions {
-            (first, last) if first == last => view.owners(Partition(first)).of(replication).all(),
+            (first, last) if first == last => view.bucket_owners(Partition(first), bucket).all(),
             _ => view.members().iter().map(|member| member.id).collect(),
         };
         nodes.retain(|node| {
@@ -86,7 +87,7 @@ impl<'a> Answers<'a> {
             max_wait = max_wait.max(STRAGGLER_WAIT + 2 * cluster.failure_detector.round_trip(node));
         }
         let mut answers =
-            Answers { filter, replication, by_node: BTreeMap::new(), is_building: false };
+            Answers { filter, bucket, by_node: BTreeMap::new(), is_building: false };
         loop {
             match timeout(max_wait, pending.next()).await {
                 Ok(Some(Ok(Err(failure)))) => {
@@ -120,7 +121,7 @@ impl<'a> Answers<'a> {
         }
         let mut coverage = Coverage::Complete;
         for partition in self.filter.each_partition() {
-            for owners in view.owners(partition).of(self.replication).lists() {
+            for owners in view.bucket_owners(partition, self.bucket).lists() {
                 let replies = || owners.iter().filter_map(reply_of);
                 if 2 * replies().filter(|reply| is_expired(reply)).count() > owners.len() {
                     return Coverage::Expired;

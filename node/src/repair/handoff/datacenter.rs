@@ -64,7 +64,7 @@ pub(super) async fn send(
 ) -> Delivery {
     let (cluster, view) = (&replica.cluster, replica.cluster.view());
     let partition = view.partition(hint.bucket.token(&hint.write.key));
-    let owners = view.owners(partition).of(replica.buckets.replication(hint.bucket));
+    let owners = view.bucket_owners(partition, replica.buckets.on_ring(hint.bucket));
     let owners = owners.in_datacenter(datacenter);
     let all = owners.all();
     if all.is_empty() {

@@ -159,7 +159,7 @@ async fn apply_change(
         let before = registry.clone();
         let (bucket, changed) = match change {
             RegistryChange::Create(spec) => {
-                let (bucket, is_new) = registry.create(spec, view.datacenters(), me)?;
+                let (bucket, is_new) = registry.create_in(spec, &view, me)?;
                 if is_new {
                     min_revision::for_new_bucket(replica, registry, spec);
                 }

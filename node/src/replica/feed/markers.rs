@@ -3,7 +3,7 @@
 
 use atoll_ring::{NodeId, Partition};
 use atoll_wire::{
-    BucketId, Failure, Shard, ShardWatermarks,
+    BucketId, Failure, ShardWatermarks,
     bucket::IndexKind,
     feed::{MarkerScan, MarkerScanReply},
     limits::ROWS_MAX,
@@ -21,7 +21,7 @@ use super::{
 use crate::{
     cluster::call::Policy,
     mutation::{self, Mutation},
-    replica::{LocalReplica, fence},
+    replica::{LocalReplica, fence, watermarks::shard_of_bucket},
     request::HOP_TIMEOUT,
     storage::{
         Keyspace, RowScan, StoreError,
@@ -65,9 +65,9 @@ pub(crate) async fn scan(
 /// adopt. The records must have been compared already. Returns false if it must be repeated.
 pub(crate) async fn adopt(replica: &LocalReplica, peer: NodeId, shards: &ShardWatermarks) -> bool {
     let mut jobs = Vec::new();
-    for (bucket, entry) in replica.buckets.with_feed() {
-        let (replication, kind) = (entry.definition.replication(), entry.definition.kind);
-        let own = shards.keys().filter(|it| **it == Shard::new(it.partition, replication, kind));
+    for (bucket, _) in replica.buckets.with_feed() {
+        let own =
+            shards.keys().filter(|it| Some(**it) == shard_of_bucket(replica, it.partition, bucket));
         jobs.extend(own.map(|shard| copy(replica, peer, bucket, Some(shard.partition))));
     }
     let mut results = stream::iter(jobs).buffered(CONCURRENT_COPIES);
@@ -83,7 +83,7 @@ pub(crate) async fn adopt(replica: &LocalReplica, peer: NodeId, shards: &ShardWa
 /// Returns false if it must be repeated.
 pub(crate) async fn adopt_horizons(replica: &LocalReplica, source: NodeId, at: Partition) -> bool {
     for (bucket, _) in replica.buckets.with_feed() {
-        if fence::stores_bucket(replica, at, bucket) {
+        if fence::stores_bucket(replica, at, bucket) && replica.owners_of(at, bucket).is_joint() {
             let Some(wiped_ms) = copy(replica, source, bucket, None).await else { return false };
             if wiped_ms > replica.feed.horizon_parts(bucket).0 {
                 let shared_ms = majority_horizon_ms(replica, bucket, at).await;
@@ -106,7 +106,7 @@ async fn majority_horizon_ms(replica: &LocalReplica, bucket: BucketId, at: Parti
         let reply = request_page(replica, owner, bucket, MarkerScan::default()).await;
         reply.map_or(super::UNKNOWN_TIME, |reply| reply.horizon_ms.max(reply.wiped_ms))
     };
-    let owners = replica.cluster.view().owners(at).of(replica.buckets.replication(bucket));
+    let owners = replica.owners_of(at, bucket);
     let previous = owners.lists().next().map(|list| list.to_vec()).unwrap_or_default();
     let mut horizons = join_all(previous.into_iter().map(horizon_of)).await;
     horizons.sort_unstable_by(|a, b| b.cmp(a));

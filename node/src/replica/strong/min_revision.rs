@@ -109,7 +109,8 @@ pub(crate) async fn maintain(replica: Arc<LocalReplica>) {
             let (view, registry) = (replica.cluster.view(), replica.buckets.registry());
             let mut definitions = registry.entries().map(|(_, entry)| &entry.definition);
             if definitions.any(|definition| {
-                let owners = |partition| view.owners(partition).of(definition.replication());
+                let bucket = definition.on_ring();
+                let owners = |partition| view.bucket_owners(partition, bucket);
                 definition.kind == Kind::Strong
                     && view.partitions().all().map(owners).any(has_one_owner)
             }) {

@@ -13,7 +13,7 @@
 //! A former owner's remaining rows are not needed, because its successor has them. If it becomes an
 //! owner again, it deletes them no later than the commit that stores the new view.
 
-use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, Replication, View};
+use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, RingBucket, View};
 use bytes::Bytes;
 
 use super::is_strong;
@@ -23,14 +23,14 @@ use crate::{
     storage::{Keyspace, RowScan, StoreError, rows},
 };
 
-/// Returns the owners from which `node` copies strong keys with this replication.
+/// Returns the owners from which `node` copies the strong keys of a bucket.
 pub(crate) fn sources(
     view: &View,
     node: NodeId,
     partition: Partition,
-    replication: Replication,
+    bucket: RingBucket,
 ) -> Vec<NodeId> {
-    let PartitionOwners::Joint { old, new } = view.owners(partition).of(replication) else {
+    let PartitionOwners::Joint { old, new } = view.bucket_owners(partition, bucket) else {
         return Vec::new();
     };
     let Some(datacenter) = new.datacenter_of(node) else { return Vec::new() };
@@ -64,29 +64,29 @@ pub(crate) async fn clear_regained_partitions(
     next: &View,
 ) -> Result<Vec<Bytes>, StoreError> {
     let (view, me) = (replica.cluster.view(), replica.cluster.id);
-    let strong = replica.buckets.strong_replications();
+    let strong = replica.buckets.strong_classes(next);
     let mut still_owned = Vec::new();
-    let owns = |view: &View, partition: Partition, replication: Replication| {
-        view.owners(partition).of(replication).contains(me)
+    let owns = |view: &View, partition: Partition, bucket: RingBucket| {
+        view.bucket_owners(partition, bucket).contains(me)
     };
-    let is_new = |partition: Partition, replication: Replication| {
+    let is_new = |partition: Partition, bucket: RingBucket| {
         let is_another_move = next.last_changed(partition) != view.last_changed(partition);
         // An owner that stays may copy as well, but must keep its own records.
-        let is_joining = || match next.owners(partition).of(replication) {
+        let is_joining = || match next.bucket_owners(partition, bucket) {
             PartitionOwners::Joint { old, .. } if !old.contains(&me) => {
-                !sources(next, me, partition, replication).is_empty()
+                !sources(next, me, partition, bucket).is_empty()
             }
             PartitionOwners::Joint { .. } | PartitionOwners::One(_) => false,
         };
-        owns(next, partition, replication)
-            && (!owns(&view, partition, replication) || (is_another_move && is_joining()))
+        owns(next, partition, bucket)
+            && (!owns(&view, partition, bucket) || (is_another_move && is_joining()))
     };
     // A watermark would claim that the deleted keys were collected.
     replica.watermarks.drop_where(|shard| {
-        strong.contains(&shard.replication()) && is_new(shard.partition, shard.replication())
+        strong.contains(&shard.on_ring()) && is_new(shard.partition, shard.on_ring())
     });
     let is_regained =
-        |partition: &Partition| strong.iter().any(|replication| is_new(*partition, *replication));
+        |partition: &Partition| strong.iter().any(|bucket| is_new(*partition, *bucket));
     let regained: Vec<Partition> = next.partitions().all().filter(is_regained).collect();
     for partition in regained {
         let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), None);
@@ -94,12 +94,12 @@ pub(crate) async fn clear_regained_partitions(
         while let Some(page) = pages.next().await? {
             for (digest_row, _) in page {
                 let row = rows::data_of_digest(&digest_row);
-                let bucket = bucket_of_row(&row);
-                let replication = replica.buckets.replication(bucket);
-                if !is_strong(replica, bucket) || !is_new(partition, replication) {
+                let id = bucket_of_row(&row);
+                let bucket = replica.buckets.on_ring(id);
+                if !is_strong(replica, id) || !is_new(partition, bucket) {
                     continue;
                 }
-                match owns(&view, partition, replication) {
+                match owns(&view, partition, bucket) {
                     true => still_owned.push(row),
                     false => {
                         replica.disk.in_partition(&row, || replica::remove(replica, &row)).await?
@@ -162,7 +162,10 @@ mod tests {
         };
         let sources_of = |node: &NodeId| {
             let sources: Vec<usize> =
-                sources(&view, *node, P, Replication::everywhere(n)).iter().map(index_of).collect();
+                sources(&view, *node, P, atoll_ring::Replication::everywhere(n).into())
+                    .iter()
+                    .map(index_of)
+                    .collect();
             (!sources.is_empty()).then(|| (index_of(node), sources))
         };
         nodes.iter().filter_map(sources_of).collect()

@@ -277,7 +277,9 @@ impl MerkleTrees {
             let (row, token) =
                 (rows::data_of_digest(digest_row), rows::token_of_digest(digest_row)?);
             let bucket = bucket_of_row(&row);
-            let replication = self.buckets.replication(bucket);
+            let (partition, on_ring) =
+                (rows::partition_of_data(&row)?, self.buckets.on_ring(bucket));
+            let replication = self.state.lock().replication(partition, on_ring);
             found.unknown_buckets.extend((replication.n == 0).then_some(bucket));
             let (n, pin) = (found.layout.tree(replication)?, found.layout.pin(replication));
             let after = Some(self.version(&row, RecordSummary::read(value)));

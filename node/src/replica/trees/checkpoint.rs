@@ -2,7 +2,8 @@
 //! [journal](crate::storage::journal).
 //!
 //! ```text
-//!   trees    c | partition u16   key check u64 | min N u8 | max N u8 | datacenter u8 | tree...
+//!   trees    c | partition u16   key check u64 | min N u8 | max N u8 | datacenter u8 |
+//!                                alterations u64 | tree...
 //!
 //!   tree     N u8 | depth u8 | keys u64 | buckets u32 | bucket... | leaf u64... | variants u8 |
 //!            variant...
@@ -306,7 +307,8 @@ impl MerkleTrees {
         let (mut rest, mut trees) = (checkpoint, BTreeMap::new());
         rest.try_get_u64().ok().filter(|check| *check == self.key_check())?;
         let &[min_n, max_n, datacenter] = rest.split_off(..3)? else { return None };
-        let layout = TreeLayout { min_n, max_n, datacenter: DatacenterId(datacenter) };
+        let (datacenter, alterations) = (DatacenterId(datacenter), rest.try_get_u64().ok()?);
+        let layout = TreeLayout { min_n, max_n, datacenter, alterations };
         while let Ok(n) = rest.try_get_u8() {
             trees.insert(n, ReplayedTree::take(&mut rest)?);
         }
@@ -318,6 +320,7 @@ impl MerkleTrees {
         let mut out = Vec::new();
         out.put_u64(self.key_check());
         out.put_slice(&[owned.layout.min_n, owned.layout.max_n, owned.layout.datacenter.0]);
+        out.put_u64(owned.layout.alterations);
         for (n, CountedTree { tree, variants, stats }) in &owned.trees {
             let depth = tree.depth().min(STORED_DEPTH_MAX);
             out.put_slice(&[*n, depth]);

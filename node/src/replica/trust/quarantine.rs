@@ -14,7 +14,7 @@ use std::{
     ops::Bound,
 };
 
-use atoll_ring::{Partition, Replication};
+use atoll_ring::{Partition, RingBucket};
 use atoll_wire::{AckLevel, Shard};
 use bytes::Bytes;
 use tokio::sync::{Notify, futures::Notified};
@@ -105,7 +105,7 @@ impl Trust {
         let fails = |range: &DamagedRange| match (check, rows) {
             (Check::Digests, _) => range.loss.is_local(),
             (_, Rows::Rank(_, copies)) => affects(range, copies),
-            _ => affects(range, self.replication(rows).map_or(0, |replication| replication.n)),
+            _ => affects(range, self.copies(rows)),
         };
         let overlapping = self.disk.guard().ranges(|range| overlaps(&range.rows));
         overlapping.into_iter().filter(fails).map(|range| range.rows).collect()
@@ -117,8 +117,8 @@ impl Trust {
             (Rows::Key(row), _) => self.quarantine.state.read().keys.contains_key(row),
             (Rows::Shard(shard), _) => self.quarantined_keys(shard.partition).iter().any(|row| {
                 self.buckets.entry(bucket_of_row(row)).is_some_and(|entry| {
-                    let bucket = &entry.definition;
-                    Shard::new(shard.partition, bucket.replication(), bucket.kind) == shard
+                    let (bucket, view) = (&entry.definition, self.cluster.view());
+                    Shard::new(&view, shard.partition, bucket.on_ring(), bucket.kind) == shard
                 })
             }),
             (_, Some(it)) => !self.quarantined_keys_after(it, &Bytes::new(), 1).is_empty(),
@@ -295,14 +295,15 @@ impl Trust {
         let (registry, view) = (self.buckets.registry(), self.cluster.view());
         let live = registry.entries().filter(|(_, entry)| !entry.dropped);
         // A bucket has fewer replicas than its N if its datacenters do.
-        let candidates: BTreeSet<Replication> =
-            live.map(|(_, entry)| entry.definition.replication()).collect();
+        let candidates: BTreeSet<RingBucket> =
+            live.map(|(id, entry)| view.class_of(id.on_ring(&entry.definition))).collect();
         for partition in view.partitions().all() {
-            let is_only_owner = |replication: &&Replication| {
-                let owners = view.owners(partition).of(**replication);
+            let is_only_owner = |bucket: &&RingBucket| {
+                let owners = view.bucket_owners(partition, **bucket);
                 owners.lists().any(|owners| **owners == [self.cluster.id])
             };
-            if let Some(copies) = candidates.iter().filter(is_only_owner).map(|it| it.n).max()
+            let copies = |bucket: &RingBucket| view.replication_in(partition, *bucket).narrower().n;
+            if let Some(copies) = candidates.iter().filter(is_only_owner).map(copies).max()
                 && self.quarantine_partition(partition, RangeLoss::Keys { copies }).is_err()
             {
                 return;
@@ -346,7 +347,7 @@ pub(crate) fn verify_digest(replica: &LocalReplica, row: &Bytes) -> Result<bool,
     }
     let local = LocalCopy::decode(row, replica.disk.get(Keyspace::Data, row)?);
     let digest = replica.trees.summary(row)?;
-    let (ranges, copies) = (covering(), replica.buckets.replication(bucket_of_row(row)).n);
+    let (ranges, copies) = (covering(), replica.trust.copies(Rows::Key(row)));
     let trusts_record = !ranges.iter().any(|range| affects(range, copies));
     let trusts_digest = !ranges.iter().any(|range| match range.loss {
         RangeLoss::Records => false,

@@ -136,9 +136,15 @@ impl Replica {
     fn counts(&self) -> BTreeMap<&'static str, bool> {
         let (trust, bucket) = (&self.trust, bucket_of_row(&self.key));
         let (key, strong_key) = (Rows::Key(&self.key), Rows::Key(&self.strong_key));
-        let (partition, replication) = (Rows::Partition(PARTITION), Replication::everywhere(N));
-        let strong = Rows::Strong(PARTITION, replication);
-        let shard = Rows::Shard(Shard::new(PARTITION, replication, Kind::Register));
+        let (partition, replication) =
+            (Rows::Partition(PARTITION), atoll_ring::Replication::everywhere(N));
+        let strong = Rows::Strong(PARTITION, replication.into());
+        let shard = Rows::Shard(Shard::new(
+            &trust.cluster.view(),
+            PARTITION,
+            replication.into(),
+            Kind::Register,
+        ));
         // With pr = 0, a fallback counts.
         let meets = |pr: u8, status: RecoveryStatus| {
             let level = |count| Some(ConsistencyLevel::Count(count));

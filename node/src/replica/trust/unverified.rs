@@ -148,7 +148,7 @@ impl Trust {
         let me = self.cluster.id;
         let is_gained = |partition: &Partition| {
             next.live_owners(next.owners(*partition)).contains(&me)
-                && !before.owners(*partition).contains(me)
+                && (!before.owners(*partition).contains(me) || is_altered(before, next, *partition))
         };
         let gained: Vec<Partition> = next.partitions().all().filter(is_gained).collect();
         match self.loss_reason().as_str() {
@@ -188,11 +188,12 @@ impl Trust {
     pub(crate) fn barred_partitions(&self) -> Vec<Partition> {
         let mut partitions = Vec::from_iter(self.unverified.read().unconfirmed.keys().copied());
         if !partitions.is_empty() {
-            let (view, strong) = (self.cluster.view(), self.buckets.strong_replications());
+            let view = self.cluster.view();
+            let strong = self.buckets.strong_classes(&view);
             partitions.retain(|&partition| {
-                strong.iter().any(|&replication| {
-                    let rows = Rows::Strong(partition, replication);
-                    view.owners(partition).of(replication).contains(self.cluster.id)
+                strong.iter().any(|&bucket| {
+                    let rows = Rows::Strong(partition, bucket);
+                    view.bucket_owners(partition, bucket).contains(self.cluster.id)
                         && self.is_barred_from_voting(rows, Check::Votes)
                 })
             });
@@ -301,7 +302,8 @@ impl UnverifiedState {
     /// Partitions that this node no longer owns are dropped. A departed owner is replaced by its
     /// successors, which have all its data. They are compared again even if they already were,
     /// because they may not have had everything then. Dead owners are excluded; if that leaves
-    /// none, all live owners are used.
+    /// none, all live owners are used. So they are after an alteration, because an earlier
+    /// comparison may not have included the altered buckets.
     fn follow(&mut self, before: &View, next: &View, me: NodeId, now: Instant) -> Vec<RowWrite> {
         let mut writes = self.follow_unconfirmed(before, next, me);
         self.partitions.retain(|&partition, pending| {
@@ -318,10 +320,11 @@ impl UnverifiedState {
                     || !old_owners.contains(*owner)
                     || (has_departed && is_joining(old_owners, *owner))
             });
-            if next_pending.is_empty() {
+            let is_altered = is_altered(before, next, partition);
+            if next_pending.is_empty() || is_altered {
                 next_pending = live;
             }
-            if next_pending != *pending {
+            if next_pending != *pending || is_altered {
                 self.ending.retain(|(ending, _)| *ending != partition);
                 self.owners_since.insert(partition, now);
                 writes.push(partition_write(partition, &next_pending));
@@ -339,7 +342,9 @@ impl UnverifiedState {
         self.unconfirmed.retain(|partition, unconfirmed| {
             let live = live_peers(next, me, next.owners(*partition));
             let mut pending = &*unconfirmed & &live;
-            if pending.len() < unconfirmed.len() {
+            if is_altered(before, next, *partition) {
+                pending = live;
+            } else if pending.len() < unconfirmed.len() {
                 let old_owners = before.owners(*partition);
                 pending.extend(live.into_iter().filter(|owner| is_joining(old_owners, *owner)));
             }
@@ -354,6 +359,12 @@ impl UnverifiedState {
         });
         writes
     }
+}
+
+/// Returns true if an alteration has changed the buckets that the owners of a partition store.
+fn is_altered(before: &View, next: &View, partition: Partition) -> bool {
+    before.storage_digest(partition) != next.storage_digest(partition)
+        && !mutation::is_on(Mutation::RecoverOldBucketsOnly)
 }
 
 fn is_joining(owners: PartitionOwners, node: NodeId) -> bool {

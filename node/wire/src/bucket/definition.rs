@@ -1,12 +1,12 @@
-//! Bucket definitions: the immutable name, kind, N, datacenters and generation, plus the current
-//! properties.
+//! Bucket definitions: the immutable name, kind and generation, the initial N and datacenters, and
+//! the current properties. The view holds the current N and datacenters.
 
 use std::fmt;
 
 use atoll_antientropy::Kind;
 use atoll_ring::{
     ConsistencyLevel, Datacenter, DatacenterEntry, DatacenterId, DatacenterSet, Quorum,
-    QuorumError, QuorumRequest, Replicas, Replication, View,
+    QuorumError, QuorumRequest, Replicas, Replication, RingBucket, Transition, View,
 };
 use serde::{Deserialize, Serialize};
 
@@ -21,11 +21,11 @@ pub struct Definition {
     pub name: BucketName,
     /// The kind of its values.
     pub kind: Kind,
-    /// The replication factor per datacenter. The first `n` owners of a partition in each of the
-    /// bucket's datacenters store its keys, or all owners of a datacenter that has fewer.
-    pub n: u8,
-    /// The datacenters that store the bucket.
-    pub datacenters: PinnedDatacenters,
+    /// The replication factor at the creation. For the current one, see
+    /// [`Definition::replication`].
+    pub initial_n: u8,
+    /// The datacenters at the creation. For the current ones, see [`Definition::pin`].
+    pub initial_pin: PinnedDatacenters,
     /// The number of earlier, dropped buckets with this name.
     pub generation: u32,
     /// The naming and indexing of its records.
@@ -44,8 +44,8 @@ impl Definition {
         Definition {
             name: BucketName(DEFAULT_BUCKET.into()),
             kind: Kind::Register,
-            n: replicas,
-            datacenters: PinnedDatacenters::default(),
+            initial_n: replicas,
+            initial_pin: PinnedDatacenters::default(),
             generation: 0,
             layout: Layout::default(),
             properties: Properties::default(),
@@ -54,14 +54,34 @@ impl Definition {
 
     /// Returns the ID under which the bucket's data is stored.
     pub fn id(&self) -> BucketId {
-        BucketId::new(self.name.as_str(), self.kind.as_str(), self.n, self.generation)
-            .pinned_to(&self.datacenters)
+        BucketId::new(self.name.as_str(), self.kind.as_str(), self.initial_n, self.generation)
+            .pinned_to(&self.initial_pin)
             .with_layout(&self.layout)
     }
 
-    /// Returns which owners of a partition store the bucket's keys.
-    pub fn replication(&self) -> Replication {
-        Replication { n: self.n, datacenters: self.datacenters.ids() }
+    /// Returns the replication with which the bucket was created.
+    pub fn initial_replication(&self) -> Replication {
+        Replication { n: self.initial_n, datacenters: self.initial_pin.ids() }
+    }
+
+    /// Returns the value from which a view derives the bucket's owners. This computes the ID; a
+    /// caller that has it uses [`BucketId::on_ring`].
+    pub fn on_ring(&self) -> RingBucket {
+        self.id().on_ring(self)
+    }
+
+    /// Returns the bucket's N and datacenters in this view, once any alteration has finished. For
+    /// the owners of a key, use [`View::bucket_owners`].
+    pub fn replication(&self, view: &View) -> Replication {
+        view.replication(self.on_ring()).to
+    }
+
+    /// Returns the datacenters of [`Definition::replication`] with their names.
+    pub fn pin(&self, view: &View) -> PinnedDatacenters {
+        match self.replication(view).datacenters {
+            ids if ids == self.initial_pin.ids() => self.initial_pin.clone(),
+            ids => PinnedDatacenters::from_ids(ids, view),
+        }
     }
 
     /// Returns true for the default bucket, which only a restore can replace.
@@ -74,16 +94,19 @@ impl Definition {
     /// # Errors
     /// Returns the rule that the definition violates.
     pub fn check(&self) -> Result<(), DefinitionError> {
-        if self.n == 0 {
+        if self.initial_n == 0 {
             return Err(DefinitionError::ZeroN);
         }
-        if self.n > BUCKET_N_MAX {
-            return Err(DefinitionError::NAboveReplicas { n: self.n, replicas: BUCKET_N_MAX });
+        if self.initial_n > BUCKET_N_MAX {
+            return Err(DefinitionError::NAboveReplicas {
+                n: self.initial_n,
+                replicas: BUCKET_N_MAX,
+            });
         }
-        if !self.datacenters.0.is_sorted_by(|(first, _), (second, _)| first < second) {
+        if !self.initial_pin.0.is_sorted_by(|(first, _), (second, _)| first < second) {
             return Err(DefinitionError::DatacenterOrder);
         }
-        let is_plain = !self.layout.sorted && self.datacenters.0.is_empty();
+        let is_plain = !self.layout.sorted && self.initial_pin.0.is_empty();
         if self.is_default() && (self.kind != Kind::Register || !is_plain) {
             return Err(DefinitionError::Default);
         }
@@ -95,15 +118,26 @@ impl Definition {
     }
 
     /// Checks that the default levels can be met in this view, in every datacenter that serves the
-    /// bucket.
+    /// bucket, both before and after an unfinished alteration.
     ///
     /// # Errors
     /// Returns the first unsatisfiable level.
     pub fn check_levels(&self, view: &View) -> Result<(), DefinitionError> {
-        let serving = view.serving_datacenters().intersection(self.replication().datacenters);
+        let Transition { from, to } = view.replication(self.on_ring());
+        self.check_levels_with(view, from)?;
+        self.check_levels_with(view, to)
+    }
+
+    /// Like [`Definition::check_levels`], for a bucket with this replication.
+    pub(super) fn check_levels_with(
+        &self,
+        view: &View,
+        replication: Replication,
+    ) -> Result<(), DefinitionError> {
+        let serving = view.serving_datacenters().intersection(replication.datacenters);
         for datacenter in serving.iter().map(|id| view.datacenter_name(id)) {
             let request = QuorumRequest { datacenter, ..self.properties.quorum() };
-            Quorum::resolve(&request, view, self.replication())?;
+            Quorum::resolve(&request, view, replication)?;
         }
         Ok(())
     }
@@ -114,17 +148,34 @@ impl Definition {
     /// # Errors
     /// See [`Quorum::resolve`].
     pub fn quorum(&self, request: &QuorumRequest, view: &View) -> Result<Quorum, QuorumError> {
-        let replication = self.replication();
-        self.properties.resolve(request, |filled| Quorum::resolve(filled, view, replication)).1
+        let transition = view.replication(self.on_ring());
+        self.quorum_during(request, view, transition, transition.wider())
+    }
+
+    /// Like [`Definition::quorum`], given the bucket's replication.
+    ///
+    /// # Errors
+    /// See [`Quorum::resolve_during`], which also describes the last two arguments.
+    pub fn quorum_during(
+        &self,
+        request: &QuorumRequest,
+        view: &View,
+        transition: Transition,
+        stored: Replication,
+    ) -> Result<Quorum, QuorumError> {
+        let resolve = |filled: &_| Quorum::resolve_during(filled, view, transition, stored);
+        self.properties.resolve(request, resolve).1
     }
 
     /// Returns the default level of a read with a staleness bound. Its quorums overlap with those
     /// of the bucket's default writes, from whichever datacenter they come.
     pub fn bounded_read_level(&self, view: &View) -> ConsistencyLevel {
-        let replicas = view.replica_count(self.replication());
+        let replicas = || view.replica_count(view.replication(self.on_ring()).wider());
         match self.properties.w {
             Some(ConsistencyLevel::LocalOne) => ConsistencyLevel::All,
-            Some(ConsistencyLevel::Count(count)) if count <= replicas / 2 => ConsistencyLevel::All,
+            Some(ConsistencyLevel::Count(count)) if count <= replicas() / 2 => {
+                ConsistencyLevel::All
+            }
             _ => ConsistencyLevel::EachQuorum,
         }
     }
@@ -136,6 +187,12 @@ impl Definition {
 pub struct PinnedDatacenters(pub Vec<(DatacenterId, Datacenter)>);
 
 impl PinnedDatacenters {
+    /// Names the datacenters of a [`Replication`].
+    pub fn from_ids(ids: DatacenterSet, view: &View) -> PinnedDatacenters {
+        let pinned = ids.iter().filter(|_| ids != DatacenterSet::ALL);
+        PinnedDatacenters(pinned.filter_map(|id| Some((id, view.datacenter_name(id)?))).collect())
+    }
+
     /// Returns the names in alphabetical order; none if the bucket is not pinned.
     pub fn names(&self) -> Vec<Datacenter> {
         let mut names: Vec<Datacenter> = self.0.iter().map(|(_, name)| *name).collect();
@@ -456,9 +513,12 @@ mod tests {
     fn invalid_n_and_reserved_name_are_rejected() {
         let good = Definition { name: BucketName("a".into()), ..Definition::default_bucket(3) };
         assert_eq!(good.check(), Ok(()));
-        assert_eq!(Definition { n: 0, ..good.clone() }.check(), Err(DefinitionError::ZeroN));
+        assert_eq!(
+            Definition { initial_n: 0, ..good.clone() }.check(),
+            Err(DefinitionError::ZeroN)
+        );
         let n = BUCKET_N_MAX + 1;
-        let many = Definition { n, ..good.clone() };
+        let many = Definition { initial_n: n, ..good.clone() };
         let refused = DefinitionError::NAboveReplicas { n, replicas: BUCKET_N_MAX };
         assert_eq!(many.check(), Err(refused));
         let other = Definition { kind: Kind::Set, ..Definition::default_bucket(3) };

@@ -4,7 +4,7 @@
 //!   id ──▶ entry { definition, version, dropped }
 //!                  │           │        └─ never reset once it is true
 //!                  │           └─ (number, node) of the last property change; the greater wins
-//!                  └─ name, kind, N, datacenters and generation are immutable and form the ID
+//!                  └─ name, kind, generation, initial N and initial pin form the ID
 //! ```
 //!
 //! The version number is a change counter, not a timestamp. Concurrent changes with the same number
@@ -26,7 +26,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_antientropy::Kind;
-use atoll_ring::{DatacenterEntry, DatacenterSet, Replication};
+use atoll_ring::{DatacenterEntry, DatacenterSet, Replication, View};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -199,7 +199,7 @@ impl Registry {
         let dropped = self.entries().filter(|(_, entry)| entry.dropped);
         let dropped = dropped.take(RETIRED_BUCKETS_MAX.saturating_sub(self.retired.len()));
         let mut dropped: Vec<_> =
-            dropped.map(|(id, entry)| (id, entry.definition.replication())).collect();
+            dropped.map(|(id, entry)| (id, entry.definition.initial_replication())).collect();
         dropped.retain(|(id, replication)| self.retire(*id, *replication));
         dropped.into_iter().map(|(id, _)| id).collect()
     }
@@ -302,6 +302,32 @@ impl Registry {
         table: &[DatacenterEntry],
         node: u32,
     ) -> Result<(BucketId, bool), BucketChangeError> {
+        self.create_with(spec, table, node, |it| (it.initial_n, it.initial_pin.clone()))
+    }
+
+    /// Like [`Registry::create`], but compares the request with the N and the datacenters that an
+    /// existing bucket has in this view.
+    ///
+    /// # Errors
+    /// See [`Registry::create`].
+    pub fn create_in(
+        &mut self,
+        spec: &BucketSpec,
+        view: &View,
+        node: u32,
+    ) -> Result<(BucketId, bool), BucketChangeError> {
+        self.create_with(spec, view.datacenters(), node, |it| {
+            (it.replication(view).n, it.pin(view))
+        })
+    }
+
+    fn create_with(
+        &mut self,
+        spec: &BucketSpec,
+        table: &[DatacenterEntry],
+        node: u32,
+        placement_of: impl Fn(&Definition) -> (u8, PinnedDatacenters),
+    ) -> Result<(BucketId, bool), BucketChangeError> {
         if spec.name == DEFAULT_BUCKET {
             return Err(DefinitionError::Default.into());
         }
@@ -309,12 +335,13 @@ impl Registry {
         let Some((id, entry)) = self.live_entries(&spec.name).first().copied() else {
             return Ok((self.insert_next_generation(spec, table, node, false)?, true));
         };
-        let existing = &entry.definition;
+        let (initial_n, initial_pin) = placement_of(&entry.definition);
+        let existing = &Definition { initial_n, initial_pin, ..entry.definition.clone() };
         let is_identical = (spec.kind, n, &datacenters, &spec.layout, spec.properties)
             == (
                 existing.kind,
-                existing.n,
-                &existing.datacenters,
+                existing.initial_n,
+                &existing.initial_pin,
                 &existing.layout,
                 existing.properties,
             );
@@ -390,8 +417,15 @@ impl Registry {
             None => 0,
             Some(last) => last.checked_add(1).ok_or(BucketChangeError::TooMany)?,
         };
-        let mut definition =
-            Definition { name, kind, n, datacenters, generation, layout, properties };
+        let mut definition = Definition {
+            name,
+            kind,
+            initial_n: n,
+            initial_pin: datacenters,
+            generation,
+            layout,
+            properties,
+        };
         definition.check()?;
         while self.retired.contains_key(&definition.id()) {
             definition.generation =
@@ -677,7 +711,8 @@ pub enum BucketChangeError {
 
 impl BucketChangeError {
     fn exists(existing: &Definition) -> BucketChangeError {
-        let Definition { name, kind, n, datacenters, layout, .. } = existing.clone();
+        let Definition { name, kind, initial_n: n, initial_pin: datacenters, layout, .. } =
+            existing.clone();
         BucketChangeError::Exists { name, kind, layout, n, datacenters }
     }
 }

@@ -368,6 +368,7 @@ fn watermarks(partitions: &[u16]) -> Vec<u8> {
         partition: Partition(*partition),
         copies: 3,
         needs_all_members: false,
+        altered: None,
     };
     let encoded = |shard| encode_watermarks(&[(shard, GcWatermark::covering(&context(2)))].into());
     partitions.iter().map(shard).flat_map(encoded).collect()

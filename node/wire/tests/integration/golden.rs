@@ -220,6 +220,7 @@ fn watermarks() -> Bytes {
         copies: 3,
         datacenters: atoll_ring::DatacenterSet(0b110),
         needs_all_members: true,
+        altered: Some([7; 16]),
     };
     encode_watermarks(&[(shard, watermark())].into())
 }

@@ -8,7 +8,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use atoll_node::storage::memory::MemoryStore;
-use atoll_ring::{Epoch, MembershipCommand, NodeId, Partition, PartitionOwners};
+use atoll_ring::{Epoch, MembershipCommand, NodeId, Partition};
 use atoll_transport::memory::LinkConditions;
 use tokio::time::Instant;
 
@@ -147,12 +147,16 @@ impl Nemesis {
             world.all_keys().map(|key| cluster.partition(key)).collect();
         let moving = |all: bool| -> Vec<(NodeId, NodeId)> {
             let partitions = head.moves().keys().filter(|at| all || with_keys.contains(at));
-            let slots = partitions.filter_map(|at| match head.owners(*at) {
-                PartitionOwners::One(_) => None,
-                PartitionOwners::Joint { old, new } => {
-                    let slots = old.iter().zip(&new).filter(|(old, new)| old != new);
-                    slots.map(|(old, new)| (*old, *new)).next()
-                }
+            let slots = partitions.filter_map(|at| {
+                let (old, new) = head.moving_owners(*at)?;
+                let slots = old.iter().zip(&new);
+                // In an alteration, the last owners are those that the bucket gains or loses.
+                let altered = old.last().zip(new.last()).filter(|_| head.is_altering(*at));
+                altered
+                    .into_iter()
+                    .chain(slots)
+                    .find(|(old, new)| old != new)
+                    .map(|(old, new)| (*old, *new))
             });
             slots
                 .filter(|(old, new)| !cluster.is_removed(*old) && !cluster.is_removed(*new))

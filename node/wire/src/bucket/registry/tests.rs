@@ -386,7 +386,7 @@ fn pin_is_part_of_the_id_and_limits_n() {
         let mut registry = Registry::new(3);
         let created = registry.create(&pinned_spec(n, names), &table, 1);
         let (id, _) = created.map_err(|error| error.to_string())?;
-        Ok::<_, String>((id, registry.entry(id).expect("it was created").definition.n))
+        Ok::<_, String>((id, registry.entry(id).expect("it was created").definition.initial_n))
     };
     let pins: [&[&str]; 4] = [&[], &["eu"], &["us"], &["eu", "us"]];
     let ids = pins.map(|names| create(Some(2), names).expect("a valid pin").0);

@@ -465,7 +465,7 @@ fn moves() -> MovesReport {
 fn backup_page() -> BackupPage {
     let status = BackupStatus {
         epoch: 321,
-        buckets: vec![(atoll_ring::Replication::everywhere(3), true)],
+        buckets: vec![(atoll_ring::Replication::everywhere(3).into(), true)],
         incomplete: vec![5],
     };
     BackupPage { status, checksum: [7; 16], is_cached: true, data: "part of a file".into() }

@@ -285,7 +285,8 @@ impl Round<'_> {
             };
         }
         transaction.commit(options).await?;
-        self.store.history.lock().record_copies(usize::from(definition.n) / 2 + 1);
+        let n = client.view().replication(definition.on_ring()).narrower().n;
+        self.store.history.lock().record_copies(usize::from(n) / 2 + 1);
         Ok(())
     }
 }

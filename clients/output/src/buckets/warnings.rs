@@ -1,0 +1,88 @@
+//! Finds the buckets whose durability or availability differs from what the ring suggests.
+//!
+//! A bucket keeps its N and its datacenters when the ring changes. `atoll status` and every plan
+//! therefore name the affected buckets, together with the command that corrects them.
+
+use std::{collections::BTreeMap, fmt};
+
+use atoll_client::{Kind, View, bucket::Registry};
+use atoll_ring::{Alteration, Datacenter, RingBucket};
+use serde::Serialize;
+
+/// A problem that some buckets share.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct BucketWarning {
+    /// The kind of problem: `fewer_copies`, `too_few_replicas`, `spans_datacenters` or
+    /// `alteration_cancelled`.
+    pub problem: &'static str,
+    /// The names that select the buckets, in alphabetical order.
+    pub buckets: Vec<String>,
+    /// The problem in words, without the names. The wording may change.
+    pub summary: String,
+    /// The command that corrects it.
+    pub command: String,
+}
+
+impl fmt::Display for BucketWarning {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let BucketWarning { buckets, summary, command, .. } = self;
+        let noun = if buckets.len() == 1 { "bucket" } else { "buckets" };
+        write!(f, "{noun} {}: {summary}:\n  {command}", buckets.join(", "))
+    }
+}
+
+/// The kind of a problem, its summary, and the N and datacenters that correct it.
+type Problem = (&'static str, String, Option<u8>, Option<Vec<Datacenter>>);
+
+/// Returns the warnings for the live buckets, once the moves in `view` have finished.
+pub fn warnings(view: &View, registry: &Registry) -> Vec<BucketWarning> {
+    let mut found: BTreeMap<Problem, Vec<(String, RingBucket)>> = BTreeMap::new();
+    let mut cancelled = Vec::new();
+    let available = view.target_datacenters();
+    for (id, entry) in registry.entries().filter(|(_, entry)| !entry.dropped && !entry.is_staged) {
+        let (definition, bucket) = (&entry.definition, id.on_ring(&entry.definition));
+        let (name, transition) =
+            (|| super::qualified_name(registry, id, entry), view.replication(bucket));
+        let mut add = |problem| found.entry(problem).or_default().push((name(), bucket));
+        let (n, replicas) = (transition.to.n, view.max_replicas_in(transition.to.datacenters));
+        if n < replicas {
+            let summary =
+                format!("N = {n}, although partitions have {replicas} replicas; to use all, run");
+            add(("fewer_copies", summary, Some(replicas), None));
+        } else if n > replicas && replicas > 0 {
+            let summary = format!(
+                "N = {n}, but partitions have only {replicas} replicas; to match them, run"
+            );
+            add(("too_few_replicas", summary, Some(replicas), None));
+        }
+        let needs_majority = definition.kind == Kind::Strong || definition.layout.feed;
+        if needs_majority && !transition.to.is_pinned() && available.len() > 1 {
+            let summary = format!(
+                "strong keys and feeds need a majority across the datacenters {}, so they depend \
+                 on the links between them; to use only one, or to confirm a list, run",
+                view.datacenter_names(available)
+            );
+            let home = available.iter().take(1).filter_map(|id| view.datacenter_name(id));
+            add(("spans_datacenters", summary, None, Some(home.collect())));
+        }
+        cancelled.extend((!transition.is_settled() && !view.is_alteration_running()).then(name));
+    }
+    let mut all = Vec::new();
+    if let Some(finished) = view.alteration_progress().filter(|_| !cancelled.is_empty()) {
+        cancelled.sort();
+        let summary = format!(
+            "an alteration was cancelled after {finished} of {} partitions; to finish it, or with \
+             --reverse to undo it, run",
+            view.partitions().count()
+        );
+        let (problem, command) = ("alteration_cancelled", "atoll ring resume".into());
+        all.push(BucketWarning { problem, buckets: cancelled, summary, command });
+    }
+    for ((problem, summary, n, datacenters), mut buckets) in found {
+        buckets.sort();
+        let names = buckets.iter().map(|(name, _)| name.clone()).collect();
+        let command = Alteration { buckets, n, datacenters }.command();
+        all.push(BucketWarning { problem, buckets: names, summary, command });
+    }
+    all
+}
