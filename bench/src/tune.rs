@@ -277,7 +277,7 @@ async fn observe(
             round_trips.clear();
         }
     }
-    // The model uses registers. That changes the ID, so the view no longer supplies the replication.
+    // The model uses registers. That changes the ID, for which the view has no replication.
     let (initial_n, initial_pin) =
         (bucket.replication(&client.view()).n, bucket.pin(&client.view()));
     let (kind, layout) = (Kind::Register, Layout::default());

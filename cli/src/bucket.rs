@@ -313,10 +313,7 @@ impl BucketAlterArgs {
 
     /// Validates the arguments without contacting the cluster.
     fn check(&self) -> CliResult<()> {
-        let immutable = [
-            ("kind", self.kind.is_some()),
-            ("sort keys", self.sorted),
-        ];
+        let immutable = [("kind", self.kind.is_some()), ("sort keys", self.sorted)];
         if let Some((property, _)) = immutable.into_iter().find(|(_, is_given)| *is_given) {
             let message =
                 format!("cannot change the {property} of a bucket after it has been created");

@@ -4,6 +4,7 @@
 //! Prefer `node/tests/cluster`, which runs on virtual time. These tests need all executables to be
 //! up to date, so run them with `cargo test --workspace --test processes [FILTER]`.
 
+mod alterations;
 mod attacks;
 mod backup;
 mod buckets;

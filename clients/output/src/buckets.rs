@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, time::Duration};
 
 use atoll_client::{
     BucketChangeReply, BucketId, NodeId, View,
-    bucket::{BucketProperty, Definition, IndexBuild, PinnedDatacenters, Properties, Registry, RegistryEntry},
+    bucket::{
+        BucketProperty, Definition, IndexBuild, PinnedDatacenters, Properties, Registry,
+        RegistryEntry,
+    },
 };
 use serde::{Serialize, Serializer};
 

@@ -14,7 +14,8 @@ use atoll_wire::{BackupStep, BucketId};
 use bytes::Bytes;
 
 use crate::{
-    backup_cut::{back_up, back_up_with},
+    alter,
+    backup_cut::{back_up, back_up_with, recover, restore},
     cluster::{TestCluster, blind, sloppy_w, texts, w},
     damaged_ranges::lose_keys,
     strong::{N, StrongBucket, put},
@@ -130,4 +131,23 @@ async fn key_that_is_corrupt_on_all_replicas_is_reported() {
     cluster.settle().await;
     let backup = back_up(&cluster, &[]).await.unwrap();
     assert!(describe(backup.path()).contains(&"partition is corrupt".into()));
+}
+
+/// At the instant of the backup, some partitions have one owner of the bucket and others three.
+#[tokio::test(start_paused = true)]
+async fn backup_during_an_alteration_restores_the_bucket_and_the_alteration() {
+    let mut cluster = alter::start(3, 1, 3).await;
+    let (keys, change) = (alter::fill(&cluster).await, alter::set_n(&cluster, &[], 3));
+    alter::run_partly(&mut cluster, change).await;
+    let backup = back_up(&cluster, &[]).await.unwrap();
+    let mut expected: Vec<String> = keys.iter().map(|key| format!("{key}={key}")).collect();
+    expected.sort();
+    assert_eq!(describe(backup.path()), expected);
+    assert!(back_up(&cluster, &[N[2]]).await.is_err(), "n3 has the only copy of some keys");
+
+    restore(&mut cluster, backup.path()).await;
+    recover(&mut cluster).await;
+    cluster.wait_for_moves().await;
+    assert_eq!(cluster.view.alteration_progress(), None);
+    alter::assert_copies(&cluster, &keys, 3).await;
 }

@@ -134,7 +134,7 @@ pub(crate) async fn restore_node(set: &BackupSet, node: NodeId) -> Vec<RowWrite>
 }
 
 /// Verifies a backup and replaces all disks with it. Nodes that are not in it start empty.
-async fn restore(cluster: &mut TestCluster, backup: &Path) {
+pub(crate) async fn restore(cluster: &mut TestCluster, backup: &Path) {
     let set = BackupSet::open(backup).unwrap();
     let problems = verify_all(&set).problems;
     assert!(problems.is_empty(), "{problems:?}");
@@ -152,7 +152,7 @@ async fn restore(cluster: &mut TestCluster, backup: &Path) {
 }
 
 /// Accepts the loss of everything after the backup, and waits until strong keys are served.
-async fn recover(cluster: &mut TestCluster) {
+pub(crate) async fn recover(cluster: &mut TestCluster) {
     cluster.enable_anti_entropy();
     cluster.settle().await;
     accept_loss(cluster).await;

@@ -5,6 +5,7 @@
 //! user-visible behavior; randomized histories are covered by `testnet/sim`. A crash discards
 //! everything that was not synced, so the tests verify real durability.
 
+mod alter;
 mod authorization;
 mod backup;
 mod backup_bucket;

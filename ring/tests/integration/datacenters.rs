@@ -11,12 +11,12 @@ use crate::placement::ideal::member;
 
 const NAMES: [&str; 3] = ["eu", "us", "ap"];
 
-fn name(text: &str) -> Datacenter {
+pub fn name(text: &str) -> Datacenter {
     text.parse().unwrap()
 }
 
 /// Creates a cluster with these numbers of nodes in eu, us and ap.
-fn cluster(nodes: &[usize], replicas: &str) -> View {
+pub fn cluster(nodes: &[usize], replicas: &str) -> View {
     let names = nodes.iter().zip(NAMES).flat_map(|(count, it)| std::iter::repeat_n(it, *count));
     let members =
         (1..).zip(names).map(|(id, it)| Member { datacenter: name(it), ..member(id, 0, 1) });
@@ -27,16 +27,16 @@ fn cluster(nodes: &[usize], replicas: &str) -> View {
         .0
 }
 
-fn apply(view: &View, command: MembershipCommand) -> Result<View, Rejected> {
+pub fn apply(view: &View, command: MembershipCommand) -> Result<View, Rejected> {
     view.apply(&MembershipEntry { epoch: Epoch(view.epoch().0 + 1), at_ms: 0, command })
 }
 
-fn commit(view: &View, change: &TopologyChange) -> Result<View, Rejected> {
+pub fn commit(view: &View, change: &TopologyChange) -> Result<View, Rejected> {
     let plan = RebalancePlan::new(view, change)?;
     Ok(apply(view, plan.command()).expect("a fresh plan is accepted"))
 }
 
-fn replicas(counts: &str) -> TopologyChange {
+pub fn replicas(counts: &str) -> TopologyChange {
     TopologyChange::Replicas { replicas: counts.parse().unwrap() }
 }
 
@@ -46,17 +46,17 @@ fn register(view: &View, id: u32, datacenter: &str) -> Result<View, Rejected> {
     apply(view, MembershipCommand::Register { node, address, datacenter, zone, weight: 1 })
 }
 
-fn begin(view: &View, per_node: usize) -> View {
+pub fn begin(view: &View, per_node: usize) -> View {
     let (partitions, _) = next_moves(view, MoveLimits { per_node }, |_| true);
     apply(view, MembershipCommand::Begin { partitions }).unwrap()
 }
 
-fn finish(view: &View) -> View {
+pub fn finish(view: &View) -> View {
     let partitions = view.moves().keys().map(|it| (*it, view.last_changed(*it))).collect();
     apply(view, MembershipCommand::Finish { partitions }).unwrap()
 }
 
-fn complete(view: &View) -> View {
+pub fn complete(view: &View) -> View {
     finish(&begin(&finish(view), usize::MAX))
 }
 

@@ -1,5 +1,6 @@
 //! Integration tests of the ring: views, placement, quorums and changes of membership.
 
+mod alterations;
 mod changes;
 mod datacenters;
 mod levels;

@@ -176,7 +176,7 @@ impl Remaining {
             (view.replication(requirement.bucket), view.is_alteration_running());
         let loses_quorum = |partition: &_| {
             let scheduled = view.scheduled_moves().get(partition).map(|new| {
-                // A topology change keeps the partition's replication, and an alteration replaces it.
+                // Only an alteration changes the partition's replication.
                 let replication = match is_altering {
                     true => transition.to,
                     false => view.replication_in(*partition, requirement.bucket).to,

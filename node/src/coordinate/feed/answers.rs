@@ -86,8 +86,7 @@ impl<'a> Answers<'a> {
             pending.push(timeout_at(deadline, scan_member(pass, node, request, deadline)));
             max_wait = max_wait.max(STRAGGLER_WAIT + 2 * cluster.failure_detector.round_trip(node));
         }
-        let mut answers =
-            Answers { filter, bucket, by_node: BTreeMap::new(), is_building: false };
+        let mut answers = Answers { filter, bucket, by_node: BTreeMap::new(), is_building: false };
         loop {
             match timeout(max_wait, pending.next()).await {
                 Ok(Some(Ok(Err(failure)))) => {

@@ -1,5 +1,6 @@
 //! Tests that need the `mutations` feature, and tests of the simulator itself.
 
+mod alter;
 mod bit_rot;
 #[path = "../../../../node/tests/cluster/bucket.rs"]
 #[expect(dead_code, reason = "shared with the tests of the node, which use more of it")]

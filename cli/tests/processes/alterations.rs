@@ -1,0 +1,126 @@
+//! End-to-end tests of `atoll bucket alter --n` and `--datacenters`, and of the warnings that
+//! suggest them.
+
+use serde_json::{Value, json};
+
+use crate::testnet::ProcessTestnet;
+
+fn document(testnet: &ProcessTestnet, arguments: &[&str]) -> Value {
+    let output = testnet.run(&[arguments, &["-o", "json"]].concat());
+    serde_json::from_str(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
+}
+
+/// Returns the problem and the command of each warning.
+fn warnings(document: &Value) -> Vec<(&str, &str)> {
+    let all = document["bucket_warnings"].as_array().unwrap_or_else(|| panic!("{document}"));
+    all.iter().filter_map(|it| Some((it["problem"].as_str()?, it["command"].as_str()?))).collect()
+}
+
+fn owners(testnet: &ProcessTestnet, bucket: &str) -> Value {
+    document(testnet, &["ring", "lookup", "k", "--bucket", bucket])["owners"].take()
+}
+
+fn assert_refused(testnet: &ProcessTestnet, arguments: &[&str], fragment: &str) {
+    let output = testnet.run(arguments);
+    assert!(output.code == 2 && output.stderr.contains(fragment), "{arguments:?}: {output:?}");
+}
+
+#[test]
+fn status_prints_the_command_that_gives_a_bucket_all_replicas() {
+    let testnet = ProcessTestnet::up_with_partitions(3, 20_100, 8);
+    testnet.ok(&["bucket", "create", "a", "--kind", "strong", "--n", "1"]);
+    testnet.ok(&["bucket", "create", "b", "--kind", "lww", "--n", "1", "-w", "1"]);
+    testnet.until_ok(&["put", "k", "v", "--bucket", "a"]);
+    let command = "atoll bucket alter a b --n 3";
+    assert_eq!(warnings(&document(&testnet, &["status"])), [("fewer_copies", command)]);
+    assert!(testnet.run(&["status"]).stdout.contains(command));
+
+    let alter: Vec<&str> = command.split(' ').skip(1).collect();
+    let plan = testnet.ok(&[&alter[..], &["--dry-run"]].concat());
+    assert_refused(&testnet, &alter, "--yes");
+    assert_eq!(document(&testnet, &["bucket", "list", "a"])["n"], 1, "nothing was committed");
+    let file = testnet.dir().join("plan");
+    std::fs::write(&file, plan).expect("the directory is writable");
+    testnet.ok(&["ring", "commit", file.to_str().expect("UTF-8"), "--yes", "--wait"]);
+
+    assert_eq!(warnings(&document(&testnet, &["status"])), []);
+    let listed = document(&testnet, &["bucket", "list", "a"]);
+    assert_eq!((&listed["n"], &listed["altering"]), (&json!(3), &Value::Null), "{listed}");
+    assert_eq!(owners(&testnet, "a").as_array().map(Vec::len), Some(3));
+    assert_eq!(testnet.until_ok(&["get", "k", "--bucket", "a", "--raw"]), "v");
+    assert!(testnet.ok(&["ring", "history"]).contains("alter a b --n 3"));
+    assert_eq!(document(&testnet, &[&alter[..], &["--yes"]].concat())["unchanged"], true);
+    let again = document(&testnet, &["bucket", "create", "a", "--kind", "strong", "--n", "3"]);
+    assert_eq!((&again["changed"], &again["id"]), (&json!(false), &listed["id"]), "{again}");
+
+    testnet.ok(&["bucket", "alter", "b", "-w", "3"]);
+    for (arguments, fragment) in [
+        (&["b", "--n", "2", "--yes"][..], "stored levels of `b`"),
+        (&["a", "missing", "--n", "2", "--yes"], "no bucket `missing`"),
+        (&["a", "--datacenters", "mars", "--yes"], "choose from dc1"),
+        (&["a", "--n", "2", "-r", "1", "--yes"], "cannot be combined"),
+    ] {
+        assert_refused(&testnet, &[&["bucket", "alter"], arguments].concat(), fragment);
+    }
+    assert_refused(&testnet, &["ring", "resume", "--yes"], "no cancelled alteration");
+}
+
+#[test]
+fn lower_n_of_the_default_bucket_allows_fewer_replicas_and_applies_to_new_buckets() {
+    let testnet = ProcessTestnet::up_with_partitions(3, 20_200, 8);
+    testnet.ok(&["bucket", "create", "old", "--kind", "set"]);
+    let fewer = ["cluster", "rebalance", "--replicas", "2", "--yes", "--wait"];
+    assert_refused(&testnet, &fewer, "at least 3");
+    testnet.ok(&["bucket", "alter", "default", "--n", "2", "--yes", "--wait"]);
+    assert_eq!(document(&testnet, &["bucket", "create", "new", "--kind", "set"])["n"], 2);
+    let plan = document(&testnet, &fewer);
+    assert_eq!(warnings(&plan), [("too_few_replicas", "atoll bucket alter old --n 2")]);
+}
+
+/// The alteration cannot finish the partitions of a stopped node.
+#[test]
+#[ignore = "slow"]
+fn cancelled_alteration_is_reported_and_can_be_reversed_or_resumed() {
+    let testnet = ProcessTestnet::up_with_partitions(4, 20_300, 16);
+    testnet.ok(&["put", "k", "v"]);
+    let bucket = || document(&testnet, &["bucket", "list", "default"]);
+    for (resume, n) in [(&["--reverse"][..], 3), (&[], 2)] {
+        testnet.ok(&["testnet", "stop", "n4"]);
+        testnet.until_ok(&["bucket", "alter", "default", "--n", "2", "--yes"]);
+        crate::testnet::until("a partition has finished", || {
+            bucket()["altering"]["finished"].as_u64() > Some(0)
+        });
+        testnet.ok(&["ring", "cancel", "--yes"]);
+        testnet.ok(&["testnet", "start", "n4"]);
+        assert_eq!(bucket()["altering"]["cancelled"], true);
+        let status = document(&testnet, &["status"]);
+        assert_eq!(warnings(&status)[0], ("alteration_cancelled", "atoll ring resume"));
+        let another = ["bucket", "alter", "default", "--n", "1", "--yes"];
+        assert_refused(&testnet, &another, "atoll ring resume");
+
+        testnet.ok(&[&["ring", "resume", "--yes", "--wait"], resume].concat());
+        assert_eq!((&bucket()["n"], &bucket()["altering"]), (&json!(n), &Value::Null));
+        assert_eq!(testnet.until_ok(&["get", "k", "--raw"]), "v");
+    }
+}
+
+#[test]
+fn strong_bucket_moves_to_another_datacenter_in_two_steps() {
+    let testnet = ProcessTestnet::up_with_datacenters("eu=1,us=1", "2ms", 20_400);
+    testnet.create_bucket("a", "strong");
+    testnet.until_ok(&["put", "k", "v", "--bucket", "a"]);
+    let status = document(&testnet, &["status"]);
+    assert_eq!(warnings(&status), [("spans_datacenters", "atoll bucket alter a --datacenters eu")]);
+
+    let pin = |names| ["bucket", "alter", "a", "--datacenters", names, "--yes", "--wait"];
+    testnet.ok(&pin("eu"));
+    assert_eq!(owners(&testnet, "a"), json!(["n1"]));
+    assert_refused(&testnet, &pin("us"), "atoll bucket alter a --datacenters eu,us --wait");
+    assert_refused(&testnet, &["cluster", "replicas", "eu=0", "--yes"], "pinned to no other: a");
+    testnet.ok(&pin("all"));
+    testnet.ok(&pin("us"));
+    assert_eq!(owners(&testnet, "a"), json!(["n2"]));
+    assert_eq!(document(&testnet, &["bucket", "list", "a"])["datacenters"], json!(["us"]));
+    assert_eq!(document(&testnet, &["status"])["nodes"][0]["keys"], 0, "eu holds no row");
+    assert_eq!(testnet.until_ok(&["get", "k", "--bucket", "a", "--raw"]), "v");
+}
