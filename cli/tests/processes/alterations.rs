@@ -72,7 +72,8 @@ fn lower_n_of_the_default_bucket_allows_fewer_replicas_and_applies_to_new_bucket
     let fewer = ["cluster", "rebalance", "--replicas", "2", "--yes", "--wait"];
     assert_refused(&testnet, &fewer, "at least 3");
     testnet.ok(&["bucket", "alter", "default", "--n", "2", "--yes", "--wait"]);
-    assert_eq!(document(&testnet, &["bucket", "create", "new", "--kind", "set"])["n"], 2);
+    testnet.ok(&["bucket", "create", "new", "--kind", "set"]);
+    assert_eq!(document(&testnet, &["bucket", "list", "new"])["n"], 2);
     let plan = document(&testnet, &fewer);
     assert_eq!(warnings(&plan), [("too_few_replicas", "atoll bucket alter old --n 2")]);
 }
@@ -121,6 +122,9 @@ fn strong_bucket_moves_to_another_datacenter_in_two_steps() {
     testnet.ok(&pin("us"));
     assert_eq!(owners(&testnet, "a"), json!(["n2"]));
     assert_eq!(document(&testnet, &["bucket", "list", "a"])["datacenters"], json!(["us"]));
-    assert_eq!(document(&testnet, &["status"])["nodes"][0]["keys"], 0, "eu holds no row");
+    testnet.ok(&["bucket", "alter", "default", "--datacenters", "us", "--yes", "--wait"]);
+    let status = document(&testnet, &["status"]);
+    let in_eu = (&status["nodes"][0]["status"]["keys"], &status["left_over"]);
+    assert_eq!(in_eu, (&json!(0), &json!(0)), "{status}");
     assert_eq!(testnet.until_ok(&["get", "k", "--bucket", "a", "--raw"]), "v");
 }

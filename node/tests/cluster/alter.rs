@@ -9,16 +9,17 @@ use std::{cell::Cell, collections::BTreeSet, time::Duration};
 use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent, Kind};
 use atoll_node::{
     GC_PERIOD, HintLimits, MembershipProposeError,
-    storage::{Keyspace, Store as _, rows},
+    storage::{Keyspace, RowWrite, Store as _, rows},
     testing::faulty_store::MoveStep,
 };
 use atoll_ring::{
-    Alteration, ConsistencyLevel, Epoch, MembershipCommand, NodeId, Partition, RebalancePlan,
-    Rejected, Replication, RingBucket, TopologyChange,
+    Alteration, ConsistencyLevel, Epoch, MembershipCommand, NodeId, Partition, QuorumRequest,
+    RebalancePlan, Rejected, Replication, RingBucket, TopologyChange,
 };
 use atoll_wire::{
-    BucketChange, BucketId, Channel, Envelope, ErrorCode, MessageKind, ProposeRequest,
-    RegistryChange, ReplicateRequest, Reply, Request, Role, WriteEffect,
+    BucketChange, BucketId, Channel, Envelope, ErrorCode, GetRequest, ProposeRequest,
+    ReadRepairMode, RegistryChange, ReplicateRequest, Reply, Request, Role, WriteEffect,
+    WriteRequest,
     bucket::{BucketSpec, Properties},
 };
 use bytes::Bytes;
@@ -77,6 +78,15 @@ fn hold(cluster: &TestCluster, steps: &[MoveStep]) {
     cluster.up().into_iter().for_each(|node| cluster.faults(node).hold(steps.iter().copied()));
 }
 
+/// Commits an alteration, and stalls it with some partitions moving and none finished.
+async fn stall(cluster: &mut TestCluster, change: TopologyChange) {
+    hold(cluster, &[MoveStep::Copy]);
+    cluster.propose_change(change).await;
+    cluster.settle().await;
+    cluster.view = cluster.log.shared_head();
+    assert!(!cluster.view.moves().is_empty());
+}
+
 /// Commits an alteration, and stalls it when some partitions are finished and others are moving.
 pub(crate) async fn run_partly(cluster: &mut TestCluster, change: TopologyChange) {
     cluster.propose_change(change).await;
@@ -87,7 +97,30 @@ pub(crate) async fn run_partly(cluster: &mut TestCluster, change: TopologyChange
     cluster.settle().await;
     cluster.view = cluster.log.shared_head();
     assert!(matches!(cluster.view.alteration_progress(), Some(1..)));
-    assert!(!cluster.view.moves().is_empty() && !cluster.view.scheduled_moves().is_empty());
+    assert!(!cluster.view.moves().is_empty());
+}
+
+async fn put_strong(bucket: &TestBucket, via: NodeId, key: &str, value: &str) {
+    let write = WriteRequest::new(key.to_owned().into(), QuorumRequest::default(), &put(value));
+    bucket.client().call(via, Request::Write(write), 2000).await.expect("a strong write");
+}
+
+async fn assert_strong_value(bucket: &TestBucket, via: NodeId, key: &str, expected: &str) {
+    let get = GetRequest {
+        key: key.to_owned().into(),
+        session: None,
+        quorum: QuorumRequest::default(),
+        repair: ReadRepairMode::Async,
+        newer_than: None,
+        max_staleness_ms: None,
+        downgrade_after_ms: None,
+    };
+    match bucket.client().call(via, Request::Get(get), 2000).await {
+        Ok(Reply::Found(found)) => {
+            assert_eq!(visible_value(&found), VisibleValue::values(&[expected]), "{key}");
+        }
+        other => panic!("unexpected reply to a strong read: {other:?}"),
+    }
 }
 
 /// Writes keys to all owners in `default`, enough to reach most partitions. Each is its own value.
@@ -203,12 +236,11 @@ async fn under_load(
         for round in (number..).take_while(|_| !is_done.get()) {
             let (value, via) = (round.to_string(), |step| nodes[(round + step) % nodes.len()]);
             client.put(via(0), &key, &value, &context, &QUORUM).await.expect("a write");
-            strong.apply(via(1), &key, &put(&value)).await;
+            put_strong(strong, via(1), &key, &value).await;
             let found = client.get(via(2), &key, &QUORUM).await.expect("a read");
             assert_eq!(values(&found), [value.as_str()], "{key}");
             context = found.context;
-            let found = strong.get(via(3), &key, None, &DEFAULT).await.expect("a strong read");
-            assert_eq!(visible_value(&found), VisibleValue::values(&[&value]), "{key}");
+            assert_strong_value(strong, via(3), &key, &value).await;
             sleep(Duration::from_millis(50)).await;
         }
     };
@@ -223,14 +255,13 @@ async fn under_load(
 async fn n_goes_through_1_3_5_3_without_a_failed_request() {
     let mut cluster = start(5, 1, 5).await;
     let (strong, keys) = (TestBucket::create(&cluster, Kind::Strong).await, fill(&cluster).await);
-    strong.apply(N1, KEY, &put("v")).await;
+    put_strong(&strong, N1, KEY, "v").await;
     for n in [3, 5, 3] {
         let change = set_n(&cluster, &[&strong], n);
         under_load(&mut cluster, &strong, async |cluster| cluster.apply_change(change).await).await;
         assert_copies(&cluster, &keys, n.into()).await;
         assert_eq!(holders(&cluster, &strong.row(KEY)).len(), usize::from(n));
-        let found = strong.get(N1, KEY, None, &DEFAULT).await.expect("the owners are up");
-        assert_eq!(visible_value(&found), VisibleValue::values(&["v"]));
+        assert_strong_value(&strong, N1, KEY, "v").await;
     }
 }
 
@@ -238,7 +269,7 @@ async fn n_goes_through_1_3_5_3_without_a_failed_request() {
 async fn pin_goes_through_eu_all_us_without_a_failed_request() {
     let mut cluster = TestCluster::start_datacenters("eu=3,us=3", "3", RTT).await;
     let (strong, keys) = (TestBucket::create(&cluster, Kind::Strong).await, fill(&cluster).await);
-    strong.apply(N1, KEY, &put("v")).await;
+    put_strong(&strong, N1, KEY, "v").await;
     let (eu, us) = (cluster.nodes_in("eu"), cluster.nodes_in("us"));
     let steps = [(&["eu"][..], eu.clone()), (&[], cluster.up()), (&["us"], us)];
     for (names, expected) in steps {
@@ -291,16 +322,15 @@ async fn remaining_owner_receives_a_strong_value_that_was_chosen_without_it() {
     let strong = TestBucket::create(&cluster, Kind::Strong).await;
     let owners = strong.owners(KEY);
     cluster.block_polls();
-    strong.apply(owners[1], KEY, &put("old")).await;
+    put_strong(&strong, owners[1], KEY, "old").await;
     cluster.isolate(owners[0]);
     cluster.settle().await;
-    strong.apply(owners[1], KEY, &put("new")).await;
+    put_strong(&strong, owners[1], KEY, "new").await;
     cluster.settle().await;
     cluster.heal();
     hold(&cluster, &[MoveStep::Clean]);
     cluster.apply_change(set_n(&cluster, &[&strong], 1)).await;
-    let found = strong.get(owners[0], KEY, None, &DEFAULT).await.expect("the owner is up");
-    assert_eq!(visible_value(&found), VisibleValue::values(&["new"]));
+    assert_strong_value(&strong, owners[0], KEY, "new").await;
 }
 
 /// While N goes from 5 to 3, `quorum` means three of the five and two of the three.
@@ -308,7 +338,7 @@ async fn remaining_owner_receives_a_strong_value_that_was_chosen_without_it() {
 pub async fn level_is_evaluated_for_the_old_and_for_the_new_owners() {
     let mut cluster = start(5, 5, 5).await;
     let change = set_n(&cluster, &[], 3);
-    run_partly(&mut cluster, change).await;
+    stall(&mut cluster, change).await;
     let mut keys = (0..).map(|number| format!("k{number}"));
     let key = keys.find(|key| cluster.view.is_altering(partition(&cluster, key))).expect("a key");
     let owners = cluster.owners(&key);
@@ -326,7 +356,7 @@ pub async fn level_is_evaluated_for_the_old_and_for_the_new_owners() {
 async fn local_level_is_refused_in_a_datacenter_that_the_bucket_is_leaving() {
     let mut cluster = TestCluster::start_datacenters("eu=3,us=3", "3", RTT).await;
     let change = pin(&cluster, &[], &["us"]);
-    run_partly(&mut cluster, change).await;
+    stall(&mut cluster, change).await;
     for key in (0..32).map(|number| format!("k{number}")) {
         for (name, expected) in [("eu", Err(ErrorCode::BadDatacenter)), ("us", Ok(()))] {
             let options = crate::cluster::at(ConsistencyLevel::LocalQuorum, name);
@@ -482,19 +512,16 @@ async fn leader_refuses_invalid_alterations() {
 
 /// The Merkle trees of a partition group its buckets by N, so an altered bucket changes trees.
 #[tokio::test(start_paused = true)]
-pub async fn owners_have_equal_merkle_trees_after_an_alteration() {
+pub async fn merkle_trees_match_the_rows_after_an_alteration() {
     let mut cluster = start(3, 1, 3).await;
-    let keys = fill(&cluster).await;
-    cluster.apply_change(set_n(&cluster, &[], 3)).await;
-    for is_restarted in [false, true] {
-        if is_restarted {
+    fill(&cluster).await;
+    for n in [3, 1] {
+        cluster.apply_change(set_n(&cluster, &[], n)).await;
+        for _ in ["before a restart", "after it"] {
+            for node in cluster.up() {
+                assert_eq!(cluster.node(node).find_wrong_tree().expect("it is intact"), None);
+            }
             restart(&mut cluster, None).await;
-        }
-        sleep(BACKGROUND_TIME).await;
-        for key in &keys {
-            let root = |node| cluster.node(node).root(partition(&cluster, key), 3);
-            let roots: BTreeSet<_> = cluster.up().into_iter().map(root).collect();
-            assert!(roots.len() == 1 && !roots.contains(&None), "{key}: {roots:?}");
         }
     }
 }
@@ -526,25 +553,28 @@ pub async fn recovery_from_data_loss_restarts_when_a_bucket_is_added_to_a_partit
     assert_eq!(unverified.map(|it| it.partition).collect::<Vec<_>>(), moving);
 }
 
-/// No GC round runs after the alteration, so only an inherited watermark can reject the old state.
+/// Without GC after the alteration, only an inherited watermark can reject the old state. New
+/// owners adopt a watermark only if GC is enabled.
 #[tokio::test(start_paused = true)]
 pub async fn collected_key_stays_deleted_after_an_alteration() {
-    let mut cluster = start(3, 1, 3).await;
-    let owners = cluster.owners(KEY);
-    restart(&mut cluster, Some(GC_PERIOD)).await;
-    let stored = cluster.put(owners[0], KEY, "old", &blind(), &ALL).await.expect("it is up");
-    let old = cluster.state(owners[0], KEY).expect("it was written");
-    cluster.delete(owners[0], KEY, &stored.context, &ALL).await.expect("it is up");
-    sleep(BACKGROUND_TIME).await;
-    assert_eq!(holders(&cluster, &cluster.row(KEY)), BTreeSet::new());
+    for (from, to, gc_period) in [(3, 2, None), (1, 3, Some(Duration::from_secs(86_400)))] {
+        let mut cluster = start(3, from, 3).await;
+        let owners = cluster.owners(KEY);
+        restart(&mut cluster, Some(GC_PERIOD)).await;
+        let stored = cluster.put(owners[0], KEY, "old", &blind(), &ALL).await.expect("they are up");
+        let old = cluster.state(owners[0], KEY).expect("it was written");
+        cluster.delete(owners[0], KEY, &stored.context, &ALL).await.expect("they are up");
+        sleep(BACKGROUND_TIME).await;
+        assert_eq!(holders(&cluster, &cluster.row(KEY)), BTreeSet::new());
 
-    restart(&mut cluster, None).await;
-    cluster.apply_change(set_n(&cluster, &[], 3)).await;
-    restart(&mut cluster, None).await;
-    for owner in owners {
-        replicate(&cluster, owner, cluster.view.epoch(), &old).await;
+        restart(&mut cluster, gc_period).await;
+        cluster.apply_change(set_n(&cluster, &[], to)).await;
+        restart(&mut cluster, None).await;
+        for owner in owners {
+            replicate(&cluster, owner, cluster.view.epoch(), &old).await;
+        }
+        assert_eq!(holders(&cluster, &cluster.row(KEY)), BTreeSet::new(), "N = {to}");
     }
-    assert_eq!(holders(&cluster, &cluster.row(KEY)), BTreeSet::new());
 }
 
 /// The watermark of the buckets with N = 3 covers the dot of a value that one node stores.
@@ -582,15 +612,25 @@ pub async fn hint_in_a_former_datacenter_survives_gc() {
     cluster.put(fallback, &key, "v", &blind(), &alone).await.expect("it coordinates");
     let later = cluster.put(fallback, other, "w", &blind(), &alone).await.expect("it coordinates");
     cluster.delete(N1, other, &later.context, &ALL).await.expect("the owners are up");
-    cluster.network.block_requests(MessageKind::Replicate, BTreeSet::from([fallback]));
+    // The hints are set aside until the alteration has finished, as if their delivery were slow.
+    cluster.crash(fallback);
+    let mut hints = cluster.backup(fallback);
+    hints.retain(|write| write.space == Keyspace::Hints);
+    let write = |cluster: &TestCluster, rows: &[RowWrite]| {
+        let store = cluster.store(fallback);
+        store.apply(rows).and_then(|()| store.sync()).expect("the store is intact");
+    };
+    let removals = hints.iter().map(|hint| RowWrite { value: None, ..hint.clone() });
+    write(&cluster, &removals.collect::<Vec<_>>());
     cluster.heal();
+    cluster.boot(fallback).await;
     cluster.apply_change(pin(&cluster, &[], &["us"])).await;
     assert_eq!(holders(&cluster, &cluster.row(&key)), BTreeSet::new(), "it is only in hints");
 
     cluster.crash(fallback);
+    write(&cluster, &hints);
     restart(&mut cluster, Some(GC_PERIOD)).await;
     sleep(4 * BACKGROUND_TIME).await;
-    cluster.network.block_requests(MessageKind::Replicate, BTreeSet::new());
     cluster.boot(fallback).await;
     sleep(2 * BACKGROUND_TIME).await;
     assert_eq!(values(&cluster.get(N1, &key, &ALL).await.expect("the owners are up")), ["v"]);

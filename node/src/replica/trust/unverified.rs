@@ -325,9 +325,13 @@ impl UnverifiedState {
                 next_pending = live;
             }
             if next_pending != *pending || is_altered {
+                let ending = self.ending.len();
                 self.ending.retain(|(ending, _)| *ending != partition);
                 self.owners_since.insert(partition, now);
-                writes.push(partition_write(partition, &next_pending));
+                // `commit_view` repeats this until nothing is left to write.
+                if next_pending != *pending || self.ending.len() < ending {
+                    writes.push(partition_write(partition, &next_pending));
+                }
                 *pending = next_pending;
             }
             !pending.is_empty() // Otherwise no other owner is left to compare with.

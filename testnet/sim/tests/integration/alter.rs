@@ -23,10 +23,7 @@ fn each_alteration_mutation_is_detected() {
         (Mutation::SharedShard, scenarios::collected_key_stays_deleted_after_an_alteration),
         (Mutation::EmptyWatermark, scenarios::collected_key_stays_deleted_after_an_alteration),
         (Mutation::ForgetOldDatacenters, scenarios::hint_in_a_former_datacenter_survives_gc),
-        (
-            Mutation::KeepTreesAfterAlter,
-            scenarios::owners_have_equal_merkle_trees_after_an_alteration,
-        ),
+        (Mutation::KeepTreesAfterAlter, scenarios::merkle_trees_match_the_rows_after_an_alteration),
         (
             Mutation::RecoverOldBucketsOnly,
             scenarios::recovery_from_data_loss_restarts_when_a_bucket_is_added_to_a_partition,
