@@ -121,6 +121,8 @@ async fn check(
 
     let is_same = |a: &RowValue, b: &RowValue| a.sort_key == b.sort_key && a.value == b.value;
     stable.retain(|row| after.iter().any(|other| is_same(row, other)));
+    // A sibling can be added and removed again between the reads.
+    stable.retain(|row| listed.iter().all(|it| it.sort_key != row.sort_key || is_same(row, it)));
     listed.retain(|row| stable.iter().any(|other| other.sort_key == row.sort_key));
     let mut expected = Vec::new();
     for row in &stable {
