@@ -166,7 +166,8 @@ pub struct BucketAlterArgs {
     #[arg(long)]
     feed: bool,
 
-    /// Wait until the change is complete on every node, and show the progress
+    /// Wait until the change is complete on every node, and show the progress; without a change,
+    /// wait for the builds of the feed and the index
     #[arg(long)]
     wait: bool,
 
