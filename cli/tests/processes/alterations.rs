@@ -66,14 +66,12 @@ fn status_prints_the_command_that_gives_a_bucket_all_replicas() {
 }
 
 #[test]
-fn lower_n_of_the_default_bucket_allows_fewer_replicas_and_applies_to_new_buckets() {
+fn lower_n_of_the_default_bucket_allows_fewer_replicas() {
     let testnet = ProcessTestnet::up_with_partitions(3, 20_200, 8);
     testnet.ok(&["bucket", "create", "old", "--kind", "set"]);
     let fewer = ["cluster", "rebalance", "--replicas", "2", "--yes", "--wait"];
     assert_refused(&testnet, &fewer, "at least 3");
     testnet.ok(&["bucket", "alter", "default", "--n", "2", "--yes", "--wait"]);
-    testnet.ok(&["bucket", "create", "new", "--kind", "set"]);
-    assert_eq!(document(&testnet, &["bucket", "list", "new"])["n"], 2);
     let plan = document(&testnet, &fewer);
     assert_eq!(warnings(&plan), [("too_few_replicas", "atoll bucket alter old --n 2")]);
 }

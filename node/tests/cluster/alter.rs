@@ -232,7 +232,8 @@ async fn under_load(
 ) {
     let (client, nodes, is_done) = (cluster.client(), cluster.up(), Cell::new(false));
     let write_and_read = async |number: usize| {
-        let (key, mut context) = (format!("hot {number}"), blind());
+        let key = format!("hot {number}");
+        let mut context = client.get(N1, &key, &QUORUM).await.expect("a read").context;
         for round in (number..).take_while(|_| !is_done.get()) {
             let (value, via) = (round.to_string(), |step| nodes[(round + step) % nodes.len()]);
             client.put(via(0), &key, &value, &context, &QUORUM).await.expect("a write");
@@ -253,8 +254,9 @@ async fn under_load(
 
 #[tokio::test(start_paused = true)]
 async fn n_goes_through_1_3_5_3_without_a_failed_request() {
-    let mut cluster = start(5, 1, 5).await;
+    let mut cluster = start(5, 1, 1).await;
     let (strong, keys) = (TestBucket::create(&cluster, Kind::Strong).await, fill(&cluster).await);
+    cluster.set_replicas("5").await;
     put_strong(&strong, N1, KEY, "v").await;
     for n in [3, 5, 3] {
         let change = set_n(&cluster, &[&strong], n);
@@ -457,8 +459,9 @@ async fn alteration_resumes_after_all_nodes_crash() {
 
 #[tokio::test(start_paused = true)]
 async fn alteration_finishes_after_its_bucket_is_dropped() {
-    let mut cluster = start(3, 1, 3).await;
+    let mut cluster = start(3, 1, 1).await;
     let bucket = TestBucket::create(&cluster, Kind::Lww).await;
+    cluster.set_replicas("3").await;
     for number in 0..64 {
         bucket.apply(N1, &format!("k{number}"), &put("v")).await;
     }
@@ -541,13 +544,16 @@ pub async fn recovery_from_data_loss_restarts_when_a_bucket_is_added_to_a_partit
     cut(&cluster, n3);
     cluster.enable_anti_entropy();
     sleep(recovery_time).await;
-    hold(&cluster, &[MoveStep::Copy]);
-    cluster.propose_change(set_n(&cluster, &[], 3)).await;
-    cluster.settle().await;
+    assert!(cluster.repair_status(wiped).await.iter().all(|it| it.unverified));
+
+    cluster.node(wiped).pause_anti_entropy(true);
+    let change = set_n(&cluster, &[], 3);
+    stall(&mut cluster, change).await;
     let moving: Vec<u16> = cluster.node(wiped).view().moves().keys().map(|it| it.0).collect();
     assert!(!moving.is_empty());
 
     cut(&cluster, N1);
+    cluster.node(wiped).pause_anti_entropy(false);
     sleep(recovery_time).await;
     let unverified = cluster.repair_status(wiped).await.into_iter().filter(|it| it.unverified);
     assert_eq!(unverified.map(|it| it.partition).collect::<Vec<_>>(), moving);

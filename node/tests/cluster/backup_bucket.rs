@@ -146,6 +146,7 @@ async fn backup_during_an_alteration_restores_the_bucket_and_the_alteration() {
     assert!(back_up(&cluster, &[N[2]]).await.is_err(), "n3 has the only copy of some keys");
 
     restore(&mut cluster, backup.path()).await;
+    cluster.log.set_leader(Some(N[0]));
     recover(&mut cluster).await;
     cluster.wait_for_moves().await;
     assert_eq!(cluster.view.alteration_progress(), None);
