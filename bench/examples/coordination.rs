@@ -12,6 +12,8 @@
 //! |---|---|
 //! | `lock` | acquires and releases its own lock |
 //! | `tx` | puts its own three keys in one transaction |
+//! | `pair` | puts its own two keys in one transaction |
+//! | `across` | does the same with the second key in the strong bucket `BUCKET-2` |
 //! | `put` | puts its own key |
 //! | `watch` | puts its own key and waits for the watch notification |
 //! | `status` | sends each node the requests of a `/metrics` scrape |
@@ -35,7 +37,9 @@ const LENGTH: Duration = Duration::from_secs(3);
 async fn main() -> ExampleResult<()> {
     let arguments: Vec<String> = env::args().skip(1).collect();
     let [bucket, workload, clients] = &arguments[..] else {
-        return Err("usage: coordination BUCKET lock|tx|put|watch|status|crowd CLIENTS".into());
+        return Err(
+            "usage: coordination BUCKET lock|tx|pair|across|put|watch|status|crowd CLIENTS".into(),
+        );
     };
     let profile = Profile::load(env::var("ATOLL_CLUSTER")?.as_ref())?;
     let client = Arc::new(Client::connect(&profile).await?);
@@ -88,6 +92,12 @@ async fn run_client(
                     .put(&c, "1")
                     .commit(&options)
                     .await?;
+            }
+            "pair" | "across" => {
+                let suffix = if workload == "across" { "-2" } else { "" };
+                let second = format!("{}{suffix}", options.bucket.as_deref().unwrap_or_default());
+                let pair = client.transaction().put(&a, "1").put(&b, "1").in_bucket(second);
+                pair.commit(&options).await?;
             }
             "put" => {
                 client.put(&a, "1", None, &options).await?;

@@ -407,6 +407,7 @@ mod tests {
             received: 0,
             needed: 0,
             retry_after_ms: 0,
+            entry: None,
             released_write: Default::default(),
             detail: "detail from the node".into(),
             receipt: None,

@@ -293,8 +293,7 @@ impl Backups {
         let replica = &self.replica;
         let (registry, view) = (replica.buckets.registry(), replica.cluster.view());
         let buckets: BTreeSet<_> = registry
-            .entries()
-            .filter(|(_, entry)| !entry.dropped)
+            .in_use(&view)
             .map(|(id, it)| {
                 (view.class_of(id.on_ring(&it.definition)), it.definition.kind == Kind::Strong)
             })

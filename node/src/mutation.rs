@@ -180,6 +180,24 @@ pub enum Mutation {
     SkipWitnesses,
     /// A transaction writes its intents although its anchor is corrupt on a majority.
     AnchorAtDamagedKey,
+    /// A transaction across buckets is decided at its first key, whose bucket can be dropped.
+    AnchorInUserBucket,
+    /// A transaction is decided in the datacenters of its most narrowly pinned bucket.
+    DecideInNarrowestPin,
+    /// The retry of a transaction across buckets is decided at another anchor.
+    RetryWithNewAnchor,
+    /// An anchor counts a key as notified if it does not know the key's bucket.
+    FinishSkipsUnknown,
+    /// An anchor keeps a commit record that names a key of a dropped bucket.
+    FinishWaitsForDropped,
+    /// A commit record names the keys of a pinned bucket outside its datacenters.
+    CommitNamesPinnedKeys,
+    /// A key list is finished without its keys.
+    FinishOnlyKeyList,
+    /// Only the first entry of a transaction across buckets needs a grant.
+    CheckFirstBucketOnly,
+    /// The restore of a bucket looks for every anchor in that bucket.
+    RestoreIgnoresForeignAnchor,
     /// A session's context is ignored.
     ForgetSession,
     /// A retried session increment is applied twice.
@@ -357,7 +375,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 170] = [
+    pub const ALL: [Mutation; 181] = [
         Mutation::SwitchAtOnce,
         Mutation::NoCopyOnShrink,
         Mutation::OneSource,
@@ -442,6 +460,15 @@ impl Mutation {
         Mutation::MovedRecordIsVote,
         Mutation::SkipWitnesses,
         Mutation::AnchorAtDamagedKey,
+        Mutation::AnchorInUserBucket,
+        Mutation::DecideInNarrowestPin,
+        Mutation::RetryWithNewAnchor,
+        Mutation::FinishSkipsUnknown,
+        Mutation::FinishWaitsForDropped,
+        Mutation::CommitNamesPinnedKeys,
+        Mutation::FinishOnlyKeyList,
+        Mutation::CheckFirstBucketOnly,
+        Mutation::RestoreIgnoresForeignAnchor,
         Mutation::ForgetSession,
         Mutation::CountTwice,
         Mutation::RemoveUnseen,

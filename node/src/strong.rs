@@ -14,6 +14,7 @@
 //!   read.rs       reads from a majority, first replicating the record if they differ
 //!   expiry.rs     deletes expired values through consensus
 //!   transact.rs   multi-key transactions
+//!   decisions.rs  the anchor and the key lists of a transaction across buckets
 //!   intents.rs    reads and writes of keys that a transaction has locked
 //!   watch.rs      long-polling reads that wait for a newer revision
 //! ```
@@ -50,6 +51,7 @@ use crate::{
     tasks::Tasks,
 };
 
+pub(crate) mod decisions;
 pub(crate) mod expiry;
 mod intents;
 pub(crate) mod proposer;

@@ -212,6 +212,46 @@ fn strong_keys_support_conditions_transactions_and_watches() {
 /// Regression test: the token was checked only at each heartbeat, so values were sent for 15 s
 /// after its revocation.
 #[test]
+fn transaction_and_snapshot_across_buckets_need_a_right_on_each() {
+    let testnet = ProcessTestnet::shared(3);
+    testnet.create_bucket("http-orders", "strong");
+    testnet.create_bucket("http-stock", "strong");
+    let gateway = HttpTestClient::for_testnet(testnet);
+    let post = |client: &HttpTestClient, resource: &str, body: &Value| {
+        let path = format!("/v1/buckets/http-orders/{resource}");
+        client.request("POST", &path, &[], body.to_string().as_bytes())
+    };
+    gateway.put("/v1/buckets/http-stock/keys/pen", b"1").assert_status(200);
+    let take = json!({"bucket": "http-stock", "key": "pen", "increment": -1, "if-at-least": 1});
+    let order = json!({"changes": [{"key": "count", "increment": 1}, take]});
+    let keys = json!({"keys": [{"key": "count"}, {"bucket": "http-stock", "key": "pen"}]});
+
+    let token =
+        testnet.ok(&["serve", "token", "create", "orders-only", "--buckets", "http-orders"]);
+    let limited = HttpTestClient { address: gateway.address.clone(), token: token.trim().into() };
+    until("the gateway knows the new token", || limited.get("/v1/ring").status == 200);
+    for (resource, body) in [("tx", &order), ("snapshot", &keys)] {
+        let denied = post(&limited, resource, body).assert_problem(403, "not permitted").json();
+        assert_eq!(denied["entry"], json!({"index": 1, "bucket": "http-stock", "key": "pen"}));
+    }
+
+    let done = post(&gateway, "tx", &order).assert_status(200).json();
+    assert!(done["keys"][1]["bucket"] == "http-stock" && done["keys"][1]["sum"] == 0, "{done}");
+    let failed = post(&gateway, "tx", &order).assert_problem(412, "condition not met").json();
+    let revision = &done["keys"][1]["revision"];
+    let entry = json!({"index": 1, "bucket": "http-stock", "key": "pen", "revision": revision});
+    assert!(failed["entry"] == entry && failed["effect"] == "not applied", "{failed}");
+
+    let reader = gateway.reader(testnet, "snapshots");
+    let read = post(&reader, "snapshot", &keys).assert_status(200).json();
+    assert!(read["keys"][0]["text"] == "1" && read["keys"][1]["text"] == "0", "{read}");
+    assert_eq!(&read["keys"][1]["revision"], revision);
+    post(&reader, "snapshot", &json!({"keys": []})).assert_problem(400, "bad request");
+    let unknown = json!({"keys": [{"bucket": "http-none", "key": "a"}]});
+    post(&reader, "snapshot", &unknown).assert_problem(404, "unknown bucket");
+}
+
+#[test]
 fn revoked_token_receives_no_further_events() {
     let testnet = ProcessTestnet::up(1, 17_110);
     testnet.create_bucket("rooms", "strong");

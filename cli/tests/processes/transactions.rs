@@ -14,7 +14,7 @@ use std::{
 use atoll_client::Options;
 use futures_util::future::{join_all, poll_fn};
 use rustix::process::{Pid, Signal, kill_process_group};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::testnet::{ProcessTestnet, until};
 
@@ -189,6 +189,50 @@ fn log_reader_skips_entry_of_crashed_writer() {
     );
     let twice = transact(&["put ann 1", "put ann 2"]);
     assert!(twice.code == 2 && twice.stderr.contains("appears twice"), "{twice:?}");
+}
+
+#[test]
+fn transaction_across_buckets_reports_its_keys_and_its_failed_entry() {
+    let testnet = ProcessTestnet::shared(3);
+    testnet.create_bucket("tx-stock", "strong");
+    testnet.ok(&["bucket", "create", "tx-orders", "--kind", "strong", "--sorted"]);
+    let transact = |format: &str, lines: &[&str]| {
+        let lines: Vec<&str> = lines.iter().flat_map(|line| ["-e", line]).collect();
+        testnet.run(&[&["tx", "--bucket", "tx-orders", "-o", format], &lines[..]].concat())
+    };
+    let document = |lines: &[&str], code| {
+        let output = transact("json", lines);
+        assert_eq!(output.code, code, "{output:?}");
+        serde_json::from_str::<Value>(&output.stdout).expect("a document")
+    };
+    testnet.ok(&["put", "pen", "1", "--bucket", "tx-stock"]);
+    let take = "incr pen -1 --if-at-least 1 --bucket tx-stock";
+    let keys = document(&["put ann pen --sort 1", take], 0)["keys"].take();
+    assert!(keys[0]["bucket"] == "tx-orders" && keys[0]["sort"] == "1", "{keys}");
+    assert!(keys[1]["bucket"] == "tx-stock" && keys[1]["sum"] == 0, "{keys}");
+
+    let failed = document(&["put ben pen --sort 2", take], 8);
+    let entry =
+        json!({"index": 1, "bucket": "tx-stock", "key": "pen", "revision": keys[1]["revision"]});
+    assert!(
+        failed["schema"] == "atoll.tx-error/v1" && failed["effect"] == "not applied",
+        "{failed}"
+    );
+    assert!(failed["code"] == 34 && failed["entry"] == entry, "{failed}");
+    for invalid in ["put a 1 --bucket default", "put a 1 --bucket tx-none", "put no-sort-key 1"] {
+        assert_eq!(document(&["put ben pen --sort 2", invalid], 2)["entry"]["index"], 1);
+    }
+
+    let reads = ["get pen --bucket tx-stock", "get ann --sort 1", "get ben --sort 2"];
+    let snapshot = document(&reads, 0);
+    let values = [0, 1, 2].map(|index| snapshot["keys"][index]["text"].as_str());
+    assert_eq!(values, [Some("0"), Some("pen"), None], "{snapshot}");
+    let line = format!("tx-stock\tpen\t\t{}\t0\n", keys[1]["revision"]);
+    assert!(transact("plain", &reads).stdout.starts_with(&line));
+    assert_eq!(transact("plain", &[reads[0], take]).code, 2);
+    for command in [&["bucket", "list", "-o", "json"][..], &["status", "-o", "json"]] {
+        assert!(!testnet.run(command).stdout.contains("decisions"), "{command:?}");
+    }
 }
 
 /// Regression test: when the other owners were faster than the proposer's disk, the receipt listed

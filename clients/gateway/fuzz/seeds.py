@@ -23,6 +23,9 @@ HTTP_REQUESTS = [
     ("POST", "default/many", "", '{"change":[{"key":"a","put":"b"}],"get":["a","k"]}'),
     ("POST", "strong/tx", "", '{"changes":[{"key":"a","increment":1,"if-at-least":0},'
                               '{"key":"b","put":"c","if-revision":0}]}'),
+    ("POST", "strong/tx", "", '{"changes":[{"key":"a","increment":1},'
+                              '{"bucket":"rows","key":"k","sort":"a","if-absent":true}]}'),
+    ("POST", "strong/snapshot", "", '{"keys":[{"key":"a"},{"bucket":"strong","key":"b"}]}'),
     ("PUT", "rows/keys/k?sort=a", "", "value"),
     ("GET", "rows/keys/k?sort64=AAE", "Atoll-Session: new", ""),
     ("GET", "rows/rows/k?from=a&to=%ff&reverse&limit=2&by=value&keys-only", "", ""),

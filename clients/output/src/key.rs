@@ -84,11 +84,29 @@ pub fn watch_event(key: &RowName, read: &ReadReply) -> impl Serialize {
     }
 }
 
+/// A key of a transaction or a snapshot, with its bucket.
+#[derive(Clone, Debug, Serialize)]
+pub struct EntryName {
+    /// The name of the bucket, as the request gave it.
+    pub bucket: String,
+    /// The key and, in a sorted bucket, the sort key.
+    #[serde(flatten)]
+    pub name: RowName,
+}
+
+impl EntryName {
+    /// Returns the pair that [`atoll_client::Client::snapshot_across`] takes.
+    pub fn address(&self) -> (&str, Bytes) {
+        (&self.bucket, self.name.row().into())
+    }
+}
+
 /// Builds the `atoll.tx/v1` document with the outcome for each key of a transaction.
-pub fn transaction_result<'a>(
-    keys: impl Iterator<Item = (&'a RowName, &'a Option<ConsensusResult>)>,
+pub fn transaction_result(
+    keys: &[EntryName],
+    results: &[Option<ConsensusResult>],
 ) -> impl Serialize {
-    let documents = keys.map(|(key, consensus)| {
+    let documents = keys.iter().zip(results).map(|(key, consensus)| {
         let consensus = consensus.as_ref();
         object! {
             ..key,
@@ -97,6 +115,31 @@ pub fn transaction_result<'a>(
         }
     });
     object! { schema: "atoll.tx/v1", keys: documents.collect::<Vec<_>>() }
+}
+
+/// Builds the `entry` of an error: the entry of a transaction or a snapshot that has failed, its
+/// index from 0 and, if its condition is not met, the key's current revision.
+pub fn failed_entry(
+    keys: &[EntryName],
+    index: Option<usize>,
+    revision: Option<u64>,
+) -> Option<Value> {
+    let key = keys.get(index?)?;
+    serde_json::to_value(object! { ?index: index, ..key, ?revision: revision }).ok()
+}
+
+/// Builds the `atoll.snapshot/v1` document with the value of each key.
+pub fn snapshot(keys: &[EntryName], reads: &[ReadReply]) -> impl Serialize {
+    let documents = keys.iter().zip(reads).map(|(key, read)| {
+        let fields = reading::document(&read.value);
+        object! {
+            ..key,
+            kind: read.value.kind().as_str(),
+            ..fields,
+            ?expires: read.expires_ms.map(reading::format_timestamp),
+        }
+    });
+    object! { schema: "atoll.snapshot/v1", keys: documents.collect::<Vec<_>>() }
 }
 
 /// Builds the entry for one key in a listing.

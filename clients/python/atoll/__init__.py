@@ -45,7 +45,7 @@ from .locks import Lease, Lock
 from .logs import Log, LogEntry
 from .rows import Row, RowPage, RowRange
 from .streams import EventStream
-from .values import GetResult, MapValue, Reading, WatchEvent, WriteResult
+from .values import BucketKey, GetResult, MapValue, Reading, WatchEvent, WriteResult
 
 __all__ = [
     "Atoll",
@@ -59,6 +59,7 @@ __all__ = [
     "BucketChange",
     "BucketExistsError",
     "BucketInfo",
+    "BucketKey",
     "BucketNotFoundError",
     "Change",
     "ChangesPage",

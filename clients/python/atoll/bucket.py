@@ -32,9 +32,10 @@ from .feed import ChangesPage, read_pages
 from .locks import Lock
 from .logs import Log
 from .streams import EventStream
-from .values import GetResult, MapValue, Reading, WatchEvent, optional_int
+from .values import BucketKey, GetResult, MapValue, Reading, WatchEvent, entry_fields, optional_int
 
 _Key = TypeVar("_Key", bound=Key)
+_Entry = TypeVar("_Entry", bound="Key | BucketKey")
 
 _QUORUM = ("n", "r", "w", "pr", "pw", "dw", "strict", "datacenter", "timeout", "via")
 _READING = ("repair", "max_staleness", "downgrade_after")
@@ -368,6 +369,26 @@ class Bucket:
         path = with_query(f"{self._path}/tx", self._select(("timeout", "token", "ttl")))
         return Transaction(self._transport, path, idempotency_key)
 
+    def key(self, key: Data, *, sort: Data | None = None) -> BucketKey:
+        """Names a key or row of this bucket in a transaction or snapshot of any strong bucket."""
+        return BucketKey(self.name, row_key(key, sort))
+
+    def snapshot(self, keys: Iterable[_Entry]) -> dict[_Entry, GetResult]:
+        """Reads up to 100 strong keys as they were at one instant.
+
+        A key of another bucket is named by `other.key(key)`.
+
+        Raises:
+            ConflictError: The keys changed during every attempt.
+        """
+        unique = list(dict.fromkeys(_collection(keys)))
+        if not unique:
+            return {}
+        path = with_query(f"{self._path}/snapshot", self._select(("timeout",)))
+        body = {"keys": [entry_fields(key) for key in unique]}
+        response = self._transport.request("POST", path, "atoll.snapshot/", body, is_write=False)
+        return {key: Reading(found).get() for key, found in zip(unique, response.document["keys"])}
+
     def watch(
         self,
         key: Data,
@@ -567,7 +588,7 @@ def _value_condition(if_value: Data | None) -> Document:
     return {} if if_value is None else {"if-value": to_bytes(if_value)}
 
 
-def _collection(keys: Iterable[_Key]) -> Iterable[_Key]:
+def _collection(keys: Iterable[_Entry]) -> Iterable[_Entry]:
     if isinstance(keys, (str, bytes)):
         raise TypeError("expected a collection of keys, not a single key")
     return keys

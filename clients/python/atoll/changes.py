@@ -8,7 +8,7 @@ from typing import TypeVar
 
 from ._encoding import Data, Document, Duration, Key, duration_text, integer, key_fields, to_json
 from ._transport import Transport
-from .values import WriteResult, optional_int
+from .values import BucketKey, WriteResult, entry_fields, optional_int
 
 _Self = TypeVar("_Self", bound="_Changes")
 
@@ -107,7 +107,8 @@ class Transaction:
     Each key can have one change and one condition: `if_revision`, `if_absent`, `if_value` or
     `if_at_least`. A `with` block commits at its end, unless the block raises an exception.
 
-    In a sorted bucket, a row is named by `(key, sort)`.
+    In a sorted bucket, a row is named by `(key, sort)`. A key of another strong bucket is named by
+    `other.key(key)`.
 
     Attributes:
         results: The outcome for each key, after the commit.
@@ -116,32 +117,42 @@ class Transaction:
     def __init__(self, transport: Transport, path: str, idempotency_key: str | None) -> None:
         self._transport, self._path = transport, path
         self._idempotency_key = idempotency_key
-        self._entries: list[tuple[Key, Document]] = []
+        self._entries: list[tuple[Key | BucketKey, Document]] = []
         self._is_sent = False
-        self.results: dict[Key, WriteResult] = {}
+        self.results: dict[Key | BucketKey, WriteResult] = {}
 
     def put(
-        self, key: Key, value: Data, *, ttl: Duration | str | None = None, **condition: int | Data
+        self,
+        key: Key | BucketKey,
+        value: Data,
+        *,
+        ttl: Duration | str | None = None,
+        **condition: int | Data,
     ) -> Transaction:
         return self._append(key, {"put": to_json(value), **_ttl_field(ttl)}, condition)
 
-    def delete(self, key: Key, **condition: int | Data) -> Transaction:
+    def delete(self, key: Key | BucketKey, **condition: int | Data) -> Transaction:
         return self._append(key, {"delete": True}, condition)
 
     def increment(
-        self, key: Key, by: int = 1, *, ttl: Duration | str | None = None, **condition: int | Data
+        self,
+        key: Key | BucketKey,
+        by: int = 1,
+        *,
+        ttl: Duration | str | None = None,
+        **condition: int | Data,
     ) -> Transaction:
         return self._append(key, {"increment": integer(by), **_ttl_field(ttl)}, condition)
 
-    def check(self, key: Key, **condition: int | Data) -> Transaction:
+    def check(self, key: Key | BucketKey, **condition: int | Data) -> Transaction:
         """Adds a condition on a key that the transaction does not change."""
         return self._append(key, {}, condition)
 
-    def commit(self) -> dict[Key, WriteResult]:
+    def commit(self) -> dict[Key | BucketKey, WriteResult]:
         """Applies all changes or none. After an unknown outcome, it is safe to call this again.
 
         Raises:
-            ConditionFailedError: A condition is not met. The message names its key.
+            ConditionFailedError: A condition is not met. Its `entry` identifies the key.
         """
         if self._entries and not self.results:
             self._is_sent, self._idempotency_key = True, self._idempotency_key or uuid.uuid4().hex
@@ -161,10 +172,10 @@ class Transaction:
         if error_type is None and not self._is_sent:
             self.commit()
 
-    def _append(self, key: Key, change: Document, condition: Document) -> Transaction:
+    def _append(self, key: Key | BucketKey, change: Document, condition: Document) -> Transaction:
         if self._is_sent:
             raise RuntimeError("the transaction has already been sent; start a new one")
-        entry = {**key_fields(key), **change}
+        entry = {**entry_fields(key), **change}
         for name, value in condition.items():
             if name == "if_value":
                 entry["if-value"] = to_json(value)

@@ -49,6 +49,15 @@ class AtollError(Exception):
         return code
 
     @property
+    def entry(self) -> dict[str, Any] | None:
+        """The entry of a transaction that has failed, or None.
+
+        It has `index` (from 0), `bucket`, `key`, `sort` in a sorted bucket, and the key's current
+        `revision` if its condition is not met.
+        """
+        return self.document.get("entry")
+
+    @property
     def maybe_applied(self) -> bool:
         """True if the write has taken effect, or may still take effect, despite this error."""
         return self.effect != NOT_APPLIED

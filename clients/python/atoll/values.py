@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 
-from ._encoding import Data, Document, from_json, to_bytes
+from ._encoding import Data, Document, Key, from_json, key_fields, to_bytes
 from .errors import NotANumberError, SiblingsError, WrongKindError
 
 
@@ -29,6 +29,21 @@ class GetResult:
                 "with `put(key, merged, previous=result)`"
             )
         return self.values[0] if self.values else None
+
+
+@dataclass(frozen=True)
+class BucketKey:
+    """A key of any bucket in a transaction or a snapshot. Create one with `Bucket.key`."""
+
+    bucket: str
+    key: Key
+
+
+def entry_fields(key: Key | BucketKey) -> Document:
+    """Returns the JSON fields that name a key of a transaction or a snapshot."""
+    if isinstance(key, BucketKey):
+        return {"bucket": key.bucket, **key_fields(key.key)}
+    return key_fields(key)
 
 
 @dataclass(frozen=True)

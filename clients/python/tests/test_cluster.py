@@ -391,6 +391,23 @@ class ClientTest(unittest.TestCase):
         self.assertEqual((bank.count("payer"), bank.get("payee").value), (30, b"x"))
         self.assertRaises(atoll.NotANumberError, bank.count, "payee")
 
+    def test_transaction_and_snapshot_span_buckets(self) -> None:
+        stock = self.atoll.bucket("strong")
+        orders = self.admin.create_bucket("orders", "strong", sorted=True, timeout=30)
+        pen = stock.key("pen")
+        stock.put("pen", "1")
+        with orders.transaction() as transaction:
+            transaction.put(("ann", "1"), "pen").increment(pen, -1, if_at_least=1)
+        self.assertEqual(transaction.results[pen].sum, 0)
+        with self.assertRaises(atoll.ConditionFailedError) as raised:
+            orders.transaction().put(("ben", "2"), "pen").increment(pen, -1, if_at_least=1).commit()
+        revision = transaction.results[pen].revision
+        entry = {"index": 1, "bucket": "strong", "key": "pen", "revision": revision}
+        self.assertEqual(raised.exception.entry, entry)
+        found = stock.snapshot(["pen", orders.key("ann", sort="1"), orders.key("ben", sort="2")])
+        self.assertEqual([result.value for result in found.values()], [b"0", b"pen", None])
+        self.assertEqual(found["pen"].revision, revision)
+
     def test_watch_resumes_after_each_disconnection(self) -> None:
         bank = self.atoll.bucket("strong")
         client, proxy = self.through_proxy(lambda exchange: exchange.forward(self.url))

@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use atoll_wire::{
-    ErrorCode, RESERVED_KEY_PREFIX, Reply, Request, StrongWrite, TransactRequest, TransactionPart,
-    WriteEffect, WriteRequest,
+    BucketId, ErrorCode, RESERVED_KEY_PREFIX, Reply, Request, StrongWrite, TransactRequest,
+    TransactionPart, WriteEffect, WriteRequest,
+    bucket::decisions,
     limits::{TIMEOUT_MS_MAX, TRANSACTION_TAIL_BYTES_MAX},
 };
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{
     Client, Options, RequestError,
+    buckets::ResolvedBucket,
     contention::LockOrder,
     idempotency,
     request::{check_limits, invalid_reply},
@@ -45,8 +47,9 @@ const CONTEXT_READ_TIME_DIVISOR: u32 = 2;
 pub(crate) enum ChangeTarget<'a> {
     /// One key. `value_bytes` is checked against the bucket's limit.
     Write { write: &'a WriteRequest, value_bytes: usize },
-    /// At least one key, in the caller's order.
-    Transaction(&'a [TransactionPart]),
+    /// At least one key, in the caller's order. `buckets` has the bucket of each part if the
+    /// transaction spans buckets, and is empty otherwise.
+    Transaction { parts: &'a [TransactionPart], buckets: &'a [ResolvedBucket] },
 }
 
 /// Everything that is needed, in addition to the change, to send the same attempt again.
@@ -56,6 +59,9 @@ pub(crate) struct AttemptPlan {
     /// A context that was issued before the attempt was first sent.
     pub(crate) context: Bytes,
     pub(crate) order: LockOrder,
+    /// The decision bucket of a transaction across buckets. Together with `id`, it determines the
+    /// anchor, which a retry must keep even if the datacenters of a bucket have changed.
+    pub(crate) decisions: Option<BucketId>,
 }
 
 /// A write or transaction in progress.
@@ -93,15 +99,12 @@ impl Client {
             timeout = TIMEOUT_MS_MAX.min(timeout * OPERATION_ID_TIMEOUT_FACTOR);
         }
         let deadline = Instant::now() + Duration::from_millis(timeout.into());
-        if options.operation.is_none()
-            && self.strong_context().is_empty()
-            && let Some(key) = target.keys().next()
-        {
+        if options.operation.is_none() && self.strong_context().is_empty() {
             // Without a context, a partition that has collected tombstones rejects the first
             // attempt, and the outcome would be unknown if that attempt had to be resent.
             let timeout = Some(time_until(deadline) / CONTEXT_READ_TIME_DIVISOR);
             let options = Options { timeout, trace: false, ..options.clone() };
-            drop(Box::pin(self.read(key, &options)).await);
+            Box::pin(target.refresh_context(self, 1, &options)).await;
         }
         let change = StrongChange::new(self, target, options, deadline);
         match options.operation {
@@ -115,9 +118,27 @@ impl<'a> ChangeTarget<'a> {
     fn keys(self) -> impl Iterator<Item = &'a Bytes> {
         let (key, parts) = match self {
             ChangeTarget::Write { write, .. } => (Some(&write.key), &[][..]),
-            ChangeTarget::Transaction(parts) => (None, parts),
+            ChangeTarget::Transaction { parts, .. } => (None, parts),
         };
         key.into_iter().chain(parts.iter().map(|part| &part.key))
+    }
+
+    fn buckets(self) -> &'a [ResolvedBucket] {
+        match self {
+            ChangeTarget::Write { .. } => &[],
+            ChangeTarget::Transaction { buckets, .. } => buckets,
+        }
+    }
+
+    /// Reads up to `count` of the keys, which gives the client a current context.
+    async fn refresh_context(self, client: &Client, count: usize, options: &Options) {
+        let read = |(index, key): (usize, &'a Bytes)| {
+            let bucket = self.buckets().get(index).map(|it| it.definition().name.to_string());
+            let options = Options { bucket: bucket.or(options.bucket.clone()), ..options.clone() };
+            async move { drop(client.read(key, &options).await) }
+        };
+        let reads: Vec<_> = self.keys().take(count).enumerate().map(read).collect();
+        join_all(reads).await;
     }
 }
 
@@ -152,12 +173,21 @@ impl<'a> StrongChange<'a> {
     pub(crate) fn plan(&self) -> AttemptPlan {
         let order = match self.target {
             ChangeTarget::Write { .. } => LockOrder::default(),
-            ChangeTarget::Transaction(_) => {
+            ChangeTarget::Transaction { .. } => {
                 let keys: Vec<&Bytes> = self.target.keys().collect();
                 self.client.contention.choose_order(&keys, self.aborts)
             }
         };
-        AttemptPlan { id: self.client.random.value(), context: self.client.strong_context(), order }
+        let (client, buckets) = (self.client, self.target.buckets());
+        let definitions = buckets.iter().map(ResolvedBucket::definition);
+        let decisions =
+            (!buckets.is_empty()).then(|| decisions::bucket_for(&client.view(), definitions));
+        AttemptPlan {
+            id: client.random.value(),
+            context: client.strong_context(),
+            order,
+            decisions,
+        }
     }
 
     /// Sends an attempt until its outcome is known or the time is up. `is_retry` is true if it may
@@ -192,16 +222,16 @@ impl<'a> StrongChange<'a> {
         plan: &AttemptPlan,
         is_retry: bool,
     ) -> Result<Vec<Reply>, RequestError> {
-        let (context, anchor) = (plan.context.clone(), usize::from(plan.order.anchor));
+        let last = self.target.keys().count() - 1;
+        let (context, anchor) = (plan.context.clone(), usize::from(plan.order.anchor).min(last));
         let (key, value_bytes, request) = match self.target {
             ChangeTarget::Write { write, value_bytes } => {
                 let request = WriteRequest { context, is_retry, ..write.clone() };
                 let request = StrongWrite { token: self.options.token, ..request.into() };
                 (&write.key, value_bytes, request.into_request())
             }
-            ChangeTarget::Transaction(parts) => {
+            ChangeTarget::Transaction { parts, .. } => {
                 let mut ordered = parts.to_vec();
-                let anchor = anchor.min(parts.len() - 1);
                 ordered.swap(0, anchor);
                 let mut request = TransactRequest::new(context, is_retry, &ordered);
                 request.in_order = plan.order.is_sequential;
@@ -214,20 +244,36 @@ impl<'a> StrongChange<'a> {
                 (&parts[anchor].key, 0, Request::Transact(request))
             }
         };
+        let (client, operation) = (self.client, u128::from_be_bytes(plan.id));
         let options = Options {
-            operation: Some(u128::from_be_bytes(plan.id)),
+            operation: Some(operation),
             timeout: Some(time_until(self.deadline)),
             ..self.options.clone()
         };
-        let (node, reply) =
-            self.client.send_for_key(key, value_bytes, |_| request.clone(), &options).await?;
+        let mut sent = match plan.decisions {
+            None => client.send_for_key(key, value_bytes, |_| request.clone(), &options).await,
+            Some(bucket) => {
+                let bucket = ResolvedBucket::for_decisions(bucket, &client.view());
+                let key = decisions::anchor_key(operation);
+                client.send_in_bucket(&bucket, &key, &request, &options).await
+            }
+        };
+        if let Err(RequestError::Failed(failure)) = &mut sent {
+            // The anchor was sent in the place of the first part.
+            failure.entry = failure.entry.map(|entry| match entry {
+                0 => plan.order.anchor,
+                _ if entry == plan.order.anchor => 0,
+                _ => entry,
+            });
+        }
+        let (node, reply) = sent?;
         let replies = match (self.target, reply) {
             (ChangeTarget::Write { .. }, reply @ Reply::Written(_)) => vec![reply],
-            (ChangeTarget::Transaction(parts), Reply::Many(replies)) => {
+            (ChangeTarget::Transaction { parts, .. }, Reply::Many(replies)) => {
                 let replies = replies.decode_replies().filter(|all| all.len() == parts.len());
                 let mut replies =
                     replies.ok_or_else(|| invalid_reply(node, "expected one reply per key"))?;
-                replies.swap(0, anchor.min(parts.len() - 1));
+                replies.swap(0, anchor);
                 replies
             }
             _ => return Err(invalid_reply(node, "expected the result of a write")),
@@ -247,11 +293,11 @@ impl<'a> StrongChange<'a> {
         }
         match (self.target, error.code()) {
             (ChangeTarget::Write { .. }, Some(ErrorCode::OutcomeForgotten)) => {}
-            (ChangeTarget::Transaction(_), Some(ErrorCode::TransactionAborted)) => {
+            (ChangeTarget::Transaction { .. }, Some(ErrorCode::TransactionAborted)) => {
                 self.aborts += 1;
                 self.client.contention.record_abort(self.target.keys());
             }
-            (ChangeTarget::Transaction(_), Some(code))
+            (ChangeTarget::Transaction { .. }, Some(code))
                 if is_node_specific(code) && self.rejections < MAX_NODE_REJECTIONS =>
             {
                 self.rejections += 1;
@@ -264,8 +310,7 @@ impl<'a> StrongChange<'a> {
         // The context may be older than the operations that a key remembers. Reads refresh it.
         let timeout = Some(time_until(self.deadline) / 2);
         let options = Options { timeout, ..self.options.clone() };
-        let reads: Vec<_> = self.target.keys().map(|key| self.client.read(key, &options)).collect();
-        join_all(reads).await;
+        self.target.refresh_context(self.client, usize::MAX, &options).await;
         true
     }
 

@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use atoll_ring::{MemberState, NodeId, Quorum};
+use atoll_ring::{MemberState, NodeId, Quorum, View};
 use atoll_wire::{
     AccessChange, AccessControl, BucketChange, BucketChangeReply, BucketId, BucketsQuery,
     RegistryChange, Reply, Request,
@@ -57,6 +57,13 @@ impl ResolvedBucket {
         let (id, entry) =
             registry.resolve(DEFAULT_BUCKET).expect("the default bucket always exists");
         ResolvedBucket { id, entry: entry.clone() }
+    }
+
+    /// Returns a decision bucket, which the nodes do not list.
+    pub(crate) fn for_decisions(id: BucketId, view: &View) -> Self {
+        let (definition, version) = (Definition::for_decisions(id, view), Default::default());
+        let entry = RegistryEntry { definition, version, dropped: false, is_staged: false };
+        ResolvedBucket { id, entry: Arc::new(entry) }
     }
 
     pub(crate) fn definition(&self) -> &Definition {

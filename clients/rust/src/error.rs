@@ -242,6 +242,15 @@ impl RequestError {
         }
     }
 
+    /// Returns the index of the entry of a transaction that has failed, counted from 0 in the order
+    /// in which the entries were added. Returns `None` if the failure does not concern one entry.
+    pub fn entry(&self) -> Option<usize> {
+        match self {
+            RequestError::Failed(failure) => failure.entry.map(usize::from),
+            _ => None,
+        }
+    }
+
     /// Returns the key's current revision if a condition on a strong key was not met.
     pub fn revision(&self) -> Option<u64> {
         match self {

@@ -77,6 +77,7 @@ enum OperationState {
         code: ErrorCode,
         detail: String,
         revision: Option<u64>,
+        entry: Option<u8>,
     },
 }
 
@@ -119,8 +120,9 @@ pub(crate) async fn apply_once(
                     continue;
                 }
                 OperationState::Applied(results) => return Ok(shard.replay(&results)),
-                OperationState::Failed { code, detail, revision } => {
-                    return Err(shard.replay_failure(code, detail, revision));
+                OperationState::Failed { code, detail, revision, entry } => {
+                    let failure = Failure { entry, ..Failure::refused(code, detail) };
+                    return Err(shard.replay_failure(failure, revision));
                 }
             },
         };
@@ -140,8 +142,8 @@ pub(crate) async fn apply_once(
                 Some(OperationState::Pending { plan: next.clone(), is_shared: false })
             }
             (None, RequestError::Failed(failure)) if is_final(failure.code) => {
-                let (code, detail) = (failure.code, failure.detail.clone());
-                Some(OperationState::Failed { code, detail, revision: error.revision() })
+                let (code, detail, entry) = (failure.code, failure.detail.clone(), failure.entry);
+                Some(OperationState::Failed { code, detail, revision: error.revision(), entry })
             }
             (None, _) => None,
         };
@@ -189,19 +191,21 @@ struct OperationShard<'a> {
 impl<'a> OperationShard<'a> {
     fn new(change: &StrongChange<'a>, operation: u128) -> Self {
         let mut fingerprint = blake3::Hasher::new();
-        let mut add = |key: &Bytes, condition: ChangeCondition, ttl_ms, operation: &Bytes| {
-            let header = (key, condition, change.options.token, ttl_ms, operation.len());
-            fingerprint.update(&postcard::to_stdvec(&header).expect("plain data"));
-            fingerprint.update(operation);
-        };
+        let mut add =
+            |bucket, key: &Bytes, condition: ChangeCondition, ttl_ms, operation: &Bytes| {
+                let header =
+                    (bucket, key, condition, change.options.token, ttl_ms, operation.len());
+                fingerprint.update(&postcard::to_stdvec(&header).expect("plain data"));
+                fingerprint.update(operation);
+            };
         let key = match change.target {
             ChangeTarget::Write { write, .. } => {
-                add(&write.key, write.condition, write.ttl_ms, &write.operation);
+                add(None, &write.key, write.condition, write.ttl_ms, &write.operation);
                 &write.key[..]
             }
-            ChangeTarget::Transaction(parts) => {
+            ChangeTarget::Transaction { parts, .. } => {
                 for part in parts {
-                    add(&part.key, part.condition, part.ttl_ms, &part.operation);
+                    add(part.bucket, &part.key, part.condition, part.ttl_ms, &part.operation);
                 }
                 &[]
             }
@@ -357,16 +361,11 @@ impl<'a> OperationShard<'a> {
         results.iter().map(reply).collect()
     }
 
-    fn replay_failure(
-        &self,
-        code: ErrorCode,
-        detail: String,
-        revision: Option<u64>,
-    ) -> RequestError {
+    fn replay_failure(&self, failure: Failure, revision: Option<u64>) -> RequestError {
         let result =
             revision.map(|revision| KeyResult { revision, previous_revision: None, sum: None });
         let receipt = result.map(|result| Box::new(self.receipt_with(result)));
-        RequestError::Failed(Box::new(Failure { receipt, ..Failure::refused(code, detail) }))
+        RequestError::Failed(Box::new(Failure { receipt, ..failure }))
     }
 }
 

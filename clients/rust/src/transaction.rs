@@ -1,11 +1,18 @@
-//! Atomic transactions and snapshot reads over several keys of a strong bucket.
+//! Atomic transactions and snapshot reads over several keys of strong buckets.
+
+use std::collections::BTreeMap;
 
 use atoll_antientropy::{Increment, Kind, Operation};
-use atoll_wire::{ConsensusResult, Reply, TransactionPart, limits::TRANSACTION_KEYS_MAX};
+use atoll_wire::{
+    BucketId, ConsensusResult, ErrorCode, Reply, TransactionPart, bucket::DEFAULT_BUCKET,
+    limits::TRANSACTION_KEYS_MAX, row_key,
+};
 use bytes::Bytes;
+use futures_util::future::join_all;
 
 use crate::{
-    ChangeCondition, Client, Options, ReadReply, RequestError, Ttl, attempt::ChangeTarget,
+    ChangeCondition, Client, Options, ReadReply, RequestError, Ttl, WriteEffect,
+    attempt::ChangeTarget, buckets::ResolvedBucket,
 };
 
 /// The maximum number of times a snapshot read is retried because a key changed.
@@ -14,13 +21,19 @@ const MAX_SNAPSHOT_RETRIES: usize = 5;
 /// A set of changes that are applied atomically; see [`Client::transaction`].
 pub struct Transaction<'a> {
     client: &'a Client,
-    parts: Vec<TransactionPart>,
-    /// The TTL of each part.
-    ttls: Vec<Ttl>,
+    entries: Vec<Entry>,
+}
+
+/// One key of a [`Transaction`], before the options are applied.
+struct Entry {
+    part: TransactionPart,
+    ttl: Ttl,
+    /// The name of its bucket, unless that is the bucket in the options.
+    bucket: Option<String>,
 }
 
 impl Client {
-    /// Starts a transaction on keys of one strong bucket. All its changes are applied, or none if a
+    /// Starts a transaction on keys of strong buckets. All its changes are applied, or none if a
     /// condition is not met. Readers also see either all changes or none.
     ///
     /// ```no_run
@@ -33,13 +46,15 @@ impl Client {
     ///     .check(b"closed", ChangeCondition::Absent)
     ///     .add(b"ann", -30)
     ///     .only_if(ChangeCondition::value(b"100"))
-    ///     .add(b"ben", 30);
+    ///     .add(b"ben", 30)
+    ///     .add(b"transfers", 1)
+    ///     .in_bucket("statistics");
     /// transfer.commit(&options).await?;
     /// # Ok(())
     /// # }
     /// ```
     pub fn transaction(&self) -> Transaction<'_> {
-        Transaction { client: self, parts: Vec::new(), ttls: Vec::new() }
+        Transaction { client: self, entries: Vec::new() }
     }
 
     /// Reads a consistent snapshot of several keys in a strong bucket.
@@ -55,11 +70,42 @@ impl Client {
         keys: &[Bytes],
         options: &Options,
     ) -> Result<Vec<ReadReply>, RequestError> {
-        if !self.is_strong(options).await? {
-            return Err(RequestError::Limit(SNAPSHOTS_NEED_STRONG_BUCKET.into()));
+        let bucket = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
+        let keys: Vec<_> = keys.iter().map(|key| (bucket, key.clone())).collect();
+        self.snapshot_across(&keys, options).await
+    }
+
+    /// Like [`Client::snapshot`], for pairs of a strong bucket's name and a key. The replies are in
+    /// the order of the pairs, and [`Options::bucket`] is ignored.
+    ///
+    /// # Errors
+    /// As [`Client::snapshot`].
+    pub async fn snapshot_across(
+        &self,
+        keys: &[(&str, Bytes)],
+        options: &Options,
+    ) -> Result<Vec<ReadReply>, RequestError> {
+        let mut by_bucket: BTreeMap<&str, (Vec<usize>, Vec<Bytes>)> = BTreeMap::new();
+        for (position, (bucket, key)) in keys.iter().enumerate() {
+            by_bucket.entry(bucket).or_default().extend([(position, key.clone())]);
+        }
+        let mut groups = Vec::new();
+        for (bucket, (positions, keys)) in by_bucket {
+            let options = Options { bucket: Some(bucket.into()), ..options.clone() };
+            if !self.is_strong(&options).await? {
+                let reason = format!("cannot read `{bucket}`: {SNAPSHOTS_NEED_STRONG_BUCKET}");
+                return Err(RequestError::Limit(reason));
+            }
+            groups.push((positions, keys, options));
         }
         let read = async || -> Result<Vec<ReadReply>, RequestError> {
-            self.read_many(keys, options).await.into_iter().collect()
+            let mut reads = Vec::new();
+            for (_, keys, options) in &groups {
+                reads.push(self.read_many(keys, options));
+            }
+            let replies = join_all(reads).await.into_iter().flatten();
+            let positions = groups.iter().flat_map(|(positions, ..)| positions);
+            positions.zip(replies).collect::<BTreeMap<_, _>>().into_values().collect()
         };
         // A key that was written and collected in between has revision 0 again, but a higher
         // ballot.
@@ -115,8 +161,8 @@ impl Transaction<'_> {
     /// Sets a condition on the most recently added key.
     #[must_use]
     pub fn only_if(mut self, condition: ChangeCondition) -> Self {
-        if let Some(last) = self.parts.last_mut() {
-            last.condition = condition;
+        if let Some(last) = self.entries.last_mut() {
+            last.part.condition = condition;
         }
         self
     }
@@ -125,22 +171,33 @@ impl Transaction<'_> {
     /// increment does not support [`Ttl::Until`].
     #[must_use]
     pub fn ttl(mut self, ttl: Ttl) -> Self {
-        if let Some(last) = self.ttls.last_mut() {
-            *last = ttl;
+        if let Some(last) = self.entries.last_mut() {
+            last.ttl = ttl;
+        }
+        self
+    }
+
+    /// Sets the strong bucket of the most recently added key. Default: [`Options::bucket`], which
+    /// also supplies the timeout and stores the operation ID. The caller needs the right to write
+    /// every bucket, even one whose keys are only checked.
+    #[must_use]
+    pub fn in_bucket(mut self, name: impl Into<String>) -> Self {
+        if let Some(last) = self.entries.last_mut() {
+            last.bucket = Some(name.into());
         }
         self
     }
 
     fn push(&mut self, key: &[u8], operation: Bytes) {
-        let key = Bytes::copy_from_slice(key);
-        self.parts.push(TransactionPart {
-            key,
+        let part = TransactionPart {
+            key: Bytes::copy_from_slice(key),
             condition: ChangeCondition::None,
             token: 0,
             ttl_ms: None,
+            bucket: None,
             operation,
-        });
-        self.ttls.push(Ttl::BucketDefault);
+        };
+        self.entries.push(Entry { part, ttl: Ttl::BucketDefault, bucket: None });
     }
 
     /// Commits the transaction and returns the result for each key, in order. A result is `None` if
@@ -152,14 +209,15 @@ impl Transaction<'_> {
     ///
     /// # Errors
     /// See [`RequestError`]. If the error's effect is [`NotApplied`](crate::WriteEffect), no key
-    /// was changed. Otherwise either all keys were changed or none.
+    /// was changed. Otherwise either all keys were changed or none. [`RequestError::entry`]
+    /// identifies the entry that has failed.
     pub async fn commit(
         mut self,
         options: &Options,
     ) -> Result<Vec<Option<ConsensusResult>>, RequestError> {
         let client = self.client;
-        for (part, ttl) in self.parts.iter_mut().zip(self.ttls) {
-            let ttl = if ttl == Ttl::BucketDefault { options.ttl } else { ttl };
+        for Entry { part, ttl, .. } in &mut self.entries {
+            let ttl = if *ttl == Ttl::BucketDefault { options.ttl } else { *ttl };
             (part.token, part.ttl_ms) = (options.token, ttl.to_wire());
             if let Ttl::Until(end_ms) = ttl {
                 part.operation = with_expiry(&part.operation, end_ms)?;
@@ -169,28 +227,84 @@ impl Transaction<'_> {
         if bucket.definition().kind != Kind::Strong {
             return Err(RequestError::Limit(TRANSACTIONS_NEED_STRONG_BUCKET.into()));
         }
-        if self.parts.is_empty() {
+        if self.entries.is_empty() {
             return Err(RequestError::Limit("a transaction must contain at least one key".into()));
         }
-        if self.parts.len() > TRANSACTION_KEYS_MAX {
-            let keys = self.parts.len();
+        if self.entries.len() > TRANSACTION_KEYS_MAX {
+            let keys = self.entries.len();
             let reason = format!(
                 "the transaction has {keys} keys, but at most {TRANSACTION_KEYS_MAX} are allowed"
             );
             return Err(RequestError::Limit(reason));
         }
-        // A retry with an operation ID may list the same entries in another order.
-        let mut parts: Vec<_> = self.parts.into_iter().enumerate().collect();
-        if options.operation.is_some() {
-            parts.sort_by(|(_, left), (_, right)| left.key.cmp(&right.key));
+        let buckets = self.resolve(&bucket, options).await?;
+        match self.send(bucket.id, &buckets, options).await {
+            // A name may have passed to another bucket since the client fetched the definitions.
+            Err(error)
+                if error.code() == Some(ErrorCode::BucketDropped)
+                    && error.effect() == WriteEffect::NotApplied =>
+            {
+                let bucket = Box::pin(client.refresh_bucket(options)).await?;
+                let current = self.resolve(&bucket, options).await.unwrap_or_default();
+                // The same bytes name another record if only one of the buckets is sorted.
+                let is_sorted = |bucket: &ResolvedBucket| bucket.id.is_sorted();
+                match current.iter().map(is_sorted).eq(buckets.iter().map(is_sorted)) {
+                    true => Box::pin(self.send(bucket.id, &current, options)).await,
+                    false => Err(error),
+                }
+            }
+            outcome => outcome,
         }
-        let (positions, parts): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
-        let replies = client.change_strong(ChangeTarget::Transaction(&parts), options).await;
-        let replies = replies.map_err(|error| match bucket.id.is_sorted() {
-            true => name_rows(error, &parts),
-            false => error,
-        })?;
-        let mut replies: Vec<_> = positions.into_iter().zip(replies).collect();
+    }
+
+    /// Returns the bucket of each entry. `default` is the bucket in the options.
+    async fn resolve(
+        &self,
+        default: &ResolvedBucket,
+        options: &Options,
+    ) -> Result<Vec<ResolvedBucket>, RequestError> {
+        let mut buckets = Vec::new();
+        for Entry { bucket, .. } in &self.entries {
+            buckets.push(match bucket.clone() {
+                None => default.clone(),
+                bucket => self.client.bucket(&Options { bucket, ..options.clone() }).await?,
+            });
+        }
+        Ok(buckets)
+    }
+
+    /// Applies the entries, each in the bucket that has its index in `buckets`.
+    async fn send(
+        &self,
+        default: BucketId,
+        buckets: &[ResolvedBucket],
+        options: &Options,
+    ) -> Result<Vec<Option<ConsensusResult>>, RequestError> {
+        let is_across = buckets.iter().any(|bucket| bucket.id != default);
+        // A retry with an operation ID may list the same entries in another order.
+        let mut positions: Vec<usize> = (0..self.entries.len()).collect();
+        if options.operation.is_some() {
+            positions.sort_by_key(|at| (buckets[*at].id, &self.entries[*at].part.key));
+        }
+        let (mut parts, mut named) = (Vec::new(), Vec::new());
+        for (entry, bucket) in positions.iter().map(|at| (&self.entries[*at], &buckets[*at])) {
+            parts.push(TransactionPart {
+                bucket: is_across.then_some(bucket.id),
+                ..entry.part.clone()
+            });
+            named.extend(is_across.then(|| bucket.clone()));
+        }
+        let target = ChangeTarget::Transaction { parts: &parts, buckets: &named };
+        let mut replies = self.client.change_strong(target, options).await;
+        if let Err(RequestError::Failed(failure)) = &mut replies
+            && let Some(&at) =
+                failure.entry.take().and_then(|sent| positions.get(usize::from(sent)))
+        {
+            let name = describe(&self.entries[at].part.key, &buckets[at], is_across);
+            failure.detail = format!("{name}: {}", failure.detail);
+            failure.entry = u8::try_from(at).ok();
+        }
+        let mut replies: Vec<_> = positions.into_iter().zip(replies?).collect();
         replies.sort_by_key(|(position, _)| *position);
         let result = |(_, reply)| match reply {
             Reply::Written(stored) => stored.receipt.consensus.map(|consensus| *consensus),
@@ -200,16 +314,14 @@ impl Transaction<'_> {
     }
 }
 
-/// Replaces the record keys that a node quotes in an error by their keys and sort keys.
-fn name_rows(mut error: RequestError, parts: &[TransactionPart]) -> RequestError {
-    let RequestError::Failed(failure) = &mut error else { return error };
-    for part in parts {
-        let Some((key, sort_key)) = atoll_wire::row_key::decode(&part.key) else { continue };
-        let quoted = format!("key `{}`", String::from_utf8_lossy(&part.key));
-        let [key, sort_key] = [&key[..], &sort_key].map(String::from_utf8_lossy);
-        failure.detail = failure.detail.replace(&quoted, &format!("row `{key}[{sort_key}]`"));
-    }
-    error
+/// Names a key or a row in an error message.
+fn describe(record_key: &Bytes, bucket: &ResolvedBucket, with_bucket: bool) -> String {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let name = match row_key::decode(record_key).filter(|_| bucket.id.is_sorted()) {
+        Some((key, sort_key)) => format!("row `{}[{}]`", text(&key), text(&sort_key)),
+        None => format!("key `{}`", text(record_key)),
+    };
+    if with_bucket { format!("{name} in bucket `{}`", bucket.definition().name) } else { name }
 }
 
 /// Adds an expiry time to an encoded put that has none.

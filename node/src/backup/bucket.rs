@@ -6,16 +6,20 @@
 //! - States are joined together with their GC watermarks, so a value that a stale replica still has
 //!   stays deleted after the other replicas have collected its tombstone.
 //! - A strong key has the newest record among its owners, which is the one that a restored cluster
-//!   adopts. Its transactions are settled: an intent is applied if its anchor has committed.
+//!   adopts. Its transactions are settled: an intent is applied if its anchor has committed. That
+//!   anchor may be in a decision bucket.
 //! - A replica that had lost a key to corruption does not count for that key.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use atoll_antientropy::{CrdtState, GcWatermark, Kind, WatermarkedState};
 use atoll_paxos::{RegisterRecord, TransactionStatus};
 use atoll_ring::{NodeId, Partition, PartitionOwners};
 use atoll_wire::{
-    BucketId, Shard,
+    BucketId, KeyAddress, Shard,
     bucket::{Definition, Registry, ResolveBucketError},
 };
 use bytes::Bytes;
@@ -27,6 +31,7 @@ use super::{
     set::BackupSet,
 };
 use crate::{
+    mutation::{self, Mutation},
     replica::strong::StrongState,
     storage::{
         Keyspace, Store as _, StoreError, engine::EngineStore, guard::RowRange,
@@ -76,7 +81,7 @@ pub struct BackupBucket {
     highest_revision: u64,
     /// True if the bucket is restored under another name, which renames the locks in it.
     pub is_renamed: bool,
-    nodes: BTreeMap<NodeId, BackupNode>,
+    nodes: Arc<BTreeMap<NodeId, BackupNode>>,
 }
 
 /// The store of one node.
@@ -121,7 +126,8 @@ impl BackupBucket {
             false => Ok((id, entry)),
         });
         let (id, entry) = found.map_err(|source| {
-            let live = registry.entries().filter(|(_, entry)| !entry.dropped && !entry.is_staged);
+            let live =
+                registry.user_entries().filter(|(_, entry)| !entry.dropped && !entry.is_staged);
             let buckets = live.map(|(_, entry)| entry.definition.name.as_str().into()).collect();
             BackupBucketError::NotFound { name: name.into(), source, buckets }
         })?;
@@ -135,7 +141,7 @@ impl BackupBucket {
             definition,
             highest_revision,
             is_renamed: false,
-            nodes,
+            nodes: Arc::new(nodes),
         })
     }
 
@@ -199,7 +205,7 @@ impl BackupBucket {
     /// owners are included, because they may not have been handed off yet.
     fn ranges<'a>(&'a self, prefix: &'a Bytes) -> Vec<RangeRows<'a>> {
         let mut ranges: Vec<RangeRows> = Vec::new();
-        for (&node, BackupNode { store, metadata, hint_targets }) in &self.nodes {
+        for (&node, BackupNode { store, metadata, hint_targets }) in &*self.nodes {
             let hints = hint_targets.iter().map(|target| (true, rows::hint(*target, prefix)));
             for (is_hint, start) in [(false, prefix.clone())].into_iter().chain(hints) {
                 let space = if is_hint { Keyspace::Hints } else { Keyspace::Data };
@@ -264,11 +270,22 @@ impl BackupBucket {
         record.may_change_lock |= self.is_renamed && record.token != 0;
         let mut commit = false;
         if let Some(intent) = record.intent() {
-            let Some(anchor) = self.strong_record(&intent.anchor)? else { return Ok(None) };
+            let Some(anchor) = self.anchor_record(&intent.anchor)? else { return Ok(None) };
             commit =
                 anchor.transaction_status(intent.id, intent.since) == TransactionStatus::Committed;
         }
         Ok(Some(StrongState::from_record(&record.settled(commit)).0))
+    }
+
+    /// Looks up the anchor with this address, which is in this bucket or in a decision bucket.
+    fn anchor_record(&self, address: &Bytes) -> Result<Option<RegisterRecord>, BackupFileError> {
+        let Ok(KeyAddress { bucket, key }) = KeyAddress::decode(address) else { return Ok(None) };
+        if bucket == self.id || mutation::is_on(Mutation::RestoreIgnoresForeignAnchor) {
+            return self.strong_record(&key);
+        }
+        let (set, nodes) = (self.set.clone(), self.nodes.clone());
+        let definition = Definition::for_decisions(bucket, set.view());
+        BackupBucket { set, id: bucket, definition, nodes, ..*self }.strong_record(&key)
     }
 
     /// Looks up the newest record of a strong key. Returns `None` if it is corrupt.

@@ -13,7 +13,7 @@ use std::{
 use atoll_antientropy::Kind;
 use atoll_paxos::RegisterRecord;
 use atoll_ring::{Epoch, NodeId, Partition, View};
-use atoll_wire::{BucketId, bucket::Registry};
+use atoll_wire::{BucketId, KeyAddress, bucket::Registry};
 use bytes::Bytes;
 
 use super::{
@@ -25,6 +25,7 @@ use super::{
 use crate::{
     replica::strong::StrongState,
     storage::{Keyspace, Store, StoreError, record::StoredRecord, rows},
+    strong::decisions::is_key_list,
 };
 
 /// The files to verify.
@@ -68,7 +69,7 @@ pub enum BackupProblem {
     Partial(PartialTransaction),
 }
 
-/// A transaction that is committed at its first key but is not in the record of another key.
+/// A transaction that is committed at its anchor but is not in the record of another key.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "transaction {id:032x} in bucket `{bucket}` is partial: it is committed at key `{}`, but the \
@@ -76,6 +77,7 @@ pub enum BackupProblem {
 )]
 pub struct PartialTransaction {
     id: u128,
+    /// The bucket of `key`.
     bucket: String,
     anchor: Bytes,
     key: Bytes,
@@ -229,11 +231,11 @@ impl<'a> BackupContents<'a> {
 
     fn add_transactions(&mut self, row: &Bytes, record: StoredRecord) {
         let Some(record) = strong_record(record) else { return };
-        let Some((bucket, row_key)) = rows::bucket_and_key(row) else { return };
         let others = record.committed().iter().flat_map(|committed| &committed.others);
-        for key in others.chain(record.intent().map(|intent| &intent.anchor)) {
-            self.newest.entry(self.row_of(bucket, key)).or_default();
-            self.newest.entry(self.row_of(bucket, &row_key)).or_default();
+        let named = others.chain(record.intent().map(|intent| &intent.anchor));
+        for address in named.flat_map(KeyAddress::decode) {
+            self.newest.entry(self.row_of(&address)).or_default();
+            self.newest.entry(row.clone()).or_default();
         }
     }
 
@@ -264,41 +266,45 @@ impl<'a> BackupContents<'a> {
     pub fn partial(&self) -> Vec<PartialTransaction> {
         let mut partial = Vec::new();
         for (row, record) in &self.newest {
-            let Some((bucket, row_key)) = rows::bucket_and_key(row) else { continue };
-            let entry = self.registry.entry(bucket).filter(|entry| !entry.dropped);
-            let Some(entry) = entry else { continue };
-            let record_of = |key: &Bytes| self.newest.get(&self.row_of(bucket, key));
-            let mut report = |id, anchor: &Bytes, key: &Bytes| {
-                let bucket = entry.definition.name.as_str().to_owned();
-                let (anchor, key) = (anchor.clone(), key.clone());
-                partial.push(PartialTransaction { id, bucket, anchor, key });
+            let Some((bucket, key)) = rows::bucket_and_key(row) else { continue };
+            let own = KeyAddress { bucket, key };
+            let record_of = |address: &KeyAddress| self.newest.get(&self.row_of(address));
+            // A dropped bucket needs no part of a transaction.
+            let mut report = |id, anchor: &KeyAddress, other: &KeyAddress| {
+                if let Some(entry) = self.registry.entry(other.bucket).filter(|it| !it.dropped) {
+                    let bucket = entry.definition.name.to_string();
+                    let (anchor, key) = (anchor.key.clone(), other.key.clone());
+                    partial.push(PartialTransaction { id, bucket, anchor, key });
+                }
             };
             for committed in record.committed() {
-                for key in &committed.others {
+                for key in committed.others.iter().flat_map(KeyAddress::decode) {
                     // A key may have finished the transaction and then been collected.
-                    let collected_step = rows::partition_of_data(&self.row_of(bucket, key))
+                    let collected_step = rows::partition_of_data(&self.row_of(&key))
                         .and_then(|partition| self.collected_steps.get(&partition));
                     let may_be_collected = |other: &RegisterRecord| {
                         other.revision == 0 && collected_step > Some(&committed.revision())
                     };
-                    if record_of(key)
+                    if record_of(&key)
                         .is_some_and(|other| other.lacks(committed) && !may_be_collected(other))
                     {
-                        report(committed.id, &row_key, key);
+                        report(committed.id, &own, &key);
                     }
                 }
             }
-            if let Some(intent) = record.intent()
-                && record_of(&intent.anchor).is_some_and(|anchor| anchor.has_completed(intent.id))
+            // A retry under another view can add a key list that the commit record does not name.
+            if let Some(intent) = record.intent().filter(|_| !is_key_list(&own.key))
+                && let Ok(anchor) = KeyAddress::decode(&intent.anchor)
+                && record_of(&anchor).is_some_and(|anchor| anchor.has_completed(intent.id))
             {
-                report(intent.id, &intent.anchor, &row_key);
+                report(intent.id, &anchor, &own);
             }
         }
         partial
     }
 
     fn coverage(&self, set: &BackupSet) -> BackupCoverage {
-        let live = self.registry.entries().filter(|(_, entry)| !entry.dropped);
+        let live = self.registry.in_use(self.view);
         let buckets = live.map(|(id, entry)| {
             (
                 self.view.class_of(id.on_ring(&entry.definition)),
@@ -312,9 +318,8 @@ impl<'a> BackupContents<'a> {
         BackupCoverage { nodes: set.nodes().map(incomplete).collect(), buckets: buckets.collect() }
     }
 
-    fn row_of(&self, bucket: BucketId, key: &[u8]) -> Bytes {
-        let token = bucket.token(key);
-        rows::data(self.view.partition(token), bucket, key)
+    fn row_of(&self, KeyAddress { bucket, key }: &KeyAddress) -> Bytes {
+        rows::data(self.view.partition(bucket.token(key)), *bucket, key)
     }
 }
 

@@ -740,6 +740,7 @@ impl Replication {
             received,
             needed,
             retry_after_ms: 0,
+            entry: None,
             released_write: Default::default(),
             detail: format!(
                 "received only {received} of {needed} required acknowledgements{place} {cause}, \

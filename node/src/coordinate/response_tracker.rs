@@ -124,6 +124,7 @@ impl ResponseTracker {
             received: 0,
             needed: acks,
             retry_after_ms: 0,
+            entry: None,
             released_write: Default::default(),
             detail: format!(
                 "{needed}, but only {reachable} of {owners} owners {verb} \

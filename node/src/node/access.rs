@@ -5,7 +5,7 @@ use std::{future::poll_fn, pin::pin, sync::Arc, task::Poll};
 use atoll_transport::{BoxFuture, Caller, HandlerReply};
 use atoll_wire::{
     AccessControl, BucketId, Failure, KeyRequest, ManyRequest, Reply, Request, Right, Role,
-    WriteEffect,
+    TransactRequest, WriteEffect,
 };
 use futures_util::FutureExt as _;
 use tokio::sync::watch;
@@ -25,24 +25,18 @@ enum RequiredRight {
     Fixed(Option<Right>),
     /// The rights for all parts of this request, which is parsed only if the grants change.
     Many(ManyRequest),
+    /// The right to write every bucket of this transaction across buckets.
+    Entries(TransactRequest),
 }
 
 impl RequiredRight {
-    fn for_request(request: &Request) -> RequiredRight {
+    fn for_request(bucket: BucketId, request: &Request) -> RequiredRight {
         match request {
             Request::Many(many) => RequiredRight::Many(many.clone()),
-            _ => RequiredRight::Fixed(request.kind().rules().right),
-        }
-    }
-
-    fn right(&self) -> Option<Right> {
-        match self {
-            RequiredRight::Fixed(right) => *right,
-            RequiredRight::Many(many) => {
-                let items = many.decode_items()?;
-                let writes = items.iter().any(|item| matches!(item.request, KeyRequest::Write(_)));
-                Some(if writes { Right::Write } else { Right::Read })
+            Request::Transact(transaction) if bucket.holds_decisions() => {
+                RequiredRight::Entries(transaction.clone())
             }
+            _ => RequiredRight::Fixed(request.kind().rules().right),
         }
     }
 }
@@ -89,7 +83,7 @@ impl Node {
         let is_immediate = matches!(request, Request::BucketChange(_) | Request::Propose(_));
         let recheck = (envelope.role != Role::Node && !is_immediate).then(|| {
             let (node, caller, bucket) = (self.clone(), caller.clone(), envelope.bucket);
-            let required = RequiredRight::for_request(request);
+            let required = RequiredRight::for_request(bucket, request);
             let check = move || node.check_again(&caller, &required, bucket);
             (self.replica.buckets.access().subscribe(), check)
         });
@@ -130,9 +124,20 @@ impl Node {
             return Ok(());
         }
         permissions::check_certificate(&self.permissions, caller)?;
+        let right = match required {
+            RequiredRight::Fixed(right) => *right,
+            RequiredRight::Many(many) => many.decode_items().map(|items| {
+                let writes = items.iter().any(|item| matches!(item.request, KeyRequest::Write(_)));
+                if writes { Right::Write } else { Right::Read }
+            }),
+            RequiredRight::Entries(transaction) => {
+                let parts = transaction.decode_parts().unwrap_or_default();
+                return permissions::check_entries(&self.permissions, caller, &parts);
+            }
+        };
         let check_right =
             |right| permissions::check_right(&self.permissions, caller, right, bucket);
-        required.right().map_or(Ok(()), check_right)
+        right.map_or(Ok(()), check_right)
     }
 }
 

@@ -9,7 +9,8 @@ use atoll_ring::{Address, ClusterId, ConsistencyLevel, Epoch, NodeId, Partition}
 use atoll_transport::{Caller, CertificateHolder, Drain, Handler, HandlerReply};
 use atoll_wire::{
     AccessControl, Envelope, ErrorCode, Failure, GetRequest, Ping, Pong, RaftReply, RaftRequest,
-    ReplicateRequest, Reply, Request, Role, RootsDigest, TraceEvent, ViewReply, WriteRequest,
+    ReplicateRequest, Reply, Request, Role, RootsDigest, TraceEvent, TransactRequest, ViewReply,
+    WriteRequest,
     messages::{Admission, MessageScope},
 };
 use futures_util::FutureExt as _;
@@ -62,6 +63,11 @@ enum Waited {
     ForSender,
     ForShare,
     ForCatchUp,
+}
+
+/// Returns true if a client's envelope names a decision bucket.
+fn names_decision_bucket(envelope: &Envelope) -> bool {
+    envelope.role != Role::Node && envelope.bucket.holds_decisions()
 }
 
 impl Handler for Node {
@@ -197,16 +203,18 @@ impl Node {
             if envelope.remaining_ms == 0 {
                 return Err(deadline_failure());
             }
-            if envelope.trace
-                || self.replica.buckets.is_unknown(envelope.bucket)
-                || self.is_behind(envelope, request)
-            {
+            if envelope.trace || self.must_look_up(envelope) || self.is_behind(envelope, request) {
                 return Ok(HandlerReply::defer(self.catch_up(incoming)));
             }
         }
 
-        // 4. Check the right.
-        if let Some(right) = request.kind().rules().right {
+        // 4. Check the right. A transaction across buckets needs it for each of its entries.
+        if names_decision_bucket(envelope) {
+            if !matches!(request, Request::Transact(_)) {
+                let detail = "a decision bucket serves only transactions across buckets";
+                return Err(Failure::refused(ErrorCode::UnknownBucket, detail));
+            }
+        } else if let Some(right) = request.kind().rules().right {
             permissions::check_right(&self.permissions, caller, right, ctx.bucket)?;
         }
 
@@ -245,6 +253,9 @@ impl Node {
             Request::Many(args) => holding(permit, async move {
                 many(&self.coordinator, caller, args, ctx, envelope.trace).await
             }),
+            Request::Transact(args) if ctx.bucket.holds_decisions() => {
+                holding(permit, self.transact_across_buckets(caller, args, ctx))
+            }
             Request::Transact(args) => holding(permit, transact(self.strong.clone(), args, ctx)),
             Request::List(args) => {
                 holding(permit, async move { list(&self.coordinator, &args, ctx).await })
@@ -440,7 +451,7 @@ impl Node {
         let is_traced = envelope.trace && !matches!(request, Request::Many(_));
         let tracing = is_traced.then(|| TraceGuard::begin(&self.traces, self.clock.now()));
         ctx.traced = tracing.as_ref().map_or(TraceHandle::Off, TraceGuard::traced);
-        let is_unknown_bucket = self.replica.buckets.is_unknown(envelope.bucket);
+        let is_unknown_bucket = self.must_look_up(envelope);
         let is_behind = self.is_behind(envelope, request);
         if is_unknown_bucket {
             buckets::gossip::look_up(&self.replica, envelope.bucket, ctx.deadline).await;
@@ -460,6 +471,30 @@ impl Node {
 
     fn resume(self: Arc<Self>, incoming: Incoming, waited: Waited) -> HandlerReply {
         self.serve(Incoming { waited, ..incoming }).unwrap_or_else(Into::into)
+    }
+
+    /// Returns true if the envelope's bucket is unknown and may be fetched or defined.
+    fn must_look_up(&self, envelope: &Envelope) -> bool {
+        self.replica.buckets.is_unknown(envelope.bucket) && !names_decision_bucket(envelope)
+    }
+
+    /// Looks up the buckets of a transaction's entries and checks the caller's rights to them, as
+    /// [`Node::serve`] does for the bucket in an envelope, and then runs the transaction.
+    async fn transact_across_buckets(
+        self: Arc<Self>,
+        caller: Caller,
+        request: TransactRequest,
+        ctx: RequestContext,
+    ) -> Reply {
+        let parts = request.decode_parts().unwrap_or_default();
+        for bucket in parts.iter().filter_map(|part| part.bucket).filter(|id| !id.holds_decisions())
+        {
+            buckets::gossip::look_up(&self.replica, bucket, ctx.deadline).await;
+        }
+        match permissions::check_entries(&self.permissions, &caller, &parts) {
+            Ok(()) => transact(self.strong.clone(), request, ctx).await,
+            Err(refusal) => failed(refusal),
+        }
     }
 
     /// Returns true if this node needs the view under which a request for a key was planned.

@@ -263,7 +263,10 @@ async fn hand_off_partition(
             let class =
                 rebalance.cluster.view().class_of(rebalance.replica.buckets.on_ring(bucket));
             let has_owners = || !rebalance.replica.owners_of(partition, bucket).all().is_empty();
-            match is_strong(&rebalance.replica, bucket) && has_owners() {
+            // A decision bucket loses its owners only after all buckets that depended on it.
+            match is_strong(&rebalance.replica, bucket)
+                && (has_owners() || bucket.holds_decisions())
+            {
                 true => strong.push((row, digest)),
                 false => by_class.entry(class).or_default().push((row, digest)),
             }

@@ -385,6 +385,17 @@ impl BucketCatalog {
         })
     }
 
+    /// Defines a decision bucket unless it is known. Returns false if it remains unknown.
+    pub(crate) fn define_decision_bucket(&self, bucket: BucketId, view: &View) -> bool {
+        if self.is_unknown(bucket) {
+            drop(self.change(|registry| {
+                registry.define_decision_bucket(bucket, view);
+                Ok::<_, Infallible>(())
+            }));
+        }
+        !self.is_unknown(bucket)
+    }
+
     /// Retires dropped buckets if the registry is too full for a new one.
     fn free_capacity(&self) {
         self.update(|state| {

@@ -14,8 +14,8 @@ use atoll_ring::NodeId;
 use atoll_transport::{Caller, CertificateHolder, holder::EMBEDDED_GATEWAY};
 use atoll_wire::{
     AccessChange, AccessControl, BucketId, CertificateSelector, ErrorCode, Failure, Grant,
-    NodeStatus, Privilege, RegistryChange, Revocation, Right, Role, TokenChange, WriteRequest,
-    limits::RETIRED_BUCKETS_MAX,
+    NodeStatus, Privilege, RegistryChange, Revocation, Right, Role, TokenChange, TransactionPart,
+    WriteRequest, limits::RETIRED_BUCKETS_MAX,
 };
 use parking_lot::Mutex;
 
@@ -160,6 +160,21 @@ pub(crate) fn check_right(
     }
 }
 
+/// Checks that the caller may write every bucket of a transaction across buckets. An entry that
+/// only checks a condition needs this right too, because it locks its key.
+pub(crate) fn check_entries(
+    permissions: &Permissions,
+    caller: &Caller,
+    parts: &[TransactionPart],
+) -> Result<(), Failure> {
+    let checked = if mutation::is_on(Mutation::CheckFirstBucketOnly) { 1 } else { parts.len() };
+    parts.iter().take(checked).zip(0..).try_for_each(|(part, entry)| {
+        let check = |bucket| check_right(permissions, caller, Right::Write, bucket);
+        let refused = |failure| Failure { entry: Some(entry), ..failure };
+        part.bucket.map_or(Ok(()), check).map_err(refused)
+    })
+}
+
 /// Sets the write's user to the caller. Only nodes are trusted to specify another user.
 pub(crate) fn with_user(caller: &Caller, request: WriteRequest) -> WriteRequest {
     match caller.holder.roles.contains(Role::Node) {
@@ -212,7 +227,7 @@ pub(crate) fn check_bucket_change(
             let bucket_count = |grant: &Grant| match &grant.privilege {
                 Privilege::Right(_, buckets) => {
                     let counted =
-                        registry.entries().filter(|(_, entry)| !entry.dropped || is_crowded);
+                        registry.user_entries().filter(|(_, entry)| !entry.dropped || is_crowded);
                     let names = counted.map(|(_, entry)| &entry.definition.name);
                     names.filter(|name| buckets.matches(name.as_str())).count()
                 }

@@ -9,7 +9,8 @@
 use std::{pin::pin, sync::Arc, time::Duration};
 
 use atoll_paxos::{ChangeRequest as ProposalRequest, Intent, TransactionPhase, TransactionStatus};
-use atoll_wire::{ErrorCode, Failure};
+use atoll_ring::View;
+use atoll_wire::{ErrorCode, Failure, KeyAddress};
 use futures_util::{FutureExt as _, future::poll_immediate};
 use tokio::time::timeout_at;
 
@@ -17,7 +18,7 @@ use super::{
     StrongCoordinator,
     proposers::QueuePosition,
     read,
-    transact::{TransactionHandle, background_context, local_record},
+    transact::{TransactionHandle, background_context, local_record, read_address},
     write::ABORTED_DETAIL,
 };
 use crate::{
@@ -113,8 +114,7 @@ pub(super) async fn wait_for_unlock(
         }
         if std::mem::take(&mut yields) {
             // A committed transaction waits for no key, so waiting for it cannot deadlock.
-            let anchor = read::agreed_record(strong, intent.anchor.clone(), ctx).await?.record()?;
-            if anchor.transaction_status(holder, intent.since) == TransactionStatus::Committed {
+            if status_at_anchor(strong, &intent, ctx).await? == TransactionStatus::Committed {
                 continue;
             }
             if unlocked.now_or_never().is_some() {
@@ -139,6 +139,27 @@ async fn local_intent(
     Ok(local_record(strong, route, ctx).await?.intent().cloned())
 }
 
+/// Reads the status of an intent's transaction at its anchor.
+async fn status_at_anchor(
+    strong: &Arc<StrongCoordinator>,
+    intent: &Intent,
+    ctx: RequestContext,
+) -> Result<TransactionStatus, Failure> {
+    let Some(anchor) = anchor_of(strong, intent)? else {
+        return Ok(TransactionStatus::NotCommitted);
+    };
+    Ok(read_address(strong, &anchor, ctx).await?.transaction_status(intent.id, intent.since))
+}
+
+/// Returns the anchor of an intent, or `None` if all datacenters of its decision bucket have been
+/// removed. The intent's bucket has then left them, and only a refused prepare can outlast that.
+fn anchor_of(strong: &StrongCoordinator, intent: &Intent) -> Result<Option<KeyAddress>, Failure> {
+    let anchor = KeyAddress::decode(&intent.anchor)?;
+    let populated = strong.cluster.with_view(View::populated_datacenters);
+    let stored = anchor.bucket.decision_datacenters();
+    Ok(stored.is_none_or(|stored| !stored.intersection(populated).is_empty()).then_some(anchor))
+}
+
 fn yielded() -> Failure {
     Failure::refused(ErrorCode::TransactionAborted, ABORTED_DETAIL)
 }
@@ -161,8 +182,7 @@ pub(super) async fn read_through_intent(
     if mutation::is_on(Mutation::ReadPastIntent) {
         return Ok(Some(locked));
     }
-    let anchor = read::agreed_record(strong, intent.anchor.clone(), ctx).await?.record()?;
-    let status = anchor.transaction_status(intent.id, intent.since);
+    let status = status_at_anchor(strong, intent, ctx).await?;
     if status == TransactionStatus::Committed {
         return Ok(Some(StrongState::from_record(&record.with_intent_applied())));
     }
@@ -208,14 +228,12 @@ pub(super) async fn resolve_intent(
 ) -> Result<(), Failure> {
     let ctx = RequestContext { traced: TraceHandle::Off, ..ctx };
     let transaction = TransactionHandle { id: intent.id, since: intent.since, yields, ctx };
-    let anchor = intent.anchor.clone();
-    if mutation::is_on(Mutation::AbortOneKeyOnly) {
-        let anchor = read::agreed_record(strong, anchor, ctx).await?.record()?;
-        let commit =
-            anchor.transaction_status(intent.id, intent.since) == TransactionStatus::Committed;
-        let finish = TransactionPhase::Finish { commit };
-        return transaction.step(strong, route.key.clone(), finish).await.map(drop);
-    }
+    let key = KeyAddress { bucket: route.bucket, key: route.key.clone() };
+    let anchor = anchor_of(strong, intent)?.filter(|_| !mutation::is_on(Mutation::AbortOneKeyOnly));
+    let Some(anchor) = anchor else {
+        let commit = status_at_anchor(strong, intent, ctx).await? == TransactionStatus::Committed;
+        return transaction.finish_key(strong, key, commit).await;
+    };
     let (commit, revision) = match transaction.step(strong, anchor, TransactionPhase::Cancel).await
     {
         Ok(response) => {
@@ -229,5 +247,5 @@ pub(super) async fn resolve_intent(
         Err(failure) => return Err(failure),
     };
     let transaction = TransactionHandle { since: intent.since.max(revision), ..transaction };
-    transaction.step(strong, route.key.clone(), TransactionPhase::Finish { commit }).await.map(drop)
+    transaction.finish_key(strong, key, commit).await
 }

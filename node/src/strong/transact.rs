@@ -3,7 +3,8 @@
 //! The steps and their rules are defined in [`atoll_paxos`] (`transaction.rs`). Each step changes
 //! one key and is sent to that key's proposer like any other write ([`mod@write`]). The node that
 //! received the request coordinates until the anchor has decided. The anchor's proposer then
-//! notifies the other keys.
+//! notifies the other keys. Intents and commit records name keys by their [`KeyAddress`], so the
+//! keys may be in different buckets ([`decisions`]).
 //!
 //! Transactions do not deadlock, because a step waits for a locked key only if that key is smaller
 //! than all keys that its transaction may hold. Any other step [yields](StrongWrite::yields). A
@@ -15,8 +16,8 @@ use std::{cmp::Reverse, collections::BTreeSet, pin::pin, sync::Arc, time::Durati
 use atoll_paxos::{ChangeCondition, CommittedTransaction, RegisterRecord, TransactionPhase};
 use atoll_ring::QuorumRequest;
 use atoll_wire::{
-    BucketId, ErrorCode, Failure, ManyReply, Reply, StrongWrite, TransactRequest, TransactionPart,
-    WriteEffect, WriteRequest, WriteResponse,
+    BucketId, ErrorCode, Failure, KeyAddress, ManyReply, Reply, StrongWrite, TransactRequest,
+    TransactionPart, WriteEffect, WriteRequest, WriteResponse,
     limits::{TRANSACTION_KEY_BYTES_MAX, TRANSACTION_KEYS_MAX},
 };
 use bytes::Bytes;
@@ -25,11 +26,12 @@ use futures_util::{
     stream::{self, StreamExt as _},
 };
 
-use super::{StrongCoordinator, intents, proposer, proposers::Deferral, read, write};
+use super::{StrongCoordinator, decisions, intents, proposer, proposers::Deferral, read, write};
 use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
     replica::{
+        buckets::gossip,
         route::KeyRoute,
         strong::{StrongState, is_strong, owner, steps::PaxosCounters},
     },
@@ -52,6 +54,30 @@ pub(super) struct TransactionHandle {
     /// See [`StrongWrite::yields`].
     pub(super) yields: bool,
     pub(super) ctx: RequestContext,
+}
+
+/// A key of a transaction, with its condition and change.
+pub(super) struct Participant {
+    pub(super) address: KeyAddress,
+    condition: ChangeCondition,
+    token: u64,
+    ttl_ms: Option<u64>,
+    operation: Bytes,
+    /// The index among the parts of the request, or `None` if the node has added the key.
+    entry: Option<u8>,
+}
+
+impl Participant {
+    /// Creates an unconditional change that no entry of the request asks for.
+    pub(super) fn internal(address: KeyAddress, operation: Bytes) -> Self {
+        let condition = ChangeCondition::None;
+        Participant { address, condition, token: 0, ttl_ms: None, operation, entry: None }
+    }
+
+    /// Attributes a failure to this key.
+    fn blame(&self, failure: Failure) -> Failure {
+        Failure { entry: self.entry, ..failure }
+    }
 }
 
 /// Changes several keys atomically.
@@ -84,7 +110,7 @@ async fn try_transact(
             format!("the transaction is malformed or has more than {TRANSACTION_KEYS_MAX} keys");
         Failure::refused(ErrorCode::Malformed, detail)
     })?;
-    validate(strong, &parts, ctx).await?;
+    let mut others = validate(strong, parts, ctx).await?;
     let operation_id = ctx.operation.to_be_bytes();
     let id = blake3::Hasher::new().update(&operation_id).update(&request.parts).finalize();
     let id = u128::from_be_bytes(*id.as_bytes().first_chunk().expect("32 bytes"));
@@ -98,21 +124,28 @@ async fn try_transact(
     };
     let _coordinating = strong.proposers.start_coordinating(id);
 
-    let (anchor, others) =
-        parts.split_first().expect("a validated transaction has at least one key");
+    let anchor = match ctx.bucket.holds_decisions() {
+        true if !mutation::is_on(Mutation::AnchorInUserBucket) => {
+            decisions::anchor(&strong.replica, &others, is_retry, ctx)?
+        }
+        _ => others.remove(0),
+    };
+    let keys = decisions::add_key_lists(&strong.replica, id, &anchor.address, &mut others)?;
+    let (anchor, others) = (&anchor, &others[..]);
     if !is_retry {
-        let route = KeyRoute::new(&strong.replica, ctx.bucket, anchor.key.clone())?;
+        let route =
+            KeyRoute::new(&strong.replica, anchor.address.bucket, anchor.address.key.clone())?;
         write::check_context(&strong.replica, &route, since, ErrorCode::TransactionAborted, ctx)?;
     }
     if !others.is_empty() && !mutation::is_on(Mutation::AnchorAtDamagedKey) {
         let effect = if is_retry { WriteEffect::Unknown } else { WriteEffect::NotApplied };
-        let checked = check_anchor(strong, &anchor.key, transaction.ctx).await;
-        checked.map_err(|failure| Failure { effect, ..with_key(&anchor.key, failure) })?;
+        let checked = check_anchor(strong, &anchor.address, transaction.ctx).await;
+        checked.map_err(|failure| Failure { effect, ..anchor.blame(failure) })?;
     }
     let (mut prepared, failure) =
         transaction.write_intents(strong, anchor, others, request.in_order).await;
-    let keys: Vec<Bytes> = others.iter().map(|part| part.key.clone()).collect();
-    let release_keys = |keys: Vec<Bytes>| {
+    let release_keys = || {
+        let keys: Vec<Bytes> = others.iter().map(|other| other.address.encode()).collect();
         let coordinator = strong.clone();
         strong.tasks.spawn_for_request(Scope::Shared, ctx.operation, async move {
             drop(transaction.finish(&coordinator, &keys, false).await)
@@ -123,14 +156,13 @@ async fn try_transact(
     }
     let decision = match failure {
         None => {
-            let commit = TransactionPhase::Commit { others: keys.clone() };
-            let yields = keys.iter().any(|key| *key < anchor.key);
-            let committed = TransactionHandle { yields, ..transaction }
-                .execute(strong, anchor.clone(), commit)
-                .await;
-            committed.map_err(|failure| with_key(&anchor.key, failure))
+            let commit = TransactionPhase::Commit { others: keys };
+            let yields = others.iter().any(|other| other.address < anchor.address);
+            let committed =
+                TransactionHandle { yields, ..transaction }.execute(strong, anchor, commit).await;
+            committed.map_err(|failure| anchor.blame(failure))
         }
-        Some(_) => transaction.step(strong, anchor.key.clone(), TransactionPhase::Cancel).await,
+        Some(_) => transaction.step(strong, anchor.address.clone(), TransactionPhase::Cancel).await,
     };
     match decision {
         // This can happen even after a failure: an earlier attempt may have committed, and this
@@ -143,14 +175,12 @@ async fn try_transact(
                 prepared = prepared.into_iter().zip(recorded).map(|(a, b)| a.or(b)).collect();
             }
             let changed = std::iter::once(Some(changed)).chain(prepared);
-            Ok(parts
-                .iter()
-                .zip(changed)
-                .map(|(part, response)| key_reply(part, response))
-                .collect())
+            let results = std::iter::once(anchor).chain(others).zip(changed);
+            let requested = results.filter(|(key, _)| key.entry.is_some());
+            Ok(requested.map(|(_, response)| key_reply(response)).collect())
         }
         Err(anchor_failure) if is_aborted(&anchor_failure) => {
-            release_keys(keys);
+            release_keys();
             let reason = failure
                 .filter(|reason| !is_aborted(reason) && !is_forgotten(reason))
                 .unwrap_or(anchor_failure);
@@ -158,7 +188,7 @@ async fn try_transact(
         }
         // The anchor's decision about its own change is final.
         Err(anchor_failure) if anchor_failure.code.is_outcome() => {
-            release_keys(keys);
+            release_keys();
             Err(anchor_failure)
         }
         // On the first attempt, the coordinator knows without the anchor that the transaction has
@@ -170,7 +200,7 @@ async fn try_transact(
                 && (failure.is_some() || anchor_failure.effect == WriteEffect::NotApplied) =>
         {
             if is_forgotten(&anchor_failure) {
-                release_keys(keys);
+                release_keys();
             }
             let aborted = || Failure::refused(ErrorCode::TransactionAborted, write::ABORTED_DETAIL);
             let reason = failure.filter(|reason| !is_aborted(reason) && !is_forgotten(reason));
@@ -185,9 +215,10 @@ async fn try_transact(
 /// if the local record is corrupt.
 async fn check_anchor(
     strong: &Arc<StrongCoordinator>,
-    key: &Bytes,
+    KeyAddress { bucket, key }: &KeyAddress,
     ctx: RequestContext,
 ) -> Result<(), Failure> {
+    let ctx = RequestContext { bucket: *bucket, ..ctx };
     let is_damaged_here = async {
         let route = KeyRoute::new(&strong.replica, ctx.bucket, key.clone())?;
         let is_owner = route.owners(route.bucket_n()).contains(strong.cluster.id);
@@ -209,19 +240,13 @@ fn is_forgotten(failure: &Failure) -> bool {
     failure.code == ErrorCode::OutcomeForgotten
 }
 
-/// Validates a transaction before any of its steps run.
+/// Validates a transaction before any of its steps run, and returns its keys.
 async fn validate(
     strong: &Arc<StrongCoordinator>,
-    parts: &[TransactionPart],
+    parts: Vec<TransactionPart>,
     ctx: RequestContext,
-) -> Result<(), Failure> {
-    let replica = &strong.replica;
+) -> Result<Vec<Participant>, Failure> {
     let refuse = |code, detail: String| Err(Failure::refused(code, detail));
-    if !is_strong(replica, ctx.bucket) {
-        let detail = "transactions require a strong bucket; in other buckets each key is written \
-                      independently";
-        return refuse(ErrorCode::WrongKind, detail.into());
-    }
     if parts.is_empty() {
         return refuse(
             ErrorCode::BadOperation,
@@ -236,22 +261,48 @@ async fn validate(
         );
         return refuse(ErrorCode::KeyLength, detail);
     }
-    let mut keys = BTreeSet::new();
-    for part in parts {
-        if !keys.insert(&part.key) {
-            let detail = format!(
-                "{} appears twice in the transaction; combine its condition and change into one \
-                 entry",
-                describe_key(&part.key)
-            );
-            return refuse(ErrorCode::BadOperation, detail);
+    let (mut participants, mut addresses) = (Vec::new(), BTreeSet::new());
+    for (part, entry) in parts.into_iter().zip(0..) {
+        let TransactionPart { key, condition, token, ttl_ms, bucket, operation } = part;
+        let address = KeyAddress { bucket: bucket.unwrap_or(ctx.bucket), key };
+        if bucket.is_some() != ctx.bucket.holds_decisions() || address.bucket.holds_decisions() {
+            let detail = "the parts of a transaction must name users' buckets exactly if its \
+                          envelope names a decision bucket";
+            return refuse(ErrorCode::Malformed, detail.into());
         }
-        let route = KeyRoute::new(replica, ctx.bucket, part.key.clone())?;
-        let (change, _) = write::decode_change(replica, &route, &part.operation, part.ttl_ms)
-            .map_err(|failure| with_key(&part.key, failure))?;
-        write::check_space(strong, &part.key, part.condition, &change, ctx).await?;
+        let is_repeated = !addresses.insert(address.clone());
+        let key = Participant { address, condition, token, ttl_ms, operation, entry: Some(entry) };
+        validate_key(strong, &key, is_repeated, ctx).await.map_err(|failure| key.blame(failure))?;
+        participants.push(key);
     }
-    Ok(())
+    Ok(participants)
+}
+
+async fn validate_key(
+    strong: &Arc<StrongCoordinator>,
+    part: &Participant,
+    is_repeated: bool,
+    ctx: RequestContext,
+) -> Result<(), Failure> {
+    let (replica, KeyAddress { bucket, key }) = (&strong.replica, &part.address);
+    let refuse = |code, detail: &str| Err(Failure::refused(code, detail));
+    let route = KeyRoute::new(replica, *bucket, key.clone())?;
+    if !is_strong(replica, *bucket) {
+        let detail = "transactions require a strong bucket (`atoll bucket create NAME --kind \
+                      strong`); in other buckets each key is written independently";
+        return refuse(ErrorCode::WrongKind, detail);
+    }
+    if is_repeated {
+        let detail =
+            "it appears twice in the transaction; combine its condition and change into one entry";
+        return refuse(ErrorCode::BadOperation, detail);
+    }
+    if decisions::is_key_list(key) {
+        return refuse(ErrorCode::BadOperation, "the key is reserved");
+    }
+    let (change, _) = write::decode_change(replica, &route, &part.operation, part.ttl_ms)?;
+    let ctx = RequestContext { bucket: *bucket, ..ctx };
+    write::check_space(strong, key, part.condition, &change, ctx).await
 }
 
 impl TransactionHandle {
@@ -260,8 +311,8 @@ impl TransactionHandle {
     async fn write_intents(
         self,
         strong: &Arc<StrongCoordinator>,
-        anchor: &TransactionPart,
-        parts: &[TransactionPart],
+        anchor: &Participant,
+        parts: &[Participant],
         in_order: bool,
     ) -> (Vec<Option<WriteResponse>>, Option<Failure>) {
         let now = strong.clock.now();
@@ -269,32 +320,26 @@ impl TransactionHandle {
             self.ctx.deadline.saturating_duration_since(now) / DECISION_TIME_DIVISOR;
         let ctx = RequestContext { deadline: self.ctx.deadline - decision_time, ..self.ctx };
         let concurrency = if in_order { 1 } else { parts.len().max(1) };
+        let phase = TransactionPhase::Prepare { anchor: anchor.address.encode() };
         let write_intent = |index: usize| {
-            let (part, phase) =
-                (parts[index].clone(), TransactionPhase::Prepare { anchor: anchor.key.clone() });
+            let (part, phase) = (&parts[index], phase.clone());
             let transaction = TransactionHandle { ctx, yields: concurrency > 1, ..self };
             async move {
-                let holds_lock = !mutation::is_on(Mutation::CheckWithoutHold);
-                let (key, is_check_only) = (part.key.clone(), part.operation.is_empty());
                 let result = transaction.execute(strong, part, phase).await;
-                if !holds_lock && is_check_only {
-                    drop(
-                        transaction
-                            .step(strong, key, TransactionPhase::Finish { commit: false })
-                            .await,
-                    );
+                if mutation::is_on(Mutation::CheckWithoutHold) && part.operation.is_empty() {
+                    drop(transaction.finish_key(strong, part.address.clone(), false).await);
                 }
                 (index, result)
             }
         };
         let mut order: Vec<usize> = (0..parts.len()).collect();
-        order.sort_by_key(|index| Reverse(&parts[*index].key));
+        order.sort_by_key(|index| Reverse(&parts[*index].address));
         let mut steps = stream::iter(order).map(write_intent).buffer_unordered(concurrency);
         let mut results = vec![None; parts.len()];
         while let Some((index, answer)) = steps.next().await {
             match answer {
                 Ok(response) => results[index] = Some(response),
-                Err(failure) => return (results, Some(with_key(&parts[index].key, failure))),
+                Err(failure) => return (results, Some(parts[index].blame(failure))),
             }
         }
         (results, None)
@@ -304,27 +349,21 @@ impl TransactionHandle {
     pub(super) async fn step(
         self,
         strong: &Arc<StrongCoordinator>,
-        key: Bytes,
+        address: KeyAddress,
         phase: TransactionPhase,
     ) -> Result<WriteResponse, Failure> {
-        let part = TransactionPart {
-            key,
-            condition: ChangeCondition::None,
-            token: 0,
-            ttl_ms: None,
-            operation: Bytes::new(),
-        };
-        self.execute(strong, part, phase).await
+        self.execute(strong, &Participant::internal(address, Bytes::new()), phase).await
     }
 
     async fn execute(
         self,
         strong: &Arc<StrongCoordinator>,
-        part: TransactionPart,
+        part: &Participant,
         phase: TransactionPhase,
     ) -> Result<WriteResponse, Failure> {
+        let ctx = context_for(strong, part.address.bucket, self.ctx).await;
         let write = WriteRequest {
-            key: part.key,
+            key: part.address.key.clone(),
             context: Bytes::new(),
             session: None,
             quorum: QuorumRequest::default(),
@@ -337,12 +376,12 @@ impl TransactionHandle {
             is_retry: false,
             returning: false,
             is_restore: false,
-            operation: part.operation,
+            operation: part.operation.clone(),
         };
-        let scope = strong.cluster.scope_of(self.ctx.bucket, &write.key);
+        let scope = strong.cluster.scope_of(ctx.bucket, &write.key);
         let request =
             StrongWrite { token: part.token, phase, since: self.since, yields: self.yields, write };
-        let ctx = RequestContext { operation: self.id, ..self.ctx };
+        let ctx = RequestContext { operation: self.id, ..ctx };
         // Boxed because of recursion: a step may encounter another transaction and execute one of
         // its steps.
         match Box::pin(scope.wrap(write::write(strong, request, ctx))).await? {
@@ -353,16 +392,43 @@ impl TransactionHandle {
         }
     }
 
-    /// Sends the commit or abort decision to the given keys.
-    async fn finish(
+    /// Sends the commit or abort decision to the keys with these encoded addresses.
+    async fn finish<'a>(
         self,
         strong: &Arc<StrongCoordinator>,
-        keys: &[Bytes],
+        keys: &'a [Bytes],
         commit: bool,
     ) -> Result<(), Failure> {
-        let finish =
-            |key: &Bytes| self.step(strong, key.clone(), TransactionPhase::Finish { commit });
-        join_all(keys.iter().map(finish)).await.into_iter().try_for_each(|result| result.map(drop))
+        let finish = |key: &'a Bytes| async move {
+            self.finish_key(strong, KeyAddress::decode(key)?, commit).await
+        };
+        join_all(keys.iter().map(finish)).await.into_iter().collect()
+    }
+
+    /// Sends the decision to one key. A committed key list first passes it on to its keys.
+    pub(super) async fn finish_key(
+        self,
+        strong: &Arc<StrongCoordinator>,
+        address: KeyAddress,
+        commit: bool,
+    ) -> Result<(), Failure> {
+        let finished = async {
+            if commit
+                && decisions::is_key_list(&address.key)
+                && !mutation::is_on(Mutation::FinishOnlyKeyList)
+            {
+                let list = Box::pin(read_address(strong, &address, self.ctx)).await?;
+                let keys = decisions::listed_keys(address.bucket, list);
+                Box::pin(self.finish(strong, &keys, true)).await?;
+            }
+            self.step(strong, address, TransactionPhase::Finish { commit }).await.map(drop)
+        };
+        // A dropped bucket has no intents, but a bucket that this node does not know may have some.
+        finished.await.or_else(|failure| match failure.code {
+            ErrorCode::BucketDropped if !mutation::is_on(Mutation::FinishWaitsForDropped) => Ok(()),
+            ErrorCode::UnknownBucket if mutation::is_on(Mutation::FinishSkipsUnknown) => Ok(()),
+            _ => Err(failure),
+        })
     }
 
     /// Notifies the other keys of the commit. Once all have acknowledged, the anchor may drop its
@@ -448,6 +514,28 @@ pub(crate) async fn release_tombstone(
     route.scope().wrap(release).await
 }
 
+/// Returns the context for a step in `bucket`, which this node may first have to look up.
+async fn context_for(
+    strong: &StrongCoordinator,
+    bucket: BucketId,
+    ctx: RequestContext,
+) -> RequestContext {
+    if bucket != ctx.bucket {
+        Box::pin(gossip::look_up(&strong.replica, bucket, ctx.deadline)).await;
+    }
+    RequestContext { bucket, ..ctx }
+}
+
+/// Returns the record that the owners of a key in any bucket have agreed on.
+pub(super) async fn read_address(
+    strong: &Arc<StrongCoordinator>,
+    address: &KeyAddress,
+    ctx: RequestContext,
+) -> Result<RegisterRecord, Failure> {
+    let ctx = context_for(strong, address.bucket, ctx).await;
+    read::agreed_record(strong, address.key.clone(), ctx).await?.record()
+}
+
 /// Returns this node's copy of a key.
 pub(super) async fn local_record(
     strong: &StrongCoordinator,
@@ -525,18 +613,9 @@ pub(super) fn background_context(cluster: &Cluster, route: &KeyRoute) -> Request
 }
 
 /// Returns the reply for one key of a committed transaction.
-fn key_reply(part: &TransactionPart, response: Option<WriteResponse>) -> Reply {
+fn key_reply(response: Option<WriteResponse>) -> Reply {
     response.map(Reply::Written).unwrap_or_else(|| {
         let detail = "an earlier attempt applied the change, but its result is no longer available";
-        failed(with_key(&part.key, Failure::refused(ErrorCode::OutcomeForgotten, detail)))
+        failed(Failure::refused(ErrorCode::OutcomeForgotten, detail))
     })
-}
-
-/// Prefixes a failure's detail with the key that it concerns.
-fn with_key(key: &Bytes, failure: Failure) -> Failure {
-    Failure { detail: format!("{}: {}", describe_key(key), failure.detail), ..failure }
-}
-
-fn describe_key(key: &Bytes) -> String {
-    format!("key `{}`", String::from_utf8_lossy(key))
 }

@@ -236,6 +236,7 @@ async fn released_strong_write_and_transaction_are_applied_once_by_the_next_owne
     let part = |key: &'static str| TransactionPart {
         key: key.into(),
         condition: ChangeCondition::None,
+        bucket: None,
         token: 0,
         ttl_ms: None,
         operation: once(1).encode().into(),
@@ -280,6 +281,7 @@ async fn change_whose_context_predates_a_collection_is_rejected_before_it_is_rel
         let part = TransactionPart {
             key: KEY.into(),
             condition: ChangeCondition::None,
+            bucket: None,
             token: 0,
             ttl_ms: None,
             operation: once(1).encode().into(),

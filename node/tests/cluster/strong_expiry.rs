@@ -114,6 +114,7 @@ async fn bucket_ttl_applies_to_puts_new_numbers_and_transactions() {
     let parts = parts.map(|(key, ttl_ms)| TransactionPart {
         key: key.into(),
         condition: ChangeCondition::None,
+        bucket: None,
         token: 0,
         ttl_ms,
         operation: bucket::put("a").encode().into(),

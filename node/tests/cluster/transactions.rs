@@ -27,6 +27,7 @@ pub(crate) fn part(
     TransactionPart {
         key: Bytes::copy_from_slice(key.as_bytes()),
         condition,
+        bucket: None,
         token: 0,
         ttl_ms: None,
         operation,
@@ -158,7 +159,7 @@ async fn all_keys_change_or_none() {
         (failure.code, failure.effect),
         (ErrorCode::ConditionNotMet, WriteEffect::NotApplied)
     );
-    assert!(failure.detail.contains("key `"), "{failure}");
+    assert_eq!(failure.entry, Some(1), "the keys are locked before the anchor is checked");
     bucket.apply(N[0], "open", put("no")).await;
     let closed =
         [part("ann", ChangeCondition::None, by(-1)), part("open", ChangeCondition::Absent, None)];

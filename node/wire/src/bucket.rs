@@ -13,6 +13,7 @@ use std::fmt;
 use atoll_ring::{Partition, RingBucket, Token};
 use serde::{Deserialize, Serialize};
 
+pub mod decisions;
 pub mod definition;
 mod indexes;
 mod layout;

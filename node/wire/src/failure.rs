@@ -233,6 +233,8 @@ pub struct Failure {
     pub detail: String,
     /// The replica responses received before the failure.
     pub receipt: Option<Box<Receipt>>,
+    /// The index of the part of a transaction that has failed, if the failure concerns one key.
+    pub entry: Option<u8>,
     /// Tail: a write that an isolated coordinator has applied but could not replicate, in an opaque
     /// form; otherwise empty. See [`crate::WriteRequest::resumed_after`].
     #[serde(skip)]
@@ -250,6 +252,7 @@ impl Failure {
             retry_after_ms: 0,
             detail: detail.into(),
             receipt: None,
+            entry: None,
             released_write: Bytes::new(),
         }
     }

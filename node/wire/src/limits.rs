@@ -151,6 +151,10 @@ pub const RETIRED_BUCKETS_MAX: usize = 65_536;
 /// at about 60 bytes each plus the name.
 pub const BUCKETS_MAX: usize = 1024;
 
+/// Maximum number of decision buckets, which do not count towards [`BUCKETS_MAX`]. Transactions
+/// across buckets need one for each combination of datacenters, and it is never removed.
+pub const DECISION_BUCKETS_MAX: usize = 256;
+
 /// Maximum number of definitions accepted from another node. It exceeds the creation limit because
 /// each side of a network partition may reach that limit. A merge below this size is never
 /// rejected.

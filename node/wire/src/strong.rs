@@ -7,7 +7,9 @@ use atoll_paxos::{ChangeCondition, TransactionPhase};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{Request, WriteRequest, limits::TRANSACTION_KEYS_MAX, list};
+use crate::{
+    BucketId, ErrorCode, Failure, Request, WriteRequest, limits::TRANSACTION_KEYS_MAX, list,
+};
 
 /// The prefix of the strong keys in which clients record operation IDs. These keys are omitted from
 /// listings and are exempt from their bucket's limit on values.
@@ -32,7 +34,12 @@ pub struct StrongWrite {
     pub write: WriteRequest,
 }
 
-/// Writes several keys of a strong bucket atomically.
+/// Writes several strong keys atomically.
+///
+/// The envelope names the bucket of all keys, and the first key is the anchor, whose owners decide
+/// the outcome. For a transaction across buckets, the envelope instead names the
+/// [decision bucket](crate::bucket::decisions) that holds the anchor, and each part names its
+/// bucket.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactRequest {
     /// As in [`WriteRequest::context`].
@@ -50,7 +57,7 @@ pub struct TransactRequest {
 /// The condition and operation of a transaction on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionPart {
-    /// The key. The first key is the anchor, whose owners decide the transaction's outcome.
+    /// The record key.
     pub key: Bytes,
     /// The precondition.
     pub condition: ChangeCondition,
@@ -58,9 +65,38 @@ pub struct TransactionPart {
     pub token: u64,
     /// As [`WriteRequest::ttl_ms`].
     pub ttl_ms: Option<u64>,
+    /// The bucket of the key in a transaction across buckets; otherwise `None`.
+    pub bucket: Option<BucketId>,
     /// The canonical encoding of the operation; empty leaves the value unchanged.
     #[serde(skip)]
     pub operation: Bytes,
+}
+
+/// A strong key of any bucket, as intents and commit records name it. Transactions lock their keys
+/// in this order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct KeyAddress {
+    /// The bucket.
+    pub bucket: BucketId,
+    /// The record key.
+    pub key: Bytes,
+}
+
+impl KeyAddress {
+    /// Returns the bucket ID followed by the record key.
+    pub fn encode(&self) -> Bytes {
+        [&self.bucket.0[..], &self.key].concat().into()
+    }
+
+    /// Decodes the output of [`KeyAddress::encode`].
+    ///
+    /// # Errors
+    /// `Malformed` if the bytes are shorter than a bucket ID.
+    pub fn decode(bytes: &Bytes) -> Result<KeyAddress, Failure> {
+        let malformed = || Failure::refused(ErrorCode::Malformed, "a key address is truncated");
+        let (bucket, key) = bytes.split_first_chunk().ok_or_else(malformed)?;
+        Ok(KeyAddress { bucket: BucketId(*bucket), key: bytes.slice_ref(key) })
+    }
 }
 
 impl TransactRequest {

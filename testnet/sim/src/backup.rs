@@ -19,12 +19,15 @@ use atoll_node::{
         transfer::{BackupSink, CopiedSnapshot},
         verify::{BackupContents, RecordSelection},
     },
-    storage::{Keyspace, Store as _, engine::EngineStore, record::StoredRecord},
+    storage::{Keyspace, Store as _, engine::EngineStore, record::StoredRecord, rows},
 };
 use atoll_paxos::{RegisterRecord, Stamp, TransactionStatus};
 use atoll_ring::{Epoch, NodeId, View};
 use atoll_transport::rng::SeededRng;
-use atoll_wire::{BackupPage, BackupRequest, BackupStep, Channel, Envelope, Reply, Request, Role};
+use atoll_wire::{
+    BackupPage, BackupRequest, BackupStep, Channel, Envelope, KeyAddress, Reply, Request, Role,
+    bucket::Definition,
+};
 use atoll_workload::decode_number;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
@@ -33,7 +36,9 @@ use crate::{
     clients::client_address,
     faults::SimFaultKind,
     mutations::{SearchScope, search_scope},
+    profile::SimProfile,
     run::SimSettings,
+    transfers::{self, ACCOUNTS},
     world::SimWorld,
 };
 
@@ -69,6 +74,7 @@ impl BackupClient {
         let mut rng = SeededRng::from_seed(SeededRng::from_seed(seed ^ 0xbac0).next_u64());
         let is_drawn = match settings.mutation {
             Some(mutation) => search_scope(mutation) == SearchScope::Backup,
+            None if settings.profile == SimProfile::Transactions => rng.happens(700),
             None => settings.kinds.len() < SimFaultKind::ALL.len() || rng.happens(350),
         };
         let address = client_address(number);
@@ -217,9 +223,14 @@ fn resolve(
     stores: &BTreeMap<NodeId, EngineStore>,
 ) -> BTreeMap<String, (u64, Option<i64>)> {
     let cluster = &world.cluster;
-    let newest = |key: &str| {
-        let name = cluster.row(key);
-        let owners = view.bucket_owners(cluster.partition(key), cluster.on_ring(key)).all();
+    let newest = |KeyAddress { bucket, key }| {
+        let partition = view.partition(bucket.token(&key));
+        let name = rows::data(partition, bucket, &key);
+        let bucket = match bucket.holds_decisions() {
+            true => Definition::for_decisions(bucket, view).on_ring(),
+            false => cluster.on_ring(&cluster.key_name(&name)),
+        };
+        let owners = view.bucket_owners(partition, bucket).all();
         let read = |store: &EngineStore| {
             let value = store.read(Keyspace::Data, &name).expect("the store was verified")?;
             StoredRecord::decode(&name, &value).ok()
@@ -242,16 +253,18 @@ fn resolve(
         )
     };
     let resolve_key = |key: &String| {
-        let mut record = newest(key);
+        let (bucket, record_key) = cluster.locate(key);
+        let mut record = newest(KeyAddress { bucket, key: record_key });
         if let Some(intent) = record.intent() {
-            let anchor = newest(&format!("strong/{}", crate::buckets::key_text(&intent.anchor)));
+            let anchor = newest(KeyAddress::decode(&intent.anchor).expect("an address"));
             if anchor.transaction_status(intent.id, intent.since) == TransactionStatus::Committed {
                 record = record.with_intent_applied();
             }
         }
         (key.clone(), (record.revision, record.value.as_deref().map(decode_number)))
     };
-    world.strong_keys.iter().map(resolve_key).collect()
+    let accounts = world.unrecorded_keys.iter().filter(|key| ACCOUNTS.contains(&key.as_str()));
+    world.strong_keys.iter().chain(accounts).map(resolve_key).collect()
 }
 
 impl RestoredBackup {
@@ -259,6 +272,12 @@ impl RestoredBackup {
     /// before the backup began. For each put that it contains, it must also contain the rest of
     /// that put's transaction and every revision that a client saw before the put began.
     pub fn check(&self, world: &mut SimWorld) {
+        let balances = ACCOUNTS.map(|account| self.keys.get(account).and_then(|(_, value)| *value));
+        transfers::check_total(
+            world,
+            &format!("the backup begun at {} us", self.started_us),
+            balances,
+        );
         let (mut requests, mut observed) = (BTreeMap::<Op, &StrongInvocation>::new(), Vec::new());
         for event in world.recorder.events() {
             match event {

@@ -38,6 +38,19 @@ const REGISTER_BUCKET: &str = "followed";
 const LOCK_BUCKET: &str = "locks";
 const LOG_BUCKET: &str = "logs";
 
+/// The keys that are not in the bucket of their prefix if a run spreads them. The suffix of a
+/// bucket's name says whether it is sorted or pinned.
+const SPREAD_KEYS: [(&str, &str); 5] = [
+    ("strong/b", "strong-rows"),
+    ("strong/n", "strong-pinned"),
+    ("ledger/b", "ledger-rows"),
+    ("ledger/c", "ledger-pinned"),
+    ("ledger/d", "ledger-pinned"),
+];
+
+/// The strong bucket of the first account of [`crate::transfers`].
+const LEDGER_BUCKET: &str = "ledger";
+
 /// The key whose rows a sorted bucket holds.
 pub(crate) const SORTED_KEY: &str = "k\0";
 
@@ -53,12 +66,14 @@ pub struct BucketOptions {
     /// True if indexes are altered. The maps are then rows, and only the bucket of most registers
     /// begins with a feed.
     pub alters_indexes: bool,
+    /// True if the strong keys are spread over several buckets.
+    pub is_spread: bool,
 }
 
 impl BucketOptions {
     /// Returns every bucket that a run may use, starting with that of most registers.
     pub(crate) fn buckets(self, cluster: &profile::Layout) -> Vec<(BucketId, Definition)> {
-        let BucketOptions { has_rows, feed_retention_ms, ttl_ms, alters_indexes } = self;
+        let BucketOptions { has_rows, feed_retention_ms, ttl_ms, alters_indexes, .. } = self;
         let first = if self == BucketOptions::default() { DEFAULT_BUCKET } else { REGISTER_BUCKET };
         let registers = [first, NARROW_BUCKET, WIDE_BUCKET].map(|name| (name, Kind::Register));
         let others = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Register);
@@ -66,7 +81,8 @@ impl BucketOptions {
         let define = |(name, kind): (&str, Kind)| {
             let is_indexed = has_rows && name == REGISTER_BUCKET;
             let feed_retention_ms = feed_retention_ms.filter(|_| !alters_indexes || name == first);
-            let is_pinned = name == NARROW_BUCKET && cluster.pins_narrow_bucket;
+            let is_pinned =
+                (name == NARROW_BUCKET && cluster.pins_narrow_bucket) || name.ends_with("-pinned");
             let pinned = is_pinned.then_some((DatacenterId(0), cluster.nodes[0]));
             let definition = Definition {
                 name: name.to_owned().try_into().expect("a valid name"),
@@ -82,6 +98,7 @@ impl BucketOptions {
                     sorted: is_indexed
                         || name == LOG_BUCKET
                         || (alters_indexes && kind == Kind::Map)
+                        || name.ends_with("-rows")
                         || (has_rows && matches!(name, "strong" | "flag")),
                     index: is_indexed.then(|| Layout::WHOLE_VALUE.into()),
                     feed: feed_retention_ms.is_some(),
@@ -90,14 +107,19 @@ impl BucketOptions {
             };
             (definition.id(), definition)
         };
-        let recipes = [LOCK_BUCKET, LOG_BUCKET].map(|name| (name, Kind::Strong));
-        registers.into_iter().chain(others).chain(recipes).map(define).collect()
+        let spread = SPREAD_KEYS.map(|(_, bucket)| bucket);
+        let strong = [LOCK_BUCKET, LOG_BUCKET, LEDGER_BUCKET].into_iter().chain(spread);
+        let strong = strong.map(|name| (name, Kind::Strong));
+        registers.into_iter().chain(others).chain(strong).map(define).collect()
     }
 }
 
 impl SimCluster {
     fn find_bucket(&self, key: &str) -> &(BucketId, Definition) {
+        let spread =
+            SPREAD_KEYS.iter().find(|(name, _)| self.bucket_options.is_spread && *name == key);
         let name = match key.split_once('/') {
+            _ if let Some((_, bucket)) = spread => *bucket,
             Some((bucket, _)) => bucket,
             None if NARROW_KEYS.contains(&key) => NARROW_BUCKET,
             None if WIDE_KEYS.contains(&key) => WIDE_BUCKET,
@@ -139,14 +161,17 @@ impl SimCluster {
         Key::new(name, name, bucket, if bucket.layout.sorted { SORTED_KEY } else { key }, key)
     }
 
-    /// Returns the name of the key of a data row.
+    /// Returns the name of the key of a data row. Reserved keys, and the keys of the buckets that
+    /// [`crate::transfers`] creates and drops, all count as [`OPERATION_SHARD`].
     pub fn key_name(&self, data_row: &Bytes) -> String {
         let (id, key) = rows::bucket_and_key(data_row).expect("a data row");
         match self.buckets.iter().find(|(other, _)| *other == id) {
             _ if key.starts_with(RESERVED_KEY_PREFIX) => OPERATION_SHARD.into(),
             Some((_, bucket)) if bucket.kind != Kind::Register => {
-                format!("{}/{}", bucket.name.as_str(), key_text(&key))
+                let prefix = bucket.name.as_str().split('-').next().unwrap_or_default();
+                format!("{prefix}/{}", key_text(&key))
             }
+            None if self.bucket_options.is_spread => OPERATION_SHARD.into(),
             _ => key_text(&key),
         }
     }
@@ -162,10 +187,11 @@ pub fn key_text(key: &Bytes) -> String {
     String::from_utf8_lossy(sort_key.as_ref().unwrap_or(key)).into_owned()
 }
 
-/// Returns false for the keys in which the client library stores its locks, logs and operation IDs.
-/// The workload checks those through the library, and the history does not contain them.
+/// Returns false for the keys in which the client library stores its locks, logs and operation IDs,
+/// and for accounts. Their clients check them, and the history does not contain them.
 pub fn is_recorded(key: &str) -> bool {
-    key != OPERATION_SHARD && !matches!(key.split_once('/'), Some((LOCK_BUCKET | LOG_BUCKET, _)))
+    key != OPERATION_SHARD
+        && !matches!(key.split_once('/'), Some((LOCK_BUCKET | LOG_BUCKET | LEDGER_BUCKET, _)))
 }
 
 /// Creates the buckets of these keys, trying the nodes in turn until one is serving.

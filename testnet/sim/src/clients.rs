@@ -85,14 +85,19 @@ impl Transport for ClientPort {
         };
         let mut parts = transaction.decode_parts().expect("valid parts");
         let anchor = rng.below(parts.len() as u64) as usize;
+        let mut order = Vec::from_iter((0..).take(parts.len()));
         parts.swap(0, anchor);
+        order.swap(0, anchor);
         let request = Request::Transact(TransactRequest {
             in_order: rng.happens(300),
             ..TransactRequest::new(transaction.context, transaction.is_retry, &parts)
         });
         let call = self.transport.call(to, channel, envelope, request);
         Box::pin(async move {
-            let (epoch, reply) = call.await?;
+            let (epoch, mut reply) = call.await?;
+            if let Reply::Failed(failure) = &mut reply {
+                failure.entry = failure.entry.map(|entry| order[usize::from(entry)]);
+            }
             let Reply::Many(replies) = reply else { return Ok((epoch, reply)) };
             let mut replies = replies.decode_replies().expect("valid replies");
             replies.swap(0, anchor);

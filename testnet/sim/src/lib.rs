@@ -5,7 +5,7 @@
 //! - [`profile`] selects the topology: one datacenter or several, with or without bounded reads.
 //! - [`cluster`] holds the nodes and their machines.
 //! - [`clients`] connects the client library, on which `atoll-workload` uses the [`buckets`].
-//!   [`watch`], [`feed`] and [`backup`] are further clients with their own checks.
+//!   [`watch`], [`feed`], [`transfers`] and [`backup`] are further clients with their own checks.
 //! - [`faults`] names the fault kinds and [`nemesis`] injects them. [`operator`] changes the ring
 //!   during the run.
 //! - [`durable_copies`] prevents faults that would destroy the last copy of any data, so every loss
@@ -44,5 +44,6 @@ pub mod profile;
 pub mod recorder;
 pub mod run;
 pub mod stats;
+pub mod transfers;
 pub mod watch;
 pub mod world;

@@ -174,6 +174,15 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::TrustCopy
         | Mutation::IgnoreLaterStart
         | Mutation::AnchorAtDamagedKey
+        | Mutation::AnchorInUserBucket
+        | Mutation::DecideInNarrowestPin
+        | Mutation::RetryWithNewAnchor
+        | Mutation::FinishSkipsUnknown
+        | Mutation::FinishWaitsForDropped
+        | Mutation::CommitNamesPinnedKeys
+        | Mutation::FinishOnlyKeyList
+        | Mutation::CheckFirstBucketOnly
+        | Mutation::RestoreIgnoresForeignAnchor
         | Mutation::MovedRecordIsVote
         | Mutation::RefusedIsNotApplied
         | Mutation::RaiseSince

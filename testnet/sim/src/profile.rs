@@ -33,6 +33,9 @@ pub enum SimProfile {
     /// One or several datacenters, and an operator who also changes the N and the datacenters of
     /// buckets, and cancels, resumes and reverses such changes. Every third seed uses rows.
     Alterations,
+    /// One or several datacenters, with transactions across unsorted, sorted and pinned strong
+    /// buckets, and a further bucket that is dropped while transactions use it.
+    Transactions,
 }
 
 impl SimProfile {
@@ -47,6 +50,7 @@ impl SimProfile {
             SimProfile::Expiry => "expiry",
             SimProfile::Indexes => "indexes",
             SimProfile::Alterations => "alterations",
+            SimProfile::Transactions => "transactions",
         }
     }
 }
@@ -93,6 +97,13 @@ impl Layout {
             }
             SimProfile::Staleness if rng.happens(600) => Layout::single(nodes),
             SimProfile::Rows if rng.happens(800) => Layout::single(nodes),
+            SimProfile::Transactions if rng.happens(400) => Layout::single(nodes),
+            // The pinned strong buckets need three replicas in the first datacenter.
+            SimProfile::Transactions => Layout {
+                wan_delay: Duration::from_millis(rng.choose(&[2, 2, 30])),
+                pins_narrow_bucket: true,
+                ..Layout::new(rng.choose(&DATACENTER_LAYOUTS[..6]))
+            },
             SimProfile::Alterations if rng.happens(400) => Layout::single(nodes),
             SimProfile::Alterations
             | SimProfile::Rows

@@ -50,6 +50,7 @@ use crate::{
     profile::{Layout, SimProfile},
     recorder::{Recorder, RunRecord},
     stats::SimStats,
+    transfers::{self, Ledger},
     watch,
     world::SimWorld,
 };
@@ -246,7 +247,9 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     if has_ttl {
         cluster.machine(NodeId(1)).clock.jump(rng.choose(&[-2, 2]) * TTL_MS.cast_signed());
     }
+    let is_spread = settings.profile == SimProfile::Transactions;
     cluster.use_bucket_options(BucketOptions {
+        is_spread,
         has_rows,
         feed_retention_ms: has_feeds.then(|| rng.choose(&feed::RETENTIONS_MS)),
         ttl_ms: has_ttl.then_some(TTL_MS),
@@ -257,13 +260,17 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         // also requires that no clock has been wrong.
         fault_kinds.retain(|kind| *kind != SimFaultKind::Rollback);
     }
+    if is_spread {
+        // A run with one of these faults has no strong keys.
+        fault_kinds.retain(|kind| !matches!(kind, SimFaultKind::Rollback | SimFaultKind::Twin));
+    }
     draw_engine(seed, settings, &mut cluster, &mut fault_kinds);
     // The guarantees of counters and sessions do not survive a rollback of the entire cluster.
     let all_kinds = settings.all_kinds && !fault_kinds.contains(&SimFaultKind::Rollback);
     // The search for a bug runs only the clients that can detect it. The in-memory log supports
     // only one process per node.
     let has_strong = all_kinds
-        && (has_feeds || mutation.is_none_or(affects_strong_keys))
+        && (has_feeds || is_spread || mutation.is_none_or(affects_strong_keys))
         && !fault_kinds.contains(&SimFaultKind::Twin);
     let has_watchers = has_strong && mutation.is_none_or(affects_watches);
     let has_gc = has_feeds || mutation.is_none_or(|it| search_scope(it) == SearchScope::Gc);
@@ -274,6 +281,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     let has_ring_faults = fault_kinds.contains(&SimFaultKind::Ring);
     let mut wide_rng = stream(seed, 0x71de);
     let is_wide = !has_datacenters
+        && !is_spread
         && !cluster.needs_correct_clocks()
         && mutation.is_none_or(|mutation| mutation == Mutation::CountBeforeCopy)
         && has_ring_faults
@@ -317,6 +325,10 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
             cluster.needs_correct_clocks() || !fault_kinds.contains(&SimFaultKind::Clock);
         plan.add_strong(&mut rng, has_gc, recipe, has_correct_time);
     }
+    let has_transfers = is_spread && has_strong;
+    if has_transfers {
+        plan.add(&transfers::ACCOUNTS, [], 0);
+    }
     if mutation.map_or(seed % 2 == 1, affects_recovery) {
         cluster.unverified_start = UnverifiedStart::Wait;
     }
@@ -341,12 +353,14 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     let world = RefCell::new(SimWorld::new(cluster, recorder));
     world.borrow_mut().use_keys(&plan.keys);
     world.borrow_mut().has_alterations = has_alterations;
-    // The clients are numbered in this order: workers, operator, watchers, backups, consumers.
+    // The clients are numbered in this order: workers, operator, watchers, backups, consumers and
+    // transfers.
     let workers = u32::try_from(plan.workers.len()).expect("a few workers");
     let backup_client = workers + 1 + if has_watchers { watch::CLIENTS } else { 0 };
     let backups = backup::BackupClient::draw(seed, settings, backup_client).filter(|_| has_strong);
     let first_consumer = backup_client + u32::from(backups.is_some());
-    let all_clients = first_consumer + if has_feeds { feed::CLIENTS } else { 0 };
+    let first_teller = first_consumer + if has_feeds { feed::CLIENTS } else { 0 };
+    let all_clients = first_teller + if has_transfers { transfers::CLIENTS } else { 0 };
     let mut nemesis = Nemesis::new(rng.split(), fault_kinds, fault_pause_ms, all_clients);
     let operator_address = client_address(workers);
     let ring_pause_ms = rng.choose(&[300, 1500, 5000]);
@@ -358,7 +372,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         let environment = SimEnvironment(&world);
         let keys = plan.keys.iter().map(|key| world.borrow().cluster.workload_key(key)).collect();
         let workload = Workload::new(&environment, keys);
-        let numbers = first_consumer..all_clients;
+        let numbers = first_consumer..first_teller;
         let mut consumers = feed::consumers(&world.borrow(), stream(seed, 0xfeed), numbers.clone());
         let connect = |number| clients::connect(&world, number, rng.split());
         let clients = join_all((0..workers).chain(numbers).map(connect)).await;
@@ -369,6 +383,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         let index_clients = join_all(connect).await;
         let index_task =
             join_all(index_clients.iter().map(|it| indexes::run(&world, it, index_rng.split())));
+        let ledger = Ledger::connect(&world, first_teller..all_clients, stream(seed, 0x7e11)).await;
         let until = Instant::now() + phase;
         let faults = async {
             nemesis.run(&world, until).await;
@@ -393,7 +408,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         let (.., backups) = join5(
             faults,
             operator_task,
-            worker_tasks.count(),
+            join(worker_tasks.count(), ledger.run(&world)),
             join(followers.count(), index_task),
             backup_tasks,
         )
@@ -405,6 +420,9 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         let client = clients::connect(&world, FINAL_READER, rng.split()).await;
         let final_reader = workload.worker(&client, FINAL_READER, rng.split());
         await_convergence(&world, &mut nemesis, final_reader, &mut consumers).await;
+        if has_transfers {
+            ledger.check_balances(&world, &client).await;
+        }
     });
     match has_watchers {
         true => watch::run_during(scenario, &world, stream(seed, 0x3a7c), workers + 1).await,

@@ -10,7 +10,6 @@ use atoll_check::{
 use atoll_client::{
     ConsensusResult, ErrorCode, Options, RangeContent, ReadValue, RequestError, operation_shard_key,
 };
-use bytes::Bytes;
 
 use self::operations::{ObservedState, decode_number, to_condition, to_operation};
 use crate::{
@@ -156,8 +155,9 @@ async fn send(
             ("strong writes", stored.map(|it| vec![commit_result(it.receipt.consensus.as_deref())]))
         }
         _ if parts[0].1 == StrongOperation::Get => {
-            let keys = Vec::from_iter(parts.iter().map(|(key, _)| Bytes::from(key.row.clone())));
-            let reads = client.snapshot(&keys, &options).await;
+            let keys =
+                parts.iter().map(|(key, _)| (key.bucket.name.as_str(), key.row.clone().into()));
+            let reads = client.snapshot_across(&Vec::from_iter(keys), &options).await;
             (
                 "snapshots",
                 reads.map(|all| all.iter().map(|it| read_result(Some(&it.value))).collect()),
@@ -165,11 +165,12 @@ async fn send(
         }
         _ => {
             let mut transaction = client.transaction();
-            for (row, change, only_if) in &changes {
+            for ((row, change, only_if), (key, _)) in changes.iter().zip(parts) {
                 transaction = match change {
                     Some(change) => transaction.change(row, change).only_if(*only_if),
                     None => transaction.check(row, *only_if),
-                };
+                }
+                .in_bucket(key.bucket.name.as_str());
             }
             let commits = transaction.commit(&options).await;
             (
@@ -233,8 +234,8 @@ fn commit_result(commit: Option<&ConsensusResult>) -> StrongResult {
     }
 }
 
-/// Converts an error. A failed condition of a transaction reports a revision but not its key, so it
-/// is recorded as a plain failure.
+/// Converts an error. A failed condition of a transaction reports the revision of only one key, so
+/// it is recorded as a plain failure.
 fn error_result(error: &RequestError, is_transaction: bool) -> StrongResult {
     match record::failure(error).filter(|_| is_transaction) {
         Some((effect, code)) => StrongResult::Failed { effect, code },

@@ -261,6 +261,7 @@ impl HttpGateway {
             Endpoint::LogRead => Box::pin(logs::read(request)).await,
             Endpoint::LogTrim => Box::pin(logs::trim(&request)).await,
             Endpoint::Transact => Box::pin(transaction::commit(&request)).await,
+            Endpoint::Snapshot => Box::pin(transaction::snapshot(&request)).await,
             Endpoint::Prepare => Box::pin(prepare::handle(&request)).await,
             Endpoint::ShowBucket => Box::pin(buckets::show(&request)).await,
             Endpoint::CreateBucket => Box::pin(buckets::create(&request)).await,

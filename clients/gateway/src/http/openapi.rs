@@ -168,6 +168,7 @@ fn request_body(body: BodyKind) -> Value {
         BodyKind::Rows => "#/components/schemas/RowBatch",
         BodyKind::Many => "#/components/schemas/Batch",
         BodyKind::Transaction => "#/components/schemas/Transaction",
+        BodyKind::Snapshot => "#/components/schemas/Snapshot",
     };
     json!({"application/json": {"schema": {"$ref": schema}}})
 }
@@ -205,6 +206,15 @@ fn schemas() -> Value {
             "required": ["changes"],
             "additionalProperties": false,
             "properties": {"changes": {"type": "array", "items": change(&bytes), "minItems": 1, "maxItems": TRANSACTION_KEYS_MAX}},
+        },
+        "Snapshot": {
+            "type": "object",
+            "required": ["keys"],
+            "additionalProperties": false,
+            "properties": {"keys": {"type": "array", "minItems": 1, "maxItems": TRANSACTION_KEYS_MAX, "items": {
+                "type": "object", "required": ["key"], "additionalProperties": false,
+                "properties": {"bucket": {"type": "string"}, "key": bytes, "sort": bytes},
+            }}},
         },
     })
 }
@@ -321,7 +331,7 @@ fn change(bytes: &Value) -> Value {
         "minProperties": 2,
         "additionalProperties": false,
         "properties": {
-            "key": bytes, "sort": bytes,
+            "bucket": {"type": "string"}, "key": bytes, "sort": bytes,
             "put": bytes, "increment": number, "delete": {"const": true},
             "if-revision": {"type": "integer", "format": "int64", "minimum": 0, "maximum": u64::MAX},
             "if-absent": {"const": true}, "if-value": bytes, "if-at-least": number,
@@ -349,6 +359,7 @@ fn problem() -> Value {
             "code": {"type": "integer", "description": "The stable numeric error code"},
             "effect": {"type": "string", "description": "The effect of a failed write: `not applied`, `applied on 2` or `unknown`"},
             "applied_on": {"type": "integer", "description": "The number of owners that fsynced the write"},
+            "entry": {"type": "object", "description": "The entry of a transaction that has failed: `index`, `bucket`, `key`, `sort` and `revision`"},
             "receipt": {"type": "object"},
         },
         "x-problems": gateway_problems.chain(cluster_problems).collect::<Vec<_>>(),

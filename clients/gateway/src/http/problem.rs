@@ -14,6 +14,7 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
+use serde_json::Value;
 
 /// The media type of problem details.
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
@@ -60,6 +61,8 @@ pub(crate) struct HttpProblem {
     /// The effect of a failed write. `None` for reads.
     effect: Option<WriteEffect>,
     receipt: Option<Box<Receipt>>,
+    /// The entry of a transaction or a snapshot that has failed.
+    entry: Option<Box<Value>>,
     headers: HeaderMap,
 }
 
@@ -80,8 +83,8 @@ impl HttpProblem {
             "{title} is missing from GATEWAY_PROBLEMS"
         );
         let detail = detail.into();
-        let (code, effect, receipt) = (None, None, None);
-        HttpProblem { status, title, detail, code, effect, receipt, headers: HeaderMap::new() }
+        let (code, effect, receipt, entry, headers) = Default::default();
+        HttpProblem { status, title, detail, code, effect, receipt, entry, headers }
     }
 
     /// Creates a 400 response for an invalid request.
@@ -139,6 +142,7 @@ impl HttpProblem {
             code: code.map(ErrorCode::number),
             effect: (request_kind != RequestKind::Read).then_some(effect),
             receipt: failure.and_then(|failure| failure.receipt.clone()),
+            entry: None,
             headers: HeaderMap::new(),
         };
         let is_retryable =
@@ -159,6 +163,11 @@ impl HttpProblem {
     /// Marks the write's effect as unknown: it may have been applied.
     pub(crate) fn with_unknown_effect(self) -> Self {
         HttpProblem { effect: Some(WriteEffect::Unknown), ..self }
+    }
+
+    /// Names the entry of a transaction or a snapshot that has failed.
+    pub(crate) fn with_entry(self, entry: Option<Value>) -> Self {
+        HttpProblem { entry: entry.map(Box::new), ..self }
     }
 
     /// Adds a header.
@@ -185,6 +194,7 @@ impl HttpProblem {
             ?code: self.code,
             ?effect: self.effect.map(|effect| effect.to_string()),
             ?applied_on: applied_on,
+            ?entry: self.entry.as_deref(),
             ?receipt: self.receipt.as_deref().map(receipt::for_write),
         })
     }

@@ -124,8 +124,13 @@ impl GatewayRequest {
 
     /// Checks that the request's token currently has `right` on the bucket.
     pub(crate) fn check_right(&self, right: Right) -> Result<(), HttpProblem> {
+        self.check_right_on(&self.target.bucket, right)
+    }
+
+    /// Checks that the request's token currently has `right` on the bucket with this name.
+    pub(crate) fn check_right_on(&self, bucket: &str, right: Right) -> Result<(), HttpProblem> {
         let (tokens, grant) = (&self.gateway.tokens, self.grant.as_deref());
-        guard::check_again(tokens, grant, RequiredAccess::Right(right), &self.target.bucket)
+        guard::check_again(tokens, grant, RequiredAccess::Right(right), bucket)
     }
 
     /// Returns the `node` parameter, which must name a cluster member.
@@ -252,6 +257,7 @@ pub(crate) async fn read_body(
         resources::BodyKind::Value => VALUE_BYTES_MAX,
         resources::BodyKind::Operation | resources::BodyKind::Bucket => OPERATION_BYTES_MAX,
         resources::BodyKind::Transaction
+        | resources::BodyKind::Snapshot
         | resources::BodyKind::Many
         | resources::BodyKind::Rows => TRANSACTION_BYTES_MAX,
     };

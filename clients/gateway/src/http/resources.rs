@@ -52,6 +52,7 @@ pub(crate) enum Endpoint {
     LockRelease,
     LockShow,
     Transact,
+    Snapshot,
     Prepare,
     ShowBucket,
     CreateBucket,
@@ -94,6 +95,8 @@ pub(crate) enum BodyKind {
     Operation,
     /// Several changes in JSON.
     Transaction,
+    /// The keys of a snapshot in JSON.
+    Snapshot,
     /// Changes of the rows of one key in JSON.
     Rows,
     /// The settings of a bucket in JSON.
@@ -404,6 +407,17 @@ pub(crate) const RESOURCES: &[Resource] = &[
         body: Some(BodyKind::Transaction),
         description: "Update several strong keys atomically",
         responses: &[ResponseSpec(200, JSON, "The transaction was committed")],
+    },
+    Resource {
+        method: Method::Post,
+        path: "/v1/buckets/{bucket}/snapshot",
+        endpoint: Endpoint::Snapshot,
+        access: RequiredAccess::Right(Right::Read),
+        parameter_groups: &[&["timeout"]],
+        headers: &[],
+        body: Some(BodyKind::Snapshot),
+        description: "Read several strong keys as they were at one instant",
+        responses: &[ResponseSpec(200, JSON, "The value and the revision of each key")],
     },
     Resource {
         method: Method::Post,

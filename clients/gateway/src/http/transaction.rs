@@ -1,20 +1,25 @@
-//! Atomic transactions on several strong keys.
+//! Atomic transactions and snapshots on several strong keys.
 //!
 //! ```text
 //!   {"changes": [{"key": "ann", "increment": -30, "if-at-least": 30},
 //!                {"key": "ben", "increment": 30},
 //!                {"key": "note", "put": "rent", "ttl": "30d"},
-//!                {"key": "old", "delete": true},
+//!                {"key": "old", "delete": true, "bucket": "drafts"},
 //!                {"key": "closed", "if-absent": true}]}
 //! ```
 //!
 //! The last entry changes nothing and only checks a condition. Conditions have the same names as on
-//! the command line.
+//! the command line. An entry without `bucket` applies to the bucket in the path.
 
 use std::time::Duration;
 
-use atoll_client::{ChangeCondition, Kind, Options, Transaction};
-use atoll_output::{key::transaction_result, name::RowName, options::parse_ttl};
+use atoll_client::{ChangeCondition, Kind, Options, RequestError, Transaction};
+use atoll_output::{
+    key::{self, EntryName},
+    name::RowName,
+    options::parse_ttl,
+};
+use atoll_wire::{Right, limits::TRANSACTION_KEYS_MAX};
 use axum::{http::StatusCode, response::Response};
 use serde::Deserialize;
 
@@ -39,6 +44,7 @@ struct TransactionRequest {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct TransactionEntry {
+    bucket: Option<String>,
     key: JsonBytes,
     sort: Option<JsonBytes>,
     put: Option<JsonBytes>,
@@ -49,6 +55,20 @@ struct TransactionEntry {
     if_absent: Option<TrueOnly>,
     if_value: Option<JsonBytes>,
     if_at_least: Option<JsonInteger<i64>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SnapshotRequest {
+    keys: Vec<SnapshotKey>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct SnapshotKey {
+    bucket: Option<String>,
+    key: JsonBytes,
+    sort: Option<JsonBytes>,
 }
 
 /// Handles the POST request of a transaction.
@@ -67,18 +87,86 @@ pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpPro
         })?;
     let options = request.options()?;
     let options = Options { timeout: options.timeout.or(Some(DEFAULT_TIMEOUT)), ..options };
-    let keys: Vec<RowName> = changes.iter().map(TransactionEntry::name).collect();
-    for key in &keys {
-        request.check_row(&key.row(), RequestKind::BeforeWrite).await?;
-    }
-    let (gateway, commit_options) = (request.gateway.clone(), options.clone());
+    let name = |change: &TransactionEntry| entry_name(request, &change.bucket, change.name());
+    let keys: Vec<EntryName> = changes.iter().map(name).collect();
+    check_entries(request, &keys, Right::Write, RequestKind::BeforeWrite).await?;
+    let (gateway, commit_options, names) = (request.gateway.clone(), options.clone(), keys.clone());
     let commit = async move {
         let transaction = changes.into_iter().try_fold(gateway.client.transaction(), add);
         let outcomes = transaction.map_err(HttpProblem::bad_request)?.commit(&commit_options).await;
-        outcomes.map_err(|error| HttpProblem::from_error(RequestKind::Write, &error))
+        outcomes.map_err(|error| problem(RequestKind::Write, &names, error.entry(), &error))
     };
-    let outcomes = run_to_completion(request, &options, commit).await?;
-    Ok(document(&transaction_result(keys.iter().zip(&outcomes))))
+    let outcomes = run_to_completion(request, &options, commit).await;
+    check_rights(request, &keys, Right::Write).map_err(HttpProblem::with_unknown_effect)?;
+    Ok(document(&key::transaction_result(&keys, &outcomes?)))
+}
+
+/// Handles the POST request of a snapshot.
+pub(crate) async fn snapshot(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    let invalid = |cause: String| {
+        let expected = r#"{"keys": [{"key": "a"}, {"key": "b", "bucket": "other"}]}"#;
+        HttpProblem::bad_request(format!("invalid snapshot; expected {expected}: {cause}"))
+    };
+    let SnapshotRequest { keys } =
+        serde_json::from_slice(&request.body.bytes).map_err(|error| invalid(error.to_string()))?;
+    if !(1..=TRANSACTION_KEYS_MAX).contains(&keys.len()) {
+        return Err(invalid(format!("it must have 1 to {TRANSACTION_KEYS_MAX} keys")));
+    }
+    let name = |SnapshotKey { bucket, key, sort }: &SnapshotKey| {
+        entry_name(request, bucket, RowName::new(&key.0, sort.as_ref().map(|sort| &sort.0)))
+    };
+    let keys: Vec<EntryName> = keys.iter().map(name).collect();
+    check_entries(request, &keys, Right::Read, RequestKind::Read).await?;
+    let addresses: Vec<_> = keys.iter().map(EntryName::address).collect();
+    let reads = request.gateway.client.snapshot_across(&addresses, &request.query.options).await;
+    check_rights(request, &keys, Right::Read)?;
+    let reads = reads.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
+    Ok(document(&key::snapshot(&keys, &reads)))
+}
+
+fn entry_name(request: &GatewayRequest, bucket: &Option<String>, name: RowName) -> EntryName {
+    EntryName { bucket: bucket.as_ref().unwrap_or(&request.target.bucket).clone(), name }
+}
+
+/// Checks that the token has `right` on every bucket. It may lose it while the request runs.
+fn check_rights(
+    request: &GatewayRequest,
+    keys: &[EntryName],
+    right: Right,
+) -> Result<(), HttpProblem> {
+    keys.iter().enumerate().try_for_each(|(index, name)| {
+        let checked = request.check_right_on(&name.bucket, right);
+        checked.map_err(|denied| denied.with_entry(key::failed_entry(keys, Some(index), None)))
+    })
+}
+
+/// Checks the token's rights, and that each entry names a row of an existing bucket.
+async fn check_entries(
+    request: &GatewayRequest,
+    keys: &[EntryName],
+    right: Right,
+    kind: RequestKind,
+) -> Result<(), HttpProblem> {
+    check_rights(request, keys, right)?;
+    for (index, EntryName { bucket, name }) in keys.iter().enumerate() {
+        let options = Options { bucket: Some(bucket.clone()), ..Options::default() };
+        let checked = request.gateway.client.check_row(&name.row(), &options).await;
+        checked.map_err(|error| problem(kind, keys, Some(index), &error))?;
+    }
+    Ok(())
+}
+
+fn problem(
+    kind: RequestKind,
+    keys: &[EntryName],
+    index: Option<usize>,
+    error: &RequestError,
+) -> HttpProblem {
+    HttpProblem::from_error(kind, error).with_entry(key::failed_entry(
+        keys,
+        index,
+        error.revision(),
+    ))
 }
 
 fn add(transaction: Transaction<'_>, change: TransactionEntry) -> Result<Transaction<'_>, String> {
@@ -104,7 +192,8 @@ fn add(transaction: Transaction<'_>, change: TransactionEntry) -> Result<Transac
     };
     let ttl = change.ttl.as_deref().map(parse_ttl).transpose();
     let ttl = ttl.map_err(|error| format!("key `{}`: `ttl`: {error}", change.name()))?;
-    Ok(transaction.ttl(ttl.unwrap_or_default()).only_if(condition))
+    let transaction = transaction.ttl(ttl.unwrap_or_default()).only_if(condition);
+    Ok(change.bucket.into_iter().fold(transaction, Transaction::in_bucket))
 }
 
 impl TransactionEntry {

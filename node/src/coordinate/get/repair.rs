@@ -183,6 +183,7 @@ impl QuorumRead {
                     received,
                     needed,
                     retry_after_ms: 0,
+                    entry: None,
                     released_write: Default::default(),
                     detail: format!(
                         "blocking read repair with r={} requires {needed} replicas{}, but only \

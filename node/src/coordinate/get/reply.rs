@@ -324,6 +324,7 @@ impl QuorumRead {
             received,
             needed,
             retry_after_ms: 0,
+            entry: None,
             released_write: Default::default(),
             detail: format!(
                 "received only {received} of {needed} required responses{} \

@@ -108,7 +108,7 @@ impl Observation {
 
 fn bucket_names(node: &Node) -> BTreeMap<BucketId, String> {
     let registry = node.replica.buckets.registry();
-    let active = registry.entries().filter(|(_, entry)| !entry.dropped && !entry.is_staged);
+    let active = registry.user_entries().filter(|(_, entry)| !entry.dropped && !entry.is_staged);
     active.map(|(id, entry)| (id, entry.definition.name.to_string())).collect()
 }
 

@@ -177,8 +177,14 @@ pub(crate) async fn pull_all(replica: &LocalReplica, until: Instant) {
 }
 
 /// Queries the peers for an unknown bucket, unless that was done recently. Waits only briefly, and
-/// never past the deadline.
+/// never past the deadline. A decision bucket is defined by its ID, so a client must not choose it.
 pub(crate) async fn look_up(replica: &LocalReplica, bucket: BucketId, deadline: Instant) {
+    if !replica.buckets.is_unknown(bucket)
+        || (bucket.holds_decisions()
+            && replica.buckets.define_decision_bucket(bucket, &replica.cluster.view()))
+    {
+        return;
+    }
     let gossip = &replica.buckets.gossip;
     let is_unnecessary = || {
         !replica.buckets.is_unknown(bucket)

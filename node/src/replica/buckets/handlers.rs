@@ -52,6 +52,9 @@ pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller
         });
     }
     let mut registry = replica.buckets.registry();
+    if caller.node.is_none() {
+        registry.hide_decision_buckets();
+    }
     if !caller.holder.roles.contains(Role::Node) && !caller.holder.roles.contains(Role::Operator) {
         let visible = registry.access().visible_to(&caller.holder.name);
         registry.set_access(visible);

@@ -293,7 +293,7 @@ impl Trust {
     /// owner knows what they contained, so a missing key cannot be assumed absent.
     pub(super) fn quarantine_single_replica_buckets(&self) {
         let (registry, view) = (self.buckets.registry(), self.cluster.view());
-        let live = registry.entries().filter(|(_, entry)| !entry.dropped);
+        let live = registry.in_use(&view);
         // A bucket has fewer replicas than its N if its datacenters do.
         let candidates: BTreeSet<RingBucket> =
             live.map(|(id, entry)| view.class_of(id.on_ring(&entry.definition))).collect();

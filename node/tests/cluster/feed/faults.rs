@@ -121,7 +121,8 @@ pub async fn transaction_that_commits_on_another_key_is_delivered() {
         let reply = port.call(NodeId(1), Channel::Request, envelope, request).await;
         assert!(matches!(reply, Ok((_, Reply::Written(_)))), "{reply:?}");
     };
-    step("b", TransactionPhase::Prepare { anchor: "a".into() }).await;
+    let anchor = atoll_wire::KeyAddress { bucket: feed.bucket, key: "a".into() }.encode();
+    step("b", TransactionPhase::Prepare { anchor }).await;
     // An owner that stored the intent late would list the key again.
     sleep(Duration::from_millis(50)).await;
     let commit = async {

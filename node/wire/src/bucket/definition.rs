@@ -10,7 +10,7 @@ use atoll_ring::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{BucketId, DEFAULT_BUCKET, Layout, Properties};
+use super::{BucketId, DEFAULT_BUCKET, Layout, Properties, decisions};
 use crate::limits::{BUCKET_N_MAX, ELEMENTS_MAX, NAME_BYTES_MAX, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
 
 /// The definition of a bucket. The first five fields and [`Layout::sorted`] determine its ID and
@@ -52,8 +52,23 @@ impl Definition {
         }
     }
 
+    /// Returns the definition of a [decision bucket](decisions). It has another ID if the bucket is
+    /// not one, or if the view lacks one of its datacenters.
+    pub fn for_decisions(bucket: BucketId, view: &View) -> Self {
+        let pin = bucket.decision_datacenters().unwrap_or(DatacenterSet::ALL);
+        Definition {
+            name: BucketName(decisions::NAME.into()),
+            kind: Kind::Strong,
+            initial_pin: PinnedDatacenters::from_ids(pin, view),
+            ..Definition::default_bucket(BUCKET_N_MAX)
+        }
+    }
+
     /// Returns the ID under which the bucket's data is stored.
     pub fn id(&self) -> BucketId {
+        if self.name.as_str() == decisions::NAME {
+            return BucketId::for_decisions(self.initial_pin.ids());
+        }
         BucketId::new(self.name.as_str(), self.kind.as_str(), self.initial_n, self.generation)
             .pinned_to(&self.initial_pin)
             .with_layout(&self.layout)

@@ -31,11 +31,13 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     BucketId, BucketName, BucketSpec, DEFAULT_BUCKET, Definition, DefinitionError, MinRevision,
-    PinnedDatacenters, PropertyUpdate,
+    PinnedDatacenters, PropertyUpdate, decisions,
 };
 use crate::{
     access::{AccessControl, GrantError},
-    limits::{BUCKET_N_MAX, BUCKETS_MAX, REGISTRY_ENTRIES_MAX, RETIRED_BUCKETS_MAX},
+    limits::{
+        BUCKET_N_MAX, BUCKETS_MAX, DECISION_BUCKETS_MAX, REGISTRY_ENTRIES_MAX, RETIRED_BUCKETS_MAX,
+    },
     list::Writer,
     parts,
 };
@@ -234,6 +236,43 @@ impl Registry {
         self.entries.iter().map(|(id, entry)| (*id, entry))
     }
 
+    /// Like [`Registry::entries`], but without the [decision buckets](decisions).
+    pub fn user_entries(&self) -> impl Iterator<Item = (BucketId, &Arc<RegistryEntry>)> {
+        self.entries().filter(|(id, _)| !id.holds_decisions())
+    }
+
+    /// Returns the buckets whose data matters: all that are not dropped, except for the decision
+    /// buckets on which no strong bucket can depend any longer.
+    pub fn in_use(&self, view: &View) -> impl Iterator<Item = (BucketId, &Arc<RegistryEntry>)> {
+        let may_serve = |decisions: BucketId| {
+            self.user_entries().any(|(_, entry)| {
+                let bucket = &entry.definition;
+                !entry.dropped
+                    && bucket.kind == Kind::Strong
+                    && decisions::may_depend_on(view, decisions, bucket)
+            })
+        };
+        self.entries()
+            .filter(move |(id, entry)| !entry.dropped && (!id.holds_decisions() || may_serve(*id)))
+    }
+
+    /// Removes the decision buckets from a copy that is sent to a client.
+    pub fn hide_decision_buckets(&mut self) {
+        self.entries.retain(|id, _| !id.holds_decisions());
+    }
+
+    /// Adds the decision bucket with this ID, unless there are too many or the view lacks one of its
+    /// datacenters.
+    pub fn define_decision_bucket(&mut self, id: BucketId, view: &View) {
+        let definition = Definition::for_decisions(id, view);
+        let defined = self.entries.len() - self.user_entries().count();
+        if definition.id() == id && defined < DECISION_BUCKETS_MAX {
+            let version = PropertiesVersion::default();
+            let entry = RegistryEntry { definition, version, dropped: false, is_staged: false };
+            self.entries.insert(id, Arc::new(entry));
+        }
+    }
+
     /// Returns the live definitions with this name. The first is the one that the name resolves to.
     pub fn live_entries(&self, name: &str) -> Vec<(BucketId, &Arc<RegistryEntry>)> {
         let mut live: Vec<_> = self.live(name).collect();
@@ -246,7 +285,7 @@ impl Registry {
     }
 
     fn live_or_staged(&self, name: &str) -> impl Iterator<Item = (BucketId, &Arc<RegistryEntry>)> {
-        self.entries()
+        self.user_entries()
             .filter(move |(_, entry)| !entry.dropped && entry.definition.name.as_str() == name)
     }
 
@@ -267,7 +306,7 @@ impl Registry {
             if let Some(first) = self.live(text).min_by_key(|(id, _)| self.precedence(*id)) {
                 return Ok(first);
             }
-            let mut published = self.entries().filter(|(_, entry)| !entry.is_staged);
+            let mut published = self.user_entries().filter(|(_, entry)| !entry.is_staged);
             let existed = published.any(|(_, entry)| entry.definition.name.as_str() == text);
             let name = text.to_owned();
             return Err(if existed {
@@ -431,7 +470,7 @@ impl Registry {
             definition.generation =
                 definition.generation.checked_add(1).ok_or(BucketChangeError::TooMany)?;
         }
-        if self.entries.len() >= BUCKETS_MAX {
+        if self.user_entries().count() >= BUCKETS_MAX {
             return Err(BucketChangeError::TooMany);
         }
         let id = definition.id();
@@ -474,7 +513,7 @@ impl Registry {
     /// # Errors
     /// Fails if the bucket is unknown or is the default bucket.
     pub fn drop_bucket(&mut self, id: BucketId) -> Result<bool, BucketChangeError> {
-        let entry = self.entries.get(&id).ok_or(BucketChangeError::Unknown { id })?;
+        let entry = self.user_entry(id)?;
         if entry.definition.is_default() && !entry.is_staged {
             return Err(BucketChangeError::CannotDropDefault);
         }
@@ -486,13 +525,16 @@ impl Registry {
         Ok(true)
     }
 
+    fn user_entry(&self, id: BucketId) -> Result<&Arc<RegistryEntry>, BucketChangeError> {
+        self.entry(id).filter(|_| !id.holds_decisions()).ok_or(BucketChangeError::Unknown { id })
+    }
+
     fn live_entry(&self, id: BucketId) -> Result<&Arc<RegistryEntry>, BucketChangeError> {
-        match self.entries.get(&id) {
-            None => Err(BucketChangeError::Unknown { id }),
-            Some(entry) if entry.dropped => {
+        match self.user_entry(id)? {
+            entry if entry.dropped => {
                 Err(BucketChangeError::Dropped { name: entry.definition.name.clone() })
             }
-            Some(entry) => Ok(entry),
+            entry => Ok(entry),
         }
     }
 

@@ -22,4 +22,5 @@ mod same_seed;
 mod simulated_cluster;
 mod staleness;
 mod strong;
+mod transactions;
 mod wan_repair;

@@ -19,7 +19,7 @@ use crate::{
 };
 
 mod collection;
-mod fixture;
+pub mod fixture;
 mod positions;
 mod rollback;
 
@@ -27,9 +27,9 @@ mod rollback;
 const RECOVERY_TIME: Duration = Duration::from_secs(150);
 
 /// More operations than the deduplication history of a record holds.
-const OVER_DEDUP_LIMIT: usize = DedupLimits::IN_RECORD + 5;
+pub const OVER_DEDUP_LIMIT: usize = DedupLimits::IN_RECORD + 5;
 
-fn check(bug: Mutation, scenario: impl AsyncFn() -> bool) {
+pub fn check(bug: Mutation, scenario: impl AsyncFn() -> bool) {
     for bug in [None, Some(bug)] {
         mutation::set(bug);
         let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -176,6 +176,7 @@ fn anchor_retains_a_commit_until_all_keys_have_applied_it() {
         let parts = [KEY, &other].map(|key| TransactionPart {
             key: Bytes::copy_from_slice(key.as_bytes()),
             condition: ChangeCondition::None,
+            bucket: None,
             token: 0,
             ttl_ms: None,
             operation: put("ann").encode().into(),
@@ -207,6 +208,7 @@ fn transaction_with_a_damaged_first_key_does_not_block_its_other_keys() {
         let parts = [KEY, "intact"].map(|key| TransactionPart {
             key: Bytes::copy_from_slice(key.as_bytes()),
             condition: ChangeCondition::None,
+            bucket: None,
             token: 0,
             ttl_ms: None,
             operation: put("ben").encode().into(),

@@ -621,6 +621,7 @@ fn failure() -> impl Strategy<Value = Failure> {
             retry_after_ms,
             detail,
             receipt: receipt.map(Box::new),
+            entry: needed.checked_sub(128),
             released_write: Bytes::new(),
         },
     )

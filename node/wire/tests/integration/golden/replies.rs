@@ -400,6 +400,7 @@ pub(super) fn failures() -> Vec<(&'static str, Failure)> {
                 received: 1,
                 needed: 2,
                 retry_after_ms: 250,
+                entry: Some(7),
                 released_write: Default::default(),
                 detail: "1 of 2".into(),
                 receipt: Some(Box::new(receipt())),

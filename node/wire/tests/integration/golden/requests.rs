@@ -240,6 +240,7 @@ pub(super) fn requests() -> Vec<Request> {
             &[TransactionPart {
                 key: key.clone(),
                 condition: ChangeCondition::Revision(308),
+                bucket: Some(atoll_wire::BucketId([31; 16])),
                 token: 309,
                 ttl_ms: None,
                 operation: Bytes::from_static(b"an operation, as it is"),

@@ -136,10 +136,15 @@ impl StrongFixture {
 
     /// Drops the requests to `nodes` that match `is_lost`, replacing any earlier filter.
     pub fn drop_requests(&self, nodes: &[NodeId], is_lost: fn(&Request) -> bool) {
-        for node in nodes {
-            let node = self.cluster.node(*node).clone();
-            self.cluster.network.plug(Arc::new(LossyHandler { node, is_lost }));
-        }
+        drop_requests(&self.cluster, nodes, is_lost);
+    }
+}
+
+/// See [`StrongFixture::drop_requests`].
+pub fn drop_requests(cluster: &TestCluster, nodes: &[NodeId], is_lost: fn(&Request) -> bool) {
+    for node in nodes {
+        let node = cluster.node(*node).clone();
+        cluster.network.plug(Arc::new(LossyHandler { node, is_lost }));
     }
 }
 

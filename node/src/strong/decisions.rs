@@ -1,0 +1,117 @@
+//! The additional participants of a transaction across buckets: its anchor in a
+//! [decision bucket](atoll_wire::bucket::decisions), and the key lists of pinned buckets.
+//!
+//! A commit record names the keys that must still be notified, but the decision bucket may be
+//! stored in datacenters that must not store the keys of a pinned bucket. The record then names a
+//! *key list* instead: a reserved key of that bucket, whose intent lists the bucket's keys. The list
+//! is finished after these keys, and its value expires as soon as it is applied.
+
+use std::collections::BTreeMap;
+
+use atoll_antientropy::Operation;
+use atoll_paxos::RegisterRecord;
+use atoll_wire::{
+    BucketId, ErrorCode, Failure, KeyAddress, RESERVED_KEY_PREFIX, bucket::decisions,
+    limits::DECISION_BUCKETS_MAX,
+};
+use bytes::Bytes;
+
+use super::transact::Participant;
+use crate::{
+    mutation::{self, Mutation},
+    replica::LocalReplica,
+    request::RequestContext,
+};
+
+/// The prefix of a key list after [`RESERVED_KEY_PREFIX`]. The transaction's ID follows.
+const KEY_LIST_PREFIX: &str = "transactions/";
+
+/// Returns the anchor of a request that names the decision bucket `ctx.bucket`.
+///
+/// A retry must keep the anchor of its attempt. A first attempt is refused if the client has chosen
+/// the bucket under another view, so that clients cannot define arbitrary decision buckets.
+pub(super) fn anchor(
+    replica: &LocalReplica,
+    entries: &[Participant],
+    is_retry: bool,
+    ctx: RequestContext,
+) -> Result<Participant, Failure> {
+    let (view, mut bucket) = (replica.cluster.view(), ctx.bucket);
+    let buckets = entries.iter().map(|entry| replica.buckets.active(entry.address.bucket));
+    let buckets = buckets.collect::<Result<Vec<_>, _>>()?;
+    let definitions = || buckets.iter().map(|entry| &entry.definition);
+    if bucket == decisions::bucket_for(&view, definitions()) {
+        if mutation::is_on(Mutation::DecideInNarrowestPin) {
+            let narrowest = definitions().min_by_key(|it| decisions::datacenters_of(&view, it));
+            bucket = decisions::bucket_for(&view, narrowest.into_iter());
+        }
+        if !replica.buckets.define_decision_bucket(bucket, &view) {
+            let detail = format!(
+                "transactions across buckets already use {DECISION_BUCKETS_MAX} combinations of \
+                 datacenters; use buckets with the pins of an earlier transaction"
+            );
+            return Err(Failure::refused(ErrorCode::TooManyBuckets, detail));
+        }
+    } else if !is_retry {
+        return Err(pin_changed());
+    }
+    replica.buckets.active(bucket)?;
+    let is_moved = is_retry && mutation::is_on(Mutation::RetryWithNewAnchor);
+    let key = decisions::anchor_key(ctx.operation ^ u128::from(is_moved));
+    // An anchor with a value leaves no tombstone, and needs no round to drop its commit record.
+    let put = Operation::Put { value: Bytes::new(), expires_ms: None };
+    Ok(Participant::internal(KeyAddress { bucket, key }, put.encode().into()))
+}
+
+/// Returns the failure of an attempt whose decision bucket does not match its other buckets.
+pub(super) fn pin_changed() -> Failure {
+    let detail = "the transaction was aborted because the datacenters of one of its buckets have \
+                  changed; nothing was changed, and it can be retried";
+    Failure::refused(ErrorCode::TransactionAborted, detail)
+}
+
+/// Returns the addresses for the commit record at `anchor`, and adds to `others` a key list for
+/// each bucket whose keys the record must not name.
+pub(super) fn add_key_lists(
+    replica: &LocalReplica,
+    id: u128,
+    anchor: &KeyAddress,
+    others: &mut Vec<Participant>,
+) -> Result<Vec<Bytes>, Failure> {
+    let (mut named, mut listed) = (Vec::new(), BTreeMap::<BucketId, Vec<Bytes>>::new());
+    for Participant { address, .. } in &*others {
+        let is_narrower = match anchor.bucket.decision_datacenters() {
+            Some(stored) if !mutation::is_on(Mutation::CommitNamesPinnedKeys) => {
+                let bucket = replica.buckets.active(address.bucket)?;
+                decisions::datacenters_of(&replica.cluster.view(), &bucket.definition) != stored
+            }
+            _ => false,
+        };
+        match is_narrower {
+            true => listed.entry(address.bucket).or_default().push(address.key.clone()),
+            false => named.push(address.encode()),
+        }
+    }
+    for (bucket, keys) in listed {
+        let key = [RESERVED_KEY_PREFIX, format!("{KEY_LIST_PREFIX}{id:032x}").as_bytes()].concat();
+        let address = KeyAddress { bucket, key: key.into() };
+        let value = postcard::to_stdvec(&keys).expect("plain data").into();
+        let put = Operation::Put { value, expires_ms: Some(1) };
+        named.push(address.encode());
+        others.push(Participant::internal(address, put.encode().into()));
+    }
+    Ok(named)
+}
+
+/// Returns true if a record key is that of a key list.
+pub(crate) fn is_key_list(key: &[u8]) -> bool {
+    key.strip_prefix(RESERVED_KEY_PREFIX)
+        .is_some_and(|name| name.starts_with(KEY_LIST_PREFIX.as_bytes()))
+}
+
+/// Returns the addresses in the record of a key list. There are none once it has been finished.
+pub(super) fn listed_keys(bucket: BucketId, list: RegisterRecord) -> Vec<Bytes> {
+    let value = list.intent().is_some().then(|| list.with_intent_applied().value).flatten();
+    let keys: Option<Vec<Bytes>> = value.and_then(|value| postcard::from_bytes(&value).ok());
+    keys.into_iter().flatten().map(|key| KeyAddress { bucket, key }.encode()).collect()
+}

@@ -1,0 +1,72 @@
+//! Decision buckets, which hold the outcomes of transactions across buckets.
+//!
+//! A drop needs no quorum, so an anchor in a user's bucket could vanish while other buckets still
+//! hold intents. Such a transaction is therefore anchored in the decision bucket of all the
+//! datacenters that store any of its buckets. That bucket is strong, is stored on every owner in
+//! these datacenters, cannot be altered or dropped, and is hidden from clients.
+//!
+//! Its ID contains its datacenters, so a node can define it when it first needs it.
+
+use atoll_ring::{DatacenterSet, View};
+use bytes::Bytes;
+
+use super::{BucketId, Definition};
+use crate::RESERVED_KEY_PREFIX;
+
+/// The name of every decision bucket. Users cannot create a bucket with a `*` in its name.
+pub(super) const NAME: &str = "*decisions";
+
+/// The bytes that follow the datacenters in the ID. They must not resemble the flags of a layout.
+const ID_SUFFIX: [u8; 12] = *b"decisions\0\0\0";
+
+/// The number of anchors in a decision bucket.
+const ANCHORS: u128 = 4096;
+
+impl BucketId {
+    /// Returns the ID of the decision bucket that is stored in these datacenters.
+    pub fn for_decisions(datacenters: DatacenterSet) -> BucketId {
+        let mut id = [0; 16];
+        id[..4].copy_from_slice(&datacenters.0.to_be_bytes());
+        id[4..].copy_from_slice(&ID_SUFFIX);
+        BucketId(id)
+    }
+
+    /// Returns the datacenters of a decision bucket, or `None` for any other bucket.
+    pub fn decision_datacenters(self) -> Option<DatacenterSet> {
+        let (datacenters, suffix) = self.0.split_first_chunk()?;
+        (suffix == ID_SUFFIX).then(|| DatacenterSet(u32::from_be_bytes(*datacenters)))
+    }
+
+    /// Returns true for a decision bucket.
+    pub fn holds_decisions(self) -> bool {
+        self.decision_datacenters().is_some()
+    }
+}
+
+/// Returns the datacenters that store any part of a bucket in this view.
+pub fn datacenters_of(_view: &View, bucket: &Definition) -> DatacenterSet {
+    bucket.replication().datacenters
+}
+
+/// Returns the decision bucket for a transaction across these buckets.
+pub fn bucket_for<'a>(view: &View, buckets: impl Iterator<Item = &'a Definition>) -> BucketId {
+    let datacenters = buckets.map(|bucket| datacenters_of(view, bucket));
+    BucketId::for_decisions(datacenters.fold(DatacenterSet::EMPTY, DatacenterSet::union))
+}
+
+/// Returns false if `anchor_bucket` is a decision bucket that lacks a datacenter of `bucket`. The
+/// loss of the other datacenters would then destroy decisions that the bucket still needs.
+pub fn may_decide(view: &View, anchor_bucket: BucketId, bucket: &Definition) -> bool {
+    let covers = |stored: DatacenterSet| stored.union(datacenters_of(view, bucket)) == stored;
+    anchor_bucket.decision_datacenters().is_none_or(covers)
+}
+
+/// Returns true if a bucket can hold intents whose anchor is in this decision bucket.
+pub(super) fn may_depend_on(view: &View, decisions: BucketId, bucket: &Definition) -> bool {
+    may_decide(view, decisions, bucket)
+}
+
+/// Returns the key in the decision bucket at which the attempt with this operation ID is decided.
+pub fn anchor_key(operation: u128) -> Bytes {
+    [RESERVED_KEY_PREFIX, format!("decisions/{}", operation % ANCHORS).as_bytes()].concat().into()
+}

@@ -1,0 +1,460 @@
+//! Transactions across buckets on virtual time.
+//!
+//! A scenario that is passed to [`check`] returns true if its clients received correct results. It
+//! must do so for the unmodified node, and must not with the mutation.
+
+use std::time::Duration;
+
+use atoll_client::{ChangeCondition, ErrorCode, Kind, Options, Row, WriteEffect};
+use atoll_node::{
+    backup::{
+        bucket::{BackupBucket, BackupBucketError, BackupEntry},
+        set::BackupSet,
+        verify::{FileSelection, RecordSelection, verify},
+    },
+    mutation::Mutation,
+    storage::Keyspace,
+};
+use atoll_paxos::TransactionPhase;
+use atoll_ring::{DatacenterSet, NodeId};
+use atoll_transport::{Caller, CertificateHolder, Handler as _, HandlerReply};
+use atoll_wire::{
+    AccessChange, BucketId, Envelope, GetRequest, Grant, KeyRequest, ManyItem, ManyRequest,
+    Privilege, Reply, Request, Right, Role, Roles,
+    bucket::{BucketSpec, Registry, decisions},
+    limits::{BUCKETS_MAX, DECISION_BUCKETS_MAX},
+};
+use bytes::Bytes;
+use tokio::time::{sleep, timeout};
+
+use self::fixture::{Attempt, Shop, in_bucket, is_finish};
+use crate::{
+    cluster::TestCluster,
+    strong::{OVER_DEDUP_LIMIT, check},
+};
+
+mod fixture;
+
+const N1: NodeId = NodeId(1);
+
+#[test]
+fn committed_transaction_survives_the_drop_of_its_first_bucket() {
+    check(Mutation::AnchorInUserBucket, async || {
+        let shop = Shop::start(3, &["orders", "stock"]).await;
+        let attempt = shop.commit_unfinished(&["orders", "stock"]).await;
+        shop.drop_bucket("orders").await;
+        shop.has_increment(&attempt, 1).await
+    });
+}
+
+#[test]
+fn committed_transaction_survives_the_loss_of_the_datacenter_of_a_pinned_bucket() {
+    check(Mutation::DecideInNarrowestPin, async || {
+        let mut shop = Shop::start_datacenters(&["orders@us", "stock"]).await;
+        let attempt = shop.commit_unfinished(&["orders", "stock"]).await;
+        shop.drop_bucket("orders").await;
+        shop.cluster.lose_datacenter("us").await;
+        shop.has_increment(&attempt, 1).await
+    });
+}
+
+/// The first coordinator crashes after it has locked the keys.
+#[test]
+fn retry_commits_at_the_anchor_that_the_intents_name() {
+    check(Mutation::RetryWithNewAnchor, async || {
+        let mut shop = Shop::start(3, &["orders", "stock"]).await;
+        let attempt = shop.plan(&["orders", "stock"]).await;
+        let [anchor, last_key] = attempt.proposers;
+        let first = shop.cluster.up().into_iter().find(|node| ![anchor, last_key].contains(node));
+        let first = first.expect("there are three nodes");
+        shop.drop_requests(|request| {
+            matches!(request, Request::StrongWrite(it) if matches!(it.phase, TransactionPhase::Commit { .. }))
+        });
+        let sent = timeout(Duration::from_millis(50), shop.send(first, &attempt, false)).await;
+        sent.expect_err("the commit is lost");
+        shop.cluster.crash(first);
+        shop.drop_requests(is_finish);
+        shop.send(anchor, &attempt, true).await.expect("two nodes are up");
+        shop.has_increment(&attempt, 0).await && shop.has_increment(&attempt, 1).await
+    });
+}
+
+#[test]
+fn anchor_retains_a_commit_for_a_bucket_that_it_does_not_know() {
+    check(Mutation::FinishSkipsUnknown, async || {
+        let shop = Shop::start(3, &["orders"]).await;
+        let ignorant = NodeId(3);
+        shop.cluster.isolate(ignorant);
+        shop.create("stock").await;
+        shop.drop_requests(|it| matches!(it, Request::Buckets(_) | Request::BucketChange(_)));
+        shop.cluster.rejoin(ignorant);
+        shop.cluster.settle().await;
+        let attempt = shop.plan_at(ignorant, &["orders", "stock"]).await;
+        shop.send(attempt.proposers[1], &attempt, false).await.expect("two owners know it");
+        sleep(Duration::from_secs(5)).await;
+        shop.reuse_anchor(&attempt, "orders", OVER_DEDUP_LIMIT).await;
+        shop.has_increment(&attempt, 1).await
+    });
+}
+
+#[test]
+fn anchor_drops_a_commit_record_that_names_a_dropped_bucket() {
+    check(Mutation::FinishWaitsForDropped, async || {
+        let shop = Shop::start(3, &["orders", "stock"]).await;
+        let attempt = shop.commit_unfinished(&["orders", "stock"]).await;
+        shop.drop_bucket("stock").await;
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(shop.commit_records(&attempt), 1);
+        shop.drop_requests(|_| false);
+        shop.reuse_anchor(&attempt, "orders", 1).await;
+        sleep(Duration::from_secs(40)).await;
+        shop.commit_records(&attempt) == 0
+    });
+}
+
+#[test]
+fn keys_of_a_pinned_bucket_are_not_stored_in_other_datacenters() {
+    check(Mutation::CommitNamesPinnedKeys, async || {
+        let shop = Shop::start_datacenters(&["users@eu", "stock"]).await;
+        let attempt = shop.commit_unfinished(&["users", "stock"]).await;
+        shop.cluster.settle().await;
+        let key = &attempt.parts[0].key;
+        let stores_key = |datacenter| {
+            let nodes = shop.cluster.nodes_in(datacenter).into_iter();
+            let mut rows = nodes.flat_map(|node| shop.cluster.backup(node));
+            rows.any(|write| {
+                let bytes = [write.row, write.value.unwrap_or_default()].concat();
+                bytes.windows(key.len()).any(|window| window == key)
+            })
+        };
+        assert!(stores_key("eu") && shop.has_increment(&attempt, 0).await);
+        !stores_key("us")
+    });
+}
+
+#[test]
+fn key_list_passes_the_commit_on_to_its_keys() {
+    check(Mutation::FinishOnlyKeyList, async || {
+        let shop = Shop::start_datacenters(&["users@eu", "stock"]).await;
+        let attempt = shop.plan(&["users", "stock"]).await;
+        shop.send(N1, &attempt, false).await.expect("all nodes are up");
+        sleep(Duration::from_secs(1)).await;
+        shop.reuse_anchor(&attempt, "stock", OVER_DEDUP_LIMIT).await;
+        shop.has_increment(&attempt, 0).await
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_list_is_hidden_and_collected() {
+    let mut shop = Shop::start_datacenters(&["users@eu", "stock"]).await;
+    shop.cluster.gc_period = Some(atoll_node::GC_PERIOD);
+    let nodes = shop.cluster.up();
+    shop.cluster.crash_all(&nodes);
+    shop.cluster.boot_all(&nodes).await;
+    shop.cluster.settle().await;
+    let attempt = shop.plan(&["users", "stock"]).await;
+    shop.send(N1, &attempt, false).await.expect("all nodes are up");
+    let has_list = || {
+        let mut rows = nodes.iter().flat_map(|node| shop.cluster.backup(*node));
+        let is_list = |row: &[u8]| row.windows(13).any(|name| name == b"transactions/");
+        rows.any(|write| write.space == Keyspace::Data && is_list(&write.row))
+    };
+    assert!(has_list());
+    assert_eq!(shop.restored(&[], "users").await, [(attempt.parts[0].key.clone(), "1".into())]);
+    sleep(Duration::from_secs(120)).await;
+    assert!(!has_list());
+}
+
+fn grant(right: Right, bucket: &str) -> Grant {
+    let privilege = Privilege::Right(right, bucket.parse().expect("a pattern"));
+    Grant { grantee: "ann".parse().expect("a user"), privilege }
+}
+
+/// Starts a cluster in which `ann` may write `orders` and has this right to `stock`.
+async fn shop_with_grants(stock: Right) -> Shop {
+    let shop = Shop::start(3, &["orders", "stock"]).await;
+    let everybody = "@everybody".parse().expect("a role");
+    let default = Grant { grantee: everybody, ..grant(Right::Write, "*") };
+    let granted = [grant(Right::Write, "orders"), grant(stock, "stock")].map(AccessChange::Grant);
+    for change in granted.into_iter().chain([AccessChange::Ungrant(default)]) {
+        shop.client.change_access(change, &Options::default()).await.expect("all nodes are up");
+    }
+    shop
+}
+
+/// Sends a request as the user `ann`.
+async fn send_as_ann(shop: &Shop, via: NodeId, attempt: &Attempt, request: Request) -> Reply {
+    let holder = CertificateHolder::named("ann", Roles::new(&[Role::Client]));
+    let envelope = Envelope {
+        epoch: shop.cluster.view.epoch(),
+        remaining_ms: 3000,
+        operation: attempt.operation,
+        bucket: attempt.decisions,
+        trace: false,
+        role: Role::Client,
+        may_release: false,
+    };
+    let caller = Caller { holder, node: None, address: None };
+    match shop.cluster.node(via).clone().handle(caller, envelope, request) {
+        HandlerReply::Ready(reply) => reply,
+        HandlerReply::Deferred(reply) => reply.await,
+    }
+}
+
+#[test]
+fn entry_that_only_checks_needs_the_right_to_write_its_bucket() {
+    check(Mutation::CheckFirstBucketOnly, async || {
+        let shop = shop_with_grants(Right::Read).await;
+        let mut attempt = shop.plan(&["orders", "stock"]).await;
+        attempt.parts[1].operation = Bytes::new();
+        let Reply::Failed(refusal) = send_as_ann(&shop, N1, &attempt, attempt.request(false)).await
+        else {
+            return false;
+        };
+        let expected = (ErrorCode::NotPermitted, WriteEffect::NotApplied, Some(1));
+        assert_eq!((refusal.code, refusal.effect, refusal.entry), expected);
+        !shop.has_increment(&attempt, 0).await
+    });
+}
+
+#[test]
+fn waiting_transaction_fails_when_the_grant_of_its_second_bucket_is_removed() {
+    check(Mutation::CheckFirstBucketOnly, async || {
+        let shop = shop_with_grants(Right::Write).await;
+        let attempt = shop.plan(&["orders", "stock"]).await;
+        shop.drop_requests(|request| matches!(request, Request::StrongWrite(_)));
+        let removal = async {
+            sleep(Duration::from_millis(100)).await;
+            let change = AccessChange::Ungrant(grant(Right::Write, "stock"));
+            shop.client.change_access(change, &Options::default()).await.expect("all are up");
+        };
+        let sent = send_as_ann(&shop, attempt.proposers[0], &attempt, attempt.request(false));
+        let (reply, ()) = tokio::join!(sent, removal);
+        matches!(reply, Reply::Failed(failure) if failure.code == ErrorCode::NotPermitted)
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn decision_bucket_is_hidden_and_serves_no_other_request() {
+    let shop = Shop::start(3, &["orders", "stock"]).await;
+    let attempt = shop.plan(&["orders", "stock"]).await;
+    shop.send(N1, &attempt, false).await.expect("all nodes are up");
+    let registry = shop.client.buckets(None, Duration::from_secs(1)).await.expect("up");
+    assert_eq!(registry.entries().count(), 3);
+
+    let get = GetRequest { key: decisions::anchor_key(attempt.operation), ..GetRequest::default() };
+    let many =
+        ManyRequest::new(&[ManyItem { operation: 1, request: KeyRequest::Get(get.clone()) }]);
+    for request in [Request::Get(get), Request::Many(many)] {
+        let reply = send_as_ann(&shop, N1, &attempt, request).await;
+        assert!(matches!(&reply, Reply::Failed(it) if it.code == ErrorCode::UnknownBucket));
+    }
+    let dropped = shop.client.drop_bucket(attempt.decisions, &Options::default()).await;
+    assert_eq!(dropped.expect_err("it is permanent").code(), Some(ErrorCode::UnknownBucket));
+
+    let mut named = shop.plan(&["orders", "stock"]).await;
+    named.parts[1].bucket = Some(attempt.decisions);
+    let anchored_in_orders = Attempt { decisions: shop.id("orders").await, ..attempt.clone() };
+    for invalid in [named, anchored_in_orders] {
+        let refusal = shop.send(N1, &invalid, false).await.expect_err("it is invalid");
+        assert_eq!(refusal.code, ErrorCode::Malformed);
+    }
+    let other = Attempt { decisions: BucketId::for_decisions(DatacenterSet(1)), ..attempt };
+    let code = async |is_retry| shop.send(N1, &other, is_retry).await.expect_err("refused").code;
+    assert_eq!(code(false).await, ErrorCode::TransactionAborted);
+    assert_eq!(code(true).await, ErrorCode::UnknownBucket, "a client cannot define it");
+}
+
+#[tokio::test(start_paused = true)]
+async fn decision_buckets_have_their_own_limit() {
+    let nodes = Vec::from_iter((0..9).map(|number| format!("dc{number}=1"))).join(",");
+    let view = TestCluster::start_datacenters(&nodes, "1", Duration::ZERO).await.view.clone();
+    let mut registry = Registry::new(1);
+    for datacenters in (1..=512).rev().map(DatacenterSet) {
+        registry.define_decision_bucket(BucketId::for_decisions(datacenters), &view);
+    }
+    assert_eq!(registry.entries().count(), 1 + DECISION_BUCKETS_MAX);
+    let is_defined = |set| registry.entry(BucketId::for_decisions(DatacenterSet(set))).is_some();
+    assert!(is_defined(511) && !is_defined(512), "the view has no tenth datacenter");
+    assert_eq!(Registry::decode(&registry.encode(), 1).as_ref(), Ok(&registry));
+    for number in 1..BUCKETS_MAX {
+        let (datacenters, layout, properties) = Default::default();
+        let (name, kind) = (number.to_string(), Kind::Strong);
+        let spec = BucketSpec { name, kind, n: None, datacenters, layout, properties };
+        registry.create(&spec, view.datacenters(), 1).expect("decision buckets do not count");
+    }
+}
+
+#[test]
+fn restored_bucket_has_its_part_of_an_unfinished_transaction() {
+    check(Mutation::RestoreIgnoresForeignAnchor, async || {
+        let shop = Shop::start(3, &["orders", "stock"]).await;
+        let attempt = shop.commit_unfinished(&["orders", "stock"]).await;
+        let expected = [(attempt.parts[1].key.clone(), "1".into())];
+        shop.restored(&[NodeId(3)], "stock").await == expected
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn verification_finds_a_key_that_lacks_a_transaction_of_a_decision_bucket() {
+    let shop = Shop::start(3, &["orders", "stock"]).await;
+    let attempt = shop.commit_unfinished(&["orders", "stock"]).await;
+    shop.cluster.settle().await;
+    let stock = shop.id("stock").await;
+    let row = shop.row(stock, &attempt.parts[1].key);
+    for node in shop.cluster.up() {
+        let removal =
+            atoll_node::storage::RowWrite { space: Keyspace::Data, row: row.clone(), value: None };
+        atoll_node::storage::Store::apply(shop.cluster.store(node), &[removal]).expect("in memory");
+    }
+    let dir = shop.back_up(&[]).await;
+    let set = BackupSet::open(dir.path()).expect("a valid manifest");
+    let problems = verify(&set, FileSelection::All, RecordSelection::All, |_, _| ()).problems;
+    let problems = Vec::from_iter(problems.iter().map(ToString::to_string));
+    assert!(matches!(&problems[..], [it] if it.contains("`stock` is partial")), "{problems:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn pinned_buckets_need_no_other_datacenter() {
+    let shop = Shop::start_datacenters(&["orders@eu", "stock@eu"]).await;
+    shop.cluster.cut_off("us");
+    shop.cluster.settle().await;
+    let options = Options { via: Some(N1), ..in_bucket("orders") };
+    let order = shop.client.transaction().put(b"1", "pen").add(b"pen", -1).in_bucket("stock");
+    order.commit(&options).await.expect("eu has all owners");
+}
+
+#[tokio::test(start_paused = true)]
+async fn unused_decision_bucket_keeps_neither_a_backup_nor_its_datacenter_waiting() {
+    let mut shop = Shop::start_datacenters(&["orders@us", "stock@us", "users@eu"]).await;
+    let attempt = shop.plan(&["orders", "stock"]).await;
+    shop.send(N1, &attempt, false).await.expect("all nodes are up");
+    shop.drop_bucket("orders").await;
+    shop.drop_bucket("stock").await;
+    assert_eq!(shop.restored(&shop.cluster.nodes_in("us"), "users").await, []);
+    shop.cluster.remove_datacenter("us").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn failure_identifies_its_entry_and_changes_nothing() {
+    let shop = Shop::start(4, &["users", "orders[]", "stock"]).await;
+    let (client, row) = (&shop.client, Row::new("ann", "1"));
+    let stored = client.put(b"pen", "1", None, &in_bucket("stock")).await.expect("up");
+    let revision = stored.receipt.consensus.expect("a strong key").revision;
+    let order = |pens: i64| {
+        let transaction =
+            client.transaction().put(b"ann", "x").put(&row, "pen").in_bucket("orders");
+        transaction.add(b"pen", -pens).only_if(ChangeCondition::AtLeast(pens)).in_bucket("stock")
+    };
+    // The second call with the operation ID receives the recorded failure.
+    for operation in [None, Some(7), Some(7)] {
+        let options = Options { operation, ..in_bucket("users") };
+        let error = order(2).commit(&options).await.expect_err("there is one pen");
+        assert_eq!((error.entry(), error.revision()), (Some(2), Some(revision)), "{error}");
+        assert!(error.to_string().contains("key `pen` in bucket `stock`: "), "{error}");
+    }
+    let keys = [("stock", "pen".into()), ("orders", row.clone().into()), ("users", "ann".into())];
+    assert_eq!(shop.snapshot(&keys).await, ["1", "", ""]);
+    for _ in 0..2 {
+        let options = Options { operation: Some(8), ..in_bucket("users") };
+        let results = order(1).commit(&options).await.expect("there is one pen");
+        let sums = Vec::from_iter(results.iter().map(|result| result.expect("recorded").sum));
+        assert_eq!(sums, [None, None, Some(0)]);
+    }
+    assert_eq!(shop.snapshot(&keys).await, ["0", "pen", "x"]);
+
+    // Within one bucket, the client sends the smallest key first.
+    for failing in 0..3 {
+        let mut transaction = client.transaction();
+        for (index, key) in [b"c", b"b", b"a"].into_iter().enumerate() {
+            transaction =
+                transaction.check(key, ChangeCondition::AtLeast((index == failing).into()));
+        }
+        let error = transaction.commit(&in_bucket("stock")).await.expect_err("the key is absent");
+        assert_eq!(error.entry(), Some(failing), "{error}");
+    }
+    let eventual = client.transaction().add(b"a", 1).put(b"a", "x").in_bucket("default");
+    let error = eventual.commit(&in_bucket("stock")).await.expect_err("it is not strong");
+    let expected = (Some(ErrorCode::WrongKind), WriteEffect::NotApplied, Some(1));
+    assert_eq!((error.code(), error.effect(), error.entry()), expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_with_an_old_definition_finds_the_bucket_that_now_has_the_name() {
+    let shop = Shop::start(3, &["orders", "stock"]).await;
+    let stale = shop.connect(2).await;
+    let order = || stale.transaction().add(b"count", 1).add(b"pen", -1).in_bucket("stock");
+    shop.drop_bucket("stock").await;
+    shop.create("stock").await;
+    order().commit(&in_bucket("orders")).await.expect("the name resolves again");
+    shop.drop_bucket("stock").await;
+    let error = order().commit(&in_bucket("orders")).await.expect_err("it was dropped");
+    let expected = (Some(ErrorCode::BucketDropped), WriteEffect::NotApplied, Some(1));
+    assert_eq!((error.code(), error.effect(), error.entry()), expected);
+    assert_eq!(shop.snapshot(&[("orders", "count".into())]).await, ["1"]);
+}
+
+/// The transfers lock the same keys in opposite orders, and within one bucket as well.
+#[tokio::test(start_paused = true)]
+async fn contended_transfers_all_commit_while_a_node_is_down() {
+    let mut shop = Shop::start(4, &["left", "right"]).await;
+    shop.cluster.crash(NodeId(4));
+    shop.cluster.settle().await;
+    let accounts = [("left", "a"), ("left", "b"), ("right", "a")];
+    let transfers = (0..6).map(async |number| {
+        let (payer, payee) = (accounts[number % 3], accounts[(number + 1 + number / 3) % 3]);
+        let options = Options { timeout: Some(Duration::from_secs(20)), ..in_bucket(payer.0) };
+        for _ in 0..20 {
+            let transfer = shop.client.transaction().add(payer.1.as_bytes(), -1);
+            let transfer = transfer.add(payee.1.as_bytes(), 2).in_bucket(payee.0);
+            transfer.commit(&options).await.expect("conflicts are retried");
+        }
+    });
+    futures_util::future::join_all(transfers).await;
+    let keys = accounts.map(|(bucket, key)| (bucket, key.into()));
+    assert_eq!(shop.snapshot(&keys).await, ["40", "40", "40"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn full_disks_refuse_new_values_but_allow_deletes_across_buckets() {
+    let shop = Shop::start(3, &["orders", "stock"]).await;
+    let (client, options) = (&shop.client, in_bucket("orders"));
+    for bucket in ["orders", "stock"] {
+        client.put(b"a", "1", None, &in_bucket(bucket)).await.expect("there is space");
+    }
+    for node in shop.cluster.up() {
+        shop.cluster.faults(node).set_free_bytes(Some(0));
+    }
+    sleep(Duration::from_secs(10)).await;
+    let mixed = client.transaction().delete(b"a").put(b"b", "1").in_bucket("stock");
+    let error = mixed.commit(&options).await.expect_err("the disks are full");
+    assert_eq!(
+        (error.code(), error.effect()),
+        (Some(ErrorCode::ReadOnly), WriteEffect::NotApplied)
+    );
+    let deletes = client.transaction().delete(b"a").delete(b"a").in_bucket("stock");
+    deletes.commit(&options).await.expect("a delete frees space");
+    assert_eq!(shop.snapshot(&[("orders", "a".into()), ("stock", "a".into())]).await, ["", ""]);
+}
+
+impl Shop {
+    /// Takes and verifies a backup. Returns the values with which a bucket would be restored.
+    async fn restored(&self, without: &[NodeId], name: &str) -> Vec<(Bytes, Bytes)> {
+        let dir = self.back_up(without).await;
+        let set = BackupSet::open(dir.path()).expect("a valid manifest");
+        let problems = verify(&set, FileSelection::All, RecordSelection::All, |_, _| ()).problems;
+        assert!(problems.is_empty(), "{problems:?}");
+        let (bucket, mut values) = (BackupBucket::open(&set, name).expect("it exists"), Vec::new());
+        assert_eq!(bucket.definition().kind, Kind::Strong);
+        for partition in set.view().partitions().all() {
+            let read = bucket.read_partition(partition, |entry| {
+                let BackupEntry::Key(key, state) = entry else { panic!("{entry:?}") };
+                let record = state.paxos_record().filter(|record| record.expires_ms.is_none());
+                values.extend(record.and_then(|record| Some((key, record.value.clone()?))));
+                Ok::<(), BackupBucketError>(())
+            });
+            read.expect("the files are intact");
+        }
+        values
+    }
+}
