@@ -198,6 +198,10 @@ pub enum Mutation {
     CheckFirstBucketOnly,
     /// The restore of a bucket looks for every anchor in that bucket.
     RestoreIgnoresForeignAnchor,
+    /// A prepare succeeds although its bucket has a datacenter that the decision bucket lacks.
+    PrepareIgnoresPin,
+    /// An alteration adds datacenters without resolving the intents of narrower decision buckets.
+    AlterKeepsIntents,
     /// A session's context is ignored.
     ForgetSession,
     /// A retried session increment is applied twice.
@@ -469,6 +473,8 @@ impl Mutation {
         Mutation::FinishOnlyKeyList,
         Mutation::CheckFirstBucketOnly,
         Mutation::RestoreIgnoresForeignAnchor,
+        Mutation::PrepareIgnoresPin,
+        Mutation::AlterKeepsIntents,
         Mutation::ForgetSession,
         Mutation::CountTwice,
         Mutation::RemoveUnseen,

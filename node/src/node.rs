@@ -233,7 +233,12 @@ impl Node {
             repair.clone(),
             parts.gc_period,
         ));
-        let rebalance = Arc::new(Rebalance::new(replica.clone(), collector.clone(), log.clone()));
+        let rebalance = Arc::new(Rebalance::new(
+            replica.clone(),
+            strong.clone(),
+            collector.clone(),
+            log.clone(),
+        ));
         let votes =
             Arc::new(VoteCollector::new(replica.clone(), repair.clone(), collector.clone()));
         let node = Arc::new_cyclic(|node: &Weak<Node>| Node {

@@ -42,6 +42,7 @@ use crate::{
     mutation::{self, Mutation},
     replica::LocalReplica,
     storage::rows,
+    strong::StrongCoordinator,
     testing::faulty_store::{MoveStep, StoreFaults},
 };
 
@@ -79,6 +80,8 @@ const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct Rebalance {
     cluster: Arc<Cluster>,
     replica: Arc<LocalReplica>,
+    /// Ends the transactions that must not outlast the move of a partition.
+    strong: Arc<StrongCoordinator>,
     /// Fetches the GC watermarks of a partition after it is copied.
     collector: Arc<GarbageCollector>,
     /// The membership log, through which the leader starts and finishes moves.
@@ -159,6 +162,7 @@ pub(crate) fn report(rebalance: &Rebalance) -> MovesReport {
 impl Rebalance {
     pub(crate) fn new(
         replica: Arc<LocalReplica>,
+        strong: Arc<StrongCoordinator>,
         collector: Arc<GarbageCollector>,
         log: Arc<dyn MembershipLog>,
     ) -> Self {
@@ -167,6 +171,7 @@ impl Rebalance {
             clock: replica.clock.clone(),
             window: Window::for_pages(),
             replica,
+            strong,
             collector,
             log,
             state: Mutex::default(),

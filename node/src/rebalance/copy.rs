@@ -43,6 +43,7 @@ use crate::{
         trust::{Purpose, Rows},
     },
     storage::rows,
+    strong::decisions::resolve_outgrown,
     testing::faulty_store::MoveStep,
 };
 
@@ -157,6 +158,12 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
     }
     if rebalance.replica.disk.synced().done().await.is_err() {
         return; // Storage failed; the node is stopping.
+    }
+    while !mutation::is_on(Mutation::AlterKeepsIntents)
+        && let Err(failure) = resolve_outgrown(&rebalance.strong, partition).await
+    {
+        tracing::warn!(%partition, %failure, "the move waits for an unfinished transaction");
+        tokio::time::sleep(RETRY_DELAY_MAX).await;
     }
     rebalance.hold(partition, MoveStep::Done).await;
     if job.is_required(&rebalance.replica) {

@@ -5,22 +5,31 @@
 //! stored in datacenters that must not store the keys of a pinned bucket. The record then names a
 //! *key list* instead: a reserved key of that bucket, whose intent lists the bucket's keys. The list
 //! is finished after these keys, and its value expires as soon as it is applied.
+//!
+//! When an alteration adds datacenters to a bucket, the bucket outgrows the decision buckets that
+//! it has used. No further intent of theirs may succeed ([`is_outgrown`]), and a partition finishes
+//! its move only when it holds none ([`resolve_outgrown`]).
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_antientropy::Operation;
 use atoll_paxos::RegisterRecord;
+use atoll_ring::Partition;
 use atoll_wire::{
     BucketId, ErrorCode, Failure, KeyAddress, RESERVED_KEY_PREFIX, bucket::decisions,
     limits::DECISION_BUCKETS_MAX,
 };
 use bytes::Bytes;
 
-use super::transact::Participant;
+use super::{
+    StrongCoordinator, intents,
+    transact::{Participant, background_context},
+};
 use crate::{
     mutation::{self, Mutation},
-    replica::LocalReplica,
+    replica::{LocalReplica, route::KeyRoute, strong::StrongState},
     request::RequestContext,
+    storage::{Keyspace, RowScan, record::StoredRecord, rows},
 };
 
 /// The prefix of a key list after [`RESERVED_KEY_PREFIX`]. The transaction's ID follows.
@@ -68,6 +77,47 @@ pub(super) fn pin_changed() -> Failure {
     let detail = "the transaction was aborted because the datacenters of one of its buckets have \
                   changed; nothing was changed, and it can be retried";
     Failure::refused(ErrorCode::TransactionAborted, detail)
+}
+
+/// Returns true if the bucket of `route` now has a datacenter that the bucket of this anchor lacks.
+pub(super) fn is_outgrown(replica: &LocalReplica, route: &KeyRoute, anchor: &Bytes) -> bool {
+    let bucket = route.bucket.on_ring(route.definition());
+    let stored = replica.cluster.with_view(|view| view.replication(bucket).wider().datacenters);
+    KeyAddress::decode(anchor).is_ok_and(|anchor| !decisions::covers(anchor.bucket, stored))
+}
+
+/// Ends the transactions whose decision buckets the local keys of a partition are outgrowing. The
+/// node must have copied the partition in the move of an alteration.
+pub(crate) async fn resolve_outgrown(
+    strong: &Arc<StrongCoordinator>,
+    partition: Partition,
+) -> Result<(), Failure> {
+    let (replica, view) = (&strong.replica, strong.cluster.view());
+    let growing = view.altered_buckets().filter(|bucket| {
+        let transition = view.replication_in(partition, *bucket);
+        transition.from.datacenters != transition.wider().datacenters
+    });
+    for bucket in Vec::from_iter(growing.filter_map(|bucket| bucket.id.map(BucketId))) {
+        if !replica.buckets.is_strong(bucket) || replica.buckets.is_dropped(bucket) {
+            continue;
+        }
+        let prefix = rows::data(partition, bucket, b"");
+        let mut pages = replica.disk.pages(RowScan::new(Keyspace::Data, &prefix, None));
+        while let Some(page) = pages.next().await? {
+            for (row, value) in page {
+                // The other new owners have copied a row that is corrupt here.
+                let Ok(stored) = StoredRecord::decode(&row, &value) else { continue };
+                let record = StrongState(stored.state).record()?;
+                let Some(intent) = record.intent() else { continue };
+                let route = KeyRoute::new(replica, bucket, row.slice(prefix.len()..))?;
+                if is_outgrown(replica, &route, &intent.anchor) {
+                    let ctx = background_context(&strong.cluster, &route);
+                    Box::pin(intents::resolve_intent(strong, &route, intent, false, ctx)).await?;
+                }
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Returns the addresses for the commit record at `anchor`, and adds to `others` a key list for

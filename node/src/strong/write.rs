@@ -26,7 +26,7 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
-    StrongCoordinator, expiry, intents,
+    StrongCoordinator, decisions, expiry, intents,
     proposer::{self, RoundDecision},
     read, reject_quorum_options, transact,
 };
@@ -193,6 +193,15 @@ async fn propose_locally(
             }
             Some(Err(ProposalError::TooManyUnfinished)) => {
                 Box::pin(transact::propagate_commits(strong, route, ctx)).await?
+            }
+            // Checked after the round, which may have used a newer view than the request.
+            Some(Ok(_))
+                if let TransactionPhase::Prepare { anchor } = &proposal.phase
+                    && decisions::is_outgrown(&strong.replica, route, anchor)
+                    && !mutation::is_on(Mutation::PrepareIgnoresPin)
+                    && !mutation::is_on(Mutation::DecideInNarrowestPin) =>
+            {
+                return Err(decisions::pin_changed());
             }
             Some(Ok(outcome))
                 if outcome.is_done()

@@ -26,7 +26,6 @@ use atoll_ring::{Epoch, NodeId, View};
 use atoll_transport::rng::SeededRng;
 use atoll_wire::{
     BackupPage, BackupRequest, BackupStep, Channel, Envelope, KeyAddress, Reply, Request, Role,
-    bucket::Definition,
 };
 use atoll_workload::decode_number;
 use bytes::Bytes;
@@ -226,11 +225,7 @@ fn resolve(
     let newest = |KeyAddress { bucket, key }| {
         let partition = view.partition(bucket.token(&key));
         let name = rows::data(partition, bucket, &key);
-        let bucket = match bucket.holds_decisions() {
-            true => Definition::for_decisions(bucket, view).on_ring(),
-            false => cluster.on_ring(&cluster.key_name(&name)),
-        };
-        let owners = view.bucket_owners(partition, bucket).all();
+        let owners = view.bucket_owners(partition, cluster.on_ring_of_row(&name)).all();
         let read = |store: &EngineStore| {
             let value = store.read(Keyspace::Data, &name).expect("the store was verified")?;
             StoredRecord::decode(&name, &value).ok()

@@ -7,7 +7,7 @@ use std::{cell::RefCell, time::Duration};
 
 use atoll_antientropy::Kind;
 use atoll_node::storage::rows;
-use atoll_ring::{DatacenterId, NodeId, RingBucket};
+use atoll_ring::{DatacenterId, NodeId, Replication, RingBucket};
 use atoll_wire::{
     BucketChange, BucketId, RESERVED_KEY_PREFIX, RegistryChange, Reply, Request,
     bucket::{BucketSpec, DEFAULT_BUCKET, Definition, Layout, PinnedDatacenters, Properties},
@@ -143,6 +143,17 @@ impl SimCluster {
     pub fn on_ring(&self, key: &str) -> RingBucket {
         let (id, definition) = self.find_bucket(key);
         id.on_ring(definition)
+    }
+
+    /// Like [`SimCluster::on_ring`], for a data row. It may also belong to a decision bucket or to
+    /// the journal of [`crate::transfers`].
+    pub fn on_ring_of_row(&self, data_row: &Bytes) -> RingBucket {
+        let (id, _) = rows::bucket_and_key(data_row).expect("a data row");
+        match self.buckets.iter().find(|(other, _)| *other == id) {
+            Some((_, definition)) => id.on_ring(definition),
+            None if id.holds_decisions() => Definition::for_decisions(id, &self.head()).on_ring(),
+            None => Replication::everywhere(REPLICATION_FACTOR).into(),
+        }
     }
 
     /// Returns the bucket and the record key of a name.

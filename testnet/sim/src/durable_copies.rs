@@ -177,7 +177,7 @@ fn is_retained_elsewhere(
         {
             return true;
         }
-        let bucket = head.class_of(cluster.on_ring(&cluster.key_name(row)));
+        let bucket = head.class_of(cluster.on_ring_of_row(row));
         let owners = rows::partition_of_data(row).map(|partition| match bucket.id {
             Some(_) => head.bucket_owners(partition, bucket),
             None => head.owners(partition),
@@ -210,7 +210,7 @@ pub fn other_owners_cover(cluster: &SimCluster, node: NodeId) -> bool {
     candidate_rows(cluster, store).iter().all(|row| {
         let Some(own) = synced_replica(cluster, store, row) else { return true };
         let Some(partition) = rows::partition_of_data(row) else { return true };
-        let owners = head.bucket_owners(partition, cluster.on_ring(&cluster.key_name(row)));
+        let owners = head.bucket_owners(partition, cluster.on_ring_of_row(row));
         let (PartitionOwners::One(owners) | PartitionOwners::Joint { old: owners, .. }) = owners;
         if !owners.contains(&node) {
             return true;

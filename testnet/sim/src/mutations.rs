@@ -183,6 +183,8 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::FinishOnlyKeyList
         | Mutation::CheckFirstBucketOnly
         | Mutation::RestoreIgnoresForeignAnchor
+        | Mutation::PrepareIgnoresPin
+        | Mutation::AlterKeepsIntents
         | Mutation::MovedRecordIsVote
         | Mutation::RefusedIsNotApplied
         | Mutation::RaiseSince

@@ -34,7 +34,8 @@ pub enum SimProfile {
     /// buckets, and cancels, resumes and reverses such changes. Every third seed uses rows.
     Alterations,
     /// One or several datacenters, with transactions across unsorted, sorted and pinned strong
-    /// buckets, and a further bucket that is dropped while transactions use it.
+    /// buckets, and a further bucket that is dropped while transactions use it. Every third seed
+    /// also alters buckets.
     Transactions,
 }
 

@@ -230,7 +230,9 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
             [cut, cut, blackout].into_iter().filter(is_allowed).filter(|_| rng.happens(600));
         fault_kinds.extend(drawn.collect::<Vec<_>>());
     }
-    let has_alterations = settings.profile == SimProfile::Alterations;
+    let is_spread = settings.profile == SimProfile::Transactions;
+    let has_alterations =
+        settings.profile == SimProfile::Alterations || (is_spread && seed % 3 == 1);
     if has_alterations {
         // An alteration is a ring change; see `draw_disk_copy_faults`.
         let replaced = [SimFaultKind::Rollback, SimFaultKind::Twin, SimFaultKind::Ring];
@@ -247,7 +249,6 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     if has_ttl {
         cluster.machine(NodeId(1)).clock.jump(rng.choose(&[-2, 2]) * TTL_MS.cast_signed());
     }
-    let is_spread = settings.profile == SimProfile::Transactions;
     cluster.use_bucket_options(BucketOptions {
         is_spread,
         has_rows,
@@ -773,7 +774,7 @@ fn find_orphan(cluster: &SimCluster, head: &View, node: NodeId) -> Option<String
     let rows = durable_copies::all_rows(&cluster.machine(node).store, Keyspace::Data);
     let (row, _) = rows.iter().find(|(row, _)| {
         let at = rows::partition_of_data(row).expect("a data row contains its partition");
-        !head.bucket_owners(at, cluster.on_ring(&cluster.key_name(row))).contains(node)
+        !head.bucket_owners(at, cluster.on_ring_of_row(row)).contains(node)
     })?;
     Some(format!("{node} still stores {} but is not one of its replicas", cluster.key_name(row)))
 }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use crate::{clients, world::SimWorld};
+use crate::{clients, cluster::REPLICATION_FACTOR, world::SimWorld};
 
 /// The accounts; see [`crate::buckets`] for their buckets.
 pub const ACCOUNTS: [&str; 4] = ["ledger/a", "ledger/b", "ledger/c", "ledger/d"];
@@ -144,6 +144,7 @@ async fn replace_journal(world: &RefCell<SimWorld>, client: &Client) {
     }
     let (datacenters, layout, properties) = Default::default();
     let (name, kind) = (JOURNAL.into(), Kind::Strong);
-    let spec = BucketSpec { name, kind, n: None, datacenters, layout, properties };
+    let spec =
+        BucketSpec { name, kind, n: Some(REPLICATION_FACTOR), datacenters, layout, properties };
     drop(client.create_bucket(spec, &options).await);
 }

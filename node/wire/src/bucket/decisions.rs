@@ -44,8 +44,8 @@ impl BucketId {
 }
 
 /// Returns the datacenters that store any part of a bucket in this view.
-pub fn datacenters_of(_view: &View, bucket: &Definition) -> DatacenterSet {
-    bucket.replication().datacenters
+pub fn datacenters_of(view: &View, bucket: &Definition) -> DatacenterSet {
+    view.replication(bucket.on_ring()).wider().datacenters
 }
 
 /// Returns the decision bucket for a transaction across these buckets.
@@ -54,16 +54,10 @@ pub fn bucket_for<'a>(view: &View, buckets: impl Iterator<Item = &'a Definition>
     BucketId::for_decisions(datacenters.fold(DatacenterSet::EMPTY, DatacenterSet::union))
 }
 
-/// Returns false if `anchor_bucket` is a decision bucket that lacks a datacenter of `bucket`. The
-/// loss of the other datacenters would then destroy decisions that the bucket still needs.
-pub fn may_decide(view: &View, anchor_bucket: BucketId, bucket: &Definition) -> bool {
-    let covers = |stored: DatacenterSet| stored.union(datacenters_of(view, bucket)) == stored;
-    anchor_bucket.decision_datacenters().is_none_or(covers)
-}
-
-/// Returns true if a bucket can hold intents whose anchor is in this decision bucket.
-pub(super) fn may_depend_on(view: &View, decisions: BucketId, bucket: &Definition) -> bool {
-    may_decide(view, decisions, bucket)
+/// Returns false if `anchor_bucket` is a decision bucket that lacks one of these datacenters. The
+/// loss of the other datacenters would then destroy decisions that are still needed there.
+pub fn covers(anchor_bucket: BucketId, datacenters: DatacenterSet) -> bool {
+    anchor_bucket.decision_datacenters().is_none_or(|stored| stored.union(datacenters) == stored)
 }
 
 /// Returns the key in the decision bucket at which the attempt with this operation ID is decided.

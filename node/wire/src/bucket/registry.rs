@@ -245,11 +245,11 @@ impl Registry {
     /// buckets on which no strong bucket can depend any longer.
     pub fn in_use(&self, view: &View) -> impl Iterator<Item = (BucketId, &Arc<RegistryEntry>)> {
         let may_serve = |decisions: BucketId| {
-            self.user_entries().any(|(_, entry)| {
-                let bucket = &entry.definition;
+            self.user_entries().any(|(id, entry)| {
+                let stored = view.replication(id.on_ring(&entry.definition)).narrower();
                 !entry.dropped
-                    && bucket.kind == Kind::Strong
-                    && decisions::may_depend_on(view, decisions, bucket)
+                    && entry.definition.kind == Kind::Strong
+                    && decisions::covers(decisions, stored.datacenters)
             })
         };
         self.entries()

@@ -52,8 +52,9 @@ impl Registry {
         view: &View,
         remaining: DatacenterSet,
     ) -> Result<(), String> {
+        // A decision bucket is stored wherever a bucket that depends on it is stored.
         let stranded: Vec<&str> = self
-            .entries()
+            .user_entries()
             .filter(|(id, entry)| {
                 let stored = view.replication(id.on_ring(&entry.definition)).narrower();
                 !entry.dropped && stored.datacenters.intersection(remaining).is_empty()

@@ -3,7 +3,7 @@
 //! A scenario that is passed to [`check`] returns true if its clients received correct results. It
 //! must do so for the unmodified node, and must not with the mutation.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
 use atoll_client::{ChangeCondition, ErrorCode, Kind, Options, Row, WriteEffect};
 use atoll_node::{
@@ -36,6 +36,7 @@ use crate::{
 mod fixture;
 
 const N1: NodeId = NodeId(1);
+const US_BUCKETS: [&str; 2] = ["orders@us", "stock@us"];
 
 #[test]
 fn committed_transaction_survives_the_drop_of_its_first_bucket() {
@@ -56,6 +57,68 @@ fn committed_transaction_survives_the_loss_of_the_datacenter_of_a_pinned_bucket(
         shop.cluster.lose_datacenter("us").await;
         shop.has_increment(&attempt, 1).await
     });
+}
+
+/// The finishing steps are lost until the anchor's proposer has given up.
+#[test]
+fn committed_transaction_survives_the_loss_of_a_datacenter_that_its_buckets_have_outgrown() {
+    check(Mutation::AlterKeepsIntents, async || {
+        let (mut shop, buckets) = (Shop::start_datacenters(&US_BUCKETS).await, ["orders", "stock"]);
+        let attempt = shop.commit_unfinished(&buckets).await;
+        sleep(Duration::from_secs(10)).await;
+        shop.drop_requests(|_| false);
+        shop.cluster.apply_change(shop.pin(&buckets, &[]).await).await;
+        shop.cluster.lose_datacenter("us").await;
+        shop.has_increment(&attempt, 0).await && shop.has_increment(&attempt, 1).await
+    });
+}
+
+/// The retry of an attempt from before the alteration keeps its decision bucket.
+#[test]
+fn retry_does_not_commit_in_a_decision_bucket_that_its_buckets_have_outgrown() {
+    check(Mutation::PrepareIgnoresPin, async || {
+        let (mut shop, buckets) = (Shop::start_datacenters(&US_BUCKETS).await, ["orders", "stock"]);
+        let attempt = shop.plan(&buckets).await;
+        shop.reuse_anchor(&attempt, "orders", 1).await;
+        shop.cluster.apply_change(shop.pin(&buckets, &[]).await).await;
+        shop.drop_requests(is_finish);
+        let outcome = shop.send(attempt.proposers[0], &attempt, true).await;
+        assert!(outcome.as_ref().err().is_none_or(|it| it.code == ErrorCode::TransactionAborted));
+        shop.cluster.settle().await;
+        shop.cluster.lose_datacenter("us").await;
+        shop.drop_requests(|_| false);
+        let is_visible = shop.has_increment(&attempt, 1).await;
+        // An intent whose decision bucket is gone must not block its key.
+        let written = shop.client.put(&attempt.parts[1].key, "2", None, &in_bucket("stock")).await;
+        written.expect("the key is not locked");
+        is_visible == outcome.is_ok()
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_transfer_fails_while_the_buckets_move_to_another_datacenter() {
+    let mut shop = Shop::start_datacenters(&US_BUCKETS).await;
+    let steps = [("orders", &[][..]), ("stock", &[]), ("orders", &["eu"]), ("stock", &["eu"])];
+    let (client, mut count) = (shop.connect(2).await, 0);
+    for (bucket, datacenters) in steps {
+        let (change, is_finished) = (shop.pin(&[bucket], datacenters).await, Cell::new(false));
+        let alteration = async {
+            shop.cluster.apply_change(change).await;
+            is_finished.set(true);
+        };
+        let transfers = async {
+            let options = Options { timeout: Some(Duration::from_secs(5)), ..in_bucket("orders") };
+            while !is_finished.get() {
+                let transfer = client.transaction().add(b"a", 1).add(b"b", 1).in_bucket("stock");
+                transfer.commit(&options).await.expect("no fault is injected");
+                count += 1;
+            }
+        };
+        tokio::join!(alteration, transfers);
+    }
+    shop.cluster.remove_datacenter("us").await;
+    let values = shop.snapshot(&[("orders", "a".into()), ("stock", "b".into())]).await;
+    assert!(count > 4 && values == [count.to_string(), count.to_string()], "{count}: {values:?}");
 }
 
 /// The first coordinator crashes after it has locked the keys.

@@ -12,7 +12,7 @@ use atoll_node::{
     storage::{Keyspace, Store as _, record::StoredRecord, rows},
 };
 use atoll_paxos::{ChangeCondition, RegisterRecord, Stamp, TransactionPhase};
-use atoll_ring::{NodeId, Replication, View};
+use atoll_ring::{Alteration, NodeId, Replication, TopologyChange, View};
 use atoll_transport::rng::SeededRng;
 use atoll_wire::{
     BackupPage, BackupRequest, BucketId, Failure, Reply, Request, TransactRequest, TransactionPart,
@@ -111,6 +111,21 @@ impl Shop {
         self.client.drop_bucket(self.id(name).await, &Options::default()).await.expect("up");
     }
 
+    /// Returns the change that pins the buckets to these datacenters, or to all if there are none.
+    pub async fn pin(&self, buckets: &[&str], datacenters: &[&str]) -> TopologyChange {
+        let mut altered = Vec::new();
+        for name in buckets {
+            let (_, definition) = self.client.bucket_named(name).await.expect("it exists");
+            altered.push(((*name).into(), definition.on_ring()));
+        }
+        let names = datacenters.iter().map(|name| name.parse().expect("a datacenter")).collect();
+        TopologyChange::Replication(Alteration {
+            buckets: altered,
+            n: None,
+            datacenters: Some(names),
+        })
+    }
+
     /// Drops the requests to all running nodes that match `is_lost`, replacing any earlier filter.
     pub fn drop_requests(&self, is_lost: fn(&Request) -> bool) {
         drop_requests(&self.cluster, &self.cluster.up(), is_lost);
@@ -153,7 +168,8 @@ impl Shop {
         let (mut parts, mut used) = (Vec::new(), vec![proposer]);
         for name in buckets {
             let (id, definition) = self.client.bucket_named(name).await.expect("it exists");
-            let proposer = |key: &Bytes| self.proposer(id, definition.replication(), key);
+            let proposer =
+                |key: &Bytes| self.proposer(id, definition.replication(&self.cluster.view), key);
             let mut keys = (0..).map(|number| Bytes::from(format!("key {number} of {name}")));
             let key = keys.find(|key| !used.contains(&proposer(key))).expect("a node is left");
             used.push(proposer(&key));
@@ -205,8 +221,8 @@ impl Shop {
 
     /// Returns true if a read finds the increment of one part.
     pub async fn has_increment(&self, attempt: &Attempt, part: usize) -> bool {
-        let options =
-            Options { via: Some(attempt.proposers[1]), ..in_bucket(&attempt.buckets[part]) };
+        let via = Some(attempt.proposers[1]).filter(|node| self.cluster.up().contains(node));
+        let options = Options { via, ..in_bucket(&attempt.buckets[part]) };
         let read = self.client.read(&attempt.parts[part].key, &options).await;
         read.is_ok_and(|read| text(&read.value) == "1")
     }
