@@ -231,17 +231,20 @@ async fn under_load(
     changes: impl AsyncFnOnce(&mut TestCluster),
 ) {
     let (client, nodes, is_done) = (cluster.client(), cluster.up(), Cell::new(false));
+    let epoch = cluster.view.epoch();
     let write_and_read = async |number: usize| {
         let key = format!("hot {number}");
         let mut context = client.get(N1, &key, &QUORUM).await.expect("a read").context;
         for round in (number..).take_while(|_| !is_done.get()) {
             let (value, via) = (round.to_string(), |step| nodes[(round + step) % nodes.len()]);
             client.put(via(0), &key, &value, &context, &QUORUM).await.expect("a write");
-            put_strong(strong, via(1), &key, &value).await;
+            // A strong write without a context is rejected if the key has changed too often.
+            let strong_key = format!("{key} {epoch} {}", round / 32);
+            put_strong(strong, via(1), &strong_key, &value).await;
             let found = client.get(via(2), &key, &QUORUM).await.expect("a read");
             assert_eq!(values(&found), [value.as_str()], "{key}");
             context = found.context;
-            assert_strong_value(strong, via(3), &key, &value).await;
+            assert_strong_value(strong, via(3), &strong_key, &value).await;
             sleep(Duration::from_millis(50)).await;
         }
     };
