@@ -13,7 +13,7 @@ use atoll_node::{
         verify::{FileSelection, RecordSelection, verify},
     },
     mutation::Mutation,
-    storage::Keyspace,
+    storage::{DiskCapacity, Keyspace},
 };
 use atoll_paxos::TransactionPhase;
 use atoll_ring::{DatacenterSet, NodeId};
@@ -486,7 +486,8 @@ async fn full_disks_refuse_new_values_but_allow_deletes_across_buckets() {
         client.put(b"a", "1", None, &in_bucket(bucket)).await.expect("there is space");
     }
     for node in shop.cluster.up() {
-        shop.cluster.faults(node).set_free_bytes(Some(0));
+        let full = DiskCapacity { free_bytes: 1 << 30, total_bytes: 100 << 30 };
+        shop.cluster.store(node).set_capacity(Some(full));
     }
     sleep(Duration::from_secs(10)).await;
     let mixed = client.transaction().delete(b"a").put(b"b", "1").in_bucket("stock");
