@@ -176,11 +176,13 @@ impl BackupSet {
             path: path.clone(),
             reason: small_file::truncate_message(reason),
         };
-        // Trust the format version unless the checksum contradicts it.
+        // Trust the format version unless the checksum contradicts it, or the file ends within the
+        // first line and may have lost a digit.
         let is_intact = text.rfind(CHECKSUM).map(|at| with_checksum(&text[..at]) == text);
         if let Ok(ManifestVersion { format }) = toml::from_str(&text)
             && format != FORMAT
             && is_intact != Some(false)
+            && text.contains('\n')
         {
             return Err(BackupSetError::Format { path, format });
         }
