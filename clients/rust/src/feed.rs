@@ -121,8 +121,8 @@ impl Change {
 }
 
 impl Client {
-    /// Reads one page of the change feed of a bucket that has one. Without a
-    /// cursor, the feed begins with all existing rows.
+    /// Reads one page of the change feed of a bucket that has one. Without a cursor, the feed
+    /// begins with all existing rows.
     ///
     /// After a row changes, the feed delivers its current state at least once, and never an older
     /// state after a newer one. Rows are always read from a majority, so only the bucket, the
@@ -146,7 +146,9 @@ impl Client {
         // The cached definition may predate the feed, or be that of a dropped bucket.
         let code = page.as_ref().err().and_then(RequestError::code);
         if matches!(code, Some(ErrorCode::WrongKind | ErrorCode::BucketDropped)) {
-            let refreshed = self.refresh_bucket(options).await?;
+            // If the definitions cannot be fetched, that error is reported, and not the stale one.
+            self.buckets(None, options.timeout.unwrap_or(PAGE_TIMEOUT)).await?;
+            let refreshed = self.bucket(options).await?;
             if refreshed.definition() != bucket.definition() {
                 return self.feed_page(&refreshed, &request, options).await;
             }
