@@ -170,7 +170,40 @@ async fn target_spec(
     if n_max < n {
         output::warn(format!("the cluster allows only N={n_max}; the backup has N={n}"));
     }
-    Ok(BucketSpec { n: Some(n_max.min(n)), ..spec })
+    let spec = BucketSpec { n: Some(n_max.min(n)), ..spec };
+    match existing {
+        Some(existing) => keep_replication(spec, &existing, &view),
+        None => Ok(spec),
+    }
+}
+
+/// Gives the replacement of a bucket that bucket's N and datacenters if an operator has altered
+/// them. `default` always keeps them, because the ring records its replication.
+fn keep_replication(
+    spec: BucketSpec,
+    existing: &Definition,
+    view: &atoll_ring::View,
+) -> CliResult<BucketSpec> {
+    if !existing.is_default() && view.class_of(existing.on_ring()).id.is_none() {
+        return Ok(spec);
+    }
+    let (current, name) = (existing.replication(view), &existing.name);
+    if existing.is_default() && current.is_pinned() {
+        let message = "cannot replace `default` while it is pinned to datacenters";
+        return Err(refused(message.into()).hint(
+            "restore it under another name with --as NAME, or first run `atoll bucket alter \
+             default --datacenters all --wait`",
+        ));
+    }
+    let n = current.n.min(view.max_replicas_in(current.datacenters));
+    let kept = BucketSpec { n: Some(n), datacenters: existing.pin(view).names(), ..spec.clone() };
+    if kept != spec {
+        output::warn(format!(
+            "`{name}` keeps its current N={n} and datacenters, which differ from those in the \
+             backup; change them with `atoll bucket alter {name}`"
+        ));
+    }
+    Ok(kept)
 }
 
 /// Reads the whole bucket, so that a damaged backup is refused before anything is written.

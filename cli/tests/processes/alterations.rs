@@ -66,6 +66,26 @@ fn status_prints_the_command_that_gives_a_bucket_all_replicas() {
 }
 
 #[test]
+fn restore_over_an_altered_bucket_keeps_its_current_n() {
+    let testnet = ProcessTestnet::up_with_partitions(3, 20_500, 8);
+    testnet.ok(&["bucket", "create", "a", "--kind", "lww", "--n", "1"]);
+    let backup = testnet.dir().join("backup");
+    let backup = backup.to_str().expect("UTF-8");
+    for bucket in ["a", "default"] {
+        testnet.until_ok(&["put", "k", "v", "--bucket", bucket]);
+    }
+    testnet.ok(&["cluster", "backup", backup]);
+    testnet.ok(&["bucket", "alter", "a", "default", "--n", "2", "--yes", "--wait"]);
+    for bucket in ["a", "default"] {
+        let output =
+            testnet.run(&["cluster", "restore", backup, "--bucket", bucket, "--overwrite"]);
+        assert!(output.code == 0 && output.stderr.contains("keeps its current N=2"), "{output:?}");
+        assert_eq!(document(&testnet, &["bucket", "list", bucket])["n"], 2);
+        assert_eq!(testnet.until_ok(&["get", "k", "--bucket", bucket, "--raw"]), "v");
+    }
+}
+
+#[test]
 fn lower_n_of_the_default_bucket_allows_fewer_replicas() {
     let testnet = ProcessTestnet::up_with_partitions(3, 20_200, 8);
     testnet.ok(&["bucket", "create", "old", "--kind", "set"]);
