@@ -329,9 +329,8 @@ impl RangeRepairPass<'_> {
         }
         // An intact owner says nothing about the buckets that are pinned to other datacenters.
         let registry = replica.buckets.registry();
-        let owned = registry.entries().filter(|(id, entry)| {
-            !entry.dropped && fence::stores_bucket(replica, self.partition, *id)
-        });
+        let in_use = registry.in_use(&view);
+        let owned = in_use.filter(|(id, _)| fence::stores_bucket(replica, self.partition, *id));
         // The owners that an alteration adds may not have the bucket yet.
         let replication_of = |bucket| view.replication_in(self.partition, bucket).narrower();
         let owned: BTreeSet<Replication> =
