@@ -377,7 +377,7 @@ impl ClusterSummary {
             id: view.cluster().to_string(),
             epoch: view.epoch().0,
             nodes: view.members().len(),
-            replicas: view.bucket_n(),
+            replicas: view.replication(view.default_bucket()).to.n,
         }
     }
 }

@@ -46,8 +46,9 @@ pub fn warning(view: &View, change: &TopologyChange) -> Option<String> {
             };
             Some(format!(
                 "writes that only {datacenter} has stored are lost, including those acknowledged \
-                 at local-quorum. A datacenter that is only cut off looks the same from here: \
-                 make sure that its nodes are stopped{default}"
+                 at local-quorum. If it held most replicas of a partition, an unfinished \
+                 transaction can be applied in part. A datacenter that is only cut off looks the \
+                 same from here: make sure that its nodes are stopped{default}"
             ))
         }
         TopologyChange::Join { node } => {
