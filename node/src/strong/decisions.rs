@@ -3,8 +3,8 @@
 //!
 //! A commit record names the keys that must still be notified, but the decision bucket may be
 //! stored in datacenters that must not store the keys of a pinned bucket. The record then names a
-//! *key list* instead: a reserved key of that bucket, whose intent lists the bucket's keys. The list
-//! is finished after these keys, and its value expires as soon as it is applied.
+//! *key list* instead: a reserved key of that bucket, whose intent lists the bucket's keys. The
+//! list is finished after these keys, and its value expires as soon as it is applied.
 //!
 //! When an alteration adds datacenters to a bucket, the bucket outgrows the decision buckets that
 //! it has used. No further intent of theirs may succeed ([`is_outgrown`]), and a partition finishes

@@ -141,7 +141,7 @@ fn view_encoding_matches_golden_bytes() {
 }
 
 const GOLDEN: &str = concat!(
-    "04",
+    "05",
     "07070707070707070707070707070707",
     "0302",           // epoch and partitions
     "01000364633103", // one datacenter: dc1 with three replicas
@@ -151,6 +151,7 @@ const GOLDEN: &str = concat!(
     "03000d31302e312e302e333a373430300003646331067a6f6e652d330201",
     "04000d31302e312e302e343a373430300003646331067a6f6e652d340101",
     "000301020302030301020301030202020200010003030104",
+    "000000", // no altered buckets, no altered default bucket and no finished partitions
 );
 
 /// Truncated, extended or bit-flipped input never panics.
@@ -161,8 +162,8 @@ fn corrupt_bytes_are_rejected_or_decode_canonically() {
         assert_eq!(View::decode(&bytes[..length]), Err(RingDecodeError::Damaged), "{length}");
     }
     assert_eq!(View::decode(&[&bytes[..], &[0]].concat()), Err(RingDecodeError::Damaged));
-    let later = RingDecodeError::Format { format: 5 };
-    assert_eq!(View::decode(&[&[5], &bytes[1..]].concat()), Err(later));
+    let later = RingDecodeError::Format { format: 6 };
+    assert_eq!(View::decode(&[&[6], &bytes[1..]].concat()), Err(later));
     let earlier = RingDecodeError::Format { format: 1 };
     assert_eq!(View::decode(&[&[1], &bytes[1..]].concat()), Err(earlier));
     for index in 0..bytes.len() {

@@ -354,7 +354,7 @@ impl<'a> RedisSession<'a> {
         let name = &gateway.databases[self.database];
         let (bucket, definition) =
             gateway.client.bucket_named(name).await.map_err(RedisError::from_read)?;
-        // The bucket may have been altered, or dropped and created again, since the gateway started.
+        // The bucket may have been altered or replaced since the gateway started.
         check_database(&definition).map_err(RedisError::unsupported)?;
         let mut options = Options { bucket: Some(name.clone()), ..call.options.clone() };
         if definition.kind == Kind::Strong {

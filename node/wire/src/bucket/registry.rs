@@ -261,8 +261,8 @@ impl Registry {
         self.entries.retain(|id, _| !id.holds_decisions());
     }
 
-    /// Adds the decision bucket with this ID, unless there are too many or the view lacks one of its
-    /// datacenters.
+    /// Adds the decision bucket with this ID, unless there are too many or the view lacks one of
+    /// its datacenters.
     pub fn define_decision_bucket(&mut self, id: BucketId, view: &View) {
         let definition = Definition::for_decisions(id, view);
         let defined = self.entries.len() - self.user_entries().count();

@@ -327,7 +327,7 @@ fn views() -> CorpusEntries {
             bytes[18] = 3;
             framed(&bytes)
         }),
-        named("view-of-a-later-format", framed(&[&[5], &binary[1..]].concat())),
+        named("view-of-a-later-format", framed(&[&[6], &binary[1..]].concat())),
     ];
     for (index, huge) in HUGE.iter().enumerate() {
         let members = framed(&[head, huge, &[0; 200]].concat());
