@@ -14,13 +14,13 @@ use atoll_output::{
     buckets,
     buckets::{BucketDocument, Propagation, document, short_id},
 };
-use atoll_ring::Datacenter;
+use atoll_ring::{Datacenter, TopologyChange};
 use atoll_wire::{Grant, Privilege};
 use clap::{Args, Subcommand};
 
 use crate::{
     CliError, CliResult, Context, Report, cells,
-    change::confirm,
+    change::{confirm, watch},
     failure::read_error,
     get::repair_mode_parser,
     object, output,
@@ -167,7 +167,7 @@ pub struct BucketAlterArgs {
     feed: bool,
 
     /// Wait until the change is complete on every node, and show the progress; without a change,
-    /// wait for the builds of the feed and the index
+    /// wait for earlier ones
     #[arg(long)]
     wait: bool,
 
@@ -334,12 +334,20 @@ impl BucketAlterArgs {
     }
 }
 
-async fn alter(client: &Client, args: &BucketAlterArgs) -> CliResult<Report> {
-    let (id, _) = resolve_bucket(client, &args.name).await?;
+async fn alter(client: &Arc<Client>, args: &BucketAlterArgs) -> CliResult<Report> {
+    let (id, entry) = resolve_bucket(client, &args.name).await?;
     let reply =
         client.alter_bucket(id, args.update(), &Options::default()).await.map_err(read_error)?;
     let action = if reply.changed { "altered" } else { "unchanged" };
-    let failure = if args.wait { builds::wait(client, &[id]).await.err() } else { None };
+    let wait = async {
+        let view = client.refresh(REQUEST_TIMEOUT).await;
+        if !view.replication(entry.definition.on_ring()).is_settled() {
+            let alteration = TopologyChange::ResumeAlteration { reverse: false };
+            watch::until_complete(client, &alteration).await?;
+        }
+        builds::wait(client, &[id]).await
+    };
+    let failure = if args.wait { wait.await.err() } else { None };
     Ok(report(client, action, &args.name, &reply).failing(failure))
 }
 

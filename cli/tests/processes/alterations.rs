@@ -116,6 +116,8 @@ fn cancelled_alteration_is_reported_and_can_be_reversed_or_resumed() {
         assert_eq!(warnings(&status)[0], ("alteration_cancelled", "atoll ring resume"));
         let another = ["bucket", "alter", "default", "--n", "1", "--yes"];
         assert_refused(&testnet, &another, "atoll ring resume");
+        let waited = testnet.run(&["bucket", "alter", "default", "--wait"]);
+        assert!(waited.code == 1 && waited.stderr.contains("was cancelled"), "{waited:?}");
 
         testnet.ok(&[&["ring", "resume", "--yes", "--wait"], resume].concat());
         assert_eq!((&bucket()["n"], &bucket()["altering"]), (&json!(n), &Value::Null));
