@@ -495,21 +495,24 @@ impl View {
         }
     }
 
-    /// Unpins the bucket `default` if its only datacenter is dead. Other such buckets must be
-    /// dropped first, but this one cannot be.
-    pub(crate) fn unpin_lost_default(&mut self) {
-        let (bucket, remaining) = (self.default_bucket(), self.target_datacenters());
-        let replication = self.replication(bucket);
-        if replication.narrower().datacenters.intersection(remaining).is_empty()
-            && let Some(Ok(index)) = bucket.id.map(|id| self.alterations.position(id))
-        {
-            let entry = &mut self.alterations.buckets[index];
-            entry.replication = Transition::settled(Replication::everywhere(replication.wider().n));
-            entry.ever = DatacenterSet::ALL;
-            self.alterations.update();
-            if self.alteration_progress().is_none() {
-                self.alterations.finished.clear();
+    /// Gives owners to the altered buckets that have partitions only in a dead datacenter. A bucket
+    /// that was entering or leaving a surviving datacenter keeps the partitions that are stored
+    /// there. `default` otherwise loses its pin; any other bucket must be dropped first.
+    pub(crate) fn settle_stranded_buckets(&mut self) {
+        let (remaining, table) = (self.target_datacenters(), &mut self.alterations);
+        let survives = |it: Replication| !it.datacenters.intersection(remaining).is_empty();
+        for entry in table.buckets.iter_mut().filter(|it| !survives(it.replication.narrower())) {
+            let wider = entry.replication.wider();
+            if survives(wider) {
+                entry.replication = Transition::settled(wider);
+            } else if table.default == Some(entry.id) {
+                entry.replication = Transition::settled(Replication::everywhere(wider.n));
+                entry.ever = DatacenterSet::ALL;
             }
+        }
+        table.update();
+        if table.unfinished.is_empty() {
+            table.finished.clear();
         }
     }
 }

@@ -37,18 +37,28 @@ pub fn dead_nodes(view: &View, change: &TopologyChange) -> impl Iterator<Item = 
 pub fn warning(view: &View, change: &TopologyChange) -> Option<String> {
     match change {
         TopologyChange::RemoveDeadDatacenter { datacenter } => {
-            let pin = |view: &View| view.replication(view.default_bucket()).narrower().datacenters;
-            let default = match pin(view) == pin(&view.with_change(change).ok()?) {
-                true => "",
-                false => {
-                    ". The bucket `default` is stored only there: it loses its data and its pin"
+            let after = view.with_change(change).ok()?;
+            let pin = |view: &View, bucket| view.replication(bucket).narrower().datacenters;
+            let mut stranded = String::new();
+            for bucket in view.altered_buckets().filter(|it| pin(view, *it) != pin(&after, *it)) {
+                let sentence = match view.replication(bucket).is_settled() {
+                    true => {
+                        ". The bucket `default` is stored only there: it loses its data and its pin"
+                    }
+                    false => {
+                        ". Buckets with an unfinished alteration (see `atoll bucket list`) lose \
+                         all data in the partitions that are stored only there"
+                    }
+                };
+                if !stranded.contains(sentence) {
+                    stranded += sentence;
                 }
-            };
+            }
             Some(format!(
                 "writes that only {datacenter} has stored are lost, including those acknowledged \
                  at local-quorum. If it held most replicas of a partition, an unfinished \
                  transaction can be applied in part. A datacenter that is only cut off looks the \
-                 same from here: make sure that its nodes are stopped{default}"
+                 same from here: make sure that its nodes are stopped{stranded}"
             ))
         }
         TopologyChange::Join { node } => {

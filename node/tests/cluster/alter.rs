@@ -423,6 +423,39 @@ async fn ring_is_busy_during_an_alteration_until_a_node_is_declared_dead() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn loss_of_the_target_datacenter_keeps_the_partitions_that_had_not_left_the_other() {
+    let mut cluster = TestCluster::start_datacenters("eu=3,us=4", "3", RTT).await;
+    let (strong, keys) = (TestBucket::create(&cluster, Kind::Strong).await, fill(&cluster).await);
+    for key in &keys {
+        put_strong(&strong, N1, key, key).await;
+    }
+    // Only the partitions that the stopped node does not own can finish.
+    let us = cluster.nodes_in("us");
+    cluster.crash(us[0]);
+    sleep(BACKGROUND_TIME).await;
+    cluster.propose_change(pin(&cluster, &[&strong], &["us"])).await;
+    sleep(BACKGROUND_TIME).await;
+    let (stalled, bucket) = (cluster.log.shared_head(), on_ring(&cluster, strong.id));
+    let (lost, kept): (Vec<_>, Vec<_>) = keys.iter().partition(|key| {
+        let partition = rows::partition_of_data(&strong.row(key)).expect("a data row");
+        stalled.replication_in(partition, bucket).from.is_pinned()
+    });
+    assert!(!lost.is_empty() && !kept.is_empty());
+
+    cluster.crash_all(&us[1..]);
+    let datacenter = datacenter("us");
+    cluster.apply_change(TopologyChange::RemoveDeadDatacenter { datacenter }).await;
+    sleep(BACKGROUND_TIME).await;
+    for key in kept {
+        assert_strong_value(&strong, N1, key, key).await;
+    }
+    for key in lost {
+        put_strong(&strong, N1, key, "new").await;
+        assert_strong_value(&strong, N1, key, "new").await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn cancelled_alteration_keeps_its_partitions_until_it_is_resumed_or_reversed() {
     for (reverse, final_n) in [(false, 3), (true, 1)] {
         let mut cluster = start(4, 1, 3).await;

@@ -166,7 +166,7 @@ impl View {
             dead.push(member.id);
         }
         dead.into_iter().for_each(|node| self.end_moves_to(node));
-        self.unpin_lost_default();
+        self.settle_stranded_buckets();
         Ok(())
     }
 }

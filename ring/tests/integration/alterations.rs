@@ -89,6 +89,25 @@ fn default_bucket_is_unpinned_when_its_only_datacenter_is_declared_dead() {
 }
 
 #[test]
+fn bucket_keeps_the_surviving_datacenter_that_it_was_entering_or_leaving() {
+    let pin = |names: &[&str]| {
+        let datacenters = Some(names.iter().map(|it| name(it)).collect());
+        let buckets = vec![("accounts".into(), bucket(0))];
+        TopologyChange::Replication(Alteration { buckets, n: None, datacenters })
+    };
+    let everywhere = cluster(&[3, 3], "3");
+    let leaving = commit(&everywhere, &pin(&["eu"])).unwrap();
+    let entering = commit(&complete(&leaving), &pin(&[])).unwrap();
+    for scheduled in [leaving, entering] {
+        let mixed = begin(&finish(&begin(&scheduled, 1)), 1);
+        let lost = TopologyChange::RemoveDeadDatacenter { datacenter: name("eu") };
+        let after = complete(&commit(&mixed, &lost).unwrap());
+        assert_eq!(owner_counts(&after, bucket(0)), [[3]; 8]);
+        assert_eq!(after.alteration_progress(), None);
+    }
+}
+
+#[test]
 fn number_of_altered_buckets_is_limited() {
     let lower = |numbers: std::ops::Range<usize>, n| {
         let buckets = numbers.map(|number| (format!("b{number}"), bucket(number))).collect();
