@@ -18,7 +18,8 @@ fn words(command: &str) -> Vec<&str> {
     command.split(' ').collect()
 }
 
-#[tokio::test]
+/// A worker thread keeps the client's connections alive while the commands block the test's thread.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn feed_and_index_are_added_to_existing_rows_and_removed() {
     let testnet = ProcessTestnet::shared(3);
     let scores = CommandBucket::create(testnet, "indexes-scores", "lww --sorted");
