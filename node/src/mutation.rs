@@ -194,6 +194,8 @@ pub enum Mutation {
     CommitNamesPinnedKeys,
     /// A key list is finished without its keys.
     FinishOnlyKeyList,
+    /// A commit takes effect while only the datacenter with most of the anchor's owners stores it.
+    CommitWithoutWitness,
     /// Only the first entry of a transaction across buckets needs a grant.
     CheckFirstBucketOnly,
     /// The restore of a bucket looks for every anchor in that bucket.
@@ -379,7 +381,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 181] = [
+    pub const ALL: [Mutation; 182] = [
         Mutation::SwitchAtOnce,
         Mutation::NoCopyOnShrink,
         Mutation::OneSource,
@@ -471,6 +473,7 @@ impl Mutation {
         Mutation::FinishWaitsForDropped,
         Mutation::CommitNamesPinnedKeys,
         Mutation::FinishOnlyKeyList,
+        Mutation::CommitWithoutWitness,
         Mutation::CheckFirstBucketOnly,
         Mutation::RestoreIgnoresForeignAnchor,
         Mutation::PrepareIgnoresPin,

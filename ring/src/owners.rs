@@ -55,6 +55,12 @@ impl OwnerList {
         self.entries().filter(|(_, datacenter)| *datacenter == id).collect()
     }
 
+    /// Returns the datacenter that has more than half of the owners, if there is one.
+    #[must_use]
+    pub fn majority_datacenter(&self) -> Option<DatacenterId> {
+        self.datacenters().iter().find(|id| 2 * self.in_datacenter(*id).len() > self.len())
+    }
+
     /// Returns the owners that store a bucket with this replication.
     #[must_use]
     pub fn of(&self, replication: Replication) -> OwnerList {

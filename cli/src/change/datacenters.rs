@@ -56,8 +56,8 @@ pub fn warning(view: &View, change: &TopologyChange) -> Option<String> {
             }
             Some(format!(
                 "writes that only {datacenter} has stored are lost, including those acknowledged \
-                 at local-quorum. If it held most replicas of a partition, an unfinished \
-                 transaction can be applied in part. A datacenter that is only cut off looks the \
+                 at local-quorum, and those of strong buckets that had most replicas \
+                 there. A datacenter that is only cut off looks the \
                  same from here: make sure that its nodes are stopped{stranded}"
             ))
         }

@@ -9,12 +9,15 @@
 //! When an alteration adds datacenters to a bucket, the bucket outgrows the decision buckets that
 //! it has used. No further intent of theirs may succeed ([`is_outgrown`]), and a partition finishes
 //! its move only when it holds none ([`resolve_outgrown`]).
+//!
+//! One datacenter may have a majority of an anchor's owners, but not of another key's. A commit
+//! then takes effect only when a *witness* outside that datacenter stores it ([`await_witness`]).
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_antientropy::Operation;
 use atoll_paxos::RegisterRecord;
-use atoll_ring::Partition;
+use atoll_ring::{OwnerList, Partition};
 use atoll_wire::{
     BucketId, ErrorCode, Failure, KeyAddress, RESERVED_KEY_PREFIX, bucket::decisions,
     limits::DECISION_BUCKETS_MAX,
@@ -22,7 +25,7 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
-    StrongCoordinator, intents,
+    StrongCoordinator, intents, read,
     transact::{Participant, background_context},
 };
 use crate::{
@@ -37,8 +40,9 @@ const KEY_LIST_PREFIX: &str = "transactions/";
 
 /// Returns the anchor of a request that names the decision bucket `ctx.bucket`.
 ///
-/// A retry must keep the anchor of its attempt. A first attempt is refused if the client has chosen
-/// the bucket under another view, so that clients cannot define arbitrary decision buckets.
+/// A retry must keep the anchor of its attempt, which can differ only after an alteration. A first
+/// attempt is refused if the client has chosen the bucket under another view, so that clients
+/// cannot define arbitrary decision buckets.
 pub(super) fn anchor(
     replica: &LocalReplica,
     entries: &[Participant],
@@ -49,12 +53,13 @@ pub(super) fn anchor(
     let buckets = entries.iter().map(|entry| replica.buckets.active(entry.address.bucket));
     let buckets = buckets.collect::<Result<Vec<_>, _>>()?;
     let definitions = || buckets.iter().map(|entry| &entry.definition);
-    if bucket == decisions::bucket_for(&view, definitions()) {
+    let is_altered = || definitions().any(|it| view.class_of(it.on_ring()).id.is_some());
+    if bucket == decisions::bucket_for(&view, definitions()) || (is_retry && is_altered()) {
         if mutation::is_on(Mutation::DecideInNarrowestPin) {
             let narrowest = definitions().min_by_key(|it| decisions::datacenters_of(&view, it));
             bucket = decisions::bucket_for(&view, narrowest.into_iter());
         }
-        if !replica.buckets.define_decision_bucket(bucket, &view) {
+        if !replica.buckets.define_decision_bucket(bucket, &view) && !is_retry {
             let detail = format!(
                 "transactions across buckets already use {DECISION_BUCKETS_MAX} combinations of \
                  datacenters; use buckets with the pins of an earlier transaction"
@@ -118,6 +123,53 @@ pub(crate) async fn resolve_outgrown(
         }
     }
     Ok(())
+}
+
+/// Waits until the commit of transaction `id` survives the loss of any datacenter that one of its
+/// keys survives. It must be called before the commit is acknowledged, read or passed on.
+///
+/// Returns at once unless one datacenter has a majority of the anchor's owners, but not all.
+pub(super) async fn await_witness(
+    strong: &Arc<StrongCoordinator>,
+    anchor: &KeyRoute,
+    id: u128,
+    ctx: RequestContext,
+) -> Result<(), Failure> {
+    if !anchor.bucket.holds_decisions() || mutation::is_on(Mutation::CommitWithoutWitness) {
+        return Ok(());
+    }
+    let has_minority =
+        |list: &OwnerList| list.datacenters().len() > 1 && list.majority_datacenter().is_some();
+    if !anchor.owners(anchor.bucket_n()).lists().any(has_minority) {
+        return Ok(());
+    }
+    let witnesses = |route: &KeyRoute, record: &RegisterRecord| {
+        // The anchor drops a commit record only after every key has received the decision.
+        let committed = record.committed().iter().filter(|committed| committed.id == id);
+        let keys = Vec::from_iter(committed.flat_map(|committed| &committed.others));
+        let owners = route.owners(route.bucket_n());
+        let lists = owners.lists().filter(|list| has_minority(list));
+        lists.filter_map(|list| witnesses_in(&strong.replica, list, &keys)).collect()
+    };
+    let ctx = RequestContext { bucket: anchor.bucket, ..ctx };
+    Box::pin(anchor.scope().wrap(read::replicate(strong, &anchor.key, witnesses, ctx))).await
+}
+
+/// Returns the owners of an anchor outside the datacenter that has their majority, if the key at
+/// one of these addresses would keep its writes without that datacenter.
+fn witnesses_in(replica: &LocalReplica, anchor: &OwnerList, keys: &[&Bytes]) -> Option<OwnerList> {
+    let datacenter = anchor.majority_datacenter()?;
+    let survives = |address: &&Bytes| {
+        let route = KeyAddress::decode(address)
+            .and_then(|KeyAddress { bucket, key }| KeyRoute::new(replica, bucket, key));
+        // A bucket that this node does not know may be stored anywhere.
+        let Ok(route) = route else { return true };
+        route
+            .owners(route.bucket_n())
+            .lists()
+            .any(|it| it.majority_datacenter() != Some(datacenter))
+    };
+    keys.iter().any(survives).then(|| anchor.entries().filter(|it| it.1 != datacenter).collect())
 }
 
 /// Returns the addresses for the commit record at `anchor`, and adds to `others` a key list for

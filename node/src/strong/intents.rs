@@ -15,7 +15,7 @@ use futures_util::{FutureExt as _, future::poll_immediate};
 use tokio::time::timeout_at;
 
 use super::{
-    StrongCoordinator,
+    StrongCoordinator, decisions,
     proposers::QueuePosition,
     read,
     transact::{TransactionHandle, background_context, local_record, read_address},
@@ -148,7 +148,13 @@ async fn status_at_anchor(
     let Some(anchor) = anchor_of(strong, intent)? else {
         return Ok(TransactionStatus::NotCommitted);
     };
-    Ok(read_address(strong, &anchor, ctx).await?.transaction_status(intent.id, intent.since))
+    let record = read_address(strong, &anchor, ctx).await?;
+    let status = record.transaction_status(intent.id, intent.since);
+    if status == TransactionStatus::Committed {
+        let route = KeyRoute::new(&strong.replica, anchor.bucket, anchor.key)?;
+        decisions::await_witness(strong, &route, intent.id, ctx).await?;
+    }
+    Ok(status)
 }
 
 /// Returns the anchor of an intent, or `None` if all datacenters of its decision bucket have been

@@ -10,7 +10,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use atoll_paxos::{
     Acceptor, Ballot, HorizonVotes, PaxosRead, ReadStep, RegisterRecord, Stamped as _,
 };
-use atoll_ring::NodeId;
+use atoll_ring::{NodeId, OwnerList};
 use atoll_transport::BoxFuture;
 use atoll_wire::{
     AckLevel, ConsensusResult, ErrorCode, Failure, FetchRequest, GetRequest, ReadResponse,
@@ -18,7 +18,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     ReplicaReports, StrongCoordinator, expiry, intents, proposer, reject_quorum_options,
@@ -104,6 +104,36 @@ pub(super) async fn agreed_record(
     let scope = strong.cluster.scope_of(ctx.bucket, &key);
     let (_, record) = scope.wrap(read_newest(strong, key, ctx, strong.clock.now())).await?;
     Ok(record)
+}
+
+/// Writes the agreed record of a key back until one owner in each list of `witnesses` stores it.
+pub(super) async fn replicate(
+    strong: &Arc<StrongCoordinator>,
+    key: &Bytes,
+    witnesses: impl Fn(&KeyRoute, &RegisterRecord) -> Vec<OwnerList>,
+    ctx: RequestContext,
+) -> Result<(), Failure> {
+    for _ in 0..MAX_PLAIN_READ_ATTEMPTS {
+        let (mut read, record) = read_newest(strong, key.clone(), ctx, strong.clock.now()).await?;
+        let mut missing = witnesses(&read.route, &record.record()?);
+        missing.retain(|list| !list.iter().any(|owner| read.tally.holds(*owner)));
+        if !missing.is_empty() {
+            read.write_back(&record);
+        }
+        while !missing.is_empty()
+            && let Ok(Some((owner, vote))) = timeout_at(ctx.deadline, read.responses.next()).await
+        {
+            missing.retain(|list| !(list.contains(&owner) && matches!(vote, OwnerVote::Accepted)));
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        // The witnesses may have promised a higher ballot.
+        force_new_round(strong, &read.route, ctx).await;
+    }
+    let detail = "the decision of a transaction across buckets must reach a second datacenter, \
+                  but none of its owners there responded";
+    Err(Failure::refused(ErrorCode::NoOwnerReachable, detail))
 }
 
 /// Retries the read until a majority stores the same record.

@@ -436,14 +436,15 @@ impl TransactionHandle {
     async fn propagate_commit(
         self,
         strong: &Arc<StrongCoordinator>,
-        row: &Bytes,
+        anchor: &KeyRoute,
         others: &[Bytes],
     ) -> Result<(), Failure> {
         if mutation::is_on(Mutation::ForgetOutcomeEarly) {
-            strong.proposers.mark_finished(row, self.id);
+            strong.proposers.mark_finished(&anchor.row, self.id);
         }
+        decisions::await_witness(strong, anchor, self.id, self.ctx).await?;
         self.finish(strong, others, true).await?;
-        strong.proposers.mark_finished(row, self.id);
+        strong.proposers.mark_finished(&anchor.row, self.id);
         Ok(())
     }
 }
@@ -468,8 +469,7 @@ pub(super) fn on_committed(
     strong.tasks.spawn_in(route.scope(), async move {
         // Keys that cannot be notified now query the anchor when they are next accessed, or are
         // notified by a later cleanup or when the anchor's list of commits is full.
-        let is_finished =
-            transaction.propagate_commit(&coordinator, &route.row, &others).await.is_ok();
+        let is_finished = transaction.propagate_commit(&coordinator, &route, &others).await.is_ok();
         // A commit record keeps a tombstone from being collected, so that cleanup is not deferred.
         if is_finished && !(has_value && try_defer_cleanup(&coordinator, &route, id)) {
             drop(Box::pin(clean_up(&coordinator, &route, id)).await);
@@ -596,7 +596,7 @@ pub(super) async fn propagate_commits(
             yields: false,
             ctx: RequestContext { traced: TraceHandle::Off, ..ctx },
         };
-        async move { transaction.propagate_commit(strong, &route.row, &others).await }
+        async move { transaction.propagate_commit(strong, route, &others).await }
     };
     let results = join_all(record.committed().iter().map(propagate)).await;
     // One success frees enough space for the caller to continue.

@@ -147,7 +147,11 @@ pub(super) async fn write(
             let detail = format!("the key is corrupt on {me}, and no other owner can write it");
             return Failure::refused(ErrorCode::Corrupt, detail);
         }
-        let detail = format!("no owner of the key can be reached from {me}");
+        let is_owner = route.owners(route.bucket_n()).contains(me);
+        let detail = match proposer::check_can_propose(&strong.replica, &route) {
+            Err(own) if is_owner => format!("no owner can write the key: {}", own.detail),
+            _ => format!("no owner of the key can be reached from {me}"),
+        };
         Failure::refused(ErrorCode::NoOwnerReachable, detail)
     });
     Err(adjust_effect(failure, request.write.is_retry))
@@ -203,15 +207,22 @@ async fn propose_locally(
             {
                 return Err(decisions::pin_changed());
             }
+            // A cancel succeeds if the transaction has committed.
             Some(Ok(outcome))
                 if outcome.is_done()
-                    && let TransactionPhase::Commit { others } = &proposal.phase
-                    && !others.is_empty() =>
+                    && let TransactionPhase::Commit { .. } | TransactionPhase::Cancel =
+                        proposal.phase =>
             {
-                let since = proposal.since.max(outcome.revision());
-                let has_value =
-                    matches!(proposal.change, ValueChange::Put(_) | ValueChange::Add(_));
-                transact::on_committed(strong, route, (proposal.id, since), others, has_value);
+                if let TransactionPhase::Commit { others } = &proposal.phase
+                    && !others.is_empty()
+                {
+                    let since = proposal.since.max(outcome.revision());
+                    let has_value =
+                        matches!(proposal.change, ValueChange::Put(_) | ValueChange::Add(_));
+                    transact::on_committed(strong, route, (proposal.id, since), others, has_value);
+                }
+                let witnessed = decisions::await_witness(strong, route, proposal.id, ctx).await;
+                witnessed.map_err(|failure| Failure { effect: WriteEffect::Unknown, ..failure })?;
                 return Ok(decided);
             }
             _ => return Ok(decided),

@@ -181,6 +181,7 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::FinishWaitsForDropped
         | Mutation::CommitNamesPinnedKeys
         | Mutation::FinishOnlyKeyList
+        | Mutation::CommitWithoutWitness
         | Mutation::CheckFirstBucketOnly
         | Mutation::RestoreIgnoresForeignAnchor
         | Mutation::PrepareIgnoresPin

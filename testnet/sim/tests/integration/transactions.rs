@@ -19,8 +19,8 @@ use atoll_paxos::TransactionPhase;
 use atoll_ring::{DatacenterSet, NodeId};
 use atoll_transport::{Caller, CertificateHolder, Handler as _, HandlerReply};
 use atoll_wire::{
-    AccessChange, BucketId, Envelope, GetRequest, Grant, KeyRequest, ManyItem, ManyRequest,
-    Privilege, Reply, Request, Right, Role, Roles,
+    AccessChange, BucketId, BucketsQuery, Envelope, GetRequest, Grant, KeyRequest, ManyItem,
+    ManyRequest, Privilege, Reply, Request, Right, Role, Roles,
     bucket::{BucketSpec, Registry, decisions},
     limits::{BUCKETS_MAX, DECISION_BUCKETS_MAX},
 };
@@ -30,7 +30,7 @@ use tokio::time::{sleep, timeout};
 use self::fixture::{Attempt, Shop, in_bucket, is_finish};
 use crate::{
     cluster::TestCluster,
-    strong::{OVER_DEDUP_LIMIT, check},
+    strong::{OVER_DEDUP_LIMIT, check, fixture::drop_requests},
 };
 
 mod fixture;
@@ -57,6 +57,72 @@ fn committed_transaction_survives_the_loss_of_the_datacenter_of_a_pinned_bucket(
         shop.cluster.lose_datacenter("us").await;
         shop.has_increment(&attempt, 1).await
     });
+}
+
+/// `eu` receives no record of the anchor, and no finishing step for `stock`.
+#[test]
+fn pinned_buckets_agree_after_the_loss_of_a_datacenter_with_most_owners_of_the_anchor() {
+    fn is_lost(request: &Request) -> bool {
+        match request {
+            Request::Replicate(it) => it.key.windows(10).any(|name| name == b"decisions/"),
+            Request::StrongWrite(it) => is_finish(request) && it.write.key.ends_with(b"stock"),
+            _ => false,
+        }
+    }
+    check(Mutation::CommitWithoutWitness, async || {
+        let mut shop =
+            Shop::start_with_majority_in_us(&["orders@us", "stock@eu", "users@eu"]).await;
+        let (eu, us) = (shop.cluster.nodes_in("eu"), shop.cluster.nodes_in("us"));
+        let attempt = shop.plan_at(us[0], &["orders", "stock", "users"]).await;
+        drop_requests(&shop.cluster, &eu, is_lost);
+        let outcome = shop.send(us[0], &attempt, false).await;
+        assert!(outcome.as_ref().err().is_none_or(|it| it.effect == WriteEffect::Unknown));
+        // A reader in `eu` would copy the anchor's record there.
+        let in_us = Attempt { proposers: [us[0]; 2], ..attempt.clone() };
+        let was_visible = shop.has_increment(&in_us, 1).await;
+        shop.drop_bucket("orders").await;
+        shop.cluster.crash_all(&us);
+        shop.drop_requests(|_| false);
+        shop.cluster.lose_datacenter("us").await;
+        let stock = shop.has_increment(&attempt, 1).await;
+        stock == shop.has_increment(&attempt, 2).await
+            && (stock || !(outcome.is_ok() || was_visible))
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn acknowledged_transaction_survives_the_loss_of_most_owners_of_its_anchor() {
+    let mut shop = Shop::start_with_majority_in_us(&["orders@us", "stock@eu"]).await;
+    let proposer = shop.cluster.nodes_in("us")[0];
+    let attempt = shop.plan_at(proposer, &["orders", "stock"]).await;
+    shop.drop_requests(is_finish);
+    shop.send(proposer, &attempt, false).await.expect("all nodes are up");
+    shop.drop_bucket("orders").await;
+    shop.cluster.lose_datacenter("us").await;
+    assert!(shop.has_increment(&attempt, 1).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn unpinned_buckets_need_only_the_datacenter_with_most_of_their_owners() {
+    let shop = Shop::start_with_majority_in_us(&["orders", "stock"]).await;
+    let proposer = shop.cluster.nodes_in("us")[0];
+    let attempt = shop.plan_at(proposer, &["orders", "stock"]).await;
+    shop.cluster.cut_off("eu");
+    shop.cluster.settle().await;
+    shop.send(proposer, &attempt, false).await.expect("us is a majority of all keys");
+}
+
+/// No node has received the first attempt.
+#[tokio::test(start_paused = true)]
+async fn retry_learns_its_outcome_if_an_alteration_preceded_the_first_use_of_its_anchor() {
+    let (mut shop, buckets) = (Shop::start_datacenters(&US_BUCKETS).await, ["orders", "stock"]);
+    let attempt = shop.plan(&buckets).await;
+    shop.cluster.apply_change(shop.pin(&buckets, &[]).await).await;
+    let failure = shop.send(N1, &attempt, true).await.expect_err("the anchor is outgrown");
+    assert_eq!(
+        (failure.code, failure.effect),
+        (ErrorCode::TransactionAborted, WriteEffect::NotApplied)
+    );
 }
 
 /// The finishing steps are lost until the anchor's proposer has given up.
@@ -303,7 +369,14 @@ async fn decision_bucket_is_hidden_and_serves_no_other_request() {
     let attempt = shop.plan(&["orders", "stock"]).await;
     shop.send(N1, &attempt, false).await.expect("all nodes are up");
     let registry = shop.client.buckets(None, Duration::from_secs(1)).await.expect("up");
-    assert_eq!(registry.entries().count(), 3);
+    assert_eq!((registry.user_entries().count(), registry.entries().count()), (3, 4));
+    let list = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+    let in_default = Attempt { decisions: shop.id("default").await, ..attempt.clone() };
+    let Reply::Buckets(listed) = send_as_ann(&shop, N1, &in_default, list).await else {
+        panic!("every user may list the buckets")
+    };
+    let listed = Registry::decode(&listed.registry, 3).expect("a valid registry");
+    assert_eq!(listed.entries().count(), 3, "only operators receive decision buckets");
 
     let get = GetRequest { key: decisions::anchor_key(attempt.operation), ..GetRequest::default() };
     let many =
@@ -439,6 +512,9 @@ async fn failure_identifies_its_entry_and_changes_nothing() {
     let eventual = client.transaction().add(b"a", 1).put(b"a", "x").in_bucket("default");
     let error = eventual.commit(&in_bucket("stock")).await.expect_err("it is not strong");
     let expected = (Some(ErrorCode::WrongKind), WriteEffect::NotApplied, Some(1));
+    assert_eq!((error.code(), error.effect(), error.entry()), expected);
+    let keys = [("stock", "a".into()), ("default", "a".into())];
+    let error = client.snapshot_across(&keys, &Options::default()).await.expect_err("likewise");
     assert_eq!((error.code(), error.effect(), error.entry()), expected);
 }
 

@@ -1,7 +1,7 @@
 //! A cluster with several strong buckets, in which a test chooses the anchor of a transaction and
 //! the steps that are lost.
 
-use std::{sync::Arc, time::Duration};
+use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use atoll_client::{Client, Kind, Options, ReadValue, TransportSettings};
 use atoll_node::{
@@ -76,6 +76,12 @@ impl Shop {
         Shop::new(TestCluster::start_datacenters("eu=3,us=3", "3", rtt).await, buckets).await
     }
 
+    /// Starts two nodes in `eu` and three in `us`, all of which are owners of every partition.
+    pub async fn start_with_majority_in_us(buckets: &[&str]) -> Shop {
+        let (sizes, rtt) = ("eu=2,us=3", Duration::from_millis(10));
+        Shop::new(TestCluster::start_datacenters(sizes, sizes, rtt).await, buckets).await
+    }
+
     async fn new(cluster: TestCluster, buckets: &[&str]) -> Shop {
         let shop = Shop { client: connect(&cluster, 1).await, cluster };
         for bucket in buckets {
@@ -137,7 +143,10 @@ impl Shop {
 
     fn proposer(&self, bucket: BucketId, replication: Replication, key: &[u8]) -> NodeId {
         let view = &self.cluster.view;
-        view.owners(view.partition(bucket.token(key))).of(replication).all()[0]
+        let owners = view.owners(view.partition(bucket.token(key))).of(replication);
+        let size =
+            |node: &NodeId| view.datacenter_of(*node).map(|id| owners.in_datacenter(id).max_len());
+        owners.all().into_iter().min_by_key(|node| Reverse(size(node))).expect("it has owners")
     }
 
     /// Plans an attempt whose anchor's proposer is the first node in the anchor's datacenters.
