@@ -354,7 +354,7 @@ fn check_bucket_exists(registry: &Registry, bucket: &BucketPattern) -> CliResult
     if name.ends_with('*') || registry.resolve(name).is_ok() {
         return Ok(());
     }
-    let active = registry.entries().filter(|(_, entry)| !entry.dropped);
+    let active = registry.user_entries().filter(|(_, entry)| !entry.dropped);
     let mut names: Vec<&str> = active.map(|(_, entry)| entry.definition.name.as_str()).collect();
     names.sort_unstable();
     let more = if names.len() > SUGGESTIONS_MAX { ", …" } else { "" };

@@ -82,8 +82,7 @@ async fn check(client: &Arc<Client>, nodes: &[NodeId]) -> CliResult<StopCheck> {
     }
     Ok(match client.buckets(None, REQUEST_TIMEOUT).await {
         Ok(registry) => {
-            let buckets = registry.entries().filter(|(_, entry)| !entry.dropped);
-            let buckets = buckets.map(|(_, entry)| &entry.definition);
+            let buckets = registry.in_use(&status.view).map(|(_, entry)| &entry.definition);
             StopCheck::new(&status.view, &status.nodes, buckets, nodes)
         }
         Err(error) => {

@@ -239,7 +239,7 @@ pub fn documents(
     registry: &Registry,
     predicate: impl Fn(&RegistryEntry) -> bool,
 ) -> Vec<BucketDocument> {
-    let selected = registry.entries().filter(|(_, entry)| predicate(entry));
+    let selected = registry.user_entries().filter(|(_, entry)| predicate(entry));
     let mut buckets: Vec<BucketDocument> =
         selected.map(|(id, entry)| document(view, registry, id, entry)).collect();
     buckets.sort_by(|a, b| {

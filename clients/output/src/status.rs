@@ -99,7 +99,7 @@ impl ClusterStatus {
         let responses = join_all(view.members().iter().map(query_member)).await;
         let registry = fetch_registry(client, &responses, timeout);
         let (reports, registry) = join(client.moves(timeout), registry).await;
-        let live = registry.iter().flat_map(|it| it.entries()).filter(|(_, it)| !it.dropped);
+        let live = registry.iter().flat_map(|it| it.in_use(&view));
         // Each partition of a bucket that is being altered has one or both of its replications.
         let transitions = live.map(|(id, entry)| view.replication(id.on_ring(&entry.definition)));
         let replications = transitions.flat_map(|it| [it.from, it.to]).collect();

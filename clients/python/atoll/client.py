@@ -130,6 +130,7 @@ class Atoll:
 
         The properties are those of `atoll bucket create`, e.g. `w="all"`, `strict=True`, `ttl=3600`
         or `value_bytes_max=1024`. Raises `BucketExistsError` if a different bucket has the name.
+        If an operator has altered the bucket, omitted settings are not compared.
         """
         if isinstance(datacenters, str):
             datacenters = datacenters.split(",")

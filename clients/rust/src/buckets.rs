@@ -191,7 +191,7 @@ impl Client {
             let state = if reply.is_some() { BuildState::Pending } else { BuildState::Unreachable };
             let (own, builds) =
                 reply.unwrap_or_else(|| (Registry::new(view.bucket_n()), Vec::new()));
-            for (bucket, entry) in newest.entries().filter(|(_, entry)| !entry.dropped) {
+            for (bucket, entry) in newest.user_entries().filter(|(_, entry)| !entry.dropped) {
                 for index in IndexKind::ALL {
                     let hash =
                         |entry: &Arc<RegistryEntry>| entry.definition.layout.index_hash(index);

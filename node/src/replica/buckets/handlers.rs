@@ -27,7 +27,7 @@ use crate::{
     storage::commit::CommitTicket,
 };
 
-/// Returns the registry. Nodes and operators receive all grants; users receive only their own.
+/// Returns the registry. Users receive only their own grants, and no decision buckets.
 pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller) -> Reply {
     if query.tokens.is_some()
         && let Err(refusal) = check_tokens_are_current(replica)
@@ -52,10 +52,8 @@ pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller
         });
     }
     let mut registry = replica.buckets.registry();
-    if caller.node.is_none() {
-        registry.hide_decision_buckets();
-    }
     if !caller.holder.roles.contains(Role::Node) && !caller.holder.roles.contains(Role::Operator) {
+        registry.hide_decision_buckets();
         let visible = registry.access().visible_to(&caller.holder.name);
         registry.set_access(visible);
     }

@@ -35,7 +35,8 @@ impl Layout {
     }
 
     /// Returns this layout with the update applied, without validating the result.
-    pub(super) fn with_update(&self, update: &PropertyUpdate) -> Layout {
+    #[must_use]
+    pub fn with_update(&self, update: &PropertyUpdate) -> Layout {
         let is_kept = |property| !update.unset.contains(&property);
         let index = update.index.clone().or_else(|| self.index.clone());
         Layout {

@@ -30,8 +30,8 @@ use atoll_ring::{DatacenterEntry, DatacenterSet, Replication, View};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    BucketId, BucketName, BucketSpec, DEFAULT_BUCKET, Definition, DefinitionError, MinRevision,
-    PinnedDatacenters, PropertyUpdate, decisions,
+    BucketId, BucketName, BucketSpec, DEFAULT_BUCKET, Definition, DefinitionError, Layout,
+    MinRevision, PinnedDatacenters, PropertyUpdate, decisions,
 };
 use crate::{
     access::{AccessControl, GrantError},
@@ -256,7 +256,7 @@ impl Registry {
             .filter(move |(id, entry)| !entry.dropped && (!id.holds_decisions() || may_serve(*id)))
     }
 
-    /// Removes the decision buckets from a copy that is sent to a client.
+    /// Removes the decision buckets from a copy that is sent to a user who is not an operator.
     pub fn hide_decision_buckets(&mut self) {
         self.entries.retain(|id, _| !id.holds_decisions());
     }
@@ -330,7 +330,8 @@ impl Registry {
     }
 
     /// Creates a bucket in a cluster with this datacenter table. Returns its ID and whether it is
-    /// new. An existing bucket with an identical definition is not an error.
+    /// new. An existing bucket with an identical definition is not an error. If that bucket has
+    /// been altered, the settings that `spec` omits are not compared.
     ///
     /// # Errors
     /// Fails without modifying the registry if the definition is invalid, the name is in use, or
@@ -376,15 +377,30 @@ impl Registry {
         };
         let (initial_n, initial_pin) = placement_of(&entry.definition);
         let existing = &Definition { initial_n, initial_pin, ..entry.definition.clone() };
-        let is_identical = (spec.kind, n, &datacenters, &spec.layout, spec.properties)
-            == (
-                existing.kind,
-                existing.initial_n,
-                &existing.initial_pin,
-                &existing.layout,
-                existing.properties,
-            );
-        if is_identical { Ok((id, false)) } else { Err(BucketChangeError::exists(existing)) }
+        let mut requested = Definition {
+            kind: spec.kind,
+            initial_n: n,
+            initial_pin: datacenters,
+            layout: spec.layout.clone(),
+            properties: spec.properties,
+            ..existing.clone()
+        };
+        // An application may create its buckets at every start, also after an operator's changes.
+        if *existing != entry.definition {
+            requested.initial_n = spec.n.unwrap_or(existing.initial_n);
+            if spec.datacenters.is_empty() {
+                requested.initial_pin = existing.initial_pin.clone();
+            }
+        }
+        if entry.version.number > 1 {
+            let Layout { sorted, index, feed } = requested.layout;
+            let named = PropertyUpdate { unset: Vec::new(), feed, index, set: spec.properties };
+            requested.layout = Layout { sorted, ..existing.layout.with_update(&named) };
+            requested.properties = existing.properties.with_update(&named);
+        }
+        (requested == *existing)
+            .then_some((id, false))
+            .ok_or_else(|| BucketChangeError::exists(existing))
     }
 
     /// Creates a staged bucket, and drops those that interrupted restores of this name have left.

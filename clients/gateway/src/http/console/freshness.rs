@@ -83,7 +83,7 @@ pub(crate) async fn traffic(
     let registry = client.buckets(None, Duration::from_secs(1)).await;
     let registry = registry.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
     let live =
-        registry.entries().filter(|(_, it)| !it.dropped && it.definition.kind != Kind::Strong);
+        registry.user_entries().filter(|(_, it)| !it.dropped && it.definition.kind != Kind::Strong);
     let names = live.map(|(_, entry)| entry.definition.name.to_string());
     let describe = async |bucket: String| {
         let traffic = RecentTraffic::fetch(client, &bucket).await?;

@@ -257,6 +257,27 @@ fn create_is_idempotent_and_rejects_conflicting_definitions() {
     assert_eq!(registry, before);
 }
 
+#[test]
+fn create_accepts_an_altered_bucket_unless_it_names_another_setting() {
+    let (mut registry, table) = (Registry::new(3), table("dc1=3"));
+    let (id, spec) = (create(&mut registry, "a", Kind::Lww, 3), bucket_spec("a", Kind::Lww, 3));
+    let with_ttl = |ms| Properties { ttl_ms: Some(ms), ..Properties::default() };
+    let update = PropertyUpdate { feed: true, set: with_ttl(1000), ..PropertyUpdate::default() };
+    assert_eq!(registry.alter(id, &update, 1), Ok(true));
+    for matching in [spec.clone(), BucketSpec { properties: with_ttl(1000), ..spec.clone() }] {
+        assert_eq!(registry.create(&matching, &table, 1), Ok((id, false)));
+    }
+    for other in [
+        BucketSpec { properties: with_ttl(2000), ..spec.clone() },
+        BucketSpec { layout: Layout { sorted: true, ..Layout::default() }, ..spec.clone() },
+        BucketSpec { n: Some(2), ..spec.clone() },
+        BucketSpec { kind: Kind::Map, ..spec },
+    ] {
+        let refused = registry.create(&other, &table, 1);
+        assert!(matches!(refused, Err(BucketChangeError::Exists { .. })), "{other:?}");
+    }
+}
+
 /// `default` always exists and can be altered. Neither a request nor a peer's registry can drop it.
 #[test]
 fn default_bucket_cannot_be_dropped() {
