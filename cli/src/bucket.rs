@@ -54,7 +54,7 @@ Examples:
 
 The kind and --sorted are fixed; other properties can be altered.
 The command succeeds if an identical bucket already exists, and exits with 8 if a different bucket
-has the name.")]
+has the name. If the bucket has been altered, omitted settings are not compared.")]
     Create(BucketCreateArgs),
     /// List the buckets, or show one in detail
     #[command(after_help = "\
@@ -321,7 +321,15 @@ impl BucketAlterArgs {
             let hint = format!("create a new bucket and copy the data from `{}`", self.name);
             return Err(CliError::refused(message).hint(hint));
         }
-        let has_properties = self.update() != PropertyUpdate::default();
+        let update = self.update();
+        let named = PropertyUpdate { unset: Vec::new(), ..update.clone() };
+        let effect =
+            |it| (Layout::default().with_update(it), Properties::default().with_update(it));
+        if effect(&update) != effect(&named) {
+            return Err(CliError::unchanged("--unset names a property that the command also sets"));
+        }
+        self.replication.check()?;
+        let has_properties = update != PropertyUpdate::default();
         if has_properties && self.replication.is_given() {
             let message = "--n and --datacenters cannot be combined with other changes";
             return Err(CliError::unchanged(message).hint("run `atoll bucket alter` once for each"));

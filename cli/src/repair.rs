@@ -74,8 +74,8 @@ pub struct RepairRunArgs {
     #[arg(long)]
     accept_loss: bool,
 
-    /// Maximum time to wait for the repair
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = humantime::parse_duration)]
+    /// Maximum time to wait for the repair; restored nodes first verify their data for a minute
+    #[arg(long, value_name = "DURATION", default_value = "3m", value_parser = humantime::parse_duration)]
     timeout: Duration,
 }
 

@@ -404,7 +404,7 @@ impl View {
                 continue;
             }
             let replication = Transition { from, to };
-            self.check_direction(replication, alteration, &(name.clone(), *bucket))?;
+            self.check_direction(replication, alteration, name)?;
             let ever = self.datacenters_ever(*bucket).union(to.datacenters);
             let entry = AlteredBucket { id, initial: bucket.initial, replication, ever };
             let table = &mut self.alterations;
@@ -433,7 +433,7 @@ impl View {
         &self,
         transition: Transition,
         alteration: &Alteration,
-        bucket: &(String, RingBucket),
+        name: &str,
     ) -> Result<(), Rejected> {
         let (wider, available) = (transition.wider(), self.target_datacenters());
         let effect = |it: Replication| (it.n, it.datacenters.intersection(available));
@@ -442,13 +442,14 @@ impl View {
         }
         let names = effect(wider).1.iter().filter_map(|id| self.datacenter_name(id));
         let datacenters = Some(names.filter(|_| wider.is_pinned()).collect());
-        let second = Alteration { buckets: vec![bucket.clone()], ..alteration.clone() };
-        let first = Alteration { n: second.n.map(|_| wider.n), datacenters, ..second.clone() };
+        let mut buckets = alteration.buckets.clone();
+        buckets.retain(|(_, bucket)| self.replication(*bucket).from == transition.from);
+        let first = Alteration { buckets, n: alteration.n.map(|_| wider.n), datacenters };
         Err(refused(format!(
-            "one alteration cannot both add and remove owners of `{}`; run `{} --wait`, then `{}`",
-            bucket.0,
+            "one alteration cannot both add and remove owners of `{name}`; run `{} --wait`, then \
+             `{}`",
             first.command(),
-            second.command()
+            alteration.command()
         )))
     }
 

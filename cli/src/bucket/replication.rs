@@ -17,26 +17,25 @@ use crate::{
 /// The arguments of `atoll bucket alter` that change the replication.
 #[derive(Args)]
 #[command(next_help_heading = "Replication")]
-#[command(group = clap::ArgGroup::new("replication").multiple(true))]
 pub struct ReplicationArgs {
     /// Further buckets that receive the same --n or --datacenters
-    #[arg(value_name = "NAME", requires = "replication", help_heading = "Arguments")]
+    #[arg(value_name = "NAME", help_heading = "Arguments")]
     others: Vec<String>,
 
     /// New replication factor per datacenter, from 1 to the cluster's number of replicas
-    #[arg(short, long, group = "replication")]
+    #[arg(short, long)]
     n: Option<u8>,
 
     /// Store the bucket only in these datacenters, e.g. eu,us; `all` includes future ones
-    #[arg(long, value_name = "NAMES|all", value_delimiter = ',', group = "replication")]
+    #[arg(long, value_name = "NAMES|all", value_delimiter = ',')]
     datacenters: Option<Vec<Datacenter>>,
 
     /// Show the plan without committing it; redirect the output to save it for `atoll ring commit`
-    #[arg(long, requires = "replication", conflicts_with_all = ["yes", "wait"])]
+    #[arg(long, conflicts_with_all = ["yes", "wait"])]
     dry_run: bool,
 
     /// Do not prompt for confirmation
-    #[arg(short, long, requires = "replication")]
+    #[arg(short, long)]
     yes: bool,
 }
 
@@ -44,6 +43,15 @@ impl ReplicationArgs {
     /// Returns true if the command changes the N or the datacenters.
     pub fn is_given(&self) -> bool {
         self.n.is_some() || self.datacenters.is_some()
+    }
+
+    /// Refuses the arguments that need a plan if the change has none.
+    pub fn check(&self) -> CliResult<()> {
+        if self.is_given() || (self.others.is_empty() && !self.dry_run) {
+            return Ok(());
+        }
+        let message = "several buckets and --dry-run apply only to --n and --datacenters";
+        Err(CliError::unchanged(message).hint("make other changes to one bucket at a time"))
     }
 }
 

@@ -45,7 +45,9 @@ pub async fn until_complete(
         if has_moved && is_alteration && is_cancelled(&view, topology_change) {
             line.clear();
             let error = CliError::new(Exit::Other, "the alteration was cancelled");
-            return Err(error.hint("see `atoll bucket list`, then repeat the command"));
+            return Err(
+                error.hint("finish it with `atoll ring resume`, or add --reverse to undo it")
+            );
         }
         if has_moved && (!is_alteration || is_cleaned_up(client, &view).await) {
             line.clear();
@@ -132,6 +134,9 @@ impl ProgressLine {
     pub fn update(&mut self, text: &str) {
         let now = Instant::now();
         if std::io::stderr().is_terminal() {
+            if self.printed_at.is_none() {
+                eprintln!("waiting; Ctrl-C stops only the waiting, and the work continues");
+            }
             eprint!("\r\x1b[2K{text} ");
         } else if self.printed_at.is_none_or(|before| now >= before + PRINT_INTERVAL) {
             eprintln!("{text}");

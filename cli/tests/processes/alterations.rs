@@ -59,6 +59,10 @@ fn status_prints_the_command_that_gives_a_bucket_all_replicas() {
         (&["a", "missing", "--n", "2", "--yes"], "no bucket `missing`"),
         (&["a", "--datacenters", "mars", "--yes"], "choose from dc1"),
         (&["a", "--n", "2", "-r", "1", "--yes"], "cannot be combined"),
+        (&["a", "b", "--feed"], "apply only to --n"),
+        (&["a", "--feed", "--dry-run"], "apply only to --n"),
+        (&["b", "--feed", "--unset", "feed"], "also sets"),
+        (&["b", "-w", "2", "--unset", "w"], "also sets"),
     ] {
         assert_refused(&testnet, &[&["bucket", "alter"], arguments].concat(), fragment);
     }
@@ -113,7 +117,7 @@ fn cancelled_alteration_is_reported_and_can_be_reversed_or_resumed() {
         testnet.ok(&["testnet", "start", "n4"]);
         assert_eq!(bucket()["altering"]["cancelled"], true);
         let status = document(&testnet, &["status"]);
-        assert_eq!(warnings(&status)[0], ("alteration_cancelled", "atoll ring resume"));
+        assert_eq!(warnings(&status), [("alteration_cancelled", "atoll ring resume")]);
         let another = ["bucket", "alter", "default", "--n", "1", "--yes"];
         assert_refused(&testnet, &another, "atoll ring resume");
         let waited = testnet.run(&["bucket", "alter", "default", "--wait"]);
@@ -137,6 +141,15 @@ fn strong_bucket_moves_to_another_datacenter_in_two_steps() {
     testnet.ok(&pin("eu"));
     assert_eq!(owners(&testnet, "a"), json!(["n1"]));
     assert_refused(&testnet, &pin("us"), "atoll bucket alter a --datacenters eu,us --wait");
+    testnet.create_bucket("a", "strong");
+    testnet.ok(&["bucket", "create", "b", "--kind", "lww", "--datacenters", "eu"]);
+    let both = ["bucket", "alter", "a", "b", "--datacenters", "us", "--yes"];
+    assert_refused(
+        &testnet,
+        &both,
+        "alter a b --datacenters eu,us --wait`, then `atoll bucket alter a b",
+    );
+    testnet.ok(&["bucket", "drop", "b", "--yes"]);
     assert_refused(&testnet, &["cluster", "replicas", "eu=0", "--yes"], "pinned to no other: a");
     testnet.ok(&pin("all"));
     testnet.ok(&pin("us"));
@@ -147,4 +160,27 @@ fn strong_bucket_moves_to_another_datacenter_in_two_steps() {
     let in_eu = (&status["nodes"][0]["status"]["keys"], &status["left_over"]);
     assert_eq!(in_eu, (&json!(0), &json!(0)), "{status}");
     assert_eq!(testnet.until_ok(&["get", "k", "--bucket", "a", "--raw"]), "v");
+}
+
+#[test]
+fn decision_bucket_counts_for_ok_to_stop_and_is_not_listed() {
+    let testnet = ProcessTestnet::up_with_partitions(3, 20_600, 8);
+    for name in ["orders", "stock"] {
+        testnet.ok(&["bucket", "create", name, "--kind", "strong"]);
+    }
+    testnet.until_ok(&[
+        "tx",
+        "--bucket",
+        "orders",
+        "-e",
+        "put a 1",
+        "-e",
+        "put b 1 --bucket stock",
+    ]);
+    for command in [&["bucket", "list"][..], &["status"]] {
+        let shown = document(&testnet, command).to_string();
+        assert!(!shown.contains("*decisions"), "{shown}");
+    }
+    let reasons = document(&testnet, &["cluster", "ok-to-stop", "n1", "n2"])["reasons"].to_string();
+    assert!(reasons.contains("*decisions"), "{reasons}");
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use atoll_antientropy::{Increment, Kind, Operation};
 use atoll_wire::{
-    BucketId, ConsensusResult, ErrorCode, Reply, TransactionPart, bucket::DEFAULT_BUCKET,
+    BucketId, ConsensusResult, ErrorCode, Failure, Reply, TransactionPart, bucket::DEFAULT_BUCKET,
     limits::TRANSACTION_KEYS_MAX, row_key,
 };
 use bytes::Bytes;
@@ -94,7 +94,9 @@ impl Client {
             let options = Options { bucket: Some(bucket.into()), ..options.clone() };
             if !self.is_strong(&options).await? {
                 let reason = format!("cannot read `{bucket}`: {SNAPSHOTS_NEED_STRONG_BUCKET}");
-                return Err(RequestError::Limit(reason));
+                let entry = u8::try_from(positions[0]).ok();
+                let failure = Failure { entry, ..Failure::refused(ErrorCode::WrongKind, reason) };
+                return Err(RequestError::Failed(Box::new(failure)));
             }
             groups.push((positions, keys, options));
         }

@@ -20,15 +20,19 @@ use atoll_output::{
     options::parse_ttl,
 };
 use atoll_wire::{Right, limits::TRANSACTION_KEYS_MAX};
-use axum::{http::StatusCode, response::Response};
+use axum::{body::HttpBody as _, http::StatusCode, response::Response};
 use serde::Deserialize;
 
-use crate::http::{
-    idempotency::run_to_completion,
-    keys::document,
-    operation::{JsonBytes, JsonInteger, TrueOnly},
-    problem::{HttpProblem, RequestKind},
-    request::GatewayRequest,
+use crate::{
+    http::{
+        idempotency::run_to_completion,
+        keys::document,
+        operation::{JsonBytes, JsonInteger, TrueOnly},
+        problem::{HttpProblem, RequestKind},
+        request::GatewayRequest,
+        response::too_many_unread,
+    },
+    quota::Pool,
 };
 
 /// The default transaction timeout, the same as on the command line.
@@ -120,8 +124,12 @@ pub(crate) async fn snapshot(request: &GatewayRequest) -> Result<Response, HttpP
     let addresses: Vec<_> = keys.iter().map(EntryName::address).collect();
     let reads = request.gateway.client.snapshot_across(&addresses, &request.query.options).await;
     check_rights(request, &keys, Right::Read)?;
-    let reads = reads.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
-    Ok(document(&key::snapshot(&keys, &reads)))
+    let reads = reads.map_err(|error| problem(RequestKind::Read, &keys, error.entry(), &error))?;
+    let response = document(&key::snapshot(&keys, &reads));
+    // The response to a POST request cannot be refused later, because it may report a write.
+    let bytes = response.body().size_hint().lower() as usize;
+    request.usage.account.reserve(Pool::ResponseBytes, bytes).map_err(|_| too_many_unread())?;
+    Ok(response)
 }
 
 fn entry_name(request: &GatewayRequest, bucket: &Option<String>, name: RowName) -> EntryName {

@@ -39,10 +39,17 @@ pub fn warnings(view: &View, registry: &Registry) -> Vec<BucketWarning> {
     let mut found: BTreeMap<Problem, Vec<(String, RingBucket)>> = BTreeMap::new();
     let mut cancelled = Vec::new();
     let available = view.target_datacenters();
-    for (id, entry) in registry.entries().filter(|(_, entry)| !entry.dropped && !entry.is_staged) {
+    for (id, entry) in
+        registry.user_entries().filter(|(_, entry)| !entry.dropped && !entry.is_staged)
+    {
         let (definition, bucket) = (&entry.definition, id.on_ring(&entry.definition));
         let (name, transition) =
             (|| super::qualified_name(registry, id, entry), view.replication(bucket));
+        if !transition.is_settled() && !view.is_alteration_running() {
+            // Its partitions differ, and any other alteration would be refused.
+            cancelled.push(name());
+            continue;
+        }
         let mut add = |problem| found.entry(problem).or_default().push((name(), bucket));
         let (n, replicas) = (transition.to.n, view.max_replicas_in(transition.to.datacenters));
         if n < replicas {
@@ -65,7 +72,6 @@ pub fn warnings(view: &View, registry: &Registry) -> Vec<BucketWarning> {
             let home = available.iter().take(1).filter_map(|id| view.datacenter_name(id));
             add(("spans_datacenters", summary, None, Some(home.collect())));
         }
-        cancelled.extend((!transition.is_settled() && !view.is_alteration_running()).then(name));
     }
     let mut all = Vec::new();
     if let Some(finished) = view.alteration_progress().filter(|_| !cancelled.is_empty()) {
