@@ -204,6 +204,8 @@ pub enum Mutation {
     PrepareIgnoresPin,
     /// An alteration adds datacenters without resolving the intents of narrower decision buckets.
     AlterKeepsIntents,
+    /// A node becomes a bucket's only owner without reading its records.
+    SoleOwnerSkipsScrub,
     /// A session's context is ignored.
     ForgetSession,
     /// A retried session increment is applied twice.
@@ -381,7 +383,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 182] = [
+    pub const ALL: [Mutation; 183] = [
         Mutation::SwitchAtOnce,
         Mutation::NoCopyOnShrink,
         Mutation::OneSource,
@@ -478,6 +480,7 @@ impl Mutation {
         Mutation::RestoreIgnoresForeignAnchor,
         Mutation::PrepareIgnoresPin,
         Mutation::AlterKeepsIntents,
+        Mutation::SoleOwnerSkipsScrub,
         Mutation::ForgetSession,
         Mutation::CountTwice,
         Mutation::RemoveUnseen,

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{NodeId, Partition};
+use atoll_ring::{NodeId, Partition, PartitionOwners};
 use atoll_wire::{CopyRequest, CopyRows};
 use bytes::Bytes;
 use futures_util::{
@@ -38,6 +38,7 @@ use crate::{
     flow::Backoff,
     gc::catch_up::{self, CompareMode},
     mutation::{self, Mutation},
+    repair::scrub,
     replica::{
         LocalReplica,
         trust::{Purpose, Rows},
@@ -156,6 +157,17 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
         }
         known_corrupt.extend(new);
     }
+    if becomes_sole_owner(&rebalance.replica, partition)
+        && !mutation::is_on(Mutation::SoleOwnerSkipsScrub)
+    {
+        // Equal trees say nothing about the records, and only the leaving owners can repair one.
+        if scrub::check_partition(&rebalance.replica, partition).await.is_err() {
+            return;
+        }
+        while !rebalance.replica.trust.counts(Rows::Partition(partition), Purpose::Record) {
+            tokio::time::sleep(RETRY_DELAY_MAX).await;
+        }
+    }
     if rebalance.replica.disk.synced().done().await.is_err() {
         return; // Storage failed; the node is stopping.
     }
@@ -170,6 +182,17 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
         tracing::info!(%partition, %session, "partition copied");
         rebalance.mark_copied(partition, session);
     }
+}
+
+/// Returns true if the move leaves this node as the only owner of a bucket that it shares so far.
+fn becomes_sole_owner(replica: &LocalReplica, partition: Partition) -> bool {
+    let (view, me) = (replica.cluster.view(), replica.cluster.id);
+    replica.buckets.registry().in_use(&view).any(|(id, entry)| {
+        match view.bucket_owners(partition, id.on_ring(&entry.definition)) {
+            PartitionOwners::Joint { old, new } => *new == [me] && old.len() > 1,
+            PartitionOwners::One(_) => false,
+        }
+    })
 }
 
 /// Returns the partition's locally corrupt rows, each with the ID of the corruption event.

@@ -262,6 +262,24 @@ fn bytes_of(page: &[(Bytes, Bytes)]) -> u64 {
     page.iter().map(|(row, value)| (row.len() + value.len()) as u64).sum()
 }
 
+/// Reads every record of a partition now, which quarantines those that are corrupt or lost.
+pub(crate) async fn check_partition(
+    replica: &LocalReplica,
+    partition: Partition,
+) -> Result<(), StoreError> {
+    let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), None);
+    let mut pages = replica.disk.pages(scan);
+    while let Some(page) = pages.next().await? {
+        let keys: Vec<Bytes> = page.iter().map(|(row, _)| rows::data_of_digest(row)).collect();
+        for batch in keys.chunks(SCAN_BATCH_ROWS) {
+            let work = replica.pacer.begin().await;
+            check_records(replica, batch).await?;
+            work.end().await;
+        }
+    }
+    Ok(())
+}
+
 /// Checks the records of these keys, and returns their total size.
 async fn check_records(replica: &LocalReplica, keys: &[Bytes]) -> Result<u64, StoreError> {
     replica.disk.prefetch(keys.to_vec()).await;

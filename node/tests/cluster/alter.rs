@@ -678,3 +678,14 @@ pub async fn hint_in_a_former_datacenter_survives_gc() {
     assert_eq!(values(&cluster.get(N1, &key, &ALL).await.expect("the owners are up")), ["v"]);
     assert_eq!(holders(&cluster, &cluster.row(other)), BTreeSet::new());
 }
+
+/// The record's digest is intact, so the comparison of the trees does not reveal the damage.
+#[tokio::test(start_paused = true)]
+pub async fn remaining_owner_repairs_its_corrupt_record() {
+    let mut cluster = start(3, 3, 3).await;
+    cluster.put(N1, KEY, KEY, &blind(), &ALL).await.expect("the owners are up");
+    let remaining = cluster.owners(KEY)[0];
+    assert!(cluster.store(remaining).damage(Keyspace::Data, &cluster.row(KEY)));
+    cluster.apply_change(set_n(&cluster, &[], 1)).await;
+    assert_copies(&cluster, &[KEY.to_owned()], 1).await;
+}

@@ -186,6 +186,7 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::RestoreIgnoresForeignAnchor
         | Mutation::PrepareIgnoresPin
         | Mutation::AlterKeepsIntents
+        | Mutation::SoleOwnerSkipsScrub
         | Mutation::MovedRecordIsVote
         | Mutation::RefusedIsNotApplied
         | Mutation::RaiseSince

@@ -10,7 +10,7 @@ mod scenarios;
 
 #[test]
 fn each_alteration_mutation_is_detected() {
-    let table: [(Mutation, fn()); 12] = [
+    let table: [(Mutation, fn()); 13] = [
         (Mutation::SwitchAtOnce, scenarios::new_owners_receive_a_write_that_the_first_owner_missed),
         (Mutation::OneSource, scenarios::new_owners_receive_a_write_that_the_first_owner_missed),
         (Mutation::NoCopyOnShrink, scenarios::remaining_owner_receives_a_write_that_it_missed),
@@ -28,6 +28,7 @@ fn each_alteration_mutation_is_detected() {
             Mutation::RecoverOldBucketsOnly,
             scenarios::recovery_from_data_loss_restarts_when_a_bucket_is_added_to_a_partition,
         ),
+        (Mutation::SoleOwnerSkipsScrub, scenarios::remaining_owner_repairs_its_corrupt_record),
         (Mutation::KeepUnpinnedRows, scenarios::former_datacenter_keeps_no_row),
     ];
     let is_undetected = |(bug, scenario): &(Mutation, fn())| {
