@@ -183,6 +183,9 @@ impl SimWorld {
     /// where too many owners have lost data to prove that.
     pub fn accept_losses(&self) {
         let cluster = &self.cluster;
+        if self.has_alterations && self.is_finished {
+            self.accept_losses_of_sole_owners();
+        }
         let Some(strong) = self.strong_keys.first() else { return };
         let unconfirmed_on = |node: NodeId| {
             let rows = cluster.machine(node).store.scan(
@@ -214,6 +217,27 @@ impl SimWorld {
             };
             if is_lost && !in_use.contains(partition) {
                 cluster.accept_loss(*node, *partition);
+            }
+        }
+    }
+
+    /// Accepts the loss of the partitions in which a node was a bucket's only owner when it lost its
+    /// data. The fault spares nodes that have such a key, but the node cannot know that.
+    fn accept_losses_of_sole_owners(&self) {
+        let (cluster, head) = (&self.cluster, self.cluster.head());
+        let buckets: BTreeSet<_> = self.all_keys().map(|key| cluster.on_ring(key)).collect();
+        for node in cluster.nodes() {
+            let has_only_ranges_left = cluster.status(node).is_some_and(|status| {
+                status.quarantined_ranges > 0
+                    && (status.unverified_partitions, status.unverified_keys) == (0, 0)
+            });
+            let is_sole_owner = |partition: &Partition| {
+                let mut owners = buckets.iter().map(|it| head.bucket_owners(*partition, *it));
+                owners.any(|owners| owners.lists().any(|list| **list == [node]))
+            };
+            if has_only_ranges_left {
+                let partitions = head.partitions().all().filter(is_sole_owner);
+                partitions.for_each(|partition| cluster.accept_loss(node, partition));
             }
         }
     }
