@@ -221,8 +221,8 @@ impl SimWorld {
         }
     }
 
-    /// Accepts the loss of the partitions in which a node was a bucket's only owner when it lost its
-    /// data. The fault spares nodes that have such a key, but the node cannot know that.
+    /// Accepts the loss of the partitions in which a node was a bucket's only owner when it lost
+    /// its data. The fault spares nodes that have such a key, but the node cannot know that.
     fn accept_losses_of_sole_owners(&self) {
         let (cluster, head) = (&self.cluster, self.cluster.head());
         let buckets: BTreeSet<_> = self.all_keys().map(|key| cluster.on_ring(key)).collect();
