@@ -226,8 +226,7 @@ fn open_loop_detects_stale_reads() {
 /// A node that does not report its status is listed and excluded.
 #[test]
 fn report_includes_the_resource_usage_of_the_nodes() {
-    let longer = RunSettings { length: Duration::from_secs(1), ..tiny() };
-    let all = report(FakeFault::None, &longer).nodes;
+    let all = report_after_ops(FakeFault::None, tiny(), 1000).nodes;
     assert_eq!(all.unreachable.len(), 0);
     assert_eq!(all.each.len(), 3);
     for node in &all.each {
@@ -236,7 +235,7 @@ fn report_includes_the_resource_usage_of_the_nodes() {
     }
     assert!(all.cpu_us_per_op > all.each[0].cpu_us_per_op);
 
-    let two = report(FakeFault::OneHasNoStatus, &longer).nodes;
+    let two = report_after_ops(FakeFault::OneHasNoStatus, tiny(), 1000).nodes;
     let reporting: Vec<&str> = two.each.iter().map(|node| node.node.as_str()).collect();
     assert_eq!(reporting, ["n1", "n3"]);
     assert!(two.unreachable["n2"].contains("not implemented"), "{:?}", two.unreachable);
