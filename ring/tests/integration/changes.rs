@@ -161,6 +161,15 @@ impl RingModel {
         for (partition, target) in &plan.moves {
             after[partition.index()].clone_from(target);
         }
+        // An equivalent replacement changes nothing else, even after a cancelled change of a zone.
+        if let TopologyChange::Replace { old, new, .. } = *change {
+            let zone = |node| &committed.member(node).unwrap().zone;
+            let substitute = |owner: &NodeId| if *owner == old { new } else { *owner };
+            let substituted = before.iter().flatten().map(substitute);
+            if zone(old) == zone(new) && substituted.eq(after.iter().flatten().copied()) {
+                return Ok(plan);
+            }
+        }
         let members: Vec<Member> = committed.eligible().cloned().collect();
         let ideal = check_valid(&members, PARTITIONS as usize, committed.replicas().into(), &after);
         let takes_all_slots = matches!(change, TopologyChange::Replace { .. });
@@ -357,6 +366,17 @@ fn quorum_sets(node_ids: &[NodeId], sets: &[Vec<NodeId>], n: u8, needed: u8) -> 
         tally.outcome() == QuorumOutcome::Reached
     };
     (0..1 << node_ids.len()).filter(is_quorum).collect()
+}
+
+/// Registers n6, changes the zone of n1, cancels those moves, and replaces n3 with n6.
+#[test]
+fn replacement_after_a_cancelled_zone_change_is_balanced_by_a_rebalance() {
+    let mut ring = RingModel::new(cluster(5, 3));
+    for step in [(60, 125, 67, 4), (143, 187, 64, 76), (137, 124, 0, 0), (3, 130, 10, 173)] {
+        ring.step(step);
+    }
+    assert_eq!(ring.accepted, 4);
+    ring.finish_all_moves();
 }
 
 proptest! {
