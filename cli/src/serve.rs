@@ -92,6 +92,11 @@ pub struct ServeArgs {
     #[arg(long, value_name = "NAME")]
     host: Option<Vec<String>>,
 
+    /// URL under which client libraries discover this gateway [default: the --http address, unless
+    /// it is a wildcard] [env: ATOLL_GATEWAY_ADVERTISE]
+    #[arg(long, value_name = "URL|off")]
+    advertise: Option<String>,
+
     /// Address for /livez, /readyz and /metrics over plain HTTP without a token [default: off]
     /// [env: ATOLL_MONITORING_LISTEN]
     #[arg(long, value_name = "IP:PORT|off")]

@@ -340,6 +340,9 @@ struct NodeConfigFile {
     /// The host names and addresses that the HTTP gateway accepts in addition to those in its
     /// certificate, such as that of a reverse proxy. Default: no other names.
     gateway_hosts: Option<Vec<String>>,
+    /// The URL under which client libraries discover the HTTP gateway, or `off`. Default: the
+    /// address in `http`, with the node's advertised host instead of a wildcard.
+    gateway_advertise: Option<String>,
     /// Whether the gateways may listen without TLS on an address other than loopback. Tokens and
     /// values then cross the network unencrypted. Default: `false`.
     gateway_plaintext: Option<bool>,

@@ -63,6 +63,7 @@ use crate::{
 };
 
 mod access;
+mod gateways;
 mod heartbeat;
 mod history;
 mod metrics;
@@ -132,6 +133,7 @@ pub struct Node {
     traces: Arc<Traces>,
     request_stats: Arc<RequestStats>,
     history: parking_lot::Mutex<history::History>,
+    gateways: gateways::GatewayDirectory,
     request_outcomes: Arc<RequestOutcomes>,
     load_shedder: Arc<LoadShedder>,
     fair_shares: crate::threads::PerThread<Arc<FairShares>>,
@@ -263,6 +265,7 @@ impl Node {
             fair_shares: Default::default(),
             uses_locks: crate::threads::uses_locks(),
             history: Default::default(),
+            gateways: Default::default(),
             adoption_lock: Semaphore::new(1),
             certificate: parts.certificate,
             witnesses: OnceLock::new(),

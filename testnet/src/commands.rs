@@ -21,6 +21,7 @@ mod env;
 mod fault;
 mod grow;
 mod logs;
+mod private;
 pub mod restore;
 mod selection;
 mod show;
@@ -139,8 +140,11 @@ pub fn run(command: TestnetCommand, cx: &Context) -> LocalBoxFuture<'_, CliResul
 }
 
 async fn dispatch(command: TestnetCommand, cx: &Context) -> CliResult<Report> {
-    let state_dir = &StateDir::find()?;
     let format = cx.format;
+    if let TestnetCommand::Up(args @ SpecOverrides { private: true, .. }) = command {
+        return private::run(args, format).boxed_local().await;
+    }
+    let state_dir = &StateDir::find()?;
     match command {
         TestnetCommand::Up(args) => up::run(state_dir, args, format).boxed_local().await,
         TestnetCommand::Down(args) => down(state_dir, args).boxed_local().await,

@@ -40,6 +40,8 @@ pub struct TestnetGateway {
     dir: PathBuf,
     /// The cluster profile. Its path also identifies the process by its command line.
     profile: PathBuf,
+    /// The right of the token that [`TestnetGateway::start`] creates.
+    right: Right,
 }
 
 impl TestnetGateway {
@@ -51,7 +53,20 @@ impl TestnetGateway {
             address: (Ipv4Addr::LOCALHOST, ports::gateway_port(testnet.spec().first_port)).into(),
             dir: testnet.dir().join(DIR),
             profile,
+            right: Right::Write,
         }
+    }
+
+    /// Returns a handle that gives a new token this right on all buckets, instead of `write`.
+    #[must_use]
+    pub fn with_right(self, right: Right) -> TestnetGateway {
+        TestnetGateway { right, ..self }
+    }
+
+    /// Returns the token in the curl file, if there is one.
+    pub fn token(&self) -> Result<Option<String>, FileError> {
+        let line = files::read(&self.curl_config())?.unwrap_or_default();
+        Ok(line.split([' ', '"']).nth_back(1).map(str::to_owned))
     }
 
     /// Returns the base URL.
@@ -121,16 +136,14 @@ impl TestnetGateway {
     async fn ensure_curl_token(&self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let client = Client::connect(&Profile::load(&self.profile)?).await?;
         let access = client.buckets(None, READY_TIMEOUT).await?.access().clone();
-        let line = files::read(&self.curl_config())?.unwrap_or_default();
-        let saved = line.split([' ', '"']).nth_back(1).map(TokenHash::of);
-        let saved = saved.and_then(|hash| access.tokens().get(&hash));
+        let saved = self.token()?.and_then(|token| access.tokens().get(&TokenHash::of(&token)));
         if !saved.is_some_and(|token| access.is_token_valid(token, 0)) {
             if access.tokens().values().any(|token| token.spec.name == TOKEN) {
                 tokens::revoke(&client, TOKEN).await?;
             }
             let spec = TokenSpec {
                 name: TOKEN.into(),
-                allow: Right::Write,
+                allow: self.right,
                 buckets: vec![BucketPattern::all()],
                 until_ms: None,
                 options: String::new(),

@@ -84,6 +84,11 @@ pub struct SpecOverrides {
     #[arg(long)]
     pub ephemeral: bool,
 
+    /// For the tests of an application: start one node in a temporary directory, print its URL and
+    /// a token, and remove everything when standard input is closed or on Ctrl-C
+    #[arg(long, conflicts_with_all = ["name", "dir", "ephemeral"])]
+    pub private: bool,
+
     /// Enable fault injection; also applies to later starts, restarts and added nodes
     #[arg(long)]
     pub allow_faults: bool,

@@ -38,12 +38,14 @@ pub fn gateway_settings(settings: &ServerSettings) -> Result<GatewaySettings, St
         (databases, Some(_)) => databases.to_vec(),
         (_, None) => return Err("Redis databases are set, but --redis is not".into()),
     };
+    let advertise = settings.gateway_advertise.as_deref().map(str::parse).transpose()?;
     Ok(GatewaySettings {
         http: settings.http,
         redis: settings.redis,
         databases,
         tls,
         hosts: settings.gateway_hosts.clone(),
+        advertise: advertise.unwrap_or_default(),
         allows_plaintext: settings.gateway_plaintext,
         drain_timeout: settings.drain_timeout,
     })

@@ -69,6 +69,7 @@ fn settings(args: ServeArgs) -> CliResult<ServerSettings> {
     settings.gateway_certificate = args.cert.or(settings.gateway_certificate);
     settings.gateway_key = args.key.or(settings.gateway_key);
     settings.gateway_hosts = args.host.unwrap_or(settings.gateway_hosts);
+    settings.gateway_advertise = args.advertise.or(settings.gateway_advertise);
     settings.gateway_plaintext |= args.plaintext;
     settings.monitoring_listen = args.monitoring_listen.or(settings.monitoring_listen);
     settings.drain_delay = args.drain_delay.unwrap_or(settings.drain_delay);

@@ -11,6 +11,7 @@ mod buckets;
 mod cluster;
 mod conditions;
 mod console;
+pub(crate) mod discovery;
 mod events;
 mod feed;
 mod gateway;
@@ -38,6 +39,7 @@ mod starting;
 mod token_lookup;
 mod transaction;
 
+pub use discovery::AdvertisedUrl;
 pub use gateway::HttpGateway;
 pub use metrics::cluster_metric_descriptions;
 pub use problem::{GATEWAY_PROBLEMS, status_for_code};

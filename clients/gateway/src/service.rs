@@ -31,7 +31,7 @@ use tokio::{
 
 use crate::{
     embedded,
-    http::{self, HttpGateway},
+    http::{self, AdvertisedUrl, HttpGateway, discovery},
     listener::BACKLOG,
     metrics::GATEWAY_METRICS,
     redis::{self, RedisGateway},
@@ -58,6 +58,8 @@ pub struct GatewaySettings {
     pub tls: Option<(PathBuf, PathBuf)>,
     /// The host names that are accepted in addition to those in the certificate.
     pub hosts: Vec<String>,
+    /// The URL that the HTTP gateway announces to the cluster.
+    pub advertise: AdvertisedUrl,
     /// Whether an address other than loopback may be served without TLS.
     pub allows_plaintext: bool,
     /// The maximum time for which the shutdown waits for requests in progress.
@@ -198,6 +200,7 @@ impl GatewayService {
         let closing = || ShutdownStage::Closing.reached(&shutdown);
         let waiting =
             |port, reject: RejectClients| WaitingListener::start(port, tls.clone(), reject);
+        let http_address = http.as_ref().map(|port| port.address);
         let http = http.map(|port| waiting(port, http::serve_starting)).transpose()?;
         let redis = redis.map(|port| waiting(port, redis::serve_loading)).transpose()?;
         let client = tokio::select! { biased;
@@ -210,9 +213,12 @@ impl GatewayService {
         let tokens = TokenStore::start(client.clone());
         let (mut gateways, mut background) = (JoinSet::new(), JoinSet::new());
         background.spawn(follow_reachability(client.clone()));
-        if let Some(listener) = http {
-            let gateway =
-                HttpGateway::new(client.clone(), tokens.clone(), settings.hosts, tls.clone());
+        if let Some((listener, address)) = http.zip(http_address) {
+            let url = settings.advertise.resolve(address, tls.as_ref(), &client);
+            let mut hosts = settings.hosts;
+            hosts.extend(url.iter().filter_map(|url| url.split('/').nth(2)).map(str::to_owned));
+            let gateway = HttpGateway::new(client.clone(), tokens.clone(), hosts, tls.clone());
+            background.spawn(discovery::announce(gateway.clone(), url));
             let (draining, drained) = (ShutdownStage::Draining.reached(&shutdown), gateway.clone());
             background.spawn(draining.map(move |()| drained.begin_drain()));
             gateways.spawn(http::serve(gateway, listener.into_listener(), closing()));

@@ -73,6 +73,8 @@ pub fn document(
             ?datacenter: details.datacenters.of(replica.node).map(|group| group.name),
             zone: &replica.zone,
             role: role(details, replica.node),
+            owner: details.owners.contains(&replica.node),
+            ?future_owner: details.joining.as_ref().map(|owners| owners.contains(&replica.node)),
             state: state(replica, read_only),
             ?reason: match &replica.health {
                 ReplicaHealth::Down(reason) => Some(reason),

@@ -71,7 +71,7 @@ pub struct TransportSettings {
 
 impl Client {
     /// Returns the node in whose process this client runs.
-    pub(crate) fn host_node(&self) -> Option<NodeId> {
+    pub fn host_node(&self) -> Option<NodeId> {
         self.host.as_ref().map(|host| host.id)
     }
 

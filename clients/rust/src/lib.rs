@@ -29,6 +29,7 @@ mod embedded;
 mod error;
 pub mod export;
 mod feed;
+mod gateways;
 mod history;
 mod idempotency;
 mod in_flight;

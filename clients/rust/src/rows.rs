@@ -523,6 +523,8 @@ pub struct DeletedPage {
     pub deleted: u64,
     /// The token of the next page, for [`Range::page`]; `None` at the end of the range.
     pub next: Option<Bytes>,
+    /// The receipt of the deletes. For a strong bucket or an empty page, that of the read.
+    pub receipt: Receipt,
 }
 
 impl Client {
@@ -624,7 +626,7 @@ impl Client {
         let options = &Options { operation: None, ..options.before_write() };
         let range = range.clone().content(RangeContent::BeforeRemoval);
         let page = self.range(key, &range, options).await?;
-        let mut deleted = 0;
+        let (mut deleted, mut receipt) = (0, page.receipt);
         if bucket.definition().kind == Kind::Strong {
             Box::pin(self.check_not_a_log(key, options)).await?;
             for rows in page.rows.chunks(MAX_CONCURRENT_STRONG_WRITES) {
@@ -649,10 +651,10 @@ impl Client {
             // A page by value can show a row twice if it changes during the scan.
             changes.sort_by(|a, b| a.sort_key.cmp(&b.sort_key));
             changes.dedup_by(|a, b| a.sort_key == b.sort_key);
-            self.batch(key, &changes, options).await?;
+            receipt = self.batch(key, &changes, options).await?.receipt;
             deleted = changes.len() as u64;
         }
-        Ok(DeletedPage { deleted, next: page.next })
+        Ok(DeletedPage { deleted, next: page.next, receipt })
     }
 
     /// Deletes a strong row. Returns false if it has changed since it was read.

@@ -39,6 +39,7 @@ const OTHER_VARIABLES: &[&str] = &[
     "NODES_RUNNING",
     "USER",
     // Builds, tests and benchmarks.
+    "BIN",
     "BLESS",
     "CHANGES",
     "CLIENTS",

@@ -60,6 +60,8 @@ pub struct ServerSettings {
     pub gateway_key: Option<PathBuf>,
     /// Host names that the HTTP gateway accepts in addition to those in its certificate.
     pub gateway_hosts: Vec<String>,
+    /// The URL that the HTTP gateway announces, or `off`, if the user has set it.
+    pub gateway_advertise: Option<String>,
     /// Whether the gateways may serve other hosts without TLS.
     pub gateway_plaintext: bool,
 }
@@ -86,6 +88,7 @@ impl ServerSettings {
             gateway_certificate: file.gateway_certificate.clone(),
             gateway_key: file.gateway_key.clone(),
             gateway_hosts: file.gateway_hosts.clone().unwrap_or_default(),
+            gateway_advertise: file.gateway_advertise.clone(),
             gateway_plaintext: file.gateway_plaintext.unwrap_or_default(),
         })
     }

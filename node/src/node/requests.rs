@@ -326,6 +326,11 @@ impl Node {
                 checked.await.map_or_else(failed, Reply::CheckedReads)
             }),
             Request::History(query) => Reply::History(self.history_report(&query)).into(),
+            Request::Gateways(query) => {
+                let may_announce = permissions::may_announce_gateway(&self.permissions, &caller);
+                let announced = query.announce.filter(|_| may_announce);
+                Reply::Gateways(self.gateways.exchange(announced, self.clock.now())).into()
+            }
 
             // Cluster control.
             Request::Hello(_) => {

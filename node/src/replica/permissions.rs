@@ -175,6 +175,15 @@ pub(crate) fn check_entries(
     })
 }
 
+/// Returns true if the caller may add a gateway to the directory. Clients send their tokens to the
+/// gateways that they discover, so the caller must already be trusted with all buckets.
+pub(crate) fn may_announce_gateway(permissions: &Permissions, caller: &Caller) -> bool {
+    let (holder, access) = (&caller.holder, permissions.buckets.access().borrow());
+    holder.roles.contains(Role::Operator)
+        || holder.host.is_some()
+        || access.right(&holder.name, "*") == Some(Right::Manage)
+}
+
 /// Sets the write's user to the caller. Only nodes are trusted to specify another user.
 pub(crate) fn with_user(caller: &Caller, request: WriteRequest) -> WriteRequest {
     match caller.holder.roles.contains(Role::Node) {

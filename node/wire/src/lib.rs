@@ -34,6 +34,7 @@ pub mod failure;
 pub mod faults;
 pub mod feed;
 pub mod frame;
+pub mod gateways;
 pub mod gc;
 pub mod histogram;
 pub mod history;
@@ -115,4 +116,4 @@ pub const PROTOCOL: u16 = 5;
 
 /// The ALPN protocol name. It changes only when adjacent versions become incompatible. The TLS
 /// handshake rejects a peer that offers no common name.
-pub const ALPN: &[u8] = b"atoll/13";
+pub const ALPN: &[u8] = b"atoll/14";

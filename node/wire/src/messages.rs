@@ -13,8 +13,8 @@ use crate::{
     Envelope, Failure, Frame, FrameError, Right, Role, backup, batch, changes, explain, faults,
     feed,
     frame::{EncodedFrame, FLAG_FAILED, FLAG_REPLY, encode},
-    gc, history, hop_latencies, keys, limits, many, membership, range, relay, reply, request,
-    strong, tails, traffic,
+    gateways, gc, history, hop_latencies, keys, limits, many, membership, range, relay, reply,
+    request, strong, tails, traffic,
 };
 
 /// The body of a request, which determines the type of its reply.
@@ -398,6 +398,9 @@ messages! {
         USERS, Direct, Shared, READ, NO_DATA, Reads;
     /// Requests the node's recent statistics and events.
     History = 28: history::HistoryQuery => History(history::HistoryReport);
+        USERS, Control, Shared, NO_RIGHT, NO_DATA, Reads;
+    /// Announces an HTTP gateway, and requests those that the node knows.
+    Gateways = 31: gateways::GatewaysQuery => Gateways(gateways::GatewaysReply);
         USERS, Control, Shared, NO_RIGHT, NO_DATA, Reads;
     /// Writes a strong key with a fencing token or, between nodes, performs a transaction step.
     StrongWrite = 23: strong::StrongWrite { write.operation <= OPERATION_TAIL_BYTES_MAX } => Written(reply::WriteResponse);

@@ -101,3 +101,43 @@ fn gateway_waits_for_its_cluster_and_reloads_its_files() {
     testnet.ok(&["cluster", "revoke", "old"]);
     until("the gateway uses the new certificate", can_write);
 }
+
+#[test]
+fn only_trusted_gateways_are_listed_for_discovery() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 20_700, 8);
+    let path = |name: &str| testnet.dir().join(name).to_str().expect("UTF-8").to_owned();
+    testnet.ok(&["cluster", "client-cert", &path(""), "--name", "app", "--out", &path("app")]);
+    let own = HttpTestClient::for_testnet(&testnet);
+    let listed = || {
+        let list = own.get("/v1/gateways").assert_status(200).json();
+        let gateways = list["gateways"].as_array().expect("a list").iter();
+        gateways.map(|it| it["url"].as_str().expect("a URL").to_owned()).collect::<Vec<_>>()
+    };
+    let (first, second) = (format!("http://{}", own.address), "https://a.example/atoll");
+    let profile = path("app/profile.toml");
+    let arguments = ["--http", "127.0.0.1:0", "--advertise", second, "--cluster", &profile];
+    let gateway = GatewayProcess::start(&testnet, "app.log", &arguments);
+    gateway.until_logged("clients cannot discover this gateway");
+    until("the testnet's gateway is listed", || listed().contains(&first));
+    assert_eq!(listed(), [first.as_str()]);
+    testnet.ok(&["cluster", "grant", "app", "manage", "*"]);
+    until("both are listed", || listed() == [first.as_str(), second]);
+    assert_eq!(testnet.run(&["serve", "--advertise", "a.example:7480"]).code, 2);
+}
+
+#[test]
+fn private_testnet_ends_with_its_input_and_leaves_nothing() {
+    let mut command =
+        ProcessTestnet::shared(1).command(&["testnet", "up", "--private", "-o", "json"]);
+    let mut up = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs");
+    let mut line = String::new();
+    BufReader::new(up.stdout.take().expect("piped")).read_line(&mut line).expect("a line");
+    let started: Value = serde_json::from_str(&line).expect("JSON");
+    let field = |name: &str| started[name].as_str().expect("text").to_owned();
+    let address = field("http").replace("http://", "");
+    let client = HttpTestClient { address: address.clone(), token: field("token") };
+    client.put("/v1/buckets/new", br#"{"kind": "lww"}"#).assert_status(201);
+    drop(up.stdin.take());
+    assert!(up.wait().expect("a child").success());
+    assert!(TcpStream::connect(address).is_err() && !PathBuf::from(field("state_dir")).exists());
+}

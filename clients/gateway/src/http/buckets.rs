@@ -13,11 +13,11 @@
 //! URL that has lost its `/keys/…` part drops nothing, and a retry cannot drop a newer bucket with
 //! the same name.
 
-use std::{collections::BTreeMap, fmt::Display, str::FromStr, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, str::FromStr, sync::Arc, time::Duration};
 
 use atoll_client::{
     BucketChangeReply, BucketId, Kind, Options, ReadRepairMode, RequestError,
-    bucket::{BucketProperty, BucketSpec, Layout, Properties, PropertyUpdate},
+    bucket::{BucketProperty, BucketSpec, Layout, Properties, PropertyUpdate, Registry},
 };
 use atoll_output::{
     buckets::{self, BucketDocument},
@@ -64,7 +64,7 @@ pub(crate) async fn create(request: &GatewayRequest) -> Result<Response, HttpPro
     let spec = parse_creation(&request.target.bucket, &request.body.bytes);
     let spec = spec.map_err(HttpProblem::bad_request)?;
     let name = &request.target.bucket;
-    let reply = request.gateway.client.create_bucket(spec, &Options::default()).await;
+    let reply = request.gateway.client.create_bucket(spec, &options(request)).await;
     let is_new = reply.as_ref().is_ok_and(|reply| reply.changed);
     let mut response = change_response(name, reply)?;
     if is_new {
@@ -79,7 +79,7 @@ pub(crate) async fn alter(request: &GatewayRequest) -> Result<Response, HttpProb
     let (id, bucket) = resolve(request, RequestKind::BeforeWrite).await?;
     change_response(
         &bucket.name,
-        request.gateway.client.alter_bucket(id, update, &Options::default()).await,
+        request.gateway.client.alter_bucket(id, update, &options(request)).await,
     )
 }
 
@@ -94,7 +94,7 @@ pub(crate) async fn remove(request: &GatewayRequest) -> Result<Response, HttpPro
             buckets::short_id(id)
         )));
     }
-    change_response(name, request.gateway.client.drop_bucket(id, &Options::default()).await)
+    change_response(name, request.gateway.client.drop_bucket(id, &options(request)).await)
 }
 
 /// Resolves the name in the path at a node, because the cached definitions may be a minute old.
@@ -103,10 +103,21 @@ async fn resolve(
     request_kind: RequestKind,
 ) -> Result<(BucketId, BucketDocument), HttpProblem> {
     let problem = |error: RequestError| HttpProblem::from_error(request_kind, &error);
-    let registry = request.gateway.client.buckets(None, NODE_TIMEOUT).await.map_err(problem)?;
+    let registry = registry(request).await.map_err(problem)?;
     let (id, entry) =
         registry.resolve(&request.target.bucket).map_err(|error| problem(error.into()))?;
     Ok((id, buckets::document(&request.gateway.client.view(), &registry, id, entry)))
+}
+
+/// Fetches the bucket definitions from the node `via`, or from any node.
+pub(crate) async fn registry(request: &GatewayRequest) -> Result<Arc<Registry>, RequestError> {
+    let Options { via, timeout, .. } = request.query.options;
+    request.gateway.client.buckets(via, timeout.unwrap_or(NODE_TIMEOUT)).await
+}
+
+/// Returns the options of a change, which is not a request in the bucket that it changes.
+fn options(request: &GatewayRequest) -> Options {
+    Options { bucket: None, ..request.query.options.clone() }
 }
 
 fn change_response(
@@ -252,6 +263,7 @@ pub(crate) fn settings_schema() -> Value {
             "sorted": {"type": "boolean", "description": "Whether the bucket has sort keys"},
             "index": {"type": "string", "description": "`value`, or the name of a map field; an empty string removes the index"},
             "n": {"type": "integer", "minimum": 1, "maximum": u8::MAX},
+            "datacenters": {"type": "array", "items": {"type": "string"}, "minItems": 1, "x-nullable": true, "description": "The datacenters to which a new bucket is pinned"},
             "feed": {"type": "boolean", "description": "Whether the bucket has a change feed"},
             "properties": {
                 "type": "object",

@@ -77,7 +77,7 @@ impl StatusCache {
 
 /// Lists the buckets that the token may read.
 pub(crate) async fn buckets(request: &GatewayRequest) -> Result<Response, HttpProblem> {
-    let registry = request.gateway.client.buckets(None, NODE_TIMEOUT).await;
+    let registry = super::buckets::registry(request).await;
     let registry = registry.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
     let all = documents::documents(&request.gateway.client.view(), &registry, |entry| {
         let name = entry.definition.name.as_str();
@@ -109,7 +109,11 @@ pub(crate) async fn explain(request: &GatewayRequest) -> Result<Response, HttpPr
 
 /// Returns the status of all nodes.
 pub(crate) async fn status(request: &GatewayRequest) -> Result<Response, HttpProblem> {
-    Ok(document(&request.gateway.status_cache.status().await.document(None)))
+    let status = match request.query.options.timeout {
+        Some(timeout) => Arc::new(ClusterStatus::fetch(&request.gateway.client, timeout).await),
+        None => request.gateway.status_cache.status().await,
+    };
+    Ok(document(&status.document(None)))
 }
 
 /// Returns the partition ownership of all members.

@@ -15,7 +15,7 @@
 //! history, the stream carries a problem with the title `position lost` and then the current state.
 
 use atoll_client::{Kind, ReadReply, RequestError};
-use atoll_output::{compact, key::watch_event};
+use atoll_output::{compact, key::watch_event, object, receipt};
 use atoll_wire::{Right, limits::KEY_BYTES_MAX};
 use axum::{
     http::{HeaderName, StatusCode, header},
@@ -90,7 +90,10 @@ fn format_event(request: &GatewayRequest, found: Result<ReadReply, RequestError>
         Ok(found) => {
             let revision =
                 found.receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
-            format!("id: {revision}\ndata: {}\n\n", compact(&watch_event(&request.name(), &found)))
+            let name = request.name();
+            let event = watch_event(&name, &found);
+            let data = compact(&object! { ..event, receipt: receipt::for_read(&found.receipt) });
+            format!("id: {revision}\ndata: {data}\n\n")
         }
         Err(error) => problem_event(&HttpProblem::from_error(RequestKind::Read, &error)),
     }

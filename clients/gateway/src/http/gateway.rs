@@ -22,6 +22,7 @@ use crate::{
         buckets,
         cluster::{self, StatusCache},
         console::{self, freshness::Freshness, history::HistoryCache, live::StatusFeed},
+        discovery::{self, KnownGateways},
         events,
         guard::{self, AllowedHosts},
         health, keys, listing, locks, logs, many, metrics, openapi,
@@ -51,6 +52,7 @@ pub struct HttpGateway {
     pub(crate) status_feed: StatusFeed,
     pub(crate) freshness: Freshness,
     pub(crate) history: HistoryCache,
+    pub(crate) known_gateways: KnownGateways,
     /// The sessions for prepared increments.
     pub(crate) counter_sessions: CounterSessionPool,
     /// Set to true as soon as a shutdown is requested.
@@ -73,6 +75,7 @@ impl HttpGateway {
             status_feed: StatusFeed::new(),
             freshness: Freshness::default(),
             history: HistoryCache::new(),
+            known_gateways: KnownGateways::default(),
             counter_sessions: CounterSessionPool::default(),
             client,
             tokens,
@@ -199,6 +202,11 @@ impl HttpGateway {
                 }
                 _ => HttpProblem::bad_request,
             })?;
+        if let Some(node) = query.options.via.filter(|it| self.client.view().member(*it).is_none())
+        {
+            let detail = format!("`via`: {node} is not a cluster member; see /v1/ring");
+            return Err(HttpProblem::new(StatusCode::BAD_REQUEST, "no such node", detail));
+        }
         if let Some(key) = query.key.take() {
             if !target.key.is_empty() {
                 return Err(HttpProblem::bad_request(
@@ -271,6 +279,7 @@ impl HttpGateway {
             Endpoint::Explain => Box::pin(cluster::explain(&request)).await,
             Endpoint::Status => Box::pin(cluster::status(&request)).await,
             Endpoint::Ring => Ok(cluster::ring(&request)),
+            Endpoint::Gateways => Ok(Box::pin(discovery::list(&request)).await),
             Endpoint::Metrics => Ok(Box::pin(metrics::scrape(&request)).await),
             Endpoint::Live => Ok("ok\n".into_response()),
             Endpoint::Ready => Box::pin(health::ready(&request)).await,

@@ -11,10 +11,11 @@
 //! carries the causal context to send with the next write.
 
 use atoll_client::{
-    ChangeCondition, ContextToken, ErrorCode, Kind, Operation, Options, PrewriteRead, ReadReply,
-    ReadValue, Receipt, ReplicaOutcome, RequestError, Sibling, WriteReply,
+    ChangeCondition, ContextToken, ErrorCode, Failure, FieldChange, Guarantee, Kind, Operation,
+    Options, PrewriteRead, ReadReply, ReadValue, Receipt, ReplicaOutcome, RequestError, Sibling,
+    WriteReply,
 };
-use atoll_output::{compact, key, options::context_text, reading};
+use atoll_output::{compact, key, object, options::context_text, reading};
 use atoll_wire::Right;
 use axum::{
     body::HttpBody as _,
@@ -42,6 +43,21 @@ const SERVER_TIMING: HeaderName = HeaderName::from_static("server-timing");
 /// Returns a JSON document as the response.
 pub(crate) fn document(document: &impl Serialize) -> Response {
     ([(header::CONTENT_TYPE, "application/json")], compact(document) + "\n").into_response()
+}
+
+/// Returns a JSON document with a receipt added to it.
+pub(crate) fn with_receipt(fields: &impl Serialize, receipt: impl Serialize) -> Response {
+    document(&object! { ..fields, receipt })
+}
+
+/// Returns the result of several consensus rounds.
+pub(crate) fn linearizable(fields: &impl Serialize) -> Response {
+    with_receipt(fields, linearizable_receipt())
+}
+
+/// Returns the receipt of several consensus rounds, which has only their guarantee.
+pub(crate) fn linearizable_receipt() -> impl Serialize {
+    object! { guarantee: Guarantee::Linearizable.as_str() }
 }
 
 /// Handles GET: reads the key.
@@ -229,12 +245,35 @@ pub(crate) async fn write_with_context(
 ) -> Result<Response, HttpProblem> {
     request.check_row(&request.row(), RequestKind::BeforeWrite).await?;
     let options = write_options(request)?;
-    let context = match request.context()? {
-        ContextHeader::Token(context) => Some(context),
-        ContextHeader::None | ContextHeader::Absent => None,
+    let (context, operation) = match request.context()? {
+        ContextHeader::Token(context) => (Some(context), Some(operation.clone())),
+        // A client that has observed nothing removes nothing.
+        ContextHeader::None if request.bucket().kind != Kind::Strong => {
+            (None, without_removals(operation))
+        }
+        ContextHeader::None | ContextHeader::Absent => (None, Some(operation.clone())),
+    };
+    let Some(operation) = operation else {
+        let nothing = Failure::refused(ErrorCode::NothingToDelete, "the context `none` is empty");
+        return Err(HttpProblem::from_error(RequestKind::Write, &nothing.into()));
     };
     let session = request.session()?;
-    write(request, schema, operation, context, session.as_ref(), &options).await
+    write(request, schema, &operation, context, session.as_ref(), &options).await
+}
+
+/// Returns the part of an operation that removes nothing, or `None` if there is no such part.
+fn without_removals(operation: &Operation) -> Option<Operation> {
+    match operation {
+        Operation::Update(fields) if !fields.is_empty() => {
+            let kept = fields.iter().filter_map(|(field, change)| {
+                let FieldChange::Change(operation) = change else { return None };
+                Some((field.clone(), FieldChange::Change(without_removals(operation)?)))
+            });
+            (!operation.only_removes()).then(|| Operation::Update(kept.collect()))
+        }
+        Operation::Remove(_) | Operation::Disable | Operation::Clear => None,
+        other => Some(other.clone()),
+    }
 }
 
 async fn write(

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use crate::http::{
-    keys::document,
+    keys::linearizable,
     problem::{HttpProblem, RequestKind},
     request::GatewayRequest,
 };
@@ -131,12 +131,12 @@ pub(crate) async fn show(request: &GatewayRequest) -> Result<Response, HttpProbl
     let status = request.gateway.client.lock_status(&request.target.key, &request.query.options);
     let status = status.await.map_err(|error| problem(RequestKind::Read, error))?;
     let waiters = Some(status.waiters.as_slice());
-    Ok(document(&state(&request.key(), status.holder.as_ref(), status.remaining, waiters)))
+    Ok(linearizable(&state(&request.key(), status.holder.as_ref(), status.remaining, waiters)))
 }
 
 fn granted(request: &GatewayRequest, holder: &LockHolder, until: Instant) -> Response {
     let remaining = until.saturating_duration_since(Instant::now());
-    document(&state(&request.key(), Some(holder), remaining, None))
+    linearizable(&state(&request.key(), Some(holder), remaining, None))
 }
 
 fn require_strong_bucket(request: &GatewayRequest) -> Result<(), HttpProblem> {
@@ -168,7 +168,9 @@ fn lost(token: u64) -> HttpProblem {
 
 fn problem(request_kind: RequestKind, error: LockError) -> HttpProblem {
     match &error {
-        LockError::Held(_) | LockError::Reserved(_) => conflict("lock held", error.to_string()),
+        LockError::Held(LockHolder { name, .. }) | LockError::Reserved(name) => {
+            conflict("lock held", error.to_string()).with_field("holder", Some(name.as_str()))
+        }
         LockError::NotALock { .. } => conflict("not a lock", error.to_string()),
         // The dispatcher reports a revoked token, and a disconnected client gets no response.
         LockError::Cancelled => HttpProblem::busy("the gateway is shutting down"),

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use atoll_client::{Kind, Log, LogEntry, RequestError};
-use atoll_output::{compact, log};
+use atoll_output::{compact, log, object};
 use atoll_wire::Right;
 use axum::{
     http::{StatusCode, header},
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::{
     http::{
         events::{RECONNECT_DELAY_EVENT, last_event_id, problem_event},
-        keys::document,
+        keys::{linearizable, linearizable_receipt},
         problem::{HttpProblem, RequestKind},
         request::GatewayRequest,
         response::{EVENT_STREAM, HEARTBEAT, PartSender, generate},
@@ -39,7 +39,7 @@ pub(crate) async fn append(request: &GatewayRequest) -> Result<Response, HttpPro
         None => log.append(value).await,
     };
     let number = appended.map_err(write_problem)?;
-    Ok(document(&log::appended(number)))
+    Ok(linearizable(&log::appended(number)))
 }
 
 /// Handles the DELETE request that trims a log.
@@ -49,7 +49,7 @@ pub(crate) async fn trim(request: &GatewayRequest) -> Result<Response, HttpProbl
         HttpProblem::bad_request("`before` is required: the offset of the first entry to keep")
     })?;
     let deleted = log.trim(before).await.map_err(write_problem)?;
-    Ok(document(&log::trimmed(before, deleted)))
+    Ok(linearizable(&log::trimmed(before, deleted)))
 }
 
 /// Handles the GET request for a page or an event stream.
@@ -60,7 +60,7 @@ pub(crate) async fn read(request: GatewayRequest) -> Result<Response, HttpProble
     let limit = if is_stream { 0 } else { request.query.limit.unwrap_or(PAGE_ENTRIES) };
     let page = async { log.read(position(&log, after).await?, limit).await }.await;
     match page.map_err(read_problem) {
-        Ok(page) if !is_stream => Ok(document(&log::page(&page))),
+        Ok(page) if !is_stream => Ok(linearizable(&log::page(&page))),
         Ok(page) => follow(request, Some(page.after)),
         // a browser does not reconnect after an error status
         Err(problem) if is_stream && problem.is_temporary() => follow(request, after),
@@ -118,7 +118,9 @@ async fn send_entries(
 }
 
 fn entry_event(entry: LogEntry) -> String {
-    format!("id: {}\ndata: {}\n\n", entry.number, compact(&log::entry(&entry)))
+    let fields = log::entry(&entry);
+    let data = compact(&object! { ..fields, receipt: linearizable_receipt() });
+    format!("id: {}\ndata: {data}\n\n", entry.number)
 }
 
 /// Returns the given position, or else the one before the oldest entry.

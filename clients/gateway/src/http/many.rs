@@ -76,7 +76,8 @@ enum BatchRead {
 #[serde(try_from = "Map<String, Value>")]
 struct BatchWrite {
     key: RowName,
-    context: Option<HeaderValue>,
+    /// The headers of the equivalent single-key request.
+    headers: HeaderMap,
     operation: Operation,
 }
 
@@ -221,7 +222,7 @@ impl BatchWrite {
             return denied.into_response();
         }
         let mut key_request = single_key_request(request, self.key);
-        key_request.headers.extend(self.context.map(|context| (CONTEXT, context)));
+        key_request.headers.extend(self.headers);
         let outcome = match self.operation {
             Operation::Put { value, .. } => {
                 key_request.body.bytes = value;
@@ -242,14 +243,13 @@ impl TryFrom<Map<String, Value>> for BatchWrite {
         let key =
             operation::take_bytes(&mut fields, "key")?.ok_or("each change requires a `key`")?;
         let key = RowName::new(&key, operation::take_bytes(&mut fields, "sort")?.as_ref());
-        let context = fields.remove("context").map(|context| {
-            context
-                .as_str()
-                .and_then(|text| text.parse().ok())
-                .ok_or("`context` must be a context returned by an earlier response")
-        });
-        let operation = operation::from_change(fields)?;
-        Ok(BatchWrite { key, context: context.transpose()?, operation })
+        let mut headers = HeaderMap::new();
+        for (field, header) in [("context", CONTEXT), ("idempotency-key", IDEMPOTENCY_KEY)] {
+            let Some(value) = fields.remove(field) else { continue };
+            let value = value.as_str().and_then(|text| text.parse().ok());
+            headers.insert(header, value.ok_or(format!("`{field}` must be printable ASCII text"))?);
+        }
+        Ok(BatchWrite { key, headers, operation: operation::from_change(fields)? })
     }
 }
 

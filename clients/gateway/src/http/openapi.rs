@@ -19,11 +19,15 @@ use crate::http::{
         BYTES, BodyKind, HeaderSpec, JSON_IF_REQUESTED, Method, RESOURCES, RequiredAccess,
         Resource, ResponseSpec,
     },
+    response::{EVENT_STREAM, NDJSON},
 };
 
 /// The serialized document, which is built once.
 static DOCUMENT: LazyLock<String> =
     LazyLock::new(|| document().to_string().replace(JSON_PLACEHOLDER, JSON_IF_REQUESTED));
+
+/// The schemas of the responses. `clients/conformance` validates real responses against them.
+const RESPONSE_SCHEMAS: &str = include_str!("responses.json");
 
 /// A placeholder for [`JSON_IF_REQUESTED`] that sorts after `application/octet-stream`. JSON keys
 /// are sorted, and code generators use only the first media type of a response.
@@ -108,13 +112,22 @@ fn operation(resource: &Resource, key: KeyLocation) -> Value {
         json!({"name": name, "in": "header", "description": description, "schema": schema})
     }));
     let mut responses: Map<String, Value> = Map::new();
-    for ResponseSpec(status, kind, description) in resource.responses {
+    for ResponseSpec(status, description, content) in resource.responses {
         let mut response = json!({"description": description});
-        if !kind.is_empty() {
-            response["content"] = match *kind {
-                BYTES => json!({BYTES: {"schema": any_bytes()}, JSON_PLACEHOLDER: {}}),
-                kind => json!({kind: {}}),
+        for (media_type, name) in *content {
+            let schema = json!({"$ref": format!("#/components/schemas/{name}")});
+            let text = json!({"type": "string"});
+            let (media_type, content) = match *media_type {
+                BYTES => (BYTES, json!({"schema": any_bytes()})),
+                "text/plain" => (*media_type, json!({"schema": text})),
+                JSON_IF_REQUESTED => (JSON_PLACEHOLDER, json!({"schema": schema})),
+                // OpenAPI 3.2 will call this `itemSchema`.
+                EVENT_STREAM | NDJSON => {
+                    (*media_type, json!({"schema": text, "x-item-schema": schema}))
+                }
+                _ => (*media_type, json!({"schema": schema})),
             };
+            response["content"][media_type] = content;
         }
         responses.insert(status.to_string(), response);
     }
@@ -123,10 +136,12 @@ fn operation(resource: &Resource, key: KeyLocation) -> Value {
         "default".into(),
         json!({"description": "The request failed or was partially applied; see `effect`", "content": {PROBLEM_JSON: {"schema": problem}}}),
     );
+    let mut name = format!("{:?}", resource.endpoint);
+    name[..1].make_ascii_lowercase();
     let mut operation = json!({
         "operationId": match key {
-            KeyLocation::InPath => format!("{:?}", resource.endpoint).to_lowercase(),
-            KeyLocation::InQuery => format!("{:?}64", resource.endpoint).to_lowercase(),
+            KeyLocation::InPath => name,
+            KeyLocation::InQuery => name + "64",
         },
         "summary": resource.description,
         "parameters": parameters,
@@ -180,21 +195,37 @@ fn any_bytes() -> Value {
 
 fn schemas() -> Value {
     let bytes = json!({"$ref": "#/components/schemas/Bytes"});
-    let in_base64 = json!({
-        "type": "object",
-        "required": ["base64"],
-        "additionalProperties": false,
-        "properties": {"base64": {"type": "string", "pattern": BASE64}},
-    });
-    json!({
-        "Problem": problem(),
+    let in_base64 = json!({"$ref": "#/components/schemas/Base64Bytes"});
+    let integer =
+        json!({"type": "integer", "format": "int64", "minimum": i64::MIN, "maximum": i64::MAX});
+    let digits = json!({"type": "string", "pattern": "^-?[0-9]{1,19}$"});
+    // Generated Java clients cannot serialize a `oneOf` that contains another.
+    let requests = json!({
         "Bytes": {"oneOf": [{"type": "string"}, in_base64], "description": "A UTF-8 string, or arbitrary bytes in base64"},
+        "Base64Bytes": {
+            "type": "object", "required": ["base64"], "additionalProperties": false,
+            "properties": {"base64": {"type": "string", "pattern": BASE64}},
+        },
+        "KeyOrRow": {"oneOf": [{"type": "string"}, in_base64, {"$ref": "#/components/schemas/RowKey"}]},
+        "RowKey": {
+            "type": "object", "required": ["key", "sort"], "additionalProperties": false,
+            "properties": {"key": bytes, "sort": bytes},
+        },
         "WholeNumber": {
-            "oneOf": [
-                {"type": "integer", "format": "int64", "minimum": i64::MIN, "maximum": i64::MAX},
-                {"type": "string", "pattern": "^-?[0-9]{1,18}$"},
-            ],
+            "oneOf": [integer, digits],
             "description": "A 64-bit integer; may be quoted to avoid rounding by JSON libraries",
+        },
+        "Increment": {"oneOf": [integer, digits, {"$ref": "#/components/schemas/SessionTotal"}]},
+        "SessionTotal": {
+            "type": "object",
+            "required": ["session", "sequence", "total"],
+            "additionalProperties": false,
+            "properties": {
+                "session": {"type": "string", "pattern": "^0*[1-9a-fA-F][0-9a-fA-F]{0,31}$"},
+                "sequence": {"type": "integer", "format": "int64", "minimum": 1, "maximum": u64::MAX},
+                "total": {"$ref": "#/components/schemas/WholeNumber"},
+                "resumes": {"type": "boolean"},
+            },
         },
         "Operation": exactly_one_of(operations(), &[]),
         "Field": exactly_one_of(field_operations(), &["field", "kind"]),
@@ -216,7 +247,12 @@ fn schemas() -> Value {
                 "properties": {"bucket": {"type": "string"}, "key": bytes, "sort": bytes},
             }}},
         },
-    })
+    });
+    let mut schemas: Map<String, Value> =
+        serde_json::from_str(RESPONSE_SCHEMAS).expect("a test parses the file");
+    schemas.extend(requests.as_object().cloned().unwrap_or_default());
+    schemas["Problem"]["x-problems"] = problem_types();
+    schemas.into()
 }
 
 /// The pattern of canonical padded base64, in which unused trailing bits are zero.
@@ -242,26 +278,16 @@ fn operations() -> Value {
         json!({"$ref": "#/components/schemas/Bytes"}),
         json!({"$ref": "#/components/schemas/WholeNumber"}),
     );
-    let names = json!({"type": "array", "items": bytes});
-    let total = json!({
-        "type": "object",
-        "required": ["session", "sequence", "total"],
-        "additionalProperties": false,
-        "properties": {
-            "session": {"type": "string", "pattern": "^0*[1-9a-fA-F][0-9a-fA-F]{0,15}$"},
-            "sequence": {"type": "integer", "format": "int64", "minimum": 1, "maximum": u64::MAX},
-            "total": number,
-            "resumes": {"type": "boolean"},
-        },
-    });
+    // Without `x-nullable`, generated Java clients send an unset list as an empty one.
+    let list = |items: &Value| json!({"type": "array", "items": items, "x-nullable": true});
     json!({
         "put": bytes,
-        "increment": {"oneOf": [number, total]},
-        "add": names,
-        "remove": names,
+        "increment": {"$ref": "#/components/schemas/Increment"},
+        "add": list(&bytes),
+        "remove": list(&bytes),
         "enable": {"type": "boolean"},
         "raise": number,
-        "update": {"type": "array", "items": {"$ref": "#/components/schemas/Field"}},
+        "update": list(&json!({"$ref": "#/components/schemas/Field"})),
     })
 }
 
@@ -298,16 +324,14 @@ fn row_batch(bytes: &Value) -> Value {
 fn batch(bytes: &Value) -> Value {
     let mut change = batch_change("key", bytes);
     change["properties"]["sort"] = bytes.clone();
-    change["maxProperties"] = json!(4);
-    let row = json!({
-        "type": "object", "required": ["key", "sort"], "additionalProperties": false,
-        "properties": {"key": bytes, "sort": bytes},
-    });
+    change["properties"]["idempotency-key"] = json!({"type": "string", "minLength": 1});
+    change["maxProperties"] = json!(5);
+    let name = json!({"$ref": "#/components/schemas/KeyOrRow"});
     let list = |items: &Value| json!({"type": "array", "items": items, "maxItems": KEYS_MAX});
     json!({
         "type": "object",
         "additionalProperties": false,
-        "properties": {"change": list(&change), "get": list(&json!({"oneOf": [bytes, row]}))},
+        "properties": {"change": list(&change), "get": list(&name)},
     })
 }
 
@@ -318,9 +342,7 @@ fn change(bytes: &Value) -> Value {
     let conditions = ["if-revision", "if-absent", "if-value", "if-at-least"];
     let pairs = |names: &[&str]| -> Vec<Value> {
         let exclusions = |(index, first)| {
-            names[index + 1..]
-                .iter()
-                .map(move |second| json!({"not": {"required": [first, second]}}))
+            names[index + 1..].iter().map(move |second| json!({"required": [first, second]}))
         };
         names.iter().enumerate().flat_map(exclusions).collect()
     };
@@ -333,37 +355,23 @@ fn change(bytes: &Value) -> Value {
         "properties": {
             "bucket": {"type": "string"}, "key": bytes, "sort": bytes,
             "put": bytes, "increment": number, "delete": {"const": true},
-            "if-revision": {"type": "integer", "format": "int64", "minimum": 0, "maximum": u64::MAX},
+            "if-revision": number,
             "if-absent": {"const": true}, "if-value": bytes, "if-at-least": number,
             "ttl": {"type": "string"},
         },
-        "allOf": contradictions,
+        "not": {"anyOf": contradictions},
     })
 }
 
-fn problem() -> Value {
+/// Returns the status, the title and the code of each type of problem.
+fn problem_types() -> Value {
     let gateway_problems =
         GATEWAY_PROBLEMS.iter().map(|(status, title)| json!({"status": status, "title": title}));
     let cluster_problems = ErrorCode::ALL.iter().map(|code| {
         let status = status_for_code(*code).as_u16();
         json!({"status": status, "title": code.as_str(), "code": code.number()})
     });
-    json!({
-        "type": "object",
-        "required": ["type", "title", "status", "detail"],
-        "properties": {
-            "type": {"type": "string", "format": "uri-reference"},
-            "title": {"type": "string", "description": "The problem type; `x-problems` lists all types"},
-            "status": {"type": "integer"},
-            "detail": {"type": "string"},
-            "code": {"type": "integer", "description": "The stable numeric error code"},
-            "effect": {"type": "string", "description": "The effect of a failed write: `not applied`, `applied on 2` or `unknown`"},
-            "applied_on": {"type": "integer", "description": "The number of owners that fsynced the write"},
-            "entry": {"type": "object", "description": "The entry of a transaction that has failed: `index`, `bucket`, `key`, `sort` and `revision`"},
-            "receipt": {"type": "object"},
-        },
-        "x-problems": gateway_problems.chain(cluster_problems).collect::<Vec<_>>(),
-    })
+    gateway_problems.chain(cluster_problems).collect()
 }
 
 #[cfg(test)]
@@ -380,5 +388,25 @@ mod tests {
         let ids: BTreeSet<String> =
             RESOURCES.iter().map(|resource| format!("{:?}", resource.endpoint)).collect();
         assert_eq!(ids.len(), RESOURCES.len());
+    }
+
+    #[test]
+    fn every_reference_resolves_and_every_schema_is_used() {
+        let schemas = schemas();
+        let defined: BTreeSet<&str> =
+            schemas.as_object().expect("an object").keys().map(String::as_str).collect();
+        let references = DOCUMENT.split("#/components/schemas/").skip(1);
+        let used: BTreeSet<&str> = references.filter_map(|rest| rest.split('"').next()).collect();
+        assert_eq!(used, defined);
+        assert_eq!(schemas["Kind"]["enum"], json!(Kind::ALL.map(Kind::as_str)));
+    }
+
+    #[test]
+    fn every_request_to_the_cluster_accepts_the_general_options() {
+        for resource in RESOURCES.iter().filter(|resource| resource.path.starts_with("/v1/")) {
+            for name in ["datacenter", "timeout", "via"] {
+                assert!(resource.parameters().contains(&name), "{:?}: {name}", resource.endpoint);
+            }
+        }
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   {"type": "urn:atoll:write-quorum-not-met", "title": "write quorum not met", "status": 503,
-//!    "code": 100, "detail": "…", "effect": "applied on 1", "applied_on": 1, "receipt": {…}}
+//!    "detail": "…", "transient": true, "code": 100, "effect": "applied", "applied_on": 1}
 //! ```
 //!
 //! `effect` reports whether a failed write was applied. Proxies and libraries automatically retry a
@@ -14,7 +14,7 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// The media type of problem details.
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
@@ -23,6 +23,8 @@ pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
 /// error codes.
 pub const GATEWAY_PROBLEMS: &[(u16, &str)] = &[
     (400, "bad request"),
+    (400, "limit exceeded"),
+    (400, "no such node"),
     (401, "no token"),
     (401, "unknown token"),
     (403, "foreign host"),
@@ -37,15 +39,23 @@ pub const GATEWAY_PROBLEMS: &[(u16, &str)] = &[
     (409, "lock lost"),
     (409, "no compare-and-set"),
     (409, "not a lock"),
+    (409, "session full"),
+    (409, "snapshot conflict"),
     (409, "wrong kind"),
+    (409, "wrong value kind"),
     (412, "condition not met"),
     (413, "value too large"),
     (415, "unsupported encoding"),
+    (429, "throttled"),
     (500, "gateway error"),
+    (502, "connection lost"),
+    (502, "invalid reply"),
     (503, "busy"),
     (503, "not ready"),
     (503, "nothing measured"),
     (503, "node unreachable"),
+    (503, "unreachable"),
+    (504, "timed out"),
 ];
 
 /// An error response.
@@ -61,8 +71,8 @@ pub(crate) struct HttpProblem {
     /// The effect of a failed write. `None` for reads.
     effect: Option<WriteEffect>,
     receipt: Option<Box<Receipt>>,
-    /// The entry of a transaction or a snapshot that has failed.
-    entry: Option<Box<Value>>,
+    /// Further members that only some types of problem have.
+    extensions: Box<Map<String, Value>>,
     headers: HeaderMap,
 }
 
@@ -83,8 +93,8 @@ impl HttpProblem {
             "{title} is missing from GATEWAY_PROBLEMS"
         );
         let detail = detail.into();
-        let (code, effect, receipt, entry, headers) = Default::default();
-        HttpProblem { status, title, detail, code, effect, receipt, entry, headers }
+        let (code, effect, receipt, extensions, headers) = Default::default();
+        HttpProblem { status, title, detail, code, effect, receipt, extensions, headers }
     }
 
     /// Creates a 400 response for an invalid request.
@@ -142,9 +152,10 @@ impl HttpProblem {
             code: code.map(ErrorCode::number),
             effect: (request_kind != RequestKind::Read).then_some(effect),
             receipt: failure.and_then(|failure| failure.receipt.clone()),
-            entry: None,
+            extensions: Box::default(),
             headers: HeaderMap::new(),
         };
+        let problem = problem.with_field("revision", error.revision());
         let is_retryable =
             matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
         if !is_retryable || effect != WriteEffect::NotApplied {
@@ -165,9 +176,10 @@ impl HttpProblem {
         HttpProblem { effect: Some(WriteEffect::Unknown), ..self }
     }
 
-    /// Names the entry of a transaction or a snapshot that has failed.
-    pub(crate) fn with_entry(self, entry: Option<Value>) -> Self {
-        HttpProblem { entry: entry.map(Box::new), ..self }
+    /// Adds a member to the document, unless `value` is `None`.
+    pub(crate) fn with_field(mut self, name: &str, value: Option<impl Into<Value>>) -> Self {
+        self.extensions.extend(value.map(|value| (name.to_owned(), value.into())));
+        self
     }
 
     /// Adds a header.
@@ -182,19 +194,22 @@ impl HttpProblem {
 
     /// Serializes the problem as single-line JSON.
     pub(crate) fn document(&self) -> String {
-        let applied_on = match self.effect {
-            Some(WriteEffect::Applied(owners)) => Some(owners),
-            _ => None,
+        let (effect, applied_on) = match self.effect {
+            Some(WriteEffect::Applied(owners)) => (Some("applied".to_owned()), Some(owners)),
+            effect => (effect.map(|effect| effect.to_string()), None),
         };
+        let is_conflict = matches!(self.title, "transaction aborted" | "snapshot conflict");
+        let extensions = &self.extensions;
         compact(&object! {
             r#type: format!("urn:atoll:{}", self.title.replace(' ', "-")),
             title: self.title,
             status: self.status.as_u16(),
             detail: &self.detail,
+            transient: is_conflict || matches!(self.status.as_u16(), 408 | 429 | 502..=504),
             ?code: self.code,
-            ?effect: self.effect.map(|effect| effect.to_string()),
+            ?effect: effect,
             ?applied_on: applied_on,
-            ?entry: self.entry.as_deref(),
+            ..extensions,
             ?receipt: self.receipt.as_deref().map(receipt::for_write),
         })
     }
@@ -329,7 +344,7 @@ mod tests {
     fn document_reports_the_error_code_and_effect() {
         let problem =
             failed(RequestKind::Write, ErrorCode::WriteQuorumNotMet, WriteEffect::Applied(2));
-        let expected = r#"{"type":"urn:atoll:write-quorum-not-met","title":"write quorum not met","status":503,"detail":"why","code":100,"effect":"applied on 2","applied_on":2}"#;
+        let expected = r#"{"type":"urn:atoll:write-quorum-not-met","title":"write quorum not met","status":503,"detail":"why","transient":true,"code":100,"effect":"applied","applied_on":2}"#;
         assert_eq!(problem.document(), expected);
         let problem =
             failed(RequestKind::Read, ErrorCode::ReadQuorumNotMet, WriteEffect::NotApplied);

@@ -4,6 +4,8 @@
 use atoll_output::options::QUORUM;
 use atoll_wire::Right;
 
+use crate::http::response::{EVENT_STREAM, NDJSON};
+
 /// An endpoint: one method on one path.
 pub(crate) struct Resource {
     pub(crate) method: Method,
@@ -62,6 +64,7 @@ pub(crate) enum Endpoint {
     Explain,
     Status,
     Ring,
+    Gateways,
     Metrics,
     Live,
     Ready,
@@ -105,10 +108,15 @@ pub(crate) enum BodyKind {
     Many,
 }
 
-/// A response: its status, media type and description.
-pub(crate) struct ResponseSpec(pub(crate) u16, pub(crate) &'static str, pub(crate) &'static str);
+/// A response: its status, its description, and the name of its schema for each media type.
+pub(crate) struct ResponseSpec(
+    pub(crate) u16,
+    pub(crate) &'static str,
+    pub(crate) &'static [(&'static str, &'static str)],
+);
 
 const JSON: &str = "application/json";
+const TEXT: &str = "text/plain";
 pub(crate) const BYTES: &str = "application/octet-stream";
 
 /// The media type documented for JSON responses of endpoints that return raw bytes by default.
@@ -159,21 +167,30 @@ const IF_NONE_MATCH_ON_READ: HeaderSpec = HeaderSpec {
 
 const WRITE_HEADERS: &[HeaderSpec] =
     &[CONTEXT, SESSION, IDEMPOTENCY, PREFER, IF_MATCH, IF_NONE_MATCH];
+/// The options of every request to the cluster. [`QUORUM`] includes them.
+const GENERAL: &[&str] = &["datacenter", "timeout", "via"];
 const KEY: &[&str] = &["key64"];
 const ROW: &[&str] = &["key64", "sort", "sort64"];
 const RANGE: &[&str] = &["from", "to", "prefix", "page"];
 const CONDITIONS: &[&str] = &["token", "if-value", "if-at-least"];
+
+const BUCKET_CHANGED: &[ResponseSpec] =
+    &[ResponseSpec(200, "The bucket was changed", &[(JSON, "BucketChange")])];
 
 const LOCK_RENEWAL: Resource = Resource {
     method: Method::Put,
     path: "/v1/buckets/{bucket}/locks/{key}",
     endpoint: Endpoint::LockRenew,
     access: RequiredAccess::Right(Right::Write),
-    parameter_groups: &[KEY, &["timeout", "token"]],
+    parameter_groups: &[GENERAL, KEY, &["token"]],
     headers: &[],
     body: None,
     description: "Renew the lock that is held with `token`",
-    responses: &[ResponseSpec(200, JSON, "The lock is held, with the fencing token in `token`")],
+    responses: &[ResponseSpec(
+        200,
+        "The lock is held, with the fencing token in `token`",
+        &[(JSON, "Lock")],
+    )],
 };
 
 pub(crate) const RESOURCES: &[Resource] = &[
@@ -193,16 +210,16 @@ pub(crate) const RESOURCES: &[Resource] = &[
         responses: &[
             ResponseSpec(
                 200,
-                BYTES,
                 "The raw value, or a JSON document for CRDT values and with `Accept: \
                  application/json`",
+                &[(BYTES, "Value"), (JSON_IF_REQUESTED, "ReadResult")],
             ),
             ResponseSpec(
                 300,
-                JSON_IF_REQUESTED,
                 "Siblings: concurrently written values, each with its URL",
+                &[(JSON_IF_REQUESTED, "ReadResult")],
             ),
-            ResponseSpec(304, "", "The value still matches `If-None-Match`"),
+            ResponseSpec(304, "The value still matches `If-None-Match`", &[]),
         ],
     },
     Resource {
@@ -214,7 +231,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         headers: WRITE_HEADERS,
         body: Some(BodyKind::Value),
         description: "Write a value",
-        responses: &[ResponseSpec(200, JSON, "The value was written")],
+        responses: &[ResponseSpec(200, "The value was written", &[(JSON, "WriteResult")])],
     },
     Resource {
         method: Method::Post,
@@ -225,7 +242,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         headers: WRITE_HEADERS,
         body: Some(BodyKind::Operation),
         description: "Update a counter, set, flag, maximum or map, or increment a strong key",
-        responses: &[ResponseSpec(200, JSON, "The operation was applied")],
+        responses: &[ResponseSpec(200, "The operation was applied", &[(JSON, "WriteResult")])],
     },
     Resource {
         method: Method::Delete,
@@ -236,7 +253,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         headers: WRITE_HEADERS,
         body: None,
         description: "Delete a key",
-        responses: &[ResponseSpec(200, JSON, "The key was deleted")],
+        responses: &[ResponseSpec(200, "The key was deleted", &[(JSON, "WriteResult")])],
     },
     Resource {
         method: Method::Get,
@@ -248,26 +265,30 @@ pub(crate) const RESOURCES: &[Resource] = &[
             KEY,
             RANGE,
             &["limit", "reverse", "count", "keys-only", "by", "snapshot"],
-            &["repair", "max-staleness", "downgrade-after"],
+            &["repair", "max-staleness", "downgrade-after", "trace"],
         ],
         headers: &[],
         body: None,
         description: "Read or count the rows of a key in a sorted bucket",
-        responses: &[ResponseSpec(200, JSON, "A page or a count; continue until `next` is null")],
+        responses: &[ResponseSpec(
+            200,
+            "A page or a count; continue until `next` is null",
+            &[(JSON, "RowPage")],
+        )],
     },
     Resource {
         method: Method::Delete,
         path: "/v1/buckets/{bucket}/rows/{key}",
         endpoint: Endpoint::RangeDelete,
         access: RequiredAccess::Right(Right::Write),
-        parameter_groups: &[QUORUM, KEY, RANGE, &["all", "token"]],
+        parameter_groups: &[QUORUM, KEY, RANGE, &["all", "trace", "token"]],
         headers: &[],
         body: None,
         description: "Delete a range of rows, not atomically",
         responses: &[ResponseSpec(
             200,
-            JSON,
             "The number `deleted`; continue until `next` is null",
+            &[(JSON, "RowsDeleted")],
         )],
     },
     Resource {
@@ -279,7 +300,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         headers: &[IDEMPOTENCY],
         body: Some(BodyKind::Rows),
         description: "Change up to 1000 rows of a key, not atomically",
-        responses: &[ResponseSpec(200, JSON, "Every row was written")],
+        responses: &[ResponseSpec(200, "Every row was written", &[(JSON, "RowBatchResult")])],
     },
     Resource {
         method: Method::Get,
@@ -293,9 +314,9 @@ pub(crate) const RESOURCES: &[Resource] = &[
                       application/x-ndjson`",
         responses: &[ResponseSpec(
             200,
-            JSON,
             "A page, or a stream with one key per line that ends with `{\"done\":true}` or a \
              problem",
+            &[(JSON, "KeyPage"), (NDJSON, "KeyLine")],
         )],
     },
     Resource {
@@ -303,7 +324,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/watch/{key}",
         endpoint: Endpoint::Watch,
         access: RequiredAccess::Right(Right::Read),
-        parameter_groups: &[ROW, &["since"]],
+        parameter_groups: &[GENERAL, ROW, &["since"]],
         headers: &[HeaderSpec {
             name: "Last-Event-ID",
             pattern: "^[0-9]{1,19}$",
@@ -313,8 +334,8 @@ pub(crate) const RESOURCES: &[Resource] = &[
         description: "Watch a strong key for committed changes",
         responses: &[ResponseSpec(
             200,
-            "text/event-stream",
             "One event per revision, until either side closes the stream",
+            &[(EVENT_STREAM, "WatchEvent")],
         )],
     },
     Resource {
@@ -323,8 +344,8 @@ pub(crate) const RESOURCES: &[Resource] = &[
         endpoint: Endpoint::Changes,
         access: RequiredAccess::Right(Right::Read),
         parameter_groups: &[
-            &["cursor", "key", "prefix", "part", "from-now"],
-            &["limit", "wait", "timeout"],
+            GENERAL,
+            &["cursor", "key", "prefix", "part", "from-now", "limit", "wait"],
         ],
         headers: &[HeaderSpec {
             name: "Last-Event-ID",
@@ -333,25 +354,33 @@ pub(crate) const RESOURCES: &[Resource] = &[
         }],
         body: None,
         description: "Read a page of a change feed, or follow it with `Accept: text/event-stream`",
-        responses: &[ResponseSpec(200, JSON, "A page, or a stream with one event per page")],
+        responses: &[ResponseSpec(
+            200,
+            "A page, or a stream with one event per page",
+            &[(JSON, "ChangesPage"), (EVENT_STREAM, "ChangesPage")],
+        )],
     },
     Resource {
         method: Method::Post,
         path: "/v1/buckets/{bucket}/logs/{key}",
         endpoint: Endpoint::LogAppend,
         access: RequiredAccess::Right(Right::Write),
-        parameter_groups: &[KEY, &["timeout"]],
+        parameter_groups: &[GENERAL, KEY],
         headers: &[IDEMPOTENCY],
         body: Some(BodyKind::Value),
         description: "Append an entry to a log",
-        responses: &[ResponseSpec(200, JSON, "The entry was appended; `number` is its offset")],
+        responses: &[ResponseSpec(
+            200,
+            "The entry was appended; `number` is its offset",
+            &[(JSON, "LogAppended")],
+        )],
     },
     Resource {
         method: Method::Get,
         path: "/v1/buckets/{bucket}/logs/{key}",
         endpoint: Endpoint::LogRead,
         access: RequiredAccess::Right(Right::Read),
-        parameter_groups: &[KEY, &["after", "limit", "timeout"]],
+        parameter_groups: &[GENERAL, KEY, &["after", "limit"]],
         headers: &[HeaderSpec {
             name: "Last-Event-ID",
             pattern: "^[0-9]{1,19}$",
@@ -359,23 +388,27 @@ pub(crate) const RESOURCES: &[Resource] = &[
         }],
         body: None,
         description: "Read a page of a log, or follow it with `Accept: text/event-stream`",
-        responses: &[ResponseSpec(200, JSON, "A page, or a stream with one event per entry")],
+        responses: &[ResponseSpec(
+            200,
+            "A page, or a stream with one event per entry",
+            &[(JSON, "LogPage"), (EVENT_STREAM, "LogEntry")],
+        )],
     },
     Resource {
         method: Method::Delete,
         path: "/v1/buckets/{bucket}/logs/{key}",
         endpoint: Endpoint::LogTrim,
         access: RequiredAccess::Right(Right::Write),
-        parameter_groups: &[KEY, &["before", "timeout"]],
+        parameter_groups: &[GENERAL, KEY, &["before"]],
         headers: &[],
         body: None,
         description: "Delete the oldest entries of a log",
-        responses: &[ResponseSpec(200, JSON, "The entries were deleted")],
+        responses: &[ResponseSpec(200, "The entries were deleted", &[(JSON, "LogTrimmed")])],
     },
     Resource {
         method: Method::Post,
         endpoint: Endpoint::LockAcquire,
-        parameter_groups: &[KEY, &["timeout", "ttl", "wait", "holder", "keep-place"]],
+        parameter_groups: &[GENERAL, KEY, &["ttl", "wait", "holder", "keep-place"]],
         headers: &[IDEMPOTENCY],
         description: "Acquire a lock, with a `ttl` from 1s to 1 day (default: 15s)",
         ..LOCK_RENEWAL
@@ -385,16 +418,20 @@ pub(crate) const RESOURCES: &[Resource] = &[
         method: Method::Delete,
         endpoint: Endpoint::LockRelease,
         description: "Release the lock that is held with `token`",
-        responses: &[ResponseSpec(204, "", "The lock was released")],
+        responses: &[ResponseSpec(204, "The lock was released", &[])],
         ..LOCK_RENEWAL
     },
     Resource {
         method: Method::Get,
         endpoint: Endpoint::LockShow,
         access: RequiredAccess::Right(Right::Read),
-        parameter_groups: &[KEY, &["timeout"]],
+        parameter_groups: &[GENERAL, KEY],
         description: "Show the holder and the waiters of a lock",
-        responses: &[ResponseSpec(200, JSON, "The lock; `holder` is null if it is free")],
+        responses: &[ResponseSpec(
+            200,
+            "The lock; `holder` is null if it is free",
+            &[(JSON, "Lock")],
+        )],
         ..LOCK_RENEWAL
     },
     Resource {
@@ -402,22 +439,30 @@ pub(crate) const RESOURCES: &[Resource] = &[
         path: "/v1/buckets/{bucket}/tx",
         endpoint: Endpoint::Transact,
         access: RequiredAccess::Right(Right::Write),
-        parameter_groups: &[&["timeout", "token", "ttl"]],
+        parameter_groups: &[GENERAL, &["token", "ttl"]],
         headers: &[IDEMPOTENCY],
         body: Some(BodyKind::Transaction),
         description: "Update several strong keys atomically",
-        responses: &[ResponseSpec(200, JSON, "The transaction was committed")],
+        responses: &[ResponseSpec(
+            200,
+            "The transaction was committed",
+            &[(JSON, "TransactionResult")],
+        )],
     },
     Resource {
         method: Method::Post,
         path: "/v1/buckets/{bucket}/snapshot",
         endpoint: Endpoint::Snapshot,
         access: RequiredAccess::Right(Right::Read),
-        parameter_groups: &[&["timeout"]],
+        parameter_groups: &[GENERAL],
         headers: &[],
         body: Some(BodyKind::Snapshot),
         description: "Read several strong keys as they were at one instant",
-        responses: &[ResponseSpec(200, JSON, "The value and the revision of each key")],
+        responses: &[ResponseSpec(
+            200,
+            "The value and the revision of each key",
+            &[(JSON, "SnapshotResult")],
+        )],
     },
     Resource {
         method: Method::Post,
@@ -426,64 +471,103 @@ pub(crate) const RESOURCES: &[Resource] = &[
         access: RequiredAccess::Right(Right::Read), // changes also require the write permission
         parameter_groups: &[
             QUORUM,
-            &["repair", "max-staleness", "downgrade-after", "ttl", "keep-ttl"],
+            &["repair", "max-staleness", "downgrade-after", "trace", "ttl", "keep-ttl"],
         ],
         headers: &[],
         body: Some(BodyKind::Many),
         description: "Write and read up to 256 keys independently",
-        responses: &[ResponseSpec(200, JSON, "A document or a problem for each key")],
+        responses: &[ResponseSpec(
+            200,
+            "A document or a problem for each key",
+            &[(JSON, "BatchResult")],
+        )],
     },
     Resource {
         method: Method::Post,
         path: "/v1/buckets/{bucket}/prepare/{key}",
         endpoint: Endpoint::Prepare,
         access: RequiredAccess::Right(Right::Write),
-        parameter_groups: &[ROW],
+        parameter_groups: &[GENERAL, ROW],
         headers: &[],
         body: Some(BodyKind::Operation),
         description: "Make the increments of an operation idempotent, without applying it",
-        responses: &[ResponseSpec(200, JSON, "The `operation` to send, and its `bucket`")],
+        responses: &[ResponseSpec(
+            200,
+            "The `operation` to send, and its `bucket`",
+            &[(JSON, "Prepared")],
+        )],
     },
     Resource {
         access: RequiredAccess::Right(Right::Read),
-        responses: &[ResponseSpec(200, JSON, "The definition of the bucket")],
+        responses: &[ResponseSpec(200, "The definition of the bucket", &[(JSON, "Bucket")])],
         ..bucket_resource(Method::Get, Endpoint::ShowBucket, "Show a bucket")
     },
     Resource {
         body: Some(BodyKind::Bucket),
         responses: &[
-            ResponseSpec(200, JSON, "An identical bucket exists"),
-            ResponseSpec(201, JSON, "The bucket was created"),
+            ResponseSpec(200, "An identical bucket exists", &[(JSON, "BucketChange")]),
+            ResponseSpec(201, "The bucket was created", &[(JSON, "BucketChange")]),
         ],
         ..bucket_resource(Method::Put, Endpoint::CreateBucket, "Create a bucket")
     },
     Resource {
         body: Some(BodyKind::Bucket),
+        responses: BUCKET_CHANGED,
         ..bucket_resource(
             Method::Post,
             Endpoint::AlterBucket,
             "Change the properties, feed or index of a bucket",
         )
     },
-    bucket_resource(
-        Method::Delete,
-        Endpoint::DropBucket,
-        "Permanently drop a bucket, given as `NAME@ID`, and all its data",
-    ),
-    cluster_resource("/v1/buckets", Endpoint::Buckets, "List the buckets that the token may read"),
+    Resource {
+        responses: BUCKET_CHANGED,
+        ..bucket_resource(
+            Method::Delete,
+            Endpoint::DropBucket,
+            "Permanently drop a bucket, given as `NAME@ID`, and all its data",
+        )
+    },
+    Resource {
+        responses: &[ResponseSpec(200, "The buckets, ordered by name", &[(JSON, "BucketList")])],
+        ..cluster_resource(
+            "/v1/buckets",
+            Endpoint::Buckets,
+            "List the buckets that the token may read",
+        )
+    },
     Resource {
         access: RequiredAccess::Right(Right::Read),
         parameter_groups: &[QUORUM, ROW, &["cached"]],
+        responses: &[ResponseSpec(200, "The plan of the request", &[(JSON, "Explanation")])],
         ..cluster_resource(
             "/v1/explain/{bucket}/{key}",
             Endpoint::Explain,
             "Explain the routing and fault tolerance of a request for a key",
         )
     },
-    cluster_resource("/v1/status", Endpoint::Status, "Get the status of all nodes"),
-    cluster_resource("/v1/ring", Endpoint::Ring, "List the members and their partition ownership"),
     Resource {
-        responses: &[ResponseSpec(200, "text/plain", "Metrics in the Prometheus text format")],
+        responses: &[ResponseSpec(200, "The status", &[(JSON, "Status")])],
+        ..cluster_resource("/v1/status", Endpoint::Status, "Get the status of all nodes")
+    },
+    Resource {
+        responses: &[ResponseSpec(200, "The ring", &[(JSON, "Ring")])],
+        ..cluster_resource(
+            "/v1/ring",
+            Endpoint::Ring,
+            "List the members and their partition ownership",
+        )
+    },
+    Resource {
+        responses: &[ResponseSpec(200, "The gateways", &[(JSON, "GatewayList")])],
+        ..cluster_resource(
+            "/v1/gateways",
+            Endpoint::Gateways,
+            "List the HTTP gateways of the cluster",
+        )
+    },
+    Resource {
+        parameter_groups: &[],
+        responses: &[ResponseSpec(200, "Metrics in the Prometheus text format", &[(TEXT, "Text")])],
         ..cluster_resource(
             "/metrics",
             Endpoint::Metrics,
@@ -492,13 +576,14 @@ pub(crate) const RESOURCES: &[Resource] = &[
     },
     Resource {
         access: RequiredAccess::Public,
-        responses: &[ResponseSpec(200, "text/plain", "The gateway is running")],
+        parameter_groups: &[],
+        responses: &[ResponseSpec(200, "The gateway is running", &[(TEXT, "Text")])],
         ..cluster_resource("/livez", Endpoint::Live, "Liveness check")
     },
     Resource {
         access: RequiredAccess::Public,
         parameter_groups: &[&["node"]],
-        responses: &[ResponseSpec(200, "text/plain", "The cluster is ready")],
+        responses: &[ResponseSpec(200, "The cluster is ready", &[(TEXT, "Text")])],
         ..cluster_resource(
             "/readyz",
             Endpoint::Ready,
@@ -507,6 +592,8 @@ pub(crate) const RESOURCES: &[Resource] = &[
     },
     Resource {
         access: RequiredAccess::Public,
+        parameter_groups: &[],
+        responses: &[ResponseSpec(200, "This document", &[(JSON, "OpenApi")])],
         ..cluster_resource("/openapi.json", Endpoint::OpenApi, "Get this OpenAPI document")
     },
 ];
@@ -535,11 +622,11 @@ const fn cluster_resource(
         path,
         endpoint,
         access: RequiredAccess::Token,
-        parameter_groups: &[],
+        parameter_groups: &[GENERAL],
         headers: &[],
         body: None,
         description,
-        responses: &[ResponseSpec(200, JSON, "The same document as `atoll -o json`")],
+        responses: &[],
     }
 }
 

@@ -12,7 +12,7 @@
 use atoll_client::{
     ContextToken, ErrorCode, Failure, Range, RangeContent, RequestError, RowChange, public_kind,
 };
-use atoll_output::{options::parse_context, rows};
+use atoll_output::{options::parse_context, receipt, rows};
 use atoll_wire::{Right, limits::ROWS_MAX};
 use axum::{http::header, response::Response};
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use tokio::time::{Duration, Instant};
 
 use crate::http::{
     idempotency::run_to_completion,
-    keys::{WARNING, add_receipt_headers, document, header_value},
+    keys::{WARNING, add_receipt_headers, document, header_value, with_receipt},
     operation,
     problem::{HttpProblem, RequestKind},
     request::{CONTEXT, GatewayRequest, SESSION},
@@ -60,7 +60,10 @@ pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProbl
             (range.page(page.next), Some(page.receipt).filter(|it| it.downgraded));
     };
     let mut response = match query.range.count {
-        true => document(&rows::counted(&key, count, page.next.as_ref(), page.receipt.downgraded)),
+        true => with_receipt(
+            &rows::counted(&key, count, page.next.as_ref(), page.receipt.downgraded),
+            receipt::for_read(&page.receipt),
+        ),
         false => document(&rows::page(&key, public_kind(request.bucket()), &page)),
     };
     add_receipt_headers(response.headers_mut(), &page.receipt);
@@ -80,7 +83,8 @@ pub(crate) async fn delete(request: &GatewayRequest) -> Result<Response, HttpPro
         let page = page.map_err(|error| problem(error.after_deleting(deleted)))?;
         deleted += page.deleted;
         if page.next.is_none() || started.elapsed() >= SCAN_TIME {
-            return Ok(document(&rows::deleted(&key, deleted, page.next.as_ref())));
+            let fields = rows::deleted(&key, deleted, page.next.as_ref());
+            return Ok(with_receipt(&fields, receipt::for_write(&page.receipt)));
         }
         request.check_right(Right::Write)?;
         range = range.page(page.next);

@@ -26,7 +26,7 @@ use serde::Deserialize;
 use crate::{
     http::{
         idempotency::run_to_completion,
-        keys::document,
+        keys::linearizable,
         operation::{JsonBytes, JsonInteger, TrueOnly},
         problem::{HttpProblem, RequestKind},
         request::GatewayRequest,
@@ -102,7 +102,7 @@ pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpPro
     };
     let outcomes = run_to_completion(request, &options, commit).await;
     check_rights(request, &keys, Right::Write).map_err(HttpProblem::with_unknown_effect)?;
-    Ok(document(&key::transaction_result(&keys, &outcomes?)))
+    Ok(linearizable(&key::transaction_result(&keys, &outcomes?)))
 }
 
 /// Handles the POST request of a snapshot.
@@ -125,7 +125,7 @@ pub(crate) async fn snapshot(request: &GatewayRequest) -> Result<Response, HttpP
     let reads = request.gateway.client.snapshot_across(&addresses, &request.query.options).await;
     check_rights(request, &keys, Right::Read)?;
     let reads = reads.map_err(|error| problem(RequestKind::Read, &keys, error.entry(), &error))?;
-    let response = document(&key::snapshot(&keys, &reads));
+    let response = linearizable(&key::snapshot(&keys, &reads));
     // The response to a POST request cannot be refused later, because it may report a write.
     let bytes = response.body().size_hint().lower() as usize;
     request.usage.account.reserve(Pool::ResponseBytes, bytes).map_err(|_| too_many_unread())?;
@@ -144,7 +144,9 @@ fn check_rights(
 ) -> Result<(), HttpProblem> {
     keys.iter().enumerate().try_for_each(|(index, name)| {
         let checked = request.check_right_on(&name.bucket, right);
-        checked.map_err(|denied| denied.with_entry(key::failed_entry(keys, Some(index), None)))
+        checked.map_err(|denied| {
+            denied.with_field("entry", key::failed_entry(keys, Some(index), None))
+        })
     })
 }
 
@@ -170,11 +172,8 @@ fn problem(
     index: Option<usize>,
     error: &RequestError,
 ) -> HttpProblem {
-    HttpProblem::from_error(kind, error).with_entry(key::failed_entry(
-        keys,
-        index,
-        error.revision(),
-    ))
+    HttpProblem::from_error(kind, error)
+        .with_field("entry", key::failed_entry(keys, index, error.revision()))
 }
 
 fn add(transaction: Transaction<'_>, change: TransactionEntry) -> Result<Transaction<'_>, String> {

@@ -272,6 +272,7 @@ impl StubNode {
             Request::Traffic(_) => Reply::Traffic(Box::default()),
             Request::Probe(_) => Reply::Probed(atoll_wire::hop_latencies::LatencyProbeReply {}),
             Request::CheckReads(_) => Reply::CheckedReads(Default::default()),
+            Request::Gateways(_) => Reply::Gateways(Default::default()),
             Request::History(_) => Reply::History(Default::default()),
             Request::BucketChange(_) => Reply::BucketChanged(BucketChangeReply {
                 bucket: BucketId([0; 16]),
@@ -587,6 +588,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
             Request::Probe(atoll_wire::hop_latencies::LatencyProbe { commit: None })
         }
         MessageKind::CheckReads => Request::CheckReads(Default::default()),
+        MessageKind::Gateways => Request::Gateways(Default::default()),
         MessageKind::History => Request::History(Default::default()),
         MessageKind::BucketChange => {
             let creation = BucketSpec {

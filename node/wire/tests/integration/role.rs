@@ -25,6 +25,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::Probe, [true, false, false]),
         (MessageKind::CheckReads, [true, false, false]),
         (MessageKind::History, [false, true, true]),
+        (MessageKind::Gateways, [false, true, true]),
         (MessageKind::RepairStatus, [false, false, true]),
         (MessageKind::RepairRun, [false, false, true]),
         (MessageKind::Dump, [false, false, true]),

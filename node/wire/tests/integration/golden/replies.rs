@@ -386,6 +386,15 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
             Reply::Inquired(InquiryMessage { message: "a response, as it is".into() }),
         ),
         (MessageKind::Duplicate, Reply::Duplicate(DuplicateReply { is_duplicate: true })),
+        (
+            MessageKind::Gateways,
+            Reply::Gateways(atoll_wire::gateways::GatewaysReply {
+                gateways: vec![atoll_wire::gateways::GatewayEntry {
+                    url: "https://a.example:7480".into(),
+                    datacenter: "eu".parse().expect("a name"),
+                }],
+            }),
+        ),
     ]
 }
 

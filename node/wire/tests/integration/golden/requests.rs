@@ -292,6 +292,12 @@ pub(super) fn requests() -> Vec<Request> {
         }),
         Request::Inquire(InquiryMessage { message: "an inquiry, as it is".into() }),
         Request::Duplicate(DuplicateQuery {}),
+        Request::Gateways(atoll_wire::gateways::GatewaysQuery {
+            announce: Some(atoll_wire::gateways::GatewayEntry {
+                url: "https://a.example:7480".into(),
+                datacenter: "eu".parse().expect("a name"),
+            }),
+        }),
     ]
 }
 
