@@ -51,4 +51,14 @@ install_packages() {
 # Installs the programs that the examples in the documentation use.
 install_example_tools() {
     type curl jq redis-cli >/dev/null 2>&1 || install_packages curl jq redis-tools
+    install_httpx
+}
+
+# Makes the dependency of the Python client available to python3.
+install_httpx() {
+    python3 -c 'import httpx' 2>/dev/null && return
+    python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
+    python3 -m venv --system-site-packages target/python
+    target/python/bin/pip install -q httpx
+    PATH="$PWD/target/python/bin:$PATH"
 }

@@ -1,4 +1,4 @@
-"""A Python client for the HTTP gateway of Atoll. It uses only the standard library.
+"""A client for the Atoll key-value store. `Atoll` blocks, and `AsyncAtoll` uses asyncio.
 
     from atoll import Atoll
 
@@ -6,13 +6,14 @@
     carts.put("cart", "apples")
     print(carts.get("cart").value)                       # b'apples'
 
-Transient failures are retried until the timeout expires, without applying a write twice. Every
-failed request raises a subclass of `AtollError`, which says whether a write may have been applied.
+Transient failures are retried on other gateways until the timeout expires, without applying a write
+twice. Every failed request raises an `AtollError`, which says whether a write was applied.
 """
 
-from .bucket import Bucket
-from .changes import Batch, MapUpdate, Transaction
-from .client import Atoll, BucketChange, BucketInfo
+from .blocking import Atoll, Bucket, EventStream, Lease, Lock, Log, RowRange
+from .bucket import AsyncBucket
+from .changes import AsyncBatch, AsyncTransaction, Batch, Condition, MapUpdate, Transaction
+from .client import AsyncAtoll, BucketChange, BucketInfo, ClientOptions, Kind
 from .errors import (
     AtollConnectionError,
     AtollError,
@@ -25,6 +26,8 @@ from .errors import (
     ConfigurationError,
     ConflictError,
     DowngradedWarning,
+    Effect,
+    FailedEntry,
     InvalidRequestError,
     LockHeldError,
     LockLostError,
@@ -33,6 +36,7 @@ from .errors import (
     PositionLostError,
     PositionTrimmedError,
     ProxyError,
+    ResponseTooLargeError,
     SiblingsError,
     StaleTokenError,
     TlsError,
@@ -41,13 +45,36 @@ from .errors import (
     WrongKindError,
 )
 from .feed import Change, ChangesPage
-from .locks import Lease, Lock
-from .logs import Log, LogEntry
-from .rows import Row, RowPage, RowRange
-from .streams import EventStream
-from .values import BucketKey, GetResult, MapValue, Reading, WatchEvent, WriteResult
+from .locks import AsyncLease, AsyncLock
+from .logs import AsyncLog, LogEntry
+from .options import Level, Options
+from .rows import AsyncRowRange, RowPage
+from .streams import AsyncEventStream
+from .values import (
+    BucketKey,
+    Count,
+    GetResult,
+    Guarantee,
+    MapValue,
+    Reading,
+    Receipt,
+    ReplicaReport,
+    Result,
+    Row,
+    WatchEvent,
+    WriteResult,
+)
 
 __all__ = [
+    "AsyncAtoll",
+    "AsyncBatch",
+    "AsyncBucket",
+    "AsyncEventStream",
+    "AsyncLease",
+    "AsyncLock",
+    "AsyncLog",
+    "AsyncRowRange",
+    "AsyncTransaction",
     "Atoll",
     "AtollConnectionError",
     "AtollError",
@@ -63,14 +90,22 @@ __all__ = [
     "BucketNotFoundError",
     "Change",
     "ChangesPage",
+    "ClientOptions",
+    "Condition",
     "ConditionFailedError",
     "ConfigurationError",
     "ConflictError",
+    "Count",
     "DowngradedWarning",
+    "Effect",
     "EventStream",
+    "FailedEntry",
     "GetResult",
+    "Guarantee",
     "InvalidRequestError",
+    "Kind",
     "Lease",
+    "Level",
     "Lock",
     "LockHeldError",
     "LockLostError",
@@ -79,11 +114,16 @@ __all__ = [
     "MapUpdate",
     "MapValue",
     "NotANumberError",
+    "Options",
     "PermissionDeniedError",
     "PositionLostError",
     "PositionTrimmedError",
     "ProxyError",
     "Reading",
+    "Receipt",
+    "ReplicaReport",
+    "ResponseTooLargeError",
+    "Result",
     "Row",
     "RowPage",
     "RowRange",

@@ -8,15 +8,15 @@ import operator
 import urllib.parse
 from collections.abc import Mapping
 from datetime import timedelta
-from typing import Any, Union
+from typing import Any
 
-Data = Union[str, bytes]
+Data = str | bytes
 """A key, value or name. Text is stored as UTF-8."""
 
-Key = Union[str, bytes, tuple[Data, Data]]
+Key = Data | tuple[Data, Data]
 """A key, or the key and the sort key of a row in a sorted bucket."""
 
-Duration = Union[float, timedelta]
+Duration = float | timedelta
 """A number of seconds or a `timedelta`."""
 
 Document = dict[str, Any]

@@ -1,27 +1,24 @@
-"""Requests to one gateway: retries, the effect of failed writes, and checks of the responses."""
+"""Requests to the gateways: failover, retries, the effect of failed writes, and response checks."""
 
 from __future__ import annotations
 
-import http.client
 import json
 import math
-import os
 import random
 import re
-import socket
 import ssl
-import threading
 import time
-import urllib.parse
 import warnings
-import weakref
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+import httpx
+
 from . import errors
-from ._connections import Connection, Pool, encode_request
 from ._encoding import Document
+from ._gateways import REFRESH_SECONDS, Gateways
+from ._runtime import Runtime
 from .errors import NOT_APPLIED, UNKNOWN, AtollError
 
 # The statuses with which a proxy rejects a request instead of forwarding it.
@@ -30,229 +27,312 @@ _PROXY_REJECTIONS = (401, 403, 404, 405, 407, 411, 413, 414, 429, 431)
 # The outcomes that a strong write with an operation ID repeats for every attempt.
 _FINAL_OUTCOMES = (errors.ConditionFailedError, errors.NotANumberError, errors.StaleTokenError)
 
-NETWORK_ERRORS = (OSError, http.client.HTTPException)
 
-_transports: weakref.WeakSet[Transport] = weakref.WeakSet()
+@dataclass(frozen=True)
+class Settings:
+    """The arguments of `AsyncAtoll`, with durations in seconds."""
+
+    urls: tuple[str, ...]
+    token: str
+    timeout: float
+    attempt_timeout: float
+    max_connections: int
+    max_response_bytes: int
+    tls: ssl.SSLContext | str | None
+    datacenter: str | None
+    remote_failover: bool
+    discover: bool
+
+    def check(self) -> ssl.SSLContext:
+        """Returns the TLS settings. Raises `ValueError` or `OSError` if an argument is invalid."""
+        urls = [httpx.URL(url) for url in self.urls]
+        schemes = {url.scheme for url in urls}
+        if schemes not in ({"http"}, {"https"}) or not all(url.host for url in urls):
+            raise ValueError("all URLs must start with http://HOST, or all with https://HOST")
+        if any(url.userinfo or url.query or url.fragment for url in urls):
+            raise ValueError("a URL must not contain a user, a query or a fragment")
+        if not re.fullmatch(r"[!-~]+", self.token):
+            raise ValueError("the token must be printable ASCII without spaces")
+        limits = self.timeout, self.attempt_timeout, self.max_connections, self.max_response_bytes
+        if not all(0 < limit < math.inf for limit in limits):
+            raise ValueError("timeouts and limits must be positive and finite")
+        if schemes == {"http"}:
+            if self.tls is not None:
+                raise ValueError("`tls` requires an https URL")
+            return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # Loading certificates is slow.
+        if isinstance(self.tls, ssl.SSLContext):
+            return self.tls
+        return ssl.create_default_context(cafile=self.tls)
+
+
+@dataclass(frozen=True)
+class Request:
+    """A request, and what the transport must know in order to repeat it.
+
+    Attributes:
+        schema: The prefix of the response's `schema`, "" for status 204, or None for any body.
+        is_write: Whether the request changes data. By default the method decides.
+        is_idempotent: Whether the request may be repeated after it may have been applied.
+        wait: The time in seconds for which the gateway may hold the request on purpose.
+        is_pooled: False for requests that must not queue behind others.
+    """
+
+    method: str
+    path: str
+    schema: str | None
+    body: bytes | Document = b""
+    headers: Mapping[str, str] | None = None
+    is_write: bool | None = None
+    is_idempotent: bool = True
+    wait: float = 0
+    is_pooled: bool = True
+
+    @property
+    def writes(self) -> bool:
+        return self.method not in ("GET", "HEAD") if self.is_write is None else self.is_write
 
 
 @dataclass(frozen=True)
 class Response:
-    headers: http.client.HTTPMessage
+    gateway: str
+    headers: httpx.Headers
     body: bytes
     document: Document
-
-
-def _is_downgraded(response: Response) -> bool:
-    """Returns true if the read, or any read of a batch, has not met its level."""
-    is_batch = response.document.get("schema") == "atoll.many/v1"
-    reads = response.document.get("found", []) if is_batch else []
-    receipts = [read.get("receipt") or {} for read in reads]
-    guarantees = [receipt.get("guarantee") for receipt in receipts]
-    return "downgraded" in (response.headers.get("Atoll-Guarantee"), *guarantees)
 
 
 class Backoff:
     """Exponentially growing delays with jitter, which end at a deadline."""
 
-    def __init__(self, deadline: float) -> None:
-        self.deadline, self._seconds = deadline, 0.02
+    def __init__(self, transport: Transport, timeout: float) -> None:
+        self._transport, self.deadline, self._seconds = transport, time.monotonic() + timeout, 0.01
 
-    def next_delay(self) -> float:
+    async def sleep(self) -> bool:
+        """Waits before the next attempt. Returns false if too little time is left for one."""
         # The global generator belongs to the application, which may have seeded it.
         delay = self._seconds * random.SystemRandom().uniform(0.5, 1.0)
         self._seconds = min(self._seconds * 2, 1.0)
-        return delay
-
-    def sleep(self) -> bool:
-        """Waits before the next attempt. Returns false if too little time is left for one."""
-        delay = self.next_delay()
         if time.monotonic() + 2 * delay > self.deadline:
             return False
-        time.sleep(delay)
+        await self._transport.runtime.sleep(delay)
         return True
 
 
 class Transport:
-    """The address, credentials and connections of a client. A copy has its own connections."""
+    """The gateways, credentials and connections of a client. A copy has its own connections."""
 
-    def __init__(
-        self,
-        url: str,
-        token: str,
-        timeout: float,
-        max_connections: int,
-        tls: ssl.SSLContext | str | None,
-    ) -> None:
-        self._arguments = (url, token, timeout, max_connections, tls)
-        self.url, self.timeout, self._size = url, timeout, max_connections
+    def __init__(self, settings: Settings, runtime_type: type[Runtime]) -> None:
         try:
-            parts = urllib.parse.urlsplit(url)
-            if parts.scheme not in ("http", "https") or not parts.hostname:
-                raise ValueError("the URL must start with http://HOST or https://HOST")
-            if parts.username is not None or parts.query or parts.fragment:
-                raise ValueError("the URL must not contain a user, a query or a fragment")
-            if not re.fullmatch(r"[!-~]+", token.strip()):
-                raise ValueError("the token must be printable ASCII without spaces")
-            if not 0 < timeout < math.inf or max_connections < 1:
-                raise ValueError("timeout and max_connections must be positive and finite")
-            is_secure = parts.scheme == "https"
-            if tls is not None and not is_secure:
-                raise ValueError("`tls` requires an https URL")
-            if is_secure and not isinstance(tls, ssl.SSLContext):
-                tls = ssl.create_default_context(cafile=tls)
-            self._tls = tls if isinstance(tls, ssl.SSLContext) else None
-            self._address = (parts.hostname, parts.port or (443 if is_secure else 80))
-            host = parts.netloc.encode("idna").decode()
-        except (ValueError, OSError) as error:
+            self._tls = settings.check()
+        except (ValueError, OSError, httpx.InvalidURL) as error:
             raise errors.ConfigurationError(f"cannot create the client: {error}") from error
-        self._prefix = urllib.parse.quote(parts.path.rstrip("/"), safe="/%")
-        self._headers = {"Host": host, "Authorization": f"Bearer {token.strip()}"}
-        self._pool = Pool(max_connections)
-        _transports.add(self)
+        self.settings, self.timeout, self._runtime_type = settings, settings.timeout, runtime_type
+        self.gateways = Gateways(settings.urls, settings.datacenter, settings.remote_failover)
+        self._runtimes: dict[object, Runtime] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return Transport, self._arguments
+        return Transport, (self.settings, self._runtime_type)
 
     def __deepcopy__(self, _memo: object) -> Transport:
-        return Transport(*self._arguments)
+        return Transport(self.settings, self._runtime_type)
 
-    def reset_after_fork(self) -> None:
-        inherited, self._pool = self._pool, Pool(self._size)
-        inherited.close()
+    @property
+    def runtime(self) -> Runtime:
+        """The connections of the current process or event loop."""
+        scope = self._runtime_type.scope()
+        if runtime := self._runtimes.get(scope):
+            return runtime
+        for other_scope, other in self._runtimes.copy().items():
+            if other.is_abandoned():
+                self._runtimes.pop(other_scope, None)
+        # `setdefault` is atomic, so threads that arrive together share one runtime.
+        runtime = self._runtime_type(self.settings.max_connections, self._tls)
+        return self._runtimes.setdefault(scope, runtime)
 
-    def close(self) -> None:
-        self._pool.close()
+    async def close(self) -> None:
+        if runtime := self._runtimes.pop(self._runtime_type.scope(), None):
+            await runtime.close()
 
-    def request(
-        self,
-        method: str,
-        path: str,
-        schema: str | None,
-        body: bytes | Document = b"",
-        headers: Mapping[str, str] | None = None,
-        *,
-        is_write: bool | None = None,
-        is_idempotent: bool = True,
-        timeout: float | None = None,
-        is_pooled: bool = True,
-    ) -> Response:
-        """Sends a request, and repeats it after transient errors for as long as that is safe.
-
-        Args:
-            schema: The prefix of the response's `schema`, "" for status 204, or None for any body.
-            is_write: Whether the request changes data. By default the method decides.
-            is_idempotent: Whether the request may be repeated after it may have been applied.
-            is_pooled: False for lock requests, which must not queue with other requests.
-        """
-        headers = dict(headers or {})
-        if schema is not None:
-            headers["Accept"] = "application/json"
-        if isinstance(body, dict):
-            body, headers["Content-Type"] = json.dumps(body).encode(), "application/json"
-        request = self.encode(method, path, headers, body)
-        is_write = method not in ("GET", "HEAD") if is_write is None else is_write
-        backoff = Backoff(time.monotonic() + (timeout or self.timeout))
-        maybe_applied = False
+    async def request(self, request: Request, timeout: float | None = None) -> Response:
+        """Sends a request, and repeats it after transient errors for as long as that is safe."""
+        timeout = timeout or self.timeout
+        backoff = Backoff(self, timeout + request.wait)
+        patience, maybe_applied = min(self.settings.attempt_timeout, timeout / 3), False
         while True:
             try:
-                response, content = self._attempt(method, request, backoff.deadline, is_pooled)
-                result = interpret(response, content, schema)
-                if _is_downgraded(result):
-                    message = "a read was downgraded; its result may lack acknowledged writes"
-                    warnings.warn(message, errors.DowngradedWarning, stacklevel=2)
-                return result
+                return await self.attempt(request, backoff.deadline, patience)
             except AtollError as error:
-                if not is_write:
-                    error.effect = NOT_APPLIED
-                elif maybe_applied and not isinstance(error, _FINAL_OUTCOMES):
+                if maybe_applied and not isinstance(error, _FINAL_OUTCOMES):
                     error.effect = UNKNOWN
                 maybe_applied = error.maybe_applied
-                if not (error.transient and (is_idempotent or not maybe_applied)):
+                is_safe = request.is_idempotent or not maybe_applied
+                if not (error.transient and is_safe and await backoff.sleep()):
                     raise
-                if not backoff.sleep():
-                    raise
+                if isinstance(error, errors.AtollTimeoutError):
+                    patience *= 2
 
-    def encode(self, method: str, path: str, headers: Mapping[str, str], body: bytes) -> bytes:
-        overridden = {name.lower() for name in headers}
-        own = {name: text for name, text in self._headers.items() if name.lower() not in overridden}
-        return encode_request(method, self._prefix + path, {**own, **headers}, body)
-
-    def connect(self, deadline: float) -> Connection:
+    async def attempt(self, request: Request, deadline: float, patience: float) -> Response:
+        """Sends a request once. If it can be repeated elsewhere, it gets `patience` seconds."""
+        await self.discover(deadline)
+        runtime = self.runtime
+        if request.is_pooled and not await runtime.admit(deadline - time.monotonic()):
+            raise _pool_timeout()
+        gateway = self.gateways.current
+        if len(self.gateways.datacenters) > 1 and request.is_idempotent:
+            deadline = min(deadline, time.monotonic() + patience + request.wait)
         try:
-            return Connection(*self._address, self._tls, deadline)
-        except OSError as error:
-            is_interrupted = isinstance(error, (ssl.SSLEOFError, ssl.SSLZeroReturnError))
-            if isinstance(error, ssl.SSLError) and not is_interrupted:
-                raise errors.TlsError(f"TLS handshake with {self.url} failed: {error}") from error
-            raise self.network_error("cannot connect to", error, NOT_APPLIED) from error
-
-    def network_error(self, action: str, cause: Exception, effect: str) -> AtollError:
-        is_timeout = isinstance(cause, socket.timeout)
-        error_type = errors.AtollTimeoutError if is_timeout else errors.AtollConnectionError
-        return error_type(f"{action} {self.url}: {cause!r}", effect=effect, transient=True)
-
-    def _attempt(
-        self, method: str, request: bytes, deadline: float, is_pooled: bool
-    ) -> tuple[http.client.HTTPResponse, bytes]:
-        if self._pool.pid != os.getpid():  # servers written in C may fork without Python's hooks
-            self.reset_after_fork()
-        pool = self._pool
-        if not is_pooled:
-            return self._exchange(pool, method, request, deadline)
-        ticket = threading.Lock()
-        try:
-            with ticket:
-                if pool.permits.wait(ticket, deadline):
-                    return self._exchange(pool, method, request, deadline)
-        finally:
-            pool.permits.admit()
-        message = f"all {self._size} connections to {self.url} are busy; raise max_connections"
-        raise errors.AtollTimeoutError(message, transient=True)
-
-    def _exchange(
-        self, pool: Pool, method: str, request: bytes, deadline: float
-    ) -> tuple[http.client.HTTPResponse, bytes]:
-        connection = pool.take() or self.connect(deadline)
-        connection.deadline = deadline
-        try:
-            response = connection.exchange(method, request)
-            content = response.read()
-        except BaseException as error:
-            connection.close()
-            # An application's signal handler may raise the built-in TimeoutError, without an errno.
-            is_foreign = type(error) is TimeoutError and not error.errno
-            if isinstance(error, (*NETWORK_ERRORS, ValueError)) and not (
-                is_foreign and time.monotonic() < deadline
-            ):
-                pool.close()  # the idle connections are probably broken too
-                raise self.network_error("no complete response from", error, UNKNOWN) from error
+            response = await self._exchange(gateway, request, deadline)
+        except AtollError as error:
+            self.blame(gateway, error)
+            if not request.writes:
+                error.effect = NOT_APPLIED
             raise
-        if response.will_close:
-            connection.close()
-        else:
-            pool.give_back(connection)
-        return response, content
+        finally:
+            if request.is_pooled:
+                runtime.leave()
+        if _is_downgraded(response.document):
+            message = "a read was downgraded; its result may lack acknowledged writes"
+            warnings.warn(message, errors.DowngradedWarning, stacklevel=2)
+        return response
+
+    def blame(self, gateway: str, error: AtollError) -> None:
+        """Moves on to another gateway if this one may have caused the error."""
+        is_misconfigured = isinstance(error, (errors.TlsError, errors.ProxyError))
+        if gateway not in self.gateways.seeds and (
+            is_misconfigured or error.title == "foreign host"
+        ):
+            error.transient = True
+        if error.transient and not isinstance(error, (errors.ConflictError, _PoolTimeoutError)):
+            self.gateways.fail(gateway)
+
+    async def discover(self, deadline: float) -> None:
+        """Refreshes the list of gateways if that is due. Other requests do not wait for it."""
+        gateways = self.gateways
+        if not self.settings.discover or time.monotonic() < gateways.refresh_at:
+            return
+        for _ in range(1 if gateways.has_discovered else len(gateways.seeds)):
+            now, source = time.monotonic(), gateways.best(gateways.current)
+            gateways.refresh_at = now + REFRESH_SECONDS
+            limit = now + min(self.settings.attempt_timeout, (deadline - now) / 3)
+            request = Request("GET", "/v1/gateways", "atoll.gateways/", is_pooled=False)
+            try:
+                response = await self._exchange(source, request, limit)
+            except AtollError as error:
+                self.blame(source, error)
+            else:
+                return gateways.learn(source, response.document)
+
+    async def open(self, gateway: str, request: Request, timeout: float) -> httpx.Response:
+        """Sends a request and waits for the headers. The timeout also applies to later reads."""
+        headers = {"Authorization": f"Bearer {self.settings.token}"}
+        if request.schema is not None:
+            headers["Accept"] = "application/json"
+        body, path = request.body, request.path
+        if isinstance(body, dict):
+            body, headers["Content-Type"] = json.dumps(body).encode(), "application/json"
+        headers.update(request.headers or {})
+        if request.headers and not all(map(str.isprintable, request.headers.values())):
+            raise ValueError("the value of a header must be printable")
+        datacenter = self.gateways.pinned_datacenter(gateway)
+        if datacenter and path.startswith("/v1/") and not re.search("[?&]datacenter=", path):
+            path += f"{'&' if '?' in path else '?'}datacenter={datacenter}"
+        timeouts = dict.fromkeys(("pool", "read", "write"), max(timeout, 0.001))
+        timeouts["connect"] = min(timeouts["read"], self.timeout / 2)
+        prepared = httpx.Request(
+            request.method,
+            gateway + path,
+            headers=headers,
+            content=body,
+            extensions={"timeout": timeouts},
+        )
+        started = time.monotonic()
+        try:
+            response = await self.runtime.send(prepared, request.is_pooled)
+        except httpx.TransportError as error:
+            if isinstance(error, httpx.ReadTimeout) and time.monotonic() < started + timeout / 2:
+                raise _root_cause(error) from None  # raised by the application's signal handler
+            raise network_error(gateway, error) from error
+        response.request = prepared
+        return response
+
+    async def read(self, gateway: str, response: httpx.Response, deadline: float) -> bytes:
+        """Returns the whole body, and ends the response."""
+        runtime, body = self.runtime, bytearray()
+        try:
+            async for chunk in runtime.chunks(response):
+                body += chunk
+                self.check_size(len(body))
+                if time.monotonic() > deadline:
+                    raise httpx.ReadTimeout("the response is incomplete")
+        except httpx.TransportError as error:
+            raise network_error(gateway, error) from error
+        finally:
+            await runtime.finish(response)
+        return bytes(body)
+
+    def check_size(self, size: int) -> None:
+        if size > (limit := self.settings.max_response_bytes):
+            message = f"the response exceeds max_response_bytes ({limit})"
+            raise errors.ResponseTooLargeError(message, effect=UNKNOWN)
+
+    async def _exchange(self, gateway: str, request: Request, deadline: float) -> Response:
+        response = await self.open(gateway, request, deadline - time.monotonic())
+        body = await self.read(gateway, response, deadline)
+        return Response(gateway, response.headers, body, interpret(response, body, request.schema))
 
 
-def interpret(response: http.client.HTTPResponse, body: bytes, schema: str | None) -> Response:
-    """Returns a successful response of the gateway, and raises an error for anything else."""
-    status, media_type = response.status, response.headers.get_content_type()
+class _PoolTimeoutError(errors.AtollTimeoutError):
+    """The request was not sent, because all connections stayed busy."""
+
+
+def _pool_timeout() -> AtollError:
+    return _PoolTimeoutError("all connections are busy; raise max_connections", transient=True)
+
+
+def _root_cause(error: BaseException) -> BaseException:
+    while cause := error.__cause__ or error.__context__:
+        error = cause
+        if isinstance(error, OSError):
+            break
+    return error
+
+
+def network_error(gateway: str, error: httpx.TransportError) -> Exception:
+    """Converts an error of httpx. Only a request that was never sent is known not to be applied."""
+    cause = _root_cause(error)
+    if isinstance(error, httpx.LocalProtocolError):
+        return ValueError(f"the request is invalid: {error}")
+    is_unsent = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout))
+    is_interrupted = isinstance(cause, (ssl.SSLEOFError, ssl.SSLZeroReturnError))
+    if isinstance(error, httpx.ConnectError) and isinstance(cause, ssl.SSLError):
+        if not is_interrupted:
+            return errors.TlsError(f"the TLS handshake with {gateway} failed: {cause}")
+    is_timeout = isinstance(error, httpx.TimeoutException)
+    error_type = errors.AtollTimeoutError if is_timeout else errors.AtollConnectionError
+    action = "cannot connect to" if is_unsent else "no complete response from"
+    effect: errors.Effect = NOT_APPLIED if is_unsent else UNKNOWN
+    return error_type(f"{action} {gateway}: {error!r}", effect=effect, transient=True)
+
+
+def interpret(response: httpx.Response, body: bytes, schema: str | None) -> Document:
+    """Returns the document of a successful response, and raises an error for anything else."""
+    status = response.status_code
     is_success = 200 <= status < 300
-    if schema is None and (is_success or status in (300, 304)) and media_type != "text/html":
-        return Response(response.headers, body, {})
-    if schema == "" and status == 204:
-        return Response(response.headers, body, {})
-    document = parse_json(body)
+    document = parse_json(body) if schema or not is_success else {}
     if is_success and schema and str(document.get("schema")).startswith(schema):
-        return Response(response.headers, body, document)
+        return document
+    media_type = response.headers.get("Content-Type", "").partition(";")[0]
+    if schema is None and (is_success or status in (300, 304)) and media_type != "text/html":
+        return {}
+    if schema == "" and status == 204:
+        return {}
     if errors.is_problem(document):
         raise errors.from_problem(document)
-    location = response.headers["Location"]
+    location = response.headers.get("Location")
     content = f"redirect to {location}" if location else repr(body[:200])
-    is_damaged = is_success and not document and (not body or media_type == "application/json")
+    is_damaged = is_success and not document and body[:1] in (b"", b"{")
     raise errors.ProxyError(
         f"the response is not from an Atoll gateway; check the URL and any proxy: "
-        f"{status} {response.reason}, {content}",
+        f"{status} {response.reason_phrase}, {content}",
         effect=NOT_APPLIED if status in _PROXY_REJECTIONS else UNKNOWN,
         status=status,
         transient=is_damaged or status in (408, 429) or status >= 502,
@@ -268,10 +348,7 @@ def parse_json(text: bytes) -> Document:
     return document if isinstance(document, dict) else {}
 
 
-def _reset_after_fork() -> None:
-    for transport in list(_transports):
-        transport.reset_after_fork()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_reset_after_fork)
+def _is_downgraded(document: Document) -> bool:
+    """Returns true if the read, or any read of a batch, has not met its level."""
+    reads = document.get("found", [document])
+    return any(read.get("receipt", {}).get("guarantee") == "downgraded" for read in reads)

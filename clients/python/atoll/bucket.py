@@ -5,8 +5,9 @@ from __future__ import annotations
 import contextlib
 import functools
 import uuid
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, TypeVar
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from . import _batches, rows
 from ._encoding import (
@@ -15,7 +16,6 @@ from ._encoding import (
     Duration,
     Key,
     bucket_path,
-    duration_text,
     from_json,
     integer,
     key_url,
@@ -25,48 +25,73 @@ from ._encoding import (
     to_json,
     with_query,
 )
-from ._transport import Response, Transport
-from .changes import Batch, MapUpdate, Transaction, only_increments
-from .errors import UNKNOWN, AtollError, BucketNotFoundError, InvalidRequestError
+from ._transport import Backoff, Request, Response, Transport
+from .changes import AsyncBatch, AsyncTransaction, MapUpdate, only_increments
+from .errors import (
+    UNKNOWN,
+    AtollError,
+    BucketNotFoundError,
+    ConditionFailedError,
+    InvalidRequestError,
+)
 from .feed import ChangesPage, read_pages
-from .locks import Lock
-from .logs import Log
-from .streams import EventStream
-from .values import BucketKey, GetResult, MapValue, Reading, WatchEvent, entry_fields, optional_int
+from .locks import AsyncLock, LockSettings
+from .logs import AsyncLog
+from .options import CHANGE, DELETE, GENERAL, PUT, QUORUM, READ, Options, check, to_query
+from .streams import AsyncEventStream
+from .values import (
+    BucketKey,
+    Count,
+    GetResult,
+    MapValue,
+    Previous,
+    Reading,
+    Receipt,
+    Result,
+    WatchEvent,
+    WriteResult,
+    context_of,
+    entry_fields,
+    receipt_of,
+    write_result,
+)
+
+if TYPE_CHECKING:
+    from typing_extensions import Unpack
 
 _Key = TypeVar("_Key", bound=Key)
 _Entry = TypeVar("_Entry", bound="Key | BucketKey")
 
-_QUORUM = ("n", "r", "w", "pr", "pw", "dw", "strict", "datacenter", "timeout", "via")
-_READING = ("repair", "max_staleness", "downgrade_after")
-_OPTIONS = (*_QUORUM, *_READING, "trace", "ttl", "keep_ttl", "token")
-_DURATIONS = ("timeout", "ttl", "max_staleness", "downgrade_after")
-_OPTIONS_BY_METHOD = {
-    "GET": (*_QUORUM, "token", "trace", *_READING),
-    "PUT": (*_QUORUM, "token", "trace", "ttl"),
-    "POST": (*_QUORUM, "token", "trace", "ttl", "keep_ttl"),
-    "DELETE": (*_QUORUM, "token", "trace"),
-}
-
 # With elements of the maximum size, a request stays below the 1 MiB that nginx accepts by default.
 _ELEMENTS_PER_REQUEST = 500
-
-_TOO_MANY_SESSIONS = 20
-_SESSION_ENDED = 22
 
 # The number of attempts to return a counter session to its gateway through a load balancer.
 _RELEASE_ATTEMPTS = 16
 
+_SESSION_KEYS_MAX = 10_000
 
-class Bucket:
-    """A bucket with a fixed set of request options. Create one with `Atoll.bucket`.
+# The time for which the gateway may scan for a page of keys.
+_SCAN_SECONDS = 5
 
-    A method for another kind of bucket raises `WrongKindError`.
+
+@dataclass
+class _SessionState:
+    """What a session has observed of one key. After a read, the token is also a context."""
+
+    token: str = "new"
+    is_context: bool = False
+
+
+class AsyncBucket:
+    """A bucket with default request options. Create one with `Atoll.bucket`.
+
+    Every request also takes `Options` as keyword arguments, e.g. `get("a", r=1)`. A method for
+    another kind of bucket raises `WrongKindError`.
+
+    A write with `previous` replaces or removes exactly the state that was observed. In a strong
+    bucket it is a compare-and-set. Without `previous`, the cluster reads the current state first.
 
     In a sorted bucket, `sort` names the row of a key. Methods for several keys take `(key, sort)`.
-
-    The `ttl` of a write to a counter, flag, maximum or map applies to the key or row and counts
-    from that write. With `keep_ttl`, a key that already has an expiry time keeps it.
     """
 
     def __init__(
@@ -74,204 +99,222 @@ class Bucket:
         transport: Transport,
         name: str,
         options: Mapping[str, Any],
-        session_tokens: dict[tuple[bytes, bytes | None], str] | None = None,
+        session: dict[tuple[bytes, bytes | None], _SessionState] | None = None,
     ) -> None:
-        for option in options.keys() - _OPTIONS:
-            raise TypeError(f"unknown option `{option}`; expected one of {', '.join(_OPTIONS)}")
+        check(options)
         self._transport, self.name, self._path = transport, name, bucket_path(name)
-        self._options = {
-            option: duration_text(value) if option in _DURATIONS else value
-            for option, value in options.items()
-            if value is not None
-        }
-        self._session_tokens = session_tokens
+        self._options, self._session = options, session
 
     def __repr__(self) -> str:
-        return f"<Bucket {self.name!r} at {self._transport.url}>"
+        return f"<Bucket {self.name!r} at {self._transport.gateways.current}>"
 
-    def with_options(self, **options: object) -> Bucket:
-        """Returns the same bucket with further options, e.g. `token=lease.token` for fencing."""
-        merged = {**self._options, **options}
-        return Bucket(self._transport, self.name, merged, self._session_tokens)
+    def with_options(self, **options: Unpack[Options]) -> AsyncBucket:
+        """Returns the same bucket with further defaults, e.g. `token=lease.token` for fencing."""
+        return AsyncBucket(self._transport, self.name, {**self._options, **options}, self._session)
 
-    def session(self) -> Bucket:
-        """Returns the same bucket with session guarantees, for use by one thread at a time.
+    def session(self) -> AsyncBucket:
+        """Returns the same bucket with session guarantees, for one request at a time.
 
-        Each read reflects the session's earlier reads and writes of that key. The session stores a
-        small token for every key that it accesses, and does not support batches or ranges.
+        Each read reflects the session's earlier reads and writes of that key, and a write replaces
+        what the session has read. A session can access 10,000 keys, but no batches or ranges.
         """
-        return Bucket(self._transport, self.name, self._options, {})
+        return AsyncBucket(self._transport, self.name, self._options, {})
 
-    def read(self, key: Data, *, sort: Data | None = None) -> Reading:
-        """Reads a key of any kind."""
-        return Reading(self._request("GET", row_key(key, sort)).document)
+    async def read(
+        self, key: Data, *, sort: Data | None = None, **options: Unpack[Options]
+    ) -> Reading:
+        """Reads a key of any kind. In a set, `sort` selects one element."""
+        query = self._query((*READ, "token"), options)
+        return Reading((await self._request("GET", row_key(key, sort), query)).document)
 
-    def get(self, key: Data, *, sort: Data | None = None) -> GetResult:
+    async def get(
+        self, key: Data, *, sort: Data | None = None, **options: Unpack[Options]
+    ) -> GetResult:
         """Reads all values of a register, an `lww` value or a strong key."""
-        return self.read(key, sort=sort).get()
+        return (await self.read(key, sort=sort, **options)).get()
 
-    def put(
+    async def get_map(
+        self, key: Data, *, sort: Data | None = None, **options: Unpack[Options]
+    ) -> MapValue:
+        """Reads the fields of a map."""
+        return (await self.read(key, sort=sort, **options)).get_map()
+
+    async def count(
+        self, key: Data, *, sort: Data | None = None, **options: Unpack[Options]
+    ) -> int:
+        """Is short for `read(key).count()`: the value of a counter or a strong integer, or 0."""
+        return (await self.read(key, sort=sort, **options)).count()
+
+    async def is_enabled(
+        self, key: Data, *, sort: Data | None = None, **options: Unpack[Options]
+    ) -> bool:
+        """Is short for `read(key).is_enabled()`: the state of a flag."""
+        return (await self.read(key, sort=sort, **options)).is_enabled()
+
+    async def maximum(
+        self, key: Data, *, sort: Data | None = None, **options: Unpack[Options]
+    ) -> int | None:
+        """Is short for `read(key).maximum()`: the value of a maximum, if there is one."""
+        return (await self.read(key, sort=sort, **options)).maximum()
+
+    async def contains(self, key: Data, element: Data, **options: Unpack[Options]) -> bool:
+        """Is short for `read(key, sort=element).is_enabled()`: whether a set has an element."""
+        return await self.is_enabled(key, sort=element, **options)
+
+    async def members(self, key: Data, **options: Unpack[Options]) -> set[bytes]:
+        """Returns all elements of a set. `range` also has their contexts and receipts."""
+        if self._session is not None and self._query(READ, options).get("downgrade-after"):
+            raise InvalidRequestError("a read in a session cannot be downgraded")
+        selection = AsyncBucket(self._transport, self.name, self._options).range(key, **options)
+        elements = {row.sort async for row in selection if row.is_enabled()}
+        for name, sort in list(self._session or ()):
+            if name == to_bytes(key) and sort is not None:
+                elements.discard(sort)
+                elements.update([sort] if await self.contains(key, sort, **options) else [])
+        return elements
+
+    async def put(
         self,
         key: Data,
         value: Data,
-        previous: GetResult | None = None,
+        previous: Previous = None,
         *,
         sort: Data | None = None,
-        ttl: Duration | str | None = None,
         if_absent: bool = False,
         if_revision: int | None = None,
         if_value: Data | None = None,
-    ) -> int | None:
-        """Writes a value that replaces the values in `previous`, or by default the current values.
-
-        For a strong key, returns the new revision. There, `previous` and the conditions make the
-        write a compare-and-set, which can raise `ConditionFailedError`.
-        """
+        **options: Unpack[Options],
+    ) -> WriteResult:
+        """Writes a value. In a strong bucket, a condition can raise `ConditionFailedError`."""
         headers = _write_headers(previous, if_revision)
         if if_absent:
             headers["If-None-Match"] = "*"
-        query = _value_condition(if_value)
-        if ttl is not None:
-            query["ttl"] = duration_text(ttl)
-        response = self._request("PUT", row_key(key, sort), to_bytes(value), headers, query)
-        return optional_int(response.document, "revision")
+        query = {**self._query(PUT, options), **_value_condition(if_value)}
+        response = await self._request("PUT", row_key(key, sort), query, to_bytes(value), headers)
+        return write_result(response.document, "Atoll-Warning" in response.headers)
 
-    def delete(
+    async def delete(
         self,
         key: Data,
-        previous: GetResult | None = None,
+        previous: Previous = None,
         *,
         sort: Data | None = None,
         if_revision: int | None = None,
         if_value: Data | None = None,
-    ) -> None:
-        """Deletes the values in `previous`, or by default the current value, if there is any."""
-        headers, query = _write_headers(previous, if_revision), _value_condition(if_value)
-        if headers.get("Atoll-Context") == "none" and if_revision is None and not query:
-            return  # the read observed nothing, but the gateway would delete the current values
-        try:
-            self._request("DELETE", row_key(key, sort), b"", headers, query)
-        except AtollError as error:
-            if error.code != _batches.NOTHING_TO_DELETE:
-                raise
+        **options: Unpack[Options],
+    ) -> WriteResult:
+        """Deletes a key of any kind. It is not an error if the key has no value."""
+        query = {**self._query(DELETE, options), **_value_condition(if_value)}
+        return await self._write("DELETE", row_key(key, sort), query, b"", previous, if_revision)
 
-    def count(self, key: Data, *, sort: Data | None = None) -> int:
-        """Returns the value of a counter or of a strong integer, which is 0 if there is none."""
-        return self.read(key, sort=sort).count()
+    async def modify(
+        self,
+        key: Data,
+        change: Callable[[list[bytes]], Data | None],
+        *,
+        sort: Data | None = None,
+        **options: Unpack[Options],
+    ) -> WriteResult:
+        """Reads a key, and replaces exactly the values that were read with the result of `change`.
 
-    def increment(
+        `change` receives no value, one value or all siblings, and returns None to delete the key.
+        In a strong bucket it is called again whenever another client has written first.
+        """
+        bucket = self.with_options(**options)
+        backoff = Backoff(self._transport, self._transport.timeout)
+        while True:
+            found = await bucket.get(key, sort=sort)
+            value = change(found.values)
+            try:
+                if value is None:
+                    return await bucket.delete(key, found, sort=sort)
+                return await bucket.put(key, value, found, sort=sort)
+            except ConditionFailedError:
+                if not await backoff.sleep():
+                    raise
+
+    async def increment(
         self,
         key: Data,
         by: int = 1,
         *,
         sort: Data | None = None,
         if_at_least: int | None = None,
-        ttl: Duration | str | None = None,
-        keep_ttl: bool = False,
-    ) -> int:
-        """Adds to a counter or a strong integer exactly once, and returns the new value.
-
-        For a counter, that value is one replica's and may lack concurrent increments.
-        """
-        query = _expiry(ttl, keep_ttl)
+        **options: Unpack[Options],
+    ) -> WriteResult:
+        """Adds to a counter or a strong integer exactly once. The result has the new `sum`."""
+        query = self._query(CHANGE, options)
         if if_at_least is not None:
             query["if-at-least"] = integer(if_at_least)
-        document = self._count_once(row_key(key, sort), {"increment": integer(by)}, query)
-        if "sum" in document or "after" in document:
-            return int(document["sum"] if "sum" in document else document["after"]["value"])
-        try:  # a gateway that is short of memory omits the new value
-            return self.count(key, sort=sort)
-        except AtollError as error:
-            error.effect = UNKNOWN
-            raise
+        return await self._count_once(row_key(key, sort), query, {"increment": integer(by)}, None)
 
-    def members(self, key: Data) -> set[bytes]:
-        """Returns all elements of a set. Use `range` to page through them or to count them."""
-        if self._session_tokens is not None and self._options.get("downgrade_after"):
-            raise InvalidRequestError("a read in a session cannot be downgraded")
-        outside_session = Bucket(self._transport, self.name, self._options)
-        elements = {row.sort for row in outside_session.range(key) if row.is_enabled()}
-        tracked = list(self._session_tokens or ())
-        own = {sort for name, sort in tracked if name == to_bytes(key) and sort is not None}
-        return (elements - own) | {element for element in own if self.contains(key, element)}
-
-    def contains(self, key: Data, element: Data) -> bool:
-        """Returns true if a set contains an element, at a cost that is independent of its size."""
-        return self.is_enabled(key, sort=element)
-
-    def add(
-        self, key: Data, *elements: Data, ttl: Duration | str | None = None, keep_ttl: bool = False
-    ) -> None:
+    async def add(self, key: Data, *elements: Data, **options: Unpack[Options]) -> WriteResult:
         """Adds elements to a set, not atomically. `ttl` applies to each of these elements."""
-        self._change_set(key, "add", elements, _expiry(ttl, keep_ttl))
+        return await self._change_set(key, "add", elements, None, self._query(CHANGE, options))
 
-    def remove(self, key: Data, *elements: Data) -> None:
-        """Removes elements from a set. A concurrent addition of the same element wins."""
-        self._change_set(key, "remove", elements, {})
+    async def remove(
+        self, key: Data, *elements: Data, previous: Previous = None, **options: Unpack[Options]
+    ) -> WriteResult:
+        """Removes elements from a set. A concurrent addition of the same element wins.
 
-    def is_enabled(self, key: Data, *, sort: Data | None = None) -> bool:
-        """Returns the state of a flag."""
-        return self.read(key, sort=sort).is_enabled()
+        Args:
+            previous: For a single element, `read(key, sort=element)` or its row of a `range`.
+        """
+        if previous is not None and len(elements) != 1:
+            raise TypeError("`previous` applies to exactly one element")
+        query = self._query(DELETE, options)
+        return await self._change_set(key, "remove", elements, previous, query)
 
-    def enable(
-        self,
-        key: Data,
-        *,
-        sort: Data | None = None,
-        ttl: Duration | str | None = None,
-        keep_ttl: bool = False,
-    ) -> None:
+    async def enable(
+        self, key: Data, *, sort: Data | None = None, **options: Unpack[Options]
+    ) -> WriteResult:
         """Turns a flag on."""
-        self._request("POST", row_key(key, sort), {"enable": True}, query=_expiry(ttl, keep_ttl))
+        query = self._query(CHANGE, options)
+        return await self._write("POST", row_key(key, sort), query, {"enable": True}, None)
 
-    def disable(self, key: Data, *, sort: Data | None = None) -> None:
-        """Turns a flag off. A concurrent `enable` wins."""
-        self._request("POST", row_key(key, sort), {"enable": False})
-
-    def maximum(self, key: Data, *, sort: Data | None = None) -> int | None:
-        """Returns the value of a maximum, or None if there is none."""
-        return self.read(key, sort=sort).maximum()
-
-    def raise_to(
+    async def disable(
         self,
         key: Data,
-        number: int,
+        previous: Previous = None,
         *,
         sort: Data | None = None,
-        ttl: Duration | str | None = None,
-        keep_ttl: bool = False,
-    ) -> None:
+        **options: Unpack[Options],
+    ) -> WriteResult:
+        """Turns a flag off. A concurrent `enable` wins."""
+        query = self._query(DELETE, options)
+        return await self._write("POST", row_key(key, sort), query, {"enable": False}, previous)
+
+    async def raise_to(
+        self, key: Data, number: int, *, sort: Data | None = None, **options: Unpack[Options]
+    ) -> WriteResult:
         """Raises a maximum to at least `number`."""
-        operation = {"raise": integer(number)}
-        self._request("POST", row_key(key, sort), operation, query=_expiry(ttl, keep_ttl))
+        query, operation = self._query(CHANGE, options), {"raise": integer(number)}
+        return await self._write("POST", row_key(key, sort), query, operation, None)
 
-    def get_map(self, key: Data, *, sort: Data | None = None) -> MapValue:
-        """Returns the fields of a map."""
-        return self.read(key, sort=sort).get_map()
-
-    def update(
+    async def update(
         self,
         key: Data,
         update: MapUpdate,
+        previous: Previous = None,
         *,
         sort: Data | None = None,
-        ttl: Duration | str | None = None,
-        keep_ttl: bool = False,
-    ) -> None:
+        **options: Unpack[Options],
+    ) -> WriteResult:
         """Applies changes to the fields of a map. Increments count exactly once."""
-        operation, query = {"update": list(update._fields)}, _expiry(ttl, keep_ttl)
+        query, operation = self._query(CHANGE, options), {"update": list(update._fields)}
         if only_increments(operation):
-            self._count_once(row_key(key, sort), operation, query)
-        else:
-            self._request("POST", row_key(key, sort), operation, _write_headers(None, None), query)
+            return await self._count_once(row_key(key, sort), query, operation, previous)
+        return await self._write("POST", row_key(key, sort), query, operation, previous)
 
-    def keys(self, prefix: Data = b"") -> Iterator[bytes]:
+    async def keys(self, prefix: Data = b"", **options: Unpack[Options]) -> AsyncIterator[bytes]:
         """Yields the keys that start with `prefix`, in unspecified order. This is a full scan."""
-        query = {**self._select((*_QUORUM, "max_staleness")), "prefix": to_bytes(prefix)}
+        query = {**self._query((*QUORUM, "max_staleness"), options), "prefix": to_bytes(prefix)}
         while True:
             path = with_query(f"{self._path}/keys", query)
-            document = self._transport.request("GET", path, "atoll.keys/").document
-            yield from map(from_json, document["keys"])
+            request = Request("GET", path, "atoll.keys/", wait=_SCAN_SECONDS)
+            document = (await self._transport.request(request)).document
+            for key in document["keys"]:
+                yield from_json(key)
             query["page"] = document["next"]
             if query["page"] is None:
                 return
@@ -288,7 +331,8 @@ class Bucket:
         keys_only: bool = False,
         by_value: bool = False,
         snapshot: bool = False,
-    ) -> rows.RowRange:
+        **options: Unpack[Options],
+    ) -> rows.AsyncRowRange:
         """Selects rows of a key in a sorted bucket, to iterate over, page through or count.
 
         Args:
@@ -300,16 +344,16 @@ class Bucket:
             snapshot: Read at most one page of a strong bucket, as it was at one instant.
         """
         query = {
-            **self._select(_READING),
+            **self._query(READ, options),
             **rows.bounds(start, stop, prefix),
             "reverse": reverse,
             "keys-only": keys_only,
             "by": "value" if by_value else None,
             "snapshot": snapshot,
         }
-        return rows.RowRange(self._transport, self._rows_url(key, query), limit)
+        return rows.AsyncRowRange(self._transport, self._rows_url(key, query), limit)
 
-    def delete_range(
+    async def delete_range(
         self,
         key: Data,
         *,
@@ -317,63 +361,78 @@ class Bucket:
         stop: Data | None = None,
         prefix: Data | None = None,
         all: bool = False,
-    ) -> int:
+        **options: Unpack[Options],
+    ) -> Count:
         """Deletes the rows within the bounds, or `all` rows of the key. This is not atomic.
 
-        Returns the number of deleted rows, which is too low if a response was lost.
+        The number of deleted rows is too low if a response was lost.
         """
-        query = {**self._select(("token",)), **rows.bounds(start, stop, prefix), "all": all}
-        return rows.delete(self._transport, self._rows_url(key, query))
+        query = {**self._query(DELETE, options), **rows.bounds(start, stop, prefix), "all": all}
+        url = self._rows_url(key, query)
+        return await rows.add_pages(self._transport, "DELETE", url, "deleted")
 
-    def read_many(self, keys: Iterable[_Key]) -> dict[_Key, Reading]:
+    async def read_many(
+        self, keys: Iterable[_Key], **options: Unpack[Options]
+    ) -> dict[_Key, Reading]:
         """Reads any number of keys of any kind. The result is not a snapshot."""
-        unique = list(dict.fromkeys(_collection(keys)))
-        documents = _batches.read(self._transport, self._batch_path(), list(unique))
+        unique, path = _distinct(keys), self._batch_path((*READ, "token"), options)
+        documents = await _batches.read(self._transport, path, list(unique))
         return dict(zip(unique, map(Reading, documents)))
 
-    def get_many(self, keys: Iterable[_Key]) -> dict[_Key, GetResult]:
+    async def get_many(
+        self, keys: Iterable[_Key], **options: Unpack[Options]
+    ) -> dict[_Key, GetResult]:
         """Reads any number of registers, `lww` values or strong keys."""
-        return {key: reading.get() for key, reading in self.read_many(keys).items()}
+        return {key: found.get() for key, found in (await self.read_many(keys, **options)).items()}
 
-    def put_many(self, values: Mapping[_Key, Data]) -> None:
-        """Writes any number of values as a `Batch`."""
-        with self.batch() as batch:
-            for key, value in values.items():
-                batch.put(key, value)
+    async def put_many(
+        self, values: Mapping[_Key, Data], **options: Unpack[Options]
+    ) -> list[WriteResult]:
+        """Writes any number of values as a batch."""
+        batch = self.batch(**options)
+        for key, value in values.items():
+            batch.put(key, value)
+        return await batch.execute()
 
-    def delete_many(self, keys: Iterable[Key]) -> None:
-        """Deletes any number of keys as a `Batch`."""
-        with self.batch() as batch:
-            for key in _collection(keys):
-                batch.delete(key)
+    async def delete_many(
+        self, keys: Iterable[Key], **options: Unpack[Options]
+    ) -> list[WriteResult]:
+        """Deletes any number of keys as a batch."""
+        batch = self.batch(**options)
+        for key in _distinct(keys):
+            batch.delete(key)
+        return await batch.execute()
 
-    def batch(self, key: Data | None = None) -> Batch:
+    def batch(self, key: Data | None = None, **options: Unpack[Options]) -> AsyncBatch:
         """Starts a batch of independent writes.
 
         With `key`, the names in the batch are the sort keys of up to 1,000 distinct rows of that
         key, which are written with one request. A batch that fails can remain partly applied.
         """
         if key is not None:
-            # The gateway rejects a fencing token here. Omitting it would bypass the fence.
-            url = self._rows_url(key, self._select(("ttl", "keep_ttl", "token")))
-            return Batch(functools.partial(rows.write, self._transport, url({})))
-        path = self._batch_path()
-        return Batch(functools.partial(_batches.write, self._transport, path, self._is_strong))
+            path = self._rows_url(key, self._query(CHANGE, options))({})
+            return AsyncBatch(functools.partial(rows.write, self._transport, path))
+        path = self._batch_path(CHANGE, options)
+        return AsyncBatch(functools.partial(_batches.write, self._transport, path))
 
-    def transaction(self, *, idempotency_key: str | None = None) -> Transaction:
+    def transaction(
+        self, *, idempotency_key: str | None = None, **options: Unpack[Options]
+    ) -> AsyncTransaction:
         """Starts a transaction in a strong bucket.
 
         Args:
             idempotency_key: An ID that also deduplicates across processes. Default: a new UUID.
         """
-        path = with_query(f"{self._path}/tx", self._select(("timeout", "token", "ttl")))
-        return Transaction(self._transport, path, idempotency_key)
+        path = with_query(f"{self._path}/tx", self._query((*GENERAL, "token", "ttl"), options))
+        return AsyncTransaction(self._transport, path, idempotency_key)
 
     def key(self, key: Data, *, sort: Data | None = None) -> BucketKey:
         """Names a key or row of this bucket in a transaction or snapshot of any strong bucket."""
         return BucketKey(self.name, row_key(key, sort))
 
-    def snapshot(self, keys: Iterable[_Entry]) -> dict[_Entry, GetResult]:
+    async def snapshot(
+        self, keys: Iterable[_Entry], **options: Unpack[Options]
+    ) -> dict[_Entry, GetResult]:
         """Reads up to 100 strong keys as they were at one instant.
 
         A key of another bucket is named by `other.key(key)`.
@@ -381,13 +440,14 @@ class Bucket:
         Raises:
             ConflictError: The keys changed during every attempt.
         """
-        unique = list(dict.fromkeys(_collection(keys)))
-        if not unique:
+        if not (unique := _distinct(keys)):
             return {}
-        path = with_query(f"{self._path}/snapshot", self._select(("timeout",)))
+        path = with_query(f"{self._path}/snapshot", self._query(GENERAL, options))
         body = {"keys": [entry_fields(key) for key in unique]}
-        response = self._transport.request("POST", path, "atoll.snapshot/", body, is_write=False)
-        return {key: Reading(found).get() for key, found in zip(unique, response.document["keys"])}
+        request = Request("POST", path, "atoll.snapshot/", body, is_write=False)
+        document = (await self._transport.request(request)).document
+        receipt = receipt_of(document)
+        return {key: Reading(one, receipt).get() for key, one in zip(unique, document["keys"])}
 
     def watch(
         self,
@@ -395,8 +455,9 @@ class Bucket:
         since: int | None = None,
         *,
         sort: Data | None = None,
-        timeout: Duration | None = None,
-    ) -> EventStream[WatchEvent]:
+        idle_timeout: Duration | None = None,
+        **options: Unpack[Options],
+    ) -> AsyncEventStream[WatchEvent]:
         """Yields the current state of a strong key and then its changes.
 
         The latest state is always delivered, but intermediate states may be skipped. After
@@ -404,10 +465,12 @@ class Bucket:
 
         Args:
             since: Yield only states after this revision.
-            timeout: The longest wait for an event, after which `AtollTimeoutError` is raised.
+            idle_timeout: The longest wait for an event, after which `AtollTimeoutError` is raised.
         """
-        path = key_url(self.name, "watch", row_key(key, sort), {})
-        return EventStream(self._transport, path, since, timeout, _event, restarts_if_lost=True)
+        path = key_url(self.name, "watch", row_key(key, sort), self._query(GENERAL, options))
+        return AsyncEventStream(
+            self._transport, path, since, idle_timeout, _event, restarts_if_lost=True
+        )
 
     def changes(
         self,
@@ -419,7 +482,8 @@ class Bucket:
         from_now: bool = False,
         follow: bool = False,
         limit: int = 1000,
-    ) -> Iterator[ChangesPage]:
+        **options: Unpack[Options],
+    ) -> AsyncIterator[ChangesPage]:
         """Yields the pages of the bucket's change feed until one has caught up.
 
         The current state of each changed row is delivered at least once. `PositionLostError` means
@@ -435,7 +499,7 @@ class Bucket:
             limit: The maximum number of changes per page.
         """
         query = {
-            **self._select(("timeout",)),
+            **self._query(GENERAL, options),
             "key": None if key is None else to_bytes(key),
             "prefix": to_bytes(prefix),
             "part": None if part is None else "/".join(map(integer, part)),
@@ -452,148 +516,169 @@ class Bucket:
         wait: Duration | None = None,
         holder: str | None = None,
         on_lost: Callable[[], object] | None = None,
-    ) -> Lock:
+    ) -> AsyncLock:
         """Returns a lock in a strong bucket, without acquiring it.
 
         Args:
             ttl: The time after which the lock of a dead holder expires, from 1 second to 1 day.
             wait: The longest wait for a held lock. 0 fails at once, and None waits indefinitely.
             holder: The name that other clients see. Default: the host name and process ID.
-            on_lost: Called in the renewal thread if the lease is lost.
+            on_lost: Called in the renewing thread or task if the lease is lost.
         """
-        return Lock(self._transport, self.name, name, ttl, wait, holder, on_lost)
+        query = self._query(GENERAL, {})
+        settings = LockSettings(self.name, name, query, ttl, wait, holder, on_lost)
+        return AsyncLock(self._transport, settings)
 
-    def log(self, name: Data) -> Log:
-        """Returns a log in a strong bucket."""
-        return Log(self._transport, self.name, name, self._options.get("timeout"))
+    def log(self, name: Data, **options: Unpack[Options]) -> AsyncLog:
+        """Returns a log in a sorted strong bucket."""
+        return AsyncLog(self._transport, self.name, name, self._query((*GENERAL, "token"), options))
 
-    def _change_set(self, key: Data, verb: str, elements: Iterable[Data], query: Document) -> None:
-        """Sends the elements in groups. A session tracks each element, so it sends them singly."""
+    async def _change_set(
+        self, key: Data, verb: str, elements: Iterable[Data], previous: Previous, query: Document
+    ) -> WriteResult:
+        """Sends the elements in groups. A context or a session applies to single elements."""
         names = [to_bytes(element) for element in elements]
-        size = _ELEMENTS_PER_REQUEST if self._session_tokens is None else 1
+        is_single = self._session is not None or previous is not None
+        size, result = 1 if is_single else _ELEMENTS_PER_REQUEST, _skipped(None)
         for start in range(0, len(names), size):
+            target: Key = (key, names[start]) if is_single else key
+            group = [to_json(name) for name in names[start : start + size]]
+            operation: Document = {"enable": verb == "add"} if is_single else {verb: group}
             try:
-                if self._session_tokens is None:
-                    operation = {verb: [to_json(name) for name in names[start : start + size]]}
-                    self._request("POST", key, operation, query=query)
-                else:
-                    row = key, names[start]
-                    self._request("POST", row, {"enable": verb == "add"}, query=query)
+                result = await self._write("POST", target, query, operation, previous)
             except AtollError as error:
                 if start:
                     error.effect = UNKNOWN
                 raise
+        return result
 
-    def _count_once(self, key: Key, operation: Document, query: Document) -> Document:
+    async def _count_once(
+        self, key: Key, query: Document, operation: Document, previous: Previous
+    ) -> WriteResult:
         """Applies an operation with increments, using sessions that the gateway lends."""
         prefer = {"Prefer": "return=representation"} if "increment" in operation else {}
         path = key_url(self.name, "prepare", key, {})
         for _ in range(2):
-            prepared = self._transport.request(
-                "POST", path, "atoll.prepared/", operation, is_write=False
-            ).document
-            bucket, counted = prepared["bucket"], prepared["operation"]
-            is_strong = prepared["kind"] == "strong"
-            headers = {**_write_headers(None, None), **({} if is_strong else prefer)}
+            request = Request("POST", path, "atoll.prepared/", operation, is_write=False)
+            prepared = await self._transport.request(request)
+            bucket, counted = prepared.document["bucket"], prepared.document["operation"]
+            is_strong = prepared.document["kind"] == "strong"
+            headers = {**_write_headers(previous, None), **({} if is_strong else prefer)}
             try:
-                response = self._request("POST", key, counted, headers, query, bucket)
-            except BucketNotFoundError as error:  # the bucket may have been created again
-                if error.maybe_applied:
-                    raise
-                continue
+                response = await self._request("POST", key, query, counted, headers, bucket)
             except AtollError as error:
-                if error.code == _SESSION_ENDED and not error.maybe_applied:
-                    continue
-                if error.code != _TOO_MANY_SESSIONS or error.maybe_applied:
+                # The bucket may have been created again, or the counter deleted.
+                is_outdated = isinstance(error, BucketNotFoundError)
+                is_outdated = is_outdated or error.title == "counter session ended"
+                if error.maybe_applied or not (is_outdated or error.title == "too many sessions"):
                     raise
+                if is_outdated:
+                    continue
                 break
-            if not is_strong and not response.headers["Atoll-Prepared"]:
-                self._release_sessions(key, bucket, counted, query)
-            return response.document
+            is_lent = not is_strong and "Atoll-Prepared" not in response.headers
+            if is_lent and response.gateway == prepared.gateway:
+                await self._release_sessions(key_url(bucket, "keys", key, query), counted)
+            return write_result(response.document)
         # A plain increment needs no session, but cannot be repeated after an unknown outcome.
-        return self._request("POST", key, operation, prefer, query, is_idempotent=False).document
+        headers = {**_write_headers(previous, None), **prefer}
+        del headers["Idempotency-Key"]
+        return write_result((await self._request("POST", key, query, operation, headers)).document)
 
-    def _release_sessions(self, key: Key, bucket: str, operation: Document, query: Document) -> None:
+    async def _release_sessions(self, path: str, operation: Document) -> None:
         """Repeats acknowledged increments until they reach the gateway that prepared them."""
-        query = {**self._select((*_QUORUM, "ttl", "keep_ttl")), **query}
-        path = key_url(bucket, "keys", key, query)
-        body, timeout = only_increments(operation) or {}, min(self._transport.timeout, 1.0)
+        request = Request("POST", path, "atoll.", only_increments(operation) or {})
         with contextlib.suppress(AtollError):
             for _ in range(_RELEASE_ATTEMPTS):
-                response = self._transport.request("POST", path, "atoll.", body, timeout=timeout)
-                if response.headers["Atoll-Prepared"]:
+                if "Atoll-Prepared" in (await self._transport.request(request, 1.0)).headers:
                     return
 
-    def _is_strong(self) -> bool:
-        document = self._transport.request("GET", self._path, "atoll.bucket/").document
-        return bool(document["kind"] == "strong")
+    def _query(self, accepted: Iterable[str], options: Mapping[str, Any]) -> Document:
+        return to_query(self._options, accepted, options)
 
-    def _select(self, names: Iterable[str]) -> Document:
-        selected = (name for name in names if name in self._options)
-        return {name.replace("_", "-"): self._options[name] for name in selected}
-
-    def _rows_url(self, key: Data, query: Document) -> Callable[[Document], str]:
-        if self._session_tokens is not None:
+    def _rows_url(self, key: Data, query: Document) -> rows.Url:
+        if self._session is not None:
             raise InvalidRequestError("a session accesses one row at a time; use the bucket itself")
-        query = {**self._select(_QUORUM), **query}
         return lambda more: key_url(self.name, "rows", key, {**query, **more})
 
-    def _batch_path(self) -> str:
-        if self._session_tokens is not None:
+    def _batch_path(self, accepted: Iterable[str], options: Options) -> str:
+        if self._session is not None:
             raise InvalidRequestError("a session does not support batches; use the bucket itself")
-        # The gateway rejects a fencing token here. Omitting it would bypass the fence.
-        names = (*_QUORUM, "ttl", "keep_ttl", *_READING, "token")
-        return with_query(f"{self._path}/many", self._select(names))
+        return with_query(f"{self._path}/many", self._query(accepted, options))
 
-    def _request(
+    async def _write(
         self,
         method: str,
         key: Key,
+        query: Document,
+        body: bytes | Document,
+        previous: Previous,
+        if_revision: int | None = None,
+    ) -> WriteResult:
+        try:
+            headers = _write_headers(previous, if_revision)
+            return write_result((await self._request(method, key, query, body, headers)).document)
+        except AtollError as error:
+            if error.title != _batches.NOTHING_TO_DELETE:
+                raise
+            return _skipped(previous)
+
+    async def _request(
+        self,
+        method: str,
+        key: Key,
+        query: Document,
         body: bytes | Document = b"",
-        headers: dict[str, str] | None = None,
-        query: Document | None = None,
+        headers: Mapping[str, str] | None = None,
         bucket: str | None = None,
-        is_idempotent: bool = True,
     ) -> Response:
-        query = {**self._select(_OPTIONS_BY_METHOD[method]), **(query or {})}
-        path, headers = key_url(bucket or self.name, "keys", key, query), dict(headers or {})
-        if self._session_tokens is not None:
-            headers["Atoll-Session"] = self._session_tokens.get(split_key(key), "new")
-        schema = {"GET": "get", "PUT": "put", "POST": "change", "DELETE": "del"}[method]
-        response = self._transport.request(
-            method, path, f"atoll.{schema}/", body, headers, is_idempotent=is_idempotent
-        )
-        if self._session_tokens is not None and response.headers["Atoll-Session"]:
-            self._session_tokens[split_key(key)] = response.headers["Atoll-Session"]
+        headers, state = dict(headers or {}), None
+        if self._session is not None:
+            if len(self._session) >= _SESSION_KEYS_MAX and split_key(key) not in self._session:
+                raise InvalidRequestError(f"a session can access at most {_SESSION_KEYS_MAX} keys")
+            state = self._session.setdefault(split_key(key), _SessionState())
+            headers["Atoll-Session"] = state.token
+            if state.is_context and method != "GET":
+                headers.setdefault("Atoll-Context", "none" if state.token == "new" else state.token)
+        path = key_url(bucket or self.name, "keys", key, query)
+        is_idempotent = method == "GET" or "Idempotency-Key" in headers
+        request = Request(method, path, "atoll.", body, headers, is_idempotent=is_idempotent)
+        response = await self._transport.request(request)
+        if state is not None:
+            state.token = response.headers.get("Atoll-Session") or state.token
+            state.is_context |= method == "GET" and "revision" not in response.document
         return response
 
 
-def _write_headers(previous: GetResult | None, if_revision: int | None) -> dict[str, str]:
+def _write_headers(previous: Previous, if_revision: int | None) -> dict[str, str]:
     headers = {"Idempotency-Key": uuid.uuid4().hex}
-    if previous is not None and previous.revision is None:
-        headers["Atoll-Context"] = previous.context or "none"
-    elif previous is not None and if_revision is None:
+    if (context := context_of(previous)) is not None:
+        headers["Atoll-Context"] = context
+    if if_revision is None and isinstance(previous, Result):
         if_revision = previous.revision
     if if_revision is not None:
         headers["If-Match"] = f'"{integer(if_revision)}"'
     return headers
 
 
-def _expiry(ttl: Duration | str | None, keep_ttl: bool) -> Document:
-    query: Document = {} if ttl is None else {"ttl": duration_text(ttl)}
-    return {**query, "keep-ttl": True} if keep_ttl else query
+def _skipped(previous: Previous) -> WriteResult:
+    receipt = previous.receipt if isinstance(previous, Result) else Receipt({})
+    return WriteResult(receipt=receipt, skipped=True)
 
 
 def _value_condition(if_value: Data | None) -> Document:
     return {} if if_value is None else {"if-value": to_bytes(if_value)}
 
 
-def _collection(keys: Iterable[_Entry]) -> Iterable[_Entry]:
+def _distinct(keys: Iterable[_Entry]) -> list[_Entry]:
     if isinstance(keys, (str, bytes)):
         raise TypeError("expected a collection of keys, not a single key")
-    return keys
+    return list(dict.fromkeys(keys))
 
 
 def _event(document: Document) -> WatchEvent:
-    value = None if document["deleted"] else from_json(document)
-    return WatchEvent(int(document["revision"]), int(document["after"]), value)
+    return WatchEvent(
+        revision=int(document["revision"]),
+        previous_revision=int(document["after"]),
+        value=None if document["deleted"] else from_json(document),
+        receipt=receipt_of(document),
+    )

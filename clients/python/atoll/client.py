@@ -1,4 +1,4 @@
-"""The client for one gateway, and bucket management."""
+"""The client, and bucket management."""
 
 from __future__ import annotations
 
@@ -7,13 +7,38 @@ import re
 import ssl
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from http.client import HTTPMessage
-from typing import Any
+from typing import TYPE_CHECKING, Literal, TypedDict
 
 from ._encoding import Document, Duration, bucket_path, duration_text, seconds
-from ._transport import Transport
-from .bucket import Bucket
+from ._runtime import AsyncioRuntime, Runtime
+from ._transport import Request, Settings, Transport
+from .bucket import AsyncBucket
 from .errors import BucketNotFoundError, ConfigurationError
+from .options import Options
+
+if TYPE_CHECKING:
+    from typing_extensions import Self, Unpack
+
+Kind = Literal["register", "lww", "counter", "set", "flag", "max", "map", "strong"]
+
+
+class ClientOptions(TypedDict, total=False):
+    """The optional settings of a client."""
+
+    datacenter: str | None
+    """The client's datacenter. Default: that of the first gateway that responds."""
+    remote_failover: bool
+    """Whether local levels may refer to another datacenter if no local gateway works."""
+    discover: bool
+    """Whether to fail over to the other gateways of the cluster. Default: true."""
+    attempt_timeout: Duration
+    """The time after which a request is first repeated on another gateway. Default: 2 s."""
+    max_connections: int
+    """The limit on concurrent requests. Streams and locks do not count. Default: 16."""
+    max_response_bytes: int
+    """The limit on a response or an event. Default: 64 MiB."""
+    tls: ssl.SSLContext | str | os.PathLike[str] | None
+    """A file of CA certificates, or an `SSLContext`. Default: the system's certificates."""
 
 
 @dataclass(frozen=True)
@@ -41,77 +66,93 @@ class BucketChange:
     missing: list[str]
 
 
-class Atoll:
-    """A client for one gateway. It can be shared by threads, inherited by `fork` and pickled."""
+class AsyncAtoll:
+    """An asyncio client. Its tasks share its connections."""
+
+    _runtime_type: type[Runtime] = AsyncioRuntime
 
     def __init__(
         self,
-        url: str,
+        url: str | Iterable[str],
         token: str,
         timeout: Duration = 10.0,
-        *,
-        max_connections: int = 16,
-        tls: ssl.SSLContext | str | os.PathLike[str] | None = None,
+        **options: Unpack[ClientOptions],
     ) -> None:
         """Creates a client without connecting.
 
         Args:
-            url: The gateway's base URL, which may have a path prefix.
+            url: The base URL of a gateway, or several of them, which may be separated by commas.
             token: An API token.
             timeout: The time limit of a request, including its retries.
-            max_connections: The limit on concurrent requests. Streams and locks do not count.
-            tls: A file of CA certificates, or an `SSLContext`, which cannot be pickled. Default:
-                the system's certificates.
+
+        Raises:
+            ConfigurationError: An argument is invalid.
         """
-        trust = tls if tls is None or isinstance(tls, ssl.SSLContext) else os.fspath(tls)
-        self._transport = Transport(url, token, seconds(timeout), max_connections, trust)
+        for name in options.keys() - ClientOptions.__annotations__.keys():
+            raise TypeError(f"unknown argument `{name}`")
+        urls, tls = url.split(",") if isinstance(url, str) else url, options.get("tls")
+        settings = Settings(
+            urls=tuple(url.strip().rstrip("/") for url in urls),
+            token=token.strip(),
+            timeout=seconds(timeout),
+            attempt_timeout=seconds(options.get("attempt_timeout", 2.0)),
+            max_connections=options.get("max_connections", 16),
+            max_response_bytes=options.get("max_response_bytes", 64 << 20),
+            tls=tls if tls is None or isinstance(tls, ssl.SSLContext) else os.fspath(tls),
+            datacenter=options.get("datacenter"),
+            remote_failover=options.get("remote_failover", False),
+            discover=options.get("discover", True),
+        )
+        self._transport = Transport(settings, self._runtime_type)
 
     @classmethod
-    def from_environment(cls, timeout: Duration = 10.0, **options: Any) -> Atoll:
-        """Creates a client for ATOLL_HTTP, with ATOLL_TOKEN or the token in the file ATOLL_CURL."""
-        try:
-            url, token = os.environ["ATOLL_HTTP"], os.environ.get("ATOLL_TOKEN")
-            if not token:
-                with open(os.environ["ATOLL_CURL"], encoding="utf-8") as file:
-                    token = re.findall(r"Bearer ([\w-]+)", file.read())[0]
-        except (LookupError, OSError, ValueError) as error:
-            raise ConfigurationError(
-                "set ATOLL_HTTP and ATOLL_TOKEN, or run `eval \"$(atoll testnet env)\"` to set "
-                f"ATOLL_HTTP and ATOLL_CURL ({error!r})"
-            ) from error
+    def from_environment(cls, timeout: Duration = 10.0, **options: Unpack[ClientOptions]) -> Self:
+        """Creates a client for `ATOLL_HTTP` and `ATOLL_DATACENTER`.
+
+        The token is `ATOLL_TOKEN`, or else the one in the testnet's file `ATOLL_CURL`.
+        """
+        url, token, options = from_environment(options)
         return cls(url, token, timeout, **options)
 
     def __repr__(self) -> str:
-        return f"<Atoll at {self._transport.url}>"
+        return f"<Atoll at {self.gateway}>"
 
-    def __enter__(self) -> Atoll:
+    async def __aenter__(self) -> Self:
         return self
 
-    def __exit__(self, *_exception: object) -> None:
-        self.close()
+    async def __aexit__(self, *_exception: object) -> None:
+        await self.close()
 
-    def close(self) -> None:
-        """Closes the idle connections. A later request opens a new one."""
-        self._transport.close()
+    @property
+    def gateway(self) -> str:
+        """The URL of the gateway that receives the next request."""
+        return self._transport.gateways.current
 
-    def bucket(self, name: str, **options: object) -> Bucket:
+    async def close(self) -> None:
+        """Closes the connections. A later request opens a new one."""
+        await self._transport.close()
+
+    def bucket(self, name: str, **options: Unpack[Options]) -> AsyncBucket:
         """Returns a bucket whose requests use `options`, e.g. `r=1`, `w="all"`, `strict=True`."""
-        return Bucket(self._transport, name, options)
+        return AsyncBucket(self._transport, name, options)
 
-    def buckets(self) -> list[BucketInfo]:
+    async def buckets(self) -> list[BucketInfo]:
         """Lists the buckets that the token may read."""
-        document = self._transport.request("GET", "/v1/buckets", "atoll.buckets/").document
+        document = (
+            await self._transport.request(Request("GET", "/v1/buckets", "atoll.buckets/"))
+        ).document
         return [_bucket_info(bucket) for bucket in document["buckets"]]
 
-    def bucket_info(self, name: str) -> BucketInfo:
+    async def bucket_info(self, name: str) -> BucketInfo:
         """Returns the definition of the bucket `NAME` or `NAME@ID`."""
-        response = self._transport.request("GET", bucket_path(name), "atoll.bucket/")
+        response = await self._transport.request(Request("GET", bucket_path(name), "atoll.bucket/"))
         return _bucket_info(response.document)
 
-    def create_bucket(
+    async def create_bucket(
         self,
+        /,
         name: str,
-        kind: str,
+        kind: Kind,
         *,
         sorted: bool = False,
         index: str | None = None,
@@ -119,7 +160,7 @@ class Atoll:
         datacenters: str | Iterable[str] | None = None,
         feed: bool = False,
         **properties: object,
-    ) -> Bucket:
+    ) -> AsyncBucket:
         """Creates a bucket, unless an identical one exists, and returns it.
 
         `n` is the number of replicas per datacenter. `datacenters`, e.g. `["eu"]`, pins the bucket
@@ -136,10 +177,12 @@ class Atoll:
             datacenters = datacenters.split(",")
         pinned = None if datacenters is None else list(datacenters)
         body = {"kind": kind, "n": n, "datacenters": pinned, "sorted": sorted, "index": index}
-        self._change("PUT", name, {**body, "feed": feed, "properties": _properties(properties)})
+        await self._change(
+            "PUT", name, {**body, "feed": feed, "properties": _properties(properties)}
+        )
         return self.bucket(name)
 
-    def alter_bucket(self, name: str, **properties: object) -> BucketChange:
+    async def alter_bucket(self, /, name: str, **properties: object) -> BucketChange:
         """Changes the properties of a bucket. None resets a property to its default.
 
         `feed=True` adds a change feed, and `index` adds or replaces the value index; None removes
@@ -151,31 +194,50 @@ class Atoll:
         for field, removed in (("feed", False), ("index", "")):
             if field in properties:
                 body[field] = properties.pop(field) or removed
-        return self._change("POST", name, {**body, "properties": _properties(properties)})
+        return await self._change("POST", name, {**body, "properties": _properties(properties)})
 
-    def drop_bucket(self, name: str) -> BucketChange:
+    async def drop_bucket(self, name: str) -> BucketChange:
         """Permanently deletes a bucket and all its data."""
-        bucket = self.bucket_info(name)
+        bucket = await self.bucket_info(name)
         try:
-            return self._change("DELETE", f"{bucket.name}@{bucket.id}", b"")
+            return await self._change("DELETE", f"{bucket.name}@{bucket.id}", b"")
         except BucketNotFoundError:  # dropped by an earlier attempt or by another client
             return BucketChange(bucket.id, False, [])
 
-    def request(
+    async def request(
         self, method: str, path: str, headers: Mapping[str, str] | None = None, body: bytes = b""
-    ) -> tuple[HTTPMessage, bytes]:
+    ) -> tuple[Mapping[str, str], bytes]:
         """Sends any request of the HTTP API, and returns the response's headers and body.
 
         A write that may have been applied is retried only if it has an `Idempotency-Key`.
         """
         has_id = any(name.lower() == "idempotency-key" for name in headers or {})
-        response = self._transport.request(method, path, None, body, headers, is_idempotent=has_id)
+        is_idempotent = has_id or method in ("GET", "HEAD")
+        request = Request(method, path, None, body, headers, is_idempotent=is_idempotent)
+        response = await self._transport.request(request)
         return response.headers, response.body
 
-    def _change(self, method: str, name: str, body: bytes | Document) -> BucketChange:
-        response = self._transport.request(method, bucket_path(name), "atoll.bucket-change/", body)
-        document = response.document
+    async def _change(self, method: str, name: str, body: bytes | Document) -> BucketChange:
+        if isinstance(body, dict):
+            body = {field: value for field, value in body.items() if value is not None}
+        request = Request(method, bucket_path(name), "atoll.bucket-change/", body)
+        document = (await self._transport.request(request)).document
         return BucketChange(document["id"], document["changed"], document["missing"])
+
+
+def from_environment(options: ClientOptions) -> tuple[str, str, ClientOptions]:
+    """Returns the URL, the token, and the options with the datacenter as a default."""
+    try:
+        url, token = os.environ["ATOLL_HTTP"], os.environ.get("ATOLL_TOKEN")
+        if not token:
+            with open(os.environ["ATOLL_CURL"], encoding="utf-8") as file:
+                token = re.findall(r"Bearer ([\w-]+)", file.read())[0]
+    except (LookupError, OSError, ValueError) as error:
+        raise ConfigurationError(
+            'set ATOLL_HTTP and ATOLL_TOKEN, or run `eval "$(atoll testnet env)"` to set '
+            f"ATOLL_HTTP and ATOLL_CURL ({error!r})"
+        ) from error
+    return url, token, {"datacenter": os.environ.get("ATOLL_DATACENTER") or None, **options}
 
 
 def _properties(properties: Document) -> Document:

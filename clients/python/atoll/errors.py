@@ -3,12 +3,33 @@
 from __future__ import annotations
 
 import warnings
-from typing import Any
+from dataclasses import dataclass
+from typing import Any, Final, Literal
 
 from ._encoding import Key
 
-NOT_APPLIED = "not applied"
-UNKNOWN = "unknown"
+Effect = Literal["not applied", "applied", "unknown"]
+"""The effect of a failed write. An `applied` write has too few copies, but it will spread."""
+
+NOT_APPLIED: Final = "not applied"
+UNKNOWN: Final = "unknown"
+
+
+@dataclass(frozen=True)
+class FailedEntry:
+    """The entry of a transaction or a snapshot that has failed.
+
+    Attributes:
+        index: Its position, from 0.
+        key: Its key, escaped for display if it is not plain text.
+        revision: The key's current revision, if its condition is not met.
+    """
+
+    index: int
+    bucket: str
+    key: str
+    sort: str | None
+    revision: int | None
 
 
 class DowngradedWarning(UserWarning):
@@ -23,7 +44,7 @@ class AtollError(Exception):
     """The base class of all errors of the client.
 
     Attributes:
-        effect: `not applied`, `applied on N` or `unknown`. It covers all attempts of a write.
+        effect: Whether the write was applied. It covers all attempts.
         status: The HTTP status, or None if there was no error response.
         document: The gateway's problem details (RFC 9457), or an empty dictionary.
         transient: True if the cause may go away without any change by the caller.
@@ -33,13 +54,14 @@ class AtollError(Exception):
         self,
         message: str,
         *,
-        effect: str = NOT_APPLIED,
+        effect: Effect = NOT_APPLIED,
         status: int | None = None,
         document: dict[str, Any] | None = None,
         transient: bool = False,
     ) -> None:
         super().__init__(message)
-        self.effect, self.status, self.transient = effect, status, transient
+        self.effect: Effect = effect
+        self.status, self.transient = status, transient
         self.document = document or {}
 
     @property
@@ -49,13 +71,19 @@ class AtollError(Exception):
         return code
 
     @property
-    def entry(self) -> dict[str, Any] | None:
-        """The entry of a transaction that has failed, or None.
+    def title(self) -> str | None:
+        """The stable name of the gateway's error, such as `read quorum not met`."""
+        return self.document.get("title")
 
-        It has `index` (from 0), `bucket`, `key`, `sort` in a sorted bucket, and the key's current
-        `revision` if its condition is not met.
-        """
-        return self.document.get("entry")
+    @property
+    def entry(self) -> FailedEntry | None:
+        """The entry of a transaction or a snapshot that has failed, if there is one."""
+        if (entry := self.document.get("entry")) is None:
+            return None
+        revision = int(entry["revision"]) if "revision" in entry else None
+        return FailedEntry(
+            entry["index"], entry["bucket"], entry["key"], entry.get("sort"), revision
+        )
 
     @property
     def maybe_applied(self) -> bool:
@@ -84,6 +112,10 @@ class TlsError(AtollConnectionError):
 
 class ProxyError(AtollError):
     """The response did not come from an Atoll gateway, or was damaged on its way."""
+
+
+class ResponseTooLargeError(AtollError):
+    """The response exceeds the client's `max_response_bytes`."""
 
 
 class UnavailableError(AtollError):
@@ -140,6 +172,11 @@ class SiblingsError(ConflictError):
 
 class LockHeldError(ConflictError):
     """The lock did not become free within the waiting time."""
+
+    @property
+    def holder(self) -> str | None:
+        """The name of the client that holds the lock or is next in its queue."""
+        return self.document.get("holder")
 
 
 class LockLostError(ConflictError):
@@ -204,12 +241,10 @@ def from_problem(document: dict[str, Any]) -> AtollError:
     """Converts a problem document of the gateway into the matching exception."""
     status, title = document["status"], str(document.get("title"))
     error_type = _BY_TITLE.get(title) or _BY_STATUS.get(status, AtollError)
-    # A problem without an effect is a rejection by the gateway, unless the gateway itself failed.
-    effect = document.get("effect", UNKNOWN if status in (500, 502, 504) else NOT_APPLIED)
     return error_type(
         f"{title}: {document.get('detail')}",
-        effect=effect,
+        effect=document.get("effect", NOT_APPLIED),
         status=status,
         document=document,
-        transient=error_type is UnavailableError or title == "transaction aborted",
+        transient=bool(document.get("transient")),
     )

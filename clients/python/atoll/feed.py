@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import base64
 import logging
-import time
-from collections.abc import Iterator, Mapping
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from ._encoding import Document, with_query
-from ._transport import Transport
+from ._transport import Request, Transport
 from .errors import AtollError
 from .values import Reading
 
@@ -32,7 +31,7 @@ class Change:
     @property
     def value(self) -> bytes | None:
         """The value of a register, lww or strong row, or None if the row is deleted."""
-        return self.reading.get().value
+        return self.reading.value
 
 
 @dataclass(frozen=True)
@@ -48,23 +47,22 @@ class ChangesPage:
     caught_up: bool
 
 
-def read_pages(
-    transport: Transport, path: str, query: Mapping[str, object], cursor: str | None, follow: bool
-) -> Iterator[ChangesPage]:
+async def read_pages(
+    transport: Transport, path: str, query: Document, cursor: str | None, follow: bool
+) -> AsyncIterator[ChangesPage]:
     """Yields pages until one has caught up or, with `follow`, indefinitely."""
     page: ChangesPage | None = None
     while follow or page is None or not page.caught_up:
         wait = _WAIT_SECONDS if page is not None and page.caught_up else 0
         url = with_query(path, {**query, "cursor": cursor, "wait": f"{wait}s"})
         try:
-            document = transport.request(
-                "GET", url, "atoll.changes/", timeout=transport.timeout + wait, is_pooled=not wait
-            ).document
+            request = Request("GET", url, "atoll.changes/", wait=wait, is_pooled=not wait)
+            document = (await transport.request(request)).document
         except AtollError as error:
             if not (follow and error.transient) or page is None:
                 raise
             _logger.info("resuming a change feed after: %s", error)
-            time.sleep(_RETRY_SECONDS)
+            await transport.runtime.sleep(_RETRY_SECONDS)
             continue
         changes = [_change(one) for one in document["changes"]]
         page = ChangesPage(changes, document["cursor"], document["caught_up"])

@@ -1,14 +1,15 @@
-"""Ordered logs in strong buckets."""
+"""Ordered logs in sorted strong buckets."""
 
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import AsyncIterator
+from dataclasses import dataclass, field
 
 from ._encoding import Data, Document, Duration, from_json, integer, key_url, to_bytes
-from ._transport import Transport
-from .streams import EventStream
+from ._transport import Request, Transport
+from .streams import AsyncEventStream
+from .values import Count, Receipt, receipt_of
 
 
 @dataclass(frozen=True)
@@ -17,62 +18,68 @@ class LogEntry:
 
     offset: int
     value: bytes
+    receipt: Receipt = field(compare=False, repr=False)
 
 
-class Log:
+class AsyncLog:
     """A log, the same as that of `atoll log`. Create one with `Bucket.log`.
 
     Reading raises `PositionTrimmedError` if entries after the offset have been trimmed, and
     `PositionLostError` if the offset is not in the log's history.
     """
 
-    def __init__(self, transport: Transport, bucket: str, name: Data, timeout: object) -> None:
-        self._transport, self._bucket, self.name, self._timeout = transport, bucket, name, timeout
+    def __init__(self, transport: Transport, bucket: str, name: Data, query: Document) -> None:
+        self._transport, self._bucket, self.name, self._query = transport, bucket, name, query
 
-    def append(self, value: Data, *, idempotency_key: str | None = None) -> int:
-        """Appends an entry exactly once and returns its offset.
+    async def append(self, value: Data, *, idempotency_key: str | None = None) -> LogEntry:
+        """Appends an entry exactly once.
 
         Args:
-            idempotency_key: A UUID that also deduplicates separate calls. Default: a new one.
+            idempotency_key: A string that also deduplicates separate calls. Default: a new UUID.
         """
-        headers = {"Idempotency-Key": idempotency_key or uuid.uuid4().hex}
-        path, body = self._url(timeout=self._timeout), to_bytes(value)
-        response = self._transport.request("POST", path, "atoll.log-append/", body, headers)
-        return int(response.document["number"])
+        headers, body = {"Idempotency-Key": idempotency_key or uuid.uuid4().hex}, to_bytes(value)
+        request = Request("POST", self._url(), "atoll.log-append/", body, headers)
+        document = (await self._transport.request(request)).document
+        return LogEntry(int(document["number"]), body, receipt_of(document))
 
-    def read(self, after: int | None = None) -> Iterator[LogEntry]:
+    async def read(self, after: int | None = None) -> AsyncIterator[LogEntry]:
         """Yields the entries after an offset, or from the oldest one, up to the current end."""
         last = None
         while True:
-            path = self._url(after=after, timeout=self._timeout)
-            page = self._transport.request("GET", path, "atoll.log-page/").document
-            yield from map(_entry, page["entries"])
+            request = Request("GET", self._url(after=after, token=None), "atoll.log-page/")
+            page = (await self._transport.request(request)).document
+            for entry in page["entries"]:
+                yield _entry({**entry, "receipt": page["receipt"]})
             after, last = int(page["after"]), int(page["last"]) if last is None else last
             if after >= last:
                 return
 
     def follow(
-        self, after: int | None = None, *, timeout: Duration | None = None
-    ) -> EventStream[LogEntry]:
+        self, after: int | None = None, *, idle_timeout: Duration | None = None
+    ) -> AsyncEventStream[LogEntry]:
         """Yields the entries after an offset, or from the oldest one, and waits for new entries.
 
         Args:
-            timeout: The longest wait for an entry, after which `AtollTimeoutError` is raised.
+            idle_timeout: The longest wait for an entry, after which `AtollTimeoutError` is raised.
         """
-        path = self._url()
-        return EventStream(self._transport, path, after, timeout, _entry, restarts_if_lost=False)
+        return AsyncEventStream(
+            self._transport,
+            self._url(token=None),
+            after,
+            idle_timeout,
+            _entry,
+            restarts_if_lost=False,
+        )
 
-    def trim(self, before: int) -> int:
-        """Deletes the entries before an offset and returns their number.
-
-        An offset that is more than one beyond the last entry is refused.
-        """
-        url = self._url(before=integer(before))
-        return int(self._transport.request("DELETE", url, "atoll.log-trim/").document["deleted"])
+    async def trim(self, before: int) -> Count:
+        """Deletes the entries before an offset, which may be at most one beyond the last entry."""
+        request = Request("DELETE", self._url(before=integer(before)), "atoll.log-trim/")
+        document = (await self._transport.request(request)).document
+        return Count(int(document["deleted"]), receipt_of(document))
 
     def _url(self, **query: object) -> str:
-        return key_url(self._bucket, "logs", self.name, query)
+        return key_url(self._bucket, "logs", self.name, {**self._query, **query})
 
 
 def _entry(document: Document) -> LogEntry:
-    return LogEntry(int(document["number"]), from_json(document))
+    return LogEntry(int(document["number"]), from_json(document), receipt_of(document))

@@ -2,37 +2,22 @@
 
 from __future__ import annotations
 
-import base64
-from collections.abc import Callable, Iterator
+import uuid
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 
-from ._encoding import Data, Document, Key, to_bytes
-from ._transport import Transport
-from .changes import only_increments
-from .errors import UNKNOWN, AtollError, InvalidRequestError
-from .values import Reading
+from ._encoding import Data, Document, to_bytes
+from ._transport import Request, Transport
+from .changes import Writes, only_increments
+from .errors import UNKNOWN, AtollError
+from .values import Count, Receipt, Row, WriteResult, receipt_of
 
 _ROWS_MAX = 1000
 
+# The time for which the gateway may scan before it responds.
+_SCAN_SECONDS = 2
 
-@dataclass(frozen=True)
-class Row(Reading):
-    """A row of a range. It has the methods of a `Reading`, unless it was read with `keys_only`."""
-
-    @property
-    def sort(self) -> bytes:
-        return base64.b64decode(self._document["sort_base64"])
-
-    @property
-    def kind(self) -> str:
-        if "kind" not in self._document:
-            raise InvalidRequestError("the row has no value, because it was read with `keys_only`")
-        return super().kind
-
-    @property
-    def value(self) -> bytes | None:
-        """The only value of a `register`, `lww` or strong row; see `GetResult.value`."""
-        return self.get().value
+Url = Callable[[Document], str]
 
 
 @dataclass(frozen=True)
@@ -41,50 +26,47 @@ class RowPage:
 
     rows: list[Row]
     next: str | None
+    receipt: Receipt
 
 
-class RowRange:
+class AsyncRowRange:
     """A selection of the rows of one key. Create one with `Bucket.range`.
 
     Each iteration reads the rows page by page. The result is not a snapshot.
     """
 
-    def __init__(
-        self, transport: Transport, url: Callable[[Document], str], limit: int | None
-    ) -> None:
+    def __init__(self, transport: Transport, url: Url, limit: int | None) -> None:
         self._transport, self._url, self._limit = transport, url, limit
 
-    def __iter__(self) -> Iterator[Row]:
+    async def __aiter__(self) -> AsyncIterator[Row]:
         token, remaining = None, self._limit
         while True:
-            page = self._page(token, _ROWS_MAX if remaining is None else min(remaining, _ROWS_MAX))
-            yield from page.rows
+            limit = _ROWS_MAX if remaining is None else min(remaining, _ROWS_MAX)
+            page = await self._page(token, limit)
+            for row in page.rows:
+                yield row
             token, remaining = page.next, None if remaining is None else remaining - len(page.rows)
             if token is None or remaining == 0:
                 return
 
-    def page(self, token: str | None = None) -> RowPage:
+    async def page(self, token: str | None = None) -> RowPage:
         """Reads one page of at most `limit` rows, from 1 to 1,000 (default: 100).
 
         Args:
             token: The `next` of the previous page of the same range.
         """
-        return self._page(token, self._limit)
+        return await self._page(token, self._limit)
 
-    def count(self) -> int:
+    async def count(self) -> Count:
         """Counts the rows, regardless of `limit`. This scans the whole range."""
-        token, total = None, 0
-        while True:
-            path = self._url({"count": True, "page": token})
-            document = self._transport.request("GET", path, "atoll.count/").document
-            token, total = document["next"], total + int(document["count"])
-            if token is None:
-                return total
+        return await add_pages(self._transport, "GET", self._url, "count")
 
-    def _page(self, token: str | None, limit: int | None) -> RowPage:
+    async def _page(self, token: str | None, limit: int | None) -> RowPage:
         path = self._url({"page": token, "limit": limit})
-        document = self._transport.request("GET", path, "atoll.range/").document
-        return RowPage(list(map(Row, document["rows"])), document["next"])
+        request = Request("GET", path, "atoll.range/", wait=_SCAN_SECONDS)
+        document = (await self._transport.request(request)).document
+        receipt = receipt_of(document)
+        return RowPage([Row(row, receipt) for row in document["rows"]], document["next"], receipt)
 
 
 def bounds(start: Data | None, stop: Data | None, prefix: Data | None) -> Document:
@@ -93,22 +75,26 @@ def bounds(start: Data | None, stop: Data | None, prefix: Data | None) -> Docume
     return {name: to_bytes(bound) for name, bound in given.items() if bound is not None}
 
 
-def delete(transport: Transport, url: Callable[[Document], str]) -> int:
-    """Deletes a range, and returns the number of rows in the responses."""
-    token, total = None, 0
+async def add_pages(transport: Transport, method: str, url: Url, field: str) -> Count:
+    """Counts or deletes a range, and adds up `field` of the responses."""
+    query: Document = {"count": True} if method == "GET" else {}
+    total, receipt = 0, None
     while True:
         try:
-            response = transport.request("DELETE", url({"page": token}), "atoll.range-delete/")
+            request = Request(method, url(query), "atoll.", wait=_SCAN_SECONDS)
+            document = (await transport.request(request)).document
         except AtollError as error:
-            if total:
+            if total and method != "GET":
                 error.effect = UNKNOWN
             raise
-        token, total = response.document["next"], total + int(response.document["deleted"])
-        if token is None:
-            return total
+        if receipt is None or receipt.guarantee not in ("eventual", "downgraded"):
+            receipt = receipt_of(document)
+        query["page"], total = document["next"], total + int(document[field])
+        if query["page"] is None:
+            return Count(total, receipt)
 
 
-def write(transport: Transport, path: str, writes: list[tuple[Key, Document]]) -> None:
+async def write(transport: Transport, path: str, writes: Writes) -> list[WriteResult]:
     """Sends the writes of a `Batch` whose names are sort keys, as one request."""
     if any(isinstance(name, tuple) for name, _ in writes):
         raise TypeError("in the batch of one key, a row is named by its sort key alone")
@@ -116,6 +102,9 @@ def write(transport: Transport, path: str, writes: list[tuple[Key, Document]]) -
         {"sort" if field == "key" else field: value for field, value in change.items()}
         for _, change in writes
     ]
-    if changes:
-        body, is_idempotent = {"change": changes}, not any(map(only_increments, changes))
-        transport.request("POST", path, "atoll.batch/", body, is_idempotent=is_idempotent)
+    is_idempotent = not any(map(only_increments, changes))
+    headers = {"Idempotency-Key": uuid.uuid4().hex} if is_idempotent else {}
+    body = {"change": changes}
+    request = Request("POST", path, "atoll.batch/", body, headers, is_idempotent=is_idempotent)
+    receipt = receipt_of((await transport.request(request)).document)
+    return [WriteResult(receipt=receipt)] * len(writes)

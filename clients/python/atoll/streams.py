@@ -2,33 +2,44 @@
 
 from __future__ import annotations
 
-import http.client
 import logging
 import math
-import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, field
 from typing import TypeVar
 
+import httpx
+
 from . import errors
-from ._connections import Connection
 from ._encoding import Document, Duration, integer, seconds
-from ._transport import NETWORK_ERRORS, Backoff, Transport, interpret, parse_json
+from ._runtime import Runtime, interrupt
+from ._transport import Backoff, Request, Transport, interpret, network_error, parse_json
 from .errors import NOT_APPLIED, AtollError
 
 _Event = TypeVar("_Event")
 
 # The gateway sends a comment every 15 seconds, so a connection that is silent for longer is dead.
-_SILENCE_SECONDS_MAX = 40.0
+_SILENCE_SECONDS_MAX = 20.0
+
+_EVENT_STREAM = "text/event-stream"
 
 _logger = logging.getLogger("atoll")
 
 
-class EventStream(Iterator[_Event]):
+@dataclass
+class _Connection:
+    runtime: Runtime
+    response: httpx.Response
+    chunks: AsyncIterator[bytes]
+    buffer: bytearray = field(default_factory=bytearray)
+
+
+class AsyncEventStream(AsyncIterator[_Event]):
     """An endless iterator of events with its own connection, for one consumer at a time.
 
-    If the first connection cannot be established within the client's timeout, `next` raises the
-    error. Afterwards the stream reconnects for as long as the errors are transient. It remains
+    If the first connection cannot be established within the client's timeout, the iteration raises
+    the error. Afterwards the stream reconnects for as long as the errors are transient. It remains
     usable after any exception.
 
     Attributes:
@@ -40,108 +51,120 @@ class EventStream(Iterator[_Event]):
         transport: Transport,
         path: str,
         position: int | None,
-        timeout: Duration | None,
+        idle_timeout: Duration | None,
         decode: Callable[[Document], _Event],
         *,
         restarts_if_lost: bool,
     ) -> None:
         self.position = position
         self._transport, self._path, self._decode = transport, path, decode
-        self._timeout = math.inf if timeout is None else seconds(timeout)
+        self._timeout = math.inf if idle_timeout is None else seconds(idle_timeout)
         self._restarts_if_lost = restarts_if_lost
-        self._open: tuple[Connection, http.client.HTTPResponse] | None = None
-        self._pid, self._has_connected, self._is_closed = os.getpid(), False, False
+        self._connection: _Connection | None = None
+        self._gateway = ""
+        self._has_connected = self._is_closed = self._is_receiving = False
 
-    def __enter__(self) -> EventStream[_Event]:
+    async def __aenter__(self) -> AsyncEventStream[_Event]:
         return self
 
-    def __exit__(self, *_exception: object) -> None:
-        self.close()
+    async def __aexit__(self, *_exception: object) -> None:
+        await self.close()
 
-    def close(self) -> None:
-        """Ends the iteration. Another thread may call this while the consumer waits."""
+    async def close(self) -> None:
+        """Ends the iteration. Another thread or task may call this while the consumer waits."""
         self._is_closed = True
-        opened, self._open = self._open, None
-        if opened is not None and self._pid == os.getpid():
-            opened[0].interrupt()  # the descriptor is closed when the consumer has let go of it
+        if not self._is_receiving:
+            await self._disconnect()
+        elif (connection := self._connection) is not None:
+            interrupt(connection.response)
 
-    def __next__(self) -> _Event:
-        started = time.monotonic()
-        backoff = Backoff(started + self._timeout)
-        while not self._is_closed:
-            try:
-                position, document = self._receive(backoff.deadline)
-                event = self._decode(document)
-                self.position = position
-                return event
-            except BaseException as error:
-                self._disconnect()
-                if not isinstance(error, AtollError):
-                    raise
-                if self._is_closed:
-                    break
-                error.effect = NOT_APPLIED
-                if isinstance(error, errors.PositionLostError) and self._restarts_if_lost:
-                    self.position = None
-                now = time.monotonic()
-                is_late = not self._has_connected and now > started + self._transport.timeout
-                if is_late or not error.transient:
-                    raise
-                if now >= backoff.deadline:
-                    message = f"no event arrived within {self._timeout} s"
-                    raise errors.AtollTimeoutError(message, transient=True) from error
-                _logger.info("resuming an event stream after: %s", error)
-                time.sleep(min(backoff.next_delay(), backoff.deadline - now))
-        self._disconnect()
-        raise StopIteration
+    async def __anext__(self) -> _Event:
+        started, backoff = time.monotonic(), Backoff(self._transport, self._timeout)
+        self._is_receiving = True
+        try:
+            while not self._is_closed:
+                try:
+                    position, document = await self._receive(backoff.deadline)
+                    event, self.position = self._decode(document), position
+                    return event
+                except BaseException as error:
+                    await self._disconnect()
+                    if not isinstance(error, AtollError):
+                        raise
+                    if not self._is_closed:
+                        await self._recover(error, started, backoff)
+        finally:
+            self._is_receiving = False
+        await self._disconnect()
+        raise StopAsyncIteration
 
-    def _disconnect(self) -> None:
-        opened, self._open = self._open, None
-        if opened is not None:
-            opened[0].close()
+    async def _recover(self, error: AtollError, started: float, backoff: Backoff) -> None:
+        """Waits before the next connection, or raises an error."""
+        error.effect = NOT_APPLIED
+        if isinstance(error, errors.PositionLostError) and self._restarts_if_lost:
+            self.position = None
+        if time.monotonic() < backoff.deadline:
+            self._transport.blame(self._gateway, error)
+        is_late = not self._has_connected and time.monotonic() > started + self._transport.timeout
+        if is_late or not error.transient:
+            raise error
+        if not await backoff.sleep():
+            message = f"no event arrived within {self._timeout} s"
+            raise errors.AtollTimeoutError(message, transient=True) from error
+        _logger.info("resuming an event stream after: %s", error)
 
-    def _connect(self, deadline: float) -> tuple[Connection, http.client.HTTPResponse]:
-        headers = {"Accept": "text/event-stream"}
+    async def _disconnect(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None and not connection.runtime.is_abandoned():
+            await connection.runtime.finish(connection.response)
+
+    async def _connect(self, deadline: float) -> _Connection:
+        transport, headers = self._transport, {"Accept": _EVENT_STREAM}
         if self.position is not None:
             headers["Last-Event-ID"] = integer(self.position)
-        request = self._transport.encode("GET", self._path, headers, b"")
-        deadline = min(deadline, time.monotonic() + self._transport.timeout)
-        connection = self._transport.connect(deadline)
-        try:
-            response = connection.exchange("GET", request)
-            if response.status != 200 or response.headers.get_content_type() != headers["Accept"]:
-                interpret(response, response.read(), "an event stream")  # always raises
-        except BaseException:
-            connection.close()
-            raise
+        deadline = min(deadline, time.monotonic() + transport.timeout)
+        await transport.discover(deadline)
+        self._gateway = transport.gateways.current
+        request = Request("GET", self._path, None, headers=headers, is_pooled=False)
+        timeout = min(deadline - time.monotonic(), transport.timeout / 2)
+        response = await transport.open(self._gateway, request, timeout)
+        media_type = response.headers.get("Content-Type", "").partition(";")[0]
+        if response.status_code != 200 or media_type != _EVENT_STREAM:
+            body = await transport.read(self._gateway, response, deadline)
+            interpret(response, body, "an event stream")  # always raises
         self._has_connected = True
-        return connection, response
+        # httpx reads this timeout once, when it starts to read the body.
+        timeouts = response.request.extensions["timeout"]
+        timeouts["read"] = min(self._timeout, _SILENCE_SECONDS_MAX)
+        return _Connection(transport.runtime, response, transport.runtime.chunks(response))
 
-    def _receive(self, deadline: float) -> tuple[int, Document]:
+    async def _receive(self, deadline: float) -> tuple[int, Document]:
         """Returns the ID and the data of the next complete event."""
-        if self._pid != os.getpid():
-            self._disconnect()
-            self._pid = os.getpid()
-        fields: dict[bytes, bytes] = {}
-        try:
-            connection, response = self._open = self._open or self._connect(deadline)
-            while not self._is_closed:
-                connection.deadline = min(deadline, time.monotonic() + _SILENCE_SECONDS_MAX)
-                line = response.readline()
-                if not line.endswith(b"\n"):
-                    break
-                if line.strip():
-                    name, _, value = line.partition(b":")
-                    fields[name] = value.strip()
-                elif b"data" in fields:
-                    document = parse_json(fields[b"data"])
-                    if errors.is_problem(document):
-                        raise errors.from_problem(document)
-                    if "schema" not in document or not fields.get(b"id", b"").isdigit():
-                        raise errors.ProxyError("an event is malformed", transient=True)
-                    return int(fields[b"id"]), document
-            raise ConnectionResetError("the stream has ended")
-        except AtollError:
-            raise
-        except NETWORK_ERRORS as error:
-            raise self._transport.network_error("no event from", error, NOT_APPLIED) from error
+        if self._connection is None or self._connection.runtime.is_abandoned():
+            self._connection = await self._connect(deadline)
+        buffer, chunks = self._connection.buffer, self._connection.chunks
+        while True:
+            while (end := buffer.find(b"\n\n")) >= 0:
+                lines = (line.partition(b":") for line in bytes(buffer[:end]).split(b"\n"))
+                fields = {name: value.strip() for name, _, value in lines}
+                del buffer[: end + 2]
+                if b"data" in fields:
+                    return _parse_event(fields)
+            self._transport.check_size(len(buffer))
+            try:
+                if time.monotonic() > deadline or self._is_closed:
+                    raise httpx.ReadTimeout("no event has arrived")
+                if (chunk := await anext(chunks, None)) is None:
+                    raise httpx.ReadError("the stream has ended")
+            except httpx.TransportError as error:
+                raise network_error(self._gateway, error) from error
+            buffer += chunk
+
+
+def _parse_event(fields: dict[bytes, bytes]) -> tuple[int, Document]:
+    document = parse_json(fields[b"data"])
+    if errors.is_problem(document):
+        raise errors.from_problem(document)
+    if "schema" not in document or not fields.get(b"id", b"").isdigit():
+        raise errors.ProxyError("an event is malformed", transient=True)
+    return int(fields[b"id"]), document

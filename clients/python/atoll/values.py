@@ -2,31 +2,147 @@
 
 from __future__ import annotations
 
+import base64
 import re
 from dataclasses import dataclass, field
+from typing import Literal
 
 from ._encoding import Data, Document, Key, from_json, key_fields, to_bytes
-from .errors import NotANumberError, SiblingsError, WrongKindError
+from .errors import InvalidRequestError, NotANumberError, SiblingsError, WrongKindError
+
+Guarantee = Literal["eventual", "strict", "local-strict", "bounded", "downgraded", "linearizable"]
 
 
 @dataclass(frozen=True)
-class GetResult:
-    """The values of a key. Pass it to `put` or `delete` to replace exactly these values."""
+class ReplicaReport:
+    """The part of one node in a request. `seconds` is None if the node has not responded."""
+
+    node: str
+    outcome: str
+    seconds: float | None
+    datacenter: str | None
+    fallback_for: str | None
+
+
+@dataclass(frozen=True, repr=False)
+class Receipt:
+    """What a response guarantees, and which replicas took part.
+
+    Attributes:
+        document: All fields, as described by the schema `Receipt` in `/openapi.json`.
+    """
+
+    document: Document
+
+    @property
+    def guarantee(self) -> Guarantee:
+        guarantee: Guarantee = self.document.get("guarantee", "eventual")
+        return guarantee
+
+    @property
+    def coordinator(self) -> str | None:
+        return self.document.get("coordinator")
+
+    @property
+    def datacenter(self) -> str | None:
+        """The coordinator's datacenter, if the cluster has several."""
+        return self.document.get("coordinator_datacenter")
+
+    @property
+    def staleness(self) -> float | None:
+        """The proven age in seconds of a read with `max_staleness`."""
+        proof = self.document.get("staleness")
+        return None if proof is None else float(proof["age_ms"]) / 1000
+
+    @property
+    def replicas(self) -> list[ReplicaReport]:
+        return [
+            ReplicaReport(
+                replica["node"],
+                replica["outcome"],
+                replica["ms"] / 1000 if "ms" in replica else None,
+                replica.get("datacenter"),
+                replica.get("fallback_for"),
+            )
+            for replica in self.document.get("replicas", [])
+        ]
+
+    def __repr__(self) -> str:
+        replicas = "".join(f", {replica.node} {replica.outcome}" for replica in self.replicas)
+        return f"<Receipt {self.guarantee}{replicas}>"
+
+
+def receipt_of(document: Document) -> Receipt:
+    return Receipt(document.get("receipt", {}))
+
+
+@dataclass(frozen=True, kw_only=True)
+class Result:
+    """A state of a key. Pass it to a write as `previous` to replace exactly this state.
+
+    Attributes:
+        context: The causal context, or None if there is nothing to replace.
+        revision: The revision of a strong key.
+    """
+
+    receipt: Receipt = field(compare=False)
+    context: str | None = field(default=None, repr=False)
+    revision: int | None = None
+
+
+Previous = Result | str | None
+"""The result of an earlier read or write of the same key, or its `context`."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class WriteResult(Result):
+    """An acknowledged write.
+
+    Attributes:
+        sum: The value after an increment. That of a counter may lack concurrent increments, and is
+            None if the gateway is short of memory.
+        skipped: True if there was nothing to delete or remove.
+        may_have_siblings: True if a put without `previous` could not read enough owners first.
+    """
+
+    sum: int | None = None
+    skipped: bool = False
+    may_have_siblings: bool = False
+
+
+def write_result(document: Document, may_have_siblings: bool = False) -> WriteResult:
+    after = document.get("after", {})
+    is_counter = after.get("kind") == "counter"
+    return WriteResult(
+        receipt=receipt_of(document),
+        context=document.get("context"),
+        revision=optional_int(document, "revision"),
+        sum=optional_int(after, "value") if is_counter else optional_int(document, "sum"),
+        may_have_siblings=may_have_siblings,
+    )
+
+
+@dataclass(frozen=True)
+class Count:
+    """A number of rows or log entries, with the weakest receipt of its pages."""
+
+    count: int
+    receipt: Receipt
+
+
+@dataclass(frozen=True, kw_only=True)
+class GetResult(Result):
+    """The values of a register, an `lww` value or a strong key."""
 
     values: list[bytes]
-    context: str | None
-    revision: int | None = None  # strong keys only
     expires: str | None = None  # strong keys only; an RFC 3339 time
-    staleness: float | None = field(default=None, compare=False)  # see `Reading.staleness`
-    downgraded: bool = field(default=False, compare=False)  # see `Reading.downgraded`
 
     @property
     def value(self) -> bytes | None:
         """The only value, or None if there is none. Raises `SiblingsError` if values differ."""
         if len(set(self.values)) > 1:
             raise SiblingsError(
-                f"the key has {len(self.values)} siblings; merge `values` and write the result "
-                "with `put(key, merged, previous=result)`"
+                f"the key has {len(self.values)} siblings; merge `values`, or use `modify`"
             )
         return self.values[0] if self.values else None
 
@@ -46,34 +162,37 @@ def entry_fields(key: Key | BucketKey) -> Document:
     return key_fields(key)
 
 
-@dataclass(frozen=True)
-class WriteResult:
-    """The outcome for one key of a transaction. `sum` is the result of an increment."""
-
-    revision: int | None
-    sum: int | None
-
-
-@dataclass(frozen=True)
-class WatchEvent:
+@dataclass(frozen=True, kw_only=True)
+class WatchEvent(Result):
     """A state of a strong key. `value` is None if the key has no value.
 
     States were skipped if `previous_revision` is not the revision of the preceding event.
     """
 
-    revision: int
     previous_revision: int
     value: bytes | None
 
 
-@dataclass(frozen=True)
-class Reading:
+class Reading(Result):
     """The value of a key or map field of any kind. Other kinds' methods raise `WrongKindError`."""
 
     _document: Document
 
+    def __init__(self, document: Document, receipt: Receipt | None = None) -> None:
+        receipt, revision = receipt or receipt_of(document), optional_int(document, "revision")
+        super().__init__(receipt=receipt, context=document.get("context"), revision=revision)
+        self._document = document
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Reading) and self._fields() == other._fields()
+
+    def __repr__(self) -> str:
+        return f"<{type(self).__name__} {self._fields()}>"
+
     @property
     def kind(self) -> str:
+        if "kind" not in self._document:
+            raise InvalidRequestError("the row has no value, because it was read with `keys_only`")
         return str(self._document["kind"])
 
     @property
@@ -82,27 +201,25 @@ class Reading:
         return self._document.get("expires")
 
     @property
-    def staleness(self) -> float | None:
-        """The proven age in seconds of a read with `max_staleness`, and otherwise None."""
-        proof = self._document.get("receipt", {}).get("staleness")
-        return None if proof is None else float(proof["age_ms"]) / 1000
-
-    @property
-    def downgraded(self) -> bool:
-        """True if a read with `downgrade_after` has returned without meeting its level."""
-        return bool(self._document.get("receipt", {}).get("guarantee") == "downgraded")
+    def value(self) -> bytes | None:
+        """The only value of a `register`, `lww` or strong key; see `GetResult.value`."""
+        return self.get().value
 
     def get(self) -> GetResult:
         document = self._expect("get", "register", "lww", "strong")
         entries = document.get("values", [document] if "base64" in document else [])
-        values = [from_json(entry) for entry in entries]
-        context, revision = document.get("context"), optional_int(document, "revision")
-        return GetResult(values, context, revision, self.expires, self.staleness, self.downgraded)
+        return GetResult(
+            values=[from_json(entry) for entry in entries],
+            expires=self.expires,
+            receipt=self.receipt,
+            context=self.context,
+            revision=self.revision,
+        )
 
     def count(self) -> int:
         if self._expect("count", "counter", "strong")["kind"] == "counter":
             return int(self._document.get("value", 0))
-        value = self.get().value
+        value = self.value
         if value is not None and not re.fullmatch(rb"\s*[+-]?[0-9]{1,40}\s*", value):
             raise NotANumberError(f"the value {value[:50]!r} is not an integer")
         return int(value or 0)
@@ -111,14 +228,22 @@ class Reading:
         return {from_json(entry) for entry in self._expect("members", "set").get("elements", [])}
 
     def is_enabled(self) -> bool:
+        """Returns the state of a flag, or whether a set contains the element that was read."""
         return bool(self._expect("is_enabled", "flag").get("on"))
 
     def maximum(self) -> int | None:
         return optional_int(self._expect("maximum", "max"), "value")
 
     def get_map(self) -> MapValue:
-        fields = self._expect("get_map", "map").get("fields", [])
-        return MapValue({(from_json(one["name"]), one["kind"]): Reading(one) for one in fields})
+        fields = {
+            (from_json(one["name"]), one["kind"]): Reading(one, self.receipt)
+            for one in self._expect("get_map", "map").get("fields", [])
+        }
+        return MapValue(fields=fields, receipt=self.receipt, context=self.context)
+
+    def _fields(self) -> Document:
+        omitted = ("schema", "receipt", "context", "vector_clock")
+        return {name: value for name, value in self._document.items() if name not in omitted}
 
     def _expect(self, method: str, *kinds: str) -> Document:
         if self.kind not in kinds:
@@ -129,11 +254,19 @@ class Reading:
         return self._document
 
 
-@dataclass(frozen=True)
-class MapValue:
+class Row(Reading):
+    """A row of a range, or an element of a set. With `keys_only`, it has only its sort key."""
+
+    @property
+    def sort(self) -> bytes:
+        return base64.b64decode(self._document["sort_base64"])
+
+
+@dataclass(frozen=True, kw_only=True)
+class MapValue(Result):
     """The fields of a map, by name and kind. A missing field reads like a key without a value."""
 
-    fields: dict[tuple[bytes, str], Reading] = field(default_factory=dict)
+    fields: dict[tuple[bytes, str], Reading]
 
     def get(self, name: Data, kind: str = "register") -> GetResult:
         """Returns the values of a `register` or `lww` field."""
@@ -155,7 +288,18 @@ class MapValue:
         return self._field(name, "map").get_map()
 
     def _field(self, name: Data, kind: str) -> Reading:
-        return self.fields.get((to_bytes(name), kind), Reading({"kind": kind}))
+        return self.fields.get((to_bytes(name), kind)) or Reading({"kind": kind}, self.receipt)
+
+
+def context_of(previous: Previous) -> str | None:
+    """Returns the context to send with a write, or None if the write has none."""
+    if isinstance(previous, Result):
+        return None if previous.revision is not None else previous.context or "none"
+    if previous is not None and not isinstance(previous, str):
+        raise TypeError(
+            f"`previous` must be a result or its context, not {type(previous).__name__}"
+        )
+    return previous
 
 
 def optional_int(document: Document, name: str) -> int | None:

@@ -1,17 +1,19 @@
-"""Tests the client against a temporary testnet: python3 -m unittest discover -s tests
+"""Tests on a private cluster, for what clients/conformance does not cover.
 
-Set ATOLL to the path of the `atoll` executable. The default is target/release/atoll.
+Set ATOLL_BIN to the path of the `atoll` executable. The default is target/release/atoll.
 ATOLL_CLIENTS sets the number of short-lived clients that increment one counter.
 """
 
+import asyncio
 import itertools
 import json
 import os
 import pickle
 import re
 import subprocess
-import tempfile
+import sys
 import threading
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -20,32 +22,26 @@ from unittest import mock
 from support import Exchange, Server, exit_code, fork
 
 import atoll
-from atoll import Atoll, AtollError, MapUpdate, SiblingsError
+from atoll import AsyncAtoll, Atoll, AtollError, MapUpdate
+from atoll.testing import Cluster
 
 ROOT = Path(__file__).resolve().parents[3]
-EXECUTABLE = os.environ.get("ATOLL", str(ROOT / "target/release/atoll"))
+EXECUTABLE = os.environ.setdefault("ATOLL_BIN", str(ROOT / "target/release/atoll"))
 SHORT_LIVED_CLIENTS = int(os.environ.get("ATOLL_CLIENTS", 40))
 
 
 class ClientTest(unittest.TestCase):
     @classmethod
     def setUpClass(cls) -> None:
-        state_dir = tempfile.TemporaryDirectory()
-        cls.addClassCleanup(state_dir.cleanup)
-        cls.environment = {**os.environ, "ATOLL_HOME": state_dir.name}
+        cluster = Cluster("--nodes=3", "--allow-faults")
+        cls.addClassCleanup(cluster.close)
+        cls.environment = {**os.environ, "ATOLL_HOME": cluster.state_dir}
         for name in ("ATOLL_CLUSTER", "ATOLL_TESTNET"):
             cls.environment.pop(name, None)
-        cls.addClassCleanup(cls.run_atoll, "testnet", "down")
-        cls.run_atoll("testnet", "up", "--nodes", "3", "--base-port", "18000", "--allow-faults")
-        lines = cls.run_atoll("testnet", "env").splitlines()
-        variables = dict(line.removeprefix("export ").split("=", 1) for line in lines)
-        for name in ("ATOLL_HTTP", "ATOLL_CURL"):
-            os.environ[name] = variables[name].strip("'")
-        cls.atoll = Atoll.from_environment(timeout=60)  # a busy disk can stall for seconds
+        cls.url, cls.token = cluster.url, cluster.token
+        cls.admin = Atoll(cls.url, cls.token, 60)  # a busy disk can stall for seconds
+        cls.atoll = Atoll(cls.url, cls.create_token("writer"), 60)
         cls.addClassCleanup(cls.atoll.close)
-        cls.url = os.environ["ATOLL_HTTP"]
-        cls.token = cls.create_token("admin", "--allow", "manage")
-        cls.admin = Atoll(cls.url, cls.token, 60)
         for kind in ("counter", "set", "flag", "max", "map", "strong"):
             cls.admin.create_bucket(kind, kind, timeout=10)
         cls.admin.create_bucket("logs", "strong", sorted=True, timeout=10)
@@ -56,7 +52,7 @@ class ClientTest(unittest.TestCase):
 
     def through_proxy(self, script) -> tuple[Atoll, Server]:
         proxy = Server(self, script)
-        return Atoll(proxy.url, self.token, 60), proxy
+        return Atoll(proxy.url, self.token, 60, discover=False), proxy
 
     def losing_responses(self) -> Atoll:
         """Returns a client that loses the response to every other request."""
@@ -70,53 +66,48 @@ class ClientTest(unittest.TestCase):
         assert result.returncode == 0, result.stderr
         return result.stdout
 
-    def test_feed_resumes_follows_and_rejects_a_cursor_of_another_filter(self) -> None:
-        bucket = self.admin.create_bucket("f", "strong", feed=True, feed_retention=600, timeout=10)
+    def test_asyncio_client_works_in_several_loops_and_after_a_cancellation(self) -> None:
+        client = AsyncAtoll(self.url, self.token, 60, max_connections=2)
+        bank = client.bucket("strong")
 
-        def states(pages) -> dict:
-            return {change.key: change.value for page in pages for change in page.changes}
+        async def add_one() -> None:
+            async with lock as lease, bank.transaction(token=lease.token) as transaction:
+                transaction.increment("async")
 
-        bucket.put(b"a\xff", "1")
-        bucket.put("b", "2")
-        pages = list(bucket.changes(limit=1))
-        self.assertEqual(states(pages), {b"a\xff": b"1", b"b": b"2"})
-        self.assertEqual(states(bucket.changes(key=b"a\xff")), {b"a\xff": b"1"})
-        follower = bucket.changes(pages[-1].cursor, follow=True)
-        next(follower)
-        bucket.delete("b")
-        self.assertIsNone(states([next(follower)])[b"b"])
-        other = bucket.changes(pages[-1].cursor, prefix="a")
-        self.assertRaises(atoll.InvalidRequestError, next, other)
-        self.assertRaises(atoll.WrongKindError, next, self.atoll.bucket("default").changes())
+        async def work() -> int:
+            reads = [asyncio.create_task(bank.get("async")) for _ in range(8)]
+            await asyncio.sleep(0)
+            for read in reads:
+                read.cancel()
+            await asyncio.gather(add_one(), add_one())
+            async with client, bank.watch("async") as events:
+                first = await anext(events)
+                waiting = asyncio.create_task(anext(events, None))
+                await asyncio.sleep(0)
+                await events.close()
+                self.assertIsNone(await waiting)
+            return int(first.value)
 
-    def test_binary_keys_round_trip_and_put_resolves_siblings(self) -> None:
-        bucket = self.atoll.bucket("default")
-        for key in ("cart", "..", b"\xff\x00/", "ä b"):
-            self.assertEqual(bucket.get(key).values, [])
-            bucket.put(key, bytes(range(256)))
-            bucket.put(key, "text")
-            self.assertEqual(bucket.get(key).value, b"text")
-        absent = bucket.get("missing")
-        bucket.put("both", "apples", absent)
-        bucket.put("both", "pears", absent)
-        both = bucket.get("both")
-        self.assertEqual(sorted(both.values), [b"apples", b"pears"])
-        with self.assertRaises(SiblingsError):
-            _ = both.value
-        bucket.put("both", b"+".join(sorted(both.values)), both)
-        self.assertEqual(bucket.get("both").value, b"apples+pears")
-        bucket.delete("both")
-        self.assertIsNone(bucket.get("both").value)
-        self.assertIn(b"cart", set(bucket.keys("c")))
+        lock = bank.lock("async lock")
+        self.assertEqual([asyncio.run(work()), asyncio.run(work())], [2, 4])
 
-    def test_set_supports_add_and_remove_but_rejects_put(self) -> None:
-        tags = self.atoll.bucket("set")
-        tags.add("photo", "sea", b"\xff")
-        tags.remove("photo", "sea")
-        self.assertEqual(tags.members("photo"), {b"\xff"})
-        with self.assertRaises(AtollError) as raised:
-            tags.put("photo", "plain value")
-        self.assertEqual((raised.exception.status, raised.exception.effect), (409, "not applied"))
+    def test_clusters_of_parallel_tests_are_separate_and_end_with_their_process(self) -> None:
+        script = "from atoll.testing import Cluster; c = Cluster(); print(c.state_dir); input()"
+        environment = {**os.environ, "PYTHONPATH": str(Path(atoll.__file__).parents[1])}
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        tests = [
+            subprocess.Popen([sys.executable, "-uc", script], env=environment, **pipes)
+            for _ in range(3)
+        ]
+        directories = {Path(test.stdout.readline().strip()) for test in tests}
+        self.assertEqual([(it / "testnets").is_dir() for it in directories], [True] * 3)
+        for test in tests:
+            test.kill()
+            test.communicate()
+        deadline = time.monotonic() + 60
+        while any(map(Path.exists, directories)) and time.monotonic() < deadline:
+            time.sleep(0.01)
+        self.assertFalse(any(map(Path.exists, directories)))
 
     def test_set_grows_beyond_one_page(self) -> None:
         sets, names = self.atoll.bucket("set", timeout=30), {b"%d" % n for n in range(1100)}
@@ -127,7 +118,7 @@ class ClientTest(unittest.TestCase):
         self.assertEqual(session.members("many"), names ^ {b"7", b"new"})
         self.assertEqual([sets.contains("many", name) for name in "78"], [False, True])
         sets.delete("many")
-        self.assertEqual(sets.range("many").count(), 0)
+        self.assertEqual(sets.range("many").count().count, 0)
 
     def test_range_follows_pages_in_both_directions(self) -> None:
         chat = self.admin.create_bucket("rows", "register", sorted=True, index="value", timeout=30)
@@ -152,13 +143,13 @@ class ClientTest(unittest.TestCase):
         self.assertEqual(chat.get_many([("room", "a+")])["room", "a+"].values, [b"new"])
         self.assertRaises(atoll.WrongKindError, chat.get, "room")
         self.assertRaises(atoll.InvalidRequestError, chat.delete_range, "room", prefix="")
-        self.assertEqual(chat.delete_range("room", prefix="a"), 2)
+        self.assertEqual(chat.delete_range("room", prefix="a").count, 2)
         chat.delete_many([("room", ""), ("room", b"\xff")])
-        self.assertEqual(chat.range("room").count(), 1)
+        self.assertEqual(chat.range("room").count().count, 1)
 
     def test_counters_sessions_and_transactions_distinguish_the_rows_of_a_key(self) -> None:
         hits = self.admin.create_bucket("row hits", "counter", sorted=True, timeout=30).session()
-        self.assertEqual([hits.increment("page", 2, sort=day) for day in "aab"], [2, 4, 2])
+        self.assertEqual([hits.increment("page", 2, sort=day).sum for day in "aab"], [2, 4, 2])
         self.assertRaises(atoll.InvalidRequestError, hits.range, "page")
         seats = self.admin.create_bucket("row seats", "strong", sorted=True, timeout=30)
         seats.transaction().put(("hall", "1"), "ann").put(("hall", "2"), "ben").commit()
@@ -166,14 +157,6 @@ class ClientTest(unittest.TestCase):
         self.assertEqual([row.value for row in snapshot], [b"ann", b"ben"])
         with seats.watch("hall", sort="2") as events, seats.lock("door"):
             self.assertEqual(next(events).value, b"ben")
-
-    def test_strong_put_with_stale_previous_fails(self) -> None:
-        bookings = self.atoll.bucket("strong")
-        free = bookings.get("12A")
-        bookings.put("12A", "ann", free)
-        with self.assertRaises(AtollError) as raised:
-            bookings.put("12A", "ben", free)
-        self.assertEqual((raised.exception.status, bookings.get("12A").value), (412, b"ann"))
 
     def test_strong_key_is_writable_after_many_writes_and_a_restart(self) -> None:
         """A strong key retains only 64 operation IDs."""
@@ -185,49 +168,29 @@ class ClientTest(unittest.TestCase):
         bank.increment("ann", 5)
         self.assertEqual(bank.count("ann"), 105)
 
-    def test_session_reads_its_own_writes(self) -> None:
-        """Without a session, R = W = 1 allows a read from an owner that lacks the write."""
-        bucket = self.atoll.bucket("default", r=1, w=1).session()
-        for number in range(50):
-            bucket.put("own", str(number))
-            self.assertEqual(bucket.get("own").value, str(number).encode())
-
-    def test_increments_count_once_during_a_partition(self) -> None:
-        """Four threads increment a counter while a node is isolated and then reconnected."""
-        counters = self.atoll.bucket("counter", timeout="300ms")
-
-        def increment() -> None:
-            for _ in range(50):
-                counters.increment("visits")
-
-        threads = [threading.Thread(target=increment) for _ in range(4)]
-        for thread in threads:
-            thread.start()
-        self.run_atoll("testnet", "fault", "add", "isolate", "n1")
-        self.run_atoll("testnet", "heal")
-        for thread in threads:
-            thread.join()
-        self.assertEqual(self.atoll.bucket("counter", r="all").count("visits"), 200)
-
     def test_bounded_read_reports_its_proven_age(self) -> None:
         bucket = self.atoll.bucket("default")
         bucket.put("bounded", "value")
-        self.assertIsNone(bucket.get("bounded").staleness)
+        self.assertIsNone(bucket.get("bounded").receipt.staleness)
         bounded = bucket.with_options(max_staleness=0.2)
         for result in (bounded.get("bounded"), bounded.get_many(["bounded"])["bounded"]):
-            self.assertTrue(0 <= result.staleness <= 0.2, result)
+            self.assertTrue(0 <= result.receipt.staleness <= 0.2, result)
 
     def test_downgraded_read_is_marked_and_warns(self) -> None:
         self.atoll.bucket("default", w="all").put("downgraded", "value")
         bucket = self.atoll.bucket("default", r="all", timeout=30, downgrade_after=20)
-        self.assertFalse(bucket.get("downgraded").downgraded)
+
+        def guarantee() -> str:
+            return bucket.get("downgraded").receipt.guarantee
+
+        self.assertNotEqual(guarantee(), "downgraded")
         self.run_atoll("testnet", "fault", "add", "isolate", "n3")
         with self.assertWarns(atoll.DowngradedWarning):
             result = bucket.with_options(downgrade_after=0.02).get("downgraded")
             self.run_atoll("testnet", "heal")
             # The other tests need all nodes.
-            self.assertTrue(any(not bucket.get("downgraded").downgraded for _ in range(100_000)))
-        self.assertTrue(result.downgraded)
+            self.assertTrue(any(guarantee() != "downgraded" for _ in range(100_000)))
+        self.assertEqual(result.receipt.guarantee, "downgraded")
 
     def test_listing_does_not_ignore_a_staleness_bound(self) -> None:
         self.assertEqual(list(self.atoll.bucket("default", max_staleness=1).keys("unused")), [])
@@ -239,7 +202,7 @@ class ClientTest(unittest.TestCase):
         counters.increment("window", ttl=3600, keep_ttl=True)
         expires = counters.read("window").expires
         self.assertIsNotNone(expires)
-        self.assertEqual(counters.increment("window", ttl=7200, keep_ttl=True), 2)
+        self.assertEqual(counters.increment("window", ttl=7200, keep_ttl=True).sum, 2)
         self.assertEqual(counters.read("window").expires, expires)
         sets.add("online", "ann", ttl=3600)
         self.assertIsNotNone(sets.read("online").expires)
@@ -248,7 +211,7 @@ class ClientTest(unittest.TestCase):
 
     def test_forked_children_count_every_increment(self) -> None:
         visits = self.atoll.bucket("counter", r="all")
-        self.assertEqual(visits.increment("forked"), 1)
+        self.assertEqual(visits.increment("forked").sum, 1)
         children = [fork(lambda: [visits.increment("forked") for _ in range(10)]) for _ in range(4)]
         self.assertEqual(list(map(exit_code, children)), [0] * 4)
         self.assertEqual(visits.count("forked"), 41)
@@ -265,7 +228,7 @@ class ClientTest(unittest.TestCase):
         _, proxy = self.through_proxy(lambda exchange: exchange.forward(next(gateways)))
 
         def run_client(_number: int) -> None:
-            with Atoll(proxy.url, self.token, 60) as client:
+            with Atoll(proxy.url, self.token, 60, discover=False) as client:
                 client.bucket("counter").increment("cron")
 
         with ThreadPoolExecutor(4) as threads:
@@ -279,41 +242,16 @@ class ClientTest(unittest.TestCase):
         def script(exchange: Exchange) -> None:
             if b"session" not in exchange.body:
                 return exchange.forward(self.url)
-            full = {"type": "urn:atoll:too-many-sessions", "status": 409, "code": 20}
+            full = {
+                "type": "urn:atoll:too-many-sessions",
+                "status": 409,
+                "title": "too many sessions",
+            }
             exchange.reply(409, json.dumps(full).encode())
 
-        self.assertEqual(self.through_proxy(script)[0].bucket("counter").increment("full", 3), 3)
-
-    def test_writes_apply_once_if_responses_are_lost(self) -> None:
-        client = self.losing_responses()
-        bank = client.bucket("strong")
-        client.bucket("counter").increment("lossy", 5)
-        client.bucket("map").update("lossy", MapUpdate().increment("n", 5).put("name", "Ann"))
-        bank.put("lossy", "1", if_absent=True)
-        self.assertEqual(bank.increment("lossy", 2), 3)
-        self.assertEqual(bank.transaction().increment("lossy", 2).commit()["lossy"].sum, 5)
-        log = client.bucket("logs").log("lossy-log")
-        log.append("once")
-        with bank.lock("lossy-lock", wait=0):
-            pass
-        self.assertEqual(client.bucket("counter", r="all").count("lossy"), 5)
-        self.assertEqual(client.bucket("map", r="all").get_map("lossy").count("n"), 5)
-        self.assertEqual([entry.value for entry in log.read()], [b"once"])
-
-    def test_batch_repeats_only_idempotent_writes_after_a_lost_response(self) -> None:
-        losses = []
-        client, _ = self.through_proxy(
-            lambda exchange: exchange.forward(self.url, loses_response=losses and losses.pop())
+        self.assertEqual(
+            self.through_proxy(script)[0].bucket("counter").increment("full", 3).sum, 3
         )
-        losses.append(True)
-        client.bucket("set").batch().add("batched", "a").execute()
-        for name in ("counter", "strong"):
-            losses.append(True)
-            with self.assertRaises(atoll.BatchError) as raised:
-                client.bucket(name).batch().increment("batched").execute()
-            [(key, error)] = raised.exception.failures
-            self.assertEqual((key, error.effect), ("batched", "unknown"))
-            self.assertEqual(client.bucket(name).count("batched"), 1)
 
     def test_batches_are_split_and_report_failed_keys(self) -> None:
         bucket = self.admin.create_bucket("small", "lww", n=1, value_bytes_max=3, timeout=10)
@@ -327,34 +265,6 @@ class ClientTest(unittest.TestCase):
         bucket.delete_many(["k2"])
         found = bucket.get_many(["k0", "k2"])
         self.assertEqual((found["k0"].value, found["k2"].value), (b"new", None))
-
-    def test_delete_removes_only_observed_values(self) -> None:
-        bucket = self.atoll.bucket("default")
-        absent = bucket.get("late")
-        bucket.delete("late")
-        bucket.put("late", "value", ttl=3600)
-        bucket.delete("late", absent)
-        self.assertEqual(bucket.get("late").value, b"value")
-
-    def test_flags_maxima_and_nested_maps_round_trip(self) -> None:
-        flags, scores, profiles = map(self.atoll.bucket, ("flag", "max", "map"))
-        flags.disable("dark")
-        flags.enable("dark")
-        self.assertEqual((flags.is_enabled("dark"), flags.is_enabled("other")), (True, False))
-        scores.raise_to("ann", 2**60)
-        scores.raise_to("ann", 17)
-        self.assertEqual((scores.maximum("ann"), scores.maximum("ben")), (2**60, None))
-        inner = MapUpdate().increment("visits", 10).enable("on").raise_to("best", 7)
-        update = MapUpdate().increment("visits").add("tags", b"\xff").update("inner", inner)
-        profiles.update("ann", update.put("name", "Ann"))
-        profiles.update("ann", update)
-        ann = profiles.get_map("ann")
-        self.assertEqual((ann.count("visits"), ann.get("name").value), (2, b"Ann"))
-        nested = ann.get_map("inner")
-        self.assertEqual((nested.count("visits"), nested.maximum("best")), (20, 7))
-        self.assertEqual((nested.is_enabled("on"), ann.members("tags")), (True, {b"\xff"}))
-        profiles.update("ann", MapUpdate().drop("tags", "set"))
-        self.assertNotIn((b"tags", "set"), profiles.get_map("ann").fields)
 
     def test_methods_for_another_kind_raise_wrong_kind_error(self) -> None:
         methods = {
@@ -391,49 +301,22 @@ class ClientTest(unittest.TestCase):
         self.assertEqual((bank.count("payer"), bank.get("payee").value), (30, b"x"))
         self.assertRaises(atoll.NotANumberError, bank.count, "payee")
 
-    def test_transaction_and_snapshot_span_buckets(self) -> None:
-        stock = self.atoll.bucket("strong")
-        orders = self.admin.create_bucket("orders", "strong", sorted=True, timeout=30)
-        pen = stock.key("pen")
-        stock.put("pen", "1")
-        with orders.transaction() as transaction:
-            transaction.put(("ann", "1"), "pen").increment(pen, -1, if_at_least=1)
-        self.assertEqual(transaction.results[pen].sum, 0)
-        with self.assertRaises(atoll.ConditionFailedError) as raised:
-            orders.transaction().put(("ben", "2"), "pen").increment(pen, -1, if_at_least=1).commit()
-        revision = transaction.results[pen].revision
-        entry = {"index": 1, "bucket": "strong", "key": "pen", "revision": revision}
-        self.assertEqual(raised.exception.entry, entry)
-        found = stock.snapshot(["pen", orders.key("ann", sort="1"), orders.key("ben", sort="2")])
-        self.assertEqual([result.value for result in found.values()], [b"0", b"pen", None])
-        self.assertEqual(found["pen"].revision, revision)
-
     def test_watch_resumes_after_each_disconnection(self) -> None:
         bank = self.atoll.bucket("strong")
         client, proxy = self.through_proxy(lambda exchange: exchange.forward(self.url))
-        with client.bucket("strong").watch("color", timeout=60) as events:
+        with client.bucket("strong").watch("color", idle_timeout=60) as events:
             self.assertIsNone(next(events).value)
             for value in (b"red", b"\xff", b""):
-                revision = bank.put("color", value)
+                revision = bank.put("color", value).revision
                 event = next(events)
                 self.assertEqual((event.revision, event.value), (revision, value))
         self.assertEqual((len(proxy.requests), list(events)), (4, []))
-        self.assertRaises(atoll.AtollTimeoutError, next, bank.watch("color", revision, timeout=0.1))
+        self.assertRaises(
+            atoll.AtollTimeoutError, next, bank.watch("color", revision, idle_timeout=0.1)
+        )
         idle = bank.watch("color", revision)
         threading.Timer(0.1, idle.close).start()
         self.assertEqual(list(idle), [])
-
-    def test_log_is_read_followed_and_trimmed(self) -> None:
-        log = self.atoll.bucket("logs").log("orders")
-        entries = [atoll.LogEntry(log.append(value), value) for value in (b"a", b"\xff", b"c")]
-        self.assertEqual(list(log.read()), entries)
-        client, _ = self.through_proxy(lambda exchange: exchange.forward(self.url))
-        with client.bucket("logs").log("orders").follow(entries[0].offset, timeout=60) as stream:
-            self.assertEqual([next(stream), next(stream)], entries[1:])
-        self.assertEqual(log.trim(entries[2].offset), 2)
-        self.assertEqual(list(log.read()), entries[2:])
-        self.assertRaises(atoll.PositionTrimmedError, list, log.read(entries[0].offset))
-        self.assertRaises(atoll.PositionLostError, next, log.follow(1000))
 
     def test_lock_excludes_threads_and_fences_earlier_holders(self) -> None:
         bank = self.atoll.bucket("strong")
@@ -464,21 +347,6 @@ class ClientTest(unittest.TestCase):
             self.assertRaises(atoll.LockHeldError, pickle.loads(pickle.dumps(lock)).acquire)
             self.assertRaises(RuntimeError, lock.acquire)
 
-    def test_lease_is_renewed_and_its_loss_is_reported(self) -> None:
-        renewed, lost = threading.Event(), threading.Event()
-
-        def script(exchange: Exchange) -> None:
-            if renewed.is_set():
-                return exchange.hang_up()
-            exchange.forward(self.url)
-            if exchange.command == "PUT":
-                renewed.set()
-
-        bank = self.through_proxy(script)[0].bucket("strong")
-        with self.assertRaises(atoll.LockLostError):
-            with bank.lock("cut", ttl=2, on_lost=lost.set) as lease:
-                self.assertTrue(renewed.wait(60) and lease.wait_lost(60) and lost.wait(60))
-
     def test_feed_and_index_are_added_kept_and_removed(self) -> None:
         self.admin.create_bucket("ranked", "lww", sorted=True)
         for change, expected in [
@@ -508,11 +376,11 @@ class ClientTest(unittest.TestCase):
         [info] = shop.buckets()
         self.assertEqual((info.n, info.properties), (2, {"sloppy": "false", "timeout": "10s"}))
         self.assertRaises(atoll.InvalidRequestError, shop.request, "DELETE", "/v1/buckets/shop%20a")
-        self.assertEqual(hits.increment("k", 5), 5)
+        self.assertEqual(hits.increment("k", 5).sum, 5)
         # The gateway does not learn of these changes until a request fails.
         self.run_atoll("bucket", "drop", "shop a", "--yes")
         self.run_atoll("bucket", "create", "shop a", "--kind", "counter", "--timeout", "10s")
-        self.assertEqual(hits.increment("k"), 1)
+        self.assertEqual(hits.increment("k").sum, 1)
         self.losing_responses().drop_bucket("shop a")
         self.assertRaises(atoll.BucketNotFoundError, hits.count, "k")
 

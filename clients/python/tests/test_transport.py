@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import copy
+import functools
 import json
 import os
 import pickle
@@ -18,12 +19,13 @@ import unittest
 import urllib.parse
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
-from unittest import mock
 
 from support import Exchange, Server, exit_code, fork
 
 import atoll
-from atoll import Atoll
+
+# The scripted servers know no other gateways.
+Atoll = functools.partial(atoll.Atoll, discover=False)
 
 HTML, JSON = {"Content-Type": "text/html"}, {"Content-Type": "application/json"}
 
@@ -79,7 +81,7 @@ class ErrorTest(unittest.TestCase):
     def test_retries_keep_the_operation_id_and_remember_an_unknown_effect(self) -> None:
         ids = []
         steps = [
-            lambda exchange: problem(exchange, 503, "busy"),
+            lambda exchange: problem(exchange, 503, "busy", transient=True),
             lambda cut: (cut.reply(200, b"{", {"Content-Length": "9"}), cut.hang_up()),
             lambda exchange: exchange.reply(502, b"<h1>Bad Gateway</h1>", HTML),
             lambda exchange: problem(exchange, 401, "unknown token"),
@@ -123,7 +125,7 @@ class ErrorTest(unittest.TestCase):
         for url, token in [("localhost:1", "t"), ("http://h:x", "t"), ("http://h", "a\r\nb: c")]:
             self.assertRaises(atoll.ConfigurationError, Atoll, url, token)
         with mock.patch.dict(os.environ, clear=True):
-            self.assertRaises(atoll.ConfigurationError, Atoll.from_environment)
+            self.assertRaises(atoll.ConfigurationError, atoll.Atoll.from_environment)
         client = Atoll("http://127.0.0.1:1", "token")
         self.assertRaises(TypeError, client.bucket, "b", stric=True)
         self.assertRaises(TypeError, client.bucket("b").put, "k", 5)
@@ -183,16 +185,15 @@ class ConnectionTest(unittest.TestCase):
         def script(exchange: Exchange) -> None:
             if exchange.command == "DELETE":
                 exchange.reply(204)
-            elif len(server.requests) <= 3:
+            elif len(server.requests) <= 11:
                 exchange.reply(503)
             else:
                 exchange.reply(200, granted)
 
         server = Server(self, script)
-        # Without a backoff, each request is sent once, as if the outage outlasted its timeout.
-        with mock.patch("atoll._transport.Backoff.sleep", return_value=False):
-            with Atoll(server.url, "token").bucket("b").lock("k", wait=None) as lease:
-                self.assertEqual(lease.token, 7)
+        # The delays between the attempts alone exceed this timeout.
+        with Atoll(server.url, "token", 2).bucket("b").lock("k", wait=None) as lease:
+            self.assertEqual(lease.token, 7)
 
     def test_connection_closed_while_idle_is_not_used_for_a_write(self) -> None:
         closed = threading.Event()
