@@ -1,0 +1,61 @@
+// Package atolltest starts private Atoll clusters for the tests of an application.
+package atolltest
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"os"
+	"os/exec"
+	"syscall"
+	"testing"
+
+	"atoll"
+)
+
+// Cluster is a cluster in a temporary directory.
+type Cluster struct {
+	// Client is connected to it, and may also manage buckets.
+	*atoll.Client `json:"-"`
+
+	URL   string `json:"http"`
+	Token string `json:"token"`
+	// StateDir is the value of ATOLL_HOME with which commands such as `atoll testnet kill` find it.
+	StateDir string `json:"state_dir"`
+}
+
+// Start starts an empty cluster of one node, or fails the test. The cluster is removed when the
+// test ends, or when its process does.
+//
+// The executable is ATOLL_BIN, or else atoll. The arguments, such as "--nodes=3", are passed to
+// `atoll testnet up`.
+func Start(t testing.TB, arguments ...string) *Cluster {
+	t.Helper()
+	arguments = append([]string{"testnet", "up", "--private", "-o", "json"}, arguments...)
+	command := exec.Command(cmp.Or(os.Getenv("ATOLL_BIN"), "atoll"), arguments...)
+	// In its own session, the process survives signals to our group and can clean up.
+	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	var stderr bytes.Buffer
+	command.Stderr = &stderr
+	stdin, inputErr := command.StdinPipe()
+	stdout, outputErr := command.StdoutPipe()
+	if err := cmp.Or(inputErr, outputErr, command.Start()); err != nil {
+		t.Fatalf("cannot run atoll; add it to PATH or set ATOLL_BIN: %v", err)
+	}
+	t.Cleanup(func() {
+		stdin.Close()
+		if err := command.Wait(); err != nil {
+			t.Errorf("the cluster has failed with %v: %s", err, &stderr)
+		}
+	})
+	cluster := &Cluster{}
+	err := json.NewDecoder(stdout).Decode(cluster)
+	if err == nil {
+		cluster.Client, err = atoll.New(atoll.Config{URLs: []string{cluster.URL}, Token: cluster.Token})
+	}
+	if err != nil {
+		t.Fatalf("the cluster did not start: %v", err)
+	}
+	t.Cleanup(cluster.Close)
+	return cluster
+}

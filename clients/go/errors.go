@@ -1,0 +1,213 @@
+package atoll
+
+import (
+	"errors"
+	"fmt"
+	"strconv"
+)
+
+// Effect states whether a failed write was applied.
+type Effect string
+
+const (
+	// NotApplied means that no replica has stored the write, and none will.
+	NotApplied Effect = "not applied"
+	// Applied means that the write has too few copies, but will spread to the other replicas.
+	Applied Effect = "applied"
+	// Unknown means that the write may have been applied, or may be applied later.
+	Unknown Effect = "unknown"
+)
+
+// The classes of errors, for [errors.Is]. An [*Error] belongs to one of them.
+var (
+	ErrConnection       = errors.New("no complete response")
+	ErrTimeout          = errors.New("timeout")
+	ErrTLS              = errors.New("TLS handshake failed")
+	ErrProxy            = errors.New("response is not from a gateway")
+	ErrResponseTooLarge = errors.New("response too large")
+	ErrUnavailable      = errors.New("unavailable")
+	ErrAuthentication   = errors.New("invalid token")
+	ErrPermissionDenied = errors.New("permission denied")
+	ErrInvalidRequest   = errors.New("invalid request")
+	ErrTooLarge         = errors.New("value too large")
+	ErrWrongKind        = errors.New("wrong kind of bucket")
+	ErrBucketNotFound   = errors.New("bucket not found")
+	ErrBucketExists     = errors.New("a different bucket exists")
+	ErrConflict         = errors.New("conflict")
+	ErrConditionFailed  = errors.New("condition not met")
+	ErrNotANumber       = errors.New("not a number")
+	ErrStaleToken       = errors.New("fencing token too old")
+	ErrSiblings         = errors.New("several concurrent values")
+	ErrLockHeld         = errors.New("lock held")
+	ErrLockLost         = errors.New("lock lost")
+	ErrPositionLost     = errors.New("position lost")
+	ErrPositionTrimmed  = errors.New("position trimmed")
+	ErrBatch            = errors.New("some writes of a batch failed")
+	ErrInternal         = errors.New("internal error")
+)
+
+// Error is a failed request. It also wraps the error of a context that has ended.
+type Error struct {
+	// Class is one of the Err variables.
+	Class error
+	// Effect covers all attempts of a write. It is NotApplied for a read.
+	Effect Effect
+	// Transient is true if the cause may go away without any change by the caller.
+	Transient bool
+	// Detail describes the error for people.
+	Detail string
+	// Status, Title and Code are those of the gateway's response, if there was one.
+	Status int
+	Title  string
+	Code   int
+	// Entry is the entry of a transaction or a snapshot that has failed.
+	Entry *FailedEntry
+	// Holder is the client that holds a lock or is next in its queue.
+	Holder string
+	// Receipt shows how far a failed request got.
+	Receipt *Receipt
+	// Failures has the error of each failed write of a batch, by its position.
+	Failures map[int]*Error
+
+	cause error
+}
+
+// FailedEntry identifies the entry of a transaction or a snapshot that has failed.
+type FailedEntry struct {
+	// Index is the entry's position, from 0.
+	Index  int
+	Bucket string
+	// Key and Sort are escaped for display if they are not plain text.
+	Key, Sort string
+	// Revision is the key's current revision, if its condition is not met.
+	Revision uint64
+}
+
+func (e *Error) Error() string {
+	text := fmt.Sprintf("atoll: %v: %s", e.Class, e.Detail)
+	if e.Title != "" {
+		text = fmt.Sprintf("atoll: %s: %s", e.Title, e.Detail)
+	}
+	if e.Effect != NotApplied {
+		text += fmt.Sprintf(" (effect: %s)", e.Effect)
+	}
+	return text
+}
+
+// Unwrap returns the class and the underlying error.
+func (e *Error) Unwrap() []error {
+	if e.cause == nil {
+		return []error{e.Class}
+	}
+	return []error{e.Class, e.cause}
+}
+
+// MaybeApplied reports whether a write has taken effect, or may still do so, despite err.
+func MaybeApplied(err error) bool {
+	var failure *Error
+	return errors.As(err, &failure) && failure.Effect != NotApplied
+}
+
+func refused(class error, format string, arguments ...any) *Error {
+	return &Error{Class: class, Effect: NotApplied, Detail: fmt.Sprintf(format, arguments...)}
+}
+
+// asError returns the [*Error] that every failed request returns.
+func asError(err error) *Error {
+	var failure *Error
+	errors.As(err, &failure)
+	return failure
+}
+
+func hasTitle(err error, title string) bool { return err != nil && asError(err).Title == title }
+
+// problem is an error response (RFC 9457).
+type problem struct {
+	Type, Title, Detail, Holder string
+	Status, Code                int
+	Transient                   bool
+	Effect                      Effect
+	Receipt                     *Receipt
+	Entry                       *struct {
+		Index             int
+		Bucket, Key, Sort string
+		Revision          unsigned
+	}
+}
+
+var classByTitle = map[string]error{
+	"bucket dropped":     ErrBucketNotFound,
+	"bucket exists":      ErrBucketExists,
+	"lock held":          ErrLockHeld,
+	"lock lost":          ErrLockLost,
+	"no compare-and-set": ErrWrongKind,
+	"not a number":       ErrNotANumber,
+	"position lost":      ErrPositionLost,
+	"position trimmed":   ErrPositionTrimmed,
+	"token too old":      ErrStaleToken,
+	"unknown bucket":     ErrBucketNotFound,
+	"wrong kind":         ErrWrongKind,
+	"wrong value kind":   ErrWrongKind,
+}
+
+func (p *problem) class() error {
+	if class, ok := classByTitle[p.Title]; ok {
+		return class
+	}
+	switch p.Status {
+	case 400, 404, 405, 415, 422:
+		return ErrInvalidRequest
+	case 401:
+		return ErrAuthentication
+	case 403:
+		return ErrPermissionDenied
+	case 409:
+		return ErrConflict
+	case 412:
+		return ErrConditionFailed
+	case 413:
+		return ErrTooLarge
+	case 408, 429, 502, 503, 504:
+		return ErrUnavailable
+	}
+	return ErrInternal
+}
+
+func (p *problem) toError() *Error {
+	failure := &Error{
+		Class: p.class(), Effect: p.Effect, Transient: p.Transient, Detail: p.Detail,
+		Status: p.Status, Title: p.Title, Code: p.Code, Holder: p.Holder, Receipt: p.Receipt,
+	}
+	if p.Effect == "" {
+		failure.Effect = NotApplied
+	}
+	if e := p.Entry; e != nil {
+		failure.Entry = &FailedEntry{e.Index, e.Bucket, e.Key, e.Sort, uint64(e.Revision)}
+	}
+	return failure
+}
+
+// unsigned and signed decode integers, which the gateway quotes if they exceed 53 bits.
+type (
+	unsigned uint64
+	signed   int64
+)
+
+func (u *unsigned) UnmarshalJSON(text []byte) error {
+	number, err := strconv.ParseUint(unquoted(text), 10, 64)
+	*u = unsigned(number)
+	return err
+}
+
+func (s *signed) UnmarshalJSON(text []byte) error {
+	number, err := strconv.ParseInt(unquoted(text), 10, 64)
+	*s = signed(number)
+	return err
+}
+
+func unquoted(text []byte) string {
+	if len(text) >= 2 && text[0] == '"' {
+		text = text[1 : len(text)-1]
+	}
+	return string(text)
+}

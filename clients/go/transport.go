@@ -1,0 +1,347 @@
+package atoll
+
+import (
+	"bytes"
+	"context"
+	cryptorand "crypto/rand"
+	"crypto/tls"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/http/httptrace"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// request is a request to a gateway, and what the client must know in order to repeat it.
+type request struct {
+	method, path string
+	// body is nil, raw bytes, or a value to send as JSON.
+	body    any
+	headers []Option
+	isWrite bool
+	// isUnrepeatable forbids another attempt once the request may have been applied.
+	isUnrepeatable bool
+	// isUnpooled exempts the request from MaxConnections, so that it never queues behind others.
+	isUnpooled bool
+	// wait is the time for which the gateway may hold the request on purpose.
+	wait time.Duration
+}
+
+func get(path string) request { return request{method: "GET", path: path} }
+
+func write(method, path string, body any) request {
+	return request{method: method, path: path, body: body, isWrite: true}
+}
+
+type response struct {
+	gateway string
+	header  http.Header
+	body    []byte
+}
+
+// call sends a request with retries, and decodes its response.
+func call[T any](ctx context.Context, c *Client, r request) (T, error) {
+	document, _, err := callWithHeaders[T](ctx, c, r)
+	return document, err
+}
+
+func callWithHeaders[T any](ctx context.Context, c *Client, r request) (document T, _ response, _ error) {
+	deadline, maybeApplied := c.deadline(ctx, r.wait), false
+	patience := min(c.config.AttemptTimeout, (time.Until(deadline)-r.wait)/3)
+	for delay := (backoff{deadline: deadline}); ; {
+		result, failure := c.attempt(ctx, r, deadline, patience)
+		if failure == nil {
+			return document, result, decode(result.body, &document, r.isWrite)
+		}
+		// A strong write with an operation ID repeats these outcomes for every attempt.
+		isFinal := slices.Contains([]error{ErrConditionFailed, ErrNotANumber, ErrStaleToken}, failure.Class)
+		if maybeApplied && !isFinal {
+			failure.Effect = Unknown
+		}
+		maybeApplied = failure.Effect != NotApplied
+		if !failure.Transient || maybeApplied && r.isUnrepeatable || !delay.sleep(ctx, failure) {
+			return document, result, failure
+		}
+		if failure.Class == ErrTimeout {
+			patience *= 2
+		}
+	}
+}
+
+func decode(body []byte, document any, isWrite bool) error {
+	err := json.Unmarshal(body, document)
+	if err == nil || len(body) == 0 {
+		return nil
+	}
+	failure := refused(ErrProxy, "cannot decode the response: %v", err)
+	if isWrite {
+		failure.Effect = Unknown
+	}
+	return failure
+}
+
+// deadline returns the time at which a call gives up.
+func (c *Client) deadline(ctx context.Context, wait time.Duration) time.Time {
+	if deadline, ok := ctx.Deadline(); ok {
+		return deadline
+	}
+	return time.Now().Add(c.config.Timeout + wait)
+}
+
+// backoff yields exponentially growing delays with jitter. A zero deadline means none.
+type backoff struct {
+	deadline time.Time
+	next     time.Duration
+}
+
+// sleep waits before the next attempt. It returns false if too little time is left for one, or if
+// the context ends, whose error then becomes the cause of failure.
+func (b *backoff) sleep(ctx context.Context, failure *Error) bool {
+	b.next = min(max(2*b.next, 10*time.Millisecond), time.Second)
+	delay := b.next/2 + rand.N(b.next/2)
+	if !b.deadline.IsZero() && time.Until(b.deadline) < 2*delay {
+		return false
+	}
+	select {
+	case <-time.After(delay):
+		return true
+	case <-ctx.Done():
+		failure.cause = ctx.Err()
+		return false
+	}
+}
+
+// attempt sends a request once. If it can be repeated elsewhere, it is limited to patience.
+func (c *Client) attempt(
+	ctx context.Context, r request, deadline time.Time, patience time.Duration,
+) (response, *Error) {
+	c.discover(ctx, deadline)
+	if !r.isUnpooled {
+		if failure := c.admit(ctx, deadline); failure != nil {
+			return response{}, failure
+		}
+		defer func() { <-c.permits }()
+	}
+	to := c.gateways.choose()
+	limit := time.Now().Add(max(patience, time.Millisecond) + r.wait)
+	if to.hasAlternative && !r.isUnrepeatable && limit.Before(deadline) {
+		deadline = limit
+	}
+	result, failure := c.exchange(ctx, to, r, deadline)
+	if failure != nil {
+		c.blame(ctx, to.url, failure)
+		if !r.isWrite {
+			failure.Effect = NotApplied
+		}
+	}
+	return result, failure
+}
+
+// admit waits until fewer than MaxConnections requests are in progress.
+func (c *Client) admit(ctx context.Context, deadline time.Time) *Error {
+	select {
+	case c.permits <- struct{}{}:
+		return nil
+	default:
+	}
+	select {
+	case c.permits <- struct{}{}:
+		return nil
+	case <-ctx.Done():
+	case <-time.After(time.Until(deadline)):
+	}
+	failure := refused(ErrTimeout, "all connections are busy; raise MaxConnections")
+	failure.Transient, failure.cause = true, ctx.Err()
+	return failure
+}
+
+// blame moves on to another gateway if this one may have caused the failure.
+func (c *Client) blame(ctx context.Context, url string, failure *Error) {
+	isMisconfigured := failure.Class == ErrTLS || failure.Class == ErrProxy || failure.Title == "foreign host"
+	if isMisconfigured && !c.gateways.isSeed(url) {
+		failure.Transient = true
+	}
+	if failure.Transient && failure.Class != ErrConflict && !errors.Is(ctx.Err(), context.Canceled) {
+		c.gateways.fail(url)
+	}
+}
+
+// discover refreshes the list of gateways if that is due. Other requests do not wait for it.
+func (c *Client) discover(ctx context.Context, deadline time.Time) {
+	for i := 0; i < len(c.config.URLs) && !c.config.DisableDiscovery; i++ {
+		source, isDue := c.gateways.beginDiscovery(i > 0)
+		if !isDue {
+			return
+		}
+		limit := time.Now().Add(min(c.config.AttemptTimeout, time.Until(deadline)/3))
+		result, failure := c.exchange(ctx, target{url: source}, get("/v1/gateways"), limit)
+		var list gatewayList
+		if failure != nil {
+			c.blame(context.Background(), source, failure)
+		} else if decode(result.body, &list, false) == nil {
+			c.gateways.learn(source, list)
+			return
+		}
+	}
+}
+
+func (c *Client) exchange(ctx context.Context, to target, r request, deadline time.Time) (response, *Error) {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	// The transport repeats some requests by itself, on another connection.
+	var connections atomic.Int32
+	if r.isWrite {
+		count := func(httptrace.GotConnInfo) { connections.Add(1) }
+		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: count})
+	}
+	opened, failure := c.open(ctx, to, r, "application/json")
+	if failure != nil {
+		if connections.Load() == 0 {
+			failure.Effect = NotApplied
+		}
+		return response{}, failure
+	}
+	body, failure := c.readBody(to.url, opened)
+	if failure == nil {
+		failure = interpret(opened, body)
+	}
+	if failure != nil && connections.Load() > 1 && failure.Class != ErrConditionFailed {
+		failure.Effect = Unknown
+	}
+	return response{to.url, opened.Header, body}, failure
+}
+
+// open sends a request and waits for the headers of the response.
+func (c *Client) open(ctx context.Context, to target, r request, accept string) (*http.Response, *Error) {
+	header := http.Header{"Authorization": c.authorization, "Accept": {accept}}
+	var body io.Reader
+	switch content := r.body.(type) {
+	case nil:
+	case []byte:
+		body = bytes.NewReader(content)
+	default:
+		encoded, err := json.Marshal(content)
+		if err != nil {
+			return nil, refused(ErrInvalidRequest, "%v", err)
+		}
+		body, header["Content-Type"] = bytes.NewReader(encoded), []string{"application/json"}
+	}
+	for _, option := range r.headers {
+		if strings.ContainsFunc(option.value, func(r rune) bool { return r < ' ' || r > '~' }) {
+			return nil, refused(ErrInvalidRequest, "%s must be printable ASCII", option.name)
+		}
+		header.Set(option.name, option.value)
+	}
+	url := to.url + r.path
+	if _, query, hasQuery := strings.Cut(r.path, "?"); to.datacenter != "" {
+		if !hasQuery {
+			url += "?datacenter=" + to.datacenter
+		} else if !strings.Contains("&"+query, "&datacenter=") {
+			url += "&datacenter=" + to.datacenter
+		}
+	}
+	prepared, err := http.NewRequestWithContext(ctx, r.method, url, body)
+	if err != nil {
+		return nil, refused(ErrInvalidRequest, "%v", err)
+	}
+	prepared.Header = header
+	opened, err := c.transport.RoundTrip(prepared)
+	if err != nil {
+		return nil, networkError(to.url, err)
+	}
+	return opened, nil
+}
+
+// readBody returns the whole body, and closes it.
+func (c *Client) readBody(url string, opened *http.Response) ([]byte, *Error) {
+	defer opened.Body.Close()
+	limit := int64(c.config.MaxResponseBytes)
+	body := bytes.NewBuffer(make([]byte, 0, min(max(opened.ContentLength, 0), 1<<20)+bytes.MinRead))
+	if _, err := body.ReadFrom(io.LimitReader(opened.Body, limit+1)); err != nil {
+		return nil, networkError(url, err)
+	}
+	if int64(body.Len()) > limit {
+		return nil, c.tooLarge()
+	}
+	return body.Bytes(), nil
+}
+
+func (c *Client) tooLarge() *Error {
+	detail := fmt.Sprintf("it exceeds MaxResponseBytes (%d)", c.config.MaxResponseBytes)
+	return &Error{Class: ErrResponseTooLarge, Effect: Unknown, Detail: detail}
+}
+
+func networkError(url string, err error) *Error {
+	failure := &Error{Class: ErrConnection, Effect: Unknown, Transient: true, cause: err}
+	failure.Detail = fmt.Sprintf("%s: %v", url, err)
+	var (
+		untrusted *tls.CertificateVerificationError
+		notTLS    tls.RecordHeaderError
+		network   net.Error
+	)
+	switch {
+	case errors.As(err, &untrusted) || errors.As(err, &notTLS):
+		failure.Class, failure.Transient = ErrTLS, false
+	case errors.As(err, &network) && network.Timeout():
+		failure.Class = ErrTimeout
+	}
+	return failure
+}
+
+// proxyRejections are the statuses with which a proxy rejects a request instead of forwarding it.
+var proxyRejections = []int{401, 403, 404, 405, 407, 411, 413, 414, 429, 431}
+
+// interpret returns nil for a successful response of a gateway.
+func interpret(opened *http.Response, body []byte) *Error {
+	status := opened.StatusCode
+	isSuccess := status >= 200 && status < 300
+	isComplete := bytes.HasSuffix(bytes.TrimSpace(body), []byte("}"))
+	if status == http.StatusNoContent || isSuccess && isComplete && hasSchema(body) {
+		return nil
+	}
+	if failure := parseProblem(body); failure != nil {
+		return failure
+	}
+	isDamaged := isSuccess && !isComplete && (len(body) == 0 || body[0] == '{')
+	failure := &Error{Class: ErrProxy, Effect: Unknown, Status: status}
+	failure.Transient = isDamaged || status == 408 || status == 429 || status >= 502
+	failure.Detail = fmt.Sprintf("check the URL and any proxy: %s, %.200q", opened.Status, body)
+	if slices.Contains(proxyRejections, status) {
+		failure.Effect = NotApplied
+	}
+	return failure
+}
+
+// hasSchema reports whether a document is a result of a gateway.
+func hasSchema(document []byte) bool {
+	if bytes.HasPrefix(document, []byte(`{"schema":"atoll.`)) {
+		return true
+	}
+	var result struct{ Schema string }
+	return json.Unmarshal(document, &result) == nil && strings.HasPrefix(result.Schema, "atoll.")
+}
+
+// parseProblem returns nil unless the document is an error of a gateway.
+func parseProblem(document []byte) *Error {
+	var parsed problem
+	if json.Unmarshal(document, &parsed) != nil || !strings.HasPrefix(parsed.Type, "urn:atoll:") {
+		return nil
+	}
+	return parsed.toError()
+}
+
+func newOperationID() Option {
+	var id [16]byte
+	if _, err := cryptorand.Read(id[:]); err != nil {
+		panic(err)
+	}
+	return IdempotencyKey(hex.EncodeToString(id[:]))
+}
