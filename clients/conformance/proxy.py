@@ -1,0 +1,149 @@
+"""A proxy that validates all traffic against the OpenAPI document, and damages it on request."""
+
+import http.client
+import json
+import re
+import socket
+import sys
+import threading
+import urllib.parse
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import jsonschema
+
+STREAMS = ("text/event-stream", "application/x-ndjson")
+
+
+class Specification:
+    """Checks bodies against `/openapi.json`. Unlike a client, it also rejects undeclared fields.
+
+    Attributes:
+        violations: A description of each body that has not matched its schema.
+        unseen: The method, path and status of the responses that have not occurred.
+    """
+
+    def __init__(self, document):
+        self.document, self.violations = document, []
+        for schema in document["components"]["schemas"].values():
+            if "properties" in schema:
+                schema.setdefault("additionalProperties", False)
+        self.unseen = {
+            (method, path.removesuffix("{key}"), status)
+            for path, operations in document["paths"].items()
+            for method, operation in operations.items()
+            for status in operation["responses"].keys() - {"default"}
+        }
+
+    def operation(self, method, url):
+        path = urllib.parse.urlsplit(url).path
+        for template, operations in self.document["paths"].items():
+            if re.fullmatch(template.replace("{bucket}", "[^/]+").replace("{key}", ".+"), path):
+                return template.removesuffix("{key}"), operations[method.lower()]
+        raise KeyError(path)
+
+    def check(self, what, schema, body):
+        root = {"components": self.document["components"], **schema}
+        errors = jsonschema.Draft202012Validator(root).iter_errors(json.loads(body))
+        if error := jsonschema.exceptions.best_match(errors):
+            self.violations.append(f"{what}: {error.json_path}: {error.message[:300]}")
+
+    def check_exchange(self, method, url, request, status, media_type, body):
+        """Checks a request, and its response or one item of its stream."""
+        template, operation = self.operation(method, url)
+        what = f"{method} {template} {status}"
+        self.unseen.discard((method.lower(), template, str(status)))
+        accepted = operation.get("requestBody", {}).get("content", {}).get("application/json")
+        if accepted and status < 400:
+            self.check(f"the request of {what}", accepted["schema"], request)
+        is_problem = status >= 400 or media_type in STREAMS and b'"urn:atoll:' in body[:20]
+        content = operation["responses"]["default" if is_problem else str(status)].get("content")
+        if is_problem:
+            self.check(what, content["application/problem+json"]["schema"], body)
+            declared = self.document["components"]["schemas"]["Problem"]["x-problems"]
+            if (title := json.loads(body)["title"]) not in [it["title"] for it in declared]:
+                self.violations.append(f"{what}: the problem `{title}` is not declared")
+        elif media_type in STREAMS:
+            self.check(what, content[media_type]["x-item-schema"], body)
+        elif media_type == "application/json":
+            self.check(what, (content.get(media_type) or content["application/*"])["schema"], body)
+
+
+class Exchange(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+
+    def do_GET(self):
+        body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
+        fault = self.server.next_fault(self.path)
+        if isinstance(fault, dict):
+            return self.reply(fault["status"], fault["body"].encode(), {})
+        gateway = http.client.HTTPConnection(urllib.parse.urlsplit(self.server.target).netloc)
+        gateway.request(self.command, self.path, body or None, dict(self.headers))
+        response = gateway.getresponse()
+        media_type = response.headers.get_content_type()
+        headers = {name: text for name, text in response.getheaders() if "atoll" in name}
+        headers["Content-Type"] = media_type
+
+        def check(content):
+            arguments = self.command, self.path, body, response.status, media_type, content
+            self.server.specification.check_exchange(*arguments)
+
+        if media_type in STREAMS:
+            self.relay(response, headers, check, fault)
+        elif check(content := response.read()) or fault == "lose":
+            self.close_connection = True
+            self.connection.shutdown(socket.SHUT_RDWR)
+        else:
+            self.reply(response.status, content, headers)
+        gateway.close()
+
+    do_PUT = do_POST = do_DELETE = do_GET
+
+    def relay(self, response, headers, check, fault):
+        """Passes a stream on. The fault `cut` ends it in the middle of its second event."""
+        self.reply(200, None, {**headers, "Connection": "close"})
+        has_event = False
+        for line in response:
+            if line.startswith((b"data:", b"{")):
+                check(line.removeprefix(b"data:").strip())
+                has_event = True
+            self.wfile.write(line)
+            if fault == "cut" and has_event and line == b"\n":
+                return self.wfile.write(b'id: 999999\ndata: {"schema":"atoll.truncated"}\n')
+
+    def reply(self, status, body, headers):
+        self.send_response_only(status)
+        for name, value in headers.items():
+            self.send_header(name, value)
+        if body is not None:
+            self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body or b"")
+
+    def log_message(self, *_arguments):
+        pass
+
+
+class Proxy(ThreadingHTTPServer):
+    """Forwards requests to `target`.
+
+    Attributes:
+        faults: What to do with the next requests: `lose` the response, `cut` the stream, `pass`, or
+            answer with a `status` and a `body`. Discoveries and preparations are not affected.
+    """
+
+    request_queue_size = 128
+
+    def __init__(self, target, specification):
+        super().__init__(("127.0.0.1", 0), Exchange)
+        self.target, self.specification, self.faults = target, specification, []
+        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def next_fault(self, path):
+        is_exempt = path.startswith("/v1/gateways") or "/prepare/" in path
+        return self.faults.pop(0) if self.faults and not is_exempt else "pass"
+
+    def handle_error(self, request, address):
+        if not isinstance(sys.exc_info()[1], OSError):  # Clients disconnect on purpose.
+            self.specification.violations.append(repr(sys.exc_info()[1]))
