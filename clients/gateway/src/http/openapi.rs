@@ -340,13 +340,15 @@ fn change(bytes: &Value) -> Value {
     let number = json!({"$ref": "#/components/schemas/WholeNumber"});
     let changes = ["put", "increment", "delete"];
     let conditions = ["if-revision", "if-absent", "if-value", "if-at-least"];
-    let pairs = |names: &[&str]| -> Vec<Value> {
-        let exclusions = |(index, first)| {
-            names[index + 1..].iter().map(move |second| json!({"required": [first, second]}))
-        };
-        names.iter().enumerate().flat_map(exclusions).collect()
-    };
-    let contradictions = [pairs(&changes), pairs(&conditions)].concat();
+    // Client generators ignore `dependentSchemas`, but fail on the equivalent `not`.
+    let mut exclusions = json!({});
+    for group in [&changes[..], &conditions] {
+        for name in group {
+            for other in group.iter().filter(|other| *other != name) {
+                exclusions[name]["properties"][other] = false.into();
+            }
+        }
+    }
     json!({
         "type": "object",
         "required": ["key"],
@@ -359,7 +361,7 @@ fn change(bytes: &Value) -> Value {
             "if-absent": {"const": true}, "if-value": bytes, "if-at-least": number,
             "ttl": {"type": "string"},
         },
-        "not": {"anyOf": contradictions},
+        "dependentSchemas": exclusions,
     })
 }
 
