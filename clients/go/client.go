@@ -160,7 +160,8 @@ type BucketSpec struct {
 	Kind Kind `json:"kind"`
 	// Sorted makes each key hold rows that are ordered by a sort key.
 	Sorted bool `json:"sorted,omitempty"`
-	// Index also orders the rows by "value" or by the map field with this name.
+	// Index also orders the rows of a register or LWW bucket by "value", or those of a map by
+	// the register or LWW field with this name. Counters cannot be indexed.
 	Index string `json:"index,omitempty"`
 	// N is the number of replicas in each datacenter. The default is the cluster's.
 	N int `json:"n,omitempty"`

@@ -435,7 +435,8 @@ pub enum DefinitionError {
     /// The index does not match the bucket's kind.
     #[error(
         "invalid index for a bucket of kind {kind}: use `--index value` with register and lww, or \
-         `--index FIELD` (1 to {NAME_BYTES_MAX} bytes) with map; other kinds cannot be indexed"
+         `--index FIELD` (1 to {NAME_BYTES_MAX} bytes) for a register or lww field of a map; \
+         counters and other kinds cannot be indexed"
     )]
     IndexUnsupported {
         /// The kind.
