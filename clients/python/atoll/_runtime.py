@@ -23,7 +23,7 @@ import httpx
 _T = TypeVar("_T")
 
 # The gateway and common proxies close a connection that has been idle for about a minute.
-_IDLE_SECONDS = 30
+_ONE_CONNECTION = httpx.Limits(max_connections=1, keepalive_expiry=30)
 
 
 def run(awaitable: Awaitable[_T]) -> _T:
@@ -48,11 +48,15 @@ def iterate(items: AsyncIterator[_T]) -> Iterator[_T]:
 class Runtime(ABC):
     """The connections of one client in one process or event loop.
 
+    Each request has the exclusive use of an httpx transport. A shared transport closes connections
+    that another thread has just begun to use, and never closes those of some cancelled tasks.
+
     Streams and locks are not pooled: they skip `admit`, and never queue behind other requests.
     """
 
     def __init__(self, max_connections: int, tls: ssl.SSLContext) -> None:
         self._scope, self._max_connections, self._tls = self.scope(), max_connections, tls
+        self._idle: list[Any] = []
 
     @staticmethod
     @abstractmethod
@@ -75,16 +79,52 @@ class Runtime(ABC):
     def leave(self) -> None:
         """Ends what a successful `admit` has begun."""
 
-    @abstractmethod
-    async def send(self, request: httpx.Request, is_pooled: bool) -> httpx.Response:
+    async def send(self, request: httpx.Request) -> httpx.Response:
         """Returns the response as soon as its headers have arrived."""
+        try:
+            transport = self._idle.pop()
+        except IndexError:
+            transport = self._create_transport()
+        try:
+            response = await self._handle(transport, request)
+        except BaseException:
+            self._discard(transport)
+            raise
+        response.extensions["transport"] = transport
+        return response
+
+    async def finish(self, response: httpx.Response, *, is_complete: bool) -> None:
+        """Keeps the connection for a later request if the whole body was read, or closes it."""
+        transport, is_kept = response.extensions.pop("transport"), False
+        try:
+            if is_complete and len(self._idle) < self._max_connections:
+                await self._close_response(response)
+                self._idle.append(transport)
+                is_kept = True
+        finally:
+            if not is_kept:
+                self._discard(transport)
+
+    async def close(self) -> None:
+        idle, self._idle = self._idle, []
+        for transport in idle:
+            self._discard(transport)
+
+    @abstractmethod
+    def _create_transport(self) -> Any: ...
+
+    @abstractmethod
+    async def _handle(self, transport: Any, request: httpx.Request) -> httpx.Response: ...
+
+    @abstractmethod
+    async def _close_response(self, response: httpx.Response) -> None: ...
+
+    @abstractmethod
+    def _discard(self, transport: Any) -> None:
+        """Closes a transport, even if the caller is being cancelled."""
 
     @abstractmethod
     def chunks(self, response: httpx.Response) -> AsyncIterator[bytes]: ...
-
-    @abstractmethod
-    async def finish(self, response: httpx.Response) -> None:
-        """Returns the connection to its pool, or closes it if the body is incomplete."""
 
     @abstractmethod
     async def sleep(self, seconds: float) -> None: ...
@@ -101,9 +141,6 @@ class Runtime(ABC):
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         """Runs `work` in the background."""
 
-    @abstractmethod
-    async def close(self) -> None: ...
-
 
 def interrupt(response: httpx.Response) -> None:
     """Ends a read of the response's body in another thread or task."""
@@ -113,15 +150,8 @@ def interrupt(response: httpx.Response) -> None:
 
 
 class BlockingRuntime(Runtime):
-    """Gives each request the exclusive use of an httpx transport.
-
-    Threads cannot share one. Its test for expired connections races with the start of a request in
-    another thread, and then closes the connection on which that request's response has arrived.
-    """
-
     def __init__(self, max_connections: int, tls: ssl.SSLContext) -> None:
         super().__init__(max_connections, tls)
-        self._idle: list[httpx.HTTPTransport] = []
         # The admitted threads, followed by the waiting ones. `threading.Semaphore` is not fair.
         self._queue: list[int] = []
         self._changed = threading.Condition()
@@ -158,27 +188,23 @@ class BlockingRuntime(Runtime):
             self._queue.remove(threading.get_ident())
             self._changed.notify_all()
 
-    async def send(self, request: httpx.Request, is_pooled: bool) -> httpx.Response:
-        try:
-            transport = self._idle.pop()
-        except IndexError:
-            limits = httpx.Limits(max_connections=1, keepalive_expiry=_IDLE_SECONDS)
-            transport = httpx.HTTPTransport(verify=self._tls, limits=limits)
-        response = transport.handle_request(request)
-        response.extensions["transport"] = transport
-        return response
+    def _create_transport(self) -> httpx.HTTPTransport:
+        return httpx.HTTPTransport(verify=self._tls, limits=_ONE_CONNECTION)
+
+    async def _handle(
+        self, transport: httpx.HTTPTransport, request: httpx.Request
+    ) -> httpx.Response:
+        return transport.handle_request(request)
+
+    async def _close_response(self, response: httpx.Response) -> None:
+        response.close()
+
+    def _discard(self, transport: httpx.HTTPTransport) -> None:
+        transport.close()
 
     async def chunks(self, response: httpx.Response) -> AsyncIterator[bytes]:
         for chunk in cast(httpx.SyncByteStream, response.stream):
             yield chunk
-
-    async def finish(self, response: httpx.Response) -> None:
-        response.close()
-        if transport := response.extensions.pop("transport", None):
-            if len(self._idle) < self._max_connections:
-                self._idle.append(transport)
-            else:
-                transport.close()
 
     async def sleep(self, seconds: float) -> None:
         time.sleep(seconds)
@@ -192,32 +218,21 @@ class BlockingRuntime(Runtime):
     def spawn(self, work: Coroutine[Any, Any, None]) -> None:
         threading.Thread(target=run, args=(work,), name="atoll", daemon=True).start()
 
-    async def close(self) -> None:
-        idle, self._idle = self._idle, []
-        for transport in idle:
-            transport.close()
-
 
 class AsyncioRuntime(Runtime):
     def __init__(self, max_connections: int, tls: ssl.SSLContext) -> None:
         super().__init__(max_connections, tls)
-        limits = httpx.Limits(
-            max_keepalive_connections=max_connections, keepalive_expiry=_IDLE_SECONDS
-        )
-        self._pools = {
-            is_pooled: httpx.AsyncHTTPTransport(verify=tls, limits=limits)
-            for is_pooled in (False, True)
-        }
-        # The cost of the pool's own queue is quadratic in the number of waiting requests.
         self._permits = asyncio.Semaphore(max_connections)
         self._tasks: set[asyncio.Task[None]] = set()
+        self._closing: set[asyncio.Task[None]] = set()
 
     @staticmethod
-    def scope() -> asyncio.AbstractEventLoop:
-        return asyncio.get_running_loop()
+    def scope() -> tuple[int, asyncio.AbstractEventLoop]:
+        return os.getpid(), asyncio.get_running_loop()
 
     def is_abandoned(self) -> bool:
-        return bool(self._scope.is_closed())
+        pid, loop = self._scope
+        return bool(pid != os.getpid() or loop.is_closed())
 
     def caller(self) -> object:
         return asyncio.current_task()
@@ -230,14 +245,25 @@ class AsyncioRuntime(Runtime):
     def leave(self) -> None:
         self._permits.release()
 
-    async def send(self, request: httpx.Request, is_pooled: bool) -> httpx.Response:
-        return await self._pools[is_pooled].handle_async_request(request)
+    def _create_transport(self) -> httpx.AsyncHTTPTransport:
+        return httpx.AsyncHTTPTransport(verify=self._tls, limits=_ONE_CONNECTION)
+
+    async def _handle(
+        self, transport: httpx.AsyncHTTPTransport, request: httpx.Request
+    ) -> httpx.Response:
+        return await transport.handle_async_request(request)
+
+    async def _close_response(self, response: httpx.Response) -> None:
+        await response.aclose()
+
+    def _discard(self, transport: httpx.AsyncHTTPTransport) -> None:
+        if not self.is_abandoned():
+            task = self._scope[1].create_task(transport.aclose())
+            self._closing.add(task)
+            task.add_done_callback(self._closing.discard)
 
     def chunks(self, response: httpx.Response) -> AsyncIterator[bytes]:
         return cast(httpx.AsyncByteStream, response.stream).__aiter__()
-
-    async def finish(self, response: httpx.Response) -> None:
-        await response.aclose()
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
@@ -254,8 +280,9 @@ class AsyncioRuntime(Runtime):
         task.add_done_callback(self._tasks.discard)
 
     async def close(self) -> None:
-        for pool in self._pools.values():
-            await pool.aclose()
+        await super().close()
+        if self._closing:
+            await asyncio.wait(self._closing)
 
 
 async def _completes(awaitable: Awaitable[object], timeout: float | None) -> bool:

@@ -246,7 +246,7 @@ class Transport:
         )
         started = time.monotonic()
         try:
-            response = await self.runtime.send(prepared, request.is_pooled)
+            response = await self.runtime.send(prepared)
         except httpx.TransportError as error:
             if isinstance(error, httpx.ReadTimeout) and time.monotonic() < started + timeout / 2:
                 raise _root_cause(error) from None  # raised by the application's signal handler
@@ -256,17 +256,18 @@ class Transport:
 
     async def read(self, gateway: str, response: httpx.Response, deadline: float) -> bytes:
         """Returns the whole body, and ends the response."""
-        runtime, body = self.runtime, bytearray()
+        runtime, body, is_complete = self.runtime, bytearray(), False
         try:
             async for chunk in runtime.chunks(response):
                 body += chunk
                 self.check_size(len(body))
                 if time.monotonic() > deadline:
                     raise httpx.ReadTimeout("the response is incomplete")
+            is_complete = True
         except httpx.TransportError as error:
             raise network_error(gateway, error) from error
         finally:
-            await runtime.finish(response)
+            await runtime.finish(response, is_complete=is_complete)
         return bytes(body)
 
     def check_size(self, size: int) -> None:

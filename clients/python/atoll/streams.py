@@ -116,7 +116,7 @@ class AsyncEventStream(AsyncIterator[_Event]):
     async def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None and not connection.runtime.is_abandoned():
-            await connection.runtime.finish(connection.response)
+            await connection.runtime.finish(connection.response, is_complete=False)
 
     async def _connect(self, deadline: float) -> _Connection:
         transport, headers = self._transport, {"Accept": _EVENT_STREAM}

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import copy
 import functools
+import gc
 import json
 import os
 import pickle
@@ -161,6 +163,39 @@ class ConnectionTest(unittest.TestCase):
             self.assertEqual(list(threads.map(lambda key: bucket.get(key).value, keys)), keys)
         self.assertLessEqual(len({address for *_, address in server.requests}), 3)
         self.assertTrue(server.requests[0][1].startswith("/atoll/v1/buckets/b/keys/"))
+
+    @unittest.skipUnless(os.path.isdir("/proc/self/fd"), "requires Linux")
+    def test_request_cancelled_at_any_step_leaves_no_connection_open(self) -> None:
+        port = Server(self, echo).server_address[1]
+
+        def open_connections() -> int:
+            with open("/proc/self/net/tcp") as table:
+                rows = [line.split() for line in table]
+            return sum(row[2].endswith(f":{port:04X}") and row[3] == "01" for row in rows)
+
+        async def cancel_at_each_step() -> None:
+            client = atoll.AsyncAtoll(f"http://127.0.0.1:{port}", "token", 60, discover=False)
+            for steps in range(100):
+                task = asyncio.create_task(client.bucket("b").get("k"))
+                for _ in range(steps):
+                    await asyncio.sleep(0)
+                task.cancel()
+                await asyncio.wait([task])
+            self.assertEqual((await client.bucket("b").get("last")).value, b"last")
+            gc.collect()
+            self.assertEqual(open_connections(), 1)
+            await client.close()
+
+        asyncio.run(cancel_at_each_step())
+
+    def test_child_that_inherits_an_event_loop_opens_its_own_connection(self) -> None:
+        server, loop = Server(self, echo), asyncio.new_event_loop()
+        self.addCleanup(loop.close)
+        client = atoll.AsyncAtoll(server.url, "token", 60, discover=False)
+        loop.run_until_complete(client.bucket("b").get("parent"))
+        child = fork(lambda: loop.run_until_complete(client.bucket("b").get("child")))
+        self.assertEqual(exit_code(child), 0)
+        self.assertNotEqual(server.requests[0][3], server.requests[1][3])
 
     def test_busy_thread_does_not_starve_a_waiting_one(self) -> None:
         arrived, served = threading.Event(), threading.Event()
