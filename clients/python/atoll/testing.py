@@ -43,7 +43,9 @@ class Cluster:
         except OSError as error:
             message = f"cannot run {program}; add it to PATH or set ATOLL_BIN: {error}"
             raise ConfigurationError(message) from error
-        assert self._process.stdout is not None
+        assert self._process.stdin is not None and self._process.stdout is not None
+        # The cluster ends when its standard input is closed, so no child may keep that open.
+        os.register_at_fork(after_in_child=self._process.stdin.close)
         if not (line := self._process.stdout.readline()):
             reason = self._process.communicate()[1].decode(errors="replace")
             raise ConfigurationError(f"the cluster did not start: {reason}")

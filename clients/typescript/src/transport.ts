@@ -1,5 +1,6 @@
 /** Requests to the gateways: failover, retries, the effect of failed writes, and response checks. */
 
+import { setMaxListeners } from "node:events";
 import http from "node:http";
 import https from "node:https";
 import type { Socket } from "node:net";
@@ -268,6 +269,8 @@ export class Transport {
       const message = `no complete response from ${gateway} in time`;
       cancel(new errors.TimeoutError(message, { effect: effect(), transient: true }));
     };
+    // Any number of requests can share a signal; Node.js would report more than ten as a leak.
+    if (signal) setMaxListeners(0, signal);
     signal?.addEventListener("abort", onAbort);
     outgoing.end(body);
     let timer: NodeJS.Timeout | undefined;
