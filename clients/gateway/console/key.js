@@ -166,6 +166,8 @@ async function keyView(root, bucket, name, onChange) {
       const summary = (it) => JSON.stringify(isUnprotected ? contentOf(it) : lwwDots(it));
       if (summary(await fetchJson(url({ r: "quorum" }))) !== summary(read)) throw { status: 412 };
     }
+    // The context `none` would remove nothing, and a whole set has no other.
+    if (!read.context && (isRemoval || operation?.remove)) return {};
     return { "atoll-context": read.context ?? "none" };
   }
 
