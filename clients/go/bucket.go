@@ -288,7 +288,9 @@ func (b *Bucket) send(
 		if next := result.header.Get("Atoll-Session"); next != "" {
 			state.token = next
 		}
-		state.isContext = state.isContext || !r.isWrite && document.Revision == nil
+		if !r.isWrite && document.Revision == nil {
+			state.isContext = !document.lacksContext()
+		}
 		b.session.keys[name] = state
 	}
 	return document, result, err

@@ -206,7 +206,15 @@ func (d *valueDocument) version() Version {
 	if d.Revision != nil {
 		return Version{Strong: true, Revision: uint64(*d.Revision)}
 	}
+	if d.lacksContext() {
+		return Version{Context: "unavailable"} // The gateway refuses it.
+	}
 	return Version{Context: d.Context}
+}
+
+// lacksContext is true for the read of a whole set or a very large map, which no context covers.
+func (d *valueDocument) lacksContext() bool {
+	return len(d.Elements)+len(d.Fields) > 0 && d.Context == ""
 }
 
 func (d *valueDocument) value(receipt Receipt) Value {

@@ -85,7 +85,8 @@ cases:
       - {op: get, bucket: set, key: late, options: {sort: a}, expect: {enabled: true}, as: element}
       - {op: add, bucket: set, key: late, elements: [a]}
       - {op: remove, bucket: set, key: late, elements: [a], options: {previous: element}}
-      - {op: get, bucket: set, key: late, expect: {elements: [a]}}
+      - {op: get, bucket: set, key: late, expect: {elements: [a]}, as: whole}
+      - {op: remove, bucket: set, key: late, elements: [a], options: {previous: whole}, error: {class: InvalidRequest, effect: not applied}}
       - {op: enable, bucket: flag, key: late}
       - {op: get, bucket: flag, key: late, as: flag}
       - {op: enable, bucket: flag, key: late}

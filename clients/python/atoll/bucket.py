@@ -52,6 +52,7 @@ from .values import (
     WriteResult,
     context_of,
     entry_fields,
+    lacks_context,
     receipt_of,
     write_result,
 )
@@ -645,7 +646,8 @@ class AsyncBucket:
         response = await self._transport.request(request)
         if state is not None:
             state.token = response.headers.get("Atoll-Session") or state.token
-            state.is_context |= method == "GET" and "revision" not in response.document
+            if method == "GET" and "revision" not in response.document:
+                state.is_context = not lacks_context(response.document)
         return response
 
 

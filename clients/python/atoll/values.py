@@ -291,8 +291,17 @@ class MapValue(Result):
         return self.fields.get((to_bytes(name), kind)) or Reading({"kind": kind}, self.receipt)
 
 
+def lacks_context(document: Document) -> bool:
+    """Returns true for the read of a whole set or a very large map, which no context covers."""
+    return bool(document.get("elements") or document.get("fields")) and not document.get("context")
+
+
 def context_of(previous: Previous) -> str | None:
     """Returns the context to send with a write, or None if the write has none."""
+    if isinstance(previous, Reading) and lacks_context(previous._document):
+        raise InvalidRequestError(
+            "a whole set or a very large map has no context; read one element, or omit `previous`"
+        )
     if isinstance(previous, Result):
         return None if previous.revision is not None else previous.context or "none"
     if previous is not None and not isinstance(previous, str):

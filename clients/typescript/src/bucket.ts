@@ -56,6 +56,8 @@ import {
   type WriteResult,
   skipped,
   writeResult,
+  contextOf,
+  lacksContext,
 } from "./values.js";
 
 /** With elements of the maximum size, a request stays below the 1 MiB that nginx accepts. */
@@ -533,7 +535,7 @@ export class Bucket {
       previous ??
       (state?.isContext && request.method !== "GET" ? { context: state.token } : undefined);
     if (observed && previous?.revision === undefined)
-      headers["Atoll-Context"] = observed.context ?? "none";
+      headers["Atoll-Context"] = contextOf(observed);
     if (ifRevision !== undefined) headers["If-Match"] = `"${integer(ifRevision)}"`;
     if (ifAbsent) headers["If-None-Match"] = "*";
     if (state) headers["Atoll-Session"] = state.token ?? "new";
@@ -546,7 +548,8 @@ export class Bucket {
     });
     if (state) {
       state.token = (response.headers["atoll-session"] as string | undefined) || state.token;
-      state.isContext ||= request.method === "GET" && response.document.revision === undefined;
+      if (request.method === "GET" && response.document.revision === undefined)
+        state.isContext = !lacksContext(response.document);
     }
     return response;
   }

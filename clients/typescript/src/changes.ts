@@ -10,7 +10,7 @@ import {
 } from "./encoding.js";
 import { WrongKindError } from "./errors.js";
 import type { Condition } from "./options.js";
-import type { Kind, Version } from "./values.js";
+import { type Kind, type Version, contextOf } from "./values.js";
 
 /** A change of a value. The name of its property selects the operation. */
 export type Operation =
@@ -83,7 +83,7 @@ function encodeField(change: FieldChange): Document {
 }
 
 function batchContext(previous: Version): string {
-  if (previous.revision === undefined) return previous.context ?? "none";
+  if (previous.revision === undefined) return contextOf(previous);
   throw new WrongKindError("a batch has no compare-and-set; use a transaction");
 }
 

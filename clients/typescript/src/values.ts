@@ -87,6 +87,27 @@ export function skipped(): WriteResult {
   return { receipt: { guarantee: "eventual" }, skipped: true, mayHaveSiblings: false };
 }
 
+/**
+ * Returns true for the read of a whole set or a very large map, which no context covers.
+ * @internal
+ */
+export function lacksContext(document: Document): boolean {
+  return (document.elements ?? document.fields ?? []).length > 0 && !document.context;
+}
+
+/**
+ * Returns the context to send with a write.
+ * @internal
+ */
+export function contextOf(previous: Version): string {
+  if (previous instanceof Reading && lacksContext(previous["document"])) {
+    throw new InvalidRequestError(
+      "a whole set or a very large map has no context; read one element, or omit `previous`",
+    );
+  }
+  return previous.context ?? "none";
+}
+
 /** The state of a key, a row or a map field. The getters of other kinds throw `WrongKindError`. */
 export class Reading implements Version {
   readonly context?: string;
