@@ -163,10 +163,10 @@ impl RingModel {
         }
         // An equivalent replacement changes nothing else, even after a cancelled change of a zone.
         if let TopologyChange::Replace { old, new, .. } = *change {
-            let zone = |node| &committed.member(node).unwrap().zone;
+            let traits = |node| committed.member(node).map(|it| (&it.zone, it.weight));
             let substitute = |owner: &NodeId| if *owner == old { new } else { *owner };
             let substituted = before.iter().flatten().map(substitute);
-            if zone(old) == zone(new) && substituted.eq(after.iter().flatten().copied()) {
+            if traits(old) == traits(new) && substituted.eq(after.iter().flatten().copied()) {
                 return Ok(plan);
             }
         }
