@@ -21,6 +21,7 @@ use crate::{
     cluster::{
         Cluster,
         call::{CallFailure, Policy},
+        catch_up,
     },
     replica::{LocalReplica, buckets::BucketCatalog, lifecycle::Lifecycle, trust::Trust},
     request::failed,
@@ -179,9 +180,8 @@ pub(crate) async fn propose(
             "only an operator can change the ring; a node may only register, join or update itself";
         return failed(Failure::refused(ErrorCode::NotPermitted, detail));
     }
-    if let MembershipCommand::Change { change, .. } = &command
-        && let Err(refusal) =
-            membership.buckets.registry().check_ring_change(&membership.cluster.view(), change)
+    if let MembershipCommand::Change { base, change, .. } = &command
+        && let Err(refusal) = check_buckets(&membership, *base, change).await
     {
         return failed(refusal);
     }
@@ -210,6 +210,24 @@ pub(crate) async fn propose(
         Err(MembershipProposeError::Frozen(reason)) => frozen_reply(reason),
         Err(MembershipProposeError::Unknown(reason)) => unknown_outcome_reply(reason),
     }
+}
+
+/// Checks a change against the buckets. The log applies it only to the view of epoch `base`, so a
+/// check in an older view would prove nothing.
+async fn check_buckets(
+    membership: &Membership,
+    base: Epoch,
+    change: &TopologyChange,
+) -> Result<(), Failure> {
+    use TopologyChange::{RemoveDeadDatacenter, Replicas, Replication};
+    let cluster = &membership.cluster;
+    if matches!(change, RemoveDeadDatacenter { .. } | Replicas { .. } | Replication(_))
+        && !catch_up::wait_briefly(cluster, base, membership.clock.now() + FORWARD_TIMEOUT).await
+    {
+        let detail = format!("{} has not received the ring of epoch {base} yet", cluster.id);
+        return Err(Failure::refused(ErrorCode::RingFrozen, detail));
+    }
+    membership.buckets.registry().check_ring_change(&cluster.view(), change)
 }
 
 /// Sends this node's own proposal to each voter, starting with the reported leader, until one

@@ -549,6 +549,32 @@ async fn leader_refuses_invalid_alterations() {
     assert_eq!(cluster.log.head().epoch(), base);
 }
 
+/// Regression test: the change was invalid in the leader's outdated view, so the leader skipped the
+/// check of the buckets, and the log then applied the change to the newer view.
+#[tokio::test(start_paused = true)]
+async fn leader_with_an_outdated_view_does_not_remove_the_only_datacenter_of_a_bucket() {
+    let mut cluster = TestCluster::start_datacenters("eu=4,us=3", "3", RTT).await;
+    let pinned =
+        BucketSpec { datacenters: vec![datacenter("eu")], ..spec("eu", 3, Properties::default()) };
+    change_bucket(&cluster, RegistryChange::Create(pinned)).await;
+    stall(&mut cluster, TopologyChange::Leave { node: NodeId(4) }).await;
+    let outdated = NodeId(7);
+    cluster.isolate(outdated);
+    cluster.propose(MembershipCommand::Cancel).await.expect("moves are in progress");
+    cluster.log.set_leader(Some(outdated));
+
+    let (head, replicas) = (cluster.log.head(), "eu=0".parse().expect("valid counts"));
+    let plan = RebalancePlan::new(&head, &TopologyChange::Replicas { replicas }).expect("valid");
+    let command = postcard::to_stdvec(&plan.command()).expect("plain data").into();
+    let request = Request::Propose(ProposeRequest { command });
+    let reply = send(&cluster, (CLIENT, Role::Operator), outdated, Epoch(0), request).await;
+    assert!(
+        matches!(&reply, Reply::Failed(it) if it.effect == WriteEffect::NotApplied),
+        "{reply:?}"
+    );
+    assert_eq!(cluster.log.head().target_datacenters(), head.target_datacenters());
+}
+
 /// The Merkle trees of a partition group its buckets by N, so an altered bucket changes trees.
 #[tokio::test(start_paused = true)]
 pub async fn merkle_trees_match_the_rows_after_an_alteration() {
