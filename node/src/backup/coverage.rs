@@ -58,6 +58,8 @@ impl BackupCoverage {
         for (bucket, is_strong) in self.buckets.iter().copied() {
             let replication = view.replication(bucket).narrower();
             let Replication { n, datacenters } = replication;
+            // A decision bucket has the highest N, so that it follows the ring's.
+            let n = n.min(view.max_replicas_in(datacenters));
             let datacenters = match replication.is_pinned() {
                 true => view.datacenter_names(datacenters),
                 false => String::new(),

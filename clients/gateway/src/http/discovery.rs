@@ -95,8 +95,8 @@ pub(crate) async fn announce(gateway: Arc<HttpGateway>, url: Option<String>) {
     let (client, mut has_warned) = (&gateway.client, false);
     loop {
         let own = url.clone().map(|url| GatewayEntry { url, datacenter: client.datacenter() });
-        let ask = |node| client.gateways(node, own.clone(), ANNOUNCE_INTERVAL / 2);
-        let replies = join_all(directory_nodes(client).into_iter().map(ask)).await;
+        let query = |node| client.gateways(node, own.clone(), ANNOUNCE_INTERVAL / 2);
+        let replies = join_all(directory_nodes(client).into_iter().map(query)).await;
         if replies.iter().any(Result::is_ok) {
             let listed: BTreeSet<_> = replies.into_iter().flatten().flatten().collect();
             if own.is_some_and(|own| !listed.contains(&own)) && !has_warned {
@@ -112,13 +112,13 @@ pub(crate) async fn announce(gateway: Arc<HttpGateway>, url: Option<String>) {
     }
 }
 
-/// Handles `GET /v1/gateways`. It asks the nodes, so that it includes a gateway that has just
+/// Handles `GET /v1/gateways`. It queries the nodes, so that it includes a gateway that has just
 /// started.
 pub(crate) async fn list(request: &GatewayRequest) -> Response {
     let (client, options) = (&request.gateway.client, &request.query.options);
     let nodes = options.via.map_or_else(|| directory_nodes(client), |via| vec![via]);
-    let ask = |node| client.gateways(node, None, options.timeout.unwrap_or(QUERY_TIMEOUT));
-    let mut replies: FuturesUnordered<_> = nodes.into_iter().map(ask).collect();
+    let query = |node| client.gateways(node, None, options.timeout.unwrap_or(QUERY_TIMEOUT));
+    let mut replies: FuturesUnordered<_> = nodes.into_iter().map(query).collect();
     let mut gateways = request.gateway.known_gateways.0.lock().clone();
     while let Some(reply) = replies.next().await {
         if let Ok(listed) = reply {

@@ -69,8 +69,8 @@ pub fn warnings(view: &View, registry: &Registry) -> Vec<BucketWarning> {
                  on the links between them; to use only one, or to confirm a list, run",
                 view.datacenter_names(available)
             );
-            let home = available.iter().take(1).filter_map(|id| view.datacenter_name(id));
-            add(("spans_datacenters", summary, None, Some(home.collect())));
+            let first = available.iter().take(1).filter_map(|id| view.datacenter_name(id));
+            add(("spans_datacenters", summary, None, Some(first.collect())));
         }
     }
     let mut all = Vec::new();
