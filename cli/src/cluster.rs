@@ -49,6 +49,8 @@ pub mod restore;
 pub mod restore_access;
 mod restore_bucket;
 mod rotate;
+mod s3;
+mod series;
 
 /// Manage cluster membership, certificates, access and backups
 #[derive(Subcommand)]

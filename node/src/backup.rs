@@ -9,6 +9,7 @@
 //! | [`mod@coverage`] | which nodes a backup must include |
 //! | [`mod@transfer`] | copying the files that an earlier backup lacks |
 //! | [`mod@file`], [`mod@set`], [`mod@writer`] | the files of a node, and the backup's directory |
+//! | [`mod@storage`] | the file system or object store that holds the directory |
 //! | [`mod@verify`] | offline verification |
 //! | [`mod@restore`] | creating a data directory from a backup |
 //! | [`mod@bucket`] | reading one bucket from a backup |
@@ -16,7 +17,15 @@
 //! Files are read on a blocking thread, so requests do not wait for them. The client limits the
 //! rate. Until the backup ends, the engine retains the snapshot's files.
 
-use std::{collections::BTreeSet, ops::Range, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    ops::Range,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use atoll_antientropy::Kind;
 use atoll_ring::{Epoch, View};
@@ -57,6 +66,7 @@ pub mod min_revision;
 pub mod restore;
 pub mod restore_access;
 pub mod set;
+pub mod storage;
 pub mod transfer;
 pub mod verify;
 pub mod writer;
@@ -67,7 +77,7 @@ use file::BackupFile;
 pub const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// A snapshot is discarded after this time without a request, because it occupies disk space.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
+pub const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The backup of this node that is in progress, if any.
 pub(crate) struct Backups {
@@ -76,6 +86,8 @@ pub(crate) struct Backups {
     session: Mutex<Option<BackupSession>>,
     /// Serializes the steps that create or discard a snapshot.
     step_lock: Semaphore,
+    /// See [`rows::LAST_BACKUP`]; 0 if there has been none.
+    completed_ms: AtomicU64,
 }
 
 /// A snapshot that a client is taking or copying.
@@ -124,6 +136,7 @@ pub(crate) async fn handle_step(
             backups.discard(|session| session.backup == backup).await;
             Ok(BackupPage::default())
         }
+        BackupStep::Completed => backups.record_completion().await,
     };
     page.map_or_else(failed, Reply::BackedUp)
 }
@@ -131,7 +144,25 @@ pub(crate) async fn handle_step(
 impl Backups {
     pub(crate) fn new(replica: Arc<LocalReplica>) -> Self {
         let (checksums, session) = Default::default();
-        Backups { replica, checksums, session, step_lock: Semaphore::new(1) }
+        let stored = replica.disk.get(Keyspace::Meta, &Bytes::from_static(rows::LAST_BACKUP));
+        let completed_ms =
+            stored.ok().flatten().and_then(|it| meta::open_number(rows::LAST_BACKUP, &it).ok());
+        let completed_ms = AtomicU64::new(completed_ms.unwrap_or(0));
+        Backups { replica, checksums, session, step_lock: Semaphore::new(1), completed_ms }
+    }
+
+    /// Returns the time of the last complete backup in milliseconds since 1970, or 0.
+    pub(crate) fn completed_ms(&self) -> u64 {
+        self.completed_ms.load(Relaxed)
+    }
+
+    async fn record_completion(&self) -> Result<BackupPage, Failure> {
+        // A wrong clock that is ahead would silence the alert on all nodes.
+        let now_ms = self.replica.cluster.time.now_ms()?;
+        self.completed_ms.store(now_ms, Relaxed);
+        let write = meta::write_number(Bytes::from_static(rows::LAST_BACKUP), now_ms);
+        self.replica.disk.write(vec![write], AckLevel::Durable).done().await?;
+        Ok(BackupPage::default())
     }
 
     async fn prepare(&self, backup: u128) -> Result<BackupPage, Failure> {

@@ -9,27 +9,31 @@ use std::{
     num::NonZeroU64,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
 use atoll_client::{Client, ErrorCode, NodeId, RequestError};
 use atoll_node::backup::{
-    PAUSE_MAX,
-    cut::{BackupError, BackupTransport, ConsistentCut, cancel_interrupted},
+    IDLE_TIMEOUT, PAUSE_MAX,
+    cut::{BackupError, BackupTransport, ConsistentCut, notify_all},
     set::{BackupManifest, BackupSet, BackupSetError, ManifestNode},
+    storage::BackupLocation,
     verify,
     verify::{FileSelection, RecordSelection, VerifyReport},
-    writer::{BackupMetadata, BackupSetWriter},
+    writer::{BackupMetadata, BackupSetWriter, io_error},
 };
 use atoll_ring::View;
-use atoll_transport::volume;
-use atoll_wire::{BackupPage, BackupRequest};
+use atoll_wire::{BackupPage, BackupRequest, BackupStep};
 use clap::{Args, ValueHint};
 use indicatif::{ProgressBar, ProgressStyle};
 
+use super::{
+    s3::backup_location,
+    series::{self, BackupSeries},
+};
 use crate::{
     CliError, CliResult, Context, Exit, Report, cells, change, change::plan::format_bytes, object,
-    output, output::OutputFormat,
+    output, output::OutputFormat, pipeline::unblocked,
 };
 
 /// The arguments of `atoll cluster backup`.
@@ -39,6 +43,8 @@ Examples:
   atoll cluster backup                       back up into a new directory named after the time
   atoll cluster backup /backups/tuesday --incremental /backups/monday
                                              copy only the data that monday lacks
+  atoll cluster backup s3://backups/prod --keep 14
+                                             add an incremental backup, and keep the newest 14
   atoll cluster backup /backups/wednesday --without n3
                                              n3 is down; the other nodes have replicas of its data
   atoll cluster backup /backups/new --verify
@@ -52,19 +58,29 @@ before the command started, and every transaction entirely or not at all. Writes
 network round trip while that instant is fixed. Each node then sends its files, and retains them on
 disk until the command ends. To resume an interrupted backup, run the command again.
 
-An incremental backup shares unchanged data with the previous one through hard links. Each
-directory is a complete backup, which can be restored or deleted by itself.
+An incremental backup shares unchanged data with the previous one. In a file system it uses hard
+links, so each directory can be deleted by itself. In S3 it refers to the objects of earlier
+backups, which only --keep deletes safely.
+
+For S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, unless the host has an IAM role.
+For a server other than Amazon's, also set AWS_ENDPOINT_URL.
 
 The backup is not encrypted and contains no private keys, so also keep the directory that
 `atoll cluster init` created. Taking a backup requires an operator certificate.")]
 pub struct BackupArgs {
-    /// Backup directory: new, empty, or an interrupted backup [default: atoll-DATE-TIME]
+    /// Backup directory or s3://BUCKET/PREFIX: new, empty, or an interrupted backup
+    /// [default: atoll-DATE-TIME]
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     dir: Option<PathBuf>,
 
     /// Reuse the unchanged data of this earlier backup, which is not modified
     #[arg(long, value_name = "PREVIOUS", value_hint = ValueHint::DirPath)]
     incremental: Option<PathBuf>,
+
+    /// Add an incremental backup DIR/backup-NUMBER, then delete all but the newest COUNT of them
+    #[arg(long, value_name = "COUNT", requires = "dir", conflicts_with = "incremental",
+          value_parser = clap::value_parser!(u32).range(1..))]
+    keep: Option<u32>,
 
     /// Maximum rate at which each node reads its files, in MiB per second; 0 means unlimited
     /// [default: 80]
@@ -104,38 +120,108 @@ fn parse_max_pause(text: &str) -> Result<Duration, String> {
 pub async fn run(args: BackupArgs, cx: &Context) -> CliResult<Report> {
     let now = SystemTime::now();
     let taken = humantime::format_rfc3339_seconds(now).to_string();
-    let dir = args.dir.clone().unwrap_or_else(|| default_dir(&taken));
-    let has_files = volume::entries(&dir).is_ok_and(|names| !names.is_empty());
-    if args.verify && has_files && args.dir.is_some() {
+    let mut dir = backup_location(&args.dir.clone().unwrap_or_else(|| default_dir(&taken)))?;
+    let mut previous = args.incremental.as_deref().map(backup_location).transpose()?;
+    let may_exist = args.dir.is_some() && args.keep.is_none();
+    if args.verify && may_exist && !dir.list().map_err(io_error(&dir))?.is_empty() {
         let has_tuning = args.max_pause.is_some() || args.rate.is_some();
         if !args.without.is_empty() || args.incremental.is_some() || has_tuning {
             let message = format!(
                 "--incremental, --rate, --without and --max-pause apply only to a new backup, but \
-                 {} is not empty",
-                dir.display()
+                 {dir} is not empty"
             );
             let hint = "omit them to verify the existing backup, omit --verify to resume an \
                         interrupted one, or name a new directory";
             return Err(CliError::refused(message).hint(hint));
         }
-        eprintln!("verifying the existing backup in {}; no new backup is taken", dir.display());
-        return Ok(verify_and_report(&dir, None, cx));
+        let dir = series::newest_complete(&dir).map_or(dir, |newest| newest.dir().clone());
+        eprintln!("verifying the existing backup in {dir}; no new backup is taken");
+        let (manifest, verification) = verify_backup(&dir);
+        return Ok(report(&dir, manifest.as_ref(), None, Some(&verification), cx));
     }
-    if args.verify {
-        eprintln!("no backup found in {}: taking a new one, then verifying it", dir.display());
+    if args.verify && args.keep.is_none() {
+        eprintln!("no backup found in {dir}: taking a new one, then verifying it");
     }
     let client = BackupSource(cx.connect_current().await?);
+    let series = args.keep.map(|_| BackupSeries::open(dir.clone(), client.view().cluster()));
+    let series = series.transpose()?;
+    if let Some(series) = &series {
+        (dir, previous) = (series.next.clone(), series.previous.clone());
+    }
     let now_ms = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis();
     let metadata = BackupMetadata {
         testnet: testnet_name(cx.cluster()),
         taken: (taken, u64::try_from(now_ms).unwrap_or(u64::MAX)),
     };
-    let manifest = back_up(&client, &dir, &args, metadata).await?;
+    let backup = rand::random();
+    check_excluded(&client.view(), &args.without)?;
+    let set = BackupSetWriter::create(dir.clone(), backup, previous)?;
+    let manifest = back_up(&client, (set, &dir), &args, metadata).await?;
+    let verification = match args.verify {
+        true => Some(
+            unblocked({
+                let dir = dir.clone();
+                move || verify_backup(&dir).1
+            })
+            .await,
+        ),
+        false => None,
+    };
+    let (mut deleted, mut failure) = (Vec::new(), None);
+    if verification.as_ref().is_none_or(|verification| verification.problems.is_empty()) {
+        if notify_all(&client, backup, BackupStep::Completed).await == 0 {
+            output::warn("no node has recorded the backup, so the alert on its age may fire");
+        }
+        match series.zip(args.keep).map(|(series, keep)| series.prune(keep)).transpose() {
+            Ok(expired) => deleted = expired.unwrap_or_default(),
+            Err(error) => {
+                let message = format!("cannot delete the older backups: {}", error.message);
+                let hint = "correct the cause; the next backup deletes them";
+                failure = Some(CliError::new(Exit::Other, message).hint(hint));
+            }
+        }
+    }
     cx.close().await;
-    Ok(match args.verify {
-        true => verify_and_report(&dir, Some(&client.view()), cx),
-        false => report(&dir, Some(&manifest), Some(&client.view()), None),
+    let taken = NewBackup { view: client.view(), deleted };
+    let report = report(&dir, Some(&manifest), Some(&taken), verification.as_ref(), cx);
+    Ok(if failure.is_some() { report.failing(failure) } else { report })
+}
+
+/// Opens the backup that an argument names.
+///
+/// # Errors
+/// The argument is invalid, or there is no complete backup at that location.
+pub fn open(argument: &Path) -> CliResult<BackupSet> {
+    let dir = backup_location(argument)?;
+    BackupSet::open(dir.clone()).map_err(|error| {
+        let is_missing = matches!(error, BackupSetError::Incomplete { .. });
+        match is_missing.then(|| series::newest_complete(&dir)).flatten() {
+            // Hosts that each chose the newest one could restore different backups.
+            Some(newest) => {
+                CliError::refused(format!("{dir} is a series of backups")).hint(format!(
+                    "name one of them; the newest is {}, taken at {}",
+                    newest.dir(),
+                    newest.manifest().taken
+                ))
+            }
+            None => error.into(),
+        }
     })
+}
+
+fn check_excluded(view: &View, excluded: &[NodeId]) -> CliResult<()> {
+    let Some(unknown) = excluded.iter().find(|node| view.member(**node).is_none()) else {
+        return Ok(());
+    };
+    let names = output::list(view.members().iter().map(|member| member.id));
+    Err(CliError::refused(format!("cannot exclude unknown node {unknown}; the nodes are {names}")))
+}
+
+/// The context of a backup that this command has taken.
+struct NewBackup {
+    view: Arc<View>,
+    /// The backups that `--keep` has deleted.
+    deleted: Vec<String>,
 }
 
 struct BackupSource(Arc<Client>);
@@ -160,20 +246,16 @@ impl BackupTransport for BackupSource {
 /// Writes a new backup. On failure, keeps the data with which it can be resumed.
 async fn back_up(
     client: &BackupSource,
-    dir: &Path,
+    (set, dir): (BackupSetWriter, &BackupLocation),
     args: &BackupArgs,
     metadata: BackupMetadata,
 ) -> CliResult<BackupManifest> {
     let view = client.view();
-    if let Some(unknown) = args.without.iter().find(|node| view.member(**node).is_none()) {
-        let names = output::list(view.members().iter().map(|member| member.id));
-        let message = format!("cannot exclude unknown node {unknown}; the nodes are {names}");
-        return Err(CliError::refused(message));
-    }
-    let set = BackupSetWriter::create(dir, rand::random(), args.incremental.as_deref())?;
     if let Some(interrupted) = set.interrupted {
-        eprintln!("resuming the interrupted backup in {} with a new snapshot", dir.display());
-        cancel_interrupted(client, interrupted).await;
+        eprintln!("resuming the interrupted backup in {dir} with a new snapshot");
+        if set.is_locked() {
+            notify_all(client, interrupted, BackupStep::Cancel).await;
+        }
     }
     let max_pause = args.max_pause.unwrap_or(DEFAULT_MAX_PAUSE);
     let rate = NonZeroU64::new(u64::from(args.rate.unwrap_or(DEFAULT_RATE_MIB)) << 20);
@@ -182,12 +264,26 @@ async fn back_up(
     let copy = async || {
         let mut cut = ConsistentCut::take(client, set.backup, &args.without, max_pause).await?;
         has_started.set(true);
+        if let Err(error) = set.claim() {
+            notify_all(client, set.backup, BackupStep::Cancel).await;
+            return Err(BackupError::Set(error));
+        }
         let bar = progress_bar("{bar:30} {bytes} of {total_bytes}  {bytes_per_sec}  {eta}");
         let copied = cut.copy(client, &set, rate, |done, total| show(&bar, done, total)).await;
         bar.finish_and_clear();
         Ok((cut, copied?))
     };
     let mut copied = copy().await;
+    // The nodes discard the snapshots of the other backup only if its command has ended.
+    let deadline = Instant::now() + IDLE_TIMEOUT + RETRY_INTERVAL;
+    while let Err(BackupError::Node(_, error)) = &copied
+        && error.code() == Some(ErrorCode::Overloaded)
+        && set.interrupted.is_some()
+        && Instant::now() < deadline
+    {
+        tokio::time::sleep(RETRY_INTERVAL).await;
+        copied = copy().await;
+    }
     for _ in 1..CORRUPTION_RETRIES.0 {
         let Err(BackupError::Node(node, RequestError::Failed(failure))) = &copied else { break };
         if failure.code != ErrorCode::Corrupt {
@@ -227,12 +323,14 @@ async fn back_up(
     written.map_err(|error| {
         let mut failed = backup_error(error);
         if set.abandon() {
-            let dir = dir.display();
             failed.message += &format!("\n  back up into {dir} again to resume, or delete it");
         }
         failed
     })
 }
+
+/// The interval at which a backup checks whether the nodes have discarded an interrupted one.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time for which a backup waits for a node that has drained or disconnected.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
@@ -274,22 +372,34 @@ struct Verification {
     problems: Vec<String>,
 }
 
-/// Verifies a backup. `view` is the cluster's view if the backup is new.
-fn verify_and_report(dir: &Path, view: Option<&View>, cx: &Context) -> Report {
-    let set = BackupSet::open(dir);
-    let verification = match &set {
-        Ok(set) => {
-            let report = verify_with_progress(set, FileSelection::All, RecordSelection::All);
-            let problems = report.problems.iter().map(ToString::to_string).collect();
-            Verification { damaged_rows: report.damaged_rows, problems }
+/// Verifies a backup. Also returns its manifest, if that is valid.
+fn verify_backup(dir: &BackupLocation) -> (Option<BackupManifest>, Verification) {
+    let set = match BackupSet::open(dir.clone()) {
+        Ok(set) => set,
+        Err(error) => {
+            return (None, Verification { damaged_rows: 0, problems: vec![error.to_string()] });
         }
-        Err(error) => Verification { damaged_rows: 0, problems: vec![error.to_string()] },
     };
-    let Verification { damaged_rows, problems } = &verification;
-    let report = report(dir, set.as_ref().ok().map(BackupSet::manifest), view, Some(&verification));
+    // Reading every record would take one request for each long value.
+    let records =
+        if dir.storage.is_remote() { RecordSelection::Strong } else { RecordSelection::All };
+    let report = verify_with_progress(&set, FileSelection::All, records);
+    let problems = report.problems.iter().map(ToString::to_string).collect();
+    (Some(set.manifest().clone()), Verification { damaged_rows: report.damaged_rows, problems })
+}
+
+/// Returns the result of the command, which fails if the verification has found problems.
+fn report(
+    dir: &BackupLocation,
+    manifest: Option<&BackupManifest>,
+    taken: Option<&NewBackup>,
+    verification: Option<&Verification>,
+    cx: &Context,
+) -> Report {
+    let report = describe(&dir.path, manifest, taken, verification);
+    let Some(Verification { damaged_rows, problems }) = verification else { return report };
     if !problems.is_empty() {
-        let message =
-            format!("verification of {} failed:\n  {}", dir.display(), problems.join("\n  "));
+        let message = format!("verification of {dir} failed:\n  {}", problems.join("\n  "));
         let hint = "use another copy of this backup, or take a new one into a new directory";
         let report = if cx.format == OutputFormat::Json { report } else { Report::default() };
         return report.failing(Some(CliError::new(Exit::Other, message).hint(hint)));
@@ -315,11 +425,11 @@ fn testnet_name(cluster: Option<&str>) -> Option<String> {
     is_testnet.then(|| dir.file_name()?.to_str().map(str::to_owned)).flatten()
 }
 
-/// Returns the result. `view` is the cluster's view if this command has taken the backup.
-fn report(
+/// Returns the document and the table that describe a backup.
+fn describe(
     dir: &Path,
     manifest: Option<&BackupManifest>,
-    view: Option<&View>,
+    taken: Option<&NewBackup>,
     verification: Option<&Verification>,
 ) -> Report {
     let nodes = manifest.map_or(&[][..], |manifest| &manifest.nodes);
@@ -342,7 +452,7 @@ fn report(
     let document = object! {
         schema: "atoll.cluster-backup/v1",
         directory: dir,
-        created: view.is_some(),
+        created: taken.is_some(),
         ?cluster: manifest.map(|manifest| manifest.cluster.to_string()),
         ?taken: manifest.map(|manifest| &manifest.taken),
         ?epoch: manifest.map(|manifest| manifest.epoch),
@@ -351,11 +461,12 @@ fn report(
         reused_bytes: sum(|node| node.reused_bytes),
         nodes: documents.collect::<Vec<_>>(),
         ?verification: verified,
+        deleted: taken.map_or(&[][..], |taken| &taken.deleted),
     };
     let dir = dir.display();
     let total_size = format_bytes(sum(|node| node.bytes));
     let mut footer = "\n".to_owned();
-    if let Some(view) = view {
+    if let Some(NewBackup { view, deleted }) = taken {
         footer +=
             &format!("\x1b[1mbacked up\x1b[0m {} nodes, {total_size}, into {dir}\n", nodes.len());
         let members = view.members().iter().map(|member| member.id.to_string());
@@ -363,6 +474,7 @@ fn report(
             footer +=
                 &format!("{name} was excluded; data stored only on {name} is not in the backup\n");
         }
+        footer.extend(deleted.iter().map(|backup| format!("deleted {backup}\n")));
     }
     if let Some(BackupManifest { taken, .. }) = manifest.filter(|_| verification.is_some()) {
         footer += &format!("\x1b[1mverified\x1b[0m {dir}, taken at {taken}: no problems found\n");
@@ -445,6 +557,17 @@ impl From<BackupSetError> for CliError {
     fn from(error: BackupSetError) -> Self {
         let failed = CliError::refused(&error);
         match error {
+            BackupSetError::Io { ref path, .. } | BackupSetError::Write { ref path, .. }
+                if path.starts_with("s3://") =>
+            {
+                CliError::new(Exit::Other, error.to_string()).hint(
+                    "check that the S3 bucket exists, and AWS_ENDPOINT_URL, AWS_REGION, \
+                     AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; then repeat the command",
+                )
+            }
+            BackupSetError::NotSibling { .. } => {
+                failed.hint("choose a name beside the earlier backup, or omit --incremental")
+            }
             BackupSetError::NotEmpty { .. } => {
                 failed.hint("name a new directory, or add --verify to verify the existing backup")
             }

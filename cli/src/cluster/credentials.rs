@@ -11,7 +11,7 @@ use std::{
 };
 
 use atoll_client::NodeId;
-use atoll_node::backup::{restore_access, set::BackupSet};
+use atoll_node::backup::restore_access;
 use atoll_ring::{Address, Epoch, Member, MembershipCommand, MembershipEntry};
 use clap::{ArgAction, ArgGroup, Args, ValueHint};
 
@@ -97,7 +97,7 @@ pub async fn run(args: CredentialsArgs, cx: &Context) -> CliResult<Report> {
         (None, Some(backup), Some(out)) => (backup, out),
         (None, ..) => unreachable!("the parser requires --add, or --backup and --out"),
     };
-    let set = BackupSet::open(&backup)?;
+    let set = super::backup::open(&backup)?;
     let (backup_cluster, cluster_id) = (set.manifest().cluster, cluster.id());
     if !cluster_id.matches(backup_cluster) {
         let message = format!(

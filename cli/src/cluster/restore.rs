@@ -50,6 +50,7 @@ Restore one bucket into a running cluster, under its own or another name:
   atoll cluster restore /backups/monday --bucket carts
   atoll cluster restore /backups/monday --bucket carts --as carts-monday
   atoll cluster restore /backups/monday --bucket carts --overwrite     replace the current bucket
+  atoll cluster restore s3://backups/prod/backup-000042 --bucket carts --as carts-old
 
 Restore one node of a running cluster (on its host, while it is stopped):
   atoll cluster restore /backups/monday --config /etc/atoll/n2/node.toml
@@ -74,9 +75,9 @@ the command fails unless --set-aside is given, which moves it to another directo
 Each host needs only its node's subdirectory, backup.toml and view.json.
 See docs/operate/backup.md.")]
 pub struct RestoreArgs {
-    /// Backup directory
+    /// Backup directory, or s3://BUCKET/PREFIX
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
-    pub backup: PathBuf,
+    backup: PathBuf,
 
     /// The options that restore one bucket
     #[command(flatten)]
@@ -110,6 +111,16 @@ pub struct RestoreArgs {
     pub highest_revision: Option<u64>,
 }
 
+impl RestoreArgs {
+    /// Opens the backup.
+    ///
+    /// # Errors
+    /// There is no complete backup at that location.
+    pub fn open(&self) -> CliResult<BackupSet> {
+        super::backup::open(&self.backup)
+    }
+}
+
 /// Parses a revision, a log offset or a fencing token, and returns the revision.
 fn parse_revision(text: &str) -> Result<u64, String> {
     let number: u64 = text.parse().map_err(|_| "expected a non-negative integer".to_owned())?;
@@ -123,7 +134,7 @@ fn parse_revision(text: &str) -> Result<u64, String> {
 
 /// Runs the command.
 pub async fn run(args: RestoreArgs, cx: &Context) -> CliResult<Report> {
-    let set = BackupSet::open(&args.backup)?;
+    let set = args.open()?;
     if let Some(name) = &args.one_bucket.bucket {
         let highest = args.highest_revision.unwrap_or(0);
         return restore_bucket::run(set, name, &args.one_bucket, highest, cx).await;

@@ -84,7 +84,7 @@ pub(super) async fn run(
     highest_revision: u64,
     cx: &Context,
 ) -> CliResult<Report> {
-    let missing = set.nodes().filter(|node| !set.node_dir(*node).exists());
+    let missing = set.nodes().filter(|node| !set.has_node_dir(*node));
     let missing: Vec<String> = missing.map(|node| node.to_string()).collect();
     if !missing.is_empty() && !args.allow_missing_nodes {
         let message = format!(

@@ -9,7 +9,7 @@
 //! ├── n1/ n2/ …                   one directory per host, with all files that its node needs
 //! │   ├── node.toml, node.pem, node.key
 //! │   └── ca.pem, view.json, cluster.secret
-//! ├── systemd/                    units for a node and for a separate gateway
+//! ├── systemd/                    units for a node, a separate gateway and the backups
 //! └── users/
 //!     ├── operator/               may do everything
 //!     │   └── profile.toml, user.pem, user.key, ca.pem

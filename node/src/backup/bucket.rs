@@ -112,7 +112,7 @@ impl BackupBucket {
     pub fn open(set: &BackupSet, name: &str) -> Result<BackupBucket, BackupBucketError> {
         let (mut registry, mut nodes) = (Registry::new(set.view().bucket_n()), BTreeMap::new());
         let mut coverage = BackupCoverage::default();
-        for node in set.nodes().filter(|node| set.node_dir(*node).exists()) {
+        for node in set.nodes().filter(|node| set.has_node_dir(*node)) {
             let (store, failed) = (set.open_store(node)?, set.store_error(node));
             let metadata = StoredMetadata::read(&store, set.view()).map_err(&failed)?;
             let hint_targets = hint_targets(&store).map_err(&failed)?;

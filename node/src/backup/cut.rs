@@ -220,9 +220,9 @@ impl ConsistentCut {
     }
 }
 
-/// Makes all reachable nodes discard the snapshots of a backup whose client no longer runs.
-pub async fn cancel_interrupted(nodes: &impl BackupTransport, backup: u128) {
-    let (view, request) = (nodes.view(), BackupRequest { backup, step: BackupStep::Cancel });
-    let members = view.members().iter();
-    join_all(members.map(|member| nodes.call(member.id, request.clone(), RESUME_TIMEOUT))).await;
+/// Sends a step to all members. Returns the number of those that have performed it.
+pub async fn notify_all(nodes: &impl BackupTransport, backup: u128, step: BackupStep) -> usize {
+    let (view, request) = (nodes.view(), BackupRequest { backup, step });
+    let call = |node| nodes.call(node, request.clone(), RESUME_TIMEOUT);
+    join_all(view.members().iter().map(|member| call(member.id))).await.iter().flatten().count()
 }

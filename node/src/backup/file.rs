@@ -3,21 +3,15 @@
 //! A node's snapshot is a [checkpoint] of its store. Each of its files
 //! is stored as *pieces* of at most 8 MiB, which are the unit of copying, checking and reuse. The
 //! name of a piece is `FILE.OFFSET.BYTES.CHECKSUM`. A piece is never modified, so backups can share
-//! it through hard links.
+//! it: through hard links in a file system, and through references in an object store.
 
-use std::{
-    fmt,
-    fs::File,
-    io::{self, Read as _},
-    path::{Path, PathBuf},
-    str::FromStr,
-    sync::Arc,
-};
+use std::{fmt, io, path::PathBuf, str::FromStr, sync::Arc};
 
 use atoll_ring::NodeId;
 use atoll_wire::BackupExtent;
 use serde::{Deserialize, Serialize};
 
+use super::storage::BackupLocation;
 use crate::storage::{
     Store as _, StoreError,
     checkpoint::{self, ExtentChecksum, ReadOnlyFile},
@@ -36,6 +30,9 @@ pub struct BackupPiece {
     pub bytes: u32,
     /// The checksum of the contents.
     pub checksum: ExtentChecksum,
+    /// The name of the backup that holds the piece, if that is another one in the same parent
+    /// directory. In `files.json`, it precedes the piece's name and a slash.
+    pub stored_in: Option<String>,
 }
 
 /// A file of a node's snapshot.
@@ -98,26 +95,43 @@ impl BackupPiece {
         self.offset.saturating_add(self.bytes.into())
     }
 
-    /// Reads the piece from a node's directory and verifies it.
+    /// Returns the file of this piece of `node` in `backup`.
+    pub fn location(&self, backup: &BackupLocation, node: NodeId) -> BackupLocation {
+        match &self.stored_in {
+            Some(other) => backup.sibling(other).join(node).join(self),
+            None => backup.join(node).join(self),
+        }
+    }
+
+    /// Reads this piece of `node` in `backup` and verifies it.
     ///
     /// # Errors
     /// The piece is missing, unreadable, truncated or corrupt.
-    pub fn read(&self, dir: &Path) -> Result<Vec<u8>, BackupFileError> {
-        let (path, length) = (dir.join(self.to_string()), self.bytes as usize);
-        let mut bytes = Vec::with_capacity(length + 1);
-        let read = |file: File| file.take(length as u64 + 1).read_to_end(&mut bytes);
-        match File::open(&path).and_then(read) {
-            Err(source) => Err(BackupFileError::Io { path, source }),
-            Ok(read) if read < length => Err(BackupFileError::Truncated { path }),
-            Ok(_) if checkpoint::checksum(&bytes) == self.checksum => Ok(bytes),
-            Ok(_) => Err(BackupFileError::Corrupt { path }),
+    pub fn read(&self, backup: &BackupLocation, node: NodeId) -> Result<Vec<u8>, BackupFileError> {
+        let BackupLocation { storage, path } = self.location(backup, node);
+        match storage.read(&path, self.bytes as usize) {
+            Err(source) if source.kind() != io::ErrorKind::FileTooLarge => {
+                Err(BackupFileError::Io { path, source })
+            }
+            Ok(bytes) if bytes.len() < self.bytes as usize => {
+                Err(BackupFileError::Truncated { path })
+            }
+            Ok(bytes) if checkpoint::checksum(&bytes) == self.checksum => Ok(bytes),
+            Ok(_) | Err(_) => Err(BackupFileError::Corrupt { path }),
         }
+    }
+}
+
+impl BackupFileError {
+    /// Returns true if an object store has failed to respond, so the file may well be intact.
+    pub fn is_storage_unavailable(&self) -> bool {
+        matches!(self, BackupFileError::Io { source, .. } if source.kind() == io::ErrorKind::Other)
     }
 }
 
 impl fmt::Display for BackupPiece {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let BackupPiece { file, offset, bytes, checksum } = self;
+        let BackupPiece { file, offset, bytes, checksum, .. } = self;
         write!(f, "{file}.{offset}.{bytes}.{:032x}", u128::from_be_bytes(*checksum))
     }
 }
@@ -135,6 +149,7 @@ impl FromStr for BackupPiece {
                 offset: offset.parse().ok()?,
                 bytes: bytes.parse().ok().filter(|n| (1..=BackupExtent::BYTES_MAX).contains(n))?,
                 checksum: u128::from_str_radix(checksum, 16).ok()?.to_be_bytes(),
+                stored_in: None,
             };
             (piece.to_string() == name).then_some(piece)
         };
@@ -144,7 +159,10 @@ impl FromStr for BackupPiece {
 
 impl From<BackupPiece> for String {
     fn from(piece: BackupPiece) -> String {
-        piece.to_string()
+        match &piece.stored_in {
+            Some(backup) => format!("{backup}/{piece}"),
+            None => piece.to_string(),
+        }
     }
 }
 
@@ -152,7 +170,13 @@ impl TryFrom<String> for BackupPiece {
     type Error = &'static str;
 
     fn try_from(name: String) -> Result<Self, Self::Error> {
-        name.parse()
+        match name.split_once('/') {
+            Some(("" | "." | "..", _)) => Err("not the name of a backup"),
+            Some((backup, name)) => {
+                Ok(BackupPiece { stored_in: Some(backup.into()), ..name.parse()? })
+            }
+            None => name.parse(),
+        }
     }
 }
 
@@ -206,8 +230,19 @@ mod tests {
 
     #[test]
     fn piece_names_round_trip_and_cannot_leave_the_directory() {
-        let piece = BackupPiece { file: "log-7".into(), offset: 8, bytes: 9, checksum: [1; 16] };
+        let piece = BackupPiece {
+            file: "log-7".into(),
+            offset: 8,
+            bytes: 9,
+            checksum: [1; 16],
+            stored_in: None,
+        };
         let name = piece.to_string();
+        let shared = BackupPiece { stored_in: Some("monday".into()), ..piece.clone() };
+        assert_eq!(String::from(shared.clone()).try_into(), Ok(shared));
+        for backup in ["", ".", "..", "a/b", "/a"] {
+            assert!(BackupPiece::try_from(format!("{backup}/{name}")).is_err(), "{backup}");
+        }
         assert_eq!(name.parse(), Ok(piece));
         for (valid, invalid) in [("log", "/log"), ("log-7", ""), (".9.", ".0."), (".8.", ".+8.")] {
             assert!(name.replace(valid, invalid).parse::<BackupPiece>().is_err(), "{invalid}");

@@ -18,7 +18,7 @@ use std::{
     collections::BTreeSet,
     fs::{self, File},
     io::{self, Write as _},
-    path::{Path, PathBuf},
+    path::Path,
     time::SystemTime,
 };
 
@@ -27,7 +27,7 @@ use atoll_wire::{AckLevel, bucket::MinRevision};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{restore::RestoreError, set::BackupSet};
+use super::{restore::RestoreError, set::BackupSet, storage::BackupLocation};
 use crate::{
     config::NodeConfig,
     replica::{buckets::read_min_revision, strong::steps::RESTORED},
@@ -72,8 +72,8 @@ pub(super) async fn raise(
 ) -> Result<RaisedMinRevision, RestoreError> {
     let name = format!("min-revision-{}.toml", set.manifest().cluster);
     let settings = config.view.as_ref().unwrap_or(&config.secret);
-    let files = [&set.node_dir(config.node), &config.data, settings]
-        .map(|sibling| sibling.with_file_name(&name));
+    let beside = |path: &Path| BackupLocation::from(path).sibling(&name);
+    let files = [set.dir().join(&name), beside(&config.data), beside(settings)];
     let stored = read_min_revision(disk)?;
     #[expect(clippy::disallowed_methods, reason = "it can only raise a minimum that is stored")]
     let now_us = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros());
@@ -92,7 +92,7 @@ pub(super) async fn raise(
 /// Computes the minimum revision and records it in each of `files` that is writable. The first file
 /// is the one in the backup directory.
 fn choose(
-    files: &[PathBuf],
+    files: &[BackupLocation],
     backup: &str,
     node: u32,
     highest: u64,
@@ -122,9 +122,9 @@ fn choose(
     Ok(RaisedMinRevision { minimum, is_recorded_in_backup: written[0] })
 }
 
-fn read(path: &Path) -> Result<Option<RestoreRecord>, RestoreError> {
-    let unreadable = |reason| RestoreError::MinRevisionRecord { path: path.into(), reason };
-    let text = match small_file::read_text(path, SETTINGS_BYTES_MAX) {
+fn read(file: &BackupLocation) -> Result<Option<RestoreRecord>, RestoreError> {
+    let unreadable = |reason| RestoreError::MinRevisionRecord { path: file.path.clone(), reason };
+    let text = match file.read_text(SETTINGS_BYTES_MAX) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         text => text.map_err(|error| unreadable(error.to_string()))?,
     };
@@ -136,10 +136,15 @@ fn read(path: &Path) -> Result<Option<RestoreRecord>, RestoreError> {
 }
 
 /// Replaces a record file atomically. Several hosts may share the directory.
-fn write(path: &Path, node: u32, record: &RestoreRecord) -> io::Result<()> {
+fn write(file: &BackupLocation, node: u32, record: &RestoreRecord) -> io::Result<()> {
+    let BackupLocation { storage, path } = file;
+    let text = HEADING.to_owned() + &toml::to_string(record).map_err(io::Error::other)?;
+    if storage.is_remote() {
+        return storage.write(path, text.into());
+    }
     let temporary = path.with_extension(format!("n{node}.tmp"));
     let mut file = File::create(&temporary)?;
-    write!(file, "{HEADING}{}", toml::to_string(record).map_err(io::Error::other)?)?;
+    file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
@@ -156,7 +161,7 @@ mod tests {
     #[test]
     fn repeated_restores_raise_min_revision_regardless_of_clock() {
         let dir = tempfile::tempdir().unwrap();
-        let files = [dir.path().join("backup")];
+        let files = [BackupLocation::from(dir.path()).join("backup")];
         let mut previous = 0;
         for clock in [0, NOW, 0, CLOCK_MAX, NOW, u64::MAX] {
             let minimums =
@@ -170,7 +175,8 @@ mod tests {
     #[test]
     fn record_on_the_host_covers_another_backup_that_is_read_only() {
         let dir = tempfile::tempdir().unwrap();
-        let files = [dir.path().join("missing/backup"), dir.path().join("host")];
+        let files =
+            ["missing/backup", "host"].map(|name| BackupLocation::from(dir.path()).join(name));
         let first = choose(&files, "a", 1, 0, NOW).unwrap();
         assert_eq!(first, RaisedMinRevision { minimum: NOW, is_recorded_in_backup: false });
         assert_eq!(choose(&files, "b", 2, 0, 0).unwrap().minimum, NOW + GAP);
@@ -180,8 +186,8 @@ mod tests {
     #[test]
     fn corrupt_record_fails_the_restore() {
         let dir = tempfile::tempdir().unwrap();
-        let files = [dir.path().join("backup")];
-        fs::write(&files[0], "minimum = 18").unwrap();
+        let files = [BackupLocation::from(dir.path()).join("backup")];
+        fs::write(&files[0].path, "minimum = 18").unwrap();
         assert!(matches!(
             choose(&files, "a", 1, 0, NOW),
             Err(RestoreError::MinRevisionRecord { .. })

@@ -369,7 +369,7 @@ fn copy_files(
     for file in set.files(node)? {
         let mut copy = File::create_new(store.join(&file.name)).map_err(write_error)?;
         for piece in &file.pieces {
-            copy.write_all(&piece.read(&set.node_dir(node))?).map_err(write_error)?;
+            copy.write_all(&piece.read(set.dir(), node)?).map_err(write_error)?;
             copied += u64::from(piece.bytes);
             on_progress(copied);
         }

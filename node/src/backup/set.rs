@@ -14,9 +14,7 @@
 //! Restoring one node requires only its own directory and the two shared files.
 
 use std::{
-    fs::File,
     io,
-    os::unix::fs::FileExt as _,
     path::{Path, PathBuf},
 };
 
@@ -24,13 +22,17 @@ use atoll_ring::{ClusterId, NodeId, View};
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
-use super::file::{self, BackupFile, BackupFileError, BackupPiece};
+use super::{
+    file::{self, BackupFile, BackupFileError, BackupPiece},
+    storage::BackupLocation,
+};
 use crate::storage::{StoreError, engine::EngineStore};
 
 /// The name of the manifest, whose presence marks a backup as complete.
 pub const MANIFEST: &str = "backup.toml";
 
-pub(super) const VIEW: &str = "view.json";
+/// The name of the file with the view.
+pub const VIEW: &str = "view.json";
 
 /// The name of the list of files in a node's directory.
 pub const FILE_LIST: &str = "files.json";
@@ -39,7 +41,7 @@ pub const FILE_LIST: &str = "files.json";
 const FILE_LIST_BYTES_MAX: usize = 256 << 20;
 
 /// The format version of the directory.
-pub const FORMAT: u32 = 10;
+pub const FORMAT: u32 = 11;
 
 /// The prefix of the last line of the manifest.
 const CHECKSUM: &str = "# checksum: ";
@@ -125,6 +127,15 @@ pub enum BackupSetError {
         /// The directory.
         dir: PathBuf,
     },
+    /// An incremental backup cannot refer to the previous one.
+    #[error("{} cannot share data with {}: in an object store, both backups must be in the same \
+             parent directory", dir.display(), previous.display())]
+    NotSibling {
+        /// The new backup.
+        dir: PathBuf,
+        /// The previous backup.
+        previous: PathBuf,
+    },
     /// A file is corrupt.
     #[error("{} is corrupt: {reason}", path.display())]
     Corrupt {
@@ -147,7 +158,7 @@ pub enum BackupSetError {
 /// A backup whose manifest and view are valid.
 #[derive(Clone, Debug)]
 pub struct BackupSet {
-    dir: PathBuf,
+    dir: BackupLocation,
     manifest: BackupManifest,
     view: View,
 }
@@ -163,12 +174,13 @@ impl BackupSet {
     ///
     /// # Errors
     /// See [`BackupSetError`].
-    pub fn open(dir: &Path) -> Result<BackupSet, BackupSetError> {
-        let path = dir.join(MANIFEST);
+    pub fn open(dir: impl Into<BackupLocation>) -> Result<BackupSet, BackupSetError> {
+        let dir = dir.into();
+        let path = dir.path.join(MANIFEST);
         let io = |path: &Path, source| BackupSetError::Io { path: path.into(), source };
-        let text = match small_file::read_text(&path, VIEW_BYTES_MAX) {
+        let text = match dir.join(MANIFEST).read_text(VIEW_BYTES_MAX) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                return Err(BackupSetError::Incomplete { dir: dir.into() });
+                return Err(BackupSetError::Incomplete { dir: dir.path });
             }
             text => text.map_err(|error| io(&path, error))?,
         };
@@ -192,9 +204,8 @@ impl BackupSet {
         let manifest: BackupManifest =
             toml::from_str(&text).map_err(|error| corrupt(error.to_string()))?;
 
-        let path = dir.join(VIEW);
-        let text =
-            small_file::read_text(&path, VIEW_BYTES_MAX).map_err(|error| io(&path, error))?;
+        let path = dir.path.join(VIEW);
+        let text = dir.join(VIEW).read_text(VIEW_BYTES_MAX).map_err(|error| io(&path, error))?;
         let corrupt =
             |reason: &str| BackupSetError::Corrupt { path: path.clone(), reason: reason.into() };
         if checksum_of(&text) != manifest.view {
@@ -202,7 +213,7 @@ impl BackupSet {
         }
         let view =
             serde_json::from_str(&text).map_err(|_| corrupt("it does not contain a valid view"))?;
-        Ok(BackupSet { dir: dir.into(), manifest, view })
+        Ok(BackupSet { dir, manifest, view })
     }
 
     /// Returns the manifest.
@@ -222,11 +233,16 @@ impl BackupSet {
 
     /// Returns the directory of a node's files.
     pub fn node_dir(&self, node: NodeId) -> PathBuf {
-        self.dir.join(node.to_string())
+        self.dir.path.join(node.to_string())
+    }
+
+    /// Returns false if the directory of a node is missing or empty.
+    pub fn has_node_dir(&self, node: NodeId) -> bool {
+        !self.dir.join(node).list().is_ok_and(|names| names.is_empty())
     }
 
     /// Returns the directory of the backup.
-    pub fn dir(&self) -> &Path {
+    pub fn dir(&self) -> &BackupLocation {
         &self.dir
     }
 
@@ -240,8 +256,10 @@ impl BackupSet {
     /// # Errors
     /// The list is unreadable, or is not the one in the manifest.
     pub fn files(&self, node: NodeId) -> Result<Vec<BackupFile>, BackupFileError> {
-        let path = self.node_dir(node).join(FILE_LIST);
-        let text = small_file::read_text(&path, FILE_LIST_BYTES_MAX)
+        let list = self.dir.join(node).join(FILE_LIST);
+        let path = list.path.clone();
+        let text = list
+            .read_text(FILE_LIST_BYTES_MAX)
             .map_err(|source| BackupFileError::Io { path: path.clone(), source })?;
         let entry = self.node(node).filter(|entry| entry.seal == checksum_of(&text));
         let files = entry.and_then(|_| serde_json::from_str::<Vec<BackupFile>>(&text).ok());
@@ -255,13 +273,12 @@ impl BackupSet {
     /// # Errors
     /// See [`BackupFileError`].
     pub fn open_store(&self, node: NodeId) -> Result<EngineStore, BackupFileError> {
-        let (dir, files) = (self.node_dir(node), self.files(node)?);
+        let (dir, files) = (self.dir.clone(), self.files(node)?);
         for piece in files.iter().filter(|file| file.is_replayed).flat_map(|file| &file.pieces) {
-            piece.read(&dir)?;
+            piece.read(&dir, node)?;
         }
-        // A large store has more pieces than a process may keep open.
         let read_piece = move |piece: &BackupPiece, buffer: &mut [u8], offset| {
-            File::open(dir.join(piece.to_string()))?.read_exact_at(buffer, offset)
+            dir.storage.read_at(&piece.location(&dir, node).path, buffer, offset)
         };
         file::open_store(files, read_piece).map_err(self.store_error(node))
     }

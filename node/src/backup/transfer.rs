@@ -159,8 +159,8 @@ impl<N: BackupTransport, S: BackupSink> SnapshotTransfer<'_, N, S> {
         if bytes.len() != length as usize || checksum(&bytes) != checked.checksum {
             return Err(BackupError::Mismatch(self.node, format!("{name} at offset {offset}")));
         }
-        let piece =
-            BackupPiece { file: name.into(), offset, bytes: length, checksum: checked.checksum };
+        let (file, checksum) = (name.into(), checked.checksum);
+        let piece = BackupPiece { file, offset, bytes: length, checksum, stored_in: None };
         self.sink.store(self.node, &piece, bytes).await.map_err(BackupError::Set)?;
         Ok((piece, false))
     }
@@ -226,6 +226,7 @@ mod tests {
             offset: 0,
             bytes: 100,
             checksum: [0; 16],
+            stored_in: None,
         };
         let files = [file("grown", MAX + 7), file("empty", 0), file("shorter", 50)];
         let candidates = [piece("grown"), piece("shorter"), piece("gone")];

@@ -6,7 +6,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
     path::PathBuf,
 };
 
@@ -103,7 +102,7 @@ pub fn verify(
 ) -> VerifyReport {
     let is_selected = |node: &NodeId| match files {
         FileSelection::All => true,
-        FileSelection::Present(selected) => *node == selected || set.node_dir(*node).exists(),
+        FileSelection::Present(selected) => *node == selected || set.has_node_dir(*node),
         FileSelection::Only(selected) => *node == selected,
     };
     let nodes: Vec<NodeId> = set.nodes().filter(is_selected).collect();
@@ -118,7 +117,13 @@ pub fn verify(
         let (dir, before) = (set.node_dir(*node), problems.len());
         let files = set.files(*node).map_err(|problem| problems.push(problem.into()));
         for piece in files.iter().flatten().flat_map(|file| &file.pieces) {
-            problems.extend(piece.read(&dir).err().map(BackupProblem::File));
+            match piece.read(set.dir(), *node) {
+                // Every further read would wait for its retries too.
+                Err(problem) if problem.is_storage_unavailable() => {
+                    return VerifyReport { damaged_rows: 0, problems: vec![problem.into()] };
+                }
+                read => problems.extend(read.err().map(BackupProblem::File)),
+            }
             advance(piece.bytes.into());
         }
         if problems.len() > before {
@@ -148,8 +153,7 @@ pub fn verify(
         }
     }
     if files == FileSelection::All {
-        let entries = fs::read_dir(set.dir()).into_iter().flatten().flatten();
-        let present = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let present = set.dir().list().into_iter().flatten().filter_map(|name| name.parse().ok());
         let unlisted: BTreeSet<NodeId> = present.filter(|node| !nodes.contains(node)).collect();
         problems.extend(unlisted.iter().map(|node| BackupProblem::Unlisted(set.node_dir(*node))));
     }

@@ -4,30 +4,38 @@
 //! backup ID and is locked by the writer. Another backup can continue in such a directory: it takes
 //! a new snapshot and reuses the pieces that are still valid. An existing piece is never opened for
 //! writing, because other backups may share it.
+//!
+//! An object store has no locks, but the nodes serve only one backup at a time. A writer therefore
+//! [claims](BackupSetWriter::claim) the directory once it has their snapshots, and completes the
+//! backup only if `incomplete` still holds its ID.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, File, OpenOptions, TryLockError},
-    io::{self, Read as _, Write as _},
-    os::unix::fs::{DirBuilderExt as _, FileExt as _, OpenOptionsExt as _},
-    path::{Path, PathBuf},
+    io,
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
+    path::Path,
 };
 
 use atoll_ring::{NodeId, View};
-use atoll_transport::volume;
 use tokio::task::spawn_blocking;
 
 use super::{
     coverage::BackupCoverage,
     file::BackupPiece,
     set::{
-        BackupManifest, BackupSetError, FILE_LIST, FORMAT, MANIFEST, ManifestNode, VIEW,
+        BackupManifest, BackupSet, BackupSetError, FILE_LIST, FORMAT, MANIFEST, ManifestNode, VIEW,
         checksum_of, with_checksum,
     },
+    storage::{BackupLocation, create_dir},
     transfer::{BackupSink, CopiedSnapshot},
 };
 
-const INCOMPLETE: &str = "incomplete";
+/// The name of the file that marks a backup in progress, or an interrupted one.
+pub const INCOMPLETE: &str = "incomplete";
+
+/// The length of a backup ID in hex digits.
+const ID_BYTES: usize = 32;
 
 const HEADING: &str = "\
 # A backup of an Atoll cluster. To restore it, see: atoll cluster restore --help
@@ -36,10 +44,10 @@ const HEADING: &str = "\
 
 /// The directory of a backup that is being written.
 pub struct BackupSetWriter {
-    dir: PathBuf,
-    previous: Option<PathBuf>,
-    /// The locked `incomplete` file.
-    _lock: File,
+    dir: BackupLocation,
+    previous: Option<BackupLocation>,
+    /// The locked `incomplete` file; `None` in an object store.
+    lock: Option<File>,
     /// The backup ID.
     pub backup: u128,
     /// The ID of the interrupted backup that this one continues.
@@ -61,57 +69,110 @@ impl BackupSetWriter {
     /// # Errors
     /// See [`BackupSetError`].
     pub fn create(
-        dir: &Path,
+        dir: impl Into<BackupLocation>,
         backup: u128,
-        previous: Option<&Path>,
+        previous: Option<BackupLocation>,
     ) -> Result<BackupSetWriter, BackupSetError> {
-        let io = |source| BackupSetError::Io { path: dir.into(), source };
-        let is_backup = |dir: &Path| dir.join(MANIFEST).exists() || dir.join(INCOMPLETE).exists();
-        if let Some(previous) = previous.filter(|previous| !is_backup(previous)) {
-            return Err(BackupSetError::Incomplete { dir: previous.into() });
+        let dir = dir.into();
+        if let Some(previous) = &previous {
+            check_previous(&dir, previous)?;
         }
-        let check_unused = || {
-            let is_empty = volume::entries(dir).map_err(io)?.is_empty();
-            let is_unused = is_empty || (is_backup(dir) && !dir.join(MANIFEST).exists());
-            is_unused.then_some(()).ok_or_else(|| BackupSetError::NotEmpty { dir: dir.into() })
-        };
-        create_dir(dir).map_err(io)?;
-        check_unused()?;
-        let mut options = OpenOptions::new();
-        options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let mut lock = options.open(dir.join(INCOMPLETE)).map_err(io)?;
-        // A file system without locks is used without one.
-        if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
-            return Err(BackupSetError::InUse { dir: dir.into() });
+        check_unused(&dir)?;
+        let lock = (!dir.storage.is_remote()).then(|| lock(&dir)).transpose()?;
+        let interrupted = claimed_by(&dir)?;
+        let writer = BackupSetWriter { dir, previous, lock, backup, interrupted };
+        if writer.is_locked() {
+            writer.claim()?;
         }
-        check_unused()?; // the previous holder of the lock may have finished
-        let mut id = String::new();
-        drop(lock.read_to_string(&mut id));
-        let written = lock.write_all_at(format!("{backup:032x}").as_bytes(), 0);
-        written.and_then(|()| sync_dir(dir)).map_err(write_error(dir))?;
-        let (interrupted, previous) =
-            (u128::from_str_radix(&id, 16).ok(), previous.map(Into::into));
-        Ok(BackupSetWriter { dir: dir.into(), previous, _lock: lock, backup, interrupted })
+        Ok(writer)
     }
 
-    /// Ends a backup that has failed. Returns true if the directory has pieces with which another
-    /// backup can continue. Otherwise the directory is removed.
+    /// Returns true if no other process can be writing into the directory. Otherwise the
+    /// [interrupted](Self::interrupted) backup may still be running.
+    pub fn is_locked(&self) -> bool {
+        self.lock.is_some()
+    }
+
+    /// Marks the directory as belonging to this backup. Must be called before any piece is stored,
+    /// while the nodes hold this backup's snapshots.
+    ///
+    /// # Errors
+    /// Another backup has completed in the directory, or it cannot be written.
+    pub fn claim(&self) -> Result<(), BackupSetError> {
+        check_unused(&self.dir)?;
+        let id = format!("{:0ID_BYTES$x}", self.backup);
+        let Some(lock) = &self.lock else { return write(&self.dir.join(INCOMPLETE), id) };
+        lock.write_all_at(id.as_bytes(), 0).map_err(write_error(&self.dir))?;
+        sync_dir(&self.dir)
+    }
+
+    /// Ends a backup that has failed. Returns true if the directory may have pieces with which
+    /// another backup can continue. Otherwise the directory is removed.
     pub fn abandon(self) -> bool {
-        for name in volume::entries(&self.dir).unwrap_or_default() {
-            drop(fs::remove_dir(self.dir.join(name))); // fails unless it is empty
+        match self.check_claim() {
+            Ok(()) => {}
+            Err(error) => return !matches!(error, BackupSetError::InUse { .. }),
         }
-        let has_pieces = volume::entries(&self.dir).is_ok_and(|names| names.len() > 1);
+        for (node, _) in node_dirs(&self.dir).unwrap_or_default() {
+            drop(self.dir.join(node).remove()); // has no effect unless it is empty
+        }
+        let has_pieces = !self.dir.list().is_ok_and(|names| names.len() <= 1);
         if !has_pieces {
-            drop((fs::remove_file(self.dir.join(INCOMPLETE)), fs::remove_dir(&self.dir)));
+            drop((self.dir.join(INCOMPLETE).remove(), self.dir.remove()));
         }
         has_pieces
+    }
+
+    fn check_claim(&self) -> Result<(), BackupSetError> {
+        match claimed_by(&self.dir)? == Some(self.backup) {
+            true => Ok(()),
+            false => Err(BackupSetError::InUse { dir: self.dir.path.clone() }),
+        }
+    }
+
+    /// Removes the pieces of an interrupted backup that this one does not use, and checks that all
+    /// pieces that it uses still exist.
+    fn reconcile_pieces(
+        &self,
+        snapshots: &BTreeMap<NodeId, CopiedSnapshot>,
+    ) -> Result<(), BackupSetError> {
+        let stored = node_dirs(&self.dir).map_err(write_error(&self.dir))?;
+        self.check_claim()?;
+        let pieces_of = |node| {
+            let files = snapshots.get(&node).into_iter().flat_map(|snapshot| &snapshot.files);
+            files.flat_map(|file| &file.pieces).collect::<BTreeSet<&BackupPiece>>()
+        };
+        for (node, pieces) in stored {
+            let (dir, used) = (self.dir.join(node), pieces_of(node));
+            let unused = pieces.iter().filter(|piece| !used.contains(piece));
+            for name in unused.map(ToString::to_string).chain([FILE_LIST.into()]) {
+                drop(dir.join(name).remove());
+            }
+            drop(dir.remove()); // empty if the node is now excluded
+        }
+        // A backup that this one refers to may have been deleted in the meantime.
+        let mut listings = BTreeMap::new();
+        for node in snapshots.keys() {
+            for piece in pieces_of(*node) {
+                let Some(backup) = &piece.stored_in else { continue };
+                let dir = self.dir.sibling(backup).join(node);
+                if !listings.contains_key(&dir.path) {
+                    let names = BTreeSet::from_iter(dir.list().map_err(io_error(&dir))?);
+                    listings.insert(dir.path.clone(), names);
+                }
+                if !listings[&dir.path].contains(&piece.to_string()) {
+                    return Err(io_error(&dir.join(piece))(io::ErrorKind::NotFound.into()));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Completes the backup after all pieces are stored: removes the unused pieces of an
     /// interrupted backup, and writes the lists of files, the view and the manifest.
     ///
     /// # Errors
-    /// [`BackupSetError::Write`].
+    /// A file cannot be written, or another backup has claimed the directory.
     pub fn finish(
         &self,
         view: &View,
@@ -120,23 +181,12 @@ impl BackupSetWriter {
         metadata: BackupMetadata,
     ) -> Result<BackupManifest, BackupSetError> {
         let dir = &self.dir;
-        for entry in fs::read_dir(dir).map_err(write_error(dir))?.flatten() {
-            let Some(node) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else {
-                continue;
-            };
-            let files = snapshots.get(&node).into_iter().flat_map(|snapshot| &snapshot.files);
-            let used: BTreeSet<&BackupPiece> = files.flat_map(|file| &file.pieces).collect();
-            let unused = pieces_in(&entry.path()).filter(|piece| !used.contains(piece));
-            for name in unused.map(String::from).chain([FILE_LIST.into()]) {
-                drop(fs::remove_file(entry.path().join(name)));
-            }
-            drop(fs::remove_dir(entry.path())); // empty if the node is now excluded
-        }
+        self.reconcile_pieces(snapshots)?;
         let mut nodes = Vec::new();
         for (node, CopiedSnapshot { files, copied_bytes, reused_bytes }) in snapshots {
             let list = serde_json::to_string_pretty(files).expect("plain data");
-            write(&dir.join(node.to_string()), FILE_LIST, list.as_bytes())?;
-            sync_dir(&dir.join(node.to_string())).map_err(write_error(dir))?;
+            write(&dir.join(node).join(FILE_LIST), list.clone())?;
+            sync_dir(&dir.join(node))?;
             let incomplete = coverage.nodes.get(node).into_iter().flatten();
             nodes.push(ManifestNode {
                 node: node.to_string(),
@@ -147,7 +197,7 @@ impl BackupSetWriter {
             });
         }
         let text = serde_json::to_string(view).expect("a view is always serializable");
-        write(dir, VIEW, text.as_bytes())?;
+        write(&dir.join(VIEW), text.clone())?;
         let manifest = BackupManifest {
             format: FORMAT,
             backup: format!("{:032x}", self.backup),
@@ -162,50 +212,54 @@ impl BackupSetWriter {
         };
         let document = HEADING.to_owned()
             + &toml::to_string(&manifest).expect("a manifest is always serializable");
-        let temporary = format!("{MANIFEST}.new");
-        write(dir, &temporary, with_checksum(&document).as_bytes())?;
-        let commit = || {
+        self.check_claim()?;
+        if dir.storage.is_remote() {
+            write(&dir.join(MANIFEST), with_checksum(&document))?;
+        } else {
+            let temporary = dir.join(format!("{MANIFEST}.new"));
+            write(&temporary, with_checksum(&document))?;
             sync_dir(dir)?;
-            fs::rename(dir.join(temporary), dir.join(MANIFEST))?;
-            fs::remove_file(dir.join(INCOMPLETE))?;
-            sync_dir(dir)
-        };
-        commit().map_err(write_error(dir))?;
+            fs::rename(temporary.path, dir.path.join(MANIFEST)).map_err(write_error(dir))?;
+        }
+        // The manifest decides, so credentials that may not delete objects suffice.
+        drop(dir.join(INCOMPLETE).remove());
+        sync_dir(dir)?;
         Ok(manifest)
-    }
-
-    /// Returns a node's directory in this backup and in the previous one.
-    fn dirs_of(&self, node: NodeId) -> (PathBuf, Option<PathBuf>) {
-        let of_node = |dir: &PathBuf| dir.join(node.to_string());
-        (of_node(&self.dir), self.previous.as_ref().map(of_node))
     }
 }
 
 impl BackupSink for BackupSetWriter {
     fn candidates(&self, node: NodeId) -> Vec<BackupPiece> {
-        let (own, previous) = self.dirs_of(node);
-        pieces_in(&own).chain(previous.iter().flat_map(|dir| pieces_in(dir))).collect()
+        let stored = |backup: &BackupLocation| pieces_in(&backup.join(node)).unwrap_or_default();
+        let previous =
+            self.previous.iter().flat_map(|previous| match previous.storage.is_remote() {
+                true => references_to(previous, node).unwrap_or_default(),
+                false => stored(previous),
+            });
+        stored(&self.dir).into_iter().chain(previous).collect()
     }
 
     async fn reuse(&self, node: NodeId, piece: &BackupPiece) -> Result<bool, BackupSetError> {
-        let ((own, previous), piece) = (self.dirs_of(node), piece.clone());
+        let (dir, previous, piece) = (self.dir.clone(), self.previous.clone(), piece.clone());
         let reuse = move || {
-            let name = piece.to_string();
-            let path = own.join(&name);
+            let (own, is_intact) = (piece.location(&dir, node), piece.read(&dir, node).is_ok());
+            if dir.storage.is_remote() {
+                return Ok(is_intact);
+            }
             // An interrupted backup may have written the piece without syncing it.
-            let sync = || File::open(&path).and_then(|file| file.sync_all());
-            if piece.read(&own).is_ok() {
-                return sync().map(|()| true).map_err(write_error(&path));
+            let sync = || File::open(&own.path).and_then(|file| file.sync_all());
+            if is_intact {
+                return sync().map(|()| true).map_err(write_error(&own));
             }
             let Some(previous) = previous else { return Ok(false) };
-            let Ok(bytes) = piece.read(&previous) else { return Ok(false) };
-            create_dir(&own).map_err(write_error(&own))?;
-            drop(fs::remove_file(&path));
+            let Ok(bytes) = piece.read(&previous, node) else { return Ok(false) };
+            create_dir(&dir.join(node).path).map_err(write_error(&dir.join(node)))?;
+            drop(own.remove());
             // A link to a symbolic link would depend on the target.
-            let source = fs::canonicalize(previous.join(&name));
-            match source.and_then(|source| fs::hard_link(source, &path)).and_then(|()| sync()) {
+            let source = fs::canonicalize(piece.location(&previous, node).path);
+            match source.and_then(|source| fs::hard_link(source, &own.path)).and_then(|()| sync()) {
                 Ok(()) => Ok(true),
-                Err(_) => write(&own, &name, &bytes).map(|()| true),
+                Err(_) => write(&own, bytes).map(|()| true),
             }
         };
         spawn_blocking(reuse).await.expect("copying does not panic")
@@ -217,39 +271,96 @@ impl BackupSink for BackupSetWriter {
         piece: &BackupPiece,
         bytes: Vec<u8>,
     ) -> Result<(), BackupSetError> {
-        let (dir, name) = (self.dirs_of(node).0, piece.to_string());
-        spawn_blocking(move || write(&dir, &name, &bytes)).await.expect("writing does not panic")
+        let file = piece.location(&self.dir, node);
+        spawn_blocking(move || write(&file, bytes)).await.expect("writing does not panic")
     }
 }
 
-/// Lists the pieces in a node's directory by their names.
-fn pieces_in(dir: &Path) -> impl Iterator<Item = BackupPiece> + use<> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+/// Checks that a new backup in `dir` can reuse the pieces of `previous`.
+fn check_previous(dir: &BackupLocation, previous: &BackupLocation) -> Result<(), BackupSetError> {
+    if dir.storage.is_remote() || previous.storage.is_remote() {
+        // The first two components are the scheme and the bucket.
+        if dir.path.parent() != previous.path.parent() || dir.path.components().count() <= 2 {
+            let (dir, previous) = (dir.path.clone(), previous.path.clone());
+            return Err(BackupSetError::NotSibling { dir, previous });
+        }
+        return BackupSet::open(previous.clone()).map(drop);
+    }
+    match [MANIFEST, INCOMPLETE].iter().any(|name| previous.path.join(name).exists()) {
+        true => Ok(()),
+        false => Err(BackupSetError::Incomplete { dir: previous.path.clone() }),
+    }
 }
 
-/// Writes and syncs a new file that is accessible only to its owner. An existing file is unlinked
-/// first, and nothing is left after a failure.
-fn write(dir: &Path, name: &str, bytes: &[u8]) -> Result<(), BackupSetError> {
-    let path = dir.join(name);
-    let write = || {
-        create_dir(dir)?;
-        drop(fs::remove_file(&path));
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path)?;
-        file.write_all(bytes)?;
-        file.sync_all()
+/// Fails unless the directory is missing or empty, or holds an incomplete backup.
+fn check_unused(dir: &BackupLocation) -> Result<(), BackupSetError> {
+    let names = dir.list().map_err(io_error(dir))?;
+    let has = |wanted| names.iter().any(|name| name == wanted);
+    let is_unused = names.is_empty() || (has(INCOMPLETE) && !has(MANIFEST));
+    is_unused.then_some(()).ok_or_else(|| BackupSetError::NotEmpty { dir: dir.path.clone() })
+}
+
+/// Creates and locks the `incomplete` file of a local directory.
+fn lock(dir: &BackupLocation) -> Result<File, BackupSetError> {
+    create_dir(&dir.path).map_err(io_error(dir))?;
+    let mut options = OpenOptions::new();
+    options.write(true).create(true).truncate(false).mode(0o600);
+    let lock = options.open(dir.path.join(INCOMPLETE)).map_err(io_error(dir))?;
+    // A file system without locks is used without one.
+    match lock.try_lock() {
+        Err(TryLockError::WouldBlock) => Err(BackupSetError::InUse { dir: dir.path.clone() }),
+        Ok(()) | Err(TryLockError::Error(_)) => Ok(lock),
+    }
+}
+
+/// Returns the backup ID in the `incomplete` file, if there is one.
+fn claimed_by(dir: &BackupLocation) -> Result<Option<u128>, BackupSetError> {
+    match dir.join(INCOMPLETE).read_text(ID_BYTES) {
+        Err(error) if error.kind() == io::ErrorKind::Other => Err(io_error(dir)(error)),
+        id => Ok(id.ok().and_then(|id| u128::from_str_radix(&id, 16).ok())),
+    }
+}
+
+/// Returns references to the pieces of a node in a backup, for use by its siblings.
+fn references_to(backup: &BackupLocation, node: NodeId) -> Option<Vec<BackupPiece>> {
+    let name = backup.path.file_name()?.to_str()?;
+    let files = BackupSet::open(backup.clone()).ok()?.files(node).ok()?;
+    let refer = |mut piece: BackupPiece| {
+        piece.stored_in.get_or_insert_with(|| name.into());
+        piece
     };
-    write().inspect_err(|_| drop(fs::remove_file(&path))).map_err(write_error(&path))
+    Some(files.into_iter().flat_map(|file| file.pieces).map(refer).collect())
 }
 
-fn create_dir(dir: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
+/// Lists the nodes that have a directory in a backup, each with the pieces that are stored there.
+///
+/// # Errors
+/// A directory cannot be listed.
+pub fn node_dirs(backup: &BackupLocation) -> io::Result<Vec<(NodeId, Vec<BackupPiece>)>> {
+    let nodes = backup.list()?.into_iter().filter_map(|name| name.parse::<NodeId>().ok());
+    nodes.map(|node| Ok((node, pieces_in(&backup.join(node))?))).collect()
 }
 
-fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
+fn pieces_in(dir: &BackupLocation) -> io::Result<Vec<BackupPiece>> {
+    Ok(dir.list()?.iter().filter_map(|name| name.parse().ok()).collect())
 }
 
-fn write_error(path: &Path) -> impl FnOnce(io::Error) -> BackupSetError {
-    |source| BackupSetError::Write { path: path.into(), source }
+fn write(file: &BackupLocation, bytes: impl Into<Vec<u8>>) -> Result<(), BackupSetError> {
+    file.storage.write(&file.path, bytes.into()).map_err(write_error(file))
+}
+
+fn sync_dir(dir: &BackupLocation) -> Result<(), BackupSetError> {
+    let sync = |path: &Path| File::open(path)?.sync_all();
+    if dir.storage.is_remote() { Ok(()) } else { sync(&dir.path).map_err(write_error(dir)) }
+}
+
+fn write_error(file: &BackupLocation) -> impl FnOnce(io::Error) -> BackupSetError + use<> {
+    let path = file.path.clone();
+    |source| BackupSetError::Write { path, source }
+}
+
+/// Returns a function that attributes an I/O error to a file or directory.
+pub fn io_error(file: &BackupLocation) -> impl FnOnce(io::Error) -> BackupSetError + use<> {
+    let path = file.path.clone();
+    |source| BackupSetError::Io { path, source }
 }

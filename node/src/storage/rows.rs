@@ -256,6 +256,8 @@ pub fn belongs_in_backup(row: &[u8]) -> bool {
         || [VIEW, ACCESS, MIN_REVISION, DAMAGE_COUNT, super::feed_rows::STATE].contains(&row)
 }
 
+/// The time at which the last backup was completed, in milliseconds since 1970.
+pub const LAST_BACKUP: &[u8] = b"last-backup";
 /// The prefix of the rows that record quarantined ranges.
 pub const RANGE: &[u8] = b"range/";
 /// The prefix of the rows that record quarantined keys.

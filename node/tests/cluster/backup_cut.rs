@@ -6,7 +6,7 @@ use atoll_antientropy::Kind;
 use atoll_node::{
     NodeConfig,
     backup::{
-        cut::{BackupError, BackupTransport, ConsistentCut, cancel_interrupted},
+        cut::{BackupError, BackupTransport, ConsistentCut, notify_all},
         restore::{RestorePlan, RestoreScope},
         set::{BackupManifest, BackupSet},
         verify::{FileSelection, RecordSelection, VerifyReport, verify},
@@ -86,10 +86,11 @@ pub(crate) async fn back_up_into(
     before: impl AsyncFn(NodeId, BackupStep),
 ) -> Result<BackupManifest, BackupError<Failure>> {
     let nodes = TestBackupClient { cluster, before };
-    let set = BackupSetWriter::create(dir, cluster.client().next_operation(), previous);
+    let set =
+        BackupSetWriter::create(dir, cluster.client().next_operation(), previous.map(Into::into));
     let set = set.map_err(BackupError::Set)?;
     if let Some(interrupted) = set.interrupted {
-        cancel_interrupted(&nodes, interrupted).await;
+        notify_all(&nodes, interrupted, atoll_wire::BackupStep::Cancel).await;
     }
     let max_pause = Duration::from_millis(500);
     let mut cut = ConsistentCut::take(&nodes, set.backup, without, max_pause).await?;
@@ -117,7 +118,7 @@ pub(crate) async fn back_up(
 /// Restores a node into a real data directory, and returns all rows of its store.
 pub(crate) async fn restore_node(set: &BackupSet, node: NodeId) -> Vec<RowWrite> {
     let dir = tempfile::tempdir().unwrap();
-    let (path, view) = (dir.path().join("node.toml"), set.dir().join("view.json"));
+    let (path, view) = (dir.path().join("node.toml"), set.dir().path.join("view.json"));
     let settings = format!(
         "format = 1\nnode = '{node}'\nlisten = '127.0.0.1:1'\ndata = 'data'\nview = {view:?}\n\
          secret = 'unused'\nca = 'unused'\ncertificate = 'unused'\nkey = 'unused'\n"

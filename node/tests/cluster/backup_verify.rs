@@ -49,8 +49,13 @@ async fn problems_with_rows(
             let mut bytes = vec![0; source.bytes as usize];
             source.file.read_at(&mut bytes, 0).unwrap();
             let (name, checksum) = (source.name, checksum(&bytes));
-            let piece =
-                BackupPiece { file: name.clone(), offset: 0, bytes: bytes.len() as u32, checksum };
+            let piece = BackupPiece {
+                file: name.clone(),
+                offset: 0,
+                bytes: bytes.len() as u32,
+                checksum,
+                stored_in: None,
+            };
             set.store(*node, &piece, bytes).await.unwrap();
             let file =
                 BackupFile { name, bytes: source.bytes, is_replayed: true, pieces: vec![piece] };

@@ -154,6 +154,11 @@ fn load_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, IdentityErr
     })
 }
 
+/// Selects the cryptography for libraries that configure TLS themselves, such as the S3 client.
+pub fn install_default_provider() {
+    drop(rustls::crypto::ring::default_provider().install_default()); // fails only if repeated
+}
+
 #[cfg(test)]
 mod tests {
     use std::{fs, os::unix::fs::PermissionsExt as _};

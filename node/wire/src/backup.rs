@@ -46,6 +46,8 @@ pub enum BackupStep {
     KeepAlive,
     /// Resumes commits and discards the snapshot.
     Cancel,
+    /// Records that the backup is complete, for the metric of its age.
+    Completed,
 }
 
 /// A range of one file of a snapshot.

@@ -21,7 +21,7 @@ use crate::{Launcher, StateDir, Testnet, TestnetNode};
 
 /// Restores all nodes of a testnet, and creates the testnet first if it does not exist.
 pub async fn run(args: &RestoreArgs) -> CliResult<Report> {
-    let set = &BackupSet::open(&args.backup)?;
+    let set = &args.open()?;
     let state_dir = StateDir::find()?;
     let name = args.testnet.as_deref().or(set.manifest().testnet.as_deref());
     let Some(name) = name else {

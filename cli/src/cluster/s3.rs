@@ -1,0 +1,257 @@
+//! Backups in S3-compatible object stores, and the parsing of a backup's location.
+
+use std::{
+    error::Error,
+    io,
+    path::Path,
+    sync::{Arc, LazyLock, mpsc},
+    time::Duration,
+};
+
+use atoll_node::backup::storage::{BackupLocation, BackupStorage};
+use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
+use bytes::Bytes;
+use object_store::{
+    BackoffConfig, Certificate, ClientConfigKey, ClientOptions, ObjectStore as _,
+    ObjectStoreExt as _, RetryConfig,
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey},
+    path::Path as ObjectKey,
+};
+use quick_cache::sync::Cache;
+use tokio::runtime::{Builder, Runtime};
+
+use crate::{CliError, CliResult};
+
+/// The unit in which parts of a piece are fetched and cached.
+const CHUNK_BYTES: u64 = 256 << 10;
+
+/// The number of cached chunks: 256 MiB.
+const CHUNKS_MAX: usize = 1024;
+
+/// The default time limit of a request. It suffices for the concurrent uploads of three nodes over
+/// a link of 10 Mbit/s.
+const REQUEST_TIMEOUT: &str = "2m";
+
+/// A failed request is repeated for up to 20 s.
+const RETRIES: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(200),
+        max_backoff: Duration::from_secs(4),
+        base: 3.0,
+    },
+    max_retries: 10,
+    retry_timeout: Duration::from_secs(20),
+};
+
+/// Runs the requests, because their callers block and may themselves run in a runtime.
+static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
+    let mut builder = Builder::new_multi_thread();
+    builder.thread_name("atoll-s3").enable_all().build().expect("the runtime starts")
+});
+
+/// Interprets an argument as a directory or as `s3://BUCKET/PREFIX`. It sends no request.
+///
+/// # Errors
+/// The argument is a URL with another scheme, or the URL or an `AWS_*` variable is invalid.
+pub fn backup_location(argument: &Path) -> CliResult<BackupLocation> {
+    let text = argument.to_string_lossy();
+    let refused = |reason: &dyn std::fmt::Display| {
+        CliError::refused(format!("cannot use {text} for a backup: {reason}"))
+            .hint("name a directory or s3://BUCKET/PREFIX; see docs/operate/backup.md")
+    };
+    let Some(address) = text.strip_prefix("s3://") else {
+        return match text.split_once(':') {
+            Some((scheme, rest)) if is_url(scheme, rest) => {
+                Err(refused(&"the only supported URLs begin with s3://"))
+            }
+            _ => Ok(argument.into()),
+        };
+    };
+    let (bucket, prefix) = address.split_once('/').unwrap_or((address, ""));
+    let is_bucket_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
+    if bucket.trim_matches('.').is_empty() || !bucket.bytes().all(is_bucket_name) {
+        return Err(refused(&"the name of the S3 bucket is invalid"));
+    }
+    let prefix = ObjectKey::parse(prefix).map_err(|error| refused(&error))?;
+    let store = connect(bucket).map_err(|error| refused(&error))?;
+    let root = format!("s3://{bucket}");
+    let path = format!("{root}/{prefix}").trim_end_matches('/').into();
+    let storage = S3Storage { store, root, chunks: Cache::new(CHUNKS_MAX) };
+    Ok(BackupLocation { storage: Arc::new(storage), path })
+}
+
+/// Returns true if the text before and after the first colon of an argument form a URL, or a
+/// mistyped S3 URL.
+fn is_url(scheme: &str, rest: &str) -> bool {
+    let is_scheme =
+        scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
+    is_scheme && (rest.starts_with('/') || scheme.eq_ignore_ascii_case("s3"))
+}
+
+/// Configures the client of a bucket from the `AWS_*` variables.
+fn connect(bucket: &str) -> Result<AmazonS3, Box<dyn Error>> {
+    atoll_transport::https::install_default_provider();
+    let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket).with_retry(RETRIES);
+    if let Some(path) = std::env::var_os("AWS_CA_BUNDLE") {
+        let bundle = small_file::read(path.as_ref(), VIEW_BYTES_MAX)
+            .map_err(|error| format!("cannot read AWS_CA_BUNDLE: {error}"))?;
+        let trusted = Certificate::from_pem_bundle(&bundle)?.into_iter();
+        let options = trusted.fold(ClientOptions::new(), ClientOptions::with_root_certificate);
+        builder = builder.with_client_options(options);
+    }
+    builder = builder.with_disable_bulk_delete(true); // Not every server supports it.
+    let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
+    if let Some(endpoint) = endpoint.iter().find_map(|key| builder.get_config_value(key)) {
+        let url = reqwest::Url::parse(&endpoint).ok().filter(|url| url.has_host());
+        let url = url.ok_or("AWS_ENDPOINT_URL must be a URL such as https://s3.example.com")?;
+        if url.scheme() == "http" {
+            // A host without trusted CAs can still use such a server.
+            let without_cas = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
+            builder = builder.with_allow_http(true).with_config(without_cas, "true");
+        }
+    }
+    let timeout = std::env::var("AWS_TIMEOUT").unwrap_or_else(|_| REQUEST_TIMEOUT.into());
+    Ok(builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), timeout).build()?)
+}
+
+/// One bucket of an object store.
+#[derive(Debug)]
+struct S3Storage {
+    store: AmazonS3,
+    /// The URL of the bucket.
+    root: String,
+    /// Recently read chunks, by object and number.
+    chunks: Cache<(ObjectKey, u64), Bytes>,
+}
+
+impl S3Storage {
+    /// Runs a request about the object or prefix with this URL, and waits for its result.
+    fn request<T: Send + 'static, F>(
+        &self,
+        path: &Path,
+        request: impl FnOnce(AmazonS3, ObjectKey) -> F,
+    ) -> io::Result<T>
+    where
+        F: Future<Output = object_store::Result<T>> + Send + 'static,
+    {
+        let (request, (sender, result)) =
+            (request(self.store.clone(), self.key(path)?), mpsc::channel());
+        RUNTIME.spawn(async move { drop(sender.send(request.await)) });
+        result.recv().map_err(io::Error::other)?.map_err(|error| match error {
+            object_store::Error::NotFound { .. } => {
+                io::Error::new(io::ErrorKind::NotFound, "the object or its bucket does not exist")
+            }
+            error => io::Error::other(describe(&error)),
+        })
+    }
+
+    fn key(&self, path: &Path) -> io::Result<ObjectKey> {
+        let key = path.strip_prefix(&self.root).map_err(io::Error::other)?;
+        ObjectKey::parse(key.to_string_lossy()).map_err(io::Error::other)
+    }
+}
+
+/// Returns the server's own explanation of a failed request, or else the request and its cause.
+fn describe(error: &object_store::Error) -> String {
+    let text = error.to_string();
+    let element = |name: &str| {
+        let (_, rest) = text.split_once(&format!("<{name}>"))?;
+        Some(rest.split_once(&format!("</{name}>"))?.0)
+    };
+    if let Some((code, message)) = element("Code").zip(element("Message")) {
+        return format!("{code}: {message}");
+    }
+    let first: &dyn Error = error;
+    let cause = std::iter::successors(Some(first), |error| (*error).source()).last();
+    let cause = cause.map(ToString::to_string).filter(|cause| !text.contains(cause));
+    let request = text.split(", max_retries").next().unwrap_or_default();
+    let request = request.trim_start_matches("Generic S3 error: ");
+    cause.map_or(text.clone(), |cause| format!("{request}: {cause}"))
+}
+
+impl BackupStorage for S3Storage {
+    fn is_remote(&self) -> bool {
+        true
+    }
+
+    fn read(&self, path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+        let bytes = self.request(path, async move |store, key| {
+            let object = store.get(&key).await?;
+            match object.meta.size <= bytes_max as u64 {
+                true => Ok(Some(object.bytes().await?)),
+                false => Ok(None),
+            }
+        })?;
+        bytes.map(Vec::from).ok_or_else(|| io::ErrorKind::FileTooLarge.into())
+    }
+
+    fn read_at(&self, path: &Path, mut buffer: &mut [u8], mut offset: u64) -> io::Result<()> {
+        while !buffer.is_empty() {
+            let number = offset / CHUNK_BYTES;
+            let range = number * CHUNK_BYTES..(number + 1) * CHUNK_BYTES;
+            let fetch =
+                || self.request(path, async |store, key| store.get_range(&key, range).await);
+            let chunk = self.chunks.get_or_insert_with(&(self.key(path)?, number), fetch)?;
+            let rest = chunk.get((offset % CHUNK_BYTES) as usize..).filter(|it| !it.is_empty());
+            let rest = rest.ok_or(io::ErrorKind::UnexpectedEof)?;
+            let length = buffer.len().min(rest.len());
+            buffer[..length].copy_from_slice(&rest[..length]);
+            (buffer, offset) = (&mut buffer[length..], offset + length as u64);
+        }
+        Ok(())
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.request(dir, async |store, prefix| {
+            let listing = store.list_with_delimiter(Some(&prefix)).await?;
+            let objects = listing.objects.into_iter().map(|object| object.location);
+            // Some tools create an empty object for a directory.
+            let keys = objects.chain(listing.common_prefixes).filter(|key| *key != prefix);
+            Ok(keys.filter_map(|key| key.filename().map(str::to_owned)).collect())
+        })
+    }
+
+    fn write(&self, path: &Path, bytes: Vec<u8>) -> io::Result<()> {
+        self.request(path, async |store, key| store.put(&key, bytes.into()).await.map(drop))
+    }
+
+    fn remove(&self, path: &Path) -> io::Result<()> {
+        // A directory is not an object, and a request without a key would address the bucket.
+        if self.key(path)?.as_ref().is_empty() {
+            return Ok(());
+        }
+        match self.request(path, async |store, key| store.delete(&key).await) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn urls_other_than_s3_are_refused_and_paths_with_colons_are_directories() {
+        for url in [
+            "gs://b/x",
+            "https://host/b",
+            "file:///tmp/x",
+            "S3://b/x",
+            "s3a://b",
+            "s3:/b/x",
+            "s3:b",
+            "s3://",
+            "s3:///x",
+            "s3://b/../x",
+            "s3://b/a//x",
+            "s3://key:secret@b/x",
+            "host:/srv/x",
+        ] {
+            assert!(backup_location(Path::new(url)).is_err(), "{url}");
+        }
+        for dir in ["monday", "2026-12-20T10:05", "./s3://b", "/backups/a://b"] {
+            assert!(!backup_location(Path::new(dir)).unwrap().storage.is_remote(), "{dir}");
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! A series of backups, which `atoll cluster backup --keep` maintains.
+//!
+//! The backups are the subdirectories `backup-000001`, `backup-000002` and so on. Their order does
+//! not depend on a clock. Each is incremental on the newest complete one before it.
+
+use std::collections::BTreeSet;
+
+use atoll_node::backup::{
+    set::{BackupSet, BackupSetError, FILE_LIST, MANIFEST, VIEW},
+    storage::BackupLocation,
+    writer::{INCOMPLETE, io_error, node_dirs},
+};
+use atoll_ring::ClusterId;
+
+use crate::{CliError, CliResult};
+
+const PREFIX: &str = "backup-";
+
+/// The directory of a series, and the backup that is being added to it.
+pub(super) struct BackupSeries {
+    dir: BackupLocation,
+    cluster: ClusterId,
+    /// The earlier backups, newest first, including incomplete and partly deleted ones.
+    earlier: Vec<BackupLocation>,
+    /// The directory of the new backup.
+    pub next: BackupLocation,
+    /// The newest complete backup.
+    pub previous: Option<BackupLocation>,
+}
+
+/// Returns the numbers of the backups in a series, newest first.
+fn numbers(names: &[String]) -> Vec<u32> {
+    let parse = |name: &String| {
+        name.strip_prefix(PREFIX)?.parse().ok().filter(|number| name_of(*number) == *name)
+    };
+    BTreeSet::from_iter(names.iter().filter_map(parse)).into_iter().rev().collect()
+}
+
+fn name_of(number: u32) -> String {
+    format!("{PREFIX}{number:06}")
+}
+
+/// Returns the newest complete backup in `dir`, if that is a series.
+pub(super) fn newest_complete(dir: &BackupLocation) -> Option<BackupSet> {
+    let numbers = numbers(&dir.list().ok()?);
+    numbers.into_iter().find_map(|number| BackupSet::open(dir.join(name_of(number))).ok())
+}
+
+fn check_cluster(set: &BackupSet, cluster: ClusterId) -> CliResult<()> {
+    if set.manifest().cluster == cluster {
+        return Ok(());
+    }
+    let message = format!("{} is a backup of another cluster", set.dir());
+    Err(CliError::refused(message).hint("use one directory for each cluster"))
+}
+
+impl BackupSeries {
+    /// Chooses the directory of the next backup of a cluster. An interrupted one is resumed.
+    pub(super) fn open(dir: BackupLocation, cluster: ClusterId) -> CliResult<BackupSeries> {
+        let names = dir.list().map_err(io_error(&dir))?;
+        if names.iter().any(|name| name == MANIFEST || name == INCOMPLETE) {
+            return Err(CliError::refused(format!("{dir} is a single backup, not a series"))
+                .hint("with --keep, name the directory that is to contain the backups"));
+        }
+        let previous = newest_complete(&dir);
+        previous.iter().try_for_each(|set| check_cluster(set, cluster))?;
+        let mut numbers = numbers(&names);
+        let mut next = numbers.first().map_or(1, |newest| newest.saturating_add(1));
+        if let Some(newest) = numbers.first().map(|newest| dir.join(name_of(*newest))) {
+            let names = newest.list().map_err(io_error(&newest))?;
+            let has = |wanted| names.iter().any(|name| name == wanted);
+            if has(INCOMPLETE) && !has(MANIFEST) {
+                next = numbers.remove(0);
+            }
+        }
+        Ok(BackupSeries {
+            earlier: numbers.into_iter().map(|number| dir.join(name_of(number))).collect(),
+            next: dir.join(name_of(next)),
+            previous: previous.map(|set| set.dir().clone()),
+            dir,
+            cluster,
+        })
+    }
+
+    /// Deletes all but the newest `keep` backups, of which the first is the one just completed.
+    /// Pieces to which another backup refers remain. Returns the deleted backups.
+    ///
+    /// Each manifest is deleted first, so a partly deleted backup does not appear complete. The next
+    /// call continues an interrupted one.
+    pub(super) fn prune(&self, keep: u32) -> CliResult<Vec<String>> {
+        let (mut kept, mut expired, mut deleted) = (1, Vec::new(), Vec::new());
+        for backup in &self.earlier {
+            let set = BackupSet::open(backup.clone());
+            set.iter().try_for_each(|set| check_cluster(set, self.cluster))?;
+            match set {
+                Err(BackupSetError::Incomplete { .. }) => expired.push(backup),
+                Ok(_) if kept < keep => kept += 1,
+                // A backup whose state is unknown must not displace a good one.
+                Err(error) if kept < keep => return Err(error.into()),
+                Ok(_) | Err(_) => {
+                    deleted.push(backup.to_string());
+                    expired.push(backup);
+                }
+            }
+        }
+        // Backups that were taken without --keep may refer to those of the series too.
+        let mut needed = BTreeSet::new();
+        let names = self.dir.list().map_err(io_error(&self.dir))?;
+        for backup in names.iter().map(|name| self.dir.join(name)) {
+            if !backup.storage.is_remote() || expired.iter().any(|old| old.path == backup.path) {
+                continue;
+            }
+            let set = match BackupSet::open(backup) {
+                Err(BackupSetError::Incomplete { .. }) => continue,
+                set => set?,
+            };
+            for node in set.nodes() {
+                let pieces = set.files(node)?.into_iter().flat_map(|file| file.pieces);
+                needed.extend(pieces.map(|piece| piece.location(set.dir(), node).path));
+            }
+        }
+        let remove = |file: BackupLocation| file.remove().map_err(io_error(&file));
+        for backup in &expired {
+            remove(backup.join(MANIFEST))?;
+        }
+        for backup in expired {
+            for (node, pieces) in node_dirs(backup).map_err(io_error(backup))? {
+                let files = pieces.iter().map(|piece| piece.location(backup, node));
+                files.filter(|file| !needed.contains(&file.path)).try_for_each(remove)?;
+                remove(backup.join(node).join(FILE_LIST))?;
+                drop(backup.join(node).remove()); // has no effect unless it is empty
+            }
+            [VIEW, INCOMPLETE].map(|name| backup.join(name)).into_iter().try_for_each(remove)?;
+            drop(backup.remove());
+        }
+        Ok(deleted)
+    }
+}
