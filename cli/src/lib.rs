@@ -64,6 +64,7 @@ mod statements;
 mod status;
 mod steps;
 mod supervisor;
+mod top;
 mod transfer;
 mod tx;
 mod watch;
@@ -180,6 +181,8 @@ processes of a testnet, run `atoll testnet status`.
 A node or client certificate that expires within 30 days produces a warning but does not affect the
 exit code. Renew it with `atoll cluster renew`; for a testnet, run `atoll testnet down` and `up`.")]
     Status,
+    /// Show the busiest buckets and keys, the largest keys and the slow requests
+    Top(top::TopArgs),
     /// Show partition ownership and manage data movement
     #[command(subcommand)]
     Ring(ring::RingCommand),
@@ -271,6 +274,7 @@ async fn dispatch(command: AtollCommand, cx: &Context) -> CliResult<Report> {
         AtollCommand::Console(args) => console::run(args, cx).boxed_local(),
         AtollCommand::Cluster(command) => cluster::run(command, cx).boxed_local(),
         AtollCommand::Status => status::run(cx).boxed_local(),
+        AtollCommand::Top(args) => top::run(args, cx).boxed_local(),
         AtollCommand::Node(command) => return Err(program::exec_server(&command)),
         AtollCommand::Testnet | AtollCommand::Bench | AtollCommand::Tune => {
             return Err(program::exec_tools());

@@ -220,6 +220,9 @@ pub(crate) fn describe_action(
         },
         Request::Faults(body) if body.list.is_some() => "inject faults".into(),
         Request::RepairRun(body) if body.accept_loss => "accept data loss for corrupt keys".into(),
+        Request::Activity(body) => {
+            format!("set the slow-request threshold to {} ms", body.slow_threshold_ms?)
+        }
         Request::Dump(_) => "dump raw states".into(),
         Request::Backup(body) if body.step == atoll_wire::BackupStep::Prepare => "back up".into(),
         _ => return None,

@@ -15,6 +15,7 @@ use atoll_ring::{Address, Datacenter, NodeId, ReplicaCounts};
 use atoll_transport::{
     CongestionControl, IdentityError,
     identity::check_private,
+    memory_limit,
     small_file::{self, SETTINGS_BYTES_MAX},
 };
 use atoll_wire::limits::TIMEOUT_MS_MAX;
@@ -46,6 +47,9 @@ pub const CLOCK_BOUND: Duration = Duration::from_millis(500);
 /// Default number of reads per second that a node checks for staleness. In a minute, that detects a
 /// fraction of stale reads of one in a thousand.
 pub const STALENESS_SAMPLES: u32 = 100;
+
+/// Default duration from which a request is logged: a tenth of the default timeout.
+pub const SLOW_REQUEST_THRESHOLD: Duration = Duration::from_millis(100);
 
 /// Default time limit of a drain. It ends before the 30 s after which Kubernetes kills a pod.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(20);
@@ -190,6 +194,10 @@ pub struct NodeConfig {
     /// A single thread uses the least CPU time per request. Use fewer threads than cores if other
     /// programs share the machine.
     pub threads: Option<NonZeroUsize>,
+    /// The memory limit of the process in bytes. `None` derives it from the container's limit.
+    pub memory_limit: Option<usize>,
+    /// The initial threshold of the slow-request log.
+    pub slow_request_threshold: Duration,
     /// The congestion controller of all connections.
     pub congestion_control: CongestionControl,
     /// The behavior after a start if a replica is unreachable.
@@ -307,6 +315,13 @@ struct NodeConfigFile {
     drain_timeout: Option<Duration>,
     /// The number of request threads, 1 to 255. Default: one per core.
     threads: Option<usize>,
+    /// The memory that the process may use, including its gateways, such as `4GiB`; at least
+    /// `192MiB`. Caches, buffers and queues are sized from it, and near it the node admits fewer
+    /// requests. Default: three quarters of the container's limit, or of the machine's memory.
+    memory_limit: Option<byte_unit::Byte>,
+    /// The duration from which a client's request is logged. `atoll top --slow-threshold` changes
+    /// it until the next start. Default: `100ms`.
+    slow_request_threshold: Option<Duration>,
     /// The algorithm that limits the rate at which the node sends. `bbr` is much faster on long
     /// links that lose packets, but overloads narrow ones. Default: `cubic`.
     congestion_control: Option<CongestionControl>,
@@ -483,6 +498,10 @@ impl NodeConfig {
             Some(ms) => Duration::from_millis(ms),
             None => CLOCK_BOUND,
         };
+        let memory_limit = file.memory_limit.map(|size| size.as_u64() as usize);
+        if memory_limit.is_some_and(|bytes| bytes < memory_limit::LIMIT_BYTES_MIN) {
+            return Err("memory_limit must be at least 192MiB".into());
+        }
         let listen = addresses::listen(file.listen)?;
         let is_advertise_guessed = file.advertise.is_none() && listen[0].ip().is_unspecified();
         let advertise = addresses::advertise(listen[0], file.advertise)?;
@@ -509,6 +528,8 @@ impl NodeConfig {
             clock_bound,
             drain_timeout,
             threads: file.threads.map(threads).transpose()?,
+            memory_limit,
+            slow_request_threshold: file.slow_request_threshold.unwrap_or(SLOW_REQUEST_THRESHOLD),
             congestion_control: file.congestion_control.unwrap_or_default(),
             unverified_start: file.unverified_start.unwrap_or_default(),
             log: file.log,
@@ -585,6 +606,8 @@ mod tests {
             ("format = 1", "format = 1\nthreads = 0", "one per core"),
             ("format = 1", "format = 1\nthreads = 4000", "1 to 255"),
             ("format = 1", "format = 1\nunverified_start = \"yes\"", "`serve` or `wait`"),
+            ("format = 1", "format = 1\nmemory_limit = 512", "at least 192MiB"),
+            ("format = 1", "format = 1\nmemory_limit = \"much\"", "such as 512MiB"),
             ("format = 1", "format = 1\nscrub_days = 0", "scrub_days"),
             ("format = 1", "format = 1\nscrub_days = 0.5", "scrub_days"),
             ("format = 1", "format = 1\nclock_bound_ms = 0", "clock_bound_ms"),

@@ -51,8 +51,9 @@ use crate::{
         trees::TreeName,
     },
     request::{
-        fair_share::FairShares, hedge::HedgePolicy, load_shedding::LoadShedder,
-        outcomes::RequestOutcomes, stats::RequestStats, trace::Traces,
+        bucket_activity::BucketActivity, fair_share::FairShares, hedge::HedgePolicy,
+        load_shedding::LoadShedder, outcomes::RequestOutcomes, slow_log::SlowLog,
+        stats::RequestStats, trace::Traces,
     },
     staleness::{VoteCollector, poller},
     storage::{StoreError, commit::CommitQueue, disk_space, meta, rows},
@@ -63,13 +64,16 @@ use crate::{
 };
 
 mod access;
+mod activity;
 mod gateways;
 mod heartbeat;
 mod history;
+mod measurement;
 mod metrics;
 mod monitor;
 mod requests;
 mod restart;
+mod survey;
 mod views;
 
 pub use metrics::metric_descriptions;
@@ -134,7 +138,11 @@ pub struct Node {
     request_stats: Arc<RequestStats>,
     history: parking_lot::Mutex<history::History>,
     gateways: gateways::GatewayDirectory,
-    request_outcomes: Arc<RequestOutcomes>,
+    request_outcomes: RequestOutcomes,
+    bucket_activity: BucketActivity,
+    slow_log: SlowLog,
+    surveys: Arc<survey::Surveys>,
+    resource_readings: activity::ResourceReadings,
     load_shedder: Arc<LoadShedder>,
     fair_shares: crate::threads::PerThread<Arc<FairShares>>,
     /// True if scopes take locks, so that an embedded gateway may run requests on its threads.
@@ -246,6 +254,8 @@ impl Node {
         let node = Arc::new_cyclic(|node: &Weak<Node>| Node {
             membership: Arc::new(Membership::new(&replica, log.clone(), node.clone())),
             started: clock.now(),
+            bucket_activity: BucketActivity::new(clock.now()),
+            resource_readings: std::array::from_fn(|_| (clock.now(), Default::default())).into(),
             cluster,
             replica,
             permissions,
@@ -260,7 +270,9 @@ impl Node {
             tasks,
             traces,
             request_stats,
-            request_outcomes: Arc::default(),
+            request_outcomes: Default::default(),
+            slow_log: Default::default(),
+            surveys: Arc::default(),
             load_shedder,
             fair_shares: Default::default(),
             uses_locks: crate::threads::uses_locks(),

@@ -104,6 +104,7 @@ pub(crate) struct LocalReplica {
     pub(crate) changes: change_log::ChangeLog,
     pub(crate) feed: feed::FeedIndex,
     pub(crate) freshness: freshness::Freshness,
+    replicate_permits: tokio::sync::Semaphore,
     orphans: Mutex<OrphanedRows>,
     corrupt: AtomicU64,
     collected: AtomicU64,
@@ -151,6 +152,9 @@ impl LocalReplica {
             disk,
             traces,
             pacer,
+            replicate_permits: tokio::sync::Semaphore::new(
+                replicate_handler::IN_FLIGHT_KIB_WITHOUT_MEMORY,
+            ),
             lifecycle,
             buckets,
         })

@@ -7,11 +7,13 @@ use std::time::Duration;
 use atoll_wire::{BucketId, Envelope, Failure, Reply, limits::TIMEOUT_MS_MAX};
 use tokio::time::Instant;
 
+pub(crate) mod bucket_activity;
 pub(crate) mod fair_share;
 pub(crate) mod hedge;
 pub(crate) mod load_shedding;
 pub(crate) mod outcomes;
 pub(crate) mod peer_latency;
+pub(crate) mod slow_log;
 pub(crate) mod stats;
 pub(crate) mod trace;
 

@@ -46,6 +46,7 @@ use crate::{
 mod addresses;
 pub(crate) mod bootstrap;
 mod history_file;
+mod memory;
 pub(crate) mod recovery;
 
 /// The reason that a node failed to start or had to stop.
@@ -157,7 +158,9 @@ pub fn run(
     let cores = std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let threads =
         config.threads.unwrap_or(cores.min(NonZeroUsize::new(THREADS_MAX).expect("not 0")));
-    tracing::info!(threads, cores, "node process started");
+    memory::limit(config.memory_limit).map_err(NodeRunError::Threads)?;
+    let memory_limit_mib = atoll_transport::memory_limit::get().map(|bytes| bytes >> 20);
+    tracing::info!(threads, cores, memory_limit_mib, "node process started");
     crate::storage::directory::raise_open_file_limit();
     let has_gateway = config.server.http.is_some() || config.server.redis.is_some();
     let serving = serve(config, first_start, faults, monitor, stop).boxed_local();
@@ -271,6 +274,7 @@ async fn serve(
     .await
     .map_err(|error| storage_failed(store.clone(), error))?;
     directory.commit_identity()?;
+    node.set_slow_threshold(config.slow_request_threshold);
     node.attach_monitor(monitor.clone());
     let applied = apply_and_follow(&node, &config).await;
     applied.map_err(|error| storage_failed(store.clone(), error))?;

@@ -16,6 +16,7 @@
 //! - [`directory`]: the other files in the data directory
 //! - [`crate::testing::damage`]: deliberate corruption of those files
 
+pub use atoll_engine::EngineStats;
 use bytes::Bytes;
 
 pub(crate) mod causal_cache;
@@ -143,6 +144,11 @@ pub trait Store: Send + Sync {
     /// Returns the size of the record cache in bytes.
     fn cache_bytes(&self) -> u64 {
         0
+    }
+
+    /// Returns the state of the engine's background work.
+    fn engine_stats(&self) -> EngineStats {
+        EngineStats::default()
     }
 
     /// Durably discards corrupt data; see [`atoll_engine::Engine::resolve_damage`]. Unknown IDs are

@@ -196,6 +196,7 @@ async fn call(link: &Link, request: &Request) -> Result<Reply, String> {
         trace: false,
         role: Role::Operator,
         may_release: false,
+        traceparent: None,
     };
     match link.call(Channel::Control, &envelope, request).await {
         Ok((_, reply)) => Ok(reply),

@@ -98,10 +98,12 @@ const THREADS: &str = "ATOLL_THREADS";
 
 /// The `ATOLL_*` variables that the processes of a testnet inherit. Any other belongs to the user's
 /// application, or like `ATOLL_DATA` to a different node on this host.
-const INHERITED: [&str; 6] = [
+const INHERITED: [&str; 8] = [
     "ATOLL_HOME",
     "ATOLL_LOG",
     THREADS,
+    "ATOLL_MEMORY_LIMIT",
+    "ATOLL_SLOW_REQUEST_THRESHOLD",
     "ATOLL_UNVERIFIED_START",
     "ATOLL_GC_PERIOD",
     "ATOLL_RECOVERY_DELAY",

@@ -74,7 +74,8 @@ fn settings_page_is_current() {
          An unknown key, flag or `ATOLL_*` variable is an error. A node ignores the variables of\n\
          `atoll` and those that Kubernetes defines for a Service, such as `ATOLL_SERVICE_HOST`.\n\
          `atoll serve` also reads `ATOLL_LOG` and `ATOLL_LOG_FORMAT`. The nodes of a testnet\n\
-         inherit only the settings `log`, `threads` and `unverified_start`.\n\n{}\n\
+         inherit only the settings `log`, `memory_limit`, `slow_request_threshold`, `threads` and\n\
+         `unverified_start`.\n\n{}\n\
          ## Client profile\n\n\
          `--cluster` or `ATOLL_CLUSTER` selects a `profile.toml`, whose first five settings are\n\
          required. `ATOLL_SEEDS=HOST:PORT,...` supplies additional seeds for one command.\n\

@@ -35,6 +35,14 @@ pub use timers::TimerArgs;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+/// The options with which the allocator returns free memory at once and uses no huge pages. With
+/// its defaults, a busy node is up to twice as large. It reads them only when the process starts.
+const FRUGAL_ALLOCATOR: [(&str, &str); 2] =
+    [("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")];
+
+/// The memory limit below which a node uses those options.
+const FRUGAL_BELOW_BYTES: usize = 1 << 30;
+
 /// Runs `main` on `runtime`.
 ///
 /// The scheduler's loop is compiled into the crate that calls [`Runtime::block_on`]. This function
@@ -126,24 +134,33 @@ pub fn run(command: NodeCommand) -> ExitCode {
     if let Err(error) = logging::init(config.log.as_deref()) {
         return report(EXIT_REFUSED, &error);
     }
+    let limit = config.memory_limit.or_else(atoll_transport::memory_limit::detect);
+    if limit.is_some_and(|bytes| bytes < FRUGAL_BELOW_BYTES)
+        && std::env::var_os(FRUGAL_ALLOCATOR[0].0).is_none()
+    {
+        let error = restart(&FRUGAL_ALLOCATOR);
+        tracing::warn!(%error, "the allocator keeps its defaults, and may exceed the memory limit");
+    }
     config.timers = timers.timers();
     config.simulated_wan = timers.simulated_wan;
     match supervise::run(config, first_start, faults) {
         Ok(()) => ExitCode::SUCCESS,
         Err(supervise::ServerError::Node(NodeRunError::Superseded)) => {
-            report(EXIT_OTHER, &restart())
+            report(EXIT_OTHER, &restart(&[]))
         }
         Err(error) => report(error.exit_code(), &error),
     }
 }
 
-/// Replaces the process with a new one that has the same arguments. Returns only on failure.
-fn restart() -> std::io::Error {
+/// Replaces the process with a new one that has the same arguments and further variables.
+/// Returns only on failure.
+fn restart(variables: &[(&str, &str)]) -> std::io::Error {
     use std::os::unix::process::CommandExt as _;
     let mut arguments = std::env::args_os();
     let name = arguments.next().unwrap_or_default();
     let program = std::env::current_exe().ok().filter(|path| path.exists());
-    let error = std::process::Command::new(program.unwrap_or(name.into())).args(arguments).exec();
+    let mut command = std::process::Command::new(program.unwrap_or(name.into()));
+    let error = command.args(arguments).envs(variables.iter().copied()).exec();
     std::io::Error::other(format!("cannot restart the node: {error}"))
 }
 

@@ -1,6 +1,6 @@
 //! The monitoring port: `/livez`, `/readyz` and `/metrics` over plain HTTP.
 //!
-//! It requires no token and accepts any `Host`, so it reveals no keys, values, bucket names or user
+//! It requires no token and accepts any `Host`, so it reveals no keys, values or user
 //! names. A connection carries one request. At the connection limit the oldest one is closed, so
 //! idle connections cannot keep a probe out.
 

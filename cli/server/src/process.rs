@@ -50,6 +50,9 @@ const MISSED_PINGS_MAX: u32 = 30;
 /// default scrape timeout of Prometheus.
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The interval at which a process that is not ready repeats the reason in its log.
+const NOT_READY_REPEAT_SECONDS: u64 = 10;
+
 /// The reason why a process cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ProcessError {
@@ -105,6 +108,7 @@ impl Process {
             let signals = [signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?];
             tokio::spawn(process.clone().follow_signals(signals, drain_delay));
             tokio::spawn(process.clone().feed_watchdog());
+            tokio::spawn(process.clone().log_until_ready());
             if let Some(MonitoringAddress { address, .. }) = monitoring {
                 tokio::spawn(monitoring::serve(process.clone(), address, socket));
             }
@@ -253,6 +257,22 @@ impl Process {
         next_signal(&mut signals).await;
         tracing::warn!("received a second signal; exiting without finishing the drain");
         std::process::exit(0);
+    }
+
+    /// Logs what the starting process is waiting for, when that changes and periodically.
+    async fn log_until_ready(self: Arc<Self>) {
+        let mut logged = String::new();
+        for seconds in 1u64.. {
+            sleep(Duration::from_secs(1)).await;
+            let Some(activity) = self.starting.lock().clone().filter(|_| !self.is_draining())
+            else {
+                return;
+            };
+            if activity != logged || seconds.is_multiple_of(NOT_READY_REPEAT_SECONDS) {
+                tracing::info!(seconds, "not ready: {activity}");
+                logged = activity;
+            }
+        }
     }
 
     async fn feed_watchdog(self: Arc<Self>) {

@@ -7,6 +7,7 @@ use std::{cmp::Ordering, collections::BTreeSet, time::Duration};
 
 use atoll_client::{NodeId, NodeStatus, View};
 use atoll_output::buckets::BucketWarning;
+pub use atoll_output::format::format_bytes;
 use atoll_ring::{MemberState, NodeShare, RebalancePlan, Transition};
 use serde::Serialize;
 
@@ -221,23 +222,6 @@ fn alteration_warnings(view: &View, plan: &RebalancePlan) -> Vec<String> {
         }
     }
     warnings.into_iter().collect()
-}
-
-/// Formats a size in binary units.
-#[expect(clippy::cast_precision_loss, reason = "three digits are shown")]
-pub fn format_bytes(bytes: u64) -> String {
-    const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
-    let mut value = bytes as f64 / 1024.0;
-    let mut unit = 0;
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    if value < 10.0 {
-        format!("{value:.1} {}", UNITS[unit])
-    } else {
-        format!("{value:.0} {}", UNITS[unit])
-    }
 }
 
 /// Formats a duration with no more precision than an estimate has.

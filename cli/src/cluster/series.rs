@@ -85,8 +85,8 @@ impl BackupSeries {
     /// Deletes all but the newest `keep` backups, of which the first is the one just completed.
     /// Pieces to which another backup refers remain. Returns the deleted backups.
     ///
-    /// Each manifest is deleted first, so a partly deleted backup does not appear complete. The next
-    /// call continues an interrupted one.
+    /// Each manifest is deleted first, so a partly deleted backup does not appear complete. The
+    /// next call continues an interrupted one.
     pub(super) fn prune(&self, keep: u32) -> CliResult<Vec<String>> {
         let (mut kept, mut expired, mut deleted) = (1, Vec::new(), Vec::new());
         for backup in &self.earlier {

@@ -34,6 +34,9 @@ pub async fn serve(args: ServeArgs, cx: &Context) -> CliResult<Report> {
         }
         Some(MonitoringListen::Off) | None => None,
     };
+    atoll_transport::memory_limit::detect()
+        .into_iter()
+        .for_each(atoll_transport::memory_limit::set);
     let process =
         Process::start(monitoring, settings.drain_delay).map_err(|error| match &error {
             ProcessError::Listen { source, .. } => {

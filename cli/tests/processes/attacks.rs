@@ -69,6 +69,7 @@ impl Attacker {
             trace: false,
             role,
             may_release: false,
+            traceparent: None,
         };
         let call = link.call(Channel::Request, &envelope, request);
         let response = tokio::time::timeout(Duration::from_secs(5), call).await;

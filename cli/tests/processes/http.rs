@@ -15,6 +15,7 @@ use crate::testnet::{ProcessTestnet, until};
 mod lifecycle;
 mod logs;
 mod rows;
+mod top;
 
 /// The address of a testnet's HTTP gateway and a token for it.
 pub struct HttpTestClient {

@@ -85,6 +85,17 @@ impl ProcessTestnet {
         ProcessTestnet::start(nodes, base_port, 1024, &SHORT_TIMERS, &["--allow-faults"])
     }
 
+    /// Starts nodes that keep their tombstones.
+    pub fn up_without_collection(nodes: u32, base_port: u16) -> ProcessTestnet {
+        ProcessTestnet::start(
+            nodes,
+            base_port,
+            16,
+            &[("ATOLL_GC_PERIOD", "1h")],
+            &["--allow-faults"],
+        )
+    }
+
     /// Starts nodes with the given environment variables.
     pub fn up_with(nodes: u32, base_port: u16, environment: &[(&str, &str)]) -> ProcessTestnet {
         ProcessTestnet::start(nodes, base_port, 1024, environment, &[])

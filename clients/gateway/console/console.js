@@ -7,11 +7,13 @@ import { explorePage } from "./explore.js";
 import { capitalize } from "./format.js";
 import { freshnessPage } from "./freshness.js";
 import { keyPage } from "./key.js";
+import { topPage } from "./top.js";
 
 /** Each function renders a page into an element and may return a cleanup function. */
 const PAGES = {
   explore: explorePage,
   cluster: clusterPage,
+  top: topPage,
   freshness: freshnessPage,
   key: keyPage,
 };

@@ -19,6 +19,7 @@ use std::{
     },
 };
 
+use atoll_transport::memory_limit::MemoryShare;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -72,11 +73,12 @@ impl Pool {
 
     pub(crate) fn capacity(self) -> usize {
         match self {
-            Pool::RequestBytes => 128 << 20,
-            Pool::ResponseBytes => 256 << 20,
-            Pool::RedisBytes => 512 << 20,
+            Pool::RequestBytes => MemoryShare::HTTP_REQUESTS.bytes(),
+            Pool::ResponseBytes => MemoryShare::HTTP_RESPONSES.bytes(),
+            Pool::RedisBytes => MemoryShare::REDIS_BUFFERS.bytes(),
             Pool::Streams => 1000,
-            Pool::Requests => 512,
+            // A request may bring a response of a megabyte, for which there is no memory yet.
+            Pool::Requests => (MemoryShare::HTTP_RESPONSES.bytes() >> 17).min(512),
         }
     }
 
@@ -166,8 +168,10 @@ impl Quotas {
     /// Returns the quotas of this process. Its gateways share them, because they share its file
     /// descriptors, memory and connections to the cluster.
     pub(crate) fn of_process() -> &'static Arc<Quotas> {
-        static QUOTAS: LazyLock<Arc<Quotas>> =
-            LazyLock::new(|| Quotas::new(connections::limit_of_process()));
+        static QUOTAS: LazyLock<Arc<Quotas>> = LazyLock::new(|| {
+            let by_memory = MemoryShare::GATEWAY_CONNECTIONS.bytes() / FREE_BYTES;
+            Quotas::new(connections::limit_of_process().min(by_memory))
+        });
         &QUOTAS
     }
 

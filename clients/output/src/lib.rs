@@ -12,6 +12,7 @@
 //! | [`lock`], [`log`] | `atoll.lock/v1`, `log-append`, `log-trim`, `log-entry` and `log-page` |
 //! | [`feed`] | `atoll.changes/v1` |
 //! | [`explain`], [`status`], [`ring`], [`moves`], [`buckets`] | cluster state |
+//! | [`top`] | `atoll.top/v1` |
 //! | [`traffic`] | the staleness of the real reads of a bucket |
 //!
 //! The benchmark's reports and the web console share [`chart`], [`freshness`] and [`mod@format`].
@@ -39,6 +40,7 @@ pub mod receipt;
 pub mod ring;
 pub mod rows;
 pub mod status;
+pub mod top;
 pub mod traffic;
 pub mod vector_clock;
 

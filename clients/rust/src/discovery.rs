@@ -238,6 +238,7 @@ fn bootstrap_envelope(role: Role) -> Envelope {
         trace: false,
         role,
         may_release: false,
+        traceparent: None,
     }
 }
 

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use atoll_wire::{
-    Reply, Request,
+    BucketId, Reply, Request,
+    activity::{ActivityQuery, ActivityReport},
     history::{HistoryQuery, HistoryReport},
 };
 use bytes::Bytes;
@@ -25,6 +26,28 @@ impl Client {
         match self.send(&Bytes::new(), &Request::History(query), &options).await? {
             (_, Reply::History(report)) => Ok(report),
             (node, _) => Err(invalid_reply(node, "expected a history")),
+        }
+    }
+
+    /// Returns the recent activity of a node in those of `buckets` that this client may read. An
+    /// operator may first set the threshold of the node's slow-request log, in milliseconds.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn node_activity(
+        &self,
+        node: NodeId,
+        buckets: &[BucketId],
+        slow_threshold_ms: Option<u32>,
+        timeout: Duration,
+    ) -> Result<ActivityReport, RequestError> {
+        let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
+        let buckets = buckets.iter().flat_map(|bucket| bucket.0).collect();
+        let query = Request::Activity(ActivityQuery { slow_threshold_ms, buckets });
+        match self.send(&Bytes::new(), &query, &options).await? {
+            (node, Reply::Activity(reply)) => postcard::from_bytes(&reply.report)
+                .map_err(|error| invalid_reply(node, &format!("malformed report: {error}"))),
+            (node, _) => Err(invalid_reply(node, "expected a report of activity")),
         }
     }
 }

@@ -210,11 +210,19 @@ impl<'a> OperationShard<'a> {
                 &[]
             }
         };
-        let Options { bucket, via, bypass_throttle, quorum, .. } = change.options.clone();
+        let Options { bucket, via, bypass_throttle, quorum, traceparent, .. } =
+            change.options.clone();
         let quorum = QuorumRequest { datacenter: quorum.datacenter, ..QuorumRequest::default() };
         OperationShard {
             client: change.client,
-            options: Options { bucket, via, bypass_throttle, quorum, ..Options::default() },
+            options: Options {
+                bucket,
+                via,
+                bypass_throttle,
+                quorum,
+                traceparent,
+                ..Options::default()
+            },
             deadline: change.deadline,
             key: operation_shard_key(operation, key),
             id: entry_id(operation, key),

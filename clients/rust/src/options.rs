@@ -69,6 +69,9 @@ pub struct Options {
     /// If true, the nodes record each step of the request and return the trace in the receipt.
     /// Default: false.
     pub trace: bool,
+    /// The W3C trace context of the caller, which a node writes to its slow-request log if the
+    /// request is slow. Default: none.
+    pub traceparent: Option<atoll_wire::activity::TraceParent>,
     /// If true, the request is sent even while the nodes reject most of this client's requests as
     /// overloaded. Default: false, so it may fail with
     /// [`RequestError::Throttled`](crate::RequestError::Throttled).

@@ -262,6 +262,7 @@ impl Client {
                 trace: options.trace,
                 role,
                 may_release: is_movable && !must_wait,
+                traceparent: options.traceparent,
             };
             let link = match self.link_for(node, options) {
                 Ok(link) => link,

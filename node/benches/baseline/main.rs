@@ -324,6 +324,7 @@ async fn exchange(link: &Arc<Link>, value: &Bytes, concurrency: u32) {
                 trace: false,
                 role: Role::Node,
                 may_release: false,
+                traceparent: None,
             };
             link.call(Channel::Request, &envelope, &request).await.expect("the loopback works");
         });

@@ -114,6 +114,7 @@ fn request(value: &Bytes) -> (Envelope, Request) {
         trace: false,
         role: Role::Client,
         may_release: false,
+        traceparent: None,
     };
     let key = Bytes::from_static(b"user:0000000001");
     (envelope, Request::Write(WriteRequest::put(key, QuorumRequest::default(), value.clone())))

@@ -41,12 +41,18 @@ impl Weighter<BlockId, Arc<[u8]>> for BlockWeighter {
 
 impl Default for BlockCache {
     fn default() -> Self {
-        let blocks = Cache::with_weighter(BYTES_MAX / BLOCK_BYTES, BYTES_MAX as u64, BlockWeighter);
-        BlockCache { blocks, offers: AtomicUsize::new(0) }
+        BlockCache::new(BYTES_MAX)
     }
 }
 
 impl BlockCache {
+    /// Creates a cache of at most `bytes`.
+    pub fn new(bytes: usize) -> BlockCache {
+        let bytes = bytes.min(BYTES_MAX);
+        let blocks = Cache::with_weighter(bytes / BLOCK_BYTES, bytes as u64, BlockWeighter);
+        BlockCache { blocks, offers: AtomicUsize::new(0) }
+    }
+
     pub fn get(&self, id: BlockId) -> Option<Arc<[u8]>> {
         self.blocks.get(&id)
     }

@@ -166,6 +166,18 @@ struct CompactionOutput {
     sizes: Vec<(u64, u64)>,
 }
 
+/// Returns the size of the tables that are due for a merge, in bytes.
+pub(crate) fn backlog_bytes(core: &EngineCore, version: &EngineVersion) -> u64 {
+    let target_bytes = core.settings.segment_bytes;
+    let planner = CompactionPlanner { version, target_bytes, is_eager: false };
+    let due = |range: &KeyRange| {
+        let largest = planner.is_due_fully(range).then_some(u64::MAX).or(planner.due_tier(range));
+        let slices = range.slices.iter().rev().take_while(|slice| Some(slice.weight) <= largest);
+        slices.map(|slice| slice.bytes).sum::<u64>()
+    };
+    version.ranges.iter().map(due).sum()
+}
+
 /// Runs the next job. Returns true if there was one.
 pub(crate) fn compact_next(core: &EngineCore) -> EngineResult<bool> {
     let generation = core.manifest.lock().generation;

@@ -8,6 +8,7 @@ use std::{
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
     thread::JoinHandle,
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -39,6 +40,9 @@ pub struct EngineSettings {
     /// The size of a WAL segment and the target size of a table, in bytes. Defaults to 64 MiB.
     /// Space is reclaimed in whole segments, so a small store uses down to a quarter of this size.
     pub segment_bytes: u64,
+    /// The memory for all memtables and the block cache, in bytes. It lowers their sizes if it is
+    /// below 160 MiB. Defaults to no limit.
+    pub memory_bytes: usize,
     /// The key prefixes that scans can look up in the Bloom filters. Defaults to none.
     pub filtered_prefix: Option<FilteredPrefix>,
     /// If true, three background threads run maintenance. Otherwise the caller must call
@@ -54,6 +58,7 @@ impl Default for EngineSettings {
         EngineSettings {
             memtable_bytes: 8 << 20,
             segment_bytes: 64 << 20,
+            memory_bytes: usize::MAX,
             filtered_prefix: None,
             has_threads: true,
             mutation: None,
@@ -64,7 +69,9 @@ impl Default for EngineSettings {
 impl EngineSettings {
     /// Returns the flush threshold for a store of the version's size.
     pub(crate) fn memtable_bytes_for(&self, version: &EngineVersion) -> usize {
-        self.memtable_bytes * (version.table_bytes as usize / 16 / self.memtable_bytes).clamp(1, 4)
+        let growth = (version.table_bytes as usize / 16 / self.memtable_bytes).clamp(1, 4);
+        // Three memtables and the block cache must fit, and a fifth remains for flushes.
+        (self.memtable_bytes * growth).min(self.memory_bytes / 5)
     }
 
     /// Returns the size of the next segment for a store of the version's size.
@@ -72,6 +79,21 @@ impl EngineSettings {
         let stored_bytes = version.table_bytes + version.live_bytes.values().sum::<u64>();
         (stored_bytes / 32).max(self.segment_bytes / 4).max(1 << 20).min(self.segment_bytes)
     }
+}
+
+/// The state of an engine's background work.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct EngineStats {
+    /// The number of batches that were delayed because maintenance was behind.
+    pub stalls: u64,
+    /// The sum of these delays.
+    pub stalled: Duration,
+    /// See [`Engine::tables_per_lookup`].
+    pub tables_per_lookup: usize,
+    /// The size of the tables that are due for compaction, in bytes.
+    pub compaction_backlog_bytes: u64,
+    /// The size of the overwritten and deleted data that is still in the files, in bytes.
+    pub garbage_bytes: u64,
 }
 
 /// One row to be written or removed.
@@ -242,6 +264,24 @@ impl Engine {
     /// compaction at 20, unless damage or a full disk prevents compaction.
     pub fn tables_per_lookup(&self) -> usize {
         self.core.version().depth
+    }
+
+    /// Returns the state of the background work. The cost is proportional to the number of files.
+    pub fn stats(&self) -> EngineStats {
+        let (version, signal) = (self.core.version(), &self.core.maintenance_signal);
+        let flushed = version.segments.range(..version.flushed_until.segment);
+        let in_segments = flushed.map(|(number, segment)| {
+            let live = version.live_bytes.get(number).copied().unwrap_or(0);
+            segment.end().unwrap_or(0).saturating_sub(live)
+        });
+        let in_tables = version.ranges.iter().map(|range| range.dead_bytes);
+        EngineStats {
+            stalls: signal.stalls.load(Ordering::Relaxed),
+            stalled: Duration::from_nanos(signal.stalled_nanos.load(Ordering::Relaxed)),
+            tables_per_lookup: version.depth,
+            compaction_backlog_bytes: crate::compaction::backlog_bytes(&self.core, &version),
+            garbage_bytes: in_segments.chain(in_tables).sum(),
+        }
     }
 
     /// Estimates the number of rows in `from..to`. Overwritten rows may be counted more than once.

@@ -11,7 +11,7 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread::{self, JoinHandle},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use parking_lot::{Condvar, Mutex};
@@ -50,6 +50,9 @@ pub(crate) struct MaintenanceSignal {
     /// True if a range has too many tables and cannot be compacted, so flushes must not wait.
     is_compaction_stuck: AtomicBool,
     is_collection_behind: AtomicBool,
+    /// The number of delayed batches, and the sum of their delays.
+    pub stalls: AtomicU64,
+    pub stalled_nanos: AtomicU64,
 }
 
 #[derive(Default)]
@@ -113,8 +116,16 @@ impl MaintenanceSignal {
         let backlog = backlog + u64::from(self.is_collection_behind.load(Ordering::Relaxed));
         if backlog > 0 && core.settings.has_threads {
             let nanos = bytes as u64 * backlog * backlog * DELAY_NANOS_PER_BYTE;
-            thread::sleep(Duration::from_nanos(nanos).min(DELAY_MAX));
+            self.stall(|| thread::sleep(Duration::from_nanos(nanos).min(DELAY_MAX)));
         }
+    }
+
+    /// Counts the time for which `wait` delays a writer.
+    pub fn stall<T>(&self, wait: impl FnOnce() -> T) -> T {
+        let (started, result) = (Instant::now(), wait());
+        self.stalls.fetch_add(1, Ordering::Relaxed);
+        self.stalled_nanos.fetch_add(started.elapsed().as_nanos() as u64, Ordering::Relaxed);
+        result
     }
 
     pub fn take_reclaim_request(&self) -> bool {

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     EngineDir, EngineResult, EngineSettings,
+    block_cache::BlockCache,
     damage::SharedEngineState,
     files::{BufferedReader, open_or_missing, parse_file_number},
     flush::FlushedMemtable,
@@ -37,7 +38,9 @@ pub(crate) fn recover(
     remove_orphans(dir, &manifest)?;
 
     let EngineSettings { filtered_prefix, mutation, segment_bytes, .. } = *settings;
-    let shared = Arc::new(SharedEngineState { filtered_prefix, mutation, ..Default::default() });
+    let blocks = BlockCache::new(settings.memory_bytes / 8);
+    let shared =
+        Arc::new(SharedEngineState { blocks, filtered_prefix, mutation, ..Default::default() });
     let damaged_rows = manifest.damaged_rows.iter().map(|damage| (damage.id, damage.clone()));
     shared.damaged_rows.lock().extend(damaged_rows);
     let mut tables = Vec::new();

@@ -65,8 +65,11 @@ impl EngineCore {
         let segments_max = (version.segments.len() / 32).clamp(1, SEGMENTS_MAX);
         if is_full || memtable.segment_count() > segments_max {
             self.close_memtable(log);
-            let flushed = self.maintenance_signal.wait_for_flush(self, IMMUTABLE_MEMTABLES_MAX);
-            flushed.inspect_err(|error| self.fail(error))?;
+            if self.version().memtables.len() > IMMUTABLE_MEMTABLES_MAX + 1 {
+                let signal = &self.maintenance_signal;
+                let flushed = signal.stall(|| signal.wait_for_flush(self, IMMUTABLE_MEMTABLES_MAX));
+                flushed.inspect_err(|error| self.fail(error))?;
+            }
         }
         Ok(())
     }

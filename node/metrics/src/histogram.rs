@@ -40,7 +40,13 @@ impl Histogram {
         bounds.chain([None]).zip(self.counts.iter().map(|count| count.load(Relaxed)))
     }
 
-    pub(crate) fn sum(&self) -> Duration {
+    /// Returns the number of durations.
+    pub fn count(&self) -> u64 {
+        self.buckets().map(|(_, count)| count).sum()
+    }
+
+    /// Returns the sum of the durations.
+    pub fn sum(&self) -> Duration {
         Duration::from_micros(self.sum_micros.load(Relaxed))
     }
 }

@@ -349,7 +349,7 @@ impl Cluster {
         self.transport.round_trip_time(peer).unwrap_or_default()
     }
 
-    pub(super) fn bytes_exchanged(&self, peer: NodeId) -> ByteCounts {
+    pub(crate) fn bytes_exchanged(&self, peer: NodeId) -> ByteCounts {
         self.transport.bytes_exchanged(peer)
     }
 }
@@ -370,5 +370,14 @@ pub(crate) async fn call_before_start<M: Message>(
 pub(super) fn node_envelope(epoch: Epoch, bucket: BucketId, remaining: Duration) -> Envelope {
     let remaining_ms = u32::try_from(remaining.as_millis()).unwrap_or(TIMEOUT_MS_MAX);
     let (operation, role) = (0, Role::Node);
-    Envelope { epoch, remaining_ms, operation, bucket, trace: false, role, may_release: false }
+    Envelope {
+        epoch,
+        remaining_ms,
+        operation,
+        bucket,
+        trace: false,
+        role,
+        may_release: false,
+        traceparent: None,
+    }
 }

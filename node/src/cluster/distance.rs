@@ -10,15 +10,12 @@ use std::{
 };
 
 use atoll_ring::{DATACENTERS_MAX, DatacenterId, NodeId, OwnerSet, Partition};
+use atoll_transport::memory_limit::MemoryShare;
 use atoll_wire::{DatacenterTraffic, limits::CHANNEL_FRAME_BYTES_MAX, relay::hint_target};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Cluster;
-
-/// The maximum memory per datacenter for writes whose replication no client waits for. It carries
-/// 300 MB/s at a round-trip time of 100 ms.
-const BACKGROUND_BYTES_MAX: usize = 32 << 20;
 
 /// The approximate memory that such a write holds in addition to its state.
 const BACKGROUND_OVERHEAD_BYTES: usize = 4 << 10;
@@ -102,7 +99,7 @@ impl Cluster {
         let bytes = state_bytes + BACKGROUND_OVERHEAD_BYTES;
         let before = self.link_to(datacenter).background_bytes.fetch_add(bytes, Ordering::Relaxed);
         let permit = BackgroundPermit { cluster: self.clone(), datacenter, bytes };
-        (before < BACKGROUND_BYTES_MAX).then_some(permit)
+        (before < MemoryShare::REMOTE_WRITES.bytes()).then_some(permit)
     }
 
     /// Counts a value that is sent to a peer, if the peer is in another datacenter.

@@ -142,6 +142,14 @@ impl Value for Duration {
     }
 }
 
+impl Value for byte_unit::Byte {
+    const NAME: &'static str = "SIZE";
+
+    fn parse(text: &str, _: &Path) -> Result<Self, String> {
+        Self::parse_str(text, true).map_err(|_| "expected a size such as 512MiB or 4GiB".into())
+    }
+}
+
 impl Value for PathBuf {
     const NAME: &'static str = "PATH";
 

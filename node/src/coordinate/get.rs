@@ -41,7 +41,7 @@ use atoll_ring::{
     NodeId, PartitionOwners, Quorum, QuorumOutcome, QuorumOutcome as TallyOutcome, QuorumTally,
     ReplicaVote, View,
 };
-use atoll_transport::BoxFuture;
+use atoll_transport::{BoxFuture, memory_limit::MemoryShare};
 use atoll_wire::{
     ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, Receipt, RecoveryStatus,
     ReplicaOutcome, ReplicaReport, Reply, TraceEvent, WriteEffect, histogram,
@@ -659,9 +659,6 @@ impl QuorumRead {
 /// States up to this size need no permit. It fits a maximum-size value plus metadata.
 const LARGE_BYTES: usize = 2 * VALUE_BYTES_MAX;
 
-/// Total memory budget in bytes for reads of large states. A read that exceeds it runs alone.
-pub const LARGE_READS_BYTES_MAX: usize = 256 << 20;
-
 /// Copies of a state that a read holds: two owner responses, the joined state and the reply.
 const COPIES: usize = 4;
 
@@ -676,7 +673,7 @@ pub(crate) struct LargeReads(Arc<Semaphore>);
 
 impl Default for LargeReads {
     fn default() -> Self {
-        LargeReads(Arc::new(Semaphore::new(LARGE_READS_BYTES_MAX / UNIT)))
+        LargeReads(Arc::new(Semaphore::new(MemoryShare::LARGE_READS.bytes() / UNIT)))
     }
 }
 
@@ -687,7 +684,7 @@ impl LargeReads {
         bytes: usize,
         deadline: Instant,
     ) -> Result<LargeReadPermit, Failure> {
-        let units = (bytes * COPIES).min(LARGE_READS_BYTES_MAX) / UNIT;
+        let units = (bytes * COPIES).min(MemoryShare::LARGE_READS.bytes()) / UNIT;
         let units = u32::try_from(units).expect("the permit count is bounded");
         let permit = self.0.clone().acquire_many_owned(units);
         match tokio::time::timeout_at(deadline, permit).await {

@@ -5,10 +5,16 @@ use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use atoll_metrics::{Metric, MetricDescription, Samples, counter, gauge, histogram, seconds};
 use atoll_ring::{DatacenterSet, NodeId, Replication, View};
-use atoll_wire::{NodeStatus, traffic::TrafficCounts};
+use atoll_transport::memory_limit;
+use atoll_wire::{BucketId, NodeStatus, activity::ResourceCounts, traffic::TrafficCounts};
 
 use super::Node;
-use crate::{coordinate::traffic::BucketTraffic, membership::LogStatus};
+use crate::{
+    coordinate::traffic::BucketTraffic,
+    membership::LogStatus,
+    request::bucket_activity::BucketTotals,
+    storage::{EngineStats, Store as _},
+};
 
 /// The state from which one scrape is computed.
 struct NodeSnapshot {
@@ -16,6 +22,10 @@ struct NodeSnapshot {
     view: Arc<View>,
     status: NodeStatus,
     raft: LogStatus,
+    engine: EngineStats,
+    resources: ResourceCounts,
+    /// The totals of the requests, by the value of the label `bucket`.
+    buckets: Vec<(String, Arc<BucketTotals>)>,
 }
 
 const METRICS: &[Metric<NodeSnapshot>] = &[
@@ -39,6 +49,67 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
         "atoll_request_duration_seconds",
         "Time from the arrival of a client's request to its reply, by `op`, for all outcomes.",
         |source, out| source.node.request_outcomes.export_latencies(out),
+    ),
+    counter(
+        "atoll_bucket_requests_total",
+        "Permitted requests from clients, by `bucket`. The first 100 buckets in use have their own \
+         series, and the others share the label `(other)`.",
+        |source, out| source.export_buckets(out, |totals| totals.requests.load(Relaxed)),
+    ),
+    counter(
+        "atoll_bucket_errors_total",
+        "Those requests to a `bucket` whose outcome was overloaded, unavailable or error.",
+        |source, out| source.export_buckets(out, |totals| totals.errors.load(Relaxed)),
+    ),
+    histogram(
+        "atoll_bucket_request_duration_seconds",
+        "Duration of the requests to a `bucket`, except those that wait for a change.",
+        |source, out| {
+            for (name, totals) in &source.buckets {
+                out.histogram(&[("bucket", name)], &totals.latencies);
+            }
+        },
+    ),
+    counter(
+        "atoll_slow_requests_total",
+        "Requests that reached the threshold of the slow-request log, whether logged or not.",
+        |source, out| out.set(source.node.slow_log.slow_count.load(Relaxed)),
+    ),
+    counter(
+        "atoll_write_stalls_total",
+        "Commits that the storage engine delayed because flushes, compaction or garbage collection \
+         were behind.",
+        |source, out| out.set(source.engine.stalls),
+    ),
+    counter("atoll_write_stall_seconds_total", "Total time of those delays.", |source, out| {
+        out.set(source.engine.stalled.as_secs_f64());
+    }),
+    gauge(
+        "atoll_compaction_backlog_bytes",
+        "Size of the SSTables that are due for compaction.",
+        |source, out| out.set(source.engine.compaction_backlog_bytes),
+    ),
+    gauge(
+        "atoll_tables_per_lookup",
+        "The most SSTables that a read may have to check. Writes are delayed above 15.",
+        |source, out| out.set(source.engine.tables_per_lookup),
+    ),
+    gauge(
+        "atoll_garbage_bytes",
+        "Overwritten and deleted data whose disk space has not been reclaimed yet.",
+        |source, out| out.set(source.engine.garbage_bytes),
+    ),
+    gauge(
+        "atoll_memory_limit_bytes",
+        "The memory limit of the process, if it has one.",
+        |_, out| {
+            memory_limit::get().into_iter().for_each(|bytes| out.set(bytes));
+        },
+    ),
+    gauge(
+        "atoll_memory_exhausted",
+        "Whether the node admits fewer requests because it is close to its memory limit.",
+        |_, out| out.flag(memory_limit::is_exhausted()),
     ),
     histogram(
         "atoll_fsync_duration_seconds",
@@ -136,7 +207,7 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
         "atoll_record_cache_bytes",
         "Size of the cache of frequently read records.",
         |source, out| {
-            out.set(crate::storage::Store::cache_bytes(source.node.disk().guard()));
+            out.set(source.node.disk().guard().cache_bytes());
         },
     ),
     gauge(
@@ -161,6 +232,20 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
             for peer in source.status.peers.iter().filter(|peer| peer.round_trip_micros > 0) {
                 let seconds = f64::from(peer.round_trip_micros) / 1e6;
                 out.add(&[("peer", &NodeId(peer.node).to_string())], seconds);
+            }
+        },
+    ),
+    counter("atoll_peer_packets_sent_total", "Packets sent to the `peer`.", |source, out| {
+        for (peer, sent, _) in &source.resources.packets {
+            out.add(&[("peer", &NodeId(*peer).to_string())], sent);
+        }
+    }),
+    counter(
+        "atoll_peer_packets_lost_total",
+        "Packets to the `peer` that were lost.",
+        |source, out| {
+            for (peer, _, lost) in &source.resources.packets {
+                out.add(&[("peer", &NodeId(*peer).to_string())], lost);
             }
         },
     ),
@@ -250,6 +335,12 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
     gauge("atoll_disk_free_bytes", "Free space on the node's disk.", |source, out| {
         out.set(source.status.free_bytes);
     }),
+    gauge(
+        "atoll_last_backup_timestamp_seconds",
+        "Time at which the last backup of the cluster was completed, as a Unix timestamp; 0 if the \
+         node knows of none.",
+        |source, out| out.set(source.node.backups.completed_ms() / 1000),
+    ),
     counter(
         "atoll_disk_reads_total",
         "Rows that were not cached and were read from disk.",
@@ -365,6 +456,10 @@ impl NodeSnapshot {
         });
     }
 
+    fn export_buckets(&self, out: &mut Samples, select: fn(&BucketTotals) -> u64) {
+        self.buckets.iter().for_each(|(name, totals)| out.add(&[("bucket", name)], select(totals)));
+    }
+
     fn export_sampled(&self, out: &mut Samples, select: fn(&TrafficCounts) -> u64) {
         self.for_each_sampled(|name, bucket| out.add(&[("bucket", name)], select(&bucket.total)));
     }
@@ -397,6 +492,22 @@ impl Node {
     /// Returns the metrics in the Prometheus text format.
     pub(super) fn metrics(self: &Arc<Self>) -> String {
         let (view, status, raft) = (self.view(), self.status(), self.membership.log.status());
-        atoll_metrics::render(METRICS, &NodeSnapshot { node: self.clone(), view, status, raft })
+        let (engine, resources) = (self.disk().guard().engine_stats(), self.resource_counts());
+        let registry = self.replica.buckets.registry();
+        let exists = |bucket| registry.entry(bucket).is_some_and(|entry| !entry.dropped);
+        let label = |bucket: Option<BucketId>| match bucket
+            .zip(bucket.and_then(|id| registry.entry(id)))
+        {
+            None => "(other)".to_owned(),
+            Some((id, entry)) => match entry.definition.name.as_str() {
+                name if registry.resolve(name).is_ok_and(|(named, _)| named == id) => name.into(),
+                name => format!("{name}@{id}"),
+            },
+        };
+        let buckets = self.bucket_activity.labeled_totals(exists).into_iter();
+        let buckets = buckets.map(|(bucket, totals)| (label(bucket), totals)).collect();
+        let node = self.clone();
+        let snapshot = NodeSnapshot { node, view, status, raft, engine, resources, buckets };
+        atoll_metrics::render(METRICS, &snapshot)
     }
 }

@@ -117,6 +117,7 @@ impl Node {
     pub(crate) fn attach_monitor(self: &Arc<Self>, monitor: Arc<NodeMonitor>) {
         let (sender, mut queries) = mpsc::channel(QUERIES_MAX);
         monitor.queries.set(sender).expect("a monitor observes only one node");
+        self.tasks.spawn(self.clone().observe());
         let node = self.clone();
         self.tasks.spawn(async move {
             while let Some(query) = queries.recv().await {

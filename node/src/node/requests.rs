@@ -16,7 +16,10 @@ use atoll_wire::{
 use futures_util::FutureExt as _;
 use tokio::sync::{oneshot, watch};
 
-use super::{Node, heartbeat};
+use super::{
+    Node, heartbeat,
+    measurement::{self, Measurement},
+};
 use crate::{
     backup,
     cluster::{
@@ -127,7 +130,7 @@ impl Handler for Node {
         envelope: Envelope,
         request: Request,
     ) -> HandlerReply {
-        let measured = self.request_outcomes.begin(&envelope, &request);
+        let measured = Measurement::begin(&self, &caller, &envelope, &request);
         let (accepted, reply) = match self.accept_unless_draining(envelope.role, &request) {
             Ok(accepted) => {
                 let scope = self.cluster.scope_of_request(envelope.bucket, &request);
@@ -142,15 +145,11 @@ impl Handler for Node {
             }
             Err(refusal) => (None, refusal.into()),
         };
-        if accepted.is_none() && measured.is_none() {
-            return reply;
+        match measured {
+            Some(measured) => measured.finish(reply, accepted),
+            None if accepted.is_some() => reply.inspect(move |_| drop(accepted)),
+            None => reply,
         }
-        reply.inspect(move |reply| {
-            drop(accepted);
-            if let Some(measured) = measured {
-                measured.record(reply);
-            }
-        })
     }
 }
 
@@ -326,6 +325,9 @@ impl Node {
                 checked.await.map_or_else(failed, Reply::CheckedReads)
             }),
             Request::History(query) => Reply::History(self.history_report(&query)).into(),
+            Request::Activity(query) => {
+                Reply::Activity(self.report_activity(&caller, &query)?).into()
+            }
             Request::Gateways(query) => {
                 let may_announce = permissions::may_announce_gateway(&self.permissions, &caller);
                 let announced = query.announce.filter(|_| may_announce);
@@ -445,7 +447,10 @@ impl Node {
         incoming.share = turn.wait(incoming.ctx.deadline).await;
         match incoming.share {
             Some(_) => self.resume(incoming, Waited::ForShare).wait().await,
-            None => failed(deadline_failure()),
+            None => {
+                measurement::note_dequeued();
+                failed(deadline_failure())
+            }
         }
     }
 
@@ -475,6 +480,7 @@ impl Node {
     }
 
     fn resume(self: Arc<Self>, incoming: Incoming, waited: Waited) -> HandlerReply {
+        measurement::note_dequeued();
         self.serve(Incoming { waited, ..incoming }).unwrap_or_else(Into::into)
     }
 

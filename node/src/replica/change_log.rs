@@ -20,14 +20,12 @@ use std::{
 
 use atoll_antientropy::{ClusterSecret, CrdtState, Digest, merkle::FingerprintKey};
 use atoll_ring::Epoch;
+use atoll_transport::memory_limit::MemoryShare;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::LocalReplica;
 use crate::{storage::rows, threads::Scope};
-
-/// The maximum memory for entries: about 200,000 changes of short keys.
-const LOG_BYTES_MAX: usize = 16 << 20;
 
 /// The minimum number of fingerprints that [`ChangeLog::covers`] remembers. It keeps up to twice as
 /// many.
@@ -99,7 +97,7 @@ impl LogState {
     fn append(&mut self, change: LoggedChange) {
         self.bytes += change.bytes();
         self.entries.push_back(change);
-        while self.bytes > LOG_BYTES_MAX
+        while self.bytes > MemoryShare::CHANGE_LOG.bytes()
             && let Some(evicted) = self.entries.pop_front()
         {
             self.bytes -= evicted.bytes();
@@ -259,7 +257,7 @@ mod tests {
     #[test]
     fn overflow_bounds_the_memory_and_is_visible_to_old_cursors() {
         let log = log_with(40, 1 << 20);
-        assert!(log.bytes <= LOG_BYTES_MAX);
+        assert!(log.bytes <= MemoryShare::CHANGE_LOG.bytes());
         let page = log.read(Some(3), 100, usize::MAX);
         assert_eq!((page.oldest, page.from, page.changes.len()), (25, 40, 0));
     }

@@ -192,6 +192,25 @@ pub(crate) fn with_user(caller: &Caller, request: WriteRequest) -> WriteRequest 
     }
 }
 
+/// Returns a function that tells whether the caller may read a bucket. Unlike [`check_right`], it
+/// records no denial.
+pub(crate) fn readable_buckets(
+    permissions: &Permissions,
+    caller: &Caller,
+) -> Result<impl Fn(BucketId) -> bool, Failure> {
+    let is_operator = caller.holder.roles.contains(Role::Operator);
+    let access = permissions.buckets.access().borrow().clone();
+    if !is_operator {
+        permissions.check_current(&access)?;
+    }
+    Ok(move |bucket| {
+        permissions.buckets.entry(bucket).is_some_and(|entry| {
+            is_operator
+                || access.right(&caller.holder.name, entry.definition.name.as_str()).is_some()
+        })
+    })
+}
+
 /// Removes the names of the connected users from a status, unless the caller is an operator.
 pub(crate) fn visible_status(caller: &Caller, mut status: NodeStatus) -> NodeStatus {
     if !caller.holder.roles.contains(Role::Operator) {

@@ -3,6 +3,7 @@
 use atoll_antientropy::{Actor, Dot, Kind, WatermarkedState};
 use atoll_paxos::Ballot;
 use atoll_ring::{Epoch, NodeId, Partition};
+use atoll_transport::memory_limit;
 use atoll_wire::{
     AckLevel, Envelope, ErrorCode, Failure, ReplicateReply, ReplicateRequest, Reply, TraceEvent,
 };
@@ -22,6 +23,10 @@ use crate::{
     storage::{StoreError, commit::CommitTicket},
 };
 
+/// The size of the states that are handled at once while the process is close to its memory limit.
+/// A batch of small rows takes about 30 times its size.
+pub(super) const IN_FLIGHT_KIB_WITHOUT_MEMORY: usize = 128;
+
 /// Handles a replicate request. Replies once the state has reached the requested durability.
 pub(crate) async fn replicate(
     replica: &LocalReplica,
@@ -29,6 +34,18 @@ pub(crate) async fn replicate(
     replicate: &ReplicateRequest,
     ctx: RequestContext,
 ) -> Reply {
+    // A replica that has fallen behind would otherwise decode its entire backlog at once.
+    let _permit = match memory_limit::is_exhausted() {
+        true => {
+            let kib = replicate.state.len().div_ceil(1 << 10).min(IN_FLIGHT_KIB_WITHOUT_MEMORY);
+            let permit = Box::pin(replica.replicate_permits.acquire_many(kib as u32));
+            let Ok(permit) = tokio::time::timeout_at(ctx.deadline, permit).await else {
+                return failed(overloaded());
+            };
+            permit.ok()
+        }
+        false => None,
+    };
     if deltas::is_batch(envelope.bucket, &replicate.key) {
         let (_, row) = row_of(&replica.cluster, envelope.bucket, &replicate.key);
         let rows = deltas::batch_rows(envelope.bucket, &row, replicate).into_iter().flatten();

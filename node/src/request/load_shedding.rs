@@ -21,6 +21,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use atoll_transport::memory_limit;
 use atoll_wire::{ErrorCode, Failure};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -54,6 +55,9 @@ const IDLE_FRACTION_DIVISOR: u32 = 20;
 /// Number of concurrent requests that a node always admits. It covers a few dozen synchronous
 /// callers, which slow down on their own and need no rejection.
 pub const IN_FLIGHT_LIMIT_MIN: usize = 32;
+
+/// Number of concurrent requests per thread while the process is close to its memory limit.
+const IN_FLIGHT_WITHOUT_MEMORY: usize = 4;
 
 /// A limit above this value is removed entirely.
 const IN_FLIGHT_LIMIT_MAX: usize = 4096;
@@ -129,7 +133,10 @@ impl LoadShedder {
             state.sample(now, clock.busy_time());
         }
         if state.in_flight.saturating_sub(waiting_reads) >= state.limit {
-            return Err(overloaded());
+            return Err(overloaded("the node is overloaded; try again in a moment"));
+        }
+        if state.in_flight >= IN_FLIGHT_WITHOUT_MEMORY && memory_limit::is_exhausted() {
+            return Err(overloaded("the node is close to its memory limit; try again in a moment"));
         }
         state.in_flight += 1;
         drop(state);
@@ -184,8 +191,7 @@ impl Drop for AdmissionPermit {
 }
 
 /// Returns the overload error. It must be cheap to build, as there may be many.
-fn overloaded() -> Failure {
-    let detail = "the node is overloaded; try again in a moment";
+fn overloaded(detail: &str) -> Failure {
     let retry_after_ms = SAMPLE_INTERVAL.as_millis() as u32;
     Failure { retry_after_ms, ..Failure::refused(ErrorCode::Overloaded, detail) }
 }

@@ -3,28 +3,25 @@
 //! A request is counted by the node that received it from the client, including one that the node
 //! rejects or forwards. The sum over all nodes therefore counts each attempt once.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
 };
 
 use atoll_metrics::{Histogram, Samples};
-use atoll_wire::{
-    Envelope, ErrorCode, Reply, Request, Role,
-    messages::{Admission, ClientOperation},
-};
-use tokio::time::Instant;
+use atoll_wire::{ErrorCode, Reply, messages::ClientOperation};
 
 /// The values of the label `op`, in the order of [`ClientOperation`].
-const OPERATIONS: [&str; 8] =
+pub(crate) const OPERATIONS: [&str; 8] =
     ["read", "write", "strong_write", "transaction", "list", "range", "batch", "watch"];
 
 /// The values of the label `outcome`, in the order of [`Outcome`].
 const OUTCOMES: [&str; 8] =
     ["ok", "conflict", "invalid", "denied", "overloaded", "redirected", "unavailable", "error"];
 
+/// The class of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outcome {
+pub(crate) enum Outcome {
     Ok,
     Conflict,
     Invalid,
@@ -36,6 +33,18 @@ enum Outcome {
 }
 
 impl Outcome {
+    pub(crate) fn of_reply(reply: &Reply) -> Outcome {
+        match reply {
+            Reply::Failed(failure) => Outcome::of_failure(failure.code),
+            _ => Outcome::Ok,
+        }
+    }
+
+    /// Returns true if the cluster has failed to serve a valid request.
+    pub(crate) fn is_error(self) -> bool {
+        matches!(self, Outcome::Overloaded | Outcome::Unavailable | Outcome::Error)
+    }
+
     fn of_failure(code: ErrorCode) -> Outcome {
         match code {
             ErrorCode::NotPermitted | ErrorCode::Removed => Outcome::Denied,
@@ -63,25 +72,11 @@ pub(crate) struct RequestOutcomes {
     latencies: [Histogram; OPERATIONS.len()],
 }
 
-/// A client request that has arrived and has no reply yet.
-pub(crate) struct PendingOutcome {
-    outcomes: Arc<RequestOutcomes>,
-    operation: ClientOperation,
-    arrived: Instant,
-}
-
 impl RequestOutcomes {
-    /// Starts measuring a request. Returns `None` unless it is a client's request for data.
-    pub(crate) fn begin(
-        self: &Arc<Self>,
-        envelope: &Envelope,
-        request: &Request,
-    ) -> Option<PendingOutcome> {
-        let Admission::Client(operation) = request.admission() else { return None };
-        if envelope.role == Role::Node || matches!(request, Request::Restore(_)) {
-            return None;
-        }
-        Some(PendingOutcome { outcomes: self.clone(), operation, arrived: Instant::now() })
+    /// Counts a request whose reply is ready.
+    pub(crate) fn record(&self, operation: ClientOperation, outcome: Outcome, latency: Duration) {
+        self.counts[operation as usize][outcome as usize].fetch_add(1, Relaxed);
+        self.latencies[operation as usize].record(latency);
     }
 
     /// Adds one sample for each operation and outcome.
@@ -98,18 +93,6 @@ impl RequestOutcomes {
         for (operation, latencies) in OPERATIONS.into_iter().zip(&self.latencies) {
             out.histogram(&[("op", operation)], latencies);
         }
-    }
-}
-
-impl PendingOutcome {
-    /// Counts the request, whose reply is ready.
-    pub(crate) fn record(self, reply: &Reply) {
-        let outcome = match reply {
-            Reply::Failed(failure) => Outcome::of_failure(failure.code),
-            _ => Outcome::Ok,
-        };
-        self.outcomes.counts[self.operation as usize][outcome as usize].fetch_add(1, Relaxed);
-        self.outcomes.latencies[self.operation as usize].record(self.arrived.elapsed());
     }
 }
 

@@ -6,14 +6,12 @@
 //! and the writer may then insert the new one.
 
 use atoll_antientropy::{CausalPart, CrdtState, Digest};
+use atoll_transport::memory_limit::MemoryShare;
 use bytes::Bytes;
 use quick_cache::{Weighter, sync::Cache};
 use smallvec::SmallVec;
 
 use super::{record::LocalNote, summary::RecordSummary};
-
-/// Maximum size of the cache, including row keys: about 60,000 keys.
-const BYTES_MAX: u64 = 16 << 20;
 
 /// The size of an entry and its table slot.
 const ENTRY_BYTES: u64 = 256;
@@ -60,8 +58,9 @@ impl Weighter<CachedRowKey, EncodedSummary> for CacheWeigher {
 
 impl Default for CausalCache {
     fn default() -> Self {
-        let items = (BYTES_MAX / ENTRY_BYTES) as usize;
-        CausalCache(Cache::with_weighter(items, BYTES_MAX, CacheWeigher))
+        let bytes_max = MemoryShare::CAUSAL_CACHE.bytes() as u64;
+        let items = (bytes_max / ENTRY_BYTES) as usize;
+        CausalCache(Cache::with_weighter(items, bytes_max, CacheWeigher))
     }
 }
 
@@ -184,6 +183,6 @@ mod tests {
         for row in 0..200_000u32 {
             cache.insert(&row.to_le_bytes(), &cached);
         }
-        assert!(cache.0.weight() <= BYTES_MAX && cache.0.len() > 10_000, "{}", cache.0.len());
+        assert!(cache.0.weight() <= 16 << 20 && cache.0.len() > 10_000, "{}", cache.0.len());
     }
 }

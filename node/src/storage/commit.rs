@@ -28,6 +28,7 @@ use std::{
 
 use atoll_antientropy::Digest;
 use atoll_metrics::Histogram;
+use atoll_transport::memory_limit::MemoryShare;
 use atoll_wire::{AckLevel, BucketId};
 use bytes::Bytes;
 use foldhash::HashMap;
@@ -73,9 +74,6 @@ const BUSY_FROM: usize = 3;
 /// ms lowered the p99 of puts from 33-34 ms to 13-18 ms with a tenth less work. 3 ms gained nothing
 /// more.
 const LINGER: Duration = Duration::from_micros(1500);
-
-/// Maximum number of queued bytes. Beyond it, the node rejects writes as `overloaded`.
-pub const QUEUED_BYTES_MAX: usize = 64 << 20;
 
 /// A node's store, with the queue and writer that commit to it.
 pub struct CommitQueue {
@@ -435,12 +433,12 @@ impl CommitQueue {
 
     /// Returns true if the queue is over its size limit.
     pub fn is_full(&self) -> bool {
-        self.shared.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
+        self.shared.queued_bytes.load(Ordering::Relaxed) > MemoryShare::COMMIT_QUEUE.bytes()
     }
 
     /// Returns true if the queue has no room for optional writes.
     pub(crate) fn is_half_full(&self) -> bool {
-        self.shared.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX / 2
+        self.shared.queued_bytes.load(Ordering::Relaxed) > MemoryShare::COMMIT_QUEUE.bytes() / 2
     }
 
     /// Returns the number of the last commit on stable storage.

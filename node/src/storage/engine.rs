@@ -19,6 +19,7 @@ use atoll_engine::{
     ScanOptions,
 };
 use atoll_ring::NodeId;
+use atoll_transport::memory_limit::MemoryShare;
 use bytes::Bytes;
 
 use super::{
@@ -70,8 +71,13 @@ impl EngineStore {
         let memtable_bytes = size_for_node(node, MEMTABLE_BYTES);
         let segment_bytes = size_for_node(node, SEGMENT_BYTES) as u64;
         let dir = OsDirectory::create_at(path).map_err(|error| StoreError(error.to_string()))?;
-        let settings =
-            EngineSettings { memtable_bytes, segment_bytes, ..EngineSettings::default() };
+        let memory_bytes = MemoryShare::ENGINE.bytes();
+        let settings = EngineSettings {
+            memtable_bytes,
+            segment_bytes,
+            memory_bytes,
+            ..EngineSettings::default()
+        };
         Ok(EngineStore { path: Some(path.into()), ..Self::open_in(dir, settings)? })
     }
 
@@ -182,6 +188,10 @@ impl Store for EngineStore {
 
     fn cache_bytes(&self) -> u64 {
         self.records.bytes()
+    }
+
+    fn engine_stats(&self) -> super::EngineStats {
+        self.engine.stats()
     }
 
     fn capacity(&self) -> Option<DiskCapacity> {

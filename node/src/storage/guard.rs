@@ -412,6 +412,10 @@ impl Store for GuardedStore {
         self.inner.disk_bytes()
     }
 
+    fn engine_stats(&self) -> super::EngineStats {
+        self.inner.engine_stats()
+    }
+
     fn cache_bytes(&self) -> u64 {
         self.inner.cache_bytes()
     }

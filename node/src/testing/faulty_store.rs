@@ -231,6 +231,10 @@ impl Store for FaultyStore {
         self.store.disk_bytes()
     }
 
+    fn engine_stats(&self) -> crate::storage::EngineStats {
+        self.store.engine_stats()
+    }
+
     fn cache_bytes(&self) -> u64 {
         self.store.cache_bytes()
     }

@@ -178,6 +178,7 @@ async fn send(
         trace: false,
         role,
         may_release: false,
+        traceparent: None,
     };
     let channel = if role == Role::Node { Channel::Bulk } else { Channel::Control };
     cluster.network.port(from).call(to, channel, envelope, request).await.expect("it is up").1

@@ -42,6 +42,7 @@ fn envelope(cluster: &TestCluster, epoch: Epoch) -> Envelope {
         trace: false,
         role: Role::Node,
         may_release: false,
+        traceparent: None,
     }
 }
 

@@ -159,6 +159,7 @@ impl MeasuredCluster {
             trace: false,
             role: Role::Client,
             may_release: false,
+            traceparent: None,
         };
         let call = self.network.port(CLIENT).call(NodeId(1), Channel::Request, envelope, request);
         call.await.expect("the node is up").1

@@ -797,6 +797,7 @@ impl TestClient {
             trace: self.trace,
             role: Role::Client,
             may_release: self.may_release,
+            traceparent: None,
         };
         let call = self.network.port(CLIENT).call(via, Channel::Request, envelope, request);
         let timeout = Duration::from_millis(timeout_ms.into());

@@ -213,6 +213,7 @@ async fn cached_key_in_a_batch_does_not_wait_for_an_uncached_one() {
         trace: false,
         role: Role::Node,
         may_release: false,
+        traceparent: None,
     };
     let frames = [(0, "cold"), (1, "hot")].map(|(id, key)| {
         let fetch = FetchRequest {

@@ -57,6 +57,7 @@ async fn store_on(cluster: &TestCluster, nodes: &[NodeId], key: &str, value: &[u
             trace: false,
             role: Role::Node,
             may_release: false,
+            traceparent: None,
         };
         let port = cluster.network.port(*node);
         let reply = port.call(*node, Channel::Bulk, envelope, request.clone()).await;

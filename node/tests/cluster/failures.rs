@@ -2,10 +2,7 @@
 
 use std::time::Duration;
 
-use atoll_node::{
-    storage::{DiskCapacity, commit::QUEUED_BYTES_MAX},
-    testing::faulty_store::StoreOperation,
-};
+use atoll_node::{storage::DiskCapacity, testing::faulty_store::StoreOperation};
 use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, ReplicaOutcome, WriteEffect, limits::VALUE_BYTES_MAX};
 use tokio::time::Instant;
@@ -121,7 +118,8 @@ async fn full_commit_queue_rejects_writes_until_it_drains() {
         .await
         .expect("the owners are up");
     let large = incompressible_text(VALUE_BYTES_MAX);
-    let capacity = QUEUED_BYTES_MAX / VALUE_BYTES_MAX;
+    let capacity =
+        atoll_transport::memory_limit::MemoryShare::COMMIT_QUEUE.bytes() / VALUE_BYTES_MAX;
     let keys: Vec<String> = (0..10_000)
         .map(|number| format!("k{number}"))
         // They share one counter reservation.

@@ -123,6 +123,7 @@ impl FencingFixture {
             trace: false,
             role,
             may_release: false,
+            traceparent: None,
         };
         let call = self.cluster.network.port(from).call(to, Channel::Request, envelope, request);
         match call.await.expect("the node is up") {
@@ -704,6 +705,7 @@ async fn clients_with_an_old_view_are_served() {
                     trace: false,
                     role,
                     may_release: false,
+                    traceparent: None,
                 };
                 let (key, quorum) = (Bytes::from_static(b"k"), Default::default());
                 let get = Request::Get(GetRequest {

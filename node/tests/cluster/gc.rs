@@ -126,6 +126,7 @@ async fn send_as_peer(cluster: &TestCluster, to: NodeId, request: Request) -> Re
         trace: false,
         role: Role::Node,
         may_release: false,
+        traceparent: None,
     };
     cluster
         .network

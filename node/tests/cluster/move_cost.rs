@@ -204,6 +204,7 @@ fn move_reports(node: &Arc<Node>) -> Vec<MoveReport> {
         trace: false,
         role: Role::Operator,
         may_release: false,
+        traceparent: None,
     };
     let caller = Caller {
         holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),

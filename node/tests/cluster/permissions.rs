@@ -62,6 +62,7 @@ pub async fn send_as_in(
         trace: false,
         role,
         may_release: false,
+        traceparent: None,
     };
     let member = holder.name.parse().ok().filter(|_| role == Role::Node);
     let caller = Caller { holder: holder.clone(), node: member, address: None };

@@ -674,6 +674,7 @@ async fn freeze_during_prepare(
         trace: false,
         role: Role::Node,
         may_release: false,
+        traceparent: None,
     };
     let call = cluster.network.port(proposer).call(owner, Channel::Request, envelope, prepare);
     assert!(matches!(call.await, Ok((_, Reply::Fetched(fetched))) if fetched.promised.is_none()));

@@ -257,6 +257,7 @@ async fn cancelled_requests_release_their_trace_capacity() {
             trace: true,
             role: Role::Client,
             may_release: false,
+            traceparent: None,
         };
         let caller = Caller {
             holder: CertificateHolder::named("client", Roles::new(&[Role::Client])),

@@ -57,6 +57,7 @@ async fn store_state(
         trace: false,
         role,
         may_release: false,
+        traceparent: None,
     };
     let request = Request::Replicate(ReplicateRequest::durable(key.into(), state.into()));
     let reply = cluster.network.port(node).call(node, Channel::Bulk, envelope, request).await;

@@ -19,17 +19,17 @@ use std::{
     collections::{BTreeMap, HashMap, VecDeque},
     net::{IpAddr, Ipv6Addr},
     sync::Arc,
+    time::Duration,
 };
 
-use atoll_wire::{
-    Role, Roles,
-    limits::{STATE_TAIL_BYTES_MAX, VALUE_BYTES_MAX},
-};
+use atoll_wire::{Role, Roles};
 use parking_lot::Mutex;
 use tokio::{
     sync::{Notify, OwnedSemaphorePermit, Semaphore},
     task::AbortHandle,
 };
+
+use crate::memory_limit::MemoryShare;
 
 /// Maximum number of pending handshakes. Each costs a few kilobytes and a signature.
 pub const HANDSHAKES_MAX: usize = 1024;
@@ -65,8 +65,8 @@ pub const SMALL_BYTES: usize = 1 << 10;
 /// | requests being read or handled | 64 MiB | 256 MiB | 256 MiB | 512 MiB |
 /// | replies waiting to be sent | 256 MiB | 512 MiB | 256 MiB | 1 GiB |
 ///
-/// Each limit must fit the largest single request: a value from a client, or a 240 MiB state from a
-/// node.
+/// A [memory limit](crate::memory_limit) lowers these limits. A request or reply that exceeds its
+/// limit is charged only that much, and therefore runs alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerClass {
     /// Nodes of the cluster.
@@ -81,34 +81,35 @@ impl PeerClass {
     }
 
     /// Returns the limit on request bytes for one certificate.
-    pub const fn request_bytes_max(self) -> usize {
+    pub fn request_bytes_max(self) -> usize {
         match self {
-            PeerClass::Node => 256 << 20,
-            PeerClass::Client => 64 << 20,
+            PeerClass::Node => self.request_bytes_all_max() / 2,
+            PeerClass::Client => self.request_bytes_all_max().min(128 << 20) / 2,
         }
     }
 
     /// Returns the limit on request bytes for the entire class.
-    pub const fn request_bytes_all_max(self) -> usize {
+    pub fn request_bytes_all_max(self) -> usize {
+        self.request_share().bytes()
+    }
+
+    fn request_share(self) -> MemoryShare {
         match self {
-            PeerClass::Node => 512 << 20,
-            PeerClass::Client => 256 << 20,
+            PeerClass::Node => MemoryShare::NODE_REQUESTS,
+            PeerClass::Client => MemoryShare::CLIENT_REQUESTS,
         }
     }
 
     /// Returns the limit on reply bytes not yet passed to QUIC, for one certificate.
-    pub const fn reply_bytes_max(self) -> usize {
-        match self {
-            PeerClass::Node => 256 << 20,
-            PeerClass::Client => 256 << 20,
-        }
+    pub fn reply_bytes_max(self) -> usize {
+        (self.reply_bytes_all_max() / 2).min(256 << 20)
     }
 
     /// Returns the limit on reply bytes not yet passed to QUIC, for the entire class.
-    pub const fn reply_bytes_all_max(self) -> usize {
+    pub fn reply_bytes_all_max(self) -> usize {
         match self {
-            PeerClass::Node => 1 << 30,
-            PeerClass::Client => 512 << 20,
+            PeerClass::Node => MemoryShare::NODE_REPLIES.bytes(),
+            PeerClass::Client => MemoryShare::CLIENT_REPLIES.bytes(),
         }
     }
 
@@ -129,11 +130,12 @@ impl PeerClass {
     }
 }
 
-const _: () = {
-    assert!(PeerClass::Client.request_bytes_max() >= 2 * VALUE_BYTES_MAX);
-    assert!(PeerClass::Client.reply_bytes_max() >= STATE_TAIL_BYTES_MAX + (1 << 20));
-    assert!(PeerClass::Node.request_bytes_max() >= STATE_TAIL_BYTES_MAX + (1 << 20));
-};
+/// The smallest flow control window of a client's connection.
+const WINDOW_BYTES_MIN: usize = 16 << 10;
+
+/// The time for which a large request waits for a reduced budget. The waiting requests of a
+/// connection can fill its window and stall those that hold the budget, so they must give up.
+const RESERVATION_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// The pending handshakes.
 #[derive(Default)]
@@ -338,10 +340,6 @@ impl ReplyPermit {
 }
 
 impl ConnectionPermit {
-    pub(crate) fn class(&self) -> PeerClass {
-        self.class
-    }
-
     /// Waits until `bytes` can be reserved for a request. Small requests need no reservation. The
     /// user's budget is always acquired before the class's, which prevents deadlock, and a waiter
     /// holds at most its own share.
@@ -349,11 +347,39 @@ impl ConnectionPermit {
         if bytes <= SMALL_BYTES {
             return None;
         }
-        let bytes = u32::try_from(bytes).expect("frame size limits are far below 4 GiB");
+        let bytes = bytes.min(self.class.request_bytes_max()) as u32;
         let user = self.budget.requests.clone().acquire_many_owned(bytes);
         let user = user.await.expect("never closed");
         let class = self.limiter.budget(self.class).requests.clone().acquire_many_owned(bytes);
         Some(RequestPermit { _user: user, _class: class.await.expect("never closed") })
+    }
+
+    /// Like [`ConnectionPermit::reserve_request`], for a request that has not been read yet. Fails
+    /// after a while if the memory limit has reduced the budget.
+    pub(crate) async fn reserve_unread_request(
+        &self,
+        bytes: usize,
+    ) -> Result<Option<RequestPermit>, tokio::time::error::Elapsed> {
+        match self.class.request_share().is_reduced() && self.class == PeerClass::Client {
+            true => tokio::time::timeout(RESERVATION_TIMEOUT, self.reserve_request(bytes)).await,
+            false => Ok(self.reserve_request(bytes).await),
+        }
+    }
+
+    /// Returns the receive and send windows of the connection, in bytes. Those of a client are
+    /// smaller the more clients are connected, so their sum grows only logarithmically.
+    pub(crate) fn windows(&self) -> (u32, u64) {
+        let share = match self.class {
+            PeerClass::Node => usize::MAX,
+            PeerClass::Client => {
+                MemoryShare::CLIENT_WINDOWS.bytes() / self.limiter.table.lock().clients
+            }
+        };
+        let share = u32::try_from(share.max(WINDOW_BYTES_MIN)).unwrap_or(u32::MAX);
+        (
+            self.class.receive_window_bytes().min(share),
+            self.class.send_window_bytes().min(share.into()),
+        )
     }
 
     /// Reserves memory for a reply without waiting, because the reply is already in memory.
@@ -361,6 +387,7 @@ impl ConnectionPermit {
         if bytes <= SMALL_BYTES {
             return Some(ReplyPermit::none());
         }
+        let bytes = bytes.min(self.class.reply_bytes_max());
         let user = self.budget.replies.try_reserve(bytes)?;
         let class = self.limiter.budget(self.class).replies.try_reserve(bytes)?;
         Some(ReplyPermit { _reservations: Some((user, class)) })

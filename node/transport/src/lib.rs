@@ -51,6 +51,7 @@ pub mod issued;
 pub mod link;
 pub mod link_faults;
 pub mod memory;
+pub mod memory_limit;
 pub mod node_issuer;
 pub mod peers;
 mod race;

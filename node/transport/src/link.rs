@@ -203,6 +203,7 @@ impl Link {
                 trace: false,
                 role,
                 may_release: false,
+                traceparent: None,
             };
             let id = next_id.fetch_add(1, Ordering::Relaxed);
             let frame = encode_request(id, &envelope, &Request::Hello(hello))

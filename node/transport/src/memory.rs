@@ -405,7 +405,11 @@ impl Transport for MemoryTransport {
     fn bytes_exchanged(&self, node: NodeId) -> ByteCounts {
         let state = self.network.state.lock();
         let on = |link| state.bytes_sent.get(&link).copied().unwrap_or(0);
-        ByteCounts { sent: on((self.me, node)), received: on((node, self.me)) }
+        ByteCounts {
+            sent: on((self.me, node)),
+            received: on((node, self.me)),
+            ..ByteCounts::default()
+        }
     }
 
     fn on_peer_activity(&self, _: NodeId) {} // This network has no connections.

@@ -182,8 +182,9 @@ impl Listener {
                 return;
             }
         };
-        connection.set_receive_window(connection_permit.class().receive_window_bytes().into());
-        connection.set_send_window(connection_permit.class().send_window_bytes());
+        let (receive_window, send_window) = connection_permit.windows();
+        connection.set_receive_window(receive_window.into());
+        connection.set_send_window(send_window);
         let inbound = Arc::new(InboundConnection {
             book: self.book.clone(),
             connection,
@@ -436,7 +437,13 @@ impl InboundConnection {
             let refusal = Failure::refused(ErrorCode::NotPermitted, detail);
             return Ok(Some((prefix, LargeRequest::Refused(Box::new(refusal)))));
         }
-        let memory = self.connection_permit.reserve_request(prefix.length).await;
+        let Ok(memory) = self.connection_permit.reserve_unread_request(prefix.length).await else {
+            reader.discard().await;
+            let detail = "the node has no memory for the request; send fewer requests at a time";
+            let refusal = Failure::refused(ErrorCode::Overloaded, detail);
+            let refusal = Failure { retry_after_ms: RETRY_AFTER_MS, ..refusal };
+            return Ok(Some((prefix, LargeRequest::Refused(Box::new(refusal)))));
+        };
         let frame = reader.next().await?;
         Ok(frame.map(|frame| (prefix, LargeRequest::Frame { frame, _memory: memory })))
     }
@@ -472,9 +479,9 @@ impl InboundConnection {
             () if !role.may_send(kind) => {
                 Some(format!("the role {role} may not send {kind:?} requests"))
             }
-            () if !role.may_send_request(&request) => {
-                Some(format!("the role {role} may not make this change; see `atoll bucket --help`"))
-            }
+            () if !role.may_send_request(&request) => Some(format!(
+                "the role {role} may not make this change; use an operator's certificate"
+            )),
             () => None,
         };
         if let Some(reason) = reason {

@@ -13,13 +13,21 @@ pub struct ByteCounts {
     pub sent: u64,
     /// The bytes received from it.
     pub received: u64,
+    /// The packets sent to the peer.
+    pub packets_sent: u64,
+    /// Those of them that QUIC has declared lost.
+    pub packets_lost: u64,
 }
 
 impl ByteCounts {
     fn plus(self, connection: &quinn::Connection) -> ByteCounts {
         let stats = connection.stats();
-        let (sent, received) = (stats.udp_tx.bytes, stats.udp_rx.bytes);
-        ByteCounts { sent: self.sent + sent, received: self.received + received }
+        ByteCounts {
+            sent: self.sent + stats.udp_tx.bytes,
+            received: self.received + stats.udp_rx.bytes,
+            packets_sent: self.packets_sent + stats.path.sent_packets,
+            packets_lost: self.packets_lost + stats.path.lost_packets,
+        }
     }
 }
 

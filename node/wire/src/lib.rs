@@ -15,6 +15,7 @@
 //! - [`explain`], [`trace`]: the plan of a request and the trace of its execution
 //! - [`hop_latencies`], [`histogram`]: latency measurements
 //! - [`traffic`]: the requests to a bucket and the staleness of its reads
+//! - [`activity`]: the recent requests and the largest keys of a node
 //! - [`tails`]: repair reports and pages of raw states
 //! - [`faults`]: fault injection
 //!
@@ -24,6 +25,7 @@
 //! CONTRIBUTING.md explains how to change a message.
 
 pub mod access;
+pub mod activity;
 pub mod backup;
 mod batch;
 pub mod bucket;
@@ -116,4 +118,4 @@ pub const PROTOCOL: u16 = 5;
 
 /// The ALPN protocol name. It changes only when adjacent versions become incompatible. The TLS
 /// handshake rejects a peer that offers no common name.
-pub const ALPN: &[u8] = b"atoll/14";
+pub const ALPN: &[u8] = b"atoll/15";

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Envelope, Failure, Frame, FrameError, Right, Role, backup, batch, changes, explain, faults,
-    feed,
+    Envelope, Failure, Frame, FrameError, Right, Role, activity, backup, batch, changes, explain,
+    faults, feed,
     frame::{EncodedFrame, FLAG_FAILED, FLAG_REPLY, encode},
     gateways, gc, history, hop_latencies, keys, limits, many, membership, range, relay, reply,
     request, strong, tails, traffic,
@@ -402,6 +402,9 @@ messages! {
     /// Announces an HTTP gateway, and requests those that the node knows.
     Gateways = 31: gateways::GatewaysQuery => Gateways(gateways::GatewaysReply);
         USERS, Control, Shared, NO_RIGHT, NO_DATA, Reads;
+    /// Requests the node's recent activity, and may change the threshold of its slow-request log.
+    Activity = 63: activity::ActivityQuery { buckets <= REGISTRY_TAIL_BYTES_MAX } => Activity(activity::ActivityReply) { report <= REGISTRY_TAIL_BYTES_MAX };
+        USERS, Control, Shared, NO_RIGHT, DATA, Repeatable;
     /// Writes a strong key with a fencing token or, between nodes, performs a transaction step.
     StrongWrite = 23: strong::StrongWrite { write.operation <= OPERATION_TAIL_BYTES_MAX } => Written(reply::WriteResponse);
         ALL_ROLES, Client(StrongWrite), Key(write.key), WRITE, DATA, Once;

@@ -33,6 +33,8 @@ pub struct Envelope {
     /// If true, the sender can use another coordinator. A node that finds itself isolated while the
     /// request waits then replies with [`ErrorCode::Isolated`](crate::ErrorCode::Isolated).
     pub may_release: bool,
+    /// The client's trace context, for the slow-request log.
+    pub traceparent: Option<crate::activity::TraceParent>,
 }
 
 /// A traffic class with its own stream to each peer, so that one class does not block another.

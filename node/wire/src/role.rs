@@ -51,6 +51,7 @@ impl Role {
             Request::StrongWrite(body) => {
                 body.phase == TransactionPhase::Standalone || self == Role::Node
             }
+            Request::Activity(body) => body.slow_threshold_ms.is_none() || self == Role::Operator,
             _ => true,
         };
         is_body_allowed && self.may_send(request.kind())

@@ -204,6 +204,7 @@ impl BackupTransport for SimBackupConnection<'_> {
             trace: false,
             role: Role::Operator,
             may_release: false,
+            traceparent: None,
         };
         let port = self.world.borrow().cluster.network.port(self.client.address);
         let call = port.call(node, Channel::Request, envelope, Request::Backup(request));

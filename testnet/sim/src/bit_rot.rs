@@ -444,6 +444,7 @@ impl BitRotScenario {
                 trace: false,
                 role: Role::Client,
                 may_release: false,
+                traceparent: None,
             };
             cluster.network.port(CLIENT).call(via, Channel::Request, envelope, request)
         };

@@ -136,6 +136,7 @@ pub async fn send_raw(
             trace: false,
             role: Role::Client,
             may_release: false,
+            traceparent: None,
         };
         world.cluster.network.port(from).call(via, Channel::Request, envelope, request(key))
     };

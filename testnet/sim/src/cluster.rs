@@ -476,6 +476,7 @@ impl SimCluster {
             trace: false,
             role: Role::Operator,
             may_release: false,
+            traceparent: None,
         };
         let caller = Caller {
             holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),

@@ -542,6 +542,7 @@ async fn send(
         trace: false,
         role,
         may_release: false,
+        traceparent: None,
     };
     let port = world.borrow().cluster.network.port(from);
     let call = port.call(to, Channel::Control, envelope, request);

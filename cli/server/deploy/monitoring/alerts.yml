@@ -219,6 +219,55 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} is more than 250 ms from the median"
           remedy: "Check time synchronization. By default, a node rejects lww writes at 500 ms."
+  - name: atoll-resources
+    rules:
+      - alert: AtollBackupTooOld
+        expr: |-
+          time() - max by (job, cluster) (
+            atoll_last_backup_timestamp_seconds * on (job, instance) group_left (cluster) atoll_node_info
+          ) > 26 * 3600
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "The cluster {{ $labels.cluster }} has had no complete backup for 26 hours"
+          remedy: "Read the log of the backup job, or schedule one; see docs/operate/backup.md."
+      - alert: AtollWriteStalls
+        expr: rate(atoll_write_stall_seconds_total[5m]) > 0.1
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "The storage engine of {{ $labels.instance }} delays writes over 10% of the time"
+          remedy: "Find the busiest bucket with `atoll top`. Use a faster disk, or add nodes."
+      - alert: AtollCompactionBacklog
+        expr: atoll_compaction_backlog_bytes > 2^30 or atoll_tables_per_lookup > 15
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Compaction on {{ $labels.instance }} has been behind for 30 minutes"
+          remedy: "Check the free space and the speed of its disk, and `atoll status` for corruption."
+      - alert: AtollGarbageUncollected
+        expr: atoll_garbage_bytes > 2^30 and atoll_garbage_bytes > 0.5 * atoll_disk_bytes
+        for: 1h
+        labels: {severity: ticket}
+        annotations:
+          summary: "More than half of the data on the disk of {{ $labels.instance }} is garbage"
+          remedy: "Overwrites outpace collection. Reduce them, use a faster disk, or add nodes."
+      - alert: AtollMemoryExhausted
+        expr: avg_over_time(atoll_memory_exhausted[10m]) > 0.5
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} admits fewer requests because it lacks memory"
+          remedy: "Raise `memory_limit` or the container's limit; see docs/operate/sizing.md."
+      - alert: AtollPacketLoss
+        expr: |-
+          rate(atoll_peer_packets_lost_total[5m]) > 0.02 * rate(atoll_peer_packets_sent_total[5m])
+          and atoll_peer_up == 1
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} loses more than 2% of its packets to {{ $labels.peer }}"
+          remedy: "Check the network between the two, and the peer's UDP receive buffers."
   - name: atoll-certificates
     rules:
       - alert: AtollCertificateExpiring

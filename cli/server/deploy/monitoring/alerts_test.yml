@@ -554,3 +554,101 @@ tests:
       - expr: max_over_time(ALERTS{alertstate="firing"}[49m])
         eval_time: 49m
         exp_samples: []
+  - name: the last backup is too old until the next one completes
+    interval: 1m
+    input_series:
+      - *node
+      - series: 'atoll_last_backup_timestamp_seconds{job="atoll", instance="a"}'
+        values: -90000x130 7860x40
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 110m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 125m
+        exp_samples:
+          - {labels: '{alertname="AtollBackupTooOld"}', value: 1}
+      - expr: *firing
+        eval_time: 135m
+        exp_samples: []
+  - name: the engine is behind
+    interval: 1m
+    input_series:
+      - *node
+      - series: 'atoll_write_stall_seconds_total{job="atoll", instance="a"}'
+        values: 0+12x180
+      - series: 'atoll_compaction_backlog_bytes{job="atoll", instance="a"}'
+        values: 2e9x180
+      - series: 'atoll_tables_per_lookup{job="atoll", instance="a"}'
+        values: 16x180
+      - series: 'atoll_garbage_bytes{job="atoll", instance="a"}'
+        values: 3e9x180
+      - series: 'atoll_disk_bytes{job="atoll", instance="a"}'
+        values: 5e9x180
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 14m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="AtollWriteStalls", instance="a"}', value: 1}
+      - expr: *firing
+        eval_time: 65m
+        exp_samples:
+          - {labels: '{alertname="AtollWriteStalls", instance="a"}', value: 1}
+          - {labels: '{alertname="AtollCompactionBacklog", instance="a"}', value: 1}
+          - {labels: '{alertname="AtollGarbageUncollected", instance="a"}', value: 1}
+  - name: the engine is busy but keeps up
+    interval: 1m
+    input_series:
+      - *node
+      - series: 'atoll_write_stall_seconds_total{job="atoll", instance="a"}'
+        values: 0+3x180
+      - series: 'atoll_compaction_backlog_bytes{job="atoll", instance="a"}'
+        values: 2e9x20 0x160
+      - series: 'atoll_tables_per_lookup{job="atoll", instance="a"}'
+        values: 14x180
+      - series: 'atoll_garbage_bytes{job="atoll", instance="a"}'
+        values: 3e9x180
+      - series: 'atoll_disk_bytes{job="atoll", instance="a"}'
+        values: 13e9x180
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 35m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 65m
+        exp_samples: []
+  - name: memory is exhausted briefly and then for long
+    interval: 1m
+    input_series:
+      - *node
+      - series: 'atoll_memory_exhausted{job="atoll", instance="a"}'
+        values: 0x20 1x2 0x20 1x60
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 60m
+        exp_samples:
+          - {labels: '{alertname="AtollMemoryExhausted", instance="a"}', value: 1}
+  - name: a link begins to lose packets
+    interval: 1m
+    input_series:
+      - *node
+      - series: 'atoll_peer_packets_sent_total{job="atoll", instance="a", peer="n2"}'
+        values: 0+1000x180
+      - series: 'atoll_peer_packets_lost_total{job="atoll", instance="a", peer="n2"}'
+        values: 0+5x30 200+50x100
+      - series: 'atoll_peer_up{job="atoll", instance="a", peer="n2"}'
+        values: 1x180
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 55m
+        exp_samples:
+          - {labels: '{alertname="AtollPacketLoss", instance="a"}', value: 1}

@@ -15,7 +15,7 @@ pub(crate) mod live;
 
 use std::sync::Arc;
 
-use atoll_output::{compact, object};
+use atoll_output::{compact, object, top::ClusterActivity};
 use atoll_wire::Right;
 use axum::{
     Extension, Router,
@@ -28,8 +28,13 @@ use axum::{
 use crate::{
     clock,
     http::{
-        gateway::HttpGateway, guard, keys::document, problem::HttpProblem, query::Query,
-        request::RequestUsage, resources::RequiredAccess,
+        gateway::HttpGateway,
+        guard,
+        keys::document,
+        problem::{HttpProblem, RequestKind},
+        query::Query,
+        request::RequestUsage,
+        resources::RequiredAccess,
     },
     quota::connections::ConnectionHandle,
     tokens::{SESSION_TTL, TokenGrant},
@@ -52,7 +57,7 @@ const FILES: &[Asset] = assets! {
         "animation.js" "api.js" "bytes.js" "chart.js" "cluster.js" "commands.js" "console.js"
         "datacenters.js" "dom.js" "editors.js" "explore.js" "format.js" "freshness.js" "history.js"
         "key.js" "key-list.js" "narration.js" "player.js" "quorum.js" "replicas.js" "ring.js"
-        "ring-state.js" "theme.js" "timeline.js" "vector-clock.js";
+        "ring-state.js" "theme.js" "timeline.js" "top.js" "vector-clock.js";
 };
 
 /// Forbids loading external resources and embedding the console in other pages.
@@ -70,6 +75,7 @@ pub(crate) fn routes() -> Router<Arc<HttpGateway>> {
         .route("/ui/history/{seconds}/{scope}", get(charts))
         .route("/ui/access/{bucket}", get(access))
         .route("/ui/freshness", get(traffic).post(measure))
+        .route("/ui/top", get(top))
         .route("/ui/cut", delete(heal))
         .route("/ui/cut/{name}", put(isolate));
     for asset in FILES {
@@ -202,6 +208,22 @@ async fn traffic(
     let grant = authorize(&gateway, &headers, RequiredAccess::Token)?;
     let may_read = |bucket: &str| grant.as_ref().is_some_and(|it| it.allows(Right::Read, bucket));
     Ok(document(&freshness::traffic(&gateway.client, may_read).await?))
+}
+
+/// Returns the tables of `atoll top` for the buckets that the caller may read.
+async fn top(
+    State(gateway): State<Arc<HttpGateway>>,
+    Extension(connection): Extension<ConnectionHandle>,
+    headers: HeaderMap,
+) -> Result<Response, HttpProblem> {
+    let grant = authorize(&gateway, &headers, RequiredAccess::Token)?;
+    connection.identify(grant.as_ref().map(|grant| grant.name.as_str()));
+    let usage = RequestUsage::new(connection.account());
+    usage.take_slot().await;
+    let may_read = |bucket: &str| grant.as_ref().is_some_and(|it| it.allows(Right::Read, bucket));
+    let activity = ClusterActivity::fetch(&gateway.client, may_read, None).await;
+    let activity = activity.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
+    Ok(document(&object! { summary: activity.summary(), tables: activity.tables() }))
 }
 
 /// Measures how soon a read sees a write with the levels in the query.

@@ -219,6 +219,9 @@ impl HttpGateway {
             query.options.bucket = Some(target.bucket.clone());
         }
         let headers = parts.headers;
+        // W3C Trace Context requires that an invalid header is ignored.
+        query.options.traceparent =
+            headers.get("traceparent").and_then(|value| value.to_str().ok()?.parse().ok());
         let body = match resource.body {
             Some(kind) => {
                 usage.release_slot();

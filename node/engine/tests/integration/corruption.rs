@@ -18,6 +18,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
 const SETTINGS: EngineSettings = EngineSettings {
     memtable_bytes: 6 << 10,
     segment_bytes: 8 << 10,
+    memory_bytes: usize::MAX,
     has_threads: false,
     filtered_prefix: None,
     mutation: None,

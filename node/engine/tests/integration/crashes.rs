@@ -15,6 +15,7 @@ use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 const SMALL: EngineSettings = EngineSettings {
     memtable_bytes: 4 << 10,
     segment_bytes: 8 << 10,
+    memory_bytes: usize::MAX,
     has_threads: false,
     filtered_prefix: None,
     mutation: None,

@@ -21,6 +21,7 @@ const SETTINGS: EngineSettings = EngineSettings {
     memtable_bytes: 8 << 10,
     segment_bytes: 64 << 10,
     filtered_prefix: Some(FilteredPrefix { first_byte: 0, bytes: 19 }),
+    memory_bytes: usize::MAX,
     has_threads: false,
     mutation: None,
 };

@@ -20,6 +20,7 @@ fn readers_never_see_an_older_value() {
     let settings = EngineSettings {
         memtable_bytes: 8 << 10,
         segment_bytes: 32 << 10,
+        memory_bytes: usize::MAX,
         has_threads: true,
         filtered_prefix: None,
         mutation: None,
@@ -93,6 +94,7 @@ fn drop_during_reclaim_does_not_hang() {
     let settings = EngineSettings {
         memtable_bytes: 4 << 10,
         segment_bytes: 8 << 10,
+        memory_bytes: usize::MAX,
         has_threads: true,
         filtered_prefix: None,
         mutation: None,

@@ -4,14 +4,13 @@
 //! it has changed the engine, so no outdated value survives the write. Scans bypass the cache, and
 //! the scrub therefore still reads the disk.
 
+use atoll_transport::memory_limit::MemoryShare;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quick_cache::{Weighter, sync::Cache};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::storage::causal_cache::CachedRowKey;
-
-const BYTES_MAX: u64 = 32 << 20;
 
 /// The memory of an entry, without its row key and value.
 const ENTRY_BYTES: usize = 128;
@@ -41,7 +40,8 @@ impl Weighter<CachedRowKey, (u64, Bytes)> for RowWeigher {
 
 impl Default for RowCache {
     fn default() -> Self {
-        let rows = Cache::with_weighter(BYTES_MAX as usize >> 10, BYTES_MAX, RowWeigher);
+        let bytes_max = MemoryShare::RECORD_CACHE.bytes() as u64;
+        let rows = Cache::with_weighter(bytes_max as usize >> 10, bytes_max, RowWeigher);
         RowCache { rows, locks: [const { Mutex::new(0) }; _] }
     }
 }
@@ -61,7 +61,8 @@ impl RowCache {
         let mut misses = self.lock_of(row).lock();
         *misses = misses.wrapping_add(1);
         let value = load()?;
-        if misses.is_multiple_of(ADMIT_EVERY) || self.bytes() < BYTES_MAX - BYTES_MAX / 16 {
+        let bytes_max = MemoryShare::RECORD_CACHE.bytes() as u64;
+        if misses.is_multiple_of(ADMIT_EVERY) || self.bytes() < bytes_max - bytes_max / 16 {
             self.set(row, damage_count, value.as_ref());
         }
         Some(value)
@@ -127,6 +128,9 @@ mod tests {
     fn size_stays_within_the_limit() {
         let (cache, value) = (RowCache::default(), Bytes::from(vec![0; VALUE_BYTES_MAX]));
         (0..10_000_u32).for_each(|row| read_often(&cache, &row.to_be_bytes(), &value));
-        assert!((1000..=BYTES_MAX as usize / VALUE_BYTES_MAX).contains(&cache.rows.len()));
+        assert!(
+            (1000..=MemoryShare::RECORD_CACHE.bytes() / VALUE_BYTES_MAX)
+                .contains(&cache.rows.len())
+        );
     }
 }

@@ -154,6 +154,7 @@ impl FeedCluster {
             trace: false,
             role: Role::Node,
             may_release: false,
+            traceparent: None,
         };
         let port = self.cluster.network.port(N1);
         port.call(N2, Channel::Request, envelope, request).await.expect("n2 is up").1

@@ -116,6 +116,7 @@ pub async fn transaction_that_commits_on_another_key_is_delivered() {
             trace: false,
             role: Role::Node,
             may_release: false,
+            traceparent: None,
         };
         let port = feed.cluster.network.port(NodeId(2));
         let reply = port.call(NodeId(1), Channel::Request, envelope, request).await;

@@ -344,6 +344,7 @@ impl RaftGroup {
             trace: false,
             role,
             may_release: false,
+            traceparent: None,
         };
         let call = self.network.port(from).call(id, Channel::Control, envelope, request);
         let answered = tokio::time::timeout(Duration::from_secs(30), call).await;

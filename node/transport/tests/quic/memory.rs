@@ -134,6 +134,7 @@ async fn send(network: &Arc<Network>, request: Request) -> Result<(Epoch, Reply)
         trace: false,
         role: Role::Node,
         may_release: false,
+        traceparent: None,
     };
     network.port(ONE).call(TWO, Channel::Request, envelope, request).await
 }

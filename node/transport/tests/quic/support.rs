@@ -273,6 +273,7 @@ impl StubNode {
             Request::Probe(_) => Reply::Probed(atoll_wire::hop_latencies::LatencyProbeReply {}),
             Request::CheckReads(_) => Reply::CheckedReads(Default::default()),
             Request::Gateways(_) => Reply::Gateways(Default::default()),
+            Request::Activity(_) => Reply::Activity(Default::default()),
             Request::History(_) => Reply::History(Default::default()),
             Request::BucketChange(_) => Reply::BucketChanged(BucketChangeReply {
                 bucket: BucketId([0; 16]),
@@ -456,6 +457,7 @@ pub fn envelope(role: Role) -> Envelope {
         trace: false,
         role,
         may_release: false,
+        traceparent: None,
     }
 }
 
@@ -589,6 +591,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
         }
         MessageKind::CheckReads => Request::CheckReads(Default::default()),
         MessageKind::Gateways => Request::Gateways(Default::default()),
+        MessageKind::Activity => Request::Activity(Default::default()),
         MessageKind::History => Request::History(Default::default()),
         MessageKind::BucketChange => {
             let creation = BucketSpec {

@@ -410,9 +410,8 @@ fn tail_cap(kind: MessageKind, flags: u16) -> usize {
         (MessageKind::Dump | MessageKind::Copy | MessageKind::Backup, FLAG_REPLY) => {
             DUMP_TAIL_BYTES_MAX
         }
-        (MessageKind::BucketChange, 0) | (MessageKind::Buckets, FLAG_REPLY) => {
-            REGISTRY_TAIL_BYTES_MAX
-        }
+        (MessageKind::BucketChange | MessageKind::Activity, 0)
+        | (MessageKind::Buckets | MessageKind::Activity, FLAG_REPLY) => REGISTRY_TAIL_BYTES_MAX,
         (
             MessageKind::CompareRoots
             | MessageKind::Compare
@@ -631,7 +630,16 @@ fn concat_frame(parts: Result<atoll_wire::frame::EncodedFrame, FrameError>) -> B
 fn plain_envelope() -> Envelope {
     let bucket = BucketId([0; 16]);
     let (epoch, trace, role) = (Epoch(1), false, Role::Node);
-    Envelope { epoch, remaining_ms: 0, operation: 0, bucket, trace, role, may_release: false }
+    Envelope {
+        epoch,
+        remaining_ms: 0,
+        operation: 0,
+        bucket,
+        trace,
+        role,
+        may_release: false,
+        traceparent: None,
+    }
 }
 
 fn empty_receipt() -> Receipt {

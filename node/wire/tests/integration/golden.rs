@@ -170,6 +170,7 @@ fn envelope() -> Envelope {
         trace: true,
         role: Role::Operator,
         may_release: false,
+        traceparent: None,
     }
 }
 

@@ -25,6 +25,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::Probe, [true, false, false]),
         (MessageKind::CheckReads, [true, false, false]),
         (MessageKind::History, [false, true, true]),
+        (MessageKind::Activity, [false, true, true]),
         (MessageKind::Gateways, [false, true, true]),
         (MessageKind::RepairStatus, [false, false, true]),
         (MessageKind::RepairRun, [false, false, true]),
@@ -54,6 +55,7 @@ fn data_requests_of_clients_need_a_right() {
         let rules = kind.rules();
         let expected = match (rules.carries_data, rules.effect) {
             _ if kind == MessageKind::Many => None, // Each key is checked separately.
+            _ if kind == MessageKind::Activity => None, // Each bucket is checked separately.
             _ if kind == MessageKind::Traffic => Some(Right::Read), // It describes one bucket.
             (false, _) => None,
             (true, Effect::Reads) => Some(Right::Read),

@@ -64,6 +64,7 @@ async fn store_on(cluster: &TestCluster, nodes: &[u32], key: &str) {
             trace: false,
             role: Role::Node,
             may_release: false,
+            traceparent: None,
         };
         let port = cluster.network.port(node);
         let reply = port.call(node, Channel::Bulk, envelope, request.clone()).await;

@@ -322,6 +322,7 @@ async fn send_as_ann(shop: &Shop, via: NodeId, attempt: &Attempt, request: Reque
         trace: false,
         role: Role::Client,
         may_release: false,
+        traceparent: None,
     };
     let caller = Caller { holder, node: None, address: None };
     match shop.cluster.node(via).clone().handle(caller, envelope, request) {

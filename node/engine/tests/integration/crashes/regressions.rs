@@ -97,6 +97,7 @@ fn removed_rows_are_reclaimed_on_a_nearly_full_disk() {
     let settings = EngineSettings {
         memtable_bytes: 32 << 10,
         segment_bytes: 32 << 10,
+        memory_bytes: usize::MAX,
         has_threads: false,
         filtered_prefix: None,
         mutation: None,
@@ -133,6 +134,7 @@ fn values_resembling_batches_do_not_slow_down_replay() {
     let large = EngineSettings {
         memtable_bytes: 1 << 20,
         segment_bytes: 64 << 20,
+        memory_bytes: usize::MAX,
         has_threads: false,
         filtered_prefix: None,
         mutation: None,
@@ -167,6 +169,7 @@ fn emptied_store_releases_almost_all_space() {
     let settings = EngineSettings {
         memtable_bytes: 32 << 10,
         segment_bytes: 1 << 20,
+        memory_bytes: usize::MAX,
         has_threads: false,
         filtered_prefix: None,
         mutation: None,

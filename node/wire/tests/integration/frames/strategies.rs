@@ -52,6 +52,7 @@ pub(super) fn envelope() -> impl Strategy<Value = Envelope> {
             trace,
             role,
             may_release: false,
+            traceparent: None,
         },
     )
 }

@@ -395,6 +395,10 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
                 }],
             }),
         ),
+        (
+            MessageKind::Activity,
+            Reply::Activity(atoll_wire::activity::ActivityReply { report: "a report".into() }),
+        ),
     ]
 }
 

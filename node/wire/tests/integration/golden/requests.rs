@@ -298,6 +298,10 @@ pub(super) fn requests() -> Vec<Request> {
                 datacenter: "eu".parse().expect("a name"),
             }),
         }),
+        Request::Activity(atoll_wire::activity::ActivityQuery {
+            slow_threshold_ms: Some(20),
+            buckets: "sixteen bytes ID".into(),
+        }),
     ]
 }
 

@@ -87,6 +87,7 @@ impl StrongFixture {
             trace: false,
             role: Role::Node,
             may_release: false,
+            traceparent: None,
         };
         let call = self.cluster.network.port(from).call(to, Channel::Request, envelope, request);
         call.await.expect("the peer is up").1

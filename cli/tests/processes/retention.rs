@@ -1,0 +1,71 @@
+//! A series of backups in a directory. `.ci/s3` tests the same in an object store.
+
+use std::{fs, io::Read as _, io::Write as _, net::TcpStream};
+
+use serde_json::Value;
+
+use crate::testnet::ProcessTestnet;
+
+#[test]
+fn series_keeps_the_newest_backups_and_nodes_record_the_time() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 32_650, 16);
+    let series = testnet.dir().join("series");
+    let dir = series.to_str().expect("the path is UTF-8");
+    let back_up = |value: &str| {
+        testnet.ok(&["put", "key", value]);
+        let arguments = ["cluster", "backup", dir, "--keep", "2", "--verify", "-o", "json"];
+        serde_json::from_str::<Value>(&testnet.ok(&arguments)).expect("JSON")
+    };
+    let names = || {
+        let entries = fs::read_dir(&series).expect("it exists").flatten();
+        let mut names = Vec::from_iter(entries.map(|it| it.file_name().into_string().unwrap()));
+        names.sort();
+        names
+    };
+    assert_eq!(last_backup(), 0);
+    back_up("first");
+    fs::write(series.join("notes"), "not a backup").expect("writable");
+    assert!(back_up("second")["reused_bytes"].as_u64() > Some(0));
+    // An interrupted backup is resumed, and does not count toward the two.
+    fs::create_dir(series.join("backup-000003")).expect("writable");
+    fs::write(series.join("backup-000003/incomplete"), "").expect("writable");
+    assert_eq!(back_up("third")["deleted"][0], format!("{dir}/backup-000001"));
+    assert_eq!(names(), ["backup-000002", "backup-000003", "notes"]);
+
+    let ambiguous = testnet.run(&["cluster", "restore", dir, "--bucket", "default", "--as", "a"]);
+    assert!(ambiguous.code == 2 && ambiguous.stderr.contains("backup-000003"), "{ambiguous:?}");
+    let second = format!("{dir}/backup-000002");
+    testnet.ok(&["cluster", "restore", &second, "--bucket", "default", "--as", "old"]);
+    assert_eq!(testnet.ok(&["get", "key", "--bucket", "old"]).trim(), "second");
+
+    // A corrupt backup must not displace the last good one.
+    fs::write(series.join("backup-000003/backup.toml"), "corrupt").expect("writable");
+    let blocked = testnet.run(&["cluster", "backup", dir, "--keep", "2"]);
+    assert!(blocked.code == 1 && blocked.stderr.contains("backup-000003"), "{blocked:?}");
+    assert_eq!(names(), ["backup-000002", "backup-000003", "backup-000004", "notes"]);
+
+    let recorded = last_backup();
+    assert!(recorded > 0);
+    testnet.ok(&["testnet", "restart", "n1"]);
+    testnet.until_healthy();
+    assert_eq!(last_backup(), recorded);
+}
+
+/// Regression test: the backup was written to a local directory named after the scheme.
+#[test]
+fn backup_to_an_unsupported_url_is_refused() {
+    let (testnet, dir) = (ProcessTestnet::shared(1), tempfile::tempdir().expect("a directory"));
+    let mut command = testnet.command(&["cluster", "backup", "gs://bucket/monday"]);
+    let output = command.current_dir(dir.path()).output().expect("the program runs");
+    assert_eq!(output.status.code(), Some(2), "{output:?}");
+    assert_eq!(fs::read_dir(dir.path()).expect("it exists").count(), 0);
+}
+
+fn last_backup() -> u64 {
+    let (mut socket, mut text) =
+        (TcpStream::connect("127.0.0.1:32650").expect("up"), String::new());
+    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").expect("connected");
+    socket.read_to_string(&mut text).expect("a response");
+    let value = text.lines().find_map(|it| it.strip_prefix("atoll_last_backup_timestamp_seconds "));
+    value.expect("the metric exists").parse().expect("a number")
+}
