@@ -429,6 +429,8 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         true => watch::run_during(scenario, &world, stream(seed, 0x3a7c), workers + 1).await,
         false => scenario.await,
     }
+    // A tombstone that a transaction has released since may be collected on only some owners yet.
+    settle(&world, Instant::now()).await;
 
     let mut world = world.into_inner();
     world.dump();
@@ -598,19 +600,12 @@ async fn await_convergence(
         }
         divergence = find_divergence(&world.borrow());
     }
-    let settle = async || loop {
-        let divergence = find_divergence(&world.borrow());
-        if divergence.is_none() || started_at.elapsed() >= CONVERGENCE_TIMEOUT {
-            break divergence;
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    };
     if divergence.is_none() {
         // Reads resolve abandoned transactions, and the result then has to replicate.
         for key in &strong_keys {
             final_reader.read_from_all_owners(key).await;
         }
-        divergence = settle().await;
+        divergence = settle(world, started_at).await;
     }
     {
         let world = &mut world.borrow_mut();
@@ -630,9 +625,21 @@ async fn await_convergence(
     }
     final_reader.check_value_indexes().await;
     join_all(consumers.iter_mut().map(|consumer| consumer.finish(world))).await;
-    settle().await; // A strong read may run a Paxos round. The checker reports any difference.
+    // A strong read may run a Paxos round. The checker reports any difference.
+    settle(world, started_at).await;
     let at_us = world.borrow().recorder.now_us();
     world.borrow_mut().recorder.event(HistoryEvent::Converged { at_us });
+}
+
+/// Waits until the cluster has converged, or returns the reason why it has not done so in time.
+async fn settle(world: &RefCell<SimWorld>, started_at: Instant) -> Option<String> {
+    loop {
+        let divergence = find_divergence(&world.borrow());
+        if divergence.is_none() || started_at.elapsed() >= CONVERGENCE_TIMEOUT {
+            return divergence;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Returns each quarantined key with the node that quarantined it.
