@@ -3,7 +3,7 @@
 //!
 //! It finds them in the [lifetime index](crate::replica::lifetimes), one bucket of one partition at
 //! a time. A tombstone is usually read twice: once to propose a watermark, and once after a round
-//! has raised it. While a shard waits for a round, its tombstones are not read at all.
+//! has raised it. While a shard waits for a round, its tombstones are read only after a raise.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -117,9 +117,11 @@ impl GcSweeper<'_> {
         let mut required = ShardWatermarks::new();
         for bucket in replica.lifetimes.buckets_with_tombstones(partition) {
             let is_skipped = shard_of_bucket(replica, partition, bucket).is_some_and(|shard| {
-                waiting.contains(&shard)
+                // The other owners collect what a raise covers, even if more must wait for a round.
+                let is_deferred =
+                    waiting.contains(&shard) || self.postponed.contains_key(&(partition, bucket));
+                (is_deferred && !is_raised)
                     || !owns(&collector.cluster.view(), collector.cluster.id, shard)
-                    || (!is_raised && self.postponed.contains_key(&(partition, bucket)))
             });
             if !is_skipped {
                 self.sweep_bucket(partition, bucket, &mut required).await?;

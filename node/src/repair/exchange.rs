@@ -208,10 +208,16 @@ impl<'a> MerkleExchange<'a> {
             Some(_) | None => self.differing_trees().await?,
         };
         differing.retain(|tree, _| partitions.contains(&tree.partition));
-        let diffs = self.differing_keys(differing).await?;
+        let diffs = self.differing_keys(differing.clone()).await?;
         let mut unrepaired: BTreeSet<TreeName> = diffs.keys().copied().collect();
+        differing.retain(|tree, _| diffs[tree].is_over_budget);
         for tree in self.repair_all(diffs).await?.0 {
             unrepaired.remove(&tree);
+        }
+        for (tree, remote_depth) in differing {
+            if Box::pin(self.repair_in_parts(tree, remote_depth)).await? {
+                unrepaired.remove(&tree);
+            }
         }
         Ok(partitions - &unrepaired.into_iter().map(|tree| tree.partition).collect())
     }

@@ -52,6 +52,8 @@ pub(super) struct TreeDiff {
     pub(super) rows: Vec<Bytes>,
     /// True if `rows` contains all differing keys.
     pub(super) complete: bool,
+    /// True if the limits of the exchange have kept it from finding all of them.
+    pub(super) is_over_budget: bool,
 }
 
 /// The limits that the descents of one exchange share.
@@ -92,37 +94,60 @@ impl MerkleExchange<'_> {
         &self,
         trees: BTreeMap<TreeName, u8>,
     ) -> Result<BTreeMap<TreeName, TreeDiff>, ExchangeError> {
-        let budget = &DescentBudget {
-            cells: CANDIDATES_MAX.into(),
-            keys: 0.into(),
-            leaves: Semaphore::new(self.leaves_max()),
-        };
+        let budget = &self.new_budget();
         let descend = |(tree, depth): (TreeName, u8)| async move {
-            Ok((tree, self.descend(tree, depth, budget).await?))
+            Ok((tree, self.descend((tree, CellId::ROOT), depth, budget).await?))
         };
         stream::iter(trees).map(descend).buffer_unordered(self.descents_max()).try_collect().await
     }
 
-    /// Returns the differing keys of one tree, as far as the budget allows.
-    async fn descend(
+    fn new_budget(&self) -> DescentBudget {
+        let leaves = Semaphore::new(self.leaves_max());
+        DescentBudget { cells: CANDIDATES_MAX.into(), keys: 0.into(), leaves }
+    }
+
+    /// Repairs a tree in parts that each fit the budget. Returns true if nothing is left to fetch.
+    ///
+    /// A tombstone that only one side has collected still differs after its repair. If there are
+    /// too many, repeating the exchange would therefore never get past them.
+    pub(super) async fn repair_in_parts(
         &self,
         tree: TreeName,
+        remote_depth: u8,
+    ) -> Result<bool, ExchangeError> {
+        let mut parts = vec![CellId::ROOT];
+        while let Some(cell) = parts.pop() {
+            let diff = self.descend((tree, cell), remote_depth, &self.new_budget()).await?;
+            if diff.is_over_budget && cell.level < LEVEL_MAX {
+                parts.extend((0..16).map(|nibble| cell.child(nibble)));
+            } else if self.repair_all(BTreeMap::from([(tree, diff)])).await?.0.is_empty() {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Returns the differing keys below one cell of a tree, as far as the budget allows.
+    async fn descend(
+        &self,
+        (tree, start): (TreeName, CellId),
         remote_depth: u8,
         budget: &DescentBudget,
     ) -> Result<TreeDiff, ExchangeError> {
         if budget.is_spent() {
-            return Ok(TreeDiff::default());
+            return Ok(TreeDiff { is_over_budget: true, ..TreeDiff::default() });
         }
         self.repair.replica.trees.built(tree.partition).await;
         let depth = self.repair.replica.trees.depth(tree).max(remote_depth).min(LEVEL_MAX);
         let mut descent = self.descent(ComparedTree::Keys(tree));
+        (descent.level, descent.cells[0].path) = (start.level, start.path);
         let (mut held, mut complete) = (0, true);
         while descent.level < depth {
             self.count_bytes(tree.partition, descent.step(self.descents_max()).await?);
             held = budget.exchange_cells(held, descent.cells.len());
             complete &= held == descent.cells.len();
             if held == 0 {
-                return Ok(TreeDiff { rows: Vec::new(), complete });
+                return Ok(TreeDiff { rows: Vec::new(), complete, is_over_budget: !complete });
             }
             descent.cells.truncate(held);
         }
@@ -132,6 +157,7 @@ impl MerkleExchange<'_> {
         if diff.rows.is_empty() && diff.complete && width == HashWidth::Short {
             diff = self.differing_entries(tree, level, &paths, HashWidth::Full, budget).await?;
         }
+        diff.is_over_budget = !complete || (!diff.complete && budget.is_spent());
         diff.complete &= complete;
         diff.rows.sort_unstable();
         diff.rows.dedup();
@@ -151,7 +177,7 @@ impl MerkleExchange<'_> {
         let calls = calls.map(|chunk| self.compare_leaves(tree, level, chunk, width, budget));
         let mut parts = stream::iter(calls.collect::<Vec<_>>())
             .buffer_unordered(self.leaves_max() / LEAVES_PER_CALL);
-        let mut diff = TreeDiff { rows: Vec::new(), complete: true };
+        let mut diff = TreeDiff { complete: true, ..TreeDiff::default() };
         while let Some(part) = parts.try_next().await? {
             diff.rows.extend(part.rows);
             diff.complete &= part.complete;
@@ -170,7 +196,7 @@ impl MerkleExchange<'_> {
     ) -> Result<TreeDiff, ExchangeError> {
         let count = u32::try_from(paths.len()).expect("a request has few cells");
         let _permit = budget.leaves.acquire_many(count).await.expect("it is never closed");
-        let mut diff = TreeDiff { rows: Vec::new(), complete: true };
+        let mut diff = TreeDiff { complete: true, ..TreeDiff::default() };
         let mut paths = paths.iter().peekable();
         while paths.peek().is_some() {
             if budget.is_spent() {

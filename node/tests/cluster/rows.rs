@@ -260,3 +260,30 @@ async fn page_is_downgraded_only_if_its_level_is_not_met_in_time() {
     cluster.settle().await;
     check(true).await;
 }
+
+/// Regression test: a comparison ended after 32,768 differing keys. Tombstones that only the peer
+/// had collected still differed after their repair, so the watermark was never adopted. The same
+/// stalled a join after a large range delete.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn owner_with_more_collected_tombstones_than_one_exchange_finds_catches_up() {
+    let (mut cluster, rows, [first, _, behind]) = Rows::start::<3>(Kind::Lww).await;
+    for batch in 0..60 {
+        let deletes: String = (0..1000).map(|row| format!("{batch}-{row} ")).collect();
+        rows.batch(first, &deletes, &w(3)).await.expect("all owners are up");
+    }
+    let (old_disk, all) = (cluster.backup(behind), cluster.up());
+    assert_eq!(cluster.store(behind).rows(Keyspace::Data), 60_000);
+    cluster.gc_period = Some(atoll_node::GC_PERIOD);
+    cluster.crash_all(&all);
+    cluster.boot_all(&all).await;
+    sleep(Duration::from_secs(60)).await;
+    assert!(all.iter().all(|node| cluster.store(*node).rows(Keyspace::Data) == 0));
+
+    cluster.crash(behind);
+    cluster.lose_tail(behind, &old_disk);
+    cluster.enable_anti_entropy();
+    cluster.boot(behind).await;
+    sleep(Duration::from_secs(120)).await;
+    assert_eq!(cluster.store(behind).rows(Keyspace::Data), 0);
+}
