@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use atoll_client::Client;
+use atoll_client::{Client, ErrorCode};
 use atoll_output::top::ClusterActivity;
 use clap::Args;
 use tokio::time::{Instant, sleep};
@@ -58,6 +58,13 @@ pub async fn run(args: TopArgs, cx: &Context) -> CliResult<Report> {
         None => None,
     };
     let bucket = bucket.as_deref();
+    // The nodes omit a bucket that the user may not read, but refuse to report its traffic.
+    if let Some((name, member)) = bucket.zip(client.view().members().first())
+        && let Err(error) = client.traffic(member.id, name, REFRESH_INTERVAL).await
+        && error.code() == Some(ErrorCode::NotPermitted)
+    {
+        return Err(read_error(error));
+    }
     let to_ms = |threshold: Duration| u32::try_from(threshold.as_millis()).unwrap_or(u32::MAX);
     let mut activity = fetch(&client, bucket, args.slow_threshold.map(to_ms)).await?;
     if args.slow_threshold.is_some() && !activity.unreachable.is_empty() {

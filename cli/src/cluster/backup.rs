@@ -204,7 +204,8 @@ pub fn open(argument: &Path) -> CliResult<BackupSet> {
                     newest.manifest().taken
                 ))
             }
-            None => error.into(),
+            // Only a listing distinguishes a missing S3 bucket from a missing object.
+            None => dir.list().map_or_else(io_error(&dir), |_| error).into(),
         }
     })
 }
@@ -320,10 +321,19 @@ async fn back_up(
     let written = copied.and_then(|(cut, snapshots)| {
         set.finish(&cut.view, &snapshots, &cut.coverage, metadata).map_err(BackupError::Set)
     });
+    if set.has_found_damage() {
+        output::warn(
+            "the previous backup has missing or corrupt data, which was copied from the nodes \
+             again; check the earlier backups with --verify",
+        );
+    }
     written.map_err(|error| {
         let mut failed = backup_error(error);
         if set.abandon() {
-            failed.message += &format!("\n  back up into {dir} again to resume, or delete it");
+            failed.message += &match args.keep {
+                Some(_) => "\n  run the command again to resume".into(),
+                None => format!("\n  back up into {dir} again to resume, or delete it"),
+            };
         }
         failed
     })
@@ -479,7 +489,8 @@ fn describe(
     if let Some(BackupManifest { taken, .. }) = manifest.filter(|_| verification.is_some()) {
         footer += &format!("\x1b[1mverified\x1b[0m {dir}, taken at {taken}: no problems found\n");
     }
-    footer += &format!("To restore it, run: atoll cluster restore {dir} (see --help)");
+    let argument = shell_words::quote(&dir.to_string()).into_owned();
+    footer += &format!("To restore it, run: atoll cluster restore {argument} (see --help)");
     let rows = nodes.iter().map(|node| {
         let [bytes, copied, reused] =
             [node.bytes, copied_bytes(node), node.reused_bytes].map(format_bytes);
@@ -561,8 +572,7 @@ impl From<BackupSetError> for CliError {
                 if path.starts_with("s3://") =>
             {
                 CliError::new(Exit::Other, error.to_string()).hint(
-                    "check that the S3 bucket exists, and AWS_ENDPOINT_URL, AWS_REGION, \
-                     AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; then repeat the command",
+                    "check the S3 server, the bucket and the AWS_* variables, then repeat the command",
                 )
             }
             BackupSetError::NotSibling { .. } => {

@@ -73,7 +73,9 @@ pub fn backup_location(argument: &Path) -> CliResult<BackupLocation> {
         return Err(refused(&"the name of the S3 bucket is invalid"));
     }
     let prefix = ObjectKey::parse(prefix).map_err(|error| refused(&error))?;
-    let store = connect(bucket).map_err(|error| refused(&error))?;
+    let store = connect(bucket).map_err(|error| {
+        refused(&error).hint("check the AWS_* variables; see docs/operate/backup.md")
+    })?;
     let root = format!("s3://{bucket}");
     let path = format!("{root}/{prefix}").trim_end_matches('/').into();
     let storage = S3Storage { store, root, chunks: Cache::new(CHUNKS_MAX) };
@@ -85,7 +87,9 @@ pub fn backup_location(argument: &Path) -> CliResult<BackupLocation> {
 fn is_url(scheme: &str, rest: &str) -> bool {
     let is_scheme =
         scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
-    is_scheme && (rest.starts_with('/') || scheme.eq_ignore_ascii_case("s3"))
+    // Quotes or spaces from a file of variables may precede the scheme.
+    (rest.starts_with("//") && !scheme.contains('/'))
+        || (is_scheme && (rest.starts_with('/') || scheme.eq_ignore_ascii_case("s3")))
 }
 
 /// Configures the client of a bucket from the `AWS_*` variables.
@@ -160,6 +164,9 @@ fn describe(error: &object_store::Error) -> String {
     };
     if let Some((code, message)) = element("Code").zip(element("Message")) {
         return format!("{code}: {message}");
+    }
+    if text.contains("/latest/api/token") {
+        return "no credentials were found in the AWS_* variables, and the host has no role".into();
     }
     let first: &dyn Error = error;
     let cause = std::iter::successors(Some(first), |error| (*error).source()).last();
@@ -247,6 +254,8 @@ mod tests {
             "s3://b/a//x",
             "s3://key:secret@b/x",
             "host:/srv/x",
+            " s3://b/x",
+            "\"s3://b/x\"",
         ] {
             assert!(backup_location(Path::new(url)).is_err(), "{url}");
         }

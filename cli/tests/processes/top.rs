@@ -65,6 +65,8 @@ fn top_names_the_extreme_keys_in_the_buckets_that_the_user_may_read() {
     for hidden in ["secrets", "huge", "contested"] {
         assert!(!visible.contains(hidden), "{hidden}: {visible}");
     }
+    let other = testnet.run(&words(&format!("top --bucket secrets {ann}")));
+    assert!(other.code != 0 && other.stderr.contains("secrets"), "{other:?}");
     let refused = testnet.run(&words(&format!("top --slow-threshold 1h {ann}")));
     assert!(refused.code != 0 && refused.stderr.contains("operator"), "{refused:?}");
     assert_eq!(top(&testnet, "")["nodes"][0]["slow_threshold_ms"], 0);
@@ -106,6 +108,7 @@ fn slow_disk_lossy_link_and_stopped_node_are_named() {
         testnet.run(&words("put order value -w all --via n1"));
         top(&testnet, "")["nodes"][0]["packet_loss"]["n3"].as_f64() > Some(0.02)
     });
+    assert!(ok("top").contains(" % to n3"));
 
     ok("testnet heal");
     ok("testnet kill n3");

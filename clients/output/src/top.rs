@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use serde::Serialize;
 
 use crate::{
-    format::{format_bytes, grouped, grouped_rate, percent, time},
+    format::{format_bytes, grouped, grouped_rate, time},
     name::ByteName,
 };
 
@@ -21,6 +21,12 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The number of keys in each ranking, and of slow requests.
 const ROWS_MAX: usize = 10;
+
+/// The limits of the tables, which the JSON document does not have: the number of buckets, the
+/// characters of a key, and the lowest packet loss, below which a healthy link stays.
+const BUCKET_ROWS_MAX: usize = 20;
+const KEY_CHARS_MAX: usize = 60;
+const LOSS_SHOWN_MIN: f64 = 0.005;
 
 /// The recent activity of a cluster, in the buckets that the caller may read.
 #[derive(Debug, Serialize)]
@@ -195,7 +201,11 @@ impl ClusterActivity {
     /// Returns the sentences that state what the tables cover.
     pub fn summary(&self) -> String {
         let mut text = format!("Requests of the last {:.0} s. ", self.span_s);
+        if self.buckets.len() > BUCKET_ROWS_MAX {
+            text += &format!("{BUCKET_ROWS_MAX} of {} buckets are shown. ", self.buckets.len());
+        }
         text += &match (self.surveyed >= 1.0, self.survey_age_s) {
+            _ if self.buckets.is_empty() => "No readable bucket has requests or data.".into(),
             (true, age) => {
                 format!("Sizes as of {age} s ago; those of buckets include all replicas.")
             }
@@ -213,29 +223,32 @@ impl ClusterActivity {
     /// Returns the tables that have rows, beginning with that of the buckets.
     pub fn tables(&self) -> Vec<ActivityTable> {
         let duration = |micros: Option<u64>| micros.map_or("-".into(), time);
-        let share = |share: f64| if share > 0.0 { percent(share) } else { "0".into() };
+        let share = |share: f64| format!("{:.1} %", share * 100.0);
         let stored =
             |it: &StoredSize| [format_bytes(it.bytes), grouped(it.rows), grouped(it.tombstones)];
-        let buckets = self.buckets.iter().map(|row| {
+        let buckets = self.buckets.iter().take(BUCKET_ROWS_MAX).map(|row| {
             let requests =
                 [row.bucket.clone(), grouped_rate(row.requests_per_s), grouped(row.errors)];
             [&requests[..], &[row.p50_us, row.p99_us].map(duration), &stored(&row.stored)].concat()
         });
         let hot_keys = self.hot_keys.iter().map(|row| {
             let [reads, writes] = [row.reads_per_s, row.writes_per_s].map(grouped_rate);
-            vec![row.bucket.clone(), row.key.to_string(), reads, writes]
+            vec![row.bucket.clone(), shortened(&row.key), reads, writes]
         });
         let keys = |title, keys: &[StoredKeyRow]| {
             let rows = keys.iter().map(|row| {
-                let name = [row.bucket.clone(), row.key.to_string()];
+                let name = [row.bucket.clone(), shortened(&row.key)];
                 [&name[..], &stored(&row.stored), &[grouped(row.stored.siblings)]].concat()
             });
             table(title, &["BUCKET", "KEY", "SIZE", "ROWS", "TOMBSTONES", "SIBLINGS"], rows)
         };
         let nodes = self.nodes.iter().map(|row| {
             let limit = row.memory_limit_bytes.map(|bytes| format!(" of {}", format_bytes(bytes)));
-            let losses =
-                row.packet_loss.iter().map(|(peer, lost)| format!("{} to {peer}", share(*lost)));
+            let losses = row
+                .packet_loss
+                .iter()
+                .filter(|(_, lost)| **lost >= LOSS_SHOWN_MIN)
+                .map(|(peer, lost)| format!("{} to {peer}", share(*lost)));
             vec![
                 row.node.clone(),
                 grouped_rate(row.requests_per_s),
@@ -252,7 +265,7 @@ impl ClusterActivity {
                 Some(us) => format!("{node} {outcome} {}", time((*us).into())),
                 None => format!("{node} {outcome}"),
             });
-            let key = row.key.as_ref().map_or("-".into(), ToString::to_string);
+            let key = row.key.as_ref().map_or("-".into(), shortened);
             let request = [
                 format!("{} s", row.age_ms / 1000),
                 row.node.clone(),
@@ -307,6 +320,14 @@ fn table(
     rows: impl Iterator<Item = Vec<String>>,
 ) -> ActivityTable {
     ActivityTable { title, headings, rows: rows.collect() }
+}
+
+fn shortened(key: &ByteName) -> String {
+    let text = key.to_string();
+    match text.char_indices().nth(KEY_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
 }
 
 fn list(items: impl IntoIterator<Item = String>) -> String {

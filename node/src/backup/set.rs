@@ -128,8 +128,8 @@ pub enum BackupSetError {
         dir: PathBuf,
     },
     /// An incremental backup cannot refer to the previous one.
-    #[error("{} cannot share data with {}: in an object store, both backups must be in the same \
-             parent directory", dir.display(), previous.display())]
+    #[error("{} cannot share data with {}: either both backups must be directories, or both must \
+             have the same parent in one S3 bucket", dir.display(), previous.display())]
     NotSibling {
         /// The new backup.
         dir: PathBuf,

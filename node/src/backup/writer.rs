@@ -15,6 +15,10 @@ use std::{
     io,
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
 };
 
 use atoll_ring::{NodeId, View};
@@ -48,6 +52,8 @@ pub struct BackupSetWriter {
     previous: Option<BackupLocation>,
     /// The locked `incomplete` file; `None` in an object store.
     lock: Option<File>,
+    /// Set when a piece of the previous backup is missing or corrupt.
+    is_previous_damaged: Arc<AtomicBool>,
     /// The backup ID.
     pub backup: u128,
     /// The ID of the interrupted backup that this one continues.
@@ -80,7 +86,14 @@ impl BackupSetWriter {
         check_unused(&dir)?;
         let lock = (!dir.storage.is_remote()).then(|| lock(&dir)).transpose()?;
         let interrupted = claimed_by(&dir)?;
-        let writer = BackupSetWriter { dir, previous, lock, backup, interrupted };
+        let writer = BackupSetWriter {
+            dir,
+            previous,
+            lock,
+            is_previous_damaged: Arc::default(),
+            backup,
+            interrupted,
+        };
         if writer.is_locked() {
             writer.claim()?;
         }
@@ -93,13 +106,21 @@ impl BackupSetWriter {
         self.lock.is_some()
     }
 
+    /// Returns true if data of the previous backup could not be reused because it is damaged.
+    pub fn has_found_damage(&self) -> bool {
+        self.is_previous_damaged.load(Relaxed)
+    }
+
     /// Marks the directory as belonging to this backup. Must be called before any piece is stored,
     /// while the nodes hold this backup's snapshots.
     ///
     /// # Errors
     /// Another backup has completed in the directory, or it cannot be written.
     pub fn claim(&self) -> Result<(), BackupSetError> {
-        check_unused(&self.dir)?;
+        check_unused(&self.dir).map_err(|error| match error {
+            BackupSetError::NotEmpty { dir } => BackupSetError::InUse { dir },
+            error => error,
+        })?;
         let id = format!("{:0ID_BYTES$x}", self.backup);
         let Some(lock) = &self.lock else { return write(&self.dir.join(INCOMPLETE), id) };
         lock.write_all_at(id.as_bytes(), 0).map_err(write_error(&self.dir))?;
@@ -241,9 +262,11 @@ impl BackupSink for BackupSetWriter {
 
     async fn reuse(&self, node: NodeId, piece: &BackupPiece) -> Result<bool, BackupSetError> {
         let (dir, previous, piece) = (self.dir.clone(), self.previous.clone(), piece.clone());
+        let is_damaged = self.is_previous_damaged.clone();
         let reuse = move || {
             let (own, is_intact) = (piece.location(&dir, node), piece.read(&dir, node).is_ok());
             if dir.storage.is_remote() {
+                is_damaged.fetch_or(!is_intact && piece.stored_in.is_some(), Relaxed);
                 return Ok(is_intact);
             }
             // An interrupted backup may have written the piece without syncing it.
@@ -252,7 +275,10 @@ impl BackupSink for BackupSetWriter {
                 return sync().map(|()| true).map_err(write_error(&own));
             }
             let Some(previous) = previous else { return Ok(false) };
-            let Ok(bytes) = piece.read(&previous, node) else { return Ok(false) };
+            let Ok(bytes) = piece.read(&previous, node) else {
+                is_damaged.fetch_or(piece.location(&previous, node).path.exists(), Relaxed);
+                return Ok(false);
+            };
             create_dir(&dir.join(node).path).map_err(write_error(&dir.join(node)))?;
             drop(own.remove());
             // A link to a symbolic link would depend on the target.

@@ -53,7 +53,7 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
     counter(
         "atoll_bucket_requests_total",
         "Permitted requests from clients, by `bucket`. The first 100 buckets in use have their own \
-         series, and the others share the label `(other)`.",
+         series, and the others share the label `*`.",
         |source, out| source.export_buckets(out, |totals| totals.requests.load(Relaxed)),
     ),
     counter(
@@ -498,7 +498,7 @@ impl Node {
         let label = |bucket: Option<BucketId>| match bucket
             .zip(bucket.and_then(|id| registry.entry(id)))
         {
-            None => "(other)".to_owned(),
+            None => "*".to_owned(),
             Some((id, entry)) => match entry.definition.name.as_str() {
                 name if registry.resolve(name).is_ok_and(|(named, _)| named == id) => name.into(),
                 name => format!("{name}@{id}"),
