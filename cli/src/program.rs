@@ -9,6 +9,7 @@ use std::{
 
 use clap::{CommandFactory as _, FromArgMatches as _, Subcommand, parser::ValueSource};
 use rustix::fs::{Access, access};
+use tokio::runtime::Builder;
 
 use crate::{Cli, CliError, CliResult, Exit, stdio};
 
@@ -34,7 +35,12 @@ fn parse<C: Subcommand>() -> Result<Cli<C>, clap::Error> {
 }
 
 fn block_on(command: impl Future<Output = CliResult<()>>) -> CliResult<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    // Backups and restores block this thread while they wait for their storage. A worker thread
+    // keeps their connections to the nodes alive.
+    let runtime = match requested_command().as_deref() {
+        Some("cluster") => Builder::new_multi_thread().worker_threads(1).enable_all().build(),
+        _ => Builder::new_current_thread().enable_all().build(),
+    };
     let runtime = runtime.map_err(|error| {
         CliError::new(Exit::Other, format!("cannot start the runtime: {error}"))
     })?;
