@@ -204,6 +204,7 @@ async fn try_transact(
             }
             let aborted = || Failure::refused(ErrorCode::TransactionAborted, write::ABORTED_DETAIL);
             let reason = failure.filter(|reason| !is_aborted(reason) && !is_forgotten(reason));
+            let reason = reason.or(Some(anchor_failure).filter(lacks_majority));
             Err(Failure { effect: WriteEffect::NotApplied, ..reason.unwrap_or_else(aborted) })
         }
         Err(indeterminate) => Err(Failure { effect: WriteEffect::Unknown, ..indeterminate }),
@@ -234,6 +235,12 @@ async fn check_anchor(
 
 fn is_aborted(failure: &Failure) -> bool {
     failure.code == ErrorCode::TransactionAborted
+}
+
+/// Returns true if a key is unavailable, which must not be reported as a conflict.
+fn lacks_majority(failure: &Failure) -> bool {
+    use ErrorCode::{Corrupt, NoOwnerReachable, ReadQuorumNotMet, WriteQuorumNotMet};
+    matches!(failure.code, ReadQuorumNotMet | WriteQuorumNotMet | NoOwnerReachable | Corrupt)
 }
 
 fn is_forgotten(failure: &Failure) -> bool {

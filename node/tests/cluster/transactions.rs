@@ -484,3 +484,19 @@ async fn a_token_of_another_lock_is_refused() {
             .expect("its token is still the greatest");
     }
 }
+
+/// Regression test: the failure of the anchor was reported as a conflict with another request.
+#[tokio::test(start_paused = true)]
+async fn anchor_without_a_majority_is_reported_as_unavailable() {
+    let mut cluster = TestCluster::start(3).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    cluster.crash(N[1]);
+    cluster.crash(N[2]);
+    sleep(Duration::from_secs(10)).await;
+    let expected = bucket.change(N[0], "ann", put("1")).await.expect_err("one owner is up").code;
+    let (id, parts) =
+        (bucket.0.client().next_operation(), [part("ann", ChangeCondition::None, by(1))]);
+    let failure = bucket.transact_as(id, Bytes::new(), N[0], &parts).await.unwrap_err();
+    let reported = (failure.code, failure.effect, failure.entry);
+    assert_eq!(reported, (expected, WriteEffect::NotApplied, Some(0)), "{failure}");
+}
