@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use atoll_client::{Client, ErrorCode};
-use atoll_output::top::ClusterActivity;
+use atoll_output::top::{CellStyle, ClusterActivity};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
@@ -25,7 +25,8 @@ Examples:
 
 Rates and latencies cover the last 15 to 30 seconds. Sizes come from a survey of the stored records,
 which the nodes run in the background while this command is in use. Only the buckets that you may
-read are shown. Exits with 5 if a node does not report. See docs/operate/troubleshooting.md.")]
+read are shown. With -o plain, sizes are in bytes and times in microseconds.
+Exits with 5 if a node does not report. See docs/operate/troubleshooting.md.")]
 pub struct TopArgs {
     /// Show only this bucket
     #[arg(short, long, value_name = "NAME")]
@@ -123,9 +124,11 @@ async fn fetch(
 /// Returns the result. In the plain format, each line begins with the title of its table.
 fn report(activity: &ClusterActivity) -> Report {
     let (mut plain, mut text) = (String::new(), String::new());
-    for table in activity.tables() {
+    for table in activity.tables(&CellStyle::READABLE) {
         let aligned = output::render(OutputFormat::Table, table.headings, &table.rows);
         text += &format!("\x1b[1m{}\x1b[0m\n{aligned}\n", table.title);
+    }
+    for table in activity.tables(&CellStyle::EXACT) {
         let lines = output::render(OutputFormat::Plain, table.headings, &table.rows);
         plain.extend(lines.lines().map(|line| format!("{}\t{line}\n", table.title)));
     }

@@ -51,6 +51,9 @@ fn top_names_the_extreme_keys_in_the_buckets_that_the_user_may_read() {
     assert_eq!(activity["most_siblings"][0]["siblings"], 3);
     assert_eq!(top(&testnet, "--bucket jobs")["buckets"][0]["tombstones"], 3 * 39);
     assert!(ok("top").contains("Keys with the most tombstones"));
+    let plain = ok("top -o plain");
+    let size = &activity["largest_keys"][0]["bytes"];
+    assert!(plain.contains(&format!("Largest keys\tsecrets\thuge\t{size}\t")), "{plain}");
 
     let dir = testnet.dir().display().to_string();
     ok(&format!("cluster client-cert {dir} --name ann --out {dir}/ann"));
@@ -65,6 +68,8 @@ fn top_names_the_extreme_keys_in_the_buckets_that_the_user_may_read() {
     for hidden in ["secrets", "huge", "contested"] {
         assert!(!visible.contains(hidden), "{hidden}: {visible}");
     }
+    assert_ne!(testnet.run(&words(&format!("mget forged --bucket secrets {ann}"))).code, 0);
+    assert!(!top(&testnet, "").to_string().contains("forged"));
     let other = testnet.run(&words(&format!("top --bucket secrets {ann}")));
     assert!(other.code != 0 && other.stderr.contains("secrets"), "{other:?}");
     let refused = testnet.run(&words(&format!("top --slow-threshold 1h {ann}")));
@@ -117,4 +122,8 @@ fn slow_disk_lossy_link_and_stopped_node_are_named() {
     until("n1 logs what it lacks", || testnet.log(1).contains("waiting for: a connection to n3"));
     assert_ne!(testnet.run(&words("get order -r all --strict --via n1")).code, 0);
     assert!(testnet.log(1).contains("failed request"), "{}", testnet.log(1));
+
+    assert_ne!(testnet.run(&words("mget first second -r all --strict --via n2")).code, 0);
+    let is_failed_batch = |line: &str| line.contains("failed request") && line.contains("batch");
+    assert!(testnet.log(2).lines().any(is_failed_batch), "{}", testnet.log(2));
 }

@@ -119,7 +119,7 @@ struct ReplicaTime {
     us: Option<u32>,
 }
 
-/// One table of the activity, formatted for people.
+/// One table of the activity.
 #[derive(Debug, Serialize)]
 pub struct ActivityTable {
     /// The caption.
@@ -128,6 +128,41 @@ pub struct ActivityTable {
     pub headings: &'static [&'static str],
     /// The rows, of which there is at least one.
     pub rows: Vec<Vec<String>>,
+}
+
+/// The notation of the cells of an [`ActivityTable`].
+pub struct CellStyle {
+    count: fn(u64) -> String,
+    rate: fn(f64) -> String,
+    share: fn(f64) -> String,
+    size: fn(u64) -> String,
+    time: fn(u64) -> String,
+    key: fn(&ByteName) -> String,
+    buckets_max: usize,
+}
+
+impl CellStyle {
+    /// Rounded quantities with their units, and shortened keys.
+    pub const READABLE: CellStyle = CellStyle {
+        count: grouped,
+        rate: grouped_rate,
+        share: |share| format!("{:.1} %", share * 100.0),
+        size: format_bytes,
+        time,
+        key: shortened,
+        buckets_max: BUCKET_ROWS_MAX,
+    };
+
+    /// Bytes, microseconds and fractions without units, complete keys, and all buckets.
+    pub const EXACT: CellStyle = CellStyle {
+        count: |count| count.to_string(),
+        rate: |rate| format!("{rate:.2}"),
+        share: |share| format!("{share:.4}"),
+        size: |bytes| bytes.to_string(),
+        time: |micros| micros.to_string(),
+        key: ByteName::to_string,
+        buckets_max: usize::MAX,
+    };
 }
 
 /// The names of the reported buckets.
@@ -221,29 +256,26 @@ impl ClusterActivity {
     }
 
     /// Returns the tables that have rows, beginning with that of the buckets.
-    pub fn tables(&self) -> Vec<ActivityTable> {
+    pub fn tables(&self, style: &CellStyle) -> Vec<ActivityTable> {
+        let CellStyle { count, rate, share, size, time, key, buckets_max } = *style;
         let duration = |micros: Option<u64>| micros.map_or("-".into(), time);
-        let share = |share: f64| format!("{:.1} %", share * 100.0);
-        let stored =
-            |it: &StoredSize| [format_bytes(it.bytes), grouped(it.rows), grouped(it.tombstones)];
-        let buckets = self.buckets.iter().take(BUCKET_ROWS_MAX).map(|row| {
-            let requests =
-                [row.bucket.clone(), grouped_rate(row.requests_per_s), grouped(row.errors)];
+        let stored = |it: &StoredSize| [size(it.bytes), count(it.rows), count(it.tombstones)];
+        let buckets = self.buckets.iter().take(buckets_max).map(|row| {
+            let requests = [row.bucket.clone(), rate(row.requests_per_s), count(row.errors)];
             [&requests[..], &[row.p50_us, row.p99_us].map(duration), &stored(&row.stored)].concat()
         });
         let hot_keys = self.hot_keys.iter().map(|row| {
-            let [reads, writes] = [row.reads_per_s, row.writes_per_s].map(grouped_rate);
-            vec![row.bucket.clone(), shortened(&row.key), reads, writes]
+            let [reads, writes] = [row.reads_per_s, row.writes_per_s].map(rate);
+            vec![row.bucket.clone(), key(&row.key), reads, writes]
         });
         let keys = |title, keys: &[StoredKeyRow]| {
             let rows = keys.iter().map(|row| {
-                let name = [row.bucket.clone(), shortened(&row.key)];
-                [&name[..], &stored(&row.stored), &[grouped(row.stored.siblings)]].concat()
+                let name = [row.bucket.clone(), key(&row.key)];
+                [&name[..], &stored(&row.stored), &[count(row.stored.siblings)]].concat()
             });
             table(title, &["BUCKET", "KEY", "SIZE", "ROWS", "TOMBSTONES", "SIBLINGS"], rows)
         };
         let nodes = self.nodes.iter().map(|row| {
-            let limit = row.memory_limit_bytes.map(|bytes| format!(" of {}", format_bytes(bytes)));
             let losses = row
                 .packet_loss
                 .iter()
@@ -251,11 +283,12 @@ impl ClusterActivity {
                 .map(|(peer, lost)| format!("{} to {peer}", share(*lost)));
             vec![
                 row.node.clone(),
-                grouped_rate(row.requests_per_s),
+                rate(row.requests_per_s),
                 duration(row.p99_us),
                 duration(row.mean_fsync_us),
                 share(row.stalled),
-                format_bytes(row.resident_bytes) + &limit.unwrap_or_default(),
+                size(row.resident_bytes),
+                row.memory_limit_bytes.map_or("-".into(), size),
                 time(u64::from(row.slow_threshold_ms) * 1000),
                 list(losses),
             ]
@@ -265,9 +298,9 @@ impl ClusterActivity {
                 Some(us) => format!("{node} {outcome} {}", time((*us).into())),
                 None => format!("{node} {outcome}"),
             });
-            let key = row.key.as_ref().map_or("-".into(), shortened);
+            let key = row.key.as_ref().map_or("-".into(), key);
             let request = [
-                format!("{} s", row.age_ms / 1000),
+                time(row.age_ms * 1000),
                 row.node.clone(),
                 row.op.clone(),
                 row.bucket.clone(),
@@ -292,6 +325,7 @@ impl ClusterActivity {
                     "FSYNC",
                     "STALLED",
                     "MEMORY",
+                    "LIMIT",
                     "SLOW FROM",
                     "PACKET LOSS",
                 ],

@@ -90,6 +90,8 @@ impl Measurement {
     }
 
     fn record(&self, reply: &Reply, dequeued: Instant) {
+        let failure = worst_failure_in_batch(reply);
+        let reply = failure.as_ref().unwrap_or(reply);
         let (node, now, outcome) = (&self.node, Instant::now(), Outcome::of_reply(reply));
         let latency = now - self.arrived;
         node.request_outcomes.record(self.operation, outcome, latency);
@@ -211,6 +213,13 @@ impl Measurement {
             if failed.is_some() { "failed" } else { "slow" }
         );
     }
+}
+
+/// Returns the reply by which a batch is counted, if one of its keys was denied or not served.
+fn worst_failure_in_batch(reply: &Reply) -> Option<Reply> {
+    let Reply::Many(batch) = reply else { return None };
+    let worst = batch.failures().into_iter().max_by_key(Outcome::of_reply);
+    worst.filter(|failure| Outcome::of_reply(failure) >= Outcome::Denied)
 }
 
 /// Returns the receipt of a reply or, for a batch, that of the key with the slowest replica.

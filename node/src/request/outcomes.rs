@@ -19,8 +19,8 @@ pub(crate) const OPERATIONS: [&str; 8] =
 const OUTCOMES: [&str; 8] =
     ["ok", "conflict", "invalid", "denied", "overloaded", "redirected", "unavailable", "error"];
 
-/// The class of a reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The class of a reply, in the order of severity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Outcome {
     Ok,
     Conflict,

@@ -59,6 +59,11 @@ enum ReplyHeader {
     Failed(Box<Failure>),
 }
 
+impl ReplyHeader {
+    /// The first byte of an encoded [`ReplyHeader::Failed`].
+    const FAILED: u8 = 2;
+}
+
 impl ManyRequest {
     /// Encodes the given requests, at most [`MANY_MAX`].
     pub fn new(requests: &[ManyItem]) -> Self {
@@ -102,6 +107,16 @@ impl ManyReply {
             other => panic!("{other:?} is not a reply to a write or a read"),
         });
         ManyReply { replies }
+    }
+
+    /// Returns the replies that are failures. It decodes no reply if there is none.
+    pub fn failures(&self) -> Vec<Reply> {
+        let variants = list::decode(&self.replies, MANY_MAX, |item| {
+            item.part::<u8>().filter(|_| item.bytes().is_some())
+        });
+        let has_failure = variants.is_some_and(|variants| variants.contains(&ReplyHeader::FAILED));
+        let replies = has_failure.then(|| self.decode_replies()).flatten().into_iter().flatten();
+        replies.filter(|reply| matches!(reply, Reply::Failed(_))).collect()
     }
 
     /// Decodes the replies. Returns `None` if they are malformed or too many.

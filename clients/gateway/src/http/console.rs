@@ -15,7 +15,10 @@ pub(crate) mod live;
 
 use std::sync::Arc;
 
-use atoll_output::{compact, object, top::ClusterActivity};
+use atoll_output::{
+    compact, object,
+    top::{CellStyle, ClusterActivity},
+};
 use atoll_wire::Right;
 use axum::{
     Extension, Router,
@@ -223,7 +226,8 @@ async fn top(
     let may_read = |bucket: &str| grant.as_ref().is_some_and(|it| it.allows(Right::Read, bucket));
     let activity = ClusterActivity::fetch(&gateway.client, may_read, None).await;
     let activity = activity.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
-    Ok(document(&object! { summary: activity.summary(), tables: activity.tables() }))
+    let tables = activity.tables(&CellStyle::READABLE);
+    Ok(document(&object! { summary: activity.summary(), tables }))
 }
 
 /// Measures how soon a read sees a write with the levels in the query.
