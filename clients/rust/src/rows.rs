@@ -217,6 +217,7 @@ pub struct Range {
     pub(crate) limit: usize,
     pub(crate) content: RangeContent,
     pub(crate) by_value: bool,
+    pub(crate) indexed_field: Option<String>,
     pub(crate) snapshot: bool,
     pub(crate) page: Option<Bytes>,
 }
@@ -263,6 +264,7 @@ impl Range {
             limit: Range::DEFAULT_LIMIT,
             content: RangeContent::Values,
             by_value: false,
+            indexed_field: None,
             snapshot: false,
             page: None,
         }
@@ -323,6 +325,12 @@ impl Range {
     /// changes during the scan may appear twice or not at all.
     pub fn by_value(self) -> Range {
         Range { by_value: true, ..self }
+    }
+
+    /// Like [`Range::by_value`], but the read fails with `wrong kind` unless the bucket indexes
+    /// this field. An operator can replace the index at any time.
+    pub fn by_field(self, field: impl Into<String>) -> Range {
+        Range { indexed_field: Some(field.into()), ..self.by_value() }
     }
 
     /// Reads all rows as they were at one instant. The bucket must be strong, and the range must
@@ -424,6 +432,7 @@ impl Client {
                 limit: u16::try_from(range.limit).expect("the limit was checked"),
                 content: range.content,
                 by_value: range.by_value,
+                indexed_field: range.indexed_field.clone(),
                 snapshot: range.snapshot,
                 quorum: self.quorum_request(options),
                 repair: options.repair(&bucket.properties),

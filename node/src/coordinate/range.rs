@@ -162,6 +162,15 @@ fn validate(request: &RangeRequest, route: &KeyRoute) -> Result<Intervals, Failu
         return Err(bad_range(format!("invalid limit {limit}: must be 1 to {ROWS_MAX} rows")));
     }
     let name = &route.definition().name;
+    if let Some(field) = &request.indexed_field
+        && route.definition().layout.index.as_ref() != Some(field)
+    {
+        let detail = format!(
+            "bucket `{name}` has no index of the field `{field}`; add it with `atoll bucket alter \
+             {name} --index {field}`"
+        );
+        return Err(Failure::refused(ErrorCode::WrongKind, detail));
+    }
     if request.by_value && route.definition().layout.index.is_none() {
         let detail = format!(
             "bucket `{name}` has no value index; add one with `atoll bucket alter --index`"

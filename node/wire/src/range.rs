@@ -46,6 +46,9 @@ pub struct RangeRequest {
     /// The time in milliseconds after which the level is given up; see
     /// [`GetRequest`](crate::GetRequest).
     pub downgrade_after_ms: Option<u32>,
+    /// The [field](crate::bucket::Layout::index) that the bucket must index, if the reader relies
+    /// on a certain one.
+    pub indexed_field: Option<String>,
     /// Tail: the encoded [`Intervals`].
     #[serde(skip)]
     pub intervals: Bytes,

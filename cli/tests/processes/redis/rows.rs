@@ -299,3 +299,17 @@ fn scan(client: &mut RedisTestClient, command: &str, start: &str) -> Vec<String>
         }
     }
 }
+
+/// The gateway learns of an alteration only when it next refreshes its buckets.
+#[test]
+fn sorted_set_does_not_read_as_empty_when_the_index_is_replaced() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 32_620, 4);
+    let gateway = RedisGatewayProcess::open(&testnet, &["redis-large"]);
+    let mut client = gateway.client();
+    client.check(&[("ZADD z 1 a 2 b", ":2"), ("ZRANGEBYSCORE z 0 9", "*2 a b")]);
+    testnet.ok(&["bucket", "alter", "redis-large", "--index", "other", "--wait"]);
+    for command in ["ZRANGEBYSCORE z 0 9", "ZRANGE z 0 0", "ZRANK z b", "ZCOUNT z 0 9"] {
+        let reply = client.command(command);
+        assert!(reply.contains("--index z"), "{command}: {reply}");
+    }
+}

@@ -109,6 +109,7 @@ pub(super) fn requests() -> Vec<Request> {
             repair: ReadRepairMode::Blocking,
             intervals: Intervals { list: vec![Interval::prefix(b"2026")], reverse: true }.encode(),
             downgrade_after_ms: None,
+            indexed_field: Some("score".into()),
         }),
         Request::RangeScan(RangeScan {
             key: row_key::encode(b"room:7", b""),

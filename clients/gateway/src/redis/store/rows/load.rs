@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 
 use super::{
     KeyRows, RowScan,
-    format::{self, CURSOR_END, Generation, Head, TYPES},
+    format::{self, CURSOR_END, Generation, Head, INDEX, TYPES},
     without_value,
 };
 use crate::redis::{
@@ -186,7 +186,7 @@ impl Loader<'_> {
             }
             Selection::CountWithin(ref bounds) if actual == SortedSet => {
                 if let Some(interval) = self.index_interval(bounds).await? {
-                    let members = self.rows.range(&interval).by_value();
+                    let members = self.rows.range(&interval).by_field(INDEX);
                     self.result.count = Some(self.rows.count(members).await?);
                 }
             }
@@ -293,7 +293,8 @@ impl Loader<'_> {
         let mut bounds = [Bound::Unbounded, Bound::Excluded(member.clone())];
         bounds.rotate_left(reverse.into());
         if let Some(before) = format::names_within(float(score)?, &bounds) {
-            self.result.count = Some(self.rows.count(self.rows.range(&before).by_value()).await?);
+            self.result.count =
+                Some(self.rows.count(self.rows.range(&before).by_field(INDEX)).await?);
         }
         Ok(())
     }
@@ -355,7 +356,7 @@ impl Loader<'_> {
             MemberBounds::Scores(scores) => return Ok(format::scores_within(scores)),
             MemberBounds::Names(names) => names,
         };
-        let index = self.rows.range(&Interval::default()).by_value();
+        let index = self.rows.range(&Interval::default()).by_field(INDEX);
         let lowest = self.rows.first(index.clone(), 1).await?.first().and_then(format::score);
         let highest = self.rows.first(index.reverse(), 1).await?.first().and_then(format::score);
         if lowest == highest {
@@ -366,7 +367,7 @@ impl Loader<'_> {
 
     async fn window(&mut self, interval: Interval, window: Window) -> RedisResult<()> {
         let (members, Window { reverse, skip, take }) =
-            (self.rows.range(&interval).by_value(), window);
+            (self.rows.range(&interval).by_field(INDEX), window);
         self.result.is_range = true;
         self.read(if reverse { members.reverse() } else { members }, skip, take).await
     }
