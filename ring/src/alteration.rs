@@ -132,25 +132,30 @@ impl Alteration {
     }
 }
 
-/// Formats the arguments of `atoll bucket`, quoted for a shell.
+/// Formats the arguments of `atoll bucket`, quoted for a shell. The alternate form adds `--wait`.
 impl fmt::Display for Alteration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let is_plain = |letter: char| letter.is_alphanumeric() || "-_.:@/".contains(letter);
-        f.write_str("alter")?;
-        for (name, _) in &self.buckets {
-            match name.chars().all(is_plain) {
-                true => write!(f, " {name}")?,
-                false => write!(f, " '{}'", name.replace('\'', r"'\''"))?,
+        let quoted = |(name, _): &(String, _)| match name.chars().all(is_plain) {
+            true => format!(" {name}"),
+            false => format!(" '{}'", name.replace('\'', r"'\''")),
+        };
+        let names: String = self.buckets.iter().map(quoted).collect();
+        let mut options = self.n.map(|n| format!(" --n {n}")).unwrap_or_default();
+        match self.datacenters.as_deref() {
+            None => {}
+            Some([]) => options += " --datacenters all",
+            Some(pin) => {
+                let pin: Vec<&str> = pin.iter().map(Datacenter::as_str).collect();
+                options += &format!(" --datacenters {}", pin.join(","));
             }
         }
-        self.n.iter().try_for_each(|n| write!(f, " --n {n}"))?;
-        match self.datacenters.as_deref() {
-            None => Ok(()),
-            Some([]) => f.write_str(" --datacenters all"),
-            Some(names) => {
-                let names: Vec<&str> = names.iter().map(Datacenter::as_str).collect();
-                write!(f, " --datacenters {}", names.join(","))
-            }
+        if f.alternate() {
+            options += " --wait";
+        }
+        match self.buckets.iter().any(|(name, _)| name.starts_with('-')) {
+            true => write!(f, "alter{options} --{names}"),
+            false => write!(f, "alter{names}{options}"),
         }
     }
 }
@@ -446,9 +451,8 @@ impl View {
         buckets.retain(|(_, bucket)| self.replication(*bucket).from == transition.from);
         let first = Alteration { buckets, n: alteration.n.map(|_| wider.n), datacenters };
         Err(refused(format!(
-            "one alteration cannot both add and remove owners of `{name}`; run `{} --wait`, then \
-             `{}`",
-            first.command(),
+            "one alteration cannot both add and remove owners of `{name}`; run `atoll bucket \
+             {first:#}`, then `{}`",
             alteration.command()
         )))
     }

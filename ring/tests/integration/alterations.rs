@@ -118,3 +118,10 @@ fn number_of_altered_buckets_is_limited() {
     assert!(refusal(&full, &lower(max..max + 1, 2)).contains("at most 4096"));
     assert!(commit(&full, &lower(0..1, 1)).is_ok(), "a listed bucket can be altered again");
 }
+
+#[test]
+fn command_separates_a_name_that_resembles_an_option() {
+    let buckets = vec![("a b".into(), bucket(0)), ("-r".into(), bucket(1))];
+    let alteration = Alteration { buckets, n: Some(3), datacenters: None };
+    assert_eq!(alteration.command(), "atoll bucket alter --n 3 -- 'a b' -r");
+}
