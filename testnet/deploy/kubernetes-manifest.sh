@@ -25,7 +25,7 @@ k() { on control kubectl "$@"; }
 within 120 k create namespace store || skip "the API server did not start: $(cat out)"
 k label namespace store pod-security.kubernetes.io/enforce=restricted >/dev/null
 spawn control controllers.out kube-controller-manager --kubeconfig kubeconfig --leader-elect=false \
-    --secure-port 0 --controllers statefulset,serviceaccount,disruption
+    --secure-port 0 --controllers statefulset,serviceaccount,disruption,job
 
 atoll cluster init prod --join atoll.store.svc:7400 --partitions 16 >out 2>&1 || fail "$(cat out)"
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=atoll \
@@ -101,4 +101,17 @@ on control curl -fsS --noproxy '*' --cacert tls.crt -H "Authorization: Bearer $t
     -d hello https://atoll.store.svc:7480/v1/buckets/default/keys/a >out 2>&1 || fail "$(cat out)"
 [ "$(on control atoll get a -r all 2>out)" = hello ] || fail "$(cat out)"
 jq -e .message atoll-?.log >/dev/null || fail "a log line is not JSON"
-pass "the API server accepts the manifest, and its pods form a cluster"
+
+{
+    k apply --validate=strict --warnings-as-errors \
+        -f "$REPOSITORY/cli/server/deploy/kubernetes-backup.yaml" &&
+        k create job first-backup --from cronjob/atoll-backup
+} >out 2>&1 || fail "$(cat out)"
+backup_command() {
+    k get pods -l job-name=first-backup -o json | jq -er '.items[0].spec.containers[0].command[]'
+}
+within 60 backup_command || fail "$(k get events)"
+mapfile -t command < <(backup_command | sed "s|\$(BACKUP_LOCATION)|$T/nightly|")
+on control "${command[@]}" >out 2>&1 || fail "$(cat out)"
+[ -f nightly/backup-000001/backup.toml ] || fail "the CronJob's command wrote no backup"
+pass "the API server accepts the manifests, their pods form a cluster, and the CronJob backs it up"

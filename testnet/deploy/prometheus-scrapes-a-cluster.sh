@@ -21,7 +21,9 @@ for i in 1 2 3; do
         --gateway-certificate "$T/tls.pem" --gateway-key "$T/tls.key"
     nodes[i]=$last
 done
-within 60 on monitor atoll --cluster prod/users/operator/profile.toml status || fail "no cluster"
+operator() { on monitor atoll --cluster prod/users/operator/profile.toml "$@"; }
+within 60 operator status || fail "no cluster"
+within 30 operator put greeting hello || fail "$(cat out)"
 
 cp "$files/alerts.yml" .
 sed 's/15s/1s/' "$files/prometheus.yml" >prometheus.yml
@@ -41,6 +43,9 @@ alerts_are() {
 
 within 60 has_data 'count(count_over_time(atoll_compared_age_seconds[1m]) > 2) == 3' ||
     fail "the nodes are not scraped"
+within 30 alerts_are AtollBackupTooOld || fail "alerts before the first backup: $(cat out)"
+operator cluster backup "$T/monday" >out 2>&1 || fail "$(cat out)"
+within 30 has_data 'atoll_last_backup_timestamp_seconds > 0' || fail "the backup is not recorded"
 api label/__name__/values | jq -r '.data[]' | sort >scraped
 grep -ohE '\b(atoll|process)_[a-z_]+' "$files"/{alerts.yml,alerts_test.yml,grafana.json} |
     sort -u >used

@@ -66,6 +66,20 @@ inside h1 sh -ec '
     timeout 60 systemctl start atoll-gateway' >out 2>&1 || fail "$(journal h1 atoll-gateway)"
 on h1 curl -fsS --noproxy '*' http://127.0.0.1:7480/readyz >out 2>&1 || fail "$(cat out)"
 
+# A drop-in makes the timer fire at once instead of at night.
+inside h1 sh -ec '
+    useradd --system --user-group atoll-backup
+    install -D -m 640 -g atoll-backup -t /etc/atoll/backup /prod/users/operator/*
+    install -m 644 /prod/systemd/atoll-backup.* /etc/systemd/system/
+    mkdir /etc/systemd/system/atoll-backup.timer.d
+    printf "[Timer]\nOnActiveSec=1\nAccuracySec=1\n" >/etc/systemd/system/atoll-backup.timer.d/now.conf
+    systemctl enable --now atoll-backup.timer' >out 2>&1 || fail "$(cat out)"
+has_backup() {
+    inside h1 test -f /var/lib/atoll-backup/backup-000001/backup.toml &&
+        [ "$(inside h1 systemctl is-active atoll-backup)" = inactive ]
+}
+within 90 has_backup || fail "$(journal h1 atoll-backup)"
+
 # `systemctl restart` returns when the node reports that it is ready, so nothing else waits here.
 start_load app
 for i in 1 2 3; do
@@ -88,4 +102,4 @@ inside h3 systemctl is-failed --quiet atolld || fail "systemd restarts a node wi
 
 kill "${machines[@]}"
 wait "${machines[@]}"
-pass "three nodes and a gateway under systemd; $served requests during restarts, none failed"
+pass "three nodes, a gateway and a backup under systemd; $served requests during restarts, none failed"
