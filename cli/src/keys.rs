@@ -67,22 +67,22 @@ pub async fn run(args: KeysArgs, cx: &Context) -> CliResult<Report> {
     }
     let client = cx.connect_in(options.quorum.datacenter).await?;
     let progress = if args.all { progress() } else { ProgressBar::hidden() };
-    let (mut keys, mut has_keys, mut scanned, mut page) = (Vec::new(), false, 0, args.page);
+    let (mut earlier, mut has_keys, mut page) = (None, false, args.page);
     let listed = loop {
         let prefix = args.prefix.as_bytes();
         let listed = client.keys(prefix, page.as_ref(), args.limit.into(), &options).await;
-        let listed = listed.map_err(|error| {
+        let mut listed = listed.map_err(|error| {
             progress.finish_and_clear();
             let resume = page.as_ref().filter(|_| args.all).map(page_text);
             read_error(error).hint_if(resume.map(|page| format!("resume with --page {page}")))
         })?;
         progress.set_length(listed.partitions.into());
         progress.set_position(listed.partitions_done.into());
-        scanned += u64::from(listed.scanned);
-        match cx.format {
-            OutputFormat::Json => keys.extend_from_slice(&listed.keys),
-            OutputFormat::Table | OutputFormat::Plain => progress.suspend(|| {
-                listed.keys.iter().map(ByteName::from).for_each(|key| match args.null {
+        has_keys |= !listed.keys.is_empty();
+        if cx.format != OutputFormat::Json {
+            let keys = std::mem::take(&mut listed.keys);
+            progress.suspend(|| {
+                keys.iter().map(ByteName::from).for_each(|key| match args.null {
                     // raw bytes are unsafe on a terminal
                     true if !stdio::is_terminal() => {
                         stdio::raw(&[&key.for_nul_separated_list()[..], b"\0"].concat());
@@ -90,21 +90,23 @@ pub async fn run(args: KeysArgs, cx: &Context) -> CliResult<Report> {
                     true => stdio::raw(format!("{key}\0").as_bytes()),
                     false => println!("{key}"),
                 });
-            }),
+            });
         }
+        let listed = listed.appended_to(earlier);
         page = listed.next.clone();
-        has_keys |= !listed.keys.is_empty();
         // skip empty pages, so that a single page always shows some keys
         if (has_keys && !args.all) || page.is_none() || !stdio::is_open().await {
             break listed;
         }
+        earlier = Some(listed);
     };
     progress.finish_and_clear();
     if cx.format == OutputFormat::Json {
         let bucket = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
-        return Ok(Report::new(&key::list(bucket, &args.prefix, &keys, scanned, &listed), "", ""));
+        return Ok(Report::new(&key::list(bucket, &args.prefix, &listed), "", ""));
     }
-    let (partitions_done, all) = (listed.partitions_done, listed.partitions);
+    let (partitions_done, all, scanned) =
+        (listed.partitions_done, listed.partitions, listed.scanned);
     let scan = format!("{partitions_done} of {all} partitions, {scanned} rows scanned");
     let next = listed.next.iter().map(|next| format!("next page: --page {}", page_text(next)));
     Ok(Report::default().notes([scan].into_iter().chain(next).map(output::dim)))

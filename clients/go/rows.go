@@ -147,27 +147,48 @@ func (b *Bucket) BatchRows(ctx context.Context, key string, changes []Change, op
 // Keys yields the keys that start with prefix, in unspecified order. This is a full scan.
 func (b *Bucket) Keys(ctx context.Context, prefix string, options ...Option) iter.Seq2[string, error] {
 	return func(yield func(string, error) bool) {
-		all := b.parameters(extend(quorumOptions, "max-staleness"), options).with(Option{"prefix", prefix})
-		for {
-			r := all.applyTo(request{method: "GET", path: b.path("keys"), wait: keyScanTime})
-			page, err := call[struct {
-				Keys []bytesDocument
-				Next string
-			}](ctx, b.client, r)
+		for token := ""; ; {
+			page, err := b.KeyPage(ctx, prefix, token, options...)
 			if err != nil {
 				yield("", err)
 				return
 			}
 			for _, key := range page.Keys {
-				if !yield(string(key.Base64), nil) {
+				if !yield(key, nil) {
 					return
 				}
 			}
-			if all = all.with(Option{"page", page.Next}); page.Next == "" {
+			if token = page.Next; token == "" {
 				return
 			}
 		}
 	}
+}
+
+// KeyPage is a page of a listing. It can be empty; the listing has ended only if Next is empty.
+type KeyPage struct {
+	Keys    []string
+	Next    string
+	Receipt Receipt
+}
+
+// KeyPage reads up to 1,000 keys that start with prefix. The token is empty for the first page, and
+// otherwise the Next of the previous one.
+func (b *Bucket) KeyPage(ctx context.Context, prefix, token string, options ...Option) (KeyPage, error) {
+	all := b.parameters(extend(quorumOptions, "max-staleness"), options).with(Option{"prefix", prefix})
+	if token != "" {
+		all = all.with(Option{"page", token})
+	}
+	document, err := call[struct {
+		Keys    []bytesDocument
+		Next    string
+		Receipt Receipt
+	}](ctx, b.client, all.applyTo(request{method: "GET", path: b.path("keys"), wait: keyScanTime}))
+	page := KeyPage{Next: document.Next, Receipt: document.Receipt}
+	for _, key := range document.Keys {
+		page.Keys = append(page.Keys, string(key.Base64))
+	}
+	return page, err
 }
 
 func (b *Bucket) addPages(

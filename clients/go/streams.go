@@ -162,6 +162,7 @@ type ChangesPage struct {
 	// CaughtUp is true if the consumer has every write that a majority of the owners had
 	// acknowledged before the page was requested.
 	CaughtUp bool
+	Receipt  Receipt
 }
 
 // Changes yields the pages of the bucket's change feed until one has caught up.
@@ -211,8 +212,9 @@ func (b *Bucket) nextChanges(ctx context.Context, options parameters, last Chang
 		Changes  []valueDocument
 		Cursor   string
 		CaughtUp bool `json:"caught_up"`
+		Receipt  Receipt
 	}](ctx, b.client, options.applyTo(r))
-	page := ChangesPage{Cursor: document.Cursor, CaughtUp: document.CaughtUp}
+	page := ChangesPage{Cursor: document.Cursor, CaughtUp: document.CaughtUp, Receipt: document.Receipt}
 	for _, it := range document.Changes {
 		value := it.value(Receipt{Guarantee: Eventual})
 		page.Changes = append(page.Changes, RowChange{string(it.KeyBase64), string(it.SortBase64), it.Deleted, value})

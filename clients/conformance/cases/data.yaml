@@ -34,6 +34,9 @@ cases:
       - {op: get, bucket: register, key: o, options: {via: n2, trace: true}, expect: {coordinator: n2, traced: true}}
       - {op: get, bucket: register, key: o, options: {max_staleness: 5000}, expect: {guarantee: bounded, bounded: true}}
       - {op: get_many, bucket: register, keys: [{key: o}], options: {via: n3, trace: true}, expect: [{coordinator: n3, traced: true}]}
+      - {op: key_page, bucket: register, options: {r: 1, via: n2}, expect: {guarantee: eventual, coordinator: n2}}
+      - {op: key_page, bucket: register, options: {r: quorum, strict: true}, expect: {guarantee: strict}}
+      - {op: key_page, bucket: register, options: {max_staleness: 5000}, expect: {guarantee: bounded, bounded: true}}
       - {op: get, bucket: register, key: o, options: {r: 4}, error: {class: InvalidRequest, title: bad quorum}}
       - {op: get, bucket: register, key: o, options: {ttl: 5000}, error: {class: InvalidRequest}}
       - {op: get, bucket: register, key: o, options: {datacenter: mars}, error: {class: InvalidRequest, title: bad datacenter}}
@@ -48,7 +51,7 @@ cases:
       - {op: release, lease: lease}
       - {op: append, bucket: orders, defaults: *general, key: general, value: a}
       - {op: read_log, bucket: orders, defaults: *general, key: general, expect: {length: 1}}
-      - {op: changes, bucket: feed, defaults: *general, expect: {changes: []}}
+      - {op: changes, bucket: feed, defaults: *general, expect: {changes: [], guarantee: strict}}
       - {op: increment, bucket: counter, defaults: *general, key: g, number: 1, expect: {coordinator: n2}}
       - {op: transact, bucket: strong, options: {via: n9}, changes: [{key: g, put: "2"}], error: {title: no such node, effect: not applied}}
       - {http: "POST /v1/buckets/{bucket}?via=n3&timeout=5s&datacenter=dc1", bucket: max, body: {properties: {r: "2"}}}

@@ -120,7 +120,7 @@ def describe_page(page):
     changes = [
         {**describe(it.reading), "key": shown(it.key), "deleted": it.deleted} for it in page.changes
     ]
-    return {"changes": changes, "cursor": page.cursor}
+    return {"changes": changes, "cursor": page.cursor, "guarantee": page.receipt.guarantee}
 
 
 async def execute(request):
@@ -178,6 +178,8 @@ async def execute(request):
             return await done(bucket.update(key, map_update(changes), **options))
         case "keys":
             return sorted(await listed(bucket.keys(**options)))
+        case "key_page":
+            return await done(bucket.key_page(**options))
         case "range":
             return await listed(bucket.range(key, **options))
         case "count_rows":
@@ -221,6 +223,7 @@ async def execute(request):
             return {
                 "changes": [it for page in pages for it in page["changes"]],
                 "cursor": pages[-1]["cursor"],
+                "guarantee": pages[-1]["guarantee"],
             }
         case "next":
             item = await done((anext if IS_ASYNC else next)(saved[request["stream"]]))

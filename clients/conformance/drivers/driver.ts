@@ -148,6 +148,8 @@ async function execute(request: Json): Promise<unknown> {
       return bucket.update(key, changes("field"), options);
     case "keys":
       return (await listed(bucket.keys(options))).map(shown).sort();
+    case "key_page":
+      return bucket.keyPage(options);
     case "range":
       return listed(bucket.range(key, options));
     case "count_rows":
@@ -172,7 +174,8 @@ async function execute(request: Json): Promise<unknown> {
       return bucket.changes({ ...options, cursor: request.cursor, follow: true });
     case "changes": {
       const pages = await listed(bucket.changes({ ...options, cursor: request.cursor }));
-      return { changes: pages.flatMap((page) => page.changes), cursor: pages.at(-1)?.cursor };
+      const { cursor, receipt } = pages.at(-1)!;
+      return { changes: pages.flatMap((it) => it.changes), cursor, guarantee: receipt.guarantee };
     }
     case "next":
       return (await saved.get(request.stream).next()).value;

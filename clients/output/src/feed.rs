@@ -20,6 +20,8 @@ pub fn page(page: &ChangesPage) -> impl Serialize {
         changes: page.changes.iter().map(change).collect::<Vec<_>>(),
         cursor: page_text(&page.cursor),
         caught_up: page.caught_up,
+        // A page that has caught up has read a majority of the owners of every partition.
+        receipt: object! { guarantee: if page.caught_up { "strict" } else { "eventual" } },
     }
 }
 

@@ -152,24 +152,19 @@ pub fn list_entry(key: &Bytes) -> impl Serialize + use<> {
     }
 }
 
-/// Builds the `atoll.keys/v1` document for one or more pages. The progress comes from `last`.
-pub fn list(
-    bucket: &str,
-    prefix: &ByteName,
-    keys: &[Bytes],
-    scanned: u64,
-    last: &KeysPage,
-) -> impl Serialize {
+/// Builds the `atoll.keys/v1` document.
+pub fn list(bucket: &str, prefix: &ByteName, page: &KeysPage) -> impl Serialize {
     object! {
         schema: "atoll.keys/v1",
         bucket,
         prefix,
-        keys: keys.iter().map(list_entry).collect::<Vec<_>>(),
+        keys: page.keys.iter().map(list_entry).collect::<Vec<_>>(),
         // token of the next page; null on the last page
-        next: last.next.as_ref().map(page_text),
-        scanned,
-        partitions_done: last.partitions_done,
-        partitions: last.partitions,
+        next: page.next.as_ref().map(page_text),
+        scanned: page.scanned,
+        partitions_done: page.partitions_done,
+        partitions: page.partitions,
+        receipt: receipt::for_listing(&page.receipt),
     }
 }
 

@@ -15,6 +15,29 @@ pub fn for_read(receipt: &Receipt) -> impl Serialize + use<> {
     document(receipt, None)
 }
 
+/// Builds the JSON for the receipt of a listing, which omits the nodes of the single partitions.
+pub fn for_listing(receipt: &Receipt) -> impl Serialize + use<> {
+    object! {
+        epoch: receipt.epoch.0,
+        coordinator: NodeId(receipt.coordinator).to_string(),
+        ?coordinator_datacenter: receipt.datacenter_of(receipt.coordinator),
+        n: receipt.n,
+        needed: receipt.needed,
+        guarantee: receipt.guarantee().as_str(),
+        ?meets: meets(receipt),
+        ?staleness: staleness(receipt),
+    }
+}
+
+fn staleness(receipt: &Receipt) -> Option<impl Serialize + use<>> {
+    let staleness = receipt.staleness?;
+    Some(object! {
+        bound_ms: staleness.bound_ms,
+        age_ms: staleness.age_micros as f64 / 1000.0,
+        from_one_replica: staleness.from_one_replica,
+    })
+}
+
 fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + use<> {
     let name = |node: &u32| NodeId(*node).to_string();
     let names = |nodes: &[u32]| nodes.iter().map(name).collect::<Vec<_>>();
@@ -41,11 +64,7 @@ fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + u
         ?revision: receipt.consensus.as_ref().map(|consensus| consensus.revision),
         ?ballot: receipt.consensus.as_ref().map(|consensus| ballot(consensus.ballot)),
         ?round_trips: receipt.consensus.as_ref().map(|consensus| consensus.round_trips),
-        ?staleness: receipt.staleness.map(|staleness| object! {
-            bound_ms: staleness.bound_ms,
-            age_ms: staleness.age_micros as f64 / 1000.0,
-            from_one_replica: staleness.from_one_replica,
-        }),
+        ?staleness: staleness(receipt),
         replicas: replicas.collect::<Vec<_>>(),
         hinted: names(&receipt.hinted),
         unhinted: names(&receipt.unhinted),

@@ -168,6 +168,7 @@ class Bucket(_Blocking[AsyncBucket]):
     raise_to = _completed(AsyncBucket.raise_to)
     update = _completed(AsyncBucket.update)
     keys = _iterated(AsyncBucket.keys)
+    key_page = _completed(AsyncBucket.key_page)
     range = _converted(AsyncBucket.range, RowRange)
     delete_range = _completed(AsyncBucket.delete_range)
     delete_many = _completed(AsyncBucket.delete_many)

@@ -43,6 +43,7 @@ from .values import (
     BucketKey,
     Count,
     GetResult,
+    KeyPage,
     MapValue,
     Previous,
     Reading,
@@ -309,16 +310,24 @@ class AsyncBucket:
 
     async def keys(self, prefix: Data = b"", **options: Unpack[Options]) -> AsyncIterator[bytes]:
         """Yields the keys that start with `prefix`, in unspecified order. This is a full scan."""
-        query = {**self._query((*QUORUM, "max_staleness"), options), "prefix": to_bytes(prefix)}
+        token = None
         while True:
-            path = with_query(f"{self._path}/keys", query)
-            request = Request("GET", path, "atoll.keys/", wait=_SCAN_SECONDS)
-            document = (await self._transport.request(request)).document
-            for key in document["keys"]:
-                yield from_json(key)
-            query["page"] = document["next"]
-            if query["page"] is None:
+            page = await self.key_page(prefix, page=token, **options)
+            for key in page.keys:
+                yield key
+            if (token := page.next) is None:
                 return
+
+    async def key_page(
+        self, prefix: Data = b"", *, page: str | None = None, **options: Unpack[Options]
+    ) -> KeyPage:
+        """Reads up to 1,000 keys that start with `prefix`. `page` is the previous page's `next`."""
+        query = self._query((*QUORUM, "max_staleness"), options)
+        path = with_query(f"{self._path}/keys", {**query, "prefix": to_bytes(prefix), "page": page})
+        request = Request("GET", path, "atoll.keys/", wait=_SCAN_SECONDS)
+        document = (await self._transport.request(request)).document
+        keys = [from_json(key) for key in document["keys"]]
+        return KeyPage(keys, document["next"], receipt_of(document))
 
     def range(
         self,

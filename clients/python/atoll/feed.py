@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from ._encoding import Document, with_query
 from ._transport import Request, Transport
 from .errors import AtollError
-from .values import Reading
+from .values import Reading, Receipt, receipt_of
 
 # The time for which a follower's request waits for a change, and its pause after a failure.
 _WAIT_SECONDS = 10
@@ -45,6 +45,7 @@ class ChangesPage:
     changes: list[Change]
     cursor: str
     caught_up: bool
+    receipt: Receipt
 
 
 async def read_pages(
@@ -65,7 +66,7 @@ async def read_pages(
             await transport.runtime.sleep(_RETRY_SECONDS)
             continue
         changes = [_change(one) for one in document["changes"]]
-        page = ChangesPage(changes, document["cursor"], document["caught_up"])
+        page = ChangesPage(changes, document["cursor"], document["caught_up"], receipt_of(document))
         cursor = page.cursor
         yield page
 

@@ -314,3 +314,12 @@ def context_of(previous: Previous) -> str | None:
 def optional_int(document: Document, name: str) -> int | None:
     """Returns an integer field. The gateway quotes integers that exceed 53 bits."""
     return None if document.get(name) is None else int(document[name])
+
+
+@dataclass(frozen=True)
+class KeyPage:
+    """A page of a listing. It can be empty; the listing has ended only if `next` is None."""
+
+    keys: list[bytes]
+    next: str | None
+    receipt: Receipt

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use atoll_ring::Token;
 use atoll_wire::{
-    ErrorCode, ListRequest, PageToken, Reply, Request, limits::LIST_KEYS_MAX, row_key,
+    ErrorCode, ListRequest, PageToken, Receipt, Reply, Request, limits::LIST_KEYS_MAX, row_key,
 };
 use bytes::Bytes;
 
@@ -19,11 +19,24 @@ pub struct KeysPage {
     /// the bucket exists.
     pub next: Option<Bytes>,
     /// The number of rows that nodes scanned for this page.
-    pub scanned: u32,
+    pub scanned: u64,
     /// The number of partitions that are completely listed.
     pub partitions_done: u32,
     /// The total number of partitions.
     pub partitions: u32,
+    /// The guarantee that holds for every scanned partition. The receipt lists no replicas.
+    pub receipt: Receipt,
+}
+
+impl KeysPage {
+    /// Returns one page with the keys of an earlier page, if there is one, and of this page.
+    #[must_use]
+    pub fn appended_to(self, earlier: Option<KeysPage>) -> KeysPage {
+        let Some(KeysPage { mut keys, scanned, receipt, .. }) = earlier else { return self };
+        keys.extend(self.keys);
+        let (scanned, receipt) = (scanned + self.scanned, receipt.weaker(self.receipt));
+        KeysPage { keys, scanned, receipt, ..self }
+    }
 }
 
 /// A cursor is a ring token without its lowest bits, so that a double can represent it exactly.
@@ -186,9 +199,10 @@ impl Client {
                 .decode_keys()
                 .ok_or_else(|| invalid_reply(node, "malformed list of keys"))?,
             next: (!listed.page.is_empty()).then_some(listed.page),
-            scanned: listed.scanned,
+            scanned: listed.scanned.into(),
             partitions_done: listed.partitions.0,
             partitions: listed.partitions.1,
+            receipt: listed.receipt,
         })
     }
 }

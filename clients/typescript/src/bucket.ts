@@ -52,6 +52,7 @@ import { Backoff, type Request, type Response, type Transport } from "./transpor
 import {
   type Count,
   Reading,
+  type Receipt,
   WatchEvent,
   type WriteResult,
   skipped,
@@ -83,6 +84,20 @@ export interface TransactionOptions extends GeneralOptions {
   ttl?: number | "forever";
   /** Lets the call be repeated safely after an unknown outcome, also by another process. */
   idempotencyKey?: string;
+}
+
+export interface ListOptions extends QuorumOptions {
+  prefix?: Data;
+  maxStaleness?: number;
+  /** The `next` of the previous page. */
+  page?: string;
+}
+
+/** A page of a listing. It can be empty; the listing has ended only if `next` is absent. */
+export interface KeyPage {
+  keys: Uint8Array[];
+  next?: string;
+  receipt: Receipt;
 }
 
 export interface ChangesOptions extends GeneralOptions {
@@ -225,19 +240,21 @@ export class Bucket {
   }
 
   /** Yields the keys that start with `prefix`, in unspecified order. This is a full scan. */
-  async *keys(
-    options: QuorumOptions & { prefix?: Data; maxStaleness?: number } = {},
-  ): AsyncGenerator<Uint8Array> {
-    for (let page: string | undefined; ;) {
-      const request = this.request("GET", "keys", [...QUORUM, "maxStaleness"], {
-        ...options,
-        page,
-      });
-      const { document } = await this.transport.request({ ...request, wait: KEY_SCAN_MS });
-      for (const key of document.keys) yield fromBase64(key.base64);
-      if (document.next === null) return;
-      page = document.next;
-    }
+  async *keys(options: ListOptions = {}): AsyncGenerator<Uint8Array> {
+    let page = options.page;
+    do {
+      const { keys, next } = await this.keyPage({ ...options, page });
+      yield* keys;
+      page = next;
+    } while (page !== undefined);
+  }
+
+  /** Reads up to 1,000 keys that start with `prefix`. */
+  async keyPage(options: ListOptions = {}): Promise<KeyPage> {
+    const request = this.request("GET", "keys", [...QUORUM, "maxStaleness"], options);
+    const { document } = await this.transport.request({ ...request, wait: KEY_SCAN_MS });
+    const keys = document.keys.map((key: Document) => fromBase64(key.base64));
+    return { keys, next: document.next ?? undefined, receipt: document.receipt };
   }
 
   /** Selects rows of a key, or elements of a set, to iterate over, page through or count. */

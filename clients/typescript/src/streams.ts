@@ -5,7 +5,7 @@ import type { IncomingMessage } from "node:http";
 import { type Document, type Query, withQuery } from "./encoding.js";
 import { ProxyError, own } from "./errors.js";
 import { Backoff, type Request, type Transport, interpret } from "./transport.js";
-import { RowChange } from "./values.js";
+import { type Receipt, RowChange } from "./values.js";
 
 /** The gateway sends a comment every 15 s, so a connection that is silent for longer is dead. */
 const SILENCE_MS_MAX = 20_000;
@@ -24,6 +24,7 @@ export interface ChangesPage {
    * page was requested.
    */
   caughtUp: boolean;
+  receipt: Receipt;
 }
 
 /**
@@ -140,7 +141,8 @@ export async function* pages(
       const changes = document.changes.map(
         (it: Document) => new RowChange(it, { guarantee: "eventual" }),
       );
-      page = { changes, cursor: document.cursor, caughtUp: document.caught_up };
+      const { cursor, caught_up: caughtUp, receipt } = document;
+      page = { changes, cursor, caughtUp, receipt };
     } catch (error) {
       if (!follow || page === undefined) throw error;
       await backoff.retry(own(error), signal);

@@ -17,8 +17,8 @@ use std::{
 
 use atoll_ring::{NodeId, Partition, Quorum};
 use atoll_wire::{
-    ErrorCode, Failure, ListReply, ListRequest, PageToken, ReadRepairMode, RecoveryStatus, Reply,
-    ScanReply, ScanRequest, ScannedRow, limits::LIST_KEYS_MAX, row_key,
+    ErrorCode, Failure, ListReply, ListRequest, PageToken, ReadRepairMode, Receipt, RecoveryStatus,
+    Reply, ScanReply, ScanRequest, ScannedRow, limits::LIST_KEYS_MAX, row_key,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -78,6 +78,8 @@ async fn try_list(
     let (mut keys, mut scanned, mut cursor) = (Vec::new(), 0, page);
     // The results for the partitions from the cursor on, and the number to scan at once.
     let (mut ahead, mut window) = (VecDeque::new(), 1);
+    let mut receipts = Vec::new();
+    let mut is_complete = false;
     while u32::from(cursor.partition) < count {
         if ahead.is_empty() {
             let later = (cursor.partition + 1..).take_while(|next| u32::from(*next) < count);
@@ -99,6 +101,7 @@ async fn try_list(
             window = (2 * limit / rows).clamp(1, DISTANT_CONCURRENCY);
         }
         scanned += partition_page.rows_scanned;
+        receipts.push(partition_page.receipt);
         // In a sorted bucket, the listing skips the remaining rows of a key that it has found.
         let (mut last_row, mut skip_to) = (None, Bytes::new());
         for (row, alive) in partition_page.rows {
@@ -122,13 +125,8 @@ async fn try_list(
                 PageToken { after: last.max(skip_to), ..cursor }
             }
             (None, None) if u32::from(cursor.partition) + 1 == count => {
-                let (page, partitions) = (Bytes::new(), (count, count));
-                return Ok(ListReply {
-                    page,
-                    scanned,
-                    partitions,
-                    keys: ListReply::encode_keys(&keys),
-                });
+                is_complete = true;
+                break;
             }
             (None, None) => {
                 PageToken { partition: cursor.partition + 1, after: Bytes::new(), ..cursor }
@@ -139,10 +137,14 @@ async fn try_list(
             break;
         }
     }
+    let receipt = receipts.into_iter().reduce(Receipt::weaker).ok_or_else(|| {
+        Failure::refused(ErrorCode::BadPage, "the page token names a partition that does not exist")
+    })?;
     Ok(ListReply {
-        page: cursor.encode(scope, &list.prefix),
+        page: if is_complete { Bytes::new() } else { cursor.encode(scope, &list.prefix) },
         scanned,
-        partitions: (u32::from(cursor.partition), count),
+        partitions: (if is_complete { count } else { cursor.partition.into() }, count),
+        receipt,
         keys: ListReply::encode_keys(&keys),
     })
 }
@@ -156,6 +158,9 @@ struct PartitionPage {
     rows_scanned: u32,
     /// True if an owner in another datacenter was scanned.
     is_distant: bool,
+    /// The number of owners that responded.
+    responses: usize,
+    receipt: Receipt,
 }
 
 async fn list_partition(
@@ -176,7 +181,9 @@ async fn list_partition(
     let bounded = BoundedRead::new(replica, keys, Rows::WithPrefix, list.quorum, bound_ms)?;
     let proof = bounded.proof(ctx).await;
     let page = scan_partition(coordinator, list, cursor, route, bounded.quorum, proof, ctx);
-    page.await.map_err(|failure| bounded.explain(failure))
+    let mut page = page.await.map_err(|failure| bounded.explain(failure))?;
+    page.receipt.staleness = Some(bounded.staleness(proof, page.responses));
+    Ok(page)
 }
 
 async fn scan_partition(
@@ -207,8 +214,8 @@ async fn scan_partition(
     let counts =
         |response: &ScanReply| all_owners_responded || is_counted(&route, &quorum, response);
     let counted = responses.values().filter(|response| counts(response)).count();
-    for response in responses.into_values() {
-        let counts = counts(&response);
+    for response in responses.values() {
+        let counts = counts(response);
         let rows = ScannedRow::decode_all(&response.rows).ok_or_else(|| {
             Failure::refused(ErrorCode::Internal, "an owner returned malformed rows")
         })?;
@@ -240,7 +247,9 @@ async fn scan_partition(
             all[*index].1 = alive?;
         }
     }
-    Ok(PartitionPage { rows: all, complete_to, rows_scanned, is_distant })
+    let (owners, responses) = (route.owners(quorum.n()), responses.len());
+    let receipt = Receipt::for_read(&route.view, owners, &quorum, route.local_id, Vec::new());
+    Ok(PartitionPage { rows: all, complete_to, rows_scanned, is_distant, responses, receipt })
 }
 
 /// Returns the data row key of a scanned row.

@@ -81,7 +81,10 @@ async fn read_all(bucket: &TestBucket, via: NodeId) -> Vec<Result<usize, ErrorCo
                 assert!(page.receipt.staleness.is_some_and(|it| it.from_one_replica));
                 page.count as usize
             }
-            Reply::Listed(listed) => listed.decode_keys().expect("valid keys").len(),
+            Reply::Listed(listed) => {
+                assert!(listed.receipt.staleness.is_some_and(|it| it.age_micros >= 1_000_000));
+                listed.decode_keys().expect("valid keys").len()
+            }
             other => panic!("unexpected reply: {other:?}"),
         }));
     }

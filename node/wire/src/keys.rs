@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BucketId, RecoveryStatus,
+    BucketId, Receipt, RecoveryStatus,
     limits::{LIST_KEYS_MAX, RECORD_KEY_BYTES_MAX, SCAN_ROWS_MAX},
     list,
 };
@@ -43,6 +43,8 @@ pub struct ListReply {
     pub scanned: u32,
     /// The number of completed partitions, and the total.
     pub partitions: (u32, u32),
+    /// The [weakest](Receipt::weaker) receipt among the scanned partitions. It lists no replicas.
+    pub receipt: Receipt,
     /// Tail: the keys; see [`ListReply::decode_keys`].
     #[serde(skip)]
     pub keys: Bytes,

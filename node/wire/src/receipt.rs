@@ -92,6 +92,16 @@ impl Receipt {
         }
     }
 
+    /// Returns the receipt that holds for two reads with the same options: the one with the greater
+    /// proven age, or else the one that could do without more owners.
+    #[must_use]
+    pub fn weaker(self, other: Receipt) -> Receipt {
+        std::cmp::max_by_key(self, other, |receipt| {
+            let age = receipt.staleness.map(|it| (it.age_micros, it.from_one_replica));
+            (receipt.owners_needed == 0, age, receipt.n.saturating_sub(receipt.owners_needed))
+        })
+    }
+
     /// Returns the datacenter of the coordinator or a replica; `None` in a cluster with one
     /// datacenter.
     pub fn datacenter_of(&self, node: u32) -> Option<Datacenter> {

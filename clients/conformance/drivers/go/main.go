@@ -202,9 +202,10 @@ func describe(result any) any {
 	case *atoll.Lease:
 		return withReceipt(it.Receipt, object{"token": it.Token})
 	case atoll.ChangesPage:
-		return object{"cursor": it.Cursor, "changes": each(it.Changes, func(it atoll.RowChange) object {
+		changes := each(it.Changes, func(it atoll.RowChange) object {
 			return describeValue(it.Value, object{"key": shown(it.Key), "deleted": it.Deleted})
-		})}
+		})
+		return withReceipt(it.Receipt, object{"cursor": it.Cursor, "changes": changes})
 	case string, bool, object, []string:
 		return it
 	}
@@ -309,6 +310,9 @@ func execute(ctx context.Context, r request) (any, error) {
 	case "keys":
 		keys, err := listed(bucket.Keys(ctx, selection.Prefix, options...))
 		return slices.Sorted(slices.Values(each(keys, shown[string]))), err
+	case "key_page":
+		page, err := bucket.KeyPage(ctx, selection.Prefix, "", options...)
+		return withReceipt(page.Receipt, object{}), err
 	case "range":
 		return many(listed(bucket.Rows(ctx, key, selection, options...)))
 	case "count_rows":
@@ -335,7 +339,7 @@ func execute(ctx context.Context, r request) (any, error) {
 		pages, err := listed(bucket.Changes(ctx, feed, options...))
 		var all atoll.ChangesPage
 		for _, page := range pages {
-			all.Changes, all.Cursor = append(all.Changes, page.Changes...), page.Cursor
+			all.Changes, all.Cursor, all.Receipt = append(all.Changes, page.Changes...), page.Cursor, page.Receipt
 		}
 		return all, err
 	case "next":

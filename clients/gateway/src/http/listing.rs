@@ -37,21 +37,21 @@ pub(crate) async fn keys(request: GatewayRequest) -> Result<Response, HttpProble
         return Ok(stream_keys(request));
     }
     let started = Instant::now();
-    let (mut page, mut scanned) = (request.query.page.clone(), 0);
+    let (mut page, mut earlier) = (request.query.page.clone(), None);
     loop {
         let keys_page = next_page(&request, page.as_ref()).await;
         let keys_page =
             keys_page.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
-        scanned += u64::from(keys_page.scanned);
+        let keys_page = keys_page.appended_to(earlier);
         if !keys_page.keys.is_empty()
             || keys_page.next.is_none()
             || started.elapsed() >= SCAN_TIMEOUT
         {
             let prefix = ByteName::from(&request.query.prefix);
             let bucket = &request.target.bucket;
-            return Ok(document(&list(bucket, &prefix, &keys_page.keys, scanned, &keys_page)));
+            return Ok(document(&list(bucket, &prefix, &keys_page)));
         }
-        page = keys_page.next;
+        (page, earlier) = (keys_page.next.clone(), Some(keys_page));
     }
 }
 

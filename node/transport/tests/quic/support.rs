@@ -189,6 +189,7 @@ impl StubNode {
                 page: Bytes::new(),
                 scanned: 0,
                 partitions: (0, 0),
+                receipt: receipt(),
                 keys: Bytes::new(),
             }),
             Request::Range(_) => Reply::Range(RangeReply {

@@ -469,7 +469,13 @@ fn write_with_tail(
         })),
         (MessageKind::List, FLAG_REPLY) => {
             let page = Bytes::new();
-            reply(Reply::Listed(ListReply { page, scanned: 0, partitions: (0, 0), keys: tail }))
+            reply(Reply::Listed(ListReply {
+                page,
+                scanned: 0,
+                partitions: (0, 0),
+                receipt: empty_receipt(),
+                keys: tail,
+            }))
         }
         (MessageKind::Scan, FLAG_REPLY) => {
             let last = Bytes::new();

@@ -694,9 +694,12 @@ pub(super) fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
         pong.prop_map(with_kind(MessageKind::Ping)),
         bytes().prop_map(|view| (MessageKind::View, Reply::View(ViewReply { view }))),
         status().prop_map(|status| (MessageKind::Status, Reply::Status(Box::new(status)))),
-        (bytes(), any::<u32>(), any::<(u32, u32)>(), bytes()).prop_map(
-            |(page, scanned, partitions, keys)| {
-                (MessageKind::List, Reply::Listed(ListReply { page, scanned, partitions, keys }))
+        (bytes(), any::<u32>(), any::<(u32, u32)>(), receipt(), bytes()).prop_map(
+            |(page, scanned, partitions, receipt, keys)| {
+                (
+                    MessageKind::List,
+                    Reply::Listed(ListReply { page, scanned, partitions, receipt, keys }),
+                )
             }
         ),
         (bytes(), any::<u32>(), select(&RecoveryStatus::ALL[..]), bytes()).prop_map(

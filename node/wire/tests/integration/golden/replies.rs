@@ -94,6 +94,7 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
                 page: Bytes::from_static(b"the next page"),
                 scanned: 70_000,
                 partitions: (300, 1024),
+                receipt: receipt(),
                 keys: ListReply::encode_keys(&["cart:7".into(), "cart:8".into()]),
             }),
         ),
