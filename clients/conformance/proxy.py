@@ -77,6 +77,8 @@ class Exchange(BaseHTTPRequestHandler):
         fault = self.server.next_fault(self.path)
         if isinstance(fault, dict):
             return self.reply(fault["status"], fault["body"].encode(), {})
+        if fault == "hang":
+            return self.rfile.read()  # until the client disconnects
         gateway = http.client.HTTPConnection(urllib.parse.urlsplit(self.server.target).netloc)
         gateway.request(self.command, self.path, body or None, dict(self.headers))
         response = gateway.getresponse()
@@ -128,8 +130,9 @@ class Proxy(ThreadingHTTPServer):
     """Forwards requests to `target`.
 
     Attributes:
-        faults: What to do with the next requests: `lose` the response, `cut` the stream, `pass`, or
-            answer with a `status` and a `body`. Discoveries and preparations are not affected.
+        faults: What to do with the next requests: `lose` the response, `cut` the stream, `hang`,
+            `pass`, or answer with a `status` and a `body`. Discoveries and preparations are not
+            affected.
     """
 
     request_queue_size = 128

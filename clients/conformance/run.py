@@ -41,6 +41,8 @@ def compare(expected, actual, path="result"):
     """Fails unless `actual` has everything in `expected`. Integers may be quoted."""
     if isinstance(expected, dict) and "one_of" in expected:
         is_equal = actual in expected["one_of"]
+    elif isinstance(expected, dict) and "contains" in expected:
+        is_equal = expected["contains"] in (actual or "")
     elif isinstance(expected, dict) and "length" in expected:
         is_equal = len(actual or []) == expected["length"]
     elif isinstance(expected, dict):

@@ -56,6 +56,7 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 func callWithHeaders[T any](ctx context.Context, c *Client, r request) (document T, _ response, _ error) {
 	deadline, maybeApplied := c.deadline(ctx, r.wait), false
 	patience := min(c.config.AttemptTimeout, (time.Until(deadline)-r.wait)/3)
+	earlier := ""
 	for delay := (backoff{deadline: deadline}); ; {
 		result, failure := c.attempt(ctx, r, deadline, patience)
 		if failure == nil {
@@ -67,11 +68,15 @@ func callWithHeaders[T any](ctx context.Context, c *Client, r request) (document
 			failure.Effect = Unknown
 		}
 		maybeApplied = failure.Effect != NotApplied
+		switch failure.Class {
+		case ErrUnavailable:
+			earlier = "; an earlier attempt failed with: " + failure.Detail
+		case ErrTimeout:
+			failure.Detail += earlier
+			patience *= 2
+		}
 		if !failure.Transient || maybeApplied && r.isUnrepeatable || !delay.sleep(ctx, failure) {
 			return document, result, failure
-		}
-		if failure.Class == ErrTimeout {
-			patience *= 2
 		}
 	}
 }

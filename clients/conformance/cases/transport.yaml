@@ -53,6 +53,12 @@ cases:
       - {op: connect, urls: [$closed], token: $token, options: {timeout: 300}, as: nowhere}
       - {op: put, client: nowhere, key: e, value: v, error: {class: {one_of: [Connection, Timeout]}, effect: not applied}}
 
+  - name: a timeout names the error of an earlier attempt
+    steps:
+      - {op: connect, urls: [$proxy], token: $token, options: {timeout: 4000, discover: false}, as: brief}
+      - faults: [{status: 503, body: '{"type": "urn:atoll:busy", "title": "busy", "detail": "n2 is down", "status": 503, "transient": true}'}, hang]
+      - {op: get, client: brief, bucket: register, key: e, error: {class: Timeout, message: {contains: n2 is down}}}
+
   - name: the response of a proxy is never taken for a result
     steps:
       - faults: [{status: 200, body: <h1>Please log in</h1>}]

@@ -157,6 +157,7 @@ class Transport:
         timeout = timeout or self.timeout
         backoff = Backoff(self, timeout + request.wait)
         patience, maybe_applied = min(self.settings.attempt_timeout, timeout / 3), False
+        earlier = ""
         while True:
             try:
                 return await self.attempt(request, backoff.deadline, patience)
@@ -164,11 +165,14 @@ class Transport:
                 if maybe_applied and not isinstance(error, _FINAL_OUTCOMES):
                     error.effect = UNKNOWN
                 maybe_applied = error.maybe_applied
+                if isinstance(error, errors.UnavailableError):
+                    earlier = f"; an earlier attempt failed with: {error.args[0]}"
+                elif isinstance(error, errors.AtollTimeoutError):
+                    error.args = (error.args[0] + earlier,)
+                    patience *= 2
                 is_safe = request.is_idempotent or not maybe_applied
                 if not (error.transient and is_safe and await backoff.sleep()):
                     raise
-                if isinstance(error, errors.AtollTimeoutError):
-                    patience *= 2
 
     async def attempt(self, request: Request, deadline: float, patience: float) -> Response:
         """Sends a request once. If it can be repeated elsewhere, it gets `patience` seconds."""

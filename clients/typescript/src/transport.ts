@@ -136,6 +136,7 @@ export class Transport {
   async request(request: Request, timeout = this.timeout): Promise<Response> {
     const backoff = new Backoff(timeout + (request.wait ?? 0));
     let patience = Math.min(this.attemptTimeout, timeout / 3);
+    let earlier = "";
     for (let maybeApplied = false; ;) {
       try {
         return await this.attempt(request, backoff.deadline, patience);
@@ -145,9 +146,14 @@ export class Transport {
           error.effect = "unknown";
         }
         maybeApplied = error.maybeApplied;
+        if (error instanceof errors.UnavailableError) {
+          earlier = `; an earlier attempt failed with: ${error.message}`;
+        } else if (error instanceof errors.TimeoutError) {
+          error.message += earlier;
+          patience *= 2;
+        }
         if (maybeApplied && request.isUnrepeatable) throw error;
         await backoff.retry(error, request.signal);
-        if (error instanceof errors.TimeoutError) patience *= 2;
       }
     }
   }
