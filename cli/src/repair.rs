@@ -17,7 +17,10 @@ use serde::Serialize;
 
 use crate::{
     CliError, CliResult, Context, Exit, Report, cells,
-    change::{NODE_TIMEOUT, watch::ProgressLine},
+    change::{
+        NODE_TIMEOUT,
+        watch::{PRINT_INTERVAL, ProgressLine},
+    },
     debug::check_partition,
     failure::operator_error,
     object, output,
@@ -187,7 +190,7 @@ async fn run_now(client: &Client, args: &RepairRunArgs) -> CliResult<Report> {
         let compared = comparable.iter().filter(is_compared).count();
         let repaired =
             report.keys_repaired(&selected).saturating_sub(before.keys_repaired(&selected));
-        if std::io::stderr().is_terminal() {
+        if std::io::stderr().is_terminal() || polled_at >= PRINT_INTERVAL {
             let all = comparable.len();
             progress.update(&format!(
                 "compared {compared} of {all} partitions, {repaired} keys repaired"

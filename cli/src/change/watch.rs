@@ -19,7 +19,7 @@ use crate::{
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The interval between progress lines when stderr is not a terminal.
-const PRINT_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const PRINT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Waits until all partitions have moved and the leaving node, if any, has been removed. After an
 /// alteration, it also waits until the former owners have deleted their rows.

@@ -526,8 +526,8 @@ fn backup_error(error: BackupError<RequestError>) -> CliError {
             format!("the backup would be incomplete: {uncovered}"),
             match uncovered.incomplete.is_empty() {
                 true => {
-                    "start these nodes and include them; if a node is lost, remove it with `atoll \
-                     cluster leave --dead` and wait until its partitions have moved"
+                    "start these nodes and include them; if a node and the data that only it \
+                     holds are lost, see docs/operate/recovery.md"
                 }
                 false => {
                     "retry when `atoll status` shows that recovery has finished; if it cannot \

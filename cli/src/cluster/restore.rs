@@ -361,7 +361,11 @@ pub fn report(
     };
     let summary =
         access.iter().fold(summary, |summary, access| format!("{summary}\n{}", access.lines()));
-    Report::new(&document, names.join("\n"), format!("{summary}\n{next_step}"))
+    let mut text = format!("{summary}\n{next_step}");
+    if min_revision.is_some() {
+        text += "\nWhen all nodes are up, enable strong buckets: atoll repair run --accept-loss";
+    }
+    Report::new(&document, names.join("\n"), text)
         .warnings(access.as_ref().and_then(AccessReport::warning))
 }
 

@@ -148,7 +148,7 @@ async fn status_at_anchor(
     let Some(anchor) = anchor_of(strong, intent)? else {
         return Ok(TransactionStatus::NotCommitted);
     };
-    let record = read_address(strong, &anchor, ctx).await?;
+    let record = read_address(strong, &anchor, ctx).await.map_err(explain_anchor_failure)?;
     let status = record.transaction_status(intent.id, intent.since);
     if status == TransactionStatus::Committed {
         let route = KeyRoute::new(&strong.replica, anchor.bucket, anchor.key)?;
@@ -164,6 +164,16 @@ fn anchor_of(strong: &StrongCoordinator, intent: &Intent) -> Result<Option<KeyAd
     let populated = strong.cluster.with_view(View::populated_datacenters);
     let stored = anchor.bucket.decision_datacenters();
     Ok(stored.is_none_or(|stored| !stored.intersection(populated).is_empty()).then_some(anchor))
+}
+
+/// Points out that a failure concerns the owners of an anchor, and not those of the requested key.
+fn explain_anchor_failure(failure: Failure) -> Failure {
+    let detail = format!(
+        "the key is held by an unfinished transaction, whose outcome is stored under another key \
+         and is not available: {}",
+        failure.detail
+    );
+    Failure { detail, ..failure }
 }
 
 fn yielded() -> Failure {
@@ -250,7 +260,7 @@ pub(super) async fn resolve_intent(
         Err(Failure {
             code: ErrorCode::TransactionAborted | ErrorCode::OutcomeForgotten, ..
         }) => (false, 0),
-        Err(failure) => return Err(failure),
+        Err(failure) => return Err(explain_anchor_failure(failure)),
     };
     let transaction = TransactionHandle { since: intent.since.max(revision), ..transaction };
     transaction.finish_key(strong, key, commit).await
