@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use atoll_client::{NodeId, Options};
+use atoll_client::{NodeId, Options, RequestError};
 use serde_json::Value;
 
 use crate::testnet::{CommandOutput, ProcessTestnet, until};
@@ -257,6 +257,8 @@ async fn idle_client_can_name_a_node_that_has_joined_since() {
     let testnet = ProcessTestnet::up_with_partitions(3, 26_450, 64);
     let client = testnet.client().await;
     testnet.ok(&["testnet", "add"]);
+    // This blocks the client's runtime, so that the nodes close its connections.
+    std::thread::sleep(atoll_transport::tls::IDLE_TIMEOUT * 2);
     let via = |node| Options {
         via: Some(NodeId(node)),
         timeout: Some(Duration::from_secs(30)),
@@ -265,4 +267,8 @@ async fn idle_client_can_name_a_node_that_has_joined_since() {
     client.put("k", "v", None, &via(4)).await.expect("n4 is a member");
     let refused = client.put("k", "v", None, &via(5)).await.expect_err("there is no n5");
     assert!(refused.to_string().contains("n1, n2, n3, n4"), "{refused}");
+
+    testnet.ok(&["testnet", "stop", "--all"]);
+    let unknown = client.put("k", "v", None, &via(5)).await.expect_err("no node is running");
+    assert!(matches!(unknown, RequestError::Unreachable { .. }), "{unknown}");
 }

@@ -8,8 +8,6 @@
 use std::{fmt, time::Duration};
 
 use atoll_ring::{Datacenter, Member, MemberState, NodeId, Quorum, QuorumRequest, View};
-use atoll_wire::{Request, ViewQuery};
-use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::RwLock;
 use tokio::{
@@ -141,13 +139,11 @@ impl Client {
         Ok(resolve()?)
     }
 
-    /// Asks one node for its epoch, which installs its view if that is newer.
+    /// Checks for a newer view, at most once per [`REFRESH_INTERVAL`].
     async fn refresh_view(&self) {
         let mut refreshed_at = self.locality.refreshed_at.lock().await;
         if refreshed_at.elapsed() >= REFRESH_INTERVAL {
-            let options = Options { timeout: Some(REFRESH_TIMEOUT), ..Options::default() };
-            let query = Request::View(ViewQuery { known_epoch: u64::MAX });
-            let _ = self.send(&Bytes::new(), &query, &options).await;
+            let _ = self.query_epoch(REFRESH_TIMEOUT).await;
             *refreshed_at = Instant::now();
         }
     }

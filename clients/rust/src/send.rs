@@ -25,7 +25,9 @@ use atoll_wire::{
     messages::{Admission, ClientOperation, Effect},
 };
 use bytes::Bytes;
-use futures_util::{StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::{
+    StreamExt as _, TryFutureExt as _, future::BoxFuture, stream::FuturesUnordered,
+};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
@@ -582,9 +584,25 @@ const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 // The same applies to strong keys: a local owner forwards a write to the key's proposer.
 
 impl Client {
+    /// Asks one node for its epoch, which installs its view if that is newer.
+    pub(crate) async fn query_epoch(&self, timeout: Duration) -> Result<(), RequestError> {
+        let options = Options { timeout: Some(timeout), ..Options::default() };
+        let query = Request::View(ViewQuery { known_epoch: u64::MAX });
+        self.send(&Bytes::new(), &query, &options).await.map(drop)
+    }
+
     /// Asks a few members for their views, because `node` may have joined since the last reply.
     async fn find_new_member(&self, node: NodeId, deadline: Instant) -> Result<(), RequestError> {
+        // If the process was suspended, the first query only finds that its connections are closed.
+        let query = || self.query_epoch(deadline.saturating_duration_since(Instant::now()));
+        query().or_else(|_| query()).await.map_err(|error| match error {
+            RequestError::Unreachable { .. } => error,
+            _ => RequestError::Unreachable { tried: vec![(node.to_string(), error.to_string())] },
+        })?;
         let view = self.view();
+        if view.member(node).is_some() {
+            return Ok(());
+        }
         let links = view.members().iter().filter_map(|member| self.routes.link(member.id).ok());
         let links: Vec<NodeLink> = links.take(VIEW_SOURCES_MAX).collect();
         let newer = Epoch(view.epoch().0 + 1);
