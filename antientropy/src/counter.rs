@@ -449,9 +449,12 @@ fn is_obsolete(
     other: Option<&Counter>,
     covered: &CausalContext,
 ) -> bool {
+    // A stale replica can bring back an earlier reset of the session after its collection.
+    let is_earlier_reset =
+        |other: &CounterSessionTotals| !other.is_beyond_reset() && other.current < totals.current;
     totals.is_beyond_reset()
         && covered.contains(&totals.origin.dot)
-        && other.is_none_or(|other| find(&other.sessions, session).is_none())
+        && other.and_then(|other| find(&other.sessions, session)).is_none_or(is_earlier_reset)
 }
 
 impl SequencedTotal {

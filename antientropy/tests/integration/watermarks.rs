@@ -224,6 +224,36 @@ fn expiry_does_not_win_against_a_later_put() {
     assert_eq!(state.read(20), later.read(20));
 }
 
+/// The first reset arrives again after the collection, and then the increment that followed it.
+#[test]
+fn stale_reset_does_not_readmit_a_collected_increment() {
+    let session =
+        |session, sequence| Increment::Session { session, sequence, total: sequence as i64 };
+    for [first, second] in
+        [[Increment::Once(1), Increment::Once(1)], [session(1, 1), session(1, 2)]]
+    {
+        let change = |state: &mut CrdtState, counter, operation| {
+            let stamp = stamp(DotEvent::single(Actor::new(1, 0), counter));
+            let delta = state.change(&operation, None, &stamp).expect("valid for the kind");
+            state.join(delta.clone());
+            delta
+        };
+        let mut old = CrdtState::unknown(Kind::Counter);
+        change(&mut old, 1, Operation::Increment(first));
+        let reset = change(&mut old, 2, Operation::Clear);
+        let increment = change(&mut old, 3, Operation::Increment(second));
+        change(&mut old, 4, Operation::Clear);
+
+        let mut owner = WatermarkedState {
+            state: CrdtState::unknown(Kind::Counter),
+            watermark: GcWatermark::covering(old.context()),
+        };
+        change(&mut owner.state, 5, Operation::Increment(Increment::Once(10)));
+        let after = joined(&joined(&owner, &reset.into()), &increment.into());
+        assert_eq!(after.state.read(5), owner.state.read(5));
+    }
+}
+
 #[test]
 fn watermark_with_gaps_is_rejected() {
     for context in [CausalContext::new(), DotEvent::single(Actor::new(1, 0), 5).context()] {
