@@ -34,8 +34,12 @@ impl GatewayProcess {
 }
 
 impl Drop for GatewayProcess {
+    #[expect(clippy::disallowed_macros, reason = "the test harness captures the output")]
     fn drop(&mut self) {
         let _ = self.child.kill().and_then(|()| self.child.wait());
+        if std::thread::panicking() {
+            eprint!("{}", fs::read_to_string(&self.log).unwrap_or_default());
+        }
     }
 }
 
@@ -129,6 +133,7 @@ fn only_trusted_gateways_are_listed_for_discovery() {
 fn private_testnet_ends_with_its_input_and_leaves_nothing() {
     let mut command =
         ProcessTestnet::shared(1).command(&["testnet", "up", "--private", "-o", "json"]);
+    command.args(["--base-port", "12001"]); // A random port could be that of another test.
     let mut up = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("it runs");
     let mut line = String::new();
     BufReader::new(up.stdout.take().expect("piped")).read_line(&mut line).expect("a line");
