@@ -4,7 +4,7 @@
 //! flushed. The counts of [`crate::flush`] select the segment; lookups, or a scan in a small
 //! store, decide which values are live.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc, thread};
 
 use bytes::Bytes;
 
@@ -12,7 +12,7 @@ use crate::{
     EngineResult, RowChange,
     damage::quarantine_file,
     engine::EngineCore,
-    files::BufferedReader,
+    files::{BufferedReader, ReadFailure, ReadMode},
     flush::SpaceChanges,
     key::{RowKey, StoredValue},
     log::{Segment, SegmentCondition, SegmentFile, read_value},
@@ -43,6 +43,9 @@ pub(crate) fn collect_next(core: &EngineCore) -> EngineResult<bool> {
     if has_values && !relocate(core, &segment, segment.end().expect("the segment is closed"))? {
         core.pinned_segments.lock().insert(segment.number);
         return Ok(true);
+    }
+    if !has_values {
+        signal.count_collected(segment.end().unwrap_or(0));
     }
     let last = if has_values { core.last_batch() } else { 0 };
     core.relocated_segments.lock().insert(segment.number, last);
@@ -88,7 +91,10 @@ pub(crate) fn expose_garbage(core: &EngineCore, is_idle: bool) -> EngineResult<(
 /// Returns the flushed segment with the smallest live share, if it should be collected: it is
 /// almost empty, or the garbage in all segments exceeds 30 % of their live bytes. A corrupt segment
 /// is collected first, regardless of how much is live.
-fn choose_segment(core: &EngineCore) -> Option<Arc<Segment>> {
+///
+/// Also sets the pace of the writers. They are free up to 5/4 of that limit, may write as much as
+/// collection frees at 6/4, and half as much from 7/4 on.
+pub(crate) fn choose_segment(core: &EngineCore) -> Option<Arc<Segment>> {
     let (version, segment_bytes) = (core.version(), core.settings.segment_bytes);
     if version.tables.iter().all(|table| version.open_holes(table).is_empty()) {
         core.pinned_segments.lock().clear();
@@ -109,7 +115,8 @@ fn choose_segment(core: &EngineCore) -> Option<Arc<Segment>> {
     let is_eager = core.maintenance_signal.is_eager();
     let garbage = all_bytes.saturating_sub(all_live);
     let garbage_max = (all_live * 3 / 10).max(2 * segment_bytes);
-    core.maintenance_signal.set_collection_behind(!is_eager && garbage > garbage_max * 5 / 4);
+    let pace = (400 * garbage / garbage_max).saturating_sub(500).min(200);
+    core.maintenance_signal.set_collection_percent(if is_eager { 0 } else { pace });
     let (percent, segment) = emptiest?;
     let percent_max = if is_eager { 62 } else { 12 };
     (percent < percent_max || garbage > garbage_max).then(|| segment.clone())
@@ -162,23 +169,78 @@ const SPARE_MAX: usize = 1;
 /// A row whose value is corrupt is reported and stays as it is, so reads of it continue to fail.
 fn relocate(core: &EngineCore, segment: &Segment, end: u64) -> EngineResult<bool> {
     let (mut reader, mut at, mut is_complete) = (BufferedReader::new(&*segment.file), 0, true);
+    // A segment with little garbage, such as a corrupt one, must not stop the writers.
+    let live_bytes = core.version().live_bytes.get(&segment.number).copied().unwrap_or(0);
+    let (signal, garbage) = (&core.maintenance_signal, end.saturating_sub(live_bytes).max(end / 4));
     // A scan of tables this small costs less than a lookup for each row of the segment.
     if core.version().table_bytes <= end && relocate_by_scan(core, segment, &mut reader)? {
+        signal.count_collected(garbage);
         at = end;
     }
     while at < end {
-        let header = segment.header(&mut reader, SegmentFile::Log, at);
-        let batch = header.and_then(|header| Some((header, header.rows(&mut reader, at, false)?)));
-        let Some((header, rows)) = batch else {
+        let Some((rows, next)) = read_directories(segment, &mut reader, at..end) else {
             // The directory is corrupt, but the tables also know where the values are.
             segment.degrade(SegmentCondition::Damaged);
             is_complete &= relocate_by_scan(core, segment, &mut reader)?;
             break;
         };
         is_complete &= relocate_rows(core, segment, &mut reader, &rows)?;
-        at = header.next(SegmentFile::Log, at);
+        signal.count_collected((next - at) * garbage / end);
+        at = next;
     }
     core.sync().map(|()| is_complete)
+}
+
+/// The part of a segment whose rows are looked up together.
+const WINDOW_BYTES: u64 = 1 << 20;
+
+/// Returns the rows with separated values in the first window of an extent, and the offset of the
+/// next batch. Returns `None` if a directory is corrupt.
+fn read_directories(
+    segment: &Segment,
+    reader: &mut BufferedReader,
+    extent: Range<u64>,
+) -> Option<(Vec<(RowKey, StoredValue)>, u64)> {
+    let (mut rows, mut at) = (Vec::new(), extent.start);
+    while at < extent.end.min(extent.start + WINDOW_BYTES) {
+        let header = segment.header(reader, SegmentFile::Log, at)?;
+        let batch = header.rows(reader, at, false)?.into_iter();
+        rows.extend(batch.filter(|(_, stored)| matches!(stored, StoredValue::Separated(_))));
+        at = header.next(SegmentFile::Log, at);
+    }
+    Some((rows, at))
+}
+
+/// The maximum number of lookups that wait for the disk at once, and the minimum per thread.
+const LOOKUP_THREADS_MAX: usize = 32;
+const LOOKUPS_PER_THREAD_MIN: usize = 8;
+
+/// Looks up the latest version of each row. Those that are not cached are read concurrently and in
+/// key order, so that neighbors share their reads.
+fn look_up(
+    core: &EngineCore,
+    version: &EngineVersion,
+    rows: &[(RowKey, StoredValue)],
+) -> Vec<Result<Option<StoredValue>, ReadFailure>> {
+    let mode = if core.settings.has_threads { ReadMode::CachedOnly } else { ReadMode::Blocking };
+    let mut found: Vec<_> = rows.iter().map(|(key, _)| version.find(key, mode)).collect();
+    let mut uncached: Vec<_> = rows.iter().map(|(key, _)| key).zip(&mut found).collect();
+    uncached.retain(|(_, found)| matches!(found, Err(ReadFailure::WouldBlock)));
+    uncached.sort_unstable_by_key(|(key, _)| *key);
+    let load = |part: &mut [(&RowKey, &mut _)]| {
+        for (key, found) in part {
+            **found = version.find(key, ReadMode::Blocking);
+        }
+    };
+    let part_rows = uncached.len().div_ceil(LOOKUP_THREADS_MAX).max(LOOKUPS_PER_THREAD_MIN);
+    let is_loaded = thread::scope(|scope| {
+        let mut parts = uncached.chunks_mut(part_rows);
+        parts.all(|part| thread::Builder::new().spawn_scoped(scope, || load(part)).is_ok())
+    });
+    if !is_loaded {
+        load(&mut uncached); // The process has reached its limit of threads.
+    }
+    found
 }
 
 /// Relocates the values of a segment that a scan of all rows finds. Returns false if a table has a
@@ -221,16 +283,15 @@ fn relocate_rows(
     rows: &[(RowKey, StoredValue)],
 ) -> EngineResult<bool> {
     let mut is_complete = true;
-    let mut is_current = |version: &EngineVersion, key: &RowKey, stored: &StoredValue| {
-        let current = version.get(key);
+    let mut is_current = |current: Result<Option<StoredValue>, _>, stored: &StoredValue| {
         is_complete &= current.is_ok();
         current.is_ok_and(|current| current.as_ref() == Some(stored))
     };
     let (version, mut moved) = (core.version(), Vec::new());
-    for (key, stored) in rows {
+    for ((key, stored), current) in rows.iter().zip(look_up(core, &version, rows)) {
         if let StoredValue::Separated(pointer) = *stored
             && pointer.segment == segment.number
-            && is_current(&version, key, stored)
+            && is_current(current, stored)
         {
             let value = read_value(reader, pointer).map(Bytes::copy_from_slice);
             let value =
@@ -246,7 +307,7 @@ fn relocate_rows(
         let unchanged = moved.iter().filter(|(key, stored, _)| {
             match current.memtables.iter().find_map(|memtable| memtable.get(key)) {
                 Some(newest) => newest == **stored,
-                None => !is_flushed || is_current(&current, key, stored),
+                None => !is_flushed || is_current(current.find(key, ReadMode::Blocking), stored),
             }
         });
         let changes: Vec<RowChange> = unchanged

@@ -18,7 +18,7 @@ use parking_lot::{Condvar, Mutex};
 
 use crate::{
     EngineError, EngineResult,
-    collection::{collect_next, expose_garbage},
+    collection::{choose_segment, collect_next, expose_garbage},
     compaction::{DEPTH_MAX, DEPTH_TO_DELAY, compact_next},
     engine::EngineCore,
     flush::FlushedMemtable,
@@ -49,7 +49,8 @@ pub(crate) struct MaintenanceSignal {
     pub full_at: AtomicU64,
     /// True if a range has too many tables and cannot be compacted, so flushes must not wait.
     is_compaction_stuck: AtomicBool,
-    is_collection_behind: AtomicBool,
+    /// The garbage that collection must free per 100 bytes written; 0 while it keeps up.
+    collection_percent: AtomicU64,
     /// The number of delayed batches, and the sum of their delays.
     pub stalls: AtomicU64,
     pub stalled_nanos: AtomicU64,
@@ -62,6 +63,8 @@ struct MaintenanceState {
     is_stopping: bool,
     /// True if a reclaim was requested.
     reclaim_requested: bool,
+    /// The garbage, in bytes, that collection must still free for the writes admitted so far.
+    collection_debt: u64,
 }
 
 impl MaintenanceSignal {
@@ -103,18 +106,45 @@ impl MaintenanceSignal {
         }
     }
 
-    pub fn set_collection_behind(&self, is_behind: bool) {
-        self.is_collection_behind.store(is_behind, Ordering::Relaxed);
+    /// Sets the garbage that collection must free per 100 bytes written.
+    pub fn set_collection_percent(&self, percent: u64) {
+        if self.collection_percent.swap(percent, Ordering::Relaxed) > 0 && percent == 0 {
+            self.count_collected(u64::MAX);
+        }
     }
 
-    /// Counts a batch of the caller, and delays it by the square of the maintenance backlog.
+    /// Reports the progress of collection to the writers that wait for it.
+    pub fn count_collected(&self, garbage_bytes: u64) {
+        let mut state = self.state.lock();
+        state.collection_debt = state.collection_debt.saturating_sub(garbage_bytes);
+        self.changed.notify_all();
+    }
+
+    /// Paces a writer by the progress of collection, so that the garbage stays bounded on a disk of
+    /// any speed. The pacer of Go's garbage collector charges allocations in the same way.
+    fn wait_for_collection(&self, core: &EngineCore, bytes: u64) {
+        let mut state = self.state.lock();
+        let must_wait = |state: &mut MaintenanceState| {
+            state.collection_debt > core.settings.segment_bytes / 16 && core.check_healthy().is_ok()
+        };
+        if must_wait(&mut state) {
+            self.stall(|| self.changed.wait_while(&mut state, must_wait));
+        }
+        state.collection_debt += bytes * self.collection_percent.load(Ordering::Relaxed) / 100;
+    }
+
+    /// Counts a batch of the caller, and delays it while collection is behind, and by the square
+    /// of the compaction backlog.
     pub fn admit(&self, core: &EngineCore, bytes: usize) {
         self.applied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        if !core.settings.has_threads {
+            return;
+        }
+        self.wait_for_collection(core, bytes as u64);
         let depth = core.version().depth.min(DEPTH_MAX);
         let is_stuck = self.is_compaction_stuck.load(Ordering::Acquire);
         let backlog = if is_stuck { 0 } else { depth.saturating_sub(DEPTH_TO_DELAY) as u64 };
-        let backlog = backlog + u64::from(self.is_collection_behind.load(Ordering::Relaxed));
-        if backlog > 0 && core.settings.has_threads {
+        if backlog > 0 {
             let nanos = bytes as u64 * backlog * backlog * DELAY_NANOS_PER_BYTE;
             self.stall(|| thread::sleep(Duration::from_nanos(nanos).min(DELAY_MAX)));
         }
@@ -246,6 +276,7 @@ fn flush(core: &EngineCore) -> EngineResult<bool> {
         drop(core.dir.remove(&KeyLog::name(number))); // on failure, the next open removes it
     }
     drop(version); // so that collection can recycle a segment
+    choose_segment(core); // paces the writers even while collection is busy with one segment
     signal.wake();
     Ok(true)
 }

@@ -64,7 +64,8 @@ impl EngineVersion {
         }
     }
 
-    fn find(&self, key: &RowKey, mode: ReadMode) -> Result<Option<StoredValue>, ReadFailure> {
+    /// Like [`EngineVersion::get`], in either mode.
+    pub fn find(&self, key: &RowKey, mode: ReadMode) -> Result<Option<StoredValue>, ReadFailure> {
         if let Some(stored) = self.memtables.iter().find_map(|memtable| memtable.get(key)) {
             return Ok(Some(stored));
         }

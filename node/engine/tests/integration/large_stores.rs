@@ -3,17 +3,22 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     ops::{Bound, Range},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::SeqCst},
+    },
     thread,
     time::{Duration, Instant},
 };
 
 use atoll_engine::{
-    Corruption, Engine, EngineSettings, FilteredPrefix, HEAD_BYTES, MemoryFs, RowChange,
-    ScanOptions,
+    Corruption, Engine, EngineDir, EngineFile, EngineSettings, FilteredPrefix, HEAD_BYTES,
+    MemoryFs, RowChange, ScanOptions,
 };
 use bytes::Bytes;
+use parking_lot::RwLock;
 use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -246,4 +251,103 @@ fn paged_scans_in_both_directions_agree_with_lookups() {
             assert!(rows == expected, "seed {seed}, prefix {prefix:?}, {options:?}");
         }
     }
+}
+
+/// A disk on which no table is cached, and on which collection cannot read tables while `gate` is
+/// locked.
+#[derive(Clone, Default)]
+struct SlowDisk {
+    fs: MemoryFs,
+    gate: Arc<RwLock<()>>,
+    waiting_reads: Arc<AtomicUsize>,
+}
+
+struct SlowTable(Arc<dyn EngineFile>, SlowDisk);
+
+impl EngineDir for SlowDisk {
+    fn create(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
+        let file = self.fs.create(name)?;
+        Ok(if name.starts_with("table-") { Arc::new(SlowTable(file, self.clone())) } else { file })
+    }
+
+    fn file_names(&self) -> io::Result<Vec<String>> {
+        self.fs.file_names()
+    }
+
+    fn open(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
+        self.fs.open(name)
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        self.fs.rename(from, to)
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        self.fs.remove(name)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.fs.sync()
+    }
+}
+
+impl EngineFile for SlowTable {
+    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        if matches!(thread::current().name(), None | Some("atoll-collect")) {
+            self.1.waiting_reads.fetch_add(1, SeqCst);
+            drop(self.1.gate.read());
+            self.1.waiting_reads.fetch_sub(1, SeqCst);
+        }
+        self.0.read_at(buffer, offset)
+    }
+
+    fn read_cached_at(&self, _: &mut [u8], _: u64) -> bool {
+        false
+    }
+
+    fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
+        self.0.write_at(bytes, offset)
+    }
+
+    fn bytes(&self) -> io::Result<u64> {
+        self.0.bytes()
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.0.sync()
+    }
+}
+
+/// Collection may read only when the writer has stopped making progress, which is the slowest disk
+/// that there can be. A slow machine opens the gate more often, and cannot make the test fail.
+#[test]
+fn overwrites_wait_for_a_slow_collection_that_reads_concurrently() {
+    const KEYS: u32 = 3000;
+    let disk = SlowDisk::default();
+    let settings = EngineSettings { has_threads: true, memory_bytes: 64 << 10, ..SETTINGS };
+    let engine = Engine::open(Arc::new(disk.clone()), settings).expect("the engine opens");
+    let (written, mut rng) = (AtomicUsize::new(0), SmallRng::seed_from_u64(1));
+    let put = |number| {
+        let [record, _] = keys(1, number);
+        engine.apply(vec![RowChange::put(record, vec![7; 400])]).expect("writable");
+        written.fetch_add(1, SeqCst);
+    };
+    (0..KEYS).for_each(put);
+    let (before, mut peak, mut concurrent_reads) = (disk.fs.bytes(), 0, 0);
+    thread::scope(|scope| {
+        let writer = scope.spawn(|| (0..3 * KEYS).for_each(|_| put(rng.random_range(0..KEYS))));
+        while !writer.is_finished() {
+            let (closed, mut seen) = (disk.gate.write(), 0);
+            while std::mem::replace(&mut seen, written.load(SeqCst)) < seen {
+                thread::sleep(Duration::from_millis(5));
+            }
+            peak = peak.max(disk.fs.bytes());
+            concurrent_reads = concurrent_reads.max(disk.waiting_reads.load(SeqCst));
+            drop(closed);
+            thread::sleep(Duration::from_micros(100));
+        }
+    });
+    assert!(2 * peak < 5 * before, "{peak} bytes, {before} before");
+    assert!(concurrent_reads > 1);
+    assert_eq!(engine.rows(b"", Bound::Unbounded).flatten().count(), KEYS as usize);
 }
