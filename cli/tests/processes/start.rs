@@ -94,7 +94,7 @@ fn old_data_directory_is_refused_and_left_untouched() {
         for command in commands {
             let output = testnet.run(command);
             assert_eq!(output.code, 2, "{output:?}");
-            for fragment in [detected_format, "supports only format 13", "move the directory away"]
+            for fragment in [detected_format, "supports only format 14", "move the directory away"]
             {
                 assert!(output.stderr.contains(fragment), "no {fragment:?} in {output:?}");
             }
@@ -104,7 +104,7 @@ fn old_data_directory_is_refused_and_left_untouched() {
 
     let identity = data.join("identity");
     fs::remove_file(identity.with_extension("copy")).expect("writable");
-    edit(&identity, "format = 13", "format = 4");
+    edit(&identity, "format = 14", "format = 4");
     assert_refused(&[&run, &restore, &set_aside, &recover], "data format 4");
     for format in 1..=3 {
         fs::write(&identity, format!("format = {format}")).expect("writable");
@@ -122,7 +122,7 @@ fn testnet_with_an_old_data_directory_is_refused_entirely() {
     let testnet = ProcessTestnet::up_with_partitions(2, 24_050, 16);
     testnet.ok(&["testnet", "stop", "--all"]);
     fs::remove_file(testnet.dir().join("n1/data/identity.copy")).expect("writable");
-    edit(&testnet.dir().join("n1/data/identity"), "format = 13", "format = 4");
+    edit(&testnet.dir().join("n1/data/identity"), "format = 14", "format = 4");
     fs::remove_dir_all(testnet.dir().join("n2/data")).expect("writable");
     let nodes = || ["n1", "n2"].map(|node| snapshot(&testnet.dir().join(node)));
     let before = nodes();

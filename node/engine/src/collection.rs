@@ -252,8 +252,7 @@ fn relocate_by_scan(
 ) -> EngineResult<bool> {
     let (version, mut live, mut is_complete) = (core.version(), BTreeMap::new(), true);
     for range in version.ranges.iter() {
-        let slices = range.slices.iter();
-        let mut rows = RowMerge::new(&version, &version.memtables, slices, &range.span, false);
+        let mut rows = RowMerge::of_range(&version, &version.memtables, &range.slices, &range.span);
         while let Some(row) = rows.next_row() {
             is_complete &= row.is_ok();
             if let Ok(row) = row

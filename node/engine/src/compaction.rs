@@ -17,6 +17,7 @@ use crate::{
     EngineResult,
     damage::quarantine_file,
     engine::EngineCore,
+    files::ReadFailure,
     filter::key_hash,
     key::KeySpan,
     merge::RowMerge,
@@ -50,8 +51,7 @@ struct CompactionPlanner<'a> {
 
 impl CompactionPlanner<'_> {
     fn choose(&self) -> Option<CompactionJob> {
-        let is_repaired =
-            |table: &&Arc<SsTable>| !table.holes().is_empty() && self.is_usable(table);
+        let is_repaired = |table: &&Arc<SsTable>| table.is_damaged() && self.is_usable(table);
         let repaired = self.version.tables.iter().find(is_repaired);
         let rewrite = |table: &Arc<SsTable>| {
             let ranges = self.version.ranges.iter().enumerate();
@@ -243,9 +243,9 @@ fn write_tables(
     let mut writer = new_writer();
     for (index, at) in job {
         let KeyRange { slices, span, .. } = &version.ranges[*index];
-        let mut rows = RowMerge::new(version, &[], slices[at.clone()].iter(), span, false);
+        let mut rows = RowMerge::of_range(version, &[], &slices[at.clone()], span);
         let (mut read, mut written) = (0, 0);
-        while let Some(row) = rows.next_row().transpose()? {
+        while let Some(row) = rows.next_row().transpose().map_err(ReadFailure::into_damage)? {
             read += row.bytes;
             if row.value.is_tombstone() && !may_contain(&slices[..at.start], key_hash(row.key)) {
                 continue;

@@ -26,6 +26,7 @@ use crate::{
     engine::EngineCore,
     key::{RowKey, StoredValue, ValuePointer},
     log::Segment,
+    table::IndexMemory,
     version::EngineVersion,
 };
 
@@ -76,6 +77,9 @@ pub enum EngineMutation {
 #[derive(Default)]
 pub(crate) struct SharedEngineState {
     pub blocks: BlockCache,
+    pub index_pages: IndexMemory,
+    /// The directory from which the copies of the indexes are read.
+    pub dir: Option<Arc<dyn EngineDir>>,
     pub damaged_rows: Mutex<BTreeMap<u64, Damage>>,
     /// The number of damaged rows and holes found so far.
     pub damage_count: AtomicU64,

@@ -43,6 +43,9 @@ pub struct EngineSettings {
     /// The memory for all memtables and the block cache, in bytes. It lowers their sizes if it is
     /// below 160 MiB. Defaults to no limit.
     pub memory_bytes: usize,
+    /// The memory for the Bloom filters and block indexes of the tables, in bytes. They need about
+    /// 3 bytes per row; what does not fit is read when it is needed. Defaults to 1 GiB.
+    pub index_cache_bytes: usize,
     /// The key prefixes that scans can look up in the Bloom filters. Defaults to none.
     pub filtered_prefix: Option<FilteredPrefix>,
     /// If true, three background threads run maintenance. Otherwise the caller must call
@@ -59,6 +62,7 @@ impl Default for EngineSettings {
             memtable_bytes: 8 << 20,
             segment_bytes: 64 << 20,
             memory_bytes: usize::MAX,
+            index_cache_bytes: 1 << 30,
             filtered_prefix: None,
             has_threads: true,
             mutation: None,
@@ -94,6 +98,10 @@ pub struct EngineStats {
     pub compaction_backlog_bytes: u64,
     /// The size of the overwritten and deleted data that is still in the files, in bytes.
     pub garbage_bytes: u64,
+    /// The size of all Bloom filters and block indexes in bytes.
+    pub index_bytes: u64,
+    /// The part of them that is in memory, in bytes.
+    pub cached_index_bytes: u64,
 }
 
 /// One row to be written or removed.
@@ -248,8 +256,7 @@ impl Engine {
         self.scan(prefix, from, ScanOptions::default())
     }
 
-    /// Like [`Engine::rows`], with options. A reverse scan begins at `from` and descends. Scans do
-    /// not use the block cache.
+    /// Like [`Engine::rows`], with options. A reverse scan begins at `from` and descends.
     pub fn scan(&self, prefix: &[u8], from: Bound<&[u8]>, options: ScanOptions) -> EngineRows {
         EngineRows::new(self.core.version(), prefix, from, options)
     }
@@ -281,6 +288,8 @@ impl Engine {
             tables_per_lookup: version.depth,
             compaction_backlog_bytes: crate::compaction::backlog_bytes(&self.core, &version),
             garbage_bytes: in_segments.chain(in_tables).sum(),
+            index_bytes: version.tables.iter().map(|it| it.index.page_bytes() as u64).sum(),
+            cached_index_bytes: version.shared.index_pages.bytes(),
         }
     }
 
@@ -392,7 +401,7 @@ impl EngineSnapshot {
 
 impl EngineCore {
     fn open(dir: Arc<dyn EngineDir>, settings: EngineSettings) -> EngineResult<EngineCore> {
-        let (mut version, manifest) = recover(&*dir, &settings)?;
+        let (mut version, manifest) = recover(&dir, &settings)?;
         // Start a new segment, so that nothing is appended after a torn batch.
         let position = version.flushed_until;
         let segment = create_segment(&*dir, position.segment, manifest.salt, None)?;

@@ -141,7 +141,8 @@ pub(crate) enum ReadMode {
     CachedOnly,
 }
 
-/// The reason why a point read has no result.
+/// The reason why a read has no result.
+#[derive(Debug)]
 pub(crate) enum ReadFailure {
     Damaged(crate::Damage),
     /// In [`ReadMode::CachedOnly`], the bytes are not cached or did not pass their check.

@@ -54,8 +54,8 @@ impl SpaceChanges {
         let (mut changes, mut buffer) = (SpaceChanges::default(), Vec::new());
         let memtables = std::slice::from_ref(memtable);
         for range in version.ranges.iter() {
-            let largest_row = range.slices.iter().map(|slice| slice.table.index.largest_row).max();
-            let mut rows = RowMerge::new(version, memtables, [].iter(), &range.span, false);
+            let mut largest_rows = BTreeMap::new();
+            let mut rows = RowMerge::of_range(version, memtables, &[], &range.span);
             while let Some(Ok(row)) = rows.next_row() {
                 let (key, hash) = (row.key, key_hash(row.key));
                 if row.value.is_tombstone() && !may_contain(&range.slices, hash) {
@@ -73,7 +73,11 @@ impl SpaceChanges {
                     *changes.added.entry(segment).or_default() += sample(row.value).1;
                 }
                 let mut dead = if row.value.is_tombstone() { row.bytes } else { 0 };
-                if largest_row > Some(threshold)
+                let largest_row =
+                    largest_rows.entry(key.first().copied()).or_insert_with_key(|byte| {
+                        range.slices.iter().filter_map(|it| it.table.index.largest_row(*byte)).max()
+                    });
+                if *largest_row > Some(threshold)
                     && let Ok(Some(old)) = version.find_in(range, key, hash, ReadMode::Blocking)
                     && let old = old.encode_in(&mut buffer)
                     && !old.is_tombstone()

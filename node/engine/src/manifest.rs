@@ -55,7 +55,7 @@ pub(crate) struct ManifestRange {
 pub(crate) const NAMES: [&str; 2] = ["manifest", "manifest-copy"];
 
 /// The magic number and format version at the start of the manifest. It applies to all files.
-const FORMAT: [u8; 8] = *b"ATLENG\x02\n";
+const FORMAT: [u8; 8] = *b"ATLENG\x03\n";
 const CHECKSUM_BYTES: usize = 8;
 
 impl EngineManifest {

@@ -6,6 +6,7 @@ use std::{cmp::Ordering, sync::Arc};
 
 use crate::{
     Damage,
+    files::{ReadFailure, ReadMode},
     filter::key_hash,
     key::{EncodedValue, KeySpan},
     memtable::Memtable,
@@ -16,7 +17,8 @@ use crate::{
 
 /// The origin of a cursor's rows.
 enum RowSource {
-    /// A memtable, and the number of rows in its next page. Paging lets concurrent writes proceed.
+    /// A memtable, and the number of rows in its next page; 0 at its end. Paging lets concurrent
+    /// writes proceed.
     Memtable(Arc<Memtable>, usize),
     Table(TableReader),
 }
@@ -31,6 +33,7 @@ struct SourceCursor {
     rows: Vec<[usize; 3]>,
 }
 
+const BUFFER_BYTES_MIN: usize = 1 << 10;
 const PAGE_ROWS_MAX: usize = 512;
 
 impl SourceCursor {
@@ -40,24 +43,34 @@ impl SourceCursor {
     }
 
     /// Reads the next page, which may be empty. Returns `None` at the end.
-    fn read_page(&mut self, is_reverse: bool) -> Option<Result<(), (Arc<SsTable>, Damage)>> {
+    fn read_page(
+        &mut self,
+        is_reverse: bool,
+        mode: ReadMode,
+    ) -> Option<Result<(), (Arc<SsTable>, ReadFailure)>> {
         self.bytes.clear();
         let add = |key: &[u8], value: EncodedValue| {
             let start = self.bytes.len();
+            self.bytes.reserve(BUFFER_BYTES_MIN.saturating_sub(start));
             self.bytes.extend_from_slice(key);
             self.bytes.extend_from_slice(value.0);
             self.rows.push([start, start + key.len(), self.bytes.len()]);
         };
         match &mut self.source {
+            RowSource::Memtable(_, 0) => return None,
             RowSource::Memtable(memtable, rows_max) => {
                 memtable.read_rows(&self.span, is_reverse, *rows_max, add);
-                *rows_max = (2 * *rows_max).min(PAGE_ROWS_MAX);
-                self.span = self.span.beyond(self.row()?.0, is_reverse);
+                if self.rows.len() < *rows_max {
+                    *rows_max = 0;
+                } else {
+                    *rows_max = (2 * *rows_max).min(PAGE_ROWS_MAX);
+                    self.span = self.span.beyond(self.row()?.0, is_reverse);
+                }
                 self.rows.reverse();
             }
             RowSource::Table(reader) => {
-                if let Err(hole) = reader.read_rows(&self.span, add)? {
-                    return Some(Err((reader.table.clone(), hole)));
+                if let Err(failure) = reader.read_rows(&self.span, mode, add)? {
+                    return Some(Err((reader.table.clone(), failure)));
                 }
                 if !is_reverse {
                     self.rows.reverse();
@@ -75,6 +88,7 @@ impl SourceCursor {
 pub(crate) struct RowMerge {
     version: Arc<EngineVersion>,
     is_reverse: bool,
+    mode: ReadMode,
     /// Newest first.
     cursors: Vec<SourceCursor>,
     /// The cursors that are at the current key, newest first.
@@ -102,38 +116,50 @@ pub(crate) struct MergedRow<'a> {
 }
 
 impl RowMerge {
-    /// Takes memtables, newest first, and older tables, oldest first.
-    pub fn new<'a>(
+    /// Merges memtables, newest first, and slices of a range, oldest first, in ascending order.
+    pub fn of_range(
         version: &Arc<EngineVersion>,
         memtables: &[Arc<Memtable>],
-        slices: impl DoubleEndedIterator<Item = &'a TableSlice>,
+        slices: &[TableSlice],
+        span: &KeySpan,
+    ) -> RowMerge {
+        let open = |it: &TableSlice| TableReader::new(it.table.clone(), it.blocks.clone(), false);
+        let tables = slices.iter().map(open).collect();
+        RowMerge::new(version, memtables, tables, span, false, ReadMode::Blocking)
+    }
+
+    /// Takes memtables, newest first, and older tables, oldest first.
+    pub fn new(
+        version: &Arc<EngineVersion>,
+        memtables: &[Arc<Memtable>],
+        tables: Vec<TableReader>,
         span: &KeySpan,
         is_reverse: bool,
+        mode: ReadMode,
     ) -> RowMerge {
-        let tables = slices.rev().map(|TableSlice { table, .. }| {
-            RowSource::Table(TableReader::new(
-                table.clone(),
-                table.index.blocks_in(span),
-                is_reverse,
-            ))
-        });
+        let tables = tables.into_iter().rev().map(RowSource::Table);
         let memtables = memtables.iter().map(|memtable| RowSource::Memtable(memtable.clone(), 16));
         let cursor =
             |source| SourceCursor { source, span: span.clone(), bytes: vec![], rows: vec![] };
         let cursors: Vec<_> = memtables.chain(tables).map(cursor).collect();
         let current = (0..cursors.len()).collect();
-        RowMerge { version: version.clone(), is_reverse, cursors, current, holes: Vec::new() }
+        RowMerge { version: version.clone(), is_reverse, mode, cursors, current, holes: Vec::new() }
     }
 
     /// Moves the cursors that are at the current key to their next rows.
-    fn pass_current_key(&mut self) {
+    fn pass_current_key(&mut self) -> Result<(), ReadFailure> {
         for source in self.current.drain(..) {
             let cursor = &mut self.cursors[source];
             cursor.rows.pop();
             while cursor.rows.is_empty()
-                && let Some(page) = cursor.read_page(self.is_reverse)
+                && let Some(page) = cursor.read_page(self.is_reverse, self.mode)
             {
-                if let Err((table, damage)) = page
+                let Err((table, failure)) = page else { continue };
+                let ReadFailure::Damaged(damage) = failure else { return Err(failure) };
+                // If an index page is lost, the cursor also passes blocks outside its span.
+                let is_in_span =
+                    damage.covers(&cursor.span.start) || cursor.span.contains(&damage.first);
+                if is_in_span
                     && !self.version.is_resolved(&damage)
                     && self.holes.iter().all(|hole| hole.damage.id != damage.id)
                 {
@@ -141,10 +167,14 @@ impl RowMerge {
                 }
             }
         }
+        Ok(())
     }
 
-    pub fn next_row(&mut self) -> Option<Result<MergedRow<'_>, Damage>> {
-        self.pass_current_key();
+    /// Returns the next row. The merge cannot continue after [`ReadFailure::WouldBlock`].
+    pub fn next_row(&mut self) -> Option<Result<MergedRow<'_>, ReadFailure>> {
+        if let Err(failure) = self.pass_current_key() {
+            return Some(Err(failure));
+        }
         let (mut next, mut bytes) = (None::<(&[u8], EncodedValue)>, 0);
         for (source, cursor) in self.cursors.iter().enumerate() {
             let Some((key, value)) = cursor.row() else { continue };
@@ -169,12 +199,15 @@ impl RowMerge {
         if let Some(hole) = self.holes.iter_mut().find(reached) {
             hole.is_returned = true;
             self.current.clear();
-            return Some(Err(hole.damage.clone()));
+            return Some(Err(ReadFailure::Damaged(hole.damage.clone())));
         }
         let ((key, value), newest) = (next?, self.current[0]);
         self.holes.retain(|hole| !hole.is_returned || hole.damage.covers(key));
         let is_hidden = self.holes.iter().any(|hole| {
-            hole.is_returned && hole.source < newest && hole.table.may_contain(key_hash(key))
+            hole.is_returned
+                && hole.source < newest
+                && hole.table.may_contain(key_hash(key))
+                && hole.table.blocks_of(key, ReadMode::Blocking).is_ok_and(|it| !it.is_empty())
         });
         let is_in_table = matches!(self.cursors[newest].source, RowSource::Table(_));
         let versions = self.current.len();

@@ -5,9 +5,12 @@
 //! however many ranges there are. When a range is compacted, its *slice* of each input table leaves
 //! its stack and is never read again. A file is removed when no range lists it.
 
-use std::sync::{Arc, atomic::AtomicU64};
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::AtomicU64},
+};
 
-use crate::{key::KeySpan, table::SsTable};
+use crate::{files::ReadMode, key::KeySpan, table::SsTable};
 
 /// A span of keys and the tables that hold its rows.
 #[derive(Clone, Default)]
@@ -25,7 +28,9 @@ pub(crate) struct KeyRange {
 #[derive(Clone)]
 pub(crate) struct TableSlice {
     pub table: Arc<SsTable>,
-    /// The size of the blocks that overlap the range.
+    /// The blocks that overlap the range, their number of rows and their size.
+    pub blocks: Range<usize>,
+    pub rows: u64,
     pub bytes: u64,
     /// The total size of the flushes that were merged into it, reduced by the share of dropped
     /// rows. Unlike `bytes`, it is about equal in all ranges, so they become due together.
@@ -34,9 +39,19 @@ pub(crate) struct TableSlice {
 
 impl TableSlice {
     pub fn new(table: &Arc<SsTable>, span: &KeySpan, weight: u64) -> TableSlice {
-        let extent = table.index.extent(table.index.blocks_in(span));
+        let blocks =
+            table.blocks_in(span, ReadMode::Blocking).expect("a blocking search cannot fail");
+        let extent = table.index.extent(blocks.clone());
         let bytes = extent.end.min(table.bytes).saturating_sub(extent.start);
-        TableSlice { table: table.clone(), bytes, weight: weight.max(1) }
+        let rows = table.index.count(blocks.clone());
+        TableSlice { table: table.clone(), blocks, rows, bytes, weight: weight.max(1) }
+    }
+
+    /// Estimates the number of its rows in a span, to within a block at each end.
+    pub fn count(&self, span: &KeySpan) -> u64 {
+        let Range { start, end } =
+            self.table.blocks_in(span, ReadMode::Blocking).unwrap_or_default();
+        self.table.index.count(start.max(self.blocks.start)..end.min(self.blocks.end))
     }
 
     /// Estimates the size of its rows before prefix compression.
@@ -49,9 +64,8 @@ impl TableSlice {
 impl KeyRange {
     /// Adds a table as the newest, unless it has no keys in this range.
     pub fn push(&mut self, table: &Arc<SsTable>, weight: u64) {
-        if !table.index.blocks_in(&self.span).is_empty() {
-            self.slices.push(TableSlice::new(table, &self.span, weight));
-        }
+        let slice = TableSlice::new(table, &self.span, weight);
+        self.slices.extend((!slice.blocks.is_empty()).then_some(slice));
     }
 
     pub fn bytes(&self) -> u64 {

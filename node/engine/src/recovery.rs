@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::{
     EngineDir, EngineResult, EngineSettings,
-    block_cache::BlockCache,
+    block_cache::{self, BlockCache},
     damage::SharedEngineState,
     files::{BufferedReader, open_or_missing, parse_file_number},
     flush::FlushedMemtable,
@@ -16,7 +16,7 @@ use crate::{
     manifest::{self, EngineManifest},
     ranges::{KeyRange, TableSlice},
     replay::{ReplayResult, replay},
-    table::SsTable,
+    table::{IndexMemory, SsTable},
     version::EngineVersion,
 };
 
@@ -28,9 +28,10 @@ const TABLE_FILES: [&str; 2] = ["index-", "table-"];
 /// start of a segment that does not exist yet. Also returns the previous manifest with `next_table`
 /// and `lost` updated. The caller creates the segment and installs the version.
 pub(crate) fn recover(
-    dir: &dyn EngineDir,
+    shared_dir: &Arc<dyn EngineDir>,
     settings: &EngineSettings,
 ) -> EngineResult<(EngineVersion, EngineManifest)> {
+    let dir = &**shared_dir;
     let names = dir.file_names().map_err(io_error("list the storage directory"))?;
     let (mut manifest, is_rebuilt) = read_manifest(dir, &names)?;
     // A process that was killed may have left a rename of the manifest unsynced.
@@ -38,9 +39,14 @@ pub(crate) fn recover(
     remove_orphans(dir, &manifest)?;
 
     let EngineSettings { filtered_prefix, mutation, segment_bytes, .. } = *settings;
-    let blocks = BlockCache::new(settings.memory_bytes / 8);
-    let shared =
-        Arc::new(SharedEngineState { blocks, filtered_prefix, mutation, ..Default::default() });
+    let shared = Arc::new(SharedEngineState {
+        blocks: BlockCache::new(block_cache::BYTES_MAX.min(settings.memory_bytes / 8)),
+        index_pages: IndexMemory::new(settings.index_cache_bytes),
+        dir: Some(shared_dir.clone()),
+        filtered_prefix,
+        mutation,
+        ..Default::default()
+    });
     let damaged_rows = manifest.damaged_rows.iter().map(|damage| (damage.id, damage.clone()));
     shared.damaged_rows.lock().extend(damaged_rows);
     let mut tables = Vec::new();
@@ -124,7 +130,7 @@ pub(crate) fn recover(
 fn open_ranges(manifest: &EngineManifest, tables: &[Arc<SsTable>]) -> Vec<KeyRange> {
     let mut starts: Vec<Bytes> = manifest.ranges.iter().map(|range| range.start.clone()).collect();
     if starts.is_empty() {
-        let firsts = tables.iter().map(|table| Bytes::copy_from_slice(table.index.first_key(0)));
+        let firsts = tables.iter().map(|table| table.first_key(0));
         starts = firsts.chain([Bytes::new()]).collect();
         starts.sort();
         starts.dedup();

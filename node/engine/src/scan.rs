@@ -8,9 +8,13 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    Damage, EngineResult,
+    EngineResult,
+    files::{ReadFailure, ReadMode},
+    filter::key_hash,
     key::{KeySpan, StoredValue},
     merge::RowMerge,
+    ranges::TableSlice,
+    table::TableReader,
     version::EngineVersion,
 };
 
@@ -25,6 +29,9 @@ pub struct ScanOptions {
     /// The number of stored entries, including deleted and overwritten ones, after which the scan
     /// stops. At least one key is examined.
     pub examined_max: Option<usize>,
+    /// If true, the scan uses the block cache, and [ends](EngineRows::would_block) where it would
+    /// have to wait for the disk. Other scans always read the files.
+    pub cached_only: bool,
 }
 
 /// An iterator over keys and values. Damage appears as an error at its position in the order, and
@@ -40,6 +47,7 @@ pub struct EngineRows {
     merge: Option<(usize, RowMerge)>,
     examined: usize,
     stopped_at: Option<Bytes>,
+    would_block: bool,
     /// The IDs of the holes returned so far. A hole may extend over several key ranges.
     reported: Vec<u64>,
 }
@@ -59,8 +67,19 @@ impl EngineRows {
             Bound::Included(key) => whole.intersect(&KeySpan::new(key, None)),
         };
         let (prefix, ranges) = (whole.start, version.ranges_in(&span));
-        let (merge, examined, stopped_at, reported) = Default::default();
-        EngineRows { version, options, prefix, span, ranges, merge, examined, stopped_at, reported }
+        let (merge, examined, stopped_at, would_block, reported) = Default::default();
+        EngineRows {
+            version,
+            options,
+            prefix,
+            span,
+            ranges,
+            merge,
+            examined,
+            stopped_at,
+            would_block,
+            reported,
+        }
     }
 
     /// Restricts a scan that has not begun to the keys from `from`, inclusive, to `to`, exclusive.
@@ -77,28 +96,55 @@ impl EngineRows {
         self.stopped_at.as_ref()
     }
 
+    /// Returns true if a scan with [`ScanOptions::cached_only`] has ended early.
+    pub fn would_block(&self) -> bool {
+        self.would_block
+    }
+
+    /// Opens the memtables and those tables of a key range that may have rows of the scan.
+    fn open_range(&self, index: usize) -> Result<RowMerge, ReadFailure> {
+        let (version, range) = (&self.version, &self.version.ranges[index]);
+        let ScanOptions { is_reverse, cached_only, .. } = self.options;
+        let mode = if cached_only { ReadMode::CachedOnly } else { ReadMode::Blocking };
+        let (span, mut tables) = (self.span.intersect(&range.span), Vec::new());
+        let only_key = span.end.as_ref().and_then(|end| end.strip_suffix(&[0]));
+        let only_key = only_key.filter(|key| span.start == key).map(key_hash);
+        for TableSlice { table, .. } in &range.slices {
+            let may_have_rows = match only_key {
+                Some(hash) => table.check_filter(hash, mode)?,
+                None => table.may_contain_prefix(&self.prefix, mode)?,
+            };
+            if may_have_rows {
+                tables.push(TableReader::new(
+                    table.clone(),
+                    table.blocks_in(&span, mode)?,
+                    is_reverse,
+                ));
+            }
+        }
+        Ok(RowMerge::new(version, &version.memtables, tables, &span, is_reverse, mode))
+    }
+
     /// Returns the next row that is not a tombstone, without reading a separated value.
-    pub(crate) fn next_stored(&mut self) -> Option<Result<(Bytes, StoredValue), Damage>> {
+    pub(crate) fn next_stored(&mut self) -> Option<Result<(Bytes, StoredValue), ReadFailure>> {
         let ScanOptions { is_reverse, examined_max, .. } = self.options;
-        while self.stopped_at.is_none() {
+        while self.stopped_at.is_none() && !self.would_block {
             let Some((index, merge)) = &mut self.merge else {
                 let index = if is_reverse { self.ranges.next_back() } else { self.ranges.next() }?;
-                let (version, range) = (&self.version, &self.version.ranges[index]);
-                let slices = range
-                    .slices
-                    .iter()
-                    .filter(|slice| slice.table.may_contain_prefix(&self.prefix));
-                let span = self.span.intersect(&range.span);
-                let merge = RowMerge::new(version, &version.memtables, slices, &span, is_reverse);
-                self.merge = Some((index, merge));
+                match self.open_range(index) {
+                    Ok(merge) => self.merge = Some((index, merge)),
+                    Err(failure) => return Some(Err(failure)),
+                }
                 continue;
             };
             match merge.next_row() {
                 None => self.merge = None,
-                Some(Err(hole)) if self.reported.contains(&hole.id) => {}
-                Some(Err(hole)) => {
-                    self.reported.push(hole.id);
-                    return Some(Err(hole));
+                Some(Err(ReadFailure::Damaged(hole))) if self.reported.contains(&hole.id) => {}
+                Some(Err(failure)) => {
+                    if let ReadFailure::Damaged(hole) = &failure {
+                        self.reported.push(hole.id);
+                    }
+                    return Some(Err(failure));
                 }
                 Some(Ok(row)) => {
                     self.examined += row.versions;
@@ -128,10 +174,14 @@ impl Iterator for EngineRows {
                 Ok((key, Bytes::copy_from_slice(&pointer.head)))
             }
             stored => {
-                let value = self.version.value(&key, stored)?;
+                let value = match self.options.cached_only {
+                    true => self.version.cached_value(stored)?,
+                    false => self.version.value(&key, stored).map_err(ReadFailure::Damaged)?,
+                };
                 Ok((key, value.expect("tombstones are skipped")))
             }
         });
-        Some(row.map_err(Into::into))
+        self.would_block = matches!(row, Err(ReadFailure::WouldBlock));
+        (!self.would_block).then(|| row.map_err(|failure| failure.into_damage().into()))
     }
 }

@@ -5,7 +5,7 @@
 //!   index-N:  trailer
 //!
 //!   block:    length u32 | rows ... | checksum u64
-//!   trailer:  block index, filter | their length u64 | checksum u64
+//!   trailer:  block index | filter | root
 //! ```
 //!
 //! Rows are encoded by [`block`]. The trailer has a copy in a file of its own, so the key ranges
@@ -13,29 +13,36 @@
 //! rebuilt from the blocks. A block holds only keys with the same first byte, so a caller can keep
 //! redundant rows in separate blocks.
 //!
-//! The Bloom filter and the first key of each 4 KiB block are held in memory, so a lookup reads one
-//! block.
+//! The Bloom filter and the first key of each 4 KiB block are cached ([`pages`]), so a lookup
+//! normally reads one block.
 
 mod block;
 mod index;
+mod pages;
 mod writer;
 
-use std::{cell::RefCell, ops::Range, sync::Arc};
+use std::{
+    cell::RefCell,
+    ops::Range,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
-use bytes::Bytes;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use block::BlockReader;
 use index::TableIndex;
+pub(crate) use pages::IndexMemory;
 pub(crate) use writer::TableWriter;
 
 use crate::{
     Damage, EngineDir, EngineFile, EngineMutation,
     damage::{SharedEngineState, correct_bit, damage_id},
     files::{ReadFailure, ReadMode, missing, open_or_missing, read_checked},
-    filter::key_hash,
     key::{EncodedValue, KeySpan, StoredValue},
 };
 
@@ -46,6 +53,9 @@ pub(crate) struct SsTable {
     shared: Arc<SharedEngineState>,
     pub index: TableIndex,
     holes: RwLock<Vec<Hole>>,
+    pinned_pages: Vec<OnceLock<Arc<[u8]>>>,
+    /// True if a page of the index was unreadable in both files.
+    has_lost_pages: AtomicBool,
     /// The size of the blocks on the disk.
     pub bytes: u64,
 }
@@ -128,18 +138,14 @@ impl SsTable {
         index: TableIndex,
     ) -> SsTable {
         let bytes = index.extent(0..index.known_blocks()).end;
-        SsTable { number, file, shared: shared.clone(), index, holes: RwLock::default(), bytes }
+        let (holes, has_lost_pages) = Default::default();
+        let (shared, pinned_pages) = (shared.clone(), vec![OnceLock::new(); index.page_count()]);
+        SsTable { number, file, shared, index, pinned_pages, holes, has_lost_pages, bytes }
     }
 
-    /// Returns false if the table certainly has no row whose key has this [hash](key_hash).
-    pub fn may_contain(&self, hash: u64) -> bool {
-        self.index.filter.may_contain(hash)
-    }
-
-    /// Returns false if the table certainly has no row whose key starts with these bytes.
-    pub fn may_contain_prefix(&self, prefix: &[u8]) -> bool {
-        let filtered = self.index.filtered_prefix.and_then(|filtered| filtered.of(prefix));
-        filtered.is_none_or(|prefix| self.may_contain(key_hash(prefix)))
+    /// Returns true if blocks or index pages are lost, so that the table should be written again.
+    pub fn is_damaged(&self) -> bool {
+        self.has_lost_pages.load(Ordering::Relaxed) || !self.holes.read().is_empty()
     }
 
     /// Returns true if some of the table's keys are lost together with its index.
@@ -152,9 +158,25 @@ impl SsTable {
         self.holes.read().clone()
     }
 
-    /// Looks up a row that has passed the filter.
-    pub fn get(&self, key: &[u8], mode: ReadMode) -> Result<Option<StoredValue>, ReadFailure> {
-        let Some(block) = self.index.block_of(key) else { return Ok(None) };
+    /// Looks up a row in a block.
+    pub fn get(
+        &self,
+        key: &[u8],
+        block: usize,
+        mode: ReadMode,
+    ) -> Result<Option<StoredValue>, ReadFailure> {
+        self.with_block(block, mode, |mut rows| {
+            rows.seek(key).filter(|_| rows.key() == key).map(EncodedValue::decode)
+        })
+    }
+
+    /// Reads a block through the block cache.
+    fn with_block<T>(
+        &self,
+        block: usize,
+        mode: ReadMode,
+        read: impl FnOnce(BlockReader) -> T,
+    ) -> Result<T, ReadFailure> {
         let holes = match mode {
             ReadMode::Blocking => self.holes.read(),
             ReadMode::CachedOnly => self.holes.try_read().ok_or(ReadFailure::WouldBlock)?,
@@ -170,8 +192,7 @@ impl SsTable {
                 }
                 self.shared.blocks.offer((self.number, block), bytes);
             }
-            let rows = BlockReader::new(cached.as_deref().unwrap_or(bytes), buffer);
-            Ok(rows.find(key).map(EncodedValue::decode))
+            Ok(read(BlockReader::new(cached.as_deref().unwrap_or(bytes), buffer)))
         })
     }
 
@@ -237,8 +258,8 @@ impl SsTable {
         let bytes = self.index.extent(blocks.clone());
         let damage = Damage {
             id: damage_id([self.number.into(), bytes.start, bytes.end]),
-            first: Bytes::copy_from_slice(self.index.first_key(blocks.start)),
-            last: self.index.last_key(blocks.end - 1).map(Bytes::copy_from_slice),
+            first: self.first_key(blocks.start),
+            last: self.last_key(blocks.end - 1),
             cause,
         };
         self.shared.record_damage(&damage);
@@ -273,28 +294,6 @@ impl SsTable {
         reader.chunk_bytes = CHUNK_BYTES as u64;
         while reader.next_block().is_some() {}
         Some((size(blocks.end), blocks.end))
-    }
-
-    /// Checks both copies of the trailer, and rewrites a corrupt one from memory. Returns the
-    /// number of bytes checked.
-    pub fn verify_index(&self, dir: &dyn EngineDir) -> u64 {
-        if self.has_unknown_keys() {
-            return 0;
-        }
-        let trailer = self.index.encode(self.number);
-        let tail = [&empty_block(self.number, self.bytes)[..], &trailer].concat();
-        let contains = |file: &dyn EngineFile, bytes: &[u8], offset| {
-            read_checked(file, &mut vec![0; bytes.len()], offset, |actual| actual == bytes).is_ok()
-        };
-        if self.file.bytes().is_ok() && !contains(&*self.file, &tail, self.bytes) {
-            rewrite(&SsTable::name(self.number), Ok(self.file.clone()), &tail, self.bytes);
-        }
-        let name = SsTable::index_name(self.number);
-        if open_or_missing(dir, &name).is_ok_and(|copy| !contains(&*copy, &trailer, 0)) {
-            let copy = dir.create(&name).and_then(|copy| dir.sync().map(|()| copy));
-            rewrite(&name, copy, &trailer, 0);
-        }
-        2 * trailer.len() as u64
     }
 }
 
@@ -335,28 +334,36 @@ impl TableReader {
     }
 
     /// Passes the rows of the next block that are in the span to `add`, in ascending order. Returns
-    /// `None` at the end. An error is the hole that contains the block.
+    /// `None` at the end. In [`ReadMode::CachedOnly`], the block is read through the block cache.
     pub fn read_rows(
         &mut self,
         span: &KeySpan,
+        mode: ReadMode,
         mut add: impl FnMut(&[u8], EncodedValue),
-    ) -> Option<Result<(), Damage>> {
-        // Only the blocks at the two ends can have rows outside the span.
-        let is_inner = self.chunk_bytes > 0 && self.blocks.len() > 1;
-        Some(self.next_block()?.map(|bytes| {
-            READ_BUFFERS.with_borrow_mut(|[_, buffer]| {
-                let mut rows = BlockReader::new(bytes, buffer);
-                while let Some((key, value)) = rows.next_row() {
-                    if is_inner || span.contains(key) {
-                        add(key, value);
-                    }
-                }
-            });
+    ) -> Option<Result<(), ReadFailure>> {
+        let mut read = |mut rows: BlockReader| {
+            let mut row = rows.seek(&span.start).map(|value| (rows.key(), value));
+            while let Some((key, value)) = row
+                && span.end.as_ref().is_none_or(|end| key < end)
+            {
+                add(key, value);
+                row = rows.next_row();
+            }
+        };
+        if mode == ReadMode::CachedOnly {
+            return self.advance().map(|block| self.table.with_block(block, mode, read));
+        }
+        Some(self.next_block()?.map_err(ReadFailure::Damaged).map(|bytes| {
+            READ_BUFFERS.with_borrow_mut(|[_, buffer]| read(BlockReader::new(bytes, buffer)));
         }))
     }
 
+    fn advance(&mut self) -> Option<usize> {
+        if self.is_reverse { self.blocks.next_back() } else { self.blocks.next() }
+    }
+
     fn next_block(&mut self) -> Option<Result<&[u8], Damage>> {
-        let block = if self.is_reverse { self.blocks.next_back() } else { self.blocks.next() }?;
+        let block = self.advance()?;
         if !self.buffered.contains(&block) {
             self.read_chunk(block);
         }

@@ -1,6 +1,6 @@
 //! Incremental verification of all files, to find corruption before a read or a restart does.
 //!
-//! A corrupt copy of the manifest or of a table's index is rewritten from memory. A corrupt WAL
+//! A corrupt copy of the manifest or of a table's index is rewritten. A corrupt WAL
 //! segment is retired: its rows are flushed, and garbage collection moves its intact values.
 
 use crate::{

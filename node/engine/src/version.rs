@@ -19,7 +19,7 @@ use crate::{
     key::{KeySpan, RowKey, StoredValue, ValuePointer},
     log::{Segment, WalPosition},
     memtable::Memtable,
-    ranges::KeyRange,
+    ranges::{KeyRange, TableSlice},
     table::SsTable,
 };
 
@@ -54,13 +54,18 @@ impl EngineVersion {
 
     /// Returns the value of a row without waiting for the disk.
     pub fn read_cached(&self, key: &RowKey) -> Result<Option<Bytes>, ReadFailure> {
-        match self.find(key, ReadMode::CachedOnly)? {
-            Some(StoredValue::Separated(pointer)) => {
+        self.find(key, ReadMode::CachedOnly)?.map_or(Ok(None), |stored| self.cached_value(stored))
+    }
+
+    /// Like [`EngineVersion::value`], without waiting for the disk.
+    pub fn cached_value(&self, stored: StoredValue) -> Result<Option<Bytes>, ReadFailure> {
+        match stored {
+            StoredValue::Separated(pointer) => {
                 let value = self.segment(pointer).and_then(|segment| segment.cached_value(pointer));
                 value.map(Some).ok_or(ReadFailure::WouldBlock)
             }
-            Some(StoredValue::Inline(value)) => Ok(Some(value.into())),
-            Some(StoredValue::Tombstone) | None => Ok(None),
+            StoredValue::Inline(value) => Ok(Some(value.into())),
+            StoredValue::Tombstone => Ok(None),
         }
     }
 
@@ -81,11 +86,17 @@ impl EngineVersion {
         hash: u64,
         mode: ReadMode,
     ) -> Result<Option<StoredValue>, ReadFailure> {
-        for slice in range.slices.iter().rev().filter(|slice| slice.table.may_contain(hash)) {
-            match slice.table.get(key, mode) {
-                Ok(None) => {}
-                Err(ReadFailure::Damaged(hole)) if self.is_resolved(&hole) => {}
-                result => return result,
+        for TableSlice { table, .. } in range.slices.iter().rev() {
+            if !table.check_filter(hash, mode)? {
+                continue;
+            }
+            for block in table.blocks_of(key, mode)? {
+                match table.get(key, block, mode) {
+                    Ok(None) => {}
+                    Err(ReadFailure::Damaged(hole))
+                        if self.is_resolved(&hole) || !hole.covers(key) => {}
+                    result => return result,
+                }
             }
         }
         Ok(None)
@@ -164,9 +175,11 @@ impl EngineVersion {
     /// Estimates the number of rows in a span. Recently overwritten rows may be counted more than
     /// once.
     pub fn count(&self, span: &KeySpan) -> u64 {
-        let flushed = self.ranges_in(span).flat_map(|index| {
-            let (range, span) = (&self.ranges[index], self.ranges[index].span.intersect(span));
-            range.slices.iter().map(move |slice| slice.table.index.count(&span))
+        let ranges = self.ranges_in(span);
+        let flushed = ranges.clone().flat_map(|index| {
+            let is_inner = ranges.start < index && index + 1 < ranges.end;
+            let slices = self.ranges[index].slices.iter();
+            slices.map(move |slice| if is_inner { slice.rows } else { slice.count(span) })
         });
         self.memtables.iter().map(|memtable| memtable.count(span)).chain(flushed).sum()
     }

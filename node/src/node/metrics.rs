@@ -100,6 +100,16 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
         |source, out| out.set(source.engine.garbage_bytes),
     ),
     gauge(
+        "atoll_table_index_bytes",
+        "Size of the Bloom filters and block indexes of all tables.",
+        |source, out| out.set(source.engine.index_bytes),
+    ),
+    gauge(
+        "atoll_table_index_cached_bytes",
+        "The part of the Bloom filters and block indexes that is in memory.",
+        |source, out| out.set(source.engine.cached_index_bytes),
+    ),
+    gauge(
         "atoll_memory_limit_bytes",
         "The memory limit of the process, if it has one.",
         |_, out| {

@@ -52,7 +52,7 @@ pub(crate) fn lock(data: &Path) -> io::Result<Option<File>> {
 }
 
 /// The only data directory format that this version reads and writes.
-pub const FORMAT: u32 = 13;
+pub const FORMAT: u32 = 14;
 
 /// An opened data directory. Dropping it releases the lock.
 pub struct DataDirectory {

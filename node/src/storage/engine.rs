@@ -47,9 +47,13 @@ const MEMTABLE_BYTES: Range<usize> = 4 << 20..8 << 20;
 /// The range of WAL segment sizes. Filling a segment can also cause a flush.
 const SEGMENT_BYTES: Range<usize> = 48 << 20..64 << 20;
 
-/// Keyspace, partition and bucket. A listing reads only the tables that have rows of its bucket.
-const BUCKET_PREFIX: FilteredPrefix =
-    FilteredPrefix { first_byte: Keyspace::Data as u8, bytes: 1 + 2 + 16 };
+/// Keyspace, partition and bucket, and then the key of a sorted bucket. A listing reads only the
+/// tables that have rows of its bucket, and a range read those that have rows of its key.
+const BUCKET_PREFIX: FilteredPrefix = FilteredPrefix {
+    first_byte: Keyspace::Data as u8,
+    bytes: 1 + 2 + 16,
+    delimiter: atoll_wire::row_key::ROW,
+};
 
 const _: () = assert!(atoll_engine::HEAD_BYTES == super::record::HEAD_BYTES);
 
@@ -76,6 +80,7 @@ impl EngineStore {
             memtable_bytes,
             segment_bytes,
             memory_bytes,
+            index_cache_bytes: MemoryShare::INDEX_CACHE.bytes(),
             ..EngineSettings::default()
         };
         Ok(EngineStore { path: Some(path.into()), ..Self::open_in(dir, settings)? })
@@ -130,6 +135,7 @@ impl Store for EngineStore {
             is_reverse: scan.direction == ScanDirection::Reverse,
             heads_only: scan.heads_only,
             examined_max: Some(scan.examined_max),
+            cached_only: scan.cached_only,
         };
         let after = scan.after.as_ref().map(|after| engine_key(scan.space, after));
         let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -140,7 +146,7 @@ impl Store for EngineStore {
         }
         let mut page = scan.fill_page(rows.by_ref().map(strip_keyspace))?;
         page.next = page.next.or_else(|| Some(rows.stopped_at()?.slice(1..)));
-        Ok(page)
+        Ok(StorePage { would_block: rows.would_block(), ..page })
     }
 
     fn damage(&self) -> Vec<StoreDamage> {

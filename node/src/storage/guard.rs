@@ -373,6 +373,9 @@ impl Store for GuardedStore {
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
         self.retry(scan.space, || {
             let page = self.inner.read_page(scan)?;
+            if scan.cached_only && !page.damage.is_empty() {
+                return Ok(Some(StorePage { would_block: true, ..StorePage::default() }));
+            }
             Ok(page.damage.is_empty().then_some(page))
         })
     }

@@ -36,6 +36,8 @@ pub struct RowScan {
     /// If true, a long value may be cut to its first [`HEAD_BYTES`](super::record::HEAD_BYTES)
     /// bytes, which saves a disk read per row.
     pub heads_only: bool,
+    /// If true, the scan never waits for the disk; see [`StorePage::would_block`].
+    pub cached_only: bool,
 }
 
 impl RowScan {
@@ -51,6 +53,7 @@ impl RowScan {
             examined_max: 16_384,
             direction: ScanDirection::Forward,
             heads_only: false,
+            cached_only: false,
         }
     }
 
@@ -140,6 +143,8 @@ pub struct StorePage {
     pub next: Option<Bytes>,
     /// The corruption that overlaps the key range of this page.
     pub damage: Vec<StoreDamage>,
+    /// True if the page is invalid, because a scan with [`RowScan::cached_only`] needs the disk.
+    pub would_block: bool,
 }
 
 /// One page of a scan that met no corruption.

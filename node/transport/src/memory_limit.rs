@@ -78,6 +78,8 @@ pub struct MemoryShare {
 impl MemoryShare {
     /// The memtables and the block cache of the storage engine.
     pub const ENGINE: MemoryShare = MemoryShare::new(12, 160);
+    /// The Bloom filters and block indexes of the storage engine.
+    pub const INDEX_CACHE: MemoryShare = MemoryShare::new(8, 64 << 10);
     /// The cache of records.
     pub const RECORD_CACHE: MemoryShare = MemoryShare::new(32, 32);
     /// The cache of causal contexts.

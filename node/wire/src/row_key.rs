@@ -16,7 +16,8 @@ use crate::{
     limits::{KEY_BYTES_MAX, SORT_KEY_BYTES_MAX},
 };
 
-const ROW: [u8; 2] = [0, 1];
+/// The bytes between the key and the sort key of a row.
+pub const ROW: [u8; 2] = [0, 1];
 const BATCH: [u8; 2] = [0, 2];
 const ESCAPED_ZERO: u8 = 0xff;
 

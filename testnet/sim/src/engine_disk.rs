@@ -86,8 +86,12 @@ impl EngineDisk {
     /// Creates an empty disk. Memtables and WAL segments are so small that a run flushes,
     /// compacts and recycles files many times.
     pub fn new(model: Arc<MemoryStore>, mut rng: SeededRng) -> EngineDisk {
+        // A cache that holds only some of the index pages would evict them in a random order.
+        let (memtable_bytes, index_cache_bytes) =
+            rng.choose(&[(2 << 10, 1 << 30), (6 << 10, 1 << 30), (16 << 10, 0)]);
         let settings = EngineSettings {
-            memtable_bytes: rng.choose(&[2 << 10, 6 << 10, 16 << 10]),
+            memtable_bytes,
+            index_cache_bytes,
             segment_bytes: rng.choose(&[8 << 10, 32 << 10]),
             has_threads: false,
             ..EngineSettings::default()
@@ -343,7 +347,7 @@ impl Store for CheckedStore {
 
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
         let page = self.with_engine(|engine| engine.read_page(scan))?;
-        if page.damage.is_empty() {
+        if page.damage.is_empty() && !page.would_block {
             // The engine may end a page earlier than the model, which has no deleted entries.
             let rows_max = page.rows.len() + 1;
             let scan = RowScan { rows_max, bytes_max: usize::MAX, ..scan.clone() };

@@ -8,8 +8,6 @@
 //! a second stretch that equals the previous key, eight bytes later; it compresses keys that have a
 //! hash in the middle. A block has few rows, so a lookup searches it linearly.
 
-use std::cmp::Ordering;
-
 use crate::key::EncodedValue;
 
 /// The number of key bytes between the shared prefix and a run.
@@ -68,7 +66,8 @@ impl<'a> BlockReader<'a> {
         self.advance().map(|(_, value)| (self.key(), value))
     }
 
-    fn key(&self) -> &[u8] {
+    /// Returns the key of the row that was decoded last.
+    pub fn key(&self) -> &[u8] {
         &self.buffer[..self.key_bytes]
     }
 
@@ -99,21 +98,19 @@ impl<'a> BlockReader<'a> {
         Some((first / 2, value))
     }
 
-    /// Returns the value of a key. The lengths of the shared prefixes decide most comparisons.
-    pub fn find(mut self, wanted: &[u8]) -> Option<EncodedValue<'a>> {
+    /// Decodes rows from the start of the block, and returns the value of the first one whose key
+    /// is at least `wanted`. The lengths of the shared prefixes decide most comparisons.
+    pub fn seek(&mut self, wanted: &[u8]) -> Option<EncodedValue<'a>> {
         // The previous key is smaller than `wanted`, and equals it in this many leading bytes.
         let mut matched = 0;
         loop {
             let (shared, value) = self.advance()?;
             if shared < matched {
-                return None;
+                return Some(value);
             } else if shared == matched {
-                let pairs = self.key()[matched..].iter().zip(&wanted[matched..]);
-                matched += pairs.take_while(|(left, right)| left == right).count();
-                match self.key().get(matched).cmp(&wanted.get(matched)) {
-                    Ordering::Less => {}
-                    Ordering::Equal => return Some(value),
-                    Ordering::Greater => return None,
+                matched += shared_bytes(&self.key()[matched..], &wanted[matched..]);
+                if self.key().get(matched) > wanted.get(matched) || matched == wanted.len() {
+                    return Some(value);
                 }
             }
         }

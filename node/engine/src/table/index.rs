@@ -1,4 +1,12 @@
-//! The trailer of a table: its block index and Bloom filter, in the same form as in memory.
+//! The trailer of a table: the pages of its block index and Bloom filter, and their root.
+//!
+//! ```text
+//!   trailer:   key pages ... | filter pages ... | root | length of the root u64 | checksum u64
+//!   key page:  offset of each key and of the end, u32 | the first keys of up to 64 blocks
+//! ```
+//!
+//! Only the root stays in memory, at about seven bytes per block. It holds the checksums of the
+//! pages, which [`super::pages`] loads on demand, like the partitioned indexes of RocksDB.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -13,8 +21,8 @@ use super::{
 use crate::{
     EngineFile,
     files::{BufferedReader, read_checked},
-    filter::{BloomFilter, FilteredPrefix, key_hash},
-    key::{EncodedValue, KeySpan},
+    filter::{self, FilteredPrefix, key_hash},
+    key::{EncodedValue, ValuePointer},
     log::WalPosition,
 };
 
@@ -24,93 +32,91 @@ const FOOTER_BYTES: u64 = 16;
 /// before.
 const SEPARATOR_BYTES: usize = 64;
 
-/// The metadata stored after the blocks.
+/// The number of blocks whose first keys share a page.
+pub(super) const BLOCKS_PER_PAGE: usize = 64;
+
+/// The root of a table's index.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct TableIndex {
-    /// The first keys of the blocks, concatenated.
-    keys: Bytes,
-    blocks: Vec<IndexEntry>,
+    /// The end offset of each block in the file, and its number of rows.
+    block_ends: Vec<u32>,
+    block_rows: Vec<u8>,
+    /// The first key in each key page.
+    pub(super) page_keys: Vec<Bytes>,
     /// The last key of each block for which the next block's first key is no close bound.
-    last_keys: BTreeMap<usize, Bytes>,
-    pub filter: BloomFilter,
+    pub(super) last_keys: BTreeMap<usize, Bytes>,
+    /// The end offset of each page in the trailer, and its checksum.
+    pages: Vec<(u32, u32)>,
+    /// The size of the filter; 0 if the table may contain any key.
+    pub(super) filter_bytes: usize,
+    /// The content of the pages, if they were built in memory and may be in no file.
+    #[serde(skip)]
+    pub(super) unwritten_pages: Vec<u8>,
     /// The prefixes that the filter holds in addition to the keys.
     pub filtered_prefix: Option<FilteredPrefix>,
     /// The size of all rows in bytes before prefix compression, without separated values.
     pub row_bytes: u64,
-    /// The size of the largest row in bytes, including a separated value.
-    pub largest_row: u64,
+    /// The size of the largest row in bytes, including a separated value, for each first byte of
+    /// the keys.
+    largest_rows: Vec<(Option<u8>, u64)>,
     /// The WAL position after the table's newest row. It orders tables if the manifest is lost.
     pub end: WalPosition,
 }
 
-/// The location of a block's first key in `keys`, and the file offset and row count at its end.
-#[derive(Clone, Copy, Default, Serialize, Deserialize)]
-struct IndexEntry {
-    key_at: u32,
-    key_bytes: u32,
-    end: u32,
-    rows: u32,
-}
-
 impl TableIndex {
     pub fn block_count(&self) -> usize {
-        self.blocks.len()
+        self.block_ends.len()
     }
 
-    /// Returns a lower bound of the keys in a block that is above all keys of earlier blocks.
-    pub fn first_key(&self, block: usize) -> &[u8] {
-        self.key_of(&self.blocks[block])
-    }
-
-    fn key_of(&self, entry: &IndexEntry) -> &[u8] {
-        &self.keys[entry.key_at as usize..][..entry.key_bytes as usize]
-    }
-
-    /// Returns an inclusive upper bound of the keys in a block, if there is one.
-    pub fn last_key(&self, block: usize) -> Option<&[u8]> {
-        let next = || self.blocks.get(block + 1).map(|next| self.key_of(next));
-        self.last_keys.get(&block).map(|last| &last[..]).or_else(next)
-    }
-
-    fn before(&self, block: usize) -> IndexEntry {
-        block.checked_sub(1).map_or_else(IndexEntry::default, |previous| self.blocks[previous])
+    fn start_of(&self, block: usize) -> u32 {
+        block.checked_sub(1).map_or(0, |previous| self.block_ends[previous])
     }
 
     /// Returns the location of consecutive blocks in the file.
     pub fn extent(&self, blocks: Range<usize>) -> Range<u64> {
-        self.before(blocks.start).end.into()..self.before(blocks.end).end.into()
+        self.start_of(blocks.start).into()..self.start_of(blocks.end).into()
     }
 
     /// Returns the number of blocks, not counting one that represents unknown keys.
     pub fn known_blocks(&self) -> usize {
-        self.blocks.len() - usize::from(self.before(self.blocks.len()).end == UNKNOWN_END)
+        self.block_count() - usize::from(self.block_ends.last() == Some(&UNKNOWN_END))
     }
 
-    /// Returns the only block that may contain the key.
-    pub fn block_of(&self, key: &[u8]) -> Option<usize> {
-        let block =
-            self.blocks.partition_point(|entry| self.key_of(entry) <= key).checked_sub(1)?;
-        self.last_key(block).is_none_or(|last| key <= last).then_some(block)
+    /// Returns the number of rows in consecutive blocks.
+    pub fn count(&self, blocks: Range<usize>) -> u64 {
+        self.block_rows.get(blocks).unwrap_or_default().iter().copied().map(u64::from).sum()
     }
 
-    fn blocks_starting_before(&self, key: Option<&[u8]>) -> usize {
-        self.blocks.partition_point(|entry| key.is_none_or(|key| self.key_of(entry) < key))
+    /// Returns the size of the largest row whose key has this first byte.
+    pub fn largest_row(&self, first_byte: Option<u8>) -> Option<u64> {
+        self.largest_rows.iter().find(|(byte, _)| *byte == first_byte).map(|(_, bytes)| *bytes)
     }
 
-    /// Returns the blocks that may contain keys of the span.
-    pub fn blocks_in(&self, span: &KeySpan) -> Range<usize> {
-        let start = self.block_of(&span.start);
-        let start = start.unwrap_or_else(|| self.blocks_starting_before(Some(&span.start)));
-        start..self.blocks_starting_before(span.end.as_deref()).max(start)
+    pub(super) fn page_count(&self) -> usize {
+        self.pages.len()
     }
 
-    /// Estimates the number of rows in a span, to within one block.
-    pub fn count(&self, span: &KeySpan) -> u64 {
-        let before = |key| self.before(self.blocks_starting_before(key)).rows;
-        before(span.end.as_deref()).saturating_sub(before(Some(&span.start))).into()
+    /// Returns the size of all pages.
+    pub fn page_bytes(&self) -> usize {
+        self.pages.last().map_or(0, |(end, _)| *end as usize)
     }
 
-    /// Returns the trailer.
+    /// Returns the location of a page in the trailer.
+    pub(super) fn page_extent(&self, page: usize) -> Range<usize> {
+        let start = page.checked_sub(1).map_or(0, |previous| self.pages[previous].0);
+        start as usize..self.pages[page].0 as usize
+    }
+
+    pub(super) fn is_page_intact(&self, page: usize, bytes: &[u8]) -> bool {
+        ValuePointer::checksum_of(bytes) == self.pages[page].1
+    }
+
+    fn push_page(&mut self, bytes: &[u8]) {
+        self.unwritten_pages.extend_from_slice(bytes);
+        self.pages.push((self.unwritten_pages.len() as u32, ValuePointer::checksum_of(bytes)));
+    }
+
+    /// Returns the part of the trailer that follows the pages.
     pub fn encode(&self, table: u32) -> Vec<u8> {
         let mut bytes = postcard::to_stdvec(self).expect("plain data");
         bytes.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
@@ -118,7 +124,7 @@ impl TableIndex {
         bytes
     }
 
-    /// Reads the trailer at the end of a file; `None` if it is corrupt.
+    /// Reads the root at the end of a file; `None` if it is corrupt.
     pub fn read(file: &dyn EngineFile, table: u32) -> Option<TableIndex> {
         let footer_at = file.bytes().ok()?.checked_sub(FOOTER_BYTES)?;
         let mut length = [0; 8];
@@ -127,9 +133,7 @@ impl TableIndex {
         let offset = footer_at.checked_sub(length)?;
         let mut bytes = vec![0; (length + FOOTER_BYTES) as usize];
         read_checked(file, &mut bytes, offset, |bytes| is_intact(table, u64::MAX, bytes)).ok()?;
-        let mut index: TableIndex = postcard::from_bytes(&bytes[..length as usize]).ok()?;
-        index.blocks.shrink_to_fit();
-        Some(index)
+        postcard::from_bytes(&bytes[..length as usize]).ok()
     }
 
     /// Builds the index from the blocks. Everything from the first corrupt block on becomes one
@@ -156,7 +160,7 @@ impl TableIndex {
         let first = if offset == 0 { Vec::new() } else { [&key[..], &[0]].concat() };
         builder.begin_block(&first);
         builder.end_block(UNKNOWN_END, false);
-        TableIndex { filter: BloomFilter::default(), ..builder.finish() }
+        TableIndex { filter_bytes: 0, ..builder.finish() }
     }
 }
 
@@ -166,19 +170,15 @@ pub(super) struct IndexBuilder {
     pub index: TableIndex,
     pub previous_key: Vec<u8>,
     /// The number of rows in the current block.
-    pub block_rows: u32,
-    entry: IndexEntry,
-    keys: Vec<u8>,
+    pub block_rows: u8,
+    first_keys: Vec<Bytes>,
     hashes: Vec<u64>,
 }
 
 impl IndexBuilder {
     fn begin_block(&mut self, key: &[u8]) {
         let length = (shared_bytes(&self.previous_key, key) + 1).max(SEPARATOR_BYTES);
-        let separator = &key[..length.min(key.len())];
-        (self.entry.key_at, self.entry.key_bytes) =
-            (self.keys.len() as u32, separator.len() as u32);
-        self.keys.extend_from_slice(separator);
+        self.first_keys.push(Bytes::copy_from_slice(&key[..length.min(key.len())]));
     }
 
     pub fn add_row(&mut self, key: &[u8], value: EncodedValue) {
@@ -187,26 +187,55 @@ impl IndexBuilder {
         }
         self.block_rows += 1;
         self.hashes.push(key_hash(key));
-        let prefix = self.index.filtered_prefix.and_then(|prefix| prefix.of(key));
-        self.hashes.extend(prefix.filter(|new| !self.previous_key.starts_with(new)).map(key_hash));
+        if let Some(filtered) = self.index.filtered_prefix {
+            let new = filtered.of(key).filter(|prefix| !self.previous_key.starts_with(prefix));
+            new.for_each(|prefix| self.hashes.push(key_hash(prefix)));
+        }
         let (table_bytes, wal_bytes) = value.sizes(key);
         self.index.row_bytes += table_bytes;
-        self.index.largest_row = self.index.largest_row.max(table_bytes + wal_bytes);
+        let (first_byte, bytes) = (key.first().copied(), table_bytes + wal_bytes);
+        match self.index.largest_rows.last_mut() {
+            Some((byte, largest)) if *byte == first_byte => *largest = bytes.max(*largest),
+            _ => self.index.largest_rows.push((first_byte, bytes)),
+        }
         key.clone_into(&mut self.previous_key);
     }
 
     /// Ends the current block at a file offset.
     pub fn end_block(&mut self, end: u32, records_last: bool) {
         if records_last {
-            self.index.last_keys.insert(self.index.blocks.len(), self.previous_key.clone().into());
+            self.index.last_keys.insert(self.index.block_count(), self.previous_key.clone().into());
         }
-        self.entry.rows += std::mem::take(&mut self.block_rows);
-        self.index.blocks.push(IndexEntry { end, ..self.entry });
+        self.index.block_rows.push(std::mem::take(&mut self.block_rows));
+        self.index.block_ends.push(end);
     }
 
-    pub fn finish(mut self) -> TableIndex {
-        self.index.blocks.shrink_to_fit();
-        let keys = self.keys.into_boxed_slice().into();
-        TableIndex { keys, filter: BloomFilter::new(&self.hashes), ..self.index }
+    pub fn finish(self) -> TableIndex {
+        let (mut index, filter) = (self.index, filter::build(&self.hashes));
+        for keys in self.first_keys.chunks(BLOCKS_PER_PAGE) {
+            index.page_keys.push(Bytes::copy_from_slice(&keys[0]));
+            index.push_page(&encode_key_page(keys));
+        }
+        filter.chunks(filter::PAGE_BYTES).for_each(|page| index.push_page(page));
+        index.block_ends.shrink_to_fit();
+        index.block_rows.shrink_to_fit();
+        TableIndex { filter_bytes: filter.len(), ..index }
     }
+}
+
+fn encode_key_page(keys: &[Bytes]) -> Vec<u8> {
+    let mut offset = 4 * (keys.len() as u32 + 1);
+    let mut page = offset.to_le_bytes().to_vec();
+    for key in keys {
+        offset += key.len() as u32;
+        page.extend_from_slice(&offset.to_le_bytes());
+    }
+    keys.iter().for_each(|key| page.extend_from_slice(key));
+    page
+}
+
+/// Returns the first key of a block from its key page.
+pub(super) fn key_in_page(page: &[u8], block: usize) -> &[u8] {
+    let offsets = &page.as_chunks().0[block % BLOCKS_PER_PAGE..];
+    &page[u32::from_le_bytes(offsets[0]) as usize..u32::from_le_bytes(offsets[1]) as usize]
 }

@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// The maximum number of rows in a block, which bounds the linear search.
-const BLOCK_ROWS_MAX: u32 = 96;
+const BLOCK_ROWS_MAX: u8 = 96;
 
 /// Writes a table from rows in key order. The caller removes the files after an error.
 pub(crate) struct TableWriter<'a> {
@@ -92,8 +92,9 @@ impl<'a> TableWriter<'a> {
             return Ok(None); // a block ends only when the next row is added
         }
         self.end_block(true)?;
-        let index = std::mem::take(&mut self.builder).finish();
-        let trailer = index.encode(self.number);
+        let mut index = std::mem::take(&mut self.builder).finish();
+        let mut trailer = std::mem::take(&mut index.unwritten_pages);
+        trailer.extend(index.encode(self.number));
         self.bytes.extend(empty_block(self.number, self.bytes()));
         self.bytes.extend_from_slice(&trailer);
         let file = self.flush_buffer()?;
@@ -102,6 +103,10 @@ impl<'a> TableWriter<'a> {
         let copy = self.dir.create(&name);
         let copied = copy.and_then(|copy| copy.write_at(&trailer, 0).and_then(|()| copy.sync()));
         copied.map_err(io_error(format!("write {name}")))?;
-        Ok(Some(Arc::new(SsTable::from_index(self.number, file, self.shared, index))))
+        let table = SsTable::from_index(self.number, file, self.shared, index);
+        for page in 0..table.index.page_count() {
+            table.retain_page(page, trailer[table.index.page_extent(page)].into());
+        }
+        Ok(Some(Arc::new(table)))
     }
 }

@@ -19,6 +19,7 @@ const SETTINGS: EngineSettings = EngineSettings {
     memtable_bytes: 6 << 10,
     segment_bytes: 8 << 10,
     memory_bytes: usize::MAX,
+    index_cache_bytes: 0,
     has_threads: false,
     filtered_prefix: None,
     mutation: None,
@@ -153,6 +154,10 @@ impl TestStore {
                 }
             }
         }
+        // If an index page is lost too, a scan can locate a hole more precisely than a lookup.
+        scanned.retain(|(key, value)| {
+            !damaged.contains(key) || self.model[key].as_ref() != Some(value)
+        });
         assert!(scanned == readable, "the scan and the reads disagree");
         damaged
     }

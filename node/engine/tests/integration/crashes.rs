@@ -16,6 +16,7 @@ const SMALL: EngineSettings = EngineSettings {
     memtable_bytes: 4 << 10,
     segment_bytes: 8 << 10,
     memory_bytes: usize::MAX,
+    index_cache_bytes: 1 << 20,
     has_threads: false,
     filtered_prefix: None,
     mutation: None,

@@ -25,8 +25,9 @@ use xxhash_rust::xxh3::xxh3_64;
 const SETTINGS: EngineSettings = EngineSettings {
     memtable_bytes: 8 << 10,
     segment_bytes: 64 << 10,
-    filtered_prefix: Some(FilteredPrefix { first_byte: 0, bytes: 19 }),
+    filtered_prefix: Some(FilteredPrefix { first_byte: 0, bytes: 19, delimiter: [0, 1] }),
     memory_bytes: usize::MAX,
+    index_cache_bytes: 1 << 20,
     has_threads: false,
     mutation: None,
 };
@@ -195,7 +196,7 @@ fn scan_of_heads_does_not_read_separated_values() {
 fn paged_scans_in_both_directions_agree_with_lookups() {
     for seed in 0..8 {
         let (fs, mut rng) = (MemoryFs::default(), SmallRng::seed_from_u64(seed));
-        let filtered_prefix = Some(FilteredPrefix { first_byte: 1, bytes: 2 });
+        let filtered_prefix = Some(FilteredPrefix { first_byte: 1, bytes: 2, delimiter: [0, 1] });
         let settings = EngineSettings { segment_bytes: 4 << 10, filtered_prefix, ..SETTINGS };
         let (mut engine, mut model) = (open(&fs, settings), BTreeMap::new());
         let random_key = |rng: &mut SmallRng, parts| {
@@ -220,10 +221,15 @@ fn paged_scans_in_both_directions_agree_with_lookups() {
                 engine = open(&fs, settings);
             }
         }
-        for _ in 0..30 {
-            let (prefix, is_reverse) = (random_key(&mut rng, 3), rng.random());
+        for _ in 0..60 {
+            let (prefix, is_reverse) = (random_key(&mut rng, 6), rng.random());
             let examined_max = Some(rng.random_range(1..60));
-            let options = ScanOptions { is_reverse, examined_max, heads_only: false };
+            let options = ScanOptions {
+                is_reverse,
+                examined_max,
+                heads_only: false,
+                cached_only: seed % 4 == 0,
+            };
             let (mut rows, mut damage, mut from) = (Vec::new(), Vec::new(), None::<Bytes>);
             loop {
                 let bound = from.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -350,4 +356,81 @@ fn overwrites_wait_for_a_slow_collection_that_reads_concurrently() {
     assert!(2 * peak < 5 * before, "{peak} bytes, {before} before");
     assert!(concurrent_reads > 1);
     assert_eq!(engine.rows(b"", Bound::Unbounded).flatten().count(), KEYS as usize);
+}
+
+/// Returns a store whose only table has about ten pages of keys and ten of its filter.
+fn with_large_table(index_cache_bytes: usize) -> (MemoryFs, EngineSettings) {
+    let (fs, has_threads) = (MemoryFs::default(), false);
+    let settings = EngineSettings { index_cache_bytes, has_threads, ..EngineSettings::default() };
+    let rows =
+        (0..24_000_u32).map(|number| RowChange::put((2 * number).to_be_bytes(), vec![7; 100]));
+    open(&fs, settings).apply(rows.collect()).expect("writable");
+    drop(open(&fs, settings));
+    (fs, settings)
+}
+
+fn check_large_table(engine: &Engine) {
+    for number in (0..48_000_u32).step_by(97) {
+        let key = number.to_be_bytes();
+        assert_eq!(engine.get(&key).map(|value| value.is_some()), Ok(number % 2 == 0));
+        for (is_reverse, expected) in [(false, number.next_multiple_of(2)), (true, number / 2 * 2)]
+        {
+            let options = ScanOptions { is_reverse, ..ScanOptions::default() };
+            let first = engine.scan(b"", Bound::Included(&key), options).next().expect("a row");
+            assert_eq!(first.expect("intact").0, expected.to_be_bytes()[..]);
+        }
+    }
+}
+
+#[test]
+fn indexes_are_loaded_on_demand_within_their_memory() {
+    const CACHE_BYTES: u64 = 16 << 10;
+    let (fs, settings) = with_large_table(CACHE_BYTES as usize);
+    let engine = open(&fs, settings);
+    assert_eq!(engine.stats().cached_index_bytes, 0, "the start needs no page");
+    check_large_table(&engine);
+    let stats = engine.stats();
+    assert!(stats.index_bytes > 2 * CACHE_BYTES, "{stats:?}");
+    assert!((1..=CACHE_BYTES).contains(&stats.cached_index_bytes), "{stats:?}");
+    assert_eq!(engine.count(b"", None), 24_000);
+}
+
+#[test]
+fn index_pages_that_are_corrupt_in_both_files_lose_no_row() {
+    let (fs, settings) = with_large_table(1 << 20);
+    let [(table, rows), (index, trailer)] = ["table-", "index-"].map(|it| fs.files(it).remove(0));
+    let start = rows.len() - trailer.len();
+    fs.corrupt(&table, &Corruption::Zero(start + 1000..start + 20_000));
+    fs.corrupt(&index, &Corruption::Zero(2000..30_000));
+    let engine = open(&fs, settings);
+    check_large_table(&engine);
+    settle(&engine);
+    assert!(engine.damage().is_empty() && fs.files(&table).is_empty(), "the table is replaced");
+    check_large_table(&engine);
+}
+
+#[test]
+fn cached_scan_ends_where_it_would_wait_for_the_disk() {
+    let (fs, engine) = filled(0..300, 400);
+    let scan = |cached_only| {
+        let options = ScanOptions { cached_only, ..ScanOptions::default() };
+        let mut rows = engine.scan(b"", Bound::Unbounded, options);
+        (rows.by_ref().flatten().count(), rows.would_block())
+    };
+    fs.evict();
+    assert_eq!([scan(true), scan(false), scan(true)], [(0, true), (600, false), (600, false)]);
+}
+
+#[test]
+fn scan_of_a_missing_delimited_prefix_reads_no_block() {
+    let (fs, engine) = filled(0..0, 0);
+    let row = |number, sort_key: &[u8]| [&keys(1, number)[0][..], &[0, 1], sort_key].concat();
+    engine
+        .apply((0..500).map(|it| RowChange::put(row(it, b"a"), "v")).collect())
+        .expect("writable");
+    settle(&engine);
+    let count = |number| engine.rows(&row(number, b""), Bound::Unbounded).count();
+    assert_eq!((0..500).map(count).sum::<usize>(), 500);
+    let read = bytes_read(&fs, || assert_eq!((500..1000).map(count).sum::<usize>(), 0));
+    assert!(read < 32 << 10, "{read} bytes");
 }
