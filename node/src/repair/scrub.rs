@@ -1,7 +1,7 @@
 //! The scrub: periodically reads all stored data, so that corruption is found while other replicas
 //! are still intact.
 //!
-//! Records, digests and hints are read in small batches on the I/O pool, with pauses that spread a
+//! Records, digests and hints are read in batches on the I/O pool, with pauses that spread a
 //! full scan over the scrub period. A corrupt or lost record is quarantined and refetched
 //! ([`super::quarantine`]); a corrupt hint is dropped. After a partition's digests, its Merkle
 //! trees are checked against them, which a start does not do. The scrub's share of time is bounded,
@@ -17,6 +17,7 @@
 //! ```
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -26,7 +27,7 @@ use std::{
 
 use atoll_antientropy::Lifetime;
 use atoll_ring::Partition;
-use atoll_wire::AckLevel;
+use atoll_wire::{AckLevel, range::Interval};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use crate::{
@@ -37,11 +38,15 @@ use crate::{
     threads::Scope,
 };
 
-/// Records or hints read per step. Small, because each may be as large as the per-key limit.
+/// Records checked without a pause. Small, because each may be as large as the per-key limit.
 const SCAN_BATCH_ROWS: usize = 16;
 
-/// Digests read per step.
-const DIGEST_BATCH_ROWS: usize = 256;
+/// The maximum number of records per step, and the size at which a step ends early.
+const STEP_ROWS_MAX: usize = 1024;
+const STEP_BYTES_MAX: u64 = 4 << 20;
+
+/// The number of digests that a step reads instead of one record.
+const DIGESTS_PER_RECORD: usize = 16;
 
 /// Bytes of the store's files that each step verifies, in addition to twice the bytes of its rows.
 const VERIFY_BYTES_MIN: u64 = 64 << 10;
@@ -142,10 +147,16 @@ pub(crate) async fn scrub_loop(repair: Arc<AntiEntropy>, period: Duration) {
         repair.scrubbed.total.store(position.total, Ordering::Relaxed);
         tokio::time::sleep(pause).await;
         let started_at = repair.clock.now();
-        let Ok(complete) = step(&repair, &mut position).await else {
+        let (total, rows_before) = (total_rows(&repair.replica), position.rows);
+        let Ok(complete) = step(&repair, &mut position, step_rows(total)).await else {
             return; // Storage failed; the node is stopping.
         };
         let ended = repair.clock.now();
+        let rows = match position.space {
+            Keyspace::Data => position.rows - rows_before,
+            _ => step_rows(total) as u64,
+        };
+        pause = pause_after(ended - started_at, period, total / rows.max(SCAN_BATCH_ROWS as u64));
         if complete {
             repair.scrubbed.scrubs.fetch_add(1, Ordering::Relaxed);
             position = ScrubPosition::beginning(&repair.replica);
@@ -154,7 +165,6 @@ pub(crate) async fn scrub_loop(repair: Arc<AntiEntropy>, period: Duration) {
             position.save(&repair.replica);
             saved_at = ended;
         }
-        pause = pause_after(ended - started_at, period, total_rows(&repair.replica));
     }
 }
 
@@ -163,21 +173,30 @@ fn total_rows(replica: &LocalReplica) -> u64 {
     replica.disk.rows(Keyspace::Data) + replica.disk.rows(Keyspace::Hints)
 }
 
-/// Returns the pause after a step of duration `step`, in a scrub of `rows` rows.
-fn pause_after(step: Duration, period: Duration, rows: u64) -> Duration {
-    let steps = rows / SCAN_BATCH_ROWS as u64 + rows / DIGEST_BATCH_ROWS as u64 + 1;
-    let steps = u32::try_from(steps).unwrap_or(u32::MAX);
-    (period / steps).max(step * (TIME_SHARE_DIVISOR - 1)).min(PAUSE_MAX)
+/// Returns the number of records per step in a store of `total` rows. Large steps read the tables
+/// in long runs and share the fixed costs of a step, which would otherwise exceed the time share.
+fn step_rows(total: u64) -> usize {
+    ((total >> 16) as usize).clamp(SCAN_BATCH_ROWS, STEP_ROWS_MAX)
+}
+
+/// Returns the pause after a step of duration `step`, if the records take `steps` such steps.
+fn pause_after(step: Duration, period: Duration, steps: u64) -> Duration {
+    let steps = steps.saturating_add(steps / DIGESTS_PER_RECORD as u64 + 1);
+    let interval = period / u32::try_from(steps).unwrap_or(u32::MAX);
+    (interval.max(step * TIME_SHARE_DIVISOR) - step).min(PAUSE_MAX)
 }
 
 /// Scrubs one batch of rows, and the first of the next keyspace if it was the last. Returns true if
 /// the scrub is complete.
-async fn step(repair: &AntiEntropy, position: &mut ScrubPosition) -> Result<bool, StoreError> {
+async fn step(
+    repair: &AntiEntropy,
+    position: &mut ScrubPosition,
+    rows_max: usize,
+) -> Result<bool, StoreError> {
     let replica = &*repair.replica;
     loop {
         let after = Some(position.after.clone()).filter(|after| !after.is_empty());
-        let scan =
-            RowScan { rows_max: SCAN_BATCH_ROWS, ..RowScan::new(position.space, b"", after) };
+        let scan = RowScan { rows_max, ..RowScan::new(position.space, b"", after) };
         let read = match position.space {
             Keyspace::Hints => read_hints(replica, scan).await?,
             Keyspace::Digests => read_digests(repair, scan).await?,
@@ -216,8 +235,16 @@ struct ScrubBatch {
 async fn read_records(replica: &LocalReplica, scan: RowScan) -> Result<ScrubBatch, StoreError> {
     let page = replica.disk.read_page(RowScan { heads_only: true, ..scan }).await?;
     let keys: Vec<Bytes> = page.rows.into_iter().map(|(row, _)| row).collect();
-    let bytes = check_records(replica, &keys).await?;
-    Ok(ScrubBatch { rows: keys.len() as u64, bytes, next: page.next })
+    let mut batch = ScrubBatch { rows: 0, bytes: 0, next: page.next };
+    // The rows of a part are read concurrently.
+    for keys in keys.chunks(8 * SCAN_BATCH_ROWS) {
+        batch.bytes += check_records(replica, keys).await?;
+        batch.rows += keys.len() as u64;
+        if batch.bytes >= STEP_BYTES_MAX {
+            return Ok(ScrubBatch { next: keys.last().cloned(), ..batch });
+        }
+    }
+    Ok(batch)
 }
 
 /// Scrubs a batch of digests, each of which must have a record, and has the Merkle trees of the
@@ -225,7 +252,8 @@ async fn read_records(replica: &LocalReplica, scan: RowScan) -> Result<ScrubBatc
 async fn read_digests(repair: &AntiEntropy, scan: RowScan) -> Result<ScrubBatch, StoreError> {
     let replica = &*repair.replica;
     let first = scan.after.as_deref().and_then(rows::partition_of_data).unwrap_or(Partition(0));
-    let page = replica.disk.read_page(RowScan { rows_max: DIGEST_BATCH_ROWS, ..scan }).await?;
+    let rows_max = scan.rows_max * DIGESTS_PER_RECORD;
+    let page = replica.disk.read_page(RowScan { rows_max, ..scan }).await?;
     for (digest_row, summary) in &page.rows {
         if RecordSummary::read(summary).lifetime == Lifetime::PermanentTombstone
             && let Some((bucket, key)) = rows::bucket_and_key(&rows::data_of_digest(digest_row))
@@ -239,12 +267,16 @@ async fn read_digests(repair: &AntiEntropy, scan: RowScan) -> Result<ScrubBatch,
     let suspects = replica.disk.run_blocking(move || {
         // A scan of heads finds a record without reading its value.
         let has_record = |row: &Bytes| {
-            let scan = RowScan::new(Keyspace::Data, row, None);
+            let scan = RowScan {
+                within: Interval::single(row),
+                ..RowScan::new(Keyspace::Data, b"", None)
+            };
             let found = disk.guard().read_page(&RowScan { rows_max: 1, heads_only: true, ..scan });
-            found.is_ok_and(|found| found.rows.iter().any(|(found, _)| found == row))
+            found.is_ok_and(|found| !found.rows.is_empty())
         };
         let keys = page.rows.iter().map(|(digest_row, _)| rows::data_of_digest(digest_row));
-        keys.filter(|row| !has_record(row)).collect::<Vec<Bytes>>()
+        let in_file_order = BTreeSet::from_iter(keys);
+        Vec::from_iter(in_file_order.into_iter().filter(|row| !has_record(row)))
     });
     for batch in suspects.await.chunks(SCAN_BATCH_ROWS) {
         check_records(replica, batch).await?;
@@ -287,7 +319,12 @@ async fn check_records(replica: &LocalReplica, keys: &[Bytes]) -> Result<u64, St
         Some(partition) => Scope::Partition(partition).run(|| check_record(replica, row)),
         None => Ok(0),
     };
-    keys.iter().map(check).sum()
+    let mut bytes = 0;
+    for keys in keys.chunks(SCAN_BATCH_ROWS) {
+        bytes += keys.iter().map(check).sum::<Result<u64, _>>()?;
+        tokio::task::yield_now().await;
+    }
+    Ok(bytes)
 }
 
 /// Reads a record, which quarantines it if it is corrupt or lost, and returns its size. Rewrites
@@ -327,9 +364,12 @@ mod tests {
         let hours = |hours: u64| Duration::from_secs(hours * 60 * 60);
         let quick = Duration::from_millis(1);
         assert_eq!(pause_after(quick, hours(14 * 24), 0), hours(1));
-        assert_eq!(pause_after(quick, hours(14 * 24), 5_000), hours(1));
-        let many = pause_after(quick, hours(14 * 24), 100_000_000);
-        assert!((182..183).contains(&many.as_millis()), "{many:?}");
+        assert_eq!(pause_after(quick, hours(14 * 24), 300), hours(1));
+        // A billion records take 14 days if each needs 50 µs.
+        let (records, rows) = (1_000_000_000, step_rows(1_000_000_000) as u32);
+        let (step, steps) = (Duration::from_micros(50) * rows, records / rows);
+        let interval = step + pause_after(step, hours(14 * 24), steps.into());
+        assert!((hours(335)..=hours(336)).contains(&(interval * (steps + steps / 16))));
         let slow = Duration::from_millis(100);
         assert_eq!(pause_after(slow, hours(24), 100_000_000), 19 * slow);
         assert_eq!(pause_after(quick, hours(24), u64::MAX), 19 * quick);
