@@ -224,7 +224,9 @@ impl OwnerScan<'_> {
             bytes_max: RANGE_PAGE_BYTES << u8::from(is_comparison),
             direction: if reverse { ScanDirection::Reverse } else { ScanDirection::Forward },
             heads_only,
-            ..RowScan::new(space, &self.route.row, None)
+            cached_only: true,
+            prefix: self.route.row.clone(),
+            ..RowScan::new(space, b"", None)
         };
         self.replica.disk.read_intervals(scan, Intervals { list, reverse }).await
     }

@@ -6,7 +6,8 @@ use atoll_wire::{AckLevel, range::Intervals};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::{CommitQueue, io_pool::IoClass};
+use super::{CommitQueue, CommitState, io_pool::IoClass};
+use crate::fast_paths;
 use crate::storage::{
     Keyspace, RowPage, RowScan, ScanDirection, Store, StoreError, StorePage,
     feed_rows::FeedRowKind, rows,
@@ -15,6 +16,11 @@ use crate::storage::{
 /// The maximum number of concurrent jobs of one prefetch, and the minimum number of rows per job.
 const PREFETCH_JOBS_MAX: usize = 16;
 const PREFETCH_ROWS_MIN: usize = 4;
+
+/// The limits of a scan on a request thread: intervals, examined entries and bytes.
+const INLINE_INTERVALS_MAX: usize = 32;
+const INLINE_EXAMINED_MAX: usize = 512;
+const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// A background scan that reads one page after another.
 pub(crate) struct PagedScan<'a> {
@@ -61,6 +67,8 @@ impl CommitQueue {
     }
 
     /// Like [`CommitQueue::read_page`], for the rows in several intervals, which share the limits.
+    /// With [`RowScan::cached_only`], a short page of cached rows is read on the calling thread,
+    /// and only other pages on the pool.
     ///
     /// # Errors
     /// The engine failed; the node stops.
@@ -72,10 +80,15 @@ impl CommitQueue {
         // Read the queue first: a row that leaves it afterwards is already in the store.
         let mut queued =
             self.queued_rows(scan.space, |row| scan.includes(row) && intervals.contains(row));
-        let shared = self.shared.clone();
-        let (page, scan) = self
-            .run_blocking(move || (read_applied(&shared.store, scan.clone(), intervals), scan))
-            .await;
+        let page = match self.read_inline(&scan, &intervals) {
+            Some(page) => Ok(page),
+            None => {
+                let scan = RowScan { cached_only: false, ..scan.clone() };
+                let read =
+                    move |shared: &CommitState| read_applied(&shared.store, scan, &intervals);
+                Box::pin(self.run_on_pool(IoClass::Scan, read)).await
+            }
+        };
         let page = page.inspect_err(|error| self.shared.fail(error.clone()))?;
         page.rows.iter().for_each(|(row, _)| self.shared.pool.simulate_caching(scan.space, row));
         queued.retain(|(row, _)| page.next.as_ref().is_none_or(|next| !scan.follows(row, next)));
@@ -91,6 +104,26 @@ impl CommitQueue {
             rows.reverse();
         }
         Ok(RowPage { rows, next: page.next })
+    }
+
+    /// Returns the stored rows of a page if they are few and cached. A switch to another thread and
+    /// back would cost more than reading them.
+    fn read_inline(&self, scan: &RowScan, intervals: &Intervals) -> Option<StorePage> {
+        if !scan.cached_only
+            || !fast_paths::are_on()
+            || intervals.list.len() > INLINE_INTERVALS_MAX
+            || self.shared.pool.is_simulated_miss(scan.space, &scan.prefix)
+        {
+            return None;
+        }
+        // A long page is given up early, unless the key turns out to have only a few rows.
+        let divisor = if scan.rows_max > INLINE_EXAMINED_MAX / 2 { 8 } else { 1 };
+        let examined_max = scan.examined_max.min(INLINE_EXAMINED_MAX / divisor);
+        let bytes_max = scan.bytes_max.min(INLINE_BYTES_MAX);
+        let short = RowScan { examined_max, bytes_max, ..scan.clone() };
+        let page = read_applied(&self.shared.store, short, intervals).ok()?;
+        let is_complete = page.next.is_none() || page.rows.len() >= scan.rows_max;
+        (is_complete && !page.would_block).then_some(page)
     }
 
     /// Loads the records and digests of these data rows into the caches, so that the next step
@@ -158,23 +191,35 @@ impl CommitQueue {
 fn read_applied(
     store: &impl Store,
     mut scan: RowScan,
-    Intervals { mut list, reverse }: Intervals,
+    Intervals { list, reverse }: &Intervals,
 ) -> Result<StorePage, StoreError> {
-    if reverse {
-        list.reverse();
-    }
     scan.examined_max = scan.examined_max.div_ceil(list.len().max(1));
     let mut page = StorePage::default();
-    for interval in list.into_iter().filter(|interval| interval.contains(&interval.from)) {
-        scan.within = interval;
-        let StorePage { rows, next, .. } = store.read_page(&scan)?;
+    let mut list = list.iter().filter(|interval| interval.contains(&interval.from));
+    while let Some(interval) = if *reverse { list.next_back() } else { list.next() } {
+        scan.within = interval.clone();
+        let StorePage { rows, next, would_block, .. } = read_interval(store, &scan)?;
         let bytes = rows.iter().map(|(row, value)| row.len() + value.len()).sum();
         scan.bytes_max = scan.bytes_max.saturating_sub(bytes);
         scan.rows_max = scan.rows_max.saturating_sub(rows.len());
         page.rows.extend(rows);
-        if next.is_some() {
-            return Ok(StorePage { next, ..page });
+        if next.is_some() || would_block {
+            return Ok(StorePage { next, would_block, ..page });
         }
     }
     Ok(page)
+}
+
+/// Reads the interval of a scan, with a point read if it names one cached row.
+fn read_interval(store: &impl Store, scan: &RowScan) -> Result<StorePage, StoreError> {
+    let row = &scan.within.from;
+    let is_single = scan.within.to.as_ref().and_then(|to| to.strip_suffix(&[0])) == Some(row);
+    if is_single
+        && scan.cached_only
+        && scan.includes(row)
+        && let Some(value) = store.read_cached(scan.space, row)
+    {
+        return scan.fill_page(value.map(|value| Ok((row.clone(), value))).into_iter());
+    }
+    store.read_page(scan)
 }

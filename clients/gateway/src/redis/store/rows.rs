@@ -116,6 +116,9 @@ impl KeyRows<'_> {
         loop {
             let mut list = vec![Interval { from: HEAD.into(), to: Some(ELEMENTS.into()) }];
             list.extend(intervals.iter().map(|interval| generation.scope(interval)));
+            if generation == Generation::FIRST && intervals[0].from.is_empty() {
+                list[0].to = list.remove(1).to; // No row lies between them, so one seek suffices.
+            }
             let range = Range::intervals(list).limit(ROWS_MAX.min(limit + 2));
             let first = range.clone().content(RangeContent::ValuesAndTombstones);
             let mut page = Box::pin(self.page(&first)).await?;
