@@ -64,10 +64,7 @@ impl BatchClass {
             _ if envelope.trace || !fast_paths::are_on() => None,
             Request::Replicate(body) if body.hint_for.is_none() => {
                 let is_small = body.state.len() + body.key.len() < BATCH_BYTES_MAX / 4;
-                // The receiver loads the rows of a batch before it applies them.
-                let has_rows =
-                    envelope.bucket.is_sorted() && atoll_wire::row_key::is_batch(&body.key);
-                (is_small && !has_rows).then_some(BatchClass::Replicate(body.ack))
+                is_small.then_some(BatchClass::Replicate(body.ack))
             }
             Request::Fetch(body) if !body.durable => Some(BatchClass::Fetch),
             // Anti-entropy, which limits the size of the replies.

@@ -20,7 +20,7 @@ use atoll_wire::{
 };
 use futures_util::future::join_all;
 
-use super::{AcceptedWrite, LocalReplica, accept_write, fetch};
+use super::{AcceptedWrite, LocalReplica, accept_write, deltas, fetch};
 use crate::request::{RequestContext, failed};
 
 /// Handles all requests in the batch and returns one combined reply.
@@ -97,7 +97,9 @@ fn execute(
                 HandlerReply::Deferred(reply) => ItemOutcome::Syncing(reply),
             }
         }
-        Request::Replicate(request) if can_serve(&request.key) => {
+        Request::Replicate(request)
+            if can_serve(&request.key) && deltas::is_ready(replica, envelope.bucket, request) =>
+        {
             match accept_write(replica, envelope, request, ctx) {
                 Ok((write, _)) => ItemOutcome::Accepted(write),
                 Err(refusal) => ItemOutcome::Replied(MessageKind::Replicate, failed(refusal)),

@@ -3,6 +3,7 @@
 
 use atoll_antientropy::{CrdtState, GcWatermark, WatermarkedState};
 use atoll_ring::NodeId;
+use atoll_transport::memory_limit;
 use atoll_wire::{
     AckLevel, BucketId, Failure, ReplicateRequest,
     limits::SORT_KEY_BYTES_MAX,
@@ -12,7 +13,7 @@ use atoll_wire::{
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use super::{LocalReplica, join};
+use super::{LocalReplica, join, row_of};
 use crate::storage::{Keyspace, StoreError, commit::CommitTicket, rows};
 
 /// The states of one write, each with its data row key.
@@ -140,7 +141,7 @@ impl Deltas {
 }
 
 /// Returns the data row keys and the encoded states in a batch.
-pub(super) fn batch_rows(
+fn batch_rows(
     bucket: BucketId,
     row: &[u8],
     request: &ReplicateRequest,
@@ -161,6 +162,36 @@ pub(crate) async fn load_copies(
     data_rows: Vec<Bytes>,
     hint_for: Option<NodeId>,
 ) {
+    replica.disk.prefetch_uncached(rows_to_load(data_rows, hint_for)).await;
+}
+
+/// Returns true if a request can be applied in one repeatable step. That is so unless it is a batch
+/// that must wait for [`load_copies`] or for memory.
+pub(super) fn is_ready(
+    replica: &LocalReplica,
+    bucket: BucketId,
+    request: &ReplicateRequest,
+) -> bool {
+    if !is_batch(bucket, &request.key) {
+        return true;
+    }
+    let later_rows = data_rows(replica, bucket, request).skip(1).collect();
+    let needed = rows_to_load(later_rows, request.hint_for.map(NodeId));
+    !memory_limit::is_exhausted()
+        && needed.iter().all(|(space, row)| replica.disk.is_cached(*space, row))
+}
+
+/// Returns the data row keys of a batch; none if it is malformed.
+pub(super) fn data_rows(
+    replica: &LocalReplica,
+    bucket: BucketId,
+    request: &ReplicateRequest,
+) -> impl Iterator<Item = Bytes> {
+    let (_, row) = row_of(&replica.cluster, bucket, &request.key);
+    batch_rows(bucket, &row, request).into_iter().flatten().map(|(row, _)| row)
+}
+
+fn rows_to_load(data_rows: Vec<Bytes>, hint_for: Option<NodeId>) -> Vec<(Keyspace, Bytes)> {
     let mut needed = Vec::with_capacity(2 * data_rows.len());
     for row in data_rows {
         match hint_for {
@@ -168,5 +199,5 @@ pub(crate) async fn load_copies(
             None => needed.extend([(Keyspace::Digests, rows::digest(&row)), (Keyspace::Data, row)]),
         }
     }
-    replica.disk.prefetch_uncached(needed).await;
+    needed
 }

@@ -47,9 +47,7 @@ pub(crate) async fn replicate(
         false => None,
     };
     if deltas::is_batch(envelope.bucket, &replicate.key) {
-        let (_, row) = row_of(&replica.cluster, envelope.bucket, &replicate.key);
-        let rows = deltas::batch_rows(envelope.bucket, &row, replicate).into_iter().flatten();
-        let rows = rows.map(|(row, _)| row).collect();
+        let rows = deltas::data_rows(replica, envelope.bucket, replicate).collect();
         Box::pin(deltas::load_copies(replica, rows, replicate.hint_for.map(NodeId))).await;
     }
     let accept = || accept_write(replica, envelope, replicate, ctx);

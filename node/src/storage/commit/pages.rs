@@ -143,11 +143,14 @@ impl CommitQueue {
 
     /// Loads those of the rows that are not cached. It uses no other thread if all of them are.
     pub(crate) async fn prefetch_uncached(&self, mut rows: Vec<(Keyspace, Bytes)>) {
-        rows.retain(|(space, row)| {
-            self.shared.pool.is_simulated_miss(*space, row)
-                || self.shared.store.read_cached(*space, row).is_none()
-        });
+        rows.retain(|(space, row)| !self.is_cached(*space, row));
         self.prefetch_rows(rows).await;
+    }
+
+    /// Returns true if a row, or its absence, can be read without waiting for the disk.
+    pub(crate) fn is_cached(&self, space: Keyspace, row: &Bytes) -> bool {
+        let CommitState { store, pool, .. } = &*self.shared;
+        !pool.is_simulated_miss(space, row) && store.read_cached(space, row).is_some()
     }
 
     async fn prefetch_rows(&self, mut rows: Vec<(Keyspace, Bytes)>) {
