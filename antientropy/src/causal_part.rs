@@ -7,12 +7,10 @@
 //! A causal part can be converted to a state only for a change or join that none of the omitted
 //! payloads survives.
 
-use bytes::Bytes;
-
 use crate::{
     CausalContext, CrdtState, Lifetime, Operation,
     cell::ValueCell,
-    codec::DecodeError,
+    codec::{ByteReader, DecodeError},
     store::{Lww, ValueStore},
 };
 
@@ -109,7 +107,7 @@ impl CausalPart {
     }
 
     /// Decodes the output of `encode_into`.
-    pub fn decode(input: &Bytes) -> Result<CausalPart, DecodeError> {
-        CrdtState::decode(input).map(CausalPart)
+    pub fn decode(input: &[u8]) -> Result<CausalPart, DecodeError> {
+        CrdtState::decode_from(ByteReader::copying(input)).map(CausalPart)
     }
 }

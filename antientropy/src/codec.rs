@@ -14,6 +14,8 @@
 //! Only maps recurse, to a depth of at most [`DEPTH_MAX`](crate::DEPTH_MAX). A list's length is
 //! checked against the remaining input *before* memory is allocated.
 
+use std::cell::Cell;
+
 use bytes::{Buf as _, Bytes};
 
 /// The reason why input could not be decoded.
@@ -55,12 +57,30 @@ pub enum DecodeError {
 }
 
 /// Appends a number, in its shortest form.
-pub fn write_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
+#[inline]
+pub fn write_varint(out: &mut Vec<u8>, number: u64) {
+    if number < 0x80 { out.push(number as u8) } else { write_long_varint(out, number) }
+}
+
+/// Appends ten bytes and cuts off the surplus, which is faster than appending one at a time.
+fn write_long_varint(out: &mut Vec<u8>, number: u64) {
+    let end = out.len() + (number.ilog2() / 7) as usize;
+    let bytes: [u8; 10] = std::array::from_fn(|index| (number >> (7 * index)) as u8 | 0x80);
+    out.extend_from_slice(&bytes);
+    out[end] &= 0x7f;
+    out.truncate(end + 1);
+}
+
+/// Lends an empty buffer for a temporary encoding. Each thread reuses one of up to 16 KiB.
+pub fn with_buffer<T>(encode: impl FnOnce(&mut Vec<u8>) -> T) -> T {
+    thread_local!(static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) });
+    let mut buffer = BUFFER.take();
+    let result = encode(&mut buffer);
+    if buffer.capacity() <= 16 << 10 {
+        buffer.clear();
+        BUFFER.set(buffer);
     }
-    out.push(number as u8);
+    result
 }
 
 /// Appends a zigzag-encoded number: 0, -1, 1, -2, 2 become 0, 1, 2, 3, 4.
@@ -76,15 +96,22 @@ pub fn write_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// A decoder for untrusted input. Byte strings are returned as zero-copy slices of the input.
 #[derive(Debug)]
-pub struct ByteReader {
+pub struct ByteReader<'a> {
     /// The unread input.
-    rest: Bytes,
+    rest: &'a [u8],
+    /// The buffer that decoded byte strings share. Without one, they are copied.
+    input: Option<&'a Bytes>,
 }
 
-impl ByteReader {
+impl<'a> ByteReader<'a> {
     /// Reads from the start of `input`.
-    pub fn new(input: Bytes) -> ByteReader {
-        ByteReader { rest: input }
+    pub fn new(input: &'a Bytes) -> Self {
+        ByteReader { rest: input, input: Some(input) }
+    }
+
+    /// Creates a reader that copies byte strings, for input that has none or few.
+    pub(crate) fn copying(input: &'a [u8]) -> Self {
+        ByteReader { rest: input, input: None }
     }
 
     /// Returns the number of unread bytes.
@@ -113,9 +140,16 @@ impl ByteReader {
     }
 
     /// Reads a varint, which must be in its shortest form.
+    #[inline]
     pub fn varint(&mut self) -> Result<u64, DecodeError> {
+        let [byte @ ..0x80, rest @ ..] = self.rest else { return self.long_varint() };
+        self.rest = rest;
+        Ok((*byte).into())
+    }
+
+    fn long_varint(&mut self) -> Result<u64, DecodeError> {
         let mut number = 0u64;
-        for (index, &byte) in self.rest.iter().enumerate() {
+        for (index, &byte) in self.rest.iter().enumerate().take(10) {
             if index == 9 && byte > 1 {
                 return Err(DecodeError::Number); // the tenth byte can hold only bit 63
             }
@@ -155,7 +189,7 @@ impl ByteReader {
     /// Reads `N` raw bytes.
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let array = *self.rest.first_chunk().ok_or(DecodeError::Truncated)?;
-        self.rest.advance(N); // copying is cheaper than creating a shared slice
+        self.rest.advance(N);
         Ok(array)
     }
 
@@ -171,10 +205,8 @@ impl ByteReader {
 
     /// Reads `len` bytes without copying.
     pub(crate) fn take(&mut self, len: usize) -> Result<Bytes, DecodeError> {
-        if len > self.remaining() {
-            return Err(DecodeError::Truncated);
-        }
-        Ok(self.rest.split_to(len))
+        let taken = self.rest.split_off(..len).ok_or(DecodeError::Truncated)?;
+        Ok(self.input.map_or_else(|| Bytes::copy_from_slice(taken), |input| input.slice_ref(taken)))
     }
 }
 
@@ -183,7 +215,7 @@ mod tests {
     use super::*;
 
     fn varint(bytes: &'static [u8]) -> Result<u64, DecodeError> {
-        let mut reader = ByteReader::new(Bytes::from_static(bytes));
+        let mut reader = ByteReader::copying(bytes);
         let number = reader.varint()?;
         reader.finish()?;
         Ok(number)
@@ -197,7 +229,7 @@ mod tests {
                 let mut out = Vec::new();
                 write_varint(&mut out, number);
                 assert_eq!(out.len(), (64 - number.leading_zeros()).max(1).div_ceil(7) as usize);
-                let mut reader = ByteReader::new(Bytes::from(out));
+                let mut reader = ByteReader::copying(&out);
                 assert_eq!(reader.varint(), Ok(number));
                 assert_eq!(reader.finish(), Ok(()));
             }
@@ -226,7 +258,7 @@ mod tests {
             let mut out = Vec::new();
             write_signed(&mut out, number);
             assert_eq!(out.len() == 1, (-64..64).contains(&number));
-            assert_eq!(ByteReader::new(Bytes::from(out)).signed(), Ok(number));
+            assert_eq!(ByteReader::copying(&out).signed(), Ok(number));
         }
     }
 
@@ -234,12 +266,12 @@ mod tests {
     #[test]
     fn length_is_validated_before_allocation() {
         let huge = Bytes::from_static(&[0xff, 0xff, 0xff, 0xff, 0x0f, 1, 2, 3]);
-        assert_eq!(ByteReader::new(huge.clone()).count(1), Err(DecodeError::Truncated));
-        assert_eq!(ByteReader::new(huge).bytes(), Err(DecodeError::Truncated));
+        assert_eq!(ByteReader::new(&huge).count(1), Err(DecodeError::Truncated));
+        assert_eq!(ByteReader::new(&huge).bytes(), Err(DecodeError::Truncated));
         assert_eq!(
-            ByteReader::new(Bytes::from_static(&[2, 0, 0, 0])).count(2),
+            ByteReader::new(&Bytes::from_static(&[2, 0, 0, 0])).count(2),
             Err(DecodeError::Truncated)
         );
-        assert_eq!(ByteReader::new(Bytes::from_static(&[2, 0, 0, 0, 0])).count(2), Ok(2));
+        assert_eq!(ByteReader::new(&Bytes::from_static(&[2, 0, 0, 0, 0])).count(2), Ok(2));
     }
 }

@@ -26,10 +26,17 @@ use crate::{
 };
 
 /// The exact set of known events of one key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct CausalContext {
     /// Sorted by (actor, lo). Intervals of one actor are disjoint and not adjacent.
     intervals: SmallVec<[DotInterval; 3]>,
+}
+
+impl Clone for CausalContext {
+    /// `SmallVec` would clone one interval at a time.
+    fn clone(&self) -> Self {
+        CausalContext { intervals: SmallVec::from_slice(&self.intervals) }
+    }
 }
 
 /// All events of `actor` on this key with a counter in (lo, hi].
@@ -110,6 +117,9 @@ impl CausalContext {
     pub fn join(&mut self, other: &CausalContext) {
         if self.covers(other) {
             return; // the common case: the record already covers the request's context
+        }
+        if other.covers(self) {
+            return self.clone_from(other); // the writer had seen the whole record
         }
         let local = std::mem::take(&mut self.intervals);
         self.intervals.reserve(local.len().max(other.intervals.len()));
@@ -234,7 +244,6 @@ impl CausalContext {
             if count == 0 {
                 return Err(DecodeError::Empty);
             }
-            context.intervals.reserve(count);
             let mut end = 0u64;
             for index in 0..count {
                 let (gap, len) = (reader.varint()?, reader.varint()?);
@@ -252,7 +261,7 @@ impl CausalContext {
 
     /// Decodes exactly one canonically encoded context.
     pub fn decode(input: &Bytes) -> Result<CausalContext, DecodeError> {
-        let mut reader = ByteReader::new(input.clone());
+        let mut reader = ByteReader::new(input);
         let context = CausalContext::decode_from(&mut reader)?;
         reader.finish()?;
         Ok(context)

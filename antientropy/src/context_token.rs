@@ -17,14 +17,11 @@
 //! hashes that allow a more helpful error than "forged" when a token is used with the wrong key or
 //! cluster.
 
-use std::{
-    fmt,
-    sync::{LazyLock, OnceLock},
-};
+use std::{fmt, sync::OnceLock};
 
-use blake3::hazmat::{ContextKey, HasherExt as _, hash_derive_key_context};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{CausalContext, digest::keyed_hash};
 
@@ -180,10 +177,6 @@ fn tag(
     first_bytes(&keyed_hash(&secret.0, &[&[FORMAT], cluster, bucket, &length, key, context]))
 }
 
-/// Computed once, because key derivation is half of the work and always the same.
-static KEY_CONTEXT: LazyLock<ContextKey> =
-    LazyLock::new(|| hash_derive_key_context("atoll context token, key fingerprint"));
-
 fn cluster_fingerprint(cluster: &[u8; 16]) -> [u8; 4] {
     // A process normally serves one cluster.
     static FIRST: OnceLock<([u8; 16], [u8; 4])> = OnceLock::new();
@@ -195,9 +188,7 @@ fn cluster_fingerprint(cluster: &[u8; 16]) -> [u8; 4] {
 }
 
 fn key_fingerprint(bucket: &[u8; 16], key: &[u8]) -> [u8; 8] {
-    first_bytes(
-        &blake3::Hasher::new_from_context_key(&KEY_CONTEXT).update(bucket).update(key).finalize(),
-    )
+    xxh3_64_with_seed(key, xxh3_64(bucket)).to_le_bytes()
 }
 
 fn first_bytes<const N: usize>(hash: &blake3::Hash) -> [u8; N] {

@@ -28,7 +28,8 @@ impl fmt::Debug for Digest {
 /// an incremental hasher.
 #[inline]
 pub(crate) fn keyed_hash(key: &[u8; 32], parts: &[&[u8]]) -> blake3::Hash {
-    let mut input = smallvec::SmallVec::<[u8; 192]>::new();
-    parts.iter().for_each(|part| input.extend_from_slice(part));
-    blake3::keyed_hash(key, &input)
+    crate::codec::with_buffer(|input| {
+        parts.iter().for_each(|part| input.extend_from_slice(part));
+        blake3::keyed_hash(key, input)
+    })
 }

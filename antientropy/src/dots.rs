@@ -237,6 +237,10 @@ impl<V: DotItem> CausalContent for DotFun<V> {
         other_context: &CausalContext,
         _: &CausalContext,
     ) {
+        if self.iter().all(|(dot, _)| other_context.contains(dot) && !other.contains(dot)) {
+            *self = other; // the common case: the other side replaces all values
+            return self.retain(|dot| !own_context.contains(dot));
+        }
         let mut remote = other.entries.into_iter().peekable();
         let mut new = Vec::new();
         self.entries.retain_mut(|(dot, value)| {

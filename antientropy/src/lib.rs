@@ -94,7 +94,7 @@ mod watermark;
 pub use causal_part::CausalPart;
 pub use change::WriteStamp;
 pub use change_error::ChangeError;
-pub use codec::{ByteReader, DecodeError, write_bytes, write_varint};
+pub use codec::{ByteReader, DecodeError, with_buffer, write_bytes, write_varint};
 pub use context::{COUNTER_MAX, CausalContext, DotInterval};
 pub use context_token::{ClusterSecret, ContextToken, INTERVALS_MAX, TokenError};
 pub use digest::Digest;

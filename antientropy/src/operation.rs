@@ -335,7 +335,7 @@ impl Operation {
     /// Decodes an operation without validating it against a value. Values and elements are
     /// zero-copy slices of `input`.
     pub fn decode(input: &Bytes) -> Result<Operation, DecodeError> {
-        let mut reader = ByteReader::new(input.clone());
+        let mut reader = ByteReader::new(input);
         let mut items_left = ITEMS_MAX;
         let operation = Operation::decode_from(&mut reader, 1, &mut items_left)?;
         reader.finish()?;

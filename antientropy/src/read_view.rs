@@ -259,7 +259,7 @@ impl ReadValue {
     /// Decodes the canonical encoding and rejects any other. Values and elements are zero-copy
     /// slices of `input`.
     pub fn decode(input: &Bytes) -> Result<ReadValue, DecodeError> {
-        let mut reader = ByteReader::new(input.clone());
+        let mut reader = ByteReader::new(input);
         let number = reader.byte()?;
         let kind = Kind::from_number(number).ok_or(DecodeError::Tag(number))?;
         let value = ReadValue::decode_from(&mut reader, kind, 1)?;
@@ -286,7 +286,7 @@ impl ReadValue {
             }
             Kind::Counter => ReadValue::Counter(reader.u128()? as i128),
             Kind::Set => {
-                let elements = read_list(reader, 1, ByteReader::bytes)?;
+                let elements = read_list(reader, 1, |reader| reader.bytes())?;
                 if !elements.is_sorted_by(|a, b| a < b) {
                     return Err(DecodeError::Order);
                 }

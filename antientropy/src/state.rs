@@ -29,7 +29,7 @@ use bytes::Bytes;
 use crate::{
     CausalContext, Digest, Dot, DotEvent, HybridTimestamp, Kind, Operation, PaxosRecord,
     RETRY_WINDOW_MS, WriteStamp,
-    codec::{ByteReader, DecodeError},
+    codec::{ByteReader, DecodeError, with_buffer},
     deadlines::Deadlines,
     dots::CausalContent,
     store::ValueStore,
@@ -255,18 +255,27 @@ impl CrdtState {
     ///   | extra context (set, flag, max and map only) | deadlines, if any | content
     /// ```
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
+        let mut out = Vec::with_capacity(self.estimated_bytes());
         self.encode_into(&mut out);
         out
     }
 
+    /// Returns a buffer size that usually suffices for the encoding.
+    pub fn estimated_bytes(&self) -> usize {
+        let value_bytes = match (&self.store, self.paxos_record()) {
+            (_, Some(record)) => {
+                record.operations.len() + record.value.as_ref().map_or(0, Bytes::len)
+            }
+            (ValueStore::Lww(Some(latest)), _) => {
+                latest.value.iter().flat_map(|cell| &cell.payload).map(Bytes::len).sum()
+            }
+            _ => self.values().map(|(_, value)| value.len()).sum(),
+        };
+        ESTIMATED_BYTES + self.elements() * ESTIMATED_ELEMENT_BYTES + value_bytes
+    }
+
     /// Appends the canonical bytes.
     pub fn encode_into(&self, out: &mut Vec<u8>) {
-        let value_bytes = match self.paxos_record() {
-            Some(record) => record.operations.len() + record.value.as_ref().map_or(0, Bytes::len),
-            None => self.values().map(|(_, value)| value.len()).sum(),
-        };
-        out.reserve(ESTIMATED_BYTES + self.elements() * ESTIMATED_ELEMENT_BYTES + value_bytes);
         self.encode_contexts(out);
         self.store.encode(out);
     }
@@ -286,7 +295,10 @@ impl CrdtState {
     /// Decodes the canonical encoding and rejects any other. Values and elements are zero-copy
     /// slices that keep `input` alive.
     pub fn decode(input: &Bytes) -> Result<CrdtState, DecodeError> {
-        let mut reader = ByteReader::new(input.clone());
+        CrdtState::decode_from(ByteReader::new(input))
+    }
+
+    pub(crate) fn decode_from(mut reader: ByteReader) -> Result<CrdtState, DecodeError> {
         let first = reader.byte()?;
         let number = (first & 0xe0 == FORMAT).then_some(first & 0x0f);
         let kind = number.and_then(Kind::from_number).ok_or(DecodeError::Tag(first))?;
@@ -303,7 +315,8 @@ impl CrdtState {
         let store = ValueStore::decode(&mut reader, kind, 1)?;
         reader.finish()?;
         let state = CrdtState { store, context, extra_context, deadlines };
-        let contexts_disjoint = state.extra_context.without(&state.context) == state.extra_context;
+        let contexts_disjoint = state.extra_context.is_empty()
+            || state.extra_context.without(&state.context) == state.extra_context;
         let is_strong_with_context = state.kind() == Kind::Strong && !state.context.is_empty();
         if !contexts_disjoint
             || is_strong_with_context
@@ -319,10 +332,11 @@ impl CrdtState {
     /// content without dots, but not register payloads. A dot uniquely identifies its payload, and
     /// one replica may free a payload before another without being different.
     pub fn digest(&self) -> Digest {
-        let mut metadata = Vec::with_capacity(ESTIMATED_BYTES);
-        self.encode_contexts(&mut metadata);
-        self.store.encode_digest(&mut metadata);
-        Digest::from_bytes(&metadata)
+        with_buffer(|metadata| {
+            self.encode_contexts(metadata);
+            self.store.encode_digest(metadata);
+            Digest::from_bytes(metadata)
+        })
     }
 
     /// Like `digest`, but reuses the canonical encoding for kinds that consist only of metadata.

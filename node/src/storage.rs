@@ -16,8 +16,10 @@
 //! - [`directory`]: the other files in the data directory
 //! - [`crate::testing::damage`]: deliberate corruption of those files
 
+use std::cell::RefCell;
+
 pub use atoll_engine::EngineStats;
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 pub(crate) mod causal_cache;
 pub mod checkpoint;
@@ -98,6 +100,16 @@ impl RowWrite {
     pub fn bytes(&self) -> usize {
         self.row.len() + self.value.as_ref().map_or(0, Bytes::len)
     }
+}
+
+/// Concatenates a few bytes in a buffer that the thread's recent writes share, which saves two
+/// allocations. The result keeps 4 KiB in memory, so it must not outlive its commit.
+pub(crate) fn transient_bytes(parts: &[&[u8]]) -> Bytes {
+    thread_local!(static BUFFER: RefCell<BytesMut> = RefCell::new(BytesMut::with_capacity(4 << 10)));
+    BUFFER.with_borrow_mut(|buffer| {
+        parts.iter().for_each(|part| buffer.extend_from_slice(part));
+        buffer.split().freeze()
+    })
 }
 
 /// The size and free space of the file system that holds a store.

@@ -121,7 +121,7 @@ impl CellBatch {
 
     /// Decodes the output of [`CellBatch::encode_into`] and rejects any other input.
     pub fn decode(input: &Bytes) -> Result<CellBatch, DecodeError> {
-        let mut reader = ByteReader::new(input.clone());
+        let mut reader = ByteReader::new(input);
         let width = HashWidth::read(&mut reader)?;
         let mut cells: Vec<ChildHashes> = Vec::new();
         while reader.remaining() > 0 {
@@ -171,7 +171,7 @@ impl DifferingCells {
     /// Decodes the response to a request for `cells` cells. `roots` is true if their children are
     /// tree roots.
     pub fn decode(input: &Bytes, cells: usize, roots: bool) -> Result<DifferingCells, DecodeError> {
-        let mut reader = ByteReader::new(input.clone());
+        let mut reader = ByteReader::new(input);
         let mut differing = DifferingCells::default();
         for _ in 0..cells {
             differing.children.push(u16::from_le_bytes([reader.byte()?, reader.byte()?]));

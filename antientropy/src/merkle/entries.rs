@@ -73,7 +73,7 @@ impl LeafFingerprints {
 
     /// Decodes the output of [`LeafFingerprints::encode`] and rejects any other input.
     pub fn decode(input: &Bytes) -> Result<LeafFingerprints, DecodeError> {
-        let mut reader = ByteReader::new(input.clone());
+        let mut reader = ByteReader::new(input);
         let mut entries = LeafFingerprints::new(HashWidth::read(&mut reader)?);
         while reader.remaining() > 0 {
             if entries.cells.len() == CELLS_MAX {
@@ -171,7 +171,7 @@ impl UnmatchedKeys {
         bucket: &[u8; 16],
         fingerprints: usize,
     ) -> Result<UnmatchedKeys, DecodeError> {
-        let mut reader = ByteReader::new(input.clone());
+        let mut reader = ByteReader::new(input);
         let truncated = match reader.byte()? {
             0 => false,
             1 => true,

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc, thread};
 use bytes::Bytes;
 
 use crate::{
-    EngineResult, RowChange,
+    EngineResult,
     damage::quarantine_file,
     engine::EngineCore,
     files::{BufferedReader, ReadFailure, ReadMode},
@@ -309,8 +309,8 @@ fn relocate_rows(
                 None => !is_flushed || is_current(current.find(key, ReadMode::Blocking), stored),
             }
         });
-        let changes: Vec<RowChange> = unchanged
-            .map(|(key, _, value)| RowChange::put(key.as_bytes(), value.clone()))
+        let changes: Vec<_> = unchanged
+            .map(|(key, _, value)| (RowKey::new(key.as_bytes()), Some(&value[..])))
             .collect();
         if !changes.is_empty() {
             core.append(&mut log, changes)?;

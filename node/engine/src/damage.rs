@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    EngineDir, EngineResult, EngineRows, FilteredPrefix, RowChange, ScanOptions,
+    EngineDir, EngineResult, EngineRows, FilteredPrefix, ScanOptions,
     block_cache::BlockCache,
     engine::EngineCore,
     key::{RowKey, StoredValue, ValuePointer},
@@ -186,8 +186,8 @@ fn remove_if(
         let mut log = core.log()?;
         let version = core.version();
         let is_damaged = |key: &&RowKey| condition(&version, key);
-        let changes: Vec<RowChange> =
-            chunk.iter().filter(is_damaged).map(|key| RowChange::remove(key.as_bytes())).collect();
+        let changes: Vec<_> =
+            chunk.iter().filter(is_damaged).map(|key| (key.clone(), None)).collect();
         drop(version);
         if !changes.is_empty() {
             core.append(&mut log, changes)?;

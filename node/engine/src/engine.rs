@@ -19,7 +19,7 @@ use crate::{
     ScanOptions, VerifyProgress,
     damage::{self, SharedEngineState},
     files::ReadFailure,
-    key::{KeySpan, RowKey},
+    key::{BatchRow, KeySpan, RowKey},
     log::{KeyLog, Segment},
     maintenance::{self, MaintenanceSignal},
     manifest::{EngineManifest, ManifestRange},
@@ -307,13 +307,26 @@ impl Engine {
     /// An I/O operation failed, now or earlier, and the engine accepts no more writes. Or a key is
     /// too long, in which case nothing was changed.
     pub fn apply(&self, changes: Vec<RowChange>) -> EngineResult<()> {
-        if let Some(long) = changes.iter().find(|change| change.key.len() > KEY_BYTES_MAX) {
-            let bytes = long.key.len();
+        self.apply_borrowed(changes.iter().map(|row| ([&[], &row.key[..]], row.value.as_deref())))
+    }
+
+    /// Like [`Engine::apply`], for changes that consist of a key in two parts and a value.
+    ///
+    /// # Errors
+    /// As [`Engine::apply`].
+    pub fn apply_borrowed<'a>(
+        &self,
+        changes: impl Iterator<Item = ([&'a [u8]; 2], Option<&'a [u8]>)>,
+    ) -> EngineResult<()> {
+        let changes: Vec<BatchRow> =
+            changes.map(|(key, value)| (RowKey::concat(key), value)).collect();
+        let mut key_lengths = changes.iter().map(|(key, _)| key.as_bytes().len());
+        if let Some(bytes) = key_lengths.find(|bytes| *bytes > KEY_BYTES_MAX) {
             return Err(EngineError::new(format!(
                 "cannot write a row: its key has {bytes} bytes, but the limit is 65535"
             )));
         }
-        let size = |row: &RowChange| row.key.len() + row.value.as_ref().map_or(0, Bytes::len);
+        let size = |(key, value): &BatchRow| key.as_bytes().len() + value.map_or(0, <[u8]>::len);
         self.core.maintenance_signal.admit(&self.core, changes.iter().map(size).sum());
         let mut log = self.core.log()?;
         if self.core.lost.is_some() {

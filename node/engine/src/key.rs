@@ -1,23 +1,34 @@
 //! Row keys, key spans, stored values and their encoding.
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The key of a row. Its first bytes are stored inline, so most comparisons need no pointer access.
+/// The key of a row. A typical key is stored inline, so it needs no allocation or pointer access.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RowKey {
-    /// The first 16 bytes, padded with zeros.
-    head: u128,
-    bytes: Box<[u8]>,
+    /// The first eight bytes, padded with zeros, which decide most comparisons.
+    head: u64,
+    bytes: SmallVec<[u8; INLINE_KEY_BYTES]>,
 }
 
+const INLINE_KEY_BYTES: usize = 48;
+
 impl RowKey {
-    pub fn new(bytes: impl Into<Box<[u8]>>) -> RowKey {
-        let bytes = bytes.into();
-        let mut first = [0; size_of::<u128>()];
-        let len = bytes.len().min(first.len());
-        first[..len].copy_from_slice(&bytes[..len]);
-        RowKey { head: u128::from_be_bytes(first), bytes }
+    pub fn new(bytes: &[u8]) -> RowKey {
+        RowKey::concat([&[], bytes])
+    }
+
+    pub fn concat([prefix, rest]: [&[u8]; 2]) -> RowKey {
+        let (mut inline, length) = ([0; INLINE_KEY_BYTES], prefix.len() + rest.len());
+        let head = |bytes: &[u8]| u64::from_be_bytes(*bytes.first_chunk().expect("eight bytes"));
+        if length > INLINE_KEY_BYTES {
+            let bytes = [prefix, rest].concat();
+            return RowKey { head: head(&bytes), bytes: bytes.into() };
+        }
+        inline[..prefix.len()].copy_from_slice(prefix);
+        inline[prefix.len()..length].copy_from_slice(rest);
+        RowKey { head: head(&inline), bytes: SmallVec::from_buf_and_len(inline, length) }
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -36,6 +47,9 @@ impl PartialOrd for RowKey {
         Some(self.cmp(other))
     }
 }
+
+/// A row of a batch: its key, and its value unless it is removed.
+pub(crate) type BatchRow<'a> = (RowKey, Option<&'a [u8]>);
 
 /// The keys from `start` up to, but not including, `end`. The default is all keys.
 #[derive(Clone, Default)]
@@ -214,7 +228,7 @@ mod tests {
 
     #[test]
     fn inline_prefix_preserves_byte_order() {
-        let long = [&[7; 16][..], b"a"].concat();
+        let long = [&[7; 48][..], b"a"].concat();
         let keys: [&[u8]; 9] =
             [b"", b"\0", b"\0\0", b"\0\x01", b"a", b"a\0", b"a\0\0b", &[7; 16], &long];
         for left in keys {

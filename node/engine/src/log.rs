@@ -22,7 +22,7 @@
 
 use std::{
     ops::Range,
-    sync::{Arc, OnceLock},
+    sync::{Arc, LazyLock, OnceLock},
 };
 
 use bytes::Bytes;
@@ -31,11 +31,11 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
-    EngineDir, EngineError, EngineFile, EngineResult, RowChange,
+    EngineDir, EngineError, EngineFile, EngineResult,
     damage::correct_bit,
     files::{BufferedReader, read_checked},
     io_error,
-    key::{EncodedValue, INLINE_BYTES_MAX, RowKey, StoredValue, ValuePointer, row_bytes},
+    key::{BatchRow, EncodedValue, INLINE_BYTES_MAX, RowKey, StoredValue, ValuePointer, row_bytes},
 };
 
 /// One file of the WAL.
@@ -275,14 +275,15 @@ impl Segment {
         &self,
         at: WalPosition,
         synced: u64,
-        changes: &[RowChange],
+        changes: &[BatchRow],
         buffer: &mut Vec<u8>,
         key_log: &Mutex<KeyLog>,
     ) -> EngineResult<(Vec<StoredValue>, u64)> {
-        let values = changes.iter().filter_map(|change| change.value.as_ref());
+        let values = changes.iter().filter_map(|(_, value)| *value);
         let values = values.filter(|value| value.len() > INLINE_BYTES_MAX);
-        let value_bytes: usize = values.clone().map(Bytes::len).sum();
-        let size = |row: &RowChange| row_bytes(row.key.len(), row.value.as_ref().map(Bytes::len));
+        let value_bytes: usize = values.clone().map(<[u8]>::len).sum();
+        let size =
+            |(key, value): &BatchRow| row_bytes(key.as_bytes().len(), value.map(<[u8]>::len));
         let directory_bytes: usize = changes.iter().map(size).sum();
         let length = HEADER_BYTES + directory_bytes + value_bytes;
         if u32::try_from(at.offset + length as u64).is_err() {
@@ -295,7 +296,8 @@ impl Segment {
         buffer.resize(HEADER_BYTES, 0);
         let mut next_value = at.offset as u32 + (HEADER_BYTES + directory_bytes) as u32;
         let mut stored_values = Vec::with_capacity(changes.len());
-        for RowChange { key, value } in changes {
+        for (key, value) in changes {
+            let key = key.as_bytes();
             let stored = match value {
                 None => StoredValue::Tombstone,
                 Some(value) if value.len() <= INLINE_BYTES_MAX => {
@@ -352,8 +354,11 @@ impl Segment {
     }
 
     pub fn write_zeros(&self, range: Range<u64>) -> EngineResult<()> {
-        let zeros = vec![0; (range.end - range.start) as usize];
-        self.file.write_at(&zeros, range.start).map_err(io_error("write to the write-ahead log"))
+        static ZEROS: LazyLock<Vec<u8>> = LazyLock::new(|| vec![0; 512 << 10]);
+        let write =
+            |at: u64| self.file.write_at(&ZEROS[..ZEROS.len().min((range.end - at) as usize)], at);
+        let written = range.clone().step_by(ZEROS.len()).try_for_each(write);
+        written.map_err(io_error("write to the write-ahead log"))
     }
 
     /// Returns the header at an offset if it is intact.

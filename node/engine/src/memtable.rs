@@ -30,7 +30,7 @@ pub(crate) struct Memtable {
 }
 
 /// The memory overhead of a row, excluding its key and an inline value.
-const ROW_BYTES: usize = 128;
+const ROW_BYTES: usize = 144;
 
 impl Memtable {
     /// Creates a memtable whose values are in this segment, until another is
@@ -83,9 +83,17 @@ impl Memtable {
         mut add: impl FnMut(&[u8], EncodedValue),
     ) {
         let (rows, mut buffer) = (self.rows.read(), Vec::new());
-        let mut rows = rows.range(bounds(span));
+        // A search for the far end of the span would cost more than checking a page of rows.
+        let (start, end) = bounds(span);
+        let mut rows = rows.range(if is_reverse {
+            (Bound::Unbounded, end)
+        } else {
+            (start, Bound::Unbounded)
+        });
         let rows = std::iter::from_fn(|| if is_reverse { rows.next_back() } else { rows.next() });
-        for (key, stored) in rows.take(rows_max) {
+        for (key, stored) in
+            rows.take(rows_max).take_while(|(key, _)| span.contains(key.as_bytes()))
+        {
             add(key.as_bytes(), stored.encode_in(&mut buffer));
         }
     }

@@ -3,10 +3,10 @@
 use std::sync::{Arc, atomic::Ordering};
 
 use crate::{
-    EngineDir, EngineResult, RowChange,
+    EngineDir, EngineResult,
     engine::EngineCore,
     io_error,
-    key::RowKey,
+    key::BatchRow,
     log::{KeyLog, Segment, WalPosition},
     memtable::Memtable,
 };
@@ -45,7 +45,7 @@ const IMMUTABLE_MEMTABLES_MAX: usize = 2;
 impl EngineCore {
     /// Appends a batch and makes it visible to reads. A failure stops all writes, because the next
     /// batch would follow a partial one.
-    pub fn append(&self, log: &mut WalWriter, changes: Vec<RowChange>) -> EngineResult<()> {
+    pub fn append(&self, log: &mut WalWriter, changes: Vec<BatchRow>) -> EngineResult<()> {
         if log.position.offset >= log.segment_bytes {
             self.begin_segment(log).inspect_err(|error| self.fail(error))?;
         }
@@ -58,8 +58,8 @@ impl EngineCore {
         log.position = WalPosition { offset: end, batch: log.position.batch + 1, ..log.position };
         let version = self.version();
         let memtable = &version.memtables[0];
-        for (change, stored) in changes.into_iter().zip(stored_values) {
-            memtable.put(RowKey::new(change.key), stored);
+        for ((key, _), stored) in changes.into_iter().zip(stored_values) {
+            memtable.put(key, stored);
         }
         let is_full = memtable.bytes() >= self.settings.memtable_bytes_for(&version);
         let segments_max = (version.segments.len() / 32).clamp(1, SEGMENTS_MAX);

@@ -491,5 +491,5 @@ impl BucketCatalog {
 
 /// Returns the bucket of a data row, or the invalid all-zero ID if the row key is malformed.
 pub(crate) fn bucket_of_row(row: &Bytes) -> BucketId {
-    rows::bucket_and_key(row).map_or(BucketId([0; 16]), |(bucket, _)| bucket)
+    rows::bucket_of_data(row).unwrap_or(BucketId([0; 16]))
 }

@@ -332,7 +332,7 @@ impl MerkleTrees {
         let (n, pin) = (owned.layout.tree(replication)?, owned.layout.pin(replication));
         let change = KeyChange { n, pin, token, bucket, before, after };
         if let Some(build) = building.as_mut().filter(|build| build.partition == partition) {
-            build.observe(rows::digest(row), change, self.bits);
+            build.observe(Bytes::copy_from_slice(&rows::digest(row)), change, self.bits);
         }
         if !owned.is_built {
             return None;

@@ -5,9 +5,8 @@
 //! recently written or compared records. Any write to a record atomically invalidates its entry,
 //! and the writer may then insert the new one.
 
-use atoll_antientropy::{CausalPart, CrdtState, Digest};
+use atoll_antientropy::{CausalPart, CrdtState, Digest, with_buffer};
 use atoll_transport::memory_limit::MemoryShare;
-use bytes::Bytes;
 use quick_cache::{Weighter, sync::Cache};
 use smallvec::SmallVec;
 
@@ -15,6 +14,19 @@ use super::{record::LocalNote, summary::RecordSummary};
 
 /// The size of an entry and its table slot.
 const ENTRY_BYTES: u64 = 256;
+
+/// A cache by row key, with a faster hash function than the default one.
+pub(super) type RowKeyCache<V, W> = Cache<CachedRowKey, V, W, foldhash::quality::RandomState>;
+
+/// Creates a cache of a share's size, for entries of about `entry_bytes`.
+pub(super) fn row_key_cache<V: Clone, W: Weighter<CachedRowKey, V> + Clone>(
+    share: MemoryShare,
+    entry_bytes: usize,
+    weighter: W,
+) -> RowKeyCache<V, W> {
+    let (hasher, lifecycle) = Default::default();
+    Cache::with(share.bytes() / entry_bytes, share.bytes() as u64, weighter, hasher, lifecycle)
+}
 
 /// Typical keys and summaries are stored inline, so a lookup follows no pointer.
 pub(super) type CachedRowKey = SmallVec<[u8; 48]>;
@@ -43,7 +55,7 @@ pub struct CausalSummary {
 }
 
 /// Causal summaries by row key.
-pub(super) struct CausalCache(Cache<CachedRowKey, EncodedSummary, CacheWeigher>);
+pub(super) struct CausalCache(RowKeyCache<EncodedSummary, CacheWeigher>);
 
 #[derive(Clone)]
 struct CacheWeigher;
@@ -58,16 +70,14 @@ impl Weighter<CachedRowKey, EncodedSummary> for CacheWeigher {
 
 impl Default for CausalCache {
     fn default() -> Self {
-        let bytes_max = MemoryShare::CAUSAL_CACHE.bytes() as u64;
-        let items = (bytes_max / ENTRY_BYTES) as usize;
-        CausalCache(Cache::with_weighter(items, bytes_max, CacheWeigher))
+        CausalCache(row_key_cache(MemoryShare::CAUSAL_CACHE, ENTRY_BYTES as usize, CacheWeigher))
     }
 }
 
 impl CausalCache {
     pub(super) fn get(&self, row: &[u8]) -> Option<CausalSummary> {
         // An undecodable entry counts as a miss, so the record is read instead.
-        CausalSummary::decode(&Bytes::copy_from_slice(&self.0.get(row)?.0))
+        CausalSummary::decode(&self.0.get(row)?.0)
     }
 
     /// Returns only the cached digest.
@@ -76,12 +86,9 @@ impl CausalCache {
     }
 
     pub(super) fn insert(&self, row: &[u8], causal_summary: &CausalSummary) {
-        let causal_summary = causal_summary.encode();
-        if causal_summary.len() <= SUMMARY_BYTES_MAX {
-            self.0.insert(
-                SmallVec::from_slice(row),
-                EncodedSummary(SmallVec::from_slice(&causal_summary)),
-            );
+        let encoded = causal_summary.encode();
+        if encoded.0.len() <= SUMMARY_BYTES_MAX {
+            self.0.insert(SmallVec::from_slice(row), encoded);
         } else {
             self.remove(row);
         }
@@ -116,24 +123,25 @@ impl CausalSummary {
     /// ```text
     ///   digest, 16 bytes | length of the state, 4 | flags, 1 | optional note | causal part
     /// ```
-    fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::with_capacity(192);
-        out.extend_from_slice(&self.summary.digest.0);
-        out.extend_from_slice(&u32::try_from(self.bytes).unwrap_or(u32::MAX).to_le_bytes());
-        out.push(LocalNote::flag(self.note.as_ref()));
-        if let Some(note) = &self.note {
-            note.encode_into(&mut out);
-        }
-        self.part.encode_into(&mut out);
-        out
+    fn encode(&self) -> EncodedSummary {
+        with_buffer(|out| {
+            out.extend_from_slice(&self.summary.digest.0);
+            out.extend_from_slice(&u32::try_from(self.bytes).unwrap_or(u32::MAX).to_le_bytes());
+            out.push(LocalNote::flag(self.note.as_ref()));
+            if let Some(note) = &self.note {
+                note.encode_into(out);
+            }
+            self.part.encode_into(out);
+            EncodedSummary(SmallVec::from_slice(out))
+        })
     }
 
-    fn decode(encoded: &Bytes) -> Option<Self> {
+    fn decode(encoded: &[u8]) -> Option<Self> {
         let (digest, rest) = encoded.split_first_chunk()?;
         let (bytes, rest) = rest.split_first_chunk()?;
         let (flags, rest) = rest.split_first()?;
         let (note, part) = LocalNote::take(*flags, rest)?;
-        let part = CausalPart::decode(&encoded.slice_ref(part)).ok()?;
+        let part = CausalPart::decode(part).ok()?;
         Some(CausalSummary {
             note,
             summary: RecordSummary { digest: Digest(*digest), lifetime: part.lifetime() },
@@ -146,6 +154,7 @@ impl CausalSummary {
 #[cfg(test)]
 mod tests {
     use atoll_antientropy::{Actor, CausalContext, DotEvent, DotNote};
+    use bytes::Bytes;
 
     use super::*;
 
@@ -166,7 +175,7 @@ mod tests {
         let cache = CausalCache::default();
         for (row, note) in [(b"a", None), (b"b", Some(&note))] {
             let cached = causal_summary(&[7; 10_000], note);
-            assert!(cached.encode().len() < 128);
+            assert!(cached.encode().0.len() < 128);
             cache.insert(row, &cached);
             let found = cache.get(row).expect("the entry is cached");
             assert_eq!((found.note.as_ref(), found.bytes), (note, cached.bytes));

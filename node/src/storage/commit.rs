@@ -548,13 +548,13 @@ impl CommitState {
         let mut writes: Vec<RowWrite> = piggybacked.into_values().collect();
         let piggybacked_count = writes.len();
         writes.reserve(2 + group.iter().map(|queued| queued.writes.len()).sum::<usize>());
-        writes.extend(group.iter_mut().flat_map(|queued| std::mem::take(&mut queued.writes)));
+        group.iter_mut().for_each(|queued| writes.append(&mut queued.writes));
         let bytes: usize = writes[piggybacked_count..].iter().map(RowWrite::bytes).sum();
         let commit = *self.fsynced.lock() + 1;
         let JournalHead { segment, slots, checksum } = self.journal.append(&mut writes);
         let sequence = [commit, segment, slots, checksum];
         writes.push(meta::write_numbers(Bytes::from_static(rows::SEQUENCE), &sequence));
-        self.store.apply(&writes).inspect_err(|error| self.fail(error.clone()))?;
+        self.store.apply_extending(&mut writes).inspect_err(|error| self.fail(error.clone()))?;
         let last = group.last().map_or(0, |queued| queued.number);
         for write in writes {
             let mut pending = self.pending.lock(stripe_of(write.space, &write.row));

@@ -21,6 +21,7 @@ use atoll_engine::{
 use atoll_ring::NodeId;
 use atoll_transport::memory_limit::MemoryShare;
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::{
     DiskCapacity, Keyspace, RowScan, RowWrite, ScanDirection, Store, StoreDamage, StoreError,
@@ -162,9 +163,12 @@ impl Store for EngineStore {
     }
 
     fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
-        let changes = writes.iter().map(RowChange::from).collect();
+        static PREFIXES: [u8; Keyspace::ALL.len()] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9];
+        let changes = writes.iter().map(|RowWrite { space, row, value }| {
+            ([&PREFIXES[*space as usize..][..1], row], value.as_deref())
+        });
         let damage_count = self.engine.damage_count();
-        let applied = self.engine.apply(changes).map_err(to_store_error);
+        let applied = self.engine.apply_borrowed(changes).map_err(to_store_error);
         for write in writes.iter().filter(|write| write.space == Keyspace::Data) {
             self.records.update(
                 &write.row,
@@ -219,12 +223,12 @@ impl Store for EngineStore {
 
 impl From<&RowWrite> for RowChange {
     fn from(write: &RowWrite) -> RowChange {
-        RowChange { key: engine_key(write.space, &write.row), value: write.value.clone() }
+        RowChange { key: engine_key(write.space, &write.row).to_vec(), value: write.value.clone() }
     }
 }
 
-fn engine_key(space: Keyspace, row: &[u8]) -> Vec<u8> {
-    let mut key = Vec::with_capacity(1 + row.len());
+fn engine_key(space: Keyspace, row: &[u8]) -> SmallVec<[u8; 96]> {
+    let mut key = SmallVec::with_capacity(1 + row.len());
     key.push(space as u8);
     key.extend_from_slice(row);
     key

@@ -260,6 +260,19 @@ impl GuardedStore {
         Ok(())
     }
 
+    /// Like [`Store::apply`], but adds the mirrored rows to the batch instead of copying it.
+    pub(super) fn apply_extending(&self, writes: &mut Vec<RowWrite>) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
+        // The first commit of a start records the loss separately, so this row can be cleared.
+        if writes.iter().any(|write| write.space == Keyspace::Meta && write.row == rows::START)
+            && self.must_clear_loss.swap(false, Ordering::Relaxed)
+        {
+            writes.push(removal(Bytes::from_static(rows::METADATA_LOST)));
+        }
+        writes.extend(copies_of(writes));
+        self.inner.apply(writes)
+    }
+
     /// Applies writes that are not part of a commit. The caller holds `writing`.
     fn apply_own(&self, mut writes: Vec<RowWrite>) -> Result<(), StoreError> {
         // A write clears the store's loss report, which the starting node has not seen yet, so
@@ -387,16 +400,7 @@ impl Store for GuardedStore {
     }
 
     fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
-        let _writing = self.writing.lock();
-        let mut extra = copies_of(writes);
-        // The first commit of a start records the loss separately, so this row can be cleared.
-        if extra.iter().any(|write| write.row == rows::START)
-            && self.must_clear_loss.swap(false, Ordering::Relaxed)
-        {
-            let cleared = removal(Bytes::from_static(rows::METADATA_LOST));
-            extra.extend([RowWrite { space: Keyspace::Mirror, ..cleared.clone() }, cleared]);
-        }
-        self.inner.apply(&[writes, &extra].concat())
+        self.apply_extending(&mut writes.to_vec())
     }
 
     fn sync(&self) -> Result<(), StoreError> {

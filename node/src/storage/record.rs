@@ -229,18 +229,23 @@ impl StoredRecord {
         state: &CrdtState,
         may_compress: impl FnOnce() -> bool,
     ) -> EncodedRecord {
-        let encoded = state.encode();
-        let summary = RecordSummary::from_encoded(state, &encoded);
-        let compressed =
-            (encoded.len() > UNCOMPRESSED_BYTES_MAX && !looks_random(&encoded) && may_compress())
-                .then(|| lz4_flex::compress_prepend_size(&encoded))
-                .filter(|compressed| compressed.len() <= encoded.len() - encoded.len() / 8);
+        // The state is encoded in place, and the digest is filled in afterwards.
+        let mut summary = RecordSummary { digest: Digest([0; 16]), lifetime: state.lifetime() };
         let head = RecordHead::new(state, summary);
-        let value = match &compressed {
-            Some(compressed) => assemble(row, head, COMPRESSED, note, compressed),
-            None => assemble(row, head, 0, note, &encoded),
-        };
-        EncodedRecord { value, summary, bytes: encoded.len() }
+        let mut out = begin_record(head, note, state.estimated_bytes());
+        let state_at = out.len();
+        state.encode_into(&mut out);
+        let (encoded, bytes) = (&out[state_at..], out.len() - state_at);
+        summary.digest = state.digest_with(encoded);
+        if bytes > UNCOMPRESSED_BYTES_MAX && !looks_random(encoded) && may_compress() {
+            let compressed = lz4_flex::compress_prepend_size(encoded);
+            if compressed.len() <= bytes - bytes / 8 {
+                out = [&out[..state_at], &compressed].concat();
+                out[0] |= COMPRESSED;
+            }
+        }
+        out[1..][..size_of::<Digest>()].copy_from_slice(&summary.digest.0);
+        EncodedRecord { value: finish_record(row, out), summary, bytes }
     }
 
     /// Builds an uncompressed record from an encoded state. Fault injection and tests may pass an
@@ -250,7 +255,7 @@ impl StoredRecord {
             Ok(decoded) => RecordHead::new(&decoded, RecordSummary::from_encoded(&decoded, state)),
             Err(_) => RecordHead { digest: Digest([0; 16]), visibility: Visibility::Never },
         };
-        assemble(row, head, 0, note, state)
+        finish_record(row, [&begin_record(head, note, 0), state].concat())
     }
 
     /// Verifies and decodes a row's value.
@@ -275,14 +280,13 @@ impl StoredRecord {
 /// itself.
 fn looks_random(state: &[u8]) -> bool {
     const SAMPLES: usize = 128;
-    const DISTINCT_IF_RANDOM: std::ops::RangeInclusive<u32> = 88..=112;
+    const DISTINCT_IF_RANDOM: std::ops::RangeInclusive<u8> = 88..=112;
     const STATE_BYTES_MAX: usize = 4 << 10;
-    let mut seen = [0_u64; 4];
-    for byte in (0..SAMPLES).map(|sample| state[sample * state.len() / SAMPLES]) {
-        seen[usize::from(byte / 64)] |= 1 << (byte % 64);
+    let mut seen = [0_u8; 256];
+    for sample in 0..SAMPLES {
+        seen[usize::from(state[sample * state.len() / SAMPLES])] = 1;
     }
-    state.len() <= STATE_BYTES_MAX
-        && DISTINCT_IF_RANDOM.contains(&seen.map(u64::count_ones).iter().sum())
+    state.len() <= STATE_BYTES_MAX && DISTINCT_IF_RANDOM.contains(&seen.iter().sum())
 }
 
 /// Verifies a record and returns its head and its encoded state, without decoding the state.
@@ -313,27 +317,26 @@ fn unpack(
     Ok((head, note, bytes))
 }
 
-/// Concatenates the fields of a record and fills in its checksum.
-fn assemble(
-    row: &[u8],
-    head: RecordHead,
-    flags: u8,
-    note: Option<&LocalNote>,
-    state: &[u8],
-) -> Bytes {
-    const TYPICAL_NOTE_BYTES: usize = 20;
-    let mut out =
-        Vec::with_capacity(HEAD_BYTES + CHECKSUM_BYTES + TYPICAL_NOTE_BYTES + state.len());
-    head.encode_into(flags | LocalNote::flag(note), &mut out);
-    let (checksum_at, body_at) = (out.len(), out.len() + CHECKSUM_BYTES);
-    out.resize(body_at, 0);
+/// Returns the fields of a record that precede its state, in a buffer with room for the state.
+fn begin_record(head: RecordHead, note: Option<&LocalNote>, state_bytes: usize) -> Vec<u8> {
+    let mut out = Vec::with_capacity(HEAD_BYTES + CHECKSUM_BYTES + state_bytes);
+    head.encode_into(LocalNote::flag(note), &mut out);
+    out.extend_from_slice(&[0; CHECKSUM_BYTES]);
     if let Some(note) = note {
         note.encode_into(&mut out);
     }
-    out.extend_from_slice(state);
-    let checksum = record_checksum(row, &out[..checksum_at], &out[body_at..]);
-    out[checksum_at..body_at].copy_from_slice(&checksum);
-    out.into()
+    out
+}
+
+/// Fills in the checksum of a record.
+fn finish_record(row: &[u8], mut record: Vec<u8>) -> Bytes {
+    const SPARE_BYTES_MAX: usize = 256; // Queues and caches count only the length.
+    let head_bytes = record.len() - RecordHead::take(&record).expect("a valid head").1.len();
+    let (head, rest) = record.split_at_mut(head_bytes);
+    let (checksum, body) = rest.split_at_mut(CHECKSUM_BYTES);
+    checksum.copy_from_slice(&record_checksum(row, head, body));
+    record.shrink_to(record.len() + SPARE_BYTES_MAX);
+    record.into()
 }
 
 /// Verifies a record, of which `rest` is the part after the head. Returns its note and state.

@@ -32,15 +32,20 @@ pub fn data(partition: Partition, bucket: BucketId, key: &[u8]) -> Bytes {
 
 /// Returns the bucket and key in a data row key.
 pub fn bucket_and_key(row: &Bytes) -> Option<(BucketId, Bytes)> {
-    let bucket = row.get(BUCKET_AT..KEY_AT)?.try_into().ok()?;
-    Some((BucketId(bucket), row.slice(KEY_AT..)))
+    Some((bucket_of_data(row)?, row.slice(KEY_AT..)))
 }
 
-/// Returns the digest row key for a data row key. A malformed one is returned unchanged.
+/// Returns the bucket in a data row key.
+pub fn bucket_of_data(row: &[u8]) -> Option<BucketId> {
+    Some(BucketId(row.get(BUCKET_AT..KEY_AT)?.try_into().ok()?))
+}
+
+/// Returns the digest row key for a data row key. A malformed one is returned unchanged. The
+/// result shares a larger buffer, so a caller that retains it must copy it.
 pub fn digest(data_row: &[u8]) -> Bytes {
     let Some(token) = token_of_data(data_row) else { return Bytes::copy_from_slice(data_row) };
     let (partition, name) = data_row.split_at(BUCKET_AT);
-    [partition, &token.0.to_be_bytes(), name].concat().into()
+    super::transient_bytes(&[partition, &token.0.to_be_bytes(), name])
 }
 
 /// Returns the data row key for a digest row key. A malformed one is returned unchanged.
@@ -158,8 +163,7 @@ pub fn partition_of_data(row: &[u8]) -> Option<Partition> {
 
 /// Computes the position in the Merkle tree for a data row key.
 pub fn token_of_data(row: &[u8]) -> Option<Token> {
-    let bucket = BucketId(row.get(BUCKET_AT..KEY_AT)?.try_into().ok()?);
-    Some(bucket.tree_token(partition_of_data(row)?, &row[KEY_AT..]))
+    Some(bucket_of_data(row)?.tree_token(partition_of_data(row)?, &row[KEY_AT..]))
 }
 
 /// Returns the token in a digest row key.

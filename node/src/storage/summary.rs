@@ -17,7 +17,7 @@
 use atoll_antientropy::{CrdtState, Digest, Lifetime};
 use bytes::Bytes;
 
-use super::{Keyspace, RowWrite, rows};
+use super::{Keyspace, RowWrite, rows, transient_bytes};
 
 /// The digest and lifetime of one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,14 +67,12 @@ impl RecordSummary {
 
     /// Encodes the value of the digest row.
     pub fn encode(&self) -> Bytes {
-        let mut value = Vec::with_capacity(25);
-        value.extend_from_slice(&self.digest.0);
-        match self.lifetime {
-            Lifetime::Alive => value.push(0),
-            Lifetime::Tombstone => value.push(1),
-            Lifetime::PermanentTombstone => value.push(2),
-            Lifetime::Expires(end) => value.extend([3].into_iter().chain(end.to_be_bytes())),
-        }
-        value.into()
+        let lifetime: [&[u8]; 2] = match self.lifetime {
+            Lifetime::Alive => [&[0], &[]],
+            Lifetime::Tombstone => [&[1], &[]],
+            Lifetime::PermanentTombstone => [&[2], &[]],
+            Lifetime::Expires(end) => [&[3], &end.to_be_bytes()],
+        };
+        transient_bytes(&[&self.digest.0, lifetime[0], lifetime[1]])
     }
 }

@@ -55,7 +55,7 @@ impl BatchReply {
 }
 
 fn concat_frames(frames: &[EncodedFrame]) -> Bytes {
-    frames.concat().concat().into()
+    frames.as_flattened().concat().into()
 }
 
 fn split_frames(bytes: &Bytes) -> Option<Vec<Frame>> {

@@ -8,7 +8,7 @@
 //! Definitions need neither a quorum nor a log: registries can be merged in any order. Registries
 //! with the same content have identical encodings.
 
-use std::fmt;
+use std::{cell::RefCell, fmt};
 
 use atoll_ring::{Partition, RingBucket, Token};
 use serde::{Deserialize, Serialize};
@@ -104,16 +104,35 @@ impl BucketId {
     /// Returns the position of a record on the ring. All rows of a key have the same one.
     pub fn token(self, record_key: &[u8]) -> Token {
         match self.is_sorted() {
-            true => Token::for_key(&self.0, crate::row_key::escaped_key(record_key)),
-            false => Token::for_key(&self.0, record_key),
+            true => self.hash_key(crate::row_key::escaped_key(record_key)),
+            false => self.hash_key(record_key),
         }
     }
 
     /// Returns the position of a record in the Merkle tree of its partition. The rows of a key are
     /// spread over the whole tree, so that no leaf grows with the key.
     pub fn tree_token(self, partition: Partition, record_key: &[u8]) -> Token {
-        let hash = Token::for_key(&self.0, record_key);
+        let hash = self.hash_key(record_key);
         if self.is_sorted() { self.token(record_key).scatter(partition, hash) } else { hash }
+    }
+
+    /// Returns [`Token::for_key`]. Several layers locate the same key in one step, so each thread
+    /// remembers two results: those of a key and of one of its rows.
+    fn hash_key(self, key: &[u8]) -> Token {
+        type Entry = (Option<(BucketId, Token)>, Vec<u8>);
+        thread_local!(static RECENT: RefCell<[Entry; 2]> = RefCell::default());
+        RECENT.with_borrow_mut(|recent| {
+            for (known, known_key) in &*recent {
+                if let Some((_, token)) = known.filter(|(id, _)| *id == self && known_key == key) {
+                    return token;
+                }
+            }
+            let token = Token::for_key(&self.0, key);
+            recent.swap(0, 1);
+            recent[0].0 = Some((self, token));
+            key.clone_into(&mut recent[0].1);
+            token
+        })
     }
 
     /// Returns the ID of the default bucket, which holds registers and has the cluster's

@@ -157,7 +157,7 @@ fn check_part_changes(
     let Some(part) = full.causal_part() else { return };
     let mut encoded = Vec::new();
     part.encode_into(&mut encoded);
-    assert_eq!(CausalPart::decode(&encoded.into()).as_ref(), Ok(&part));
+    assert_eq!(CausalPart::decode(&encoded).as_ref(), Ok(&part));
     let Some(mut partial) = part.for_change(operation, observed, stamp.operation) else { return };
     let (change, expected) =
         (partial.change(operation, observed, stamp), full.change(operation, observed, stamp));

@@ -103,17 +103,19 @@ impl JournalEntry {
 
     fn write(&self) -> RowWrite {
         let bucket = self.bucket.as_ref().map_or(&[][..], |bucket| &bucket.0);
-        let mut bytes = Vec::with_capacity(ENTRY_BYTES + bucket.len());
+        let mut fixed = [0; ENTRY_BYTES];
+        let mut bytes = &mut fixed[..];
         bytes.put_u16(self.partition.0);
         bytes.put_u8(self.kind);
         let n = if self.pin.is_some() { self.n | PINNED } else { self.n };
         bytes.put_u32(u32::from(n) << 24 | self.path);
         bytes.put_u64(self.number);
-        bytes.put_slice(bucket);
-        if let Some(pin) = self.pin {
-            bytes.put_u32(pin.0);
-        }
-        journal::entry(bytes.into())
+        let pin = self.pin.map(|pin| pin.0.to_be_bytes());
+        journal::entry(crate::storage::transient_bytes(&[
+            &fixed,
+            bucket,
+            pin.as_slice().as_flattened(),
+        ]))
     }
 
     fn take(bytes: &mut &[u8]) -> Option<JournalEntry> {

@@ -7,10 +7,10 @@
 use atoll_transport::memory_limit::MemoryShare;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quick_cache::{Weighter, sync::Cache};
+use quick_cache::Weighter;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::storage::causal_cache::CachedRowKey;
+use crate::storage::causal_cache::{CachedRowKey, RowKeyCache, row_key_cache};
 
 /// The memory of an entry, without its row key and value.
 const ENTRY_BYTES: usize = 128;
@@ -24,7 +24,7 @@ const ADMIT_EVERY: u8 = 4;
 
 /// Values by row key, each with the engine's damage count from before it was read.
 pub(super) struct RowCache {
-    rows: Cache<CachedRowKey, (u64, Bytes), RowWeigher>,
+    rows: RowKeyCache<(u64, Bytes), RowWeigher>,
     /// The lock of each group of rows, which also counts its misses.
     locks: [Mutex<u8>; 256],
 }
@@ -40,8 +40,7 @@ impl Weighter<CachedRowKey, (u64, Bytes)> for RowWeigher {
 
 impl Default for RowCache {
     fn default() -> Self {
-        let bytes_max = MemoryShare::RECORD_CACHE.bytes() as u64;
-        let rows = Cache::with_weighter(bytes_max as usize >> 10, bytes_max, RowWeigher);
+        let rows = row_key_cache(MemoryShare::RECORD_CACHE, 1 << 10, RowWeigher);
         RowCache { rows, locks: [const { Mutex::new(0) }; _] }
     }
 }
@@ -83,7 +82,9 @@ impl RowCache {
 
     fn set(&self, row: &[u8], damage_count: u64, value: Option<&Bytes>) {
         match value.filter(|value| value.len() <= VALUE_BYTES_MAX) {
-            Some(value) => self.rows.insert(row.into(), (damage_count, value.clone())),
+            Some(value) => {
+                self.rows.insert(CachedRowKey::from_slice(row), (damage_count, value.clone()))
+            }
             None => drop(self.rows.remove(row)),
         }
     }
