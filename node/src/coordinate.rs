@@ -40,6 +40,7 @@ pub(crate) mod feed;
 mod forward;
 pub(crate) mod get;
 pub(crate) mod hop_latencies;
+mod in_flight;
 pub(crate) mod list;
 mod local_write;
 pub(crate) mod many;

@@ -35,6 +35,8 @@ pub struct QuorumTally {
     slots: SmallVec<[(NodeId, SlotVotes); 4]>,
     requirements: QuorumRequirements,
     sloppy: bool,
+    /// The result of the votes so far, which callers check much more often than it changes.
+    outcome: QuorumOutcome,
 }
 
 impl QuorumTally {
@@ -45,13 +47,16 @@ impl QuorumTally {
         requirements: QuorumRequirements,
         sloppy: bool,
     ) -> QuorumTally {
-        QuorumTally {
+        let mut tally = QuorumTally {
             owners,
             clauses: requirements.clauses(owners),
             slots: SmallVec::new(),
             requirements,
             sloppy,
-        }
+            outcome: QuorumOutcome::Pending,
+        };
+        tally.update_outcome();
+        tally
     }
 
     /// Returns a tally without votes for writing back the result of this read. Each clause requires
@@ -69,6 +74,7 @@ impl QuorumTally {
             clause.owner_acks = overlapping(clause.owner_acks);
             clause.acks = overlapping(clause.acks).max(clause.owner_acks);
         }
+        tally.update_outcome();
         tally
     }
 
@@ -81,7 +87,7 @@ impl QuorumTally {
         if let Some(slot) = self.slot_mut(owner) {
             slot.owner = slot.owner.after(vote);
         }
-        self.outcome()
+        self.update_outcome()
     }
 
     /// Records the vote of the fallback for this owner. A refusal means that no other fallback will
@@ -92,21 +98,21 @@ impl QuorumTally {
         if let Some(slot) = self.slot_mut(owner) {
             slot.fallback = slot.fallback.after(vote);
         }
-        self.outcome()
+        self.update_outcome()
     }
 
     /// Returns the outcome: reached in every clause, failed in any, or pending.
     #[must_use]
     pub fn outcome(&self) -> QuorumOutcome {
-        let mut all_reached = true;
-        for clause in &self.clauses {
-            match self.outcome_in(clause) {
-                QuorumOutcome::Failed => return QuorumOutcome::Failed,
-                QuorumOutcome::Pending => all_reached = false,
-                QuorumOutcome::Reached => {}
-            }
-        }
-        if all_reached { QuorumOutcome::Reached } else { QuorumOutcome::Pending }
+        self.outcome
+    }
+
+    fn update_outcome(&mut self) -> QuorumOutcome {
+        let outcomes = self.clauses.iter().map(|clause| self.outcome_in(clause));
+        let worst =
+            outcomes.max_by_key(|it| (*it == QuorumOutcome::Failed, *it == QuorumOutcome::Pending));
+        self.outcome = worst.unwrap_or(QuorumOutcome::Reached);
+        self.outcome
     }
 
     /// Returns true if the outcome depends on further votes.
@@ -178,24 +184,22 @@ impl QuorumTally {
     /// Returns the outcome of one clause.
     #[must_use]
     pub fn outcome_in(&self, clause: &QuorumClause) -> QuorumOutcome {
-        let slots = || clause.owners.iter().map(|owner| self.slot(*owner));
-        let QuorumClause { acks, owner_acks: owners, durable, .. } = *clause;
-        let is_durable = |state| state == AckState::Durable;
-        let has = |needed: u8, predicate: &dyn Fn(&SlotVotes) -> bool| {
-            count(slots(), predicate) >= needed
+        let needed = [clause.acks, clause.owner_acks, clause.durable];
+        let (mut missing, mut unattainable) = (needed, needed);
+        let subtract = |counts: &mut [u8; 3], votes: [bool; 3]| {
+            *counts = std::array::from_fn(|at| counts[at].saturating_sub(votes[at].into()));
         };
-        if has(acks, &|slot| slot.any(AckState::acked))
-            && has(owners, &|slot| slot.owner.acked())
-            && has(durable, &|slot| slot.any(is_durable))
-        {
-            QuorumOutcome::Reached
-        } else if has(acks, &|slot| slot.any(AckState::may_ack))
-            && has(owners, &|slot| slot.owner.may_ack())
-            && has(durable, &|slot| slot.any(AckState::may_be_durable))
-        {
-            QuorumOutcome::Pending
-        } else {
-            QuorumOutcome::Failed
+        for slot in clause.owners.iter().map(|owner| self.slot(*owner)) {
+            let is_durable = slot.any(|state| state == AckState::Durable);
+            subtract(&mut missing, [slot.any(AckState::acked), slot.owner.acked(), is_durable]);
+            let (may_ack, may_be_durable) =
+                (slot.any(AckState::may_ack), slot.any(AckState::may_be_durable));
+            subtract(&mut unattainable, [may_ack, slot.owner.may_ack(), may_be_durable]);
+        }
+        match (missing, unattainable) {
+            ([0, 0, 0], _) => QuorumOutcome::Reached,
+            (_, [0, 0, 0]) => QuorumOutcome::Pending,
+            _ => QuorumOutcome::Failed,
         }
     }
 

@@ -13,13 +13,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_ring::NodeId;
-use atoll_transport::{BoxFuture, CallError};
+use atoll_transport::CallError;
 use atoll_wire::{
     AckLevel, Channel, Envelope, InternodeBatch, Reply, Request,
     frame::{EncodedFrame, encode_request},
     limits::{BATCH_BYTES_MAX, BATCH_MAX},
 };
-use futures_util::future::join_all;
+use futures_util::{FutureExt as _, future::join_all};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -92,12 +92,12 @@ impl Cluster {
         channel: Channel,
         envelope: Envelope,
         request: Request,
-    ) -> BoxFuture<Response> {
+    ) -> impl Future<Output = Response> + Send + use<> {
         if matches!(request, Request::Replicate(_) | Request::Relay(_)) {
             self.count_copy(node);
         }
         let Some(class) = BatchClass::for_request(&envelope, &request) else {
-            return self.send(node, channel, envelope, request);
+            return self.send(node, channel, envelope, request).left_future();
         };
         let to = (node, channel);
         let (reply_sender, reply_receiver) = oneshot::channel();
@@ -113,11 +113,8 @@ impl Cluster {
             let cluster = self.clone();
             self.tasks.spawn_in(Scope::Shared, async move { cluster.flush_batch(to, class).await });
         }
-        Box::pin(async move {
-            reply_receiver
-                .await
-                .unwrap_or_else(|_| Err(CallError::Lost("the node is stopping".into())))
-        })
+        let stopping = |_| Err(CallError::Lost("the node is stopping".into()));
+        reply_receiver.map(move |reply| reply.unwrap_or_else(stopping)).right_future()
     }
 
     async fn flush_batch(self: Arc<Self>, to: Destination, class: BatchClass) {

@@ -235,8 +235,8 @@ impl Cluster {
             Timeout::Hop => Some(deadline.min(self.clock.now() + HOP_TIMEOUT)),
         };
         let sent = match policy.is_batched {
-            true => self.send_batched(peer, policy.channel, envelope, request),
-            false => self.send(peer, policy.channel, envelope, request),
+            true => self.send_batched(peer, policy.channel, envelope, request).left_future(),
+            false => self.send(peer, policy.channel, envelope, request).right_future(),
         };
         async move {
             let (epoch, result) = {

@@ -41,14 +41,14 @@ use atoll_ring::{
     NodeId, PartitionOwners, Quorum, QuorumOutcome, QuorumOutcome as TallyOutcome, QuorumTally,
     ReplicaVote, View,
 };
-use atoll_transport::{BoxFuture, memory_limit::MemoryShare};
+use atoll_transport::memory_limit::MemoryShare;
 use atoll_wire::{
     ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, Receipt, RecoveryStatus,
     ReplicaOutcome, ReplicaReport, Reply, TraceEvent, WriteEffect, histogram,
     limits::{NO_STALENESS_BOUND, VALUE_BYTES_MAX},
 };
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use futures_util::stream::StreamExt as _;
 use query::sent_at;
 use reply::response;
 use tokio::{
@@ -58,7 +58,7 @@ use tokio::{
 
 use super::{
     Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, downgrade_time, fallbacks::Fallbacks,
-    replanning_exhausted,
+    in_flight::InFlight, replanning_exhausted,
 };
 use crate::{
     fast_paths,
@@ -312,7 +312,7 @@ struct QuorumRead {
     fallbacks: Fallbacks,
     /// Owners that did not respond and have no replacement yet.
     vacant_slots: VecDeque<NodeId>,
-    in_flight: FuturesUnordered<BoxFuture<(ReadTarget, FetchOutcome)>>,
+    in_flight: InFlight<(ReadTarget, FetchOutcome)>,
     distant: distant::DistantFetches,
     /// True if a read at a local level has queried the owners in other datacenters.
     has_left_datacenter: bool,

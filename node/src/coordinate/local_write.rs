@@ -101,6 +101,9 @@ impl PlannedWrite<'_> {
     pub(super) async fn reserve_counters(&self) -> Result<(), Failure> {
         let (lifecycle, partition) =
             (self.coordinator.replica.lifecycle.clone(), self.route.partition);
+        if lifecycle.incarnation_state().reservations.is_ready(partition) {
+            return Ok(());
+        }
         let mut ready =
             Box::pin(
                 async move { lifecycle.incarnation_state().reservations.ready(partition).await },

@@ -18,24 +18,20 @@ use atoll_ring::{
     NodeId, OwnerSet, Quorum, QuorumClause, QuorumOutcome as TallyOutcome, QuorumRequest,
     ReplicaVote,
 };
-use atoll_transport::BoxFuture;
 use atoll_wire::{
     AckLevel, DotParts, ErrorCode, Failure, Receipt, ReplicaOutcome, ReplicateRequest,
     ReturnedValue, TraceEvent, WriteEffect, WriteResponse,
     limits::{HEADER_BYTES_MAX, WRITE_TAIL_BYTES_MAX},
 };
 use bytes::Bytes;
-use futures_util::{
-    FutureExt as _,
-    future::OptionFuture,
-    stream::{FuturesUnordered, StreamExt as _},
-};
+use futures_util::{FutureExt as _, future::OptionFuture, stream::StreamExt as _};
 use smallvec::smallvec;
 use tokio::time::Instant;
 
 use super::{
     Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, STALE_VIEW_REASON,
     fallbacks::Fallbacks,
+    in_flight::InFlight,
     local_write::{LocalWrite, ReplicaSlot, local_ack},
     replanning_exhausted,
     response_tracker::{ResponseTracker, place_of, required_acks},
@@ -89,7 +85,7 @@ pub(super) struct Replication {
     fallbacks: Fallbacks,
     deltas: Deltas,
     state: Bytes,
-    steps: FuturesUnordered<BoxFuture<ReplicaResponse>>,
+    steps: InFlight<ReplicaResponse>,
     /// `None` if all owners are in this node's datacenter.
     remote: Option<Box<RemoteReplication>>,
     /// The replica slots for which an fsync was requested and is still expected.
@@ -173,7 +169,7 @@ impl Replication {
             fallbacks,
             state: deltas.encode(),
             deltas,
-            steps: FuturesUnordered::new(),
+            steps: InFlight::new(),
             remote: None,
             fsyncs: OwnerSet::new(),
             only_written: Vec::new(),

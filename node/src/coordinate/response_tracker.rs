@@ -1,7 +1,7 @@
 //! Tracks the responses to a write and builds its receipt, with one entry per owner followed by one
 //! per fallback.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use atoll_ring::{
     NodeId, PartitionOwners, Quorum, QuorumClause, QuorumOutcome as TallyOutcome, QuorumTally,
@@ -38,18 +38,15 @@ impl ResponseTracker {
         let local_slot = slot.owner(coordinator.cluster.id);
         let mut tracker =
             ResponseTracker::new(&coordinator.cluster, route, quorum, coordinator.clock.now());
-        let down = |owner: &NodeId| {
-            *owner != coordinator.cluster.id && coordinator.cluster.failure_detector.is_down(*owner)
-        };
-        let mut best_case = tracker.tally.clone();
-        let mut spare = fallbacks.clone();
-        for owner in tracker.owners().into_iter().filter(down) {
-            best_case.add(owner, ReplicaVote::Refused);
+        let down = tracker.reports.iter().filter(|report| report.outcome == ReplicaOutcome::Down);
+        let (mut best_case, mut spare) = (Cow::Borrowed(&tracker.tally), Cow::Borrowed(fallbacks));
+        for owner in down.map(|report| NodeId(report.node)) {
+            best_case.to_mut().add(owner, ReplicaVote::Refused);
             if owner != local_slot
                 && tracker.counts(owner)
-                && spare.next_for(&coordinator.cluster, owner).is_none()
+                && spare.to_mut().next_for(&coordinator.cluster, owner).is_none()
             {
-                best_case.add_fallback(owner, ReplicaVote::Refused);
+                best_case.to_mut().add_fallback(owner, ReplicaVote::Refused);
             }
         }
         if best_case.outcome() == TallyOutcome::Failed {
@@ -203,7 +200,7 @@ impl ResponseTracker {
     }
 
     /// Returns each owner once, in view order.
-    pub(crate) fn owners(&self) -> Vec<NodeId> {
+    pub(crate) fn owners(&self) -> atoll_ring::OwnerSet {
         let is_owner =
             |report: &&ReplicaReport| report.fallback_for.is_none_or(|owner| owner == report.node);
         let owners = self.reports.iter().filter(is_owner);

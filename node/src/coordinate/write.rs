@@ -177,7 +177,7 @@ pub(crate) async fn write(
         (false, false) => PendingWrite::from_request,
     };
     let outcome = match decode(request, &coordinator.replica, ctx) {
-        Ok(change) => try_write(&coordinator, change, ctx).await,
+        Ok(ref change) => try_write(&coordinator, change, ctx).await,
         Err(failure) => Err(failure),
     };
     match outcome {
@@ -213,7 +213,7 @@ pub(crate) async fn expire(coordinator: &Arc<Coordinator>, bucket: BucketId, key
         restored: None,
     };
     let ctx = RequestContext::background(bucket, coordinator.clock.now());
-    expired_by_ms.is_some() && try_write(coordinator, change, ctx).await.is_ok()
+    expired_by_ms.is_some() && try_write(coordinator, &change, ctx).await.is_ok()
 }
 
 enum WriteOutcome {
@@ -223,11 +223,11 @@ enum WriteOutcome {
 
 async fn try_write(
     coordinator: &Arc<Coordinator>,
-    change: PendingWrite,
+    change: &PendingWrite,
     ctx: RequestContext,
 ) -> Result<WriteOutcome, Failure> {
     for _ in 0..PLANS_MAX {
-        match try_planned(coordinator, &change, ctx).await {
+        match try_planned(coordinator, change, ctx).await {
             Err(failure)
                 if failure.code == ErrorCode::StaleView
                     && failure.effect == WriteEffect::NotApplied

@@ -122,6 +122,12 @@ impl CounterReservations {
         }
     }
 
+    /// Returns true if a counter is reserved, so that `ready` would not wait.
+    pub(crate) fn is_ready(&self, partition: Partition) -> bool {
+        let by_partition = self.by_partition.lock(partition.index());
+        by_partition.get(&partition).is_some_and(|reservation| reservation.remaining() > 0)
+    }
+
     /// Returns a watermark that covers the actor's past dots in a partition, and no future one.
     pub(crate) fn issued(&self, partition: Partition) -> GcWatermark {
         let mut dots = CausalContext::new();

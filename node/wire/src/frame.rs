@@ -208,10 +208,12 @@ pub(crate) fn encode(
     (first, body): &(impl Serialize, impl Serialize),
     tail: &Bytes,
 ) -> Result<EncodedFrame, FrameError> {
-    let mut out = Vec::with_capacity(192); // A `BytesMut` would be extended byte by byte.
-    out.resize(FIXED_BYTES, 0);
-    let out = parts::write(first, out).map_err(|_| FrameError::Header)?;
-    let mut out = postcard::to_extend(body, out).map_err(|_| FrameError::Header)?;
+    let mut out = atoll_antientropy::with_buffer(|buffer| {
+        buffer.resize(FIXED_BYTES, 0);
+        *buffer = postcard::to_extend(body, parts::write(first, std::mem::take(buffer))?)?;
+        Ok(buffer.clone()) // Without spare capacity, it becomes `Bytes` without an allocation.
+    })
+    .map_err(|_: postcard::Error| FrameError::Header)?;
     let header_length = out.len() - FIXED_BYTES;
     if header_length > HEADER_BYTES_MAX {
         return Err(FrameError::TooLong { length: header_length, cap: HEADER_BYTES_MAX });

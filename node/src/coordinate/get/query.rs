@@ -9,7 +9,7 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use atoll_antientropy::CausalContext;
 use atoll_ring::{NodeId, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote};
 use atoll_wire::{ReplicaOutcome, ReplicaReport, TraceEvent};
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use futures_util::stream::StreamExt as _;
 use tokio::time::Instant;
 
 use super::{
@@ -70,7 +70,7 @@ impl QuorumRead {
                 false => Fallbacks::none(),
             },
             vacant_slots: VecDeque::new(),
-            in_flight: FuturesUnordered::new(),
+            in_flight: super::InFlight::new(),
             distant: DistantFetches::default(),
             has_left_datacenter: false,
             responses: Vec::new(),
