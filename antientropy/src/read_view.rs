@@ -214,9 +214,14 @@ impl ReadValue {
             _ => 0,
         };
         let mut out = Vec::with_capacity(64 + value_bytes);
-        out.push(self.kind().number());
-        self.encode_into(&mut out);
+        self.append_to(&mut out);
         out
+    }
+
+    /// Appends the result of [`ReadValue::encode`].
+    pub fn append_to(&self, out: &mut Vec<u8>) {
+        out.push(self.kind().number());
+        self.encode_into(out);
     }
 
     fn encode_into(&self, out: &mut Vec<u8>) {

@@ -154,8 +154,8 @@ pub async fn read(
         page.receipt.downgraded |= !all && session.was_downgraded(); // an earlier, empty page
         let is_last = page.next.is_none() || (!all && !page.rows.is_empty());
         match format {
-            OutputFormat::Json if all => output::json_line(&rows::page(key, kind, &page)),
-            OutputFormat::Json if is_last => output::json(&rows::page(key, kind, &page)),
+            OutputFormat::Json if all => output::json_line(&rows::page(key, kind, &page, false)),
+            OutputFormat::Json if is_last => output::json(&rows::page(key, kind, &page, false)),
             _ => print_rows(&page, total == 0, format),
         }
         total += page.count;

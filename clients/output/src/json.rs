@@ -90,6 +90,10 @@ impl<F: Formatter> Formatter for SafeFormatter<F> {
         writer: &mut W,
         fragment: &str,
     ) -> io::Result<()> {
+        // Without an early exit, the compiler checks many bytes per instruction.
+        if fragment.bytes().fold(true, |all, byte| all & (b' '..=b'~').contains(&byte)) {
+            return writer.write_all(fragment.as_bytes());
+        }
         let mut rest = fragment;
         while let Some((at, c)) = rest.char_indices().find(|(_, c)| is_terminal_control(*c)) {
             writer.write_all(&rest.as_bytes()[..at])?;

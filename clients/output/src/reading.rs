@@ -12,8 +12,10 @@ use crate::{name::ByteName, object};
 /// Returns the JSON fields for a value.
 pub fn document(read_value: &ReadValue) -> Map<String, Value> {
     let (name, value) = match read_value {
-        ReadValue::Register(siblings) => ("values", siblings.iter().map(sibling).collect()),
-        ReadValue::Lww(value) => ("values", value.iter().map(sibling).collect()),
+        ReadValue::Register(siblings) => {
+            ("values", siblings.iter().map(|it| json!(sibling(it))).collect())
+        }
+        ReadValue::Lww(value) => ("values", value.iter().map(|it| json!(sibling(it))).collect()),
         ReadValue::Counter(value) => ("value", number(*value)),
         ReadValue::Set(elements) => ("elements", elements.iter().map(name_document).collect()),
         ReadValue::Flag(on) => ("on", json!(on)),
@@ -48,14 +50,14 @@ fn number(value: i128) -> Value {
     }
 }
 
-fn sibling(sibling: &Sibling) -> Value {
-    json!(object! {
+pub(crate) fn sibling(sibling: &Sibling) -> impl serde::Serialize {
+    object! {
         ?text: std::str::from_utf8(&sibling.value).ok(),
         base64: BASE64.encode(&sibling.value),
         dot: sibling.dot.to_string(),
         written: format_timestamp(sibling.written_ms),
         ?expires: sibling.expires_ms.map(format_timestamp),
-    })
+    }
 }
 
 /// Returns a `base64` field for the bytes, and a `text` field if they are valid UTF-8.

@@ -1,19 +1,20 @@
 //! Documents for requests on several rows of one key.
 
-use atoll_client::{BatchReply, Kind, RangePage, RowValue};
+use atoll_client::{BatchReply, Kind, RangePage, ReadValue, RowValue};
 use bytes::Bytes;
 use data_encoding::BASE64;
 use serde::Serialize;
 
 use crate::{key::page_text, name::ByteName, object, options::context_text, reading, receipt};
 
-/// Builds the `atoll.range/v1` document for one page. `kind` is the kind of the bucket.
-pub fn page(key: &ByteName, kind: Kind, page: &RangePage) -> impl Serialize {
+/// Builds the `atoll.range/v1` document for one page. `kind` is the kind of the bucket. In a
+/// compact page, a row with exactly one value has only that value, as either `text` or `base64`.
+pub fn page(key: &ByteName, kind: Kind, page: &RangePage, is_compact: bool) -> impl Serialize {
     object! {
         schema: "atoll.range/v1",
         key,
         kind: kind.as_str(),
-        rows: page.rows.iter().map(row).collect::<Vec<_>>(),
+        rows: page.rows.iter().map(|it| row(it, is_compact)).collect::<Vec<_>>(),
         // null on the last page
         next: page.next.as_ref().map(page_text),
         scanned: page.scanned,
@@ -21,15 +22,27 @@ pub fn page(key: &ByteName, kind: Kind, page: &RangePage) -> impl Serialize {
     }
 }
 
-fn row(row: &RowValue) -> impl Serialize + use<> {
-    let found = row.value.as_ref().map(reading::document).unwrap_or_default();
+fn row(row: &RowValue, is_compact: bool) -> impl Serialize {
+    // These kinds are serialized directly, because a tree of JSON values costs more than the read.
+    let siblings = match &row.value {
+        Some(ReadValue::Register(siblings)) => Some(&siblings[..]),
+        Some(ReadValue::Lww(latest)) => Some(latest.as_slice()),
+        _ => None,
+    };
+    let single = row.bytes().filter(|_| is_compact && siblings.is_none_or(|all| all.len() == 1));
+    let text = single.and_then(|bytes| str::from_utf8(bytes).ok());
+    let full = row.value.as_ref().filter(|_| single.is_none());
+    let other_kind = full.filter(|_| siblings.is_none()).map(reading::document);
     object! {
         sort: ByteName::from(&row.sort_key),
         sort_base64: BASE64.encode(&row.sort_key),
-        ?kind: row.value.as_ref().map(|value| value.kind().as_str()),
-        ..found,
+        ?text: text,
+        ?base64: single.filter(|_| text.is_none()).map(|bytes| BASE64.encode(bytes)),
+        ?kind: full.map(|value| value.kind().as_str()),
+        ?values: full.and(siblings).map(|all| Vec::from_iter(all.iter().map(reading::sibling))),
+        ..other_kind,
         ?expires: row.expires_ms.map(reading::format_timestamp),
-        ?context: row.context.as_ref().map(context_text),
+        ?context: row.context.as_ref().filter(|_| !is_compact).map(context_text),
     }
 }
 

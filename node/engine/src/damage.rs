@@ -145,7 +145,9 @@ pub(crate) fn resolve(core: &EngineCore, ids: &BTreeSet<u64>) -> EngineResult<()
         let from = Bound::Included(&hole.first[..]);
         let mut rows = EngineRows::new(revealed, &[], from, ScanOptions::default());
         let rows = std::iter::from_fn(|| rows.next_stored()).flatten();
-        let rows = rows.take_while(|(key, _)| hole.covers(key));
+        let rows = rows.take_while(|(key, ..)| hole.covers(key));
+        let rows =
+            rows.filter_map(|(key, _, pointer)| Some((key, StoredValue::Separated(pointer?))));
         let obsolete =
             rows.filter(|(_, stored)| is_dropped(stored)).map(|(key, _)| RowKey::new(&key[..]));
         // A newer row in another hole, or in a table between the two, takes precedence.

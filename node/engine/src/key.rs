@@ -177,15 +177,25 @@ impl<'a> EncodedValue<'a> {
         (bytes, if self.tag() == 1 { bytes + u64::from(self.field(2)) } else { 0 })
     }
 
+    /// Returns the location of a separated value.
+    pub fn pointer(self) -> Option<ValuePointer> {
+        (self.tag() == 1).then(|| {
+            let [segment, offset, length, checksum] = [0, 1, 2, 3].map(|at| self.field(at));
+            let head = *self.0.last_chunk().expect("a pointer ends with the head");
+            ValuePointer { segment, offset, length, checksum, head }
+        })
+    }
+
+    /// Returns a value that is not separated.
+    pub fn inline(self) -> &'a [u8] {
+        &self.0[2..]
+    }
+
     pub fn decode(self) -> StoredValue {
-        match self.tag() {
-            0 => StoredValue::Tombstone,
-            1 => {
-                let [segment, offset, length, checksum] = [0, 1, 2, 3].map(|at| self.field(at));
-                let head = *self.0.last_chunk().expect("a pointer ends with the head");
-                StoredValue::Separated(ValuePointer { segment, offset, length, checksum, head })
-            }
-            _ => StoredValue::Inline(self.0[2..].into()),
+        match self.pointer() {
+            Some(pointer) => StoredValue::Separated(pointer),
+            None if self.is_tombstone() => StoredValue::Tombstone,
+            None => StoredValue::Inline(self.inline().into()),
         }
     }
 }

@@ -5,18 +5,24 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use crate::{
     EngineResult,
     files::{ReadFailure, ReadMode},
     filter::key_hash,
-    key::{KeySpan, StoredValue},
+    key::{KeySpan, StoredValue, ValuePointer},
     merge::RowMerge,
     ranges::TableSlice,
     table::TableReader,
     version::EngineVersion,
 };
+
+/// Consecutive rows share an allocation of this size, which one retained row keeps in memory.
+const BUFFER_BYTES: usize = 1 << 10;
+
+/// A key, its value or the head of a separated one, and the location of a separated value.
+type StoredRow = (Bytes, Bytes, Option<ValuePointer>);
 
 /// The options of [`Engine::scan`](crate::Engine::scan).
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,6 +54,8 @@ pub struct EngineRows {
     examined: usize,
     stopped_at: Option<Bytes>,
     would_block: bool,
+    /// The buffer of which the next keys and short values are slices.
+    buffer: BytesMut,
     /// The IDs of the holes returned so far. A hole may extend over several key ranges.
     reported: Vec<u64>,
 }
@@ -67,7 +75,7 @@ impl EngineRows {
             Bound::Included(key) => whole.intersect(&KeySpan::new(key, None)),
         };
         let (prefix, ranges) = (whole.start, version.ranges_in(&span));
-        let (merge, examined, stopped_at, would_block, reported) = Default::default();
+        let (merge, examined, stopped_at, would_block, buffer, reported) = Default::default();
         EngineRows {
             version,
             options,
@@ -78,6 +86,7 @@ impl EngineRows {
             examined,
             stopped_at,
             would_block,
+            buffer,
             reported,
         }
     }
@@ -126,7 +135,7 @@ impl EngineRows {
     }
 
     /// Returns the next row that is not a tombstone, without reading a separated value.
-    pub(crate) fn next_stored(&mut self) -> Option<Result<(Bytes, StoredValue), ReadFailure>> {
+    pub(crate) fn next_stored(&mut self) -> Option<Result<StoredRow, ReadFailure>> {
         let ScanOptions { is_reverse, examined_max, .. } = self.options;
         while self.stopped_at.is_none() && !self.would_block {
             let Some((index, merge)) = &mut self.merge else {
@@ -152,7 +161,15 @@ impl EngineRows {
                         self.stopped_at = Some(Bytes::copy_from_slice(row.key));
                     }
                     if !row.value.is_tombstone() && !row.is_hidden {
-                        return Some(Ok((Bytes::copy_from_slice(row.key), row.value.decode())));
+                        let (pointer, buffer) = (row.value.pointer(), &mut self.buffer);
+                        let value = pointer.as_ref().map_or(row.value.inline(), |it| &it.head);
+                        if buffer.capacity() < row.key.len() + value.len() {
+                            *buffer = BytesMut::with_capacity(BUFFER_BYTES);
+                        }
+                        buffer.extend_from_slice(row.key);
+                        buffer.extend_from_slice(value);
+                        let mut bytes = buffer.split().freeze();
+                        return Some(Ok((bytes.split_to(row.key.len()), bytes, pointer)));
                     }
                     if row.is_in_table {
                         let skipped = &self.version.ranges[*index].skipped_rows;
@@ -169,16 +186,16 @@ impl Iterator for EngineRows {
     type Item = EngineResult<(Bytes, Bytes)>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let row = self.next_stored()?.and_then(|(key, stored)| match stored {
-            StoredValue::Separated(pointer) if self.options.heads_only => {
-                Ok((key, Bytes::copy_from_slice(&pointer.head)))
-            }
-            stored => {
-                let value = match self.options.cached_only {
-                    true => self.version.cached_value(stored)?,
-                    false => self.version.value(&key, stored).map_err(ReadFailure::Damaged)?,
-                };
-                Ok((key, value.expect("tombstones are skipped")))
+        let row = self.next_stored()?.and_then(|(key, value, pointer)| {
+            match pointer.filter(|_| !self.options.heads_only).map(StoredValue::Separated) {
+                None => Ok((key, value)),
+                Some(stored) => {
+                    let value = match self.options.cached_only {
+                        true => self.version.cached_value(stored)?,
+                        false => self.version.value(&key, stored).map_err(ReadFailure::Damaged)?,
+                    };
+                    Ok((key, value.expect("tombstones are skipped")))
+                }
             }
         });
         self.would_block = matches!(row, Err(ReadFailure::WouldBlock));

@@ -11,12 +11,14 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
 };
 
-use atoll_antientropy::{CrdtState, Dot, GcWatermark, Kind, ReadValue, WatermarkedState};
+use atoll_antientropy::{
+    CrdtState, Dot, GcWatermark, Kind, ReadValue, WatermarkedState, with_buffer,
+};
 use atoll_paxos::Ballot;
 use atoll_ring::{ConsistencyLevel, NodeId, Quorum, QuorumRequest};
 use atoll_wire::{
@@ -291,6 +293,9 @@ impl RangeRead<'_> {
         let mut repairs = Repairs::default();
         let all = round.rows(remaining);
         let mut unread = &all[..];
+        let sizes =
+            round.local_rows.iter().take(limit).map(|row| row.position.len() + row.state.len());
+        page.rows.reserve(sizes.sum::<usize>() * 5 / 4);
         page.end = round.frontier.clone();
         'rows: while !unread.is_empty() {
             let count = (limit - page.count).min(RESOLVE_ROWS_MAX).min(unread.len());
@@ -365,14 +370,17 @@ impl Page {
         if request.snapshot && row.revision > 0 && !is_ignored {
             self.revisions.push((Bytes::copy_from_slice(position), row.revision));
         }
-        let Some(mut shown) = row.shown else { return };
+        let Some(shown) = row.shown else { return };
         self.count += 1;
         if request.content != RangeContent::Count {
-            self.bytes += shown.sort_key.len() + shown.context.len() + shown.reading.len();
-            if request.content == RangeContent::BeforeRemoval && row.revision == 0 {
-                shown.reading.clear();
-            }
-            self.rows = shown.encode_into(std::mem::take(&mut self.rows));
+            with_buffer(|reading| {
+                row.value.iter().for_each(|value| value.append_to(reading));
+                self.bytes += shown.sort_key.len() + shown.context.len() + reading.len();
+                if request.content == RangeContent::BeforeRemoval && row.revision == 0 {
+                    reading.clear();
+                }
+                self.rows = shown.encode_with(reading, std::mem::take(&mut self.rows));
+            });
         }
     }
 }
@@ -455,6 +463,8 @@ impl Repairs {
 struct ResolvedRow {
     /// The row, if it belongs in the page.
     shown: Option<RangeRow>,
+    /// Its value, if that was requested.
+    value: Option<ReadValue>,
     /// The revision of a strong row, also if it is deleted; otherwise 0.
     revision: u64,
 }
@@ -476,7 +486,7 @@ impl RangeRead<'_> {
             resolved.push(known.unwrap_or_default());
         }
         for (index, state) in join_all(gets).await {
-            resolved[index] = self.present(rows[index].position, &state?)?;
+            resolved[index] = self.present(rows[index].position, &state?, &OnceLock::new())?;
         }
         Ok(resolved)
     }
@@ -490,7 +500,9 @@ impl RangeRead<'_> {
     ) -> Result<Option<ResolvedRow>, Failure> {
         if self.route.kind == Kind::Strong {
             let record = self.chosen_record(row)?;
-            return record.map(|record| self.present(row.position, &record.0)).transpose();
+            return record
+                .map(|record| self.present(row.position, &record.0, &round.strong_context))
+                .transpose();
         }
         let is_blocking = self.request.repair == ReadRepairMode::Blocking;
         if is_blocking && self.quorum.r() <= self.quorum.replicas() / 2 {
@@ -500,8 +512,10 @@ impl RangeRead<'_> {
             Some(copy) if round.has_states => self.decode(copy)?,
             Some(copy) => {
                 let shown = || RangeRow { sort_key: row.position.clone(), ..RangeRow::default() };
-                let resolve =
-                    |has_value: bool| ResolvedRow { shown: has_value.then(shown), revision: 0 };
+                let resolve = |has_value: bool| ResolvedRow {
+                    shown: has_value.then(shown),
+                    ..Default::default()
+                };
                 return Ok(copy.has_value.map(resolve));
             }
             None if is_blocking || self.request.by_value || !round.has_states => return Ok(None),
@@ -514,7 +528,7 @@ impl RangeRead<'_> {
                 joined.state
             }
         };
-        self.present(row.position, &state).map(Some)
+        self.present(row.position, &state, &round.strong_context).map(Some)
     }
 
     fn decode(&self, copy: &OwnerRow) -> Result<CrdtState, Failure> {
@@ -588,7 +602,12 @@ impl RangeRead<'_> {
     }
 
     /// Converts the state of a row to the content that the client has requested.
-    fn present(&self, position: &Bytes, state: &CrdtState) -> Result<ResolvedRow, Failure> {
+    fn present(
+        &self,
+        position: &Bytes,
+        state: &CrdtState,
+        strong_context: &OnceLock<Bytes>,
+    ) -> Result<ResolvedRow, Failure> {
         let (cluster, is_strong) = (&self.coordinator.cluster, self.route.kind == Kind::Strong);
         // Only a Paxos round expires a strong value.
         let now_ms = if is_strong { 0 } else { cluster.time.for_state(state)? };
@@ -605,21 +624,30 @@ impl RangeRead<'_> {
         } else {
             has_value
         };
+        let needs_value =
+            !matches!(self.request.content, RangeContent::Count | RangeContent::SortKeys);
         let shown = is_shown.then(|| {
-            if matches!(self.request.content, RangeContent::Count | RangeContent::SortKeys) {
+            if !needs_value {
                 return RangeRow { sort_key, ..RangeRow::default() };
             }
             let (context, expires_ms) = if is_strong {
-                (self.coordinator.replica.paxos.seal(cluster), None)
+                (
+                    strong_context
+                        .get_or_init(|| self.coordinator.replica.paxos.seal(cluster))
+                        .clone(),
+                    None,
+                )
+            } else if self.request.content == RangeContent::ValuesWithoutContexts {
+                (Bytes::new(), state.expires_ms(now_ms))
             } else {
-                let live: Vec<Dot> = state.values().map(|(dot, _)| dot.clone()).collect();
+                let live: SmallVec<[Dot; 2]> = state.values().map(|(dot, _)| dot.clone()).collect();
                 let context =
                     self.row_route(&sort_key).seal_context(cluster, state.context(), &live);
                 (context, state.expires_ms(now_ms))
             };
-            RangeRow { sort_key, context, expires_ms, reading: value.encode().into() }
+            RangeRow { sort_key, context, expires_ms, reading: Bytes::new() }
         });
-        Ok(ResolvedRow { shown, revision })
+        Ok(ResolvedRow { shown, value: needs_value.then_some(value), revision })
     }
 }
 
@@ -640,6 +668,8 @@ struct Round {
     reports: Vec<ReplicaReport>,
     /// True if the pages, or the get of one of their rows, do not meet the level.
     is_downgraded: AtomicBool,
+    /// The context of the strong rows that need no get.
+    strong_context: OnceLock<Bytes>,
 }
 
 /// The owners' copies of one row, in the order of [`Round::pages`].
@@ -672,7 +702,8 @@ impl Round {
             true => self.local_rows.iter().peekable(),
             false => page.rows.iter().peekable(),
         });
-        let (mut lists, mut rows) = (lists.collect::<Vec<_>>(), Vec::new());
+        let (mut lists, mut rows) =
+            (lists.collect::<Vec<_>>(), Vec::with_capacity(self.local_rows.len()));
         loop {
             let heads = lists.iter_mut().filter_map(|list| list.peek().map(|&row| &row.position));
             let next = if intervals.reverse { heads.max() } else { heads.min() };
@@ -803,6 +834,7 @@ impl RangeRead<'_> {
             has_states: scan.with_states,
             reports,
             is_downgraded: is_downgraded.into(),
+            strong_context: OnceLock::new(),
         })
     }
 

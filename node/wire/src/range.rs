@@ -69,6 +69,8 @@ pub enum RangeContent {
     /// The sort keys and contexts, or the strong rows, that a range delete needs. The quorum is
     /// that of the delete, and the read overlaps every write that was acknowledged at its `w`.
     BeforeRemoval,
+    /// Like `Values`, without the context tokens, each of which costs the coordinator a MAC.
+    ValuesWithoutContexts,
 }
 
 impl RangeRequest {
@@ -140,11 +142,16 @@ pub struct RangeRow {
 impl RangeRow {
     /// Appends the row to a tail.
     pub fn encode_into(&self, out: Vec<u8>) -> Vec<u8> {
+        self.encode_with(&self.reading, out)
+    }
+
+    /// Appends the row to a tail, with an encoded value that need not be allocated for it.
+    pub fn encode_with(&self, reading: &[u8], out: Vec<u8>) -> Vec<u8> {
         Writer(out)
             .part(self.expires_ms)
             .bytes(&self.sort_key)
             .bytes(&self.context)
-            .bytes(&self.reading)
+            .bytes(reading)
             .0
     }
 

@@ -109,6 +109,7 @@ pub(crate) struct RangeQuery {
     pub(crate) reverse: bool,
     pub(crate) count: bool,
     pub(crate) keys_only: bool,
+    pub(crate) compact: bool,
     pub(crate) by_value: bool,
     pub(crate) snapshot: bool,
     pub(crate) all: bool,
@@ -216,6 +217,11 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
     parameter("to", ParameterFormat::Text, "Upper bound of the range, exclusive."),
     parameter("reverse", ParameterFormat::Flag, "Return the rows in descending order."),
     parameter("count", ParameterFormat::Flag, "Count the rows instead of returning them."),
+    parameter(
+        "compact",
+        ParameterFormat::Flag,
+        "Omit the contexts, and return a row's only value as just `text` or `base64`.",
+    ),
     parameter("keys-only", ParameterFormat::Flag, "Return only the sort keys."),
     parameter(
         "by",
@@ -342,6 +348,7 @@ impl Query {
             "sort64" => self.sort = Some(base64url(text)?),
             "reverse" => self.range.reverse = parse_flag(text)?,
             "count" => self.range.count = parse_flag(text)?,
+            "compact" => self.range.compact = parse_flag(text)?,
             "keys-only" => self.range.keys_only = parse_flag(text)?,
             "snapshot" => self.range.snapshot = parse_flag(text)?,
             "all" => self.range.all = parse_flag(text)?,

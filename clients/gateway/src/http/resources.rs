@@ -264,7 +264,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
             QUORUM,
             KEY,
             RANGE,
-            &["limit", "reverse", "count", "keys-only", "by", "snapshot"],
+            &["limit", "reverse", "count", "keys-only", "compact", "by", "snapshot"],
             &["repair", "max-staleness", "downgrade-after", "trace"],
         ],
         headers: &[],

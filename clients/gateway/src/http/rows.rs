@@ -64,7 +64,9 @@ pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProbl
             &rows::counted(&key, count, page.next.as_ref(), page.receipt.downgraded),
             receipt::for_read(&page.receipt),
         ),
-        false => document(&rows::page(&key, public_kind(request.bucket()), &page)),
+        false => {
+            document(&rows::page(&key, public_kind(request.bucket()), &page, query.range.compact))
+        }
     };
     add_receipt_headers(response.headers_mut(), &page.receipt);
     Ok(response)
@@ -133,6 +135,7 @@ fn selected_range(request: &GatewayRequest) -> Result<Range, RequestError> {
     let content = match (flags.count, flags.keys_only) {
         (true, _) => RangeContent::Count,
         (false, true) => RangeContent::SortKeys,
+        (false, false) if flags.compact => RangeContent::ValuesWithoutContexts,
         (false, false) => RangeContent::Values,
     };
     let mut range = Range::from_arguments(flags.from.clone(), flags.to.clone(), prefix)?
