@@ -44,6 +44,13 @@ impl CrdtState {
         first_expiry.map_or(Lifetime::Alive, Lifetime::Expires)
     }
 
+    /// Returns true if a read has the same result at any time.
+    pub fn never_expires(&self) -> bool {
+        !matches!(self.lifetime(), Lifetime::Expires(_))
+            && self.expires_ms(0).is_none()
+            && (self.kind() != crate::Kind::Map || self.read(0) == self.read(u64::MAX))
+    }
+
     /// Returns the lowest watermark at which this tombstone can be removed, or `None` for any other
     /// [`Lifetime`].
     pub fn watermark_to_collect(&self) -> Option<GcWatermark> {

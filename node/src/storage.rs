@@ -36,6 +36,7 @@ pub mod mark;
 pub mod memory;
 pub mod meta;
 pub mod record;
+pub(crate) mod reply_cache;
 pub mod rows;
 mod scan;
 pub mod summary;

@@ -50,7 +50,7 @@ use atoll_wire::{
 use bytes::Bytes;
 use futures_util::stream::StreamExt as _;
 use query::sent_at;
-use reply::response;
+use reply::present;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
@@ -64,10 +64,14 @@ use crate::{
     fast_paths,
     mutation::{self, Mutation},
     replica::{
-        self, KeyState, fence, route::KeyRoute, strong::is_strong, watermarks::KeyWatermark,
+        self, KeyState, fence,
+        route::KeyRoute,
+        strong::is_strong,
+        trust::{Purpose, Rows},
+        watermarks::KeyWatermark,
     },
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, hedge, micros, peer_latency::Hop},
-    storage::record::StoredRecord,
+    storage::{record::StoredRecord, reply_cache::CachedReply},
     strong,
 };
 mod bounded;
@@ -784,10 +788,7 @@ fn read_alone(
         return None;
     }
     let started_at = coordinator.clock.now();
-    let read = || read_local(coordinator, route, ReadTarget::Owner(me), false);
-    let Ok((FetchOutcome::State(_), local)) = coordinator.replica.disk.try_step(read) else {
-        return None;
-    };
+    let (CachedReply { context, reading }, expires_ms) = local_reply(coordinator, route)?;
     let elapsed = micros(started_at, record_local_read(coordinator, ctx, started_at));
     coordinator.traces.record(ctx, TraceEvent::Decided);
     let report = |owner: &NodeId| {
@@ -799,8 +800,26 @@ fn read_alone(
     };
     let receipt =
         Receipt::for_read(&route.view, owners, quorum, me, list.iter().map(report).collect());
+    Some(ReadResponse { context, receipt, expires_ms, reading })
+}
+
+/// Returns what a get shows of the local record, and its expiry time, if it is cached and verified.
+fn local_reply(coordinator: &Coordinator, route: &KeyRoute) -> Option<(CachedReply, Option<u64>)> {
+    let (replica, row) = (&coordinator.replica, &route.row);
+    if let Some(cached) = replica.disk.cached_reply(row)
+        && fence::check_local_plan(&coordinator.cluster, route.partition, route.epoch()).is_ok()
+        && replica.trust.status(Rows::Key(row), Purpose::Read) == RecoveryStatus::Verified
+    {
+        return Some((cached, None));
+    }
+    let read = || read_local(coordinator, route, ReadTarget::Owner(route.local_id), false);
+    let Ok((FetchOutcome::State(_), local)) = replica.disk.try_step(read) else { return None };
     let state = local.map_or_else(|| CrdtState::unknown(route.kind), |local| local.state);
-    response(coordinator, route, &state, &options.required_context, receipt).ok()
+    let (reply, expires_ms) = present(coordinator, route, &state, &CausalContext::new()).ok()?;
+    if !state.is_unknown() && state.never_expires() {
+        replica.disk.cache_reply(row, reply.clone());
+    }
+    Some((reply, expires_ms))
 }
 
 /// Records the end of a local read and returns its time.

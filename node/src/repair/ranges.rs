@@ -115,7 +115,7 @@ async fn verify_range(
     range: &DamagedRange,
 ) -> Result<(), StoreError> {
     threads::wait_for_steps(); // A running step may cache a record that it read before the loss.
-    replica.disk.clear_causal_cache();
+    replica.disk.clear_caches();
     let (prefix, promise) = (partition.0.to_be_bytes(), owner::promise_bound(replica, partition));
     // Digests are in token order, so those of the range may be anywhere in the partition.
     for (space, mut after) in

@@ -41,7 +41,9 @@ use super::{
     guard::GuardedStore,
     journal::{self, JournalHead, TreeJournal},
     mark::{self, DurableMark},
-    meta, rows,
+    meta,
+    reply_cache::{CachedReply, ReplyCache},
+    rows,
 };
 use crate::{
     fast_paths,
@@ -82,6 +84,7 @@ pub struct CommitQueue {
     is_closed: AtomicBool,
     lost: Option<String>,
     causal_cache: CausalCache,
+    reply_cache: ReplyCache,
     turns: RowTurns,
     /// The buckets with a change feed, whose records are prefetched together with their stamps.
     pub(crate) feeds: ReadMostly<BTreeSet<BucketId>>,
@@ -250,8 +253,11 @@ impl CommitQueue {
         });
         let (queue, causal_cache) =
             (Mutex::new(Some(BatchSender::new(sender))), CausalCache::default());
-        let (is_closed, turns, feeds) = Default::default();
-        Ok((CommitQueue { shared, queue, is_closed, lost, causal_cache, turns, feeds }, receiver))
+        let (is_closed, reply_cache, turns, feeds) = Default::default();
+        Ok((
+            CommitQueue { shared, queue, is_closed, lost, causal_cache, reply_cache, turns, feeds },
+            receiver,
+        ))
     }
 
     /// Returns the value of a row, including queued writes. A row that is not cached abandons a
@@ -329,6 +335,7 @@ impl CommitQueue {
         let summarized = summarized.filter(|_| fast_paths::are_on());
         let records = writes.iter().filter(|write| write.space == Keyspace::Data);
         for record in records.filter(|_| !mutation::is_on(Mutation::StaleCausalCache)) {
+            self.reply_cache.replies.remove(&record.row[..]);
             if summarized.as_ref().is_none_or(|(row, _)| **row != record.row) {
                 self.causal_cache.remove(&record.row);
             }
@@ -369,9 +376,21 @@ impl CommitQueue {
         self.causal_cache.digest(row)
     }
 
-    /// Clears the causal cache, because records may have changed without being written.
-    pub(crate) fn clear_causal_cache(&self) {
+    /// Returns the cached reply to a get of a record.
+    pub(crate) fn cached_reply(&self, row: &[u8]) -> Option<CachedReply> {
+        scope_of(Keyspace::Data, row).assert_held();
+        self.reply_cache.replies.get(row)
+    }
+
+    /// Offers the reply for a record that was read in this step to the cache.
+    pub(crate) fn cache_reply(&self, row: &[u8], reply: CachedReply) {
+        self.reply_cache.offer(row, reply);
+    }
+
+    /// Clears the causal and reply caches, because records may have changed without being written.
+    pub(crate) fn clear_caches(&self) {
         self.causal_cache.clear();
+        self.reply_cache.replies.clear();
     }
 
     /// Returns the journal of changes to the Merkle trees.

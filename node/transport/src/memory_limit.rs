@@ -82,6 +82,8 @@ impl MemoryShare {
     pub const INDEX_CACHE: MemoryShare = MemoryShare::new(8, 64 << 10);
     /// The cache of records.
     pub const RECORD_CACHE: MemoryShare = MemoryShare::new(32, 32);
+    /// The cache of the replies to gets that one replica answers.
+    pub const REPLY_CACHE: MemoryShare = MemoryShare::new(32, 32);
     /// The cache of causal contexts.
     pub const CAUSAL_CACHE: MemoryShare = MemoryShare::new(64, 16);
     /// The writes that wait for the disk.

@@ -15,16 +15,16 @@ use super::{QuorumRead, ReadTarget, encoded};
 use crate::{
     coordinate::{Coordinator, STALE_VIEW_REASON, response_tracker::JOINT_QUORUM_SUFFIX},
     replica::route::KeyRoute,
+    storage::reply_cache::CachedReply,
 };
 
-/// Builds the response that shows a state to a session that has observed `required`.
-pub(super) fn response(
+/// Returns what a state shows to a session that has observed `required`, and its expiry time.
+pub(super) fn present(
     coordinator: &Coordinator,
     route: &KeyRoute,
     state: &CrdtState,
     required: &CausalContext,
-    receipt: Receipt,
-) -> Result<ReadResponse, Failure> {
+) -> Result<(CachedReply, Option<u64>), Failure> {
     let now_ms = coordinator.cluster.time.for_state(state)?;
     let live_dots: SmallVec<[Dot; 2]> = state.values().map(|(dot, _)| dot.clone()).collect();
     // Keep garbage-collected events in the session's context, as one interval per actor.
@@ -33,12 +33,9 @@ pub(super) fn response(
         let collected = GcWatermark::covering(&required.without(&context));
         context.to_mut().join(collected.context());
     }
-    Ok(ReadResponse {
-        context: route.seal_context(&coordinator.cluster, &context, &live_dots),
-        receipt,
-        expires_ms: state.expires_ms(now_ms),
-        reading: state.read(now_ms).encode().into(),
-    })
+    let context = route.seal_context(&coordinator.cluster, &context, &live_dots);
+    let reading = state.read(now_ms).encode().into();
+    Ok((CachedReply { context, reading }, state.expires_ms(now_ms)))
 }
 
 impl QuorumRead {
@@ -104,7 +101,7 @@ impl QuorumRead {
         };
 
         let required = &self.options.required_context;
-        let response = response(&self.coordinator, &self.route, &joined.state, required, receipt);
+        let presented = present(&self.coordinator, &self.route, &joined.state, required);
         if let Some(permit) = permit {
             let coordinator = self.coordinator.clone();
             coordinator.tasks.spawn_for_request(
@@ -116,7 +113,8 @@ impl QuorumRead {
                 },
             );
         }
-        response
+        let (CachedReply { context, reading }, expires_ms) = presented?;
+        Ok(ReadResponse { context, receipt, expires_ms, reading })
     }
 
     /// Returns the join of all responses. Identical responses are decoded only once.

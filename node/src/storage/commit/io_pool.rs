@@ -273,6 +273,6 @@ impl CommitQueue {
     pub fn simulate_cold_reads(&self, settings: ColdReads) {
         let empty = || SimulatedCache { settings, cached_until: HashMap::new() };
         *self.shared.pool.simulated.get_or_init(|| Mutex::new(empty())).lock() = empty();
-        self.clear_causal_cache();
+        self.clear_caches();
     }
 }
