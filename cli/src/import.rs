@@ -11,6 +11,7 @@ use std::{
     io::Read,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use atoll_client::{
@@ -32,6 +33,10 @@ use crate::{
     pipeline::{LineReader, Pipeline, PipelineItem, unblocked},
     transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress},
 };
+
+/// Checking that the bucket is empty scans every partition, which pays only for a large input.
+const EMPTY_CHECK_BYTES_MIN: u64 = 1 << 20;
+const EMPTY_CHECK_TIME: Duration = Duration::from_secs(3);
 
 /// Load an export into a bucket.
 ///
@@ -109,6 +114,9 @@ pub async fn run(args: ImportArgs, cx: &Context) -> CliResult<Report> {
     let lines = LineReader::new(input, LINE_BYTES_MAX);
     let (lines, parser, header) = unblocked(|| read_header(lines)).await.map_err(untouched)?;
     let bulk = args.open_target(client, &header).await?;
+    if input_bytes.is_none_or(|bytes| bytes >= EMPTY_CHECK_BYTES_MIN) {
+        let _ = tokio::time::timeout(EMPTY_CHECK_TIME, bulk.skip_reads_if_empty()).await;
+    }
     let (id, definition) = bulk.bucket();
     let identity = format!("{header:?} {:?} {id}", bulk.client().view().cluster());
     let mut position_file = PositionFile::new(&identity);

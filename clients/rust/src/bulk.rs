@@ -6,20 +6,25 @@
 
 mod backoff;
 mod plan;
+mod seen_keys;
 
 use std::sync::{
     Arc,
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use atoll_antientropy::{Digest, FieldChange, Increment, Kind, Operation, ReadValue};
+use atoll_antientropy::{
+    ContextToken, CrdtState, Digest, FieldChange, Increment, Kind, Operation, ReadValue,
+};
 use atoll_wire::{
     BucketId, Reply, Request, WriteEffect, WriteRequest, bucket::Definition, limits::MANY_MAX,
 };
 use backoff::{Backoff, is_overload};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all, stream};
+use parking_lot::Mutex;
 use plan::{ReplacementPlan, difference};
+use seen_keys::SeenKeys;
 
 use crate::{
     Client, KeyChange, KeysPage, Options, ReadReply, RequestError, Ttl, WriteReply,
@@ -47,6 +52,8 @@ pub struct BulkClient {
     batch_keys: AtomicUsize,
     /// The number of values of the size last read that fit in a batch.
     read_keys_max: AtomicUsize,
+    /// The keys that were passed to `replace` since the bucket was found empty, if it was.
+    seen_keys: Mutex<Option<SeenKeys>>,
 }
 
 /// One write with the settings that differ between the writes of a batch.
@@ -77,6 +84,7 @@ impl BulkClient {
             options: Options { bucket: Some(name), ..options },
             batch_keys: AtomicUsize::new(BATCH_KEYS_MIN),
             read_keys_max: AtomicUsize::new(MANY_MAX),
+            seen_keys: Mutex::default(),
         })
     }
 
@@ -107,6 +115,52 @@ impl BulkClient {
                 outcome => return outcome,
             }
         }
+    }
+
+    /// Checks whether the bucket has neither values nor tombstones. If so, [`BulkClient::replace`]
+    /// does not read a key before its first write, which is then concurrent with the writes of
+    /// other clients since this call. Must not be called while `replace` runs. A failed or
+    /// cancelled check has no effect.
+    pub async fn skip_reads_if_empty(&self) {
+        let (mut token, options) = (None, self.options.before_write());
+        while let Ok(page) = self.client.record_keys(b"", token.as_ref(), 1, &options).await
+            && page.scanned == 0
+            && page.keys.is_empty()
+        {
+            token = page.next;
+            if token.is_none() {
+                *self.seen_keys.lock() = Some(SeenKeys::new());
+                return;
+            }
+        }
+    }
+
+    /// Plans the replacement of each selected entry, and returns the context for its writes.
+    async fn plan(
+        &self,
+        entries: &[ExportEntry],
+        selected: Vec<usize>,
+    ) -> Vec<(usize, Result<(ReplacementPlan, Option<ContextToken>), RequestError>)> {
+        let is_new = |at: &usize| {
+            self.seen_keys.lock().as_mut().is_some_and(|it| it.insert(&entries[*at].key))
+        };
+        let (new, others): (Vec<_>, Vec<_>) = selected.into_iter().partition(is_new);
+        let plan = |at: usize, value: &ReadValue, expires_ms, context: Option<ContextToken>| {
+            Ok((ReplacementPlan::new(value, expires_ms, context.as_ref(), &entries[at])?, context))
+        };
+        let absent = CrdtState::unknown(self.bucket.definition().kind).read(0);
+        let mut plans =
+            Vec::from_iter(new.into_iter().map(|at| (at, plan(at, &absent, None, None))));
+        if !others.is_empty() {
+            let keys = Vec::from_iter(others.iter().map(|at| entries[*at].key.clone()));
+            // An old value that equals the entry would suppress a necessary write.
+            let reads = self.read_with(&keys, &self.options.before_write()).await;
+            for (at, read) in others.into_iter().zip(reads) {
+                plans
+                    .push((at, read.and_then(|it| plan(at, &it.value, it.expires_ms, it.context))));
+            }
+        }
+        plans
     }
 
     /// Reads the keys. The outcomes are in the order of the keys.
@@ -152,21 +206,10 @@ impl BulkClient {
         let mut unfinished: Vec<usize> = (0..entries.len()).collect();
         // Only a plan for a key without a context can be incomplete, so two passes suffice.
         for _ in 0..2 {
-            let keys: Vec<Bytes> = unfinished.iter().map(|at| entries[*at].key.clone()).collect();
-            if keys.is_empty() {
-                break;
-            }
             let mut plans = Vec::new();
-            // An old value that equals the entry would suppress a necessary write.
-            let options = self.options.before_write();
-            for (at, read) in unfinished.drain(..).zip(self.read_with(&keys, &options).await) {
-                let plan = read.and_then(|ReadReply { value, expires_ms, context, .. }| {
-                    let plan =
-                        ReplacementPlan::new(&value, expires_ms, context.as_ref(), &entries[at])?;
-                    Ok((at, plan, context))
-                });
+            for (at, plan) in self.plan(entries, std::mem::take(&mut unfinished)).await {
                 match plan {
-                    Ok(plan) => plans.push(plan),
+                    Ok((plan, context)) => plans.push((at, plan, context)),
                     Err(error) => outcomes[at] = Err(error),
                 }
             }
