@@ -65,9 +65,10 @@ use wakeups::{Waiter, Wakeups};
 /// Maximum number of batches per sync: enough to amortize the sync while keeping memory use small.
 const GROUP_MAX: usize = 1024;
 
-/// After a group of at least this many batches, the writer waits [`LINGER`] for the next. A single
-/// sequential writer never waits.
+/// After a group of at least this many batches, the writer waits [`LINGER`] for the next, but only
+/// if the node is short of CPU time: woken tasks run with at least this delay.
 const BUSY_FROM: usize = 3;
+const BUSY_DELAY: Duration = Duration::from_micros(300);
 
 /// Time that a busy writer lets the next group accumulate before applying it.
 ///
@@ -174,7 +175,9 @@ impl CommitQueue {
                 while let Some(first) = queue.blocking_recv() {
                     let gate = shared.gate.blocking_lock();
                     let group = gather(first, &mut queue);
-                    let is_busy = group.len() >= BUSY_FROM;
+                    let is_busy = group.iter().filter(|batch| !batch.writes.is_empty()).count()
+                        >= BUSY_FROM
+                        && shared.wakes.get().is_some_and(|wakes| wakes.delay() >= BUSY_DELAY);
                     let applied = shared.apply(group);
                     drop(gate);
                     if applied.and_then(|applied| shared.sync_and_acknowledge(applied)).is_err() {

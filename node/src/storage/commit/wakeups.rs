@@ -4,9 +4,20 @@
 //! waiters of one thread to a task on that thread, which costs one call per commit instead of one
 //! per write.
 
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::{Duration, Instant},
+};
+
 use tokio::sync::{mpsc, oneshot};
 
 use crate::threads::{self, PerThread};
+
+/// Limits the effect of a single stall on the average delay.
+const DELAY_SAMPLE_MAX: Duration = Duration::from_millis(2);
 
 /// A task that waits for a write.
 pub(super) struct Waiter {
@@ -27,27 +38,45 @@ impl Waiter {
 }
 
 /// The channels to the waking task of each thread.
-pub(super) struct Wakeups(PerThread<mpsc::UnboundedSender<Vec<Waiter>>>);
+pub(super) struct Wakeups {
+    channels: PerThread<mpsc::UnboundedSender<(Instant, Vec<Waiter>)>>,
+    /// See [`Wakeups::delay`].
+    delay_micros: Arc<AtomicU64>,
+}
 
 impl Wakeups {
     /// Starts the tasks. Must be called inside a runtime.
     pub(super) fn start() -> Wakeups {
-        Wakeups(PerThread::new(|thread| {
-            let (sender, mut groups) = mpsc::unbounded_channel::<Vec<Waiter>>();
+        let delay_micros = Arc::new(AtomicU64::new(0));
+        let channels = PerThread::new(|thread| {
+            let (sender, mut groups) = mpsc::unbounded_channel::<(Instant, Vec<Waiter>)>();
+            let average = delay_micros.clone();
             threads::runtime(thread).spawn(async move {
-                while let Some(group) = groups.recv().await {
+                while let Some((sent_at, group)) = groups.recv().await {
+                    let micros = sent_at.elapsed().min(DELAY_SAMPLE_MAX).as_micros() as u64;
+                    average.store((15 * average.load(Relaxed) + micros) / 16, Relaxed);
                     group.into_iter().for_each(Waiter::wake);
                 }
             });
             sender
-        }))
+        });
+        Wakeups { channels, delay_micros }
+    }
+
+    /// Returns the moving average of the time until a woken task runs. It is a few microseconds
+    /// unless the request threads are busy or wait for a core.
+    pub(super) fn delay(&self) -> Duration {
+        Duration::from_micros(self.delay_micros.load(Relaxed))
     }
 
     pub(super) fn wake(&self, waiters: impl Iterator<Item = Waiter>) {
-        let mut groups: Vec<_> = self.0.iter().map(|_| Vec::new()).collect();
+        let mut groups: Vec<_> = self.channels.iter().map(|_| Vec::new()).collect();
         waiters.for_each(|waiter| groups[waiter.thread].push(waiter));
-        for (channel, group) in self.0.iter().zip(groups).filter(|(_, group)| !group.is_empty()) {
-            let _ = channel.send(group); // If the runtime has stopped, no task is waiting.
+        for (channel, group) in
+            self.channels.iter().zip(groups).filter(|(_, group)| !group.is_empty())
+        {
+            // If the runtime has stopped, no task is waiting.
+            let _ = channel.send((Instant::now(), group));
         }
     }
 }
