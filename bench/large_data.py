@@ -72,6 +72,7 @@ class Node:
         self.atoll, self.data_set = options.atoll, data_set
         self.environment = dict(os.environ, ATOLL_HOME=str(options.dir / "home"),
                                 ATOLL_CLUSTER=data_set, ATOLL_TESTNET=data_set)
+        self.versions = bytearray(keys)  # the number of overwrites of each key, modulo 256
         # There are enough values that no compression window sees one twice.
         self.values = generate_values(data_set, min(keys, 20_000))
         up = self.json("testnet up --nodes 1 --replicas 1 --base-port", options.base_port)
@@ -91,14 +92,15 @@ class Node:
         return json.loads(self.run(words, *more, "-o", "json"))
 
     def line(self, index):
-        """Returns a key and its value, which is a function of the key's number."""
-        return KEY % index + b"\t" + self.values[(index * 2_654_435_761 >> 8) % len(self.values)]
+        """Returns a key and its value, which is a function of the key's number and version."""
+        choice = (index * 2_654_435_761 >> 8) + self.versions[index]
+        return KEY % index + b"\t" + self.values[choice % len(self.values)]
 
     def put(self, lines, flags):
         """Stores all lines. A retry reads first, so that it leaves no siblings."""
         for attempts_left in reversed(range(20)):
             try:
-                return self.run(f"mput - --timeout 60s {flags}", input=b"\n".join(lines) + b"\n")
+                return self.run(f"mput - --timeout 60s -o plain {flags}", input=b"\n".join(lines) + b"\n")
             except Failure:
                 if not attempts_left:
                     raise
@@ -130,7 +132,7 @@ class Node:
     def gets(self, keys, concurrency=1, limit=f"--for {READ_SECONDS}s"):
         """Measures random gets of the first keys."""
         reads = self.json(f"bench run --no-preload --read-ratio 1 --warmup 0s --timeout 30s {limit}",
-                          "--keys", min(keys, 10_000_000), "-c", concurrency,
+                          "--bucket", "default", "--keys", min(keys, 10_000_000), "-c", concurrency,
                           "--seed", random.randrange(10**9))["reads"]
         return {"count": reads["count"], "failed": reads["failed"], "per_s": reads["per_s"],
                 "p50_ms": reads["latency_ms"]["p50"], "p99_ms": reads["latency_ms"]["p99"]}
@@ -191,9 +193,9 @@ class Node:
         self.pid = self.json("testnet status")["nodes"][0]["pid"]
         return seconds
 
-    def verify(self, keys):
+    def verify(self, keys, latest):
         """Reads random keys and the latest ones, and exits if one lacks its value."""
-        sample = {*random.sample(range(keys), min(keys, 10_000)), *range(keys)[-2000:]}
+        sample = {*random.sample(range(keys), min(keys, 10_000)), *latest[-2000:]}
         names = b"".join(KEY % index + b"\n" for index in sample)
         found = subprocess.run(self.command("mget - --timeout 60s -o plain"), input=names,
                                env=self.environment, stdout=subprocess.PIPE).stdout.splitlines()
@@ -273,7 +275,7 @@ def checkpoint(node, before, target, seconds):
     results |= {"start_cpu_s": usage["cpu"], "start_read_bytes": usage["rchar"],
                 "start_rss_bytes": usage["VmRSS"], "open_files": len(os.listdir(f"/proc/{node.pid}/fd"))}
     node.evict_page_cache()
-    return results | {"cold_gets": node.gets(keys, limit="--ops 1000"), "verified_keys": node.verify(keys)}
+    return results | {"cold_gets": node.gets(keys, limit="--ops 1000"), "verified_keys": node.verify(keys, range(keys))}
 
 
 def io_cost(spent):
@@ -351,20 +353,42 @@ def back_up(node, keys, options):
 
 
 def overwrite(node, keys, options):
-    """Overwrites each key twice, and samples the disk usage meanwhile."""
-    def work():
-        # The passes do not overlap, because concurrent writes to a key would leave siblings.
-        passes = [node.load(random.sample(range(keys), keys), "", options.minutes * 30) for _ in range(2)]
-        node.settle()
-        return map(sum, zip(*passes))
+    """Overwrites random keys with a limited page cache, then kills the node and verifies a sample."""
+    seconds, latest, disk = options.overwrite_minutes * 60, [], [node.disk_bytes()]
 
-    before = node.disk_bytes()
-    with node.cost() as spent:
-        (puts, size), peak = sampled(work, node.disk_bytes, 0.5)
+    def work(until):
+        puts = size = 0
+        while time.monotonic() < until:
+            if node.free_bytes() < 2 * FREE_BYTES_MIN:
+                raise Failure("the overwrites have filled the disk")
+            # The keys of a round are distinct, because concurrent writes would leave siblings.
+            latest[:] = random.sample(range(keys), min(keys, 60_000))
+            for index in latest:
+                node.versions[index] = (node.versions[index] + 1) % 256
+            puts, size = puts + len(latest), size + node.load(latest)[1]
+        return puts, size
+
+    node.environment["ATOLL_MEMORY_LIMIT"] = f"{options.memory_limit_mib}MiB"
+    node.restart()
+    # The group is also charged for the memory that the process allocates from now on.
+    group_bytes = (options.page_cache_mib + options.memory_limit_mib) << 20
+    with node.page_cache_limit(group_bytes) as is_limited, node.cost() as spent:
+        started, parts = time.monotonic(), []
+        for part in range(1, 13):
+            written, peak = sampled(lambda: work(started + seconds * part / 12), node.disk_bytes, 0.5)
+            parts.append(written)
+            disk.append(peak)
+            print(f"{node.data_set}: {part}/12: {written[0]:,} overwrites, {peak:,} bytes of disk", file=sys.stderr)
+    (puts, size), seconds = map(sum, zip(*parts)), time.monotonic() - started
+    peak_rss = node.usage()["VmHWM"]
+    if peak_rss > options.memory_limit_mib << 20:
+        raise Failure(f"the node used {peak_rss >> 20} MiB, which exceeds its memory limit")
+    node.restart()
     return {"overwrites": {
-        "per_key": puts / keys, "cpu_us_per_put": spent["cpu"] * 1e6 / puts,
-        "written_per_logical_byte": spent["wchar"] / size,
-        "disk_growth": node.disk_bytes() / before, "peak_disk_growth": peak / before}}
+        "per_key": puts / keys, "per_s": puts / seconds, "cpu_us_per_put": spent["cpu"] * 1e6 / puts,
+        "written_per_logical_byte": spent["wchar"] / size, "page_cache_is_limited": is_limited,
+        "peak_disk_growth": {f"part_{part}": peak / disk[0] for part, peak in enumerate(disk[1:], 1)},
+        "peak_rss_bytes": peak_rss, "verified_keys": node.verify(keys, latest)}}
 
 
 def measure(node, keys, options, checkpoints, save):
@@ -377,9 +401,10 @@ def measure(node, keys, options, checkpoints, save):
         save(last)
         seconds_left -= last["load_s"]
         is_last = last["keys"] == keys or last["keys"] < target or seconds_left <= 0
-        steps = [list_and_drop, expire, cold_reads, back_up] if is_last or target == options.details_at else []
+        is_detailed = target == options.details_at or (is_last and last["keys"] < options.details_at)
+        steps = [list_and_drop, expire, cold_reads, back_up] if is_detailed else []
         # Overwrites would change the disk usage of later checkpoints.
-        for step in steps + [overwrite] * (is_last and node.data_set == "json"):
+        for step in steps + [overwrite] * (is_last and options.overwrite_minutes > 0):
             node.settle()
             try:
                 results = step(node, last["keys"], options)
@@ -479,8 +504,11 @@ def main():
     add("--checkpoints", type=lambda text: list(map(count, text.split(","))), default="1M,2M,5M,10M,20M,50M,100M",
         help="key counts at which the node is killed and measured, besides the end (%(default)s)")
     add("--details-at", type=count, default="20M",
-        help="key count at which listing, expiry, cold reads and backup are measured, besides the end (%(default)s)")
-    add("--page-cache-mib", type=int, default=64, help="page cache of the node during cold reads (%(default)s)")
+        help="key count at which listing, expiry, cold reads and backup are measured, at the latest at the end (%(default)s)")
+    add("--page-cache-mib", type=int, default=64, help="page cache of the node during cold reads and overwrites (%(default)s)")
+    add("--memory-limit-mib", type=int, default=1024, help="memory limit during the overwrites (%(default)s)")
+    add("--overwrite-minutes", type=float, default=0.5,
+        help="duration of the random overwrites of each data set; 0 skips them (%(default)s)")
     add("--base-port", type=int, default=7401, help="lowest UDP port to use (%(default)s)")
     add("--keep-data", action="store_true", help="keep the stopped testnets, for use with ATOLL_HOME=DIR/home")
     options = parser.parse_args()
