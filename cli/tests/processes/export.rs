@@ -100,3 +100,32 @@ fn mput_writes_repeated_keys_in_order_up_to_a_malformed_line() {
         testnet.ok(&["mget", "k0", "late", "k19", "k0", "--bucket", "streamed", "-o", "plain"]);
     assert_eq!(read, "k0\t40\nk19\t59\nk0\t40\n");
 }
+
+/// Standard input counts as a large input, for which the import checks if the bucket is empty.
+#[test]
+fn import_into_an_empty_bucket_keeps_the_last_line_of_each_key() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 12_020, 8);
+    let path = testnet.dir().join("input");
+    for (kind, value) in [
+        ("register", r#"[{"value":"N"}]"#),
+        ("lww", r#""N""#),
+        ("counter", "N"),
+        ("max", "-N"),
+        ("map", r#"[{"key":"N","counter":2}]"#),
+        ("strong", r#""N""#),
+    ] {
+        let bucket = format!("x-{kind}");
+        testnet.create_bucket(&bucket, kind);
+        let entry =
+            |key, number| format!(r#"{{"key":"{key}","{kind}":{}}}"#, value.replace('N', number));
+        // The second import finds values, so it must read.
+        for [old, new] in [["1", "2"], ["3", "4"]] {
+            let lines = [entry("b", old), entry("a", old), entry("b", new)];
+            fs::write(&path, export_text(kind, &lines)).expect("a writable file");
+            let input = fs::File::open(&path).expect("a file");
+            let output = testnet.command(&["import"]).stdin(input).output().expect("it runs");
+            assert!(output.status.success(), "{output:?}");
+            assert_eq!(entries_of(&testnet.ok(&["export", "--bucket", &bucket])), lines[1..]);
+        }
+    }
+}

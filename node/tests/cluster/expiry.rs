@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use atoll_antientropy::Kind;
+use atoll_antientropy::{Kind, Operation};
 use atoll_node::HintLimits;
 use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, WriteEffect, WriteRequest, bucket::Properties, limits::TTL_MS_MAX};
 
 use crate::{
-    bucket::{TestBucket, VisibleValue, WriteParams, put, visible_value},
+    bucket::{TestBucket, VisibleValue, WriteParams, put, update, visible_value},
     cluster::{DEFAULT, TestCluster, r, w},
     exchange::assert_trees,
 };
@@ -179,4 +179,37 @@ async fn out_of_range_ttl_is_rejected() {
             }
         }
     }
+}
+
+/// The reply to a get with r=1 is cached unless it depends on the time.
+#[tokio::test(start_paused = true)]
+async fn cached_reply_ends_with_a_write_and_never_outlives_a_value_in_a_map() {
+    let cluster = TestCluster::start(3).await;
+    let (bucket, via) = (TestBucket::create(&cluster, Kind::Map).await, NodeId(1));
+    let read = async |options| {
+        visible_value(&bucket.get(via, KEY, None, &options).await.expect("all are up"))
+    };
+    bucket
+        .change(
+            via,
+            "time",
+            &update(&[("a", Kind::Lww, put("v"))]),
+            &WriteParams::ttl_ms(MINUTE_MS),
+            &w(3),
+        )
+        .await
+        .expect("all are up");
+    let in_a_minute = bucket.get(via, "time", None, &r(3)).await.expect("all are up").expires_ms;
+    for (value, expires_ms) in [("old", None), ("new", None), ("brief", in_a_minute)] {
+        let change =
+            update(&[("a", Kind::Lww, Operation::Put { value: value.into(), expires_ms })]);
+        bucket
+            .change(NodeId(2), KEY, &change, &WriteParams::none(), &w(3))
+            .await
+            .expect("all are up");
+        assert_eq!(read(r(1)).await, read(r(3)).await, "{value}");
+    }
+    let before = read(r(1)).await;
+    sleep_ms(MINUTE_MS).await;
+    assert_ne!(read(r(1)).await, before);
 }

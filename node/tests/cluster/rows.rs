@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use atoll_antientropy::Kind;
-use atoll_node::storage::{Keyspace, Store as _};
+use atoll_node::storage::{Keyspace, Store as _, commit::ColdReads};
 use atoll_wire::{
     BucketChange, ErrorCode, ListRequest, RegistryChange, Reply, Request, WriteEffect,
     WriteRequest,
@@ -11,6 +11,7 @@ use atoll_wire::{
     row_key,
 };
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use crate::{
@@ -286,4 +287,41 @@ async fn owner_with_more_collected_tombstones_than_one_exchange_finds_catches_up
     cluster.boot(behind).await;
     sleep(Duration::from_secs(120)).await;
     assert_eq!(cluster.store(behind).rows(Keyspace::Data), 0);
+}
+
+/// A replica skips the batches whose rows it must load, so none of them blocks a thread.
+#[tokio::test(start_paused = true)]
+async fn concurrent_batches_share_messages_unless_their_rows_are_not_cached() {
+    const BATCHES: usize = 30;
+    let (cluster, rows, [via, other, _]) = Rows::start(Kind::Lww).await;
+    let write_all = async |value: u8| {
+        let write = async |n| rows.batch(via, &format!("a{n}={value} b{n}={value}"), &w(3)).await;
+        assert!(join_all((0..BATCHES).map(write)).await.iter().all(Result::is_ok));
+        assert_eq!(rows.local(other).await.matches(&format!("={value}")).count(), 2 * BATCHES);
+    };
+    let before = cluster.network.traffic().sent;
+    write_all(1).await;
+    let messages = (cluster.network.traffic().sent - before) as usize;
+    assert!(messages < 4 * BATCHES, "{messages} messages; individual batches take six each");
+
+    let (delay, cached_for) = ((Duration::ZERO, Duration::from_millis(5)), Duration::from_secs(60));
+    let cold = ColdReads { seed: 1, misses_per_mille: 500, delay, cached_for };
+    cluster.node(other).disk().simulate_cold_reads(cold);
+    write_all(2).await;
+    assert_eq!(cluster.status(other).await.blocking_reads, 0);
+}
+
+/// Each job of the I/O pool takes a minute here, which no request survives.
+#[tokio::test(start_paused = true)]
+async fn short_pages_of_cached_rows_do_not_use_the_pool() {
+    let (cluster, rows, [via, _, _]) = Rows::start(Kind::Lww).await;
+    let changes = Vec::from_iter((0..600).map(|number| format!("{number:03}=v"))).join(" ");
+    rows.batch(via, &changes, &w(3)).await.expect("all are up");
+    let minute = Duration::from_secs(60);
+    let slow =
+        ColdReads { seed: 1, misses_per_mille: 0, delay: (minute, minute), cached_for: minute };
+    cluster.up().into_iter().for_each(|id| cluster.node(id).disk().simulate_cold_reads(slow));
+    assert_eq!(rows.page(via, all()).await.expect("no pool").count, 100);
+    let named = select(&[("007", "007\0"), ("0085", "0085\0"), ("598", "7")], true);
+    assert_eq!(rows.read(via, named).await.expect("no pool"), "599=v 598=v 007=v");
 }

@@ -32,6 +32,12 @@ fn rows_are_addressed_by_sort_key_and_mistakes_have_their_error_codes() {
     let sibling = &gateway.get(&url("keys/k?sort=")).assert_status(300).json()["values"][0];
     let value = gateway.get(sibling["url"].as_str().expect("a URL")).assert_status(200).body;
     assert_eq!(sibling["text"].as_str().map(str::as_bytes), Some(&value[..]));
+    let compact = gateway.get(&url("rows/k?compact")).assert_status(200).json();
+    assert_eq!(compact["rows"][0]["values"].as_array().map(Vec::len), Some(2), "{compact}");
+    assert_eq!(compact["rows"][1], json!({"sort": "%%%FF", "sort_base64": "/w==", "text": "2"}));
+    gateway.put(&url("keys/binary?sort=a"), b"\xff").assert_status(200);
+    let binary = json!([{"sort": "a", "sort_base64": "YQ==", "base64": "/w=="}]);
+    assert_eq!(gateway.get(&url("rows/binary?compact")).json()["rows"], binary);
 
     for (method, path, status, code) in [
         ("GET", "keys/k", 409, 15),
