@@ -502,6 +502,8 @@ fn compaction_continues_past_a_hole_and_a_snapshot_keeps_reporting_it() {
 #[test]
 fn check_detects_each_mutation() {
     let mut store = TestStore::filled(9);
+    store.put(&key(5), Some("in the first block of the newest table".into()));
+    store = store.reopen();
     store.put(&key(0), Some(vec![9; 300].into()));
     store.put(&key(1), Some(vec![8; 300].into()));
     let (log, offset) = store.locate(&key(0));
