@@ -1,6 +1,6 @@
 //! The context of a command: the selected cluster, the output format and the open connections.
 
-use std::{cell::RefCell, sync::Arc};
+use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use atoll_client::{Client, Datacenter, Options, Profile};
 
@@ -39,13 +39,20 @@ impl Context {
 
     /// Connects to the selected cluster.
     pub async fn connect(&self) -> CliResult<Arc<Client>> {
-        self.connect_in(None).await
+        self.connect_in(None, None).await
     }
 
-    /// Connects from the datacenter that `--datacenter` names, if it is given.
-    pub async fn connect_in(&self, datacenter: Option<Datacenter>) -> CliResult<Arc<Client>> {
+    /// Connects from the datacenter that `--datacenter` names, if it is given. While no node
+    /// responds, it starts further attempts until `--timeout` has passed.
+    pub async fn connect_in(
+        &self,
+        datacenter: Option<Datacenter>,
+        timeout: Option<Duration>,
+    ) -> CliResult<Arc<Client>> {
         let profile = self.profile()?;
-        self.connect_as(&Profile { datacenter: datacenter.or(profile.datacenter), ..profile }).await
+        let profile = Profile { datacenter: datacenter.or(profile.datacenter), ..profile };
+        let client = request::connect_within(&profile, timeout.unwrap_or_default()).await?;
+        Ok(self.adopt(client))
     }
 
     /// Connects with the given profile instead of the selected one.

@@ -74,7 +74,7 @@ pub async fn run(args: ExplainArgs, cx: &Context) -> CliResult<Report> {
         ..Options::default()
     };
     (options.max_staleness, options.ignore_bucket_bound) = (args.max_staleness, false);
-    let client = cx.connect_in(quorum.datacenter).await?;
+    let client = cx.connect_in(quorum.datacenter, None).await?;
     let is_strong = client.is_strong(&options).await.map_err(read_error)?;
     if is_strong {
         apply_strong_quorum(&mut options).map_err(CliError::refused)?;

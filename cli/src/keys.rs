@@ -65,7 +65,7 @@ pub async fn run(args: KeysArgs, cx: &Context) -> CliResult<Report> {
     if args.null && cx.format == OutputFormat::Json {
         return Err(CliError::refused("--null cannot be used with JSON output"));
     }
-    let client = cx.connect_in(options.quorum.datacenter).await?;
+    let client = cx.connect_in(options.quorum.datacenter, options.timeout).await?;
     let progress = if args.all { progress() } else { ProgressBar::hidden() };
     let (mut earlier, mut has_keys, mut page) = (None, false, args.page);
     let listed = loop {

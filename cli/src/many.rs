@@ -279,7 +279,7 @@ pub async fn mput(args: MputArgs, cx: &Context) -> CliResult<Report> {
 }
 
 async fn open_bucket(options: &Options, cx: &Context) -> CliResult<Arc<BulkClient>> {
-    let client = cx.connect_in(options.quorum.datacenter).await?;
+    let client = cx.connect_in(options.quorum.datacenter, options.timeout).await?;
     let bulk = BulkClient::new(client, options.clone()).await;
     bulk.map(Arc::new).map_err(read_error)
 }

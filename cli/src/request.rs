@@ -299,7 +299,21 @@ pub fn with_env_seeds(mut profile: Profile) -> CliResult<Profile> {
 
 /// Connects using the given profile.
 pub async fn connect_as(profile: &Profile) -> CliResult<Client> {
-    let client = Client::connect(profile).await;
+    connect_within(profile, Duration::ZERO).await
+}
+
+/// Like [`connect_as`], but while no node responds, starts further attempts for up to `timeout`.
+pub async fn connect_within(profile: &Profile, timeout: Duration) -> CliResult<Client> {
+    let started_at = tokio::time::Instant::now();
+    let mut client = Client::connect(profile).await;
+    while let Err(error @ ConnectError::Unreachable { cause: ConnectCause::NoResponse, .. }) =
+        &client
+        && started_at.elapsed() < timeout
+    {
+        output::warn(format!("{error}; retrying"));
+        tokio::time::sleep(Duration::from_millis(250)).await;
+        client = Client::connect(profile).await;
+    }
     client.map_err(|error| cannot_connect(&error, Some(profile))).inspect(warn_if_distant)
 }
 

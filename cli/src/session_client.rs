@@ -38,7 +38,7 @@ impl SessionClient {
     /// Connects to the selected cluster.
     pub async fn connect(request_flags: &RequestFlags, cx: &Context) -> CliResult<Self> {
         let options = request_flags.options()?;
-        let client = cx.connect_in(options.quorum.datacenter).await?;
+        let client = cx.connect_in(options.quorum.datacenter, options.timeout).await?;
         let output = request_flags.output_options(cx, &client);
         let (session, was_downgraded) = (request_flags.session.clone(), AtomicBool::new(false));
         Ok(SessionClient { client, options, session, output, was_downgraded })

@@ -40,7 +40,7 @@ pub struct TransferFlags {
 impl TransferFlags {
     /// Connects to the selected cluster.
     pub async fn connect(&self, cx: &Context) -> CliResult<Arc<Client>> {
-        cx.connect_in(self.quorum.request().datacenter).await
+        cx.connect_in(self.quorum.request().datacenter, self.timeout).await
     }
 
     /// Opens a bucket. Unless the flags say otherwise, requests are strict and reads need at least

@@ -1,6 +1,9 @@
 //! Many clients that start at the same time, as with cron or `xargs -P`.
 
-use std::process::{Child, Stdio};
+use std::{
+    io::{BufRead, BufReader},
+    process::{Child, Stdio},
+};
 
 use crate::testnet::ProcessTestnet;
 
@@ -21,4 +24,18 @@ fn eighty_concurrent_clients_all_connect() {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     }
     assert_eq!(testnet.ok(&["keys", "--prefix", "k", "--all"]).lines().count(), 80);
+}
+
+/// Regression test: a command gave up after one attempt of four seconds, regardless of `--timeout`.
+#[test]
+fn command_tries_to_connect_until_its_timeout() {
+    let testnet = ProcessTestnet::up(1, 21_280);
+    testnet.ok(&["testnet", "pause", "n1"]);
+    let mut command = testnet.command(&["put", "k", "v", "--timeout", "60s"]);
+    let mut child = command.stderr(Stdio::piped()).spawn().expect("the program runs");
+    let mut lines = BufReader::new(child.stderr.take().expect("a pipe")).lines();
+    let warning = lines.next().expect("a line").expect("text");
+    testnet.ok(&["testnet", "resume", "n1"]);
+    assert!(child.wait().expect("the command ends").success(), "{warning}");
+    assert!(warning.ends_with("(no response); retrying"), "{warning}");
 }
