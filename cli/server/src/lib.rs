@@ -40,8 +40,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const FRUGAL_ALLOCATOR: [(&str, &str); 2] =
     [("MIMALLOC_PURGE_DELAY", "0"), ("MIMALLOC_ALLOW_THP", "0")];
 
-/// The memory limit below which a node uses those options.
-const FRUGAL_BELOW_BYTES: usize = 1 << 30;
+/// The memory limit below which a node uses those options. Without them, a bulk load has briefly
+/// taken a node to 2 GB.
+const FRUGAL_BELOW_BYTES: usize = 3 << 30;
 
 /// Runs `main` on `runtime`.
 ///
