@@ -46,6 +46,7 @@ load 2s --keys 10k --read-ratio 0.5 --value-bytes 100 -w 2 --dw 1 --through any
 load 4s --keys 2k --read-ratio 0.5 --bucket strong
 load 4s --keys 2k --workload transfers
 for workload in counter set mget e; do load 1s --keys 1k --workload "$workload"; done
+seq -f "imported:%.0f	a small value" 100000 | quietly "$atoll" mput - --blind --timeout 30s
 
 token=$("$atoll" serve token create train --use "r 1 timeout 10s" 2>/dev/null)
 quietly "$atoll" testnet stop n1
@@ -61,3 +62,5 @@ for database in 0 1; do
     redis --dbnum "$database" -t get -n 30000
     redis --dbnum "$database" -t get -n 20000 -P 16
 done
+redis -n 4000 sadd members __rand_int__
+redis -n 10000 sismember members __rand_int__
