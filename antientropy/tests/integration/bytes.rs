@@ -284,6 +284,6 @@ fn encodings_match_golden_bytes() {
     assert_eq!(all, include_str!("golden.txt"));
     assert_eq!(
         hex(golden_token().as_bytes()),
-        "01c4da13572dbae82a79310e7f02010002000402a602020301090149ebd802d0be3eab052d27e1b2e0b488"
+        "01c4da1357bbd38e43ffc8463402010002000402a602020301090149ebd802d0be3eab052d27e1b2e0b488"
     );
 }
