@@ -16,7 +16,7 @@ GROUPS = [
     ("Linearizable", "2 of 3 replicas fsync a put, 2 take part in a get",
      {"atoll, strong": "Atoll, strong bucket", "etcd": "etcd"}),
     ("Quorum", "2 of 3 replicas fsync a put, 2 take part in a get",
-     {"atoll": "Atoll, default"}),
+     {"atoll": "Atoll, default", "cassandra": "Cassandra, QUORUM"}),
     ("Single-replica reads", "2 of 3 replicas acknowledge a put, 1 fsyncs it, 1 serves a get",
      {"atoll dw=1 r=1": "Atoll, R=1 DW=1", "redis": "Redis, WAIT 1"}),
 ]
@@ -40,11 +40,11 @@ text { fill: #1f2328; } .muted { fill: #59636e; } .bold { font-weight: 600; }
 
 
 def parse_reports(source):
-    """Parses concatenated JSON reports and returns them by read ratio."""
-    reports = {}
+    """Parses concatenated JSON reports."""
+    reports = []
     while source := source.lstrip():
         report, end = json.JSONDecoder().raw_decode(source)
-        reports[report["work"]["read_ratio"]] = report
+        reports.append(report)
         source = source[end:]
     return reports
 
@@ -94,7 +94,7 @@ def draw(reports):
     return "\n".join([
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" '
         f'viewBox="0 0 {WIDTH} {height}" role="img">',
-        "<title>Throughput and p99 latency of Atoll, etcd and Redis</title>",
+        "<title>Throughput and p99 latency of Atoll, Cassandra, etcd and Redis</title>",
         f"<style>{STYLE}</style>",
         f'<rect x="1" y="1" width="{WIDTH - 2}" height="{height - 2}" rx="6" class="background"/>',
         *elements,
@@ -104,6 +104,6 @@ def draw(reports):
 
 if __name__ == "__main__":
     reports = parse_reports("".join(fileinput.input()))
-    if not {0, 1} <= reports.keys():
-        sys.exit("error: expected one report with read ratio 0 and one with read ratio 1")
+    if [report["work"]["read_ratio"] for report in reports] != [0, 1]:
+        sys.exit("error: expected one report with read ratio 0 and then one with read ratio 1")
     print(draw(reports))

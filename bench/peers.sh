@@ -1,12 +1,15 @@
 #!/usr/bin/env bash
-# Runs the same load against Atoll, etcd and Redis. Starts three processes of each on 127.0.0.1 with
+# Runs the same load against Atoll, Cassandra, etcd and Redis. Starts three local processes of each with
 # their data in a temporary directory, and removes everything on exit. See bench/README.md.
 #
 # Usage: [FOR=10s] [ROUNDS=3] [KEYS=100k] [READS="0 1"] bench/peers.sh PATH-TO-ATOLL [-o json]
 #
-# With PAGES=1, a read returns a page of 100 rows, and Cassandra takes the place of Redis.
-# CASSANDRA_LIB must then be the directory with the JAR files of Cassandra 5, which needs Java 17.
+# With PAGES=1, a read returns a page of 100 rows, and Redis is left out.
+# With YCSB="a b c f d e", these workloads run in turn, and only Cassandra is compared.
 # With TRANSACTIONS=1, a write is a transaction of three keys, and only etcd is compared.
+#
+# Cassandra needs Java 17, as `java` or in JAVA_HOME. Maven downloads it, unless CASSANDRA_LIB is the
+# directory with its JAR files.
 #
 # Builds bench/peers first, which requires protoc, unless ATOLL_PEERS is the path of atoll-peers.
 set -euo pipefail
@@ -14,13 +17,15 @@ set -euo pipefail
 atoll=$(realpath "${1:?usage: bench/peers.sh PATH-TO-ATOLL}")
 shift
 here=$(cd "$(dirname "$0")" && pwd)
-if [ -n "${PAGES:-}" ]; then
-    cassandra_lib=$(realpath -e "${CASSANDRA_LIB:?PAGES=1 requires CASSANDRA_LIB}")
+PATH=${JAVA_HOME:+$JAVA_HOME/bin:}$PATH
+if [ -n "${YCSB:-}" ]; then
+    programs=(java) config=ycsb.toml
+elif [ -n "${PAGES:-}" ]; then
     programs=(java etcd) config=pages.toml KEYS=${KEYS:-500} READS=${READS:-1}
 elif [ -n "${TRANSACTIONS:-}" ]; then
     programs=(etcd) config=transactions.toml KEYS=${KEYS:-5k} READS=0
 else
-    programs=(redis-server redis-cli etcd) config=peers.toml
+    programs=(java redis-server redis-cli etcd) config=peers.toml
 fi
 for program in "${programs[@]}"; do
     command -v "$program" >/dev/null ||
@@ -94,6 +99,13 @@ start_redis() {
 }
 
 start_cassandra() {
+    local cassandra_lib=$work/lib
+    if [ -n "${CASSANDRA_LIB:-}" ]; then
+        cassandra_lib=$(realpath -e "$CASSANDRA_LIB")
+    else
+        mvn -q -B -f "$here/cassandra/pom.xml" dependency:copy-dependencies \
+            -DoutputDirectory="$cassandra_lib" >&2
+    fi
     local options=(-Xms2g -Xmx2g -Dcassandra-foreground=yes -Dcassandra.storagedir=.
         "-Dlogback.configurationFile=$work/logback.xml"
         "-javaagent:$(echo "$cassandra_lib"/jamm-*.jar)" -cp "$cassandra_lib/*")
@@ -133,26 +145,44 @@ END
     done
 }
 
-if [ -n "${PAGES:-}" ]; then start_cassandra; elif [ -z "${TRANSACTIONS:-}" ]; then start_redis; fi
-etcd_members=e1=http://127.0.0.1:17421,e2=http://127.0.0.1:17422,e3=http://127.0.0.1:17423
-for number in 1 2 3; do
-    start "etcd$number" etcd --name "e$number" --data-dir . --quota-backend-bytes 8589934592 \
-        --listen-client-urls "http://127.0.0.1:1741$number" \
-        --advertise-client-urls "http://127.0.0.1:1741$number" \
-        --listen-peer-urls "http://127.0.0.1:1742$number" \
-        --initial-advertise-peer-urls "http://127.0.0.1:1742$number" \
-        --initial-cluster "$etcd_members"
+start_etcd() {
+    local members=e1=http://127.0.0.1:17421,e2=http://127.0.0.1:17422,e3=http://127.0.0.1:17423
+    for number in 1 2 3; do
+        start "etcd$number" etcd --name "e$number" --data-dir . --quota-backend-bytes 8589934592 \
+            --listen-client-urls "http://127.0.0.1:1741$number" \
+            --advertise-client-urls "http://127.0.0.1:1741$number" \
+            --listen-peer-urls "http://127.0.0.1:1742$number" \
+            --initial-advertise-peer-urls "http://127.0.0.1:1742$number" \
+            --initial-cluster "$members"
+    done
+    for number in 1 2 3; do wait_for "etcd" etcd_is_healthy "1741$number"; done
+}
+
+# measure LOAD DURATION ROUNDS [OPTION...]: LOAD is a read ratio or a YCSB workload.
+measure() {
+    local lww=lww
+    [ "$1" != e ] || lww=rows
+    sed -e "s/^reads = .*/reads = $1/" -e "s/^workload = .*/workload = \"$1\"/" \
+        -e "s/^for = .*/for = \"$2\"/" -e "s/^rounds = .*/rounds = $3/" \
+        -e "s/^keys = .*/keys = \"${KEYS:-100k}\"/" -e "s/^bucket = \"lww/bucket = \"$lww/" \
+        "$here/$config" >"$work/peers.toml"
+    "$ATOLL_PEERS" "$work/peers.toml" --profile "$ATOLL_HOME/testnets/peers/profile.toml" "${@:4}"
+}
+
+for program in "${programs[@]}"; do
+    case $program in
+        java) start_cassandra ;;
+        redis-server) start_redis ;;
+        etcd) start_etcd ;;
+    esac
 done
 "$atoll" testnet up --name peers --nodes 3 >/dev/null 2>"$work/atoll.log"
 for kind in strong lww; do
     "$atoll" bucket create "$kind" --kind "$kind" ${PAGES:+--sorted} >>"$work/atoll.log" 2>&1
 done
-for number in 1 2 3; do wait_for "etcd" etcd_is_healthy "1741$number"; done
+"$atoll" bucket create rows --kind lww --sorted >>"$work/atoll.log" 2>&1
 
-for reads in ${READS:-0 1}; do
-    sed -e "s/^reads = .*/reads = $reads/" -e "s/^for = .*/for = \"${FOR:-10s}\"/" \
-        -e "s/^rounds = .*/rounds = ${ROUNDS:-3}/" -e "s/^keys = .*/keys = \"${KEYS:-100k}\"/" \
-        "$here/$config" >"$work/peers.toml"
-    echo "read ratio: $reads" >&2
-    "$ATOLL_PEERS" "$work/peers.toml" --profile "$ATOLL_HOME/testnets/peers/profile.toml" "$@"
+for load in ${YCSB:-${READS:-0 1}}; do
+    echo "load: $load" >&2
+    measure "$load" "${FOR:-10s}" "${ROUNDS:-3}" "$@"
 done

@@ -27,7 +27,10 @@ SIZED_COMMANDS = [
     "SADD set:{} #", "SISMEMBER set:{} #", "SSCAN set:{} 0", "HSET hash:{} # v", "HGET hash:{} #",
     "ZRANGE zset:{} 0 9", "ZRANGEBYSCORE zset:{} 50 +inf LIMIT 0 10", "ZADD zset:{} # #",
 ]
-SMALL_COMMANDS = ["SET string:# value", "SADD tags:# member", "HGETALL record:#"]
+SMALL_COMMANDS = [
+    "SET string:# value", "GET string:#", "SADD tags:# member", "SISMEMBER tags:# member",
+    "HGETALL record:#",
+]
 
 
 def main(cleanup):

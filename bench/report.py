@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""Measures Atoll beside etcd and Redis, and rewrites bench/results.md and bench/results.svg.
+"""Measures Atoll beside other stores, and rewrites bench/results.md and bench/results.svg.
 
 Each section replaces the text between its markers in results.md. All ratios are medians of pairs
-that were measured in turn. Requires Linux, etcd, Redis and protoc; `costs` also requires root and
-perf. All sections together take about 15 minutes.
+that were measured in turn. Requires Linux and the programs of peers.sh; `costs` also requires root
+and perf. All sections together take about 40 minutes.
 
 Examples:
   bench/report.py target/pgo/atoll
@@ -23,6 +23,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from statistics import median
 
@@ -82,7 +83,7 @@ class Testnet:
 
 
 def compare(options, **environment):
-    """Runs peers.sh and returns its reports by read ratio."""
+    """Runs peers.sh and returns its reports in order."""
     environment |= {"FOR": f"{options.seconds}s", "ROUNDS": str(options.rounds)}
     return chart.parse_reports(run(HERE / "peers.sh", options.atoll, "-o", "json", **environment))
 
@@ -92,7 +93,7 @@ def by_name(report):
 
 
 def peer_cells(peer, latency):
-    failed = sum(peer["errors"].values())
+    failed = sum(peer["errors"].values()) + peer["missing"]
     rate = f"{peer['ops_per_s']:,.0f}" + (f" ({failed:,} failed)" if failed else "")
     return [rate, *(f"{peer[latency][quantile]:.1f}" for quantile in ["p50", "p99"])]
 
@@ -108,6 +109,7 @@ def stores(options, _):
     puts, gets = by_name(reports[0]), by_name(reports[1])
     labels = {
         "atoll": "Atoll, R = 2, W = 2, both synced",
+        "cassandra": f"Cassandra {puts['cassandra']['guarantee']['version']}, `QUORUM`, `batch` sync",
         "atoll, strong": "Atoll, strong bucket",
         "etcd": f"etcd {puts['etcd']['guarantee']['version']}, linearizable reads",
         "atoll dw=1 r=1": "Atoll, R = 1, W = 2, one synced",
@@ -120,6 +122,7 @@ def stores(options, _):
     ratios = [
         [label, peer_ratio(puts, *pair), peer_ratio(gets, *pair)]
         for label, *pair in [
+            ("Atoll to Cassandra", "atoll", "cassandra"),
             ("Atoll to etcd", "atoll", "etcd"),
             ("Atoll, strong, to etcd", "atoll, strong", "etcd"),
             ("Atoll, R = 1, to Redis", "atoll dw=1 r=1", "redis"),
@@ -127,6 +130,28 @@ def stores(options, _):
     ]
     headings = ["Configuration", "Puts/s", "p50", "p99", "Gets/s", "p50", "p99"]
     return table(headings, rates) + "\n\n" + table(["Ratio", "Puts", "Gets"], ratios)
+
+
+def ycsb(options, _):
+    workloads, rows = "abcfde", []  # YCSB recommends this order, because D and E insert records
+    for workload, report in zip(workloads, compare(options, YCSB=" ".join(workloads), KEYS="50k")):
+        peers = by_name(report)
+        cells = [cell for peer in peers.values() for cell in peer_cells(peer, "get_ms")]
+        rows.append([workload.upper(), *cells, peer_ratio(peers, *peers)])
+    headings = ["Workload", "Atoll", "p50", "p99", "Cassandra", "p50", "p99", "Ratio"]
+    return table(headings, sorted(rows))
+
+
+def pages(options, _):
+    peers = by_name(compare(options, PAGES="1")[0])
+    row = lambda label, name, ratio="": [label, *peer_cells(peers[name], "get_ms"), ratio]
+    rows = [
+        row("Atoll, R = 2", "atoll", peer_ratio(peers, "atoll", "cassandra")),
+        row("Cassandra, `QUORUM`", "cassandra"),
+        row("Atoll, strong bucket", "atoll, strong", peer_ratio(peers, "atoll, strong", "etcd")),
+        row("etcd, linearizable", "etcd"),
+    ]
+    return table(["Store", "Pages/s", "p50", "p99", "Ratio to the next row"], rows)
 
 
 def transactions(options, _):
@@ -212,7 +237,43 @@ def costs(options, cleanup):
     return table(["Per request", "Put", "Get, R = 2", "Get, R = 1"], rows)
 
 
-SECTIONS = {section.__name__: section for section in [stores, transactions, gateway, threads, costs]}
+def sync_latencies(directory, is_done):
+    """Serves 500 writes per second with a bare `fdatasync`, which all waiting writes share.
+
+    Returns the milliseconds of each call, and of each write from its scheduled time.
+    """
+    calls, writes, due = [], [], time.monotonic()
+    with tempfile.TemporaryFile(dir=directory) as file:
+        while not is_done():
+            time.sleep(max(0, due - time.monotonic()))
+            started = time.monotonic()
+            os.pwrite(file.fileno(), bytes(1024), len(calls) % 1024 * 1024)
+            os.fdatasync(file.fileno())
+            ended = time.monotonic()
+            calls.append((ended - started) * 1000)
+            while due <= started:
+                writes.append((ended - due) * 1000)
+                due += 1 / 500
+    return calls, writes
+
+
+def latency(options, cleanup):
+    net, rows = Testnet(cleanup, options, 3), []
+    net.bench("--keys 10k --for 1s")
+    load = f"--keys 10k --rate 1000 --read-ratio 0.5 --for {4 * options.rounds * options.seconds}s"
+    running = cleanup.enter_context(ThreadPoolExecutor(1)).submit(net.bench, load)
+    calls, writes = sync_latencies(net.home, running.done)
+    for name, kind in [("Get, R = 2", "reads"), ("Put", "writes")]:
+        measured = running.result()[kind]["latency_ms"]
+        rows.append([name, *(f"{measured[it]:.1f}" for it in ["p50", "p99", "p99_9", "max"])])
+    for name, times in [("`fdatasync`, per call", calls), ("`fdatasync`, per write", writes)]:
+        ranks = [int(quantile * (len(times) - 1)) for quantile in [0.5, 0.99, 0.999, 1]]
+        rows.append([name, *(f"{sorted(times)[rank]:.1f}" for rank in ranks)])
+    return table(["Operation", "p50", "p99", "p99.9", "Maximum"], rows)
+
+
+SECTIONS = [stores, ycsb, pages, transactions, gateway, threads, costs, latency]
+SECTIONS = {section.__name__: section for section in SECTIONS}
 PROGRAMS = {"gateway": ["redis-server", "redis-cli", "redis-benchmark"], "costs": ["perf"]}
 
 
@@ -245,7 +306,7 @@ def main():
         with contextlib.ExitStack() as cleanup:
             text = SECTIONS[name](options, cleanup)
         text += f"\n\nMeasured on {datetime.date.today()} with {os.cpu_count()} cores"
-        text += "." if name == "costs" else f", in {options.rounds} rounds."
+        text += "." if name in ["costs", "latency"] else f", in {options.rounds} rounds."
         print(text, end="\n\n", flush=True)
         if not options.print:
             page, block = HERE / "results.md", rf"(?s)(<!-- {name} -->\n).*?(<!-- end -->)"

@@ -9,12 +9,13 @@ use std::{collections::HashMap, path::PathBuf, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use atoll_client::{
-    Client, ConsistencyLevel, ContextToken, Options, Profile, QuorumRequest, Range, Row,
+    Client, ConsistencyLevel, ContextToken, Kind, Options, Profile, QuorumRequest, Range,
+    RangeContent, Row,
 };
 use bytes::Bytes;
 use serde::Deserialize;
 
-use crate::{PAGE_ROWS, PeerError, PeerStore, StoreGuarantee, config::level};
+use crate::{PeerError, PeerStore, StoreGuarantee, config::level};
 
 /// The settings of an Atoll cluster. Levels that are not set have the bucket's default.
 #[derive(Debug, Deserialize)]
@@ -37,7 +38,7 @@ pub(crate) struct Atoll {
     /// All workers share its connections.
     client: Arc<Client>,
     options: Options,
-    is_strong: bool,
+    needs_contexts: bool,
     /// The context returned by this worker's last put of each key.
     contexts: HashMap<Box<[u8]>, ContextToken>,
 }
@@ -59,8 +60,10 @@ impl Atoll {
             timeout: Some(timeout),
             ..Options::default()
         };
-        let is_strong = client.is_strong(&options).await?;
-        Ok(Atoll { client, options, is_strong, contexts: HashMap::new() })
+        let (_, bucket) =
+            client.bucket_named(options.bucket.as_deref().unwrap_or("default")).await?;
+        let needs_contexts = bucket.kind == Kind::Register;
+        Ok(Atoll { client, options, needs_contexts, contexts: HashMap::new() })
     }
 }
 
@@ -68,7 +71,12 @@ impl Atoll {
 impl PeerStore for Atoll {
     async fn open_another(&self) -> Result<Box<dyn PeerStore>, PeerError> {
         let (client, options) = (self.client.clone(), self.options.clone());
-        Ok(Box::new(Atoll { client, options, is_strong: self.is_strong, contexts: HashMap::new() }))
+        Ok(Box::new(Atoll {
+            client,
+            options,
+            needs_contexts: self.needs_contexts,
+            contexts: HashMap::new(),
+        }))
     }
 
     /// Reads the effective quorums, including the bucket's defaults, from the receipts of a get and
@@ -78,7 +86,7 @@ impl PeerStore for Atoll {
             self.client.bucket_named(self.options.bucket.as_deref().unwrap_or("default")).await?.0;
         let probe = if bucket.is_sorted() { Row::new(PROBE, "") } else { Row::from(PROBE) };
         let read = self.client.get(&probe, &self.options).await?;
-        let context = read.context.as_ref().filter(|_| !self.is_strong);
+        let context = read.context.as_ref().filter(|_| self.needs_contexts);
         let put = self.client.put(probe, Bytes::new(), context, &self.options).await?;
         let first = self.client.view().members()[0].id;
         let timeout = self.options.timeout.expect("set when connecting");
@@ -95,12 +103,12 @@ impl PeerStore for Atoll {
 
     async fn put(&mut self, key: &[u8], value: Bytes) -> Result<(), PeerError> {
         let context = match self.contexts.remove(key) {
-            _ if self.is_strong => None,
+            _ if !self.needs_contexts => None,
             Some(context) => Some(context),
             None => self.client.get(key, &self.options).await?.context,
         };
         let stored = self.client.put(key, value, context.as_ref(), &self.options).await?;
-        if !self.is_strong {
+        if self.needs_contexts {
             self.contexts.insert(key.into(), stored.context);
         }
         Ok(())
@@ -118,8 +126,10 @@ impl PeerStore for Atoll {
         Ok(())
     }
 
-    async fn page(&mut self, key: &[u8]) -> Result<usize, PeerError> {
-        let range = Range::all().limit(PAGE_ROWS.into());
+    async fn page(&mut self, key: &[u8], first: u8, count: u8) -> Result<usize, PeerError> {
+        let range = Range::starting_at([first])
+            .limit(count.into())
+            .content(RangeContent::ValuesWithoutContexts);
         Ok(self.client.range(key, &range, &self.options).await?.rows.len())
     }
 

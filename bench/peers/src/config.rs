@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use atoll_bench::{LoadPace, Requests, RunSettings, parse};
+use atoll_bench::{LoadPace, Requests, RunSettings, Workload, parse};
 use atoll_client::ConsistencyLevel;
 use humantime::parse_duration;
 use serde::{Deserialize, Deserializer, de::Error as _};
@@ -17,6 +17,8 @@ pub struct Config {
     pub run: RunSettings,
     /// The number of measurements for each store.
     pub rounds: u32,
+    /// The duration of the unreported load with which a CQL store compiles its code.
+    pub jit_warmup: std::time::Duration,
     /// The stores and their names, in the order in which they are measured.
     pub peers: Vec<(String, StoreConfig)>,
 }
@@ -69,8 +71,12 @@ impl Config {
         let file: PeersFile = toml::from_str(text).map_err(|error| error.to_string())?;
         let run =
             RunSettings { length: std::time::Duration::from_secs(5), ..RunSettings::default() };
-        let mut config = Config { run, rounds: 3, peers: Vec::new() };
-        for (name, value) in &file.work {
+        let mut config =
+            Config { run, rounds: 3, jit_warmup: Default::default(), peers: Vec::new() };
+        // The other settings override those of a workload.
+        let mut settings = Vec::from_iter(&file.work);
+        settings.sort_by_key(|(name, _)| *name != "workload");
+        for (name, value) in settings {
             config
                 .set(name, &unquoted(value))
                 .map_err(|reason| format!("{name} = {value}: {reason}"))?;
@@ -100,6 +106,10 @@ impl Config {
     fn set(&mut self, name: &str, value: &str) -> Result<(), Box<dyn std::error::Error>> {
         let run = &mut self.run;
         match name {
+            "workload" if matches!(value, "a" | "b" | "c" | "d" | "e" | "f") => {
+                value.parse::<Workload>()?.apply(run)
+            }
+            "workload" => return Err("expected one of the YCSB workloads a to f".into()),
             "keys" => run.keys = parse::count(value)?,
             "value" => run.value_bytes = parse::bytes(value)?,
             "reads" => run.read_ratio = value.parse()?,
@@ -113,6 +123,7 @@ impl Config {
             "concurrency" => run.pace = LoadPace::Closed(Some(value.parse()?)),
             "for" => run.length = parse_duration(value)?,
             "warmup" => run.warmup = parse_duration(value)?,
+            "jit_warmup" => self.jit_warmup = parse_duration(value)?,
             "timeout" => run.timeout = parse_duration(value)?,
             "seed" => run.seed = value.parse()?,
             "rounds" => self.rounds = value.parse::<std::num::NonZeroU32>()?.get(),

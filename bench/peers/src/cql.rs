@@ -1,5 +1,4 @@
-//! The CQL driver for Cassandra and Scylla. It compiles but has never been run, because neither
-//! server was available in the development environment.
+//! The CQL driver for Cassandra and Scylla. It has been run only against Cassandra.
 //!
 //! A put is acknowledged by the number of replicas that its consistency level requires. The server
 //! setting `commitlog_sync` determines whether they have fsynced it: `batch` and `group` fsync
@@ -16,7 +15,7 @@ use scylla::{
 };
 use serde::Deserialize;
 
-use crate::{PAGE_ROWS, PeerError, PeerStore, StoreGuarantee, config::level};
+use crate::{PeerError, PeerStore, StoreGuarantee, config::level};
 
 /// The settings of a Cassandra or Scylla cluster. Both levels default to quorum.
 #[derive(Clone, Debug, Deserialize)]
@@ -75,7 +74,7 @@ impl Cql {
         let mut put_row =
             session.prepare(format!("INSERT INTO {table} (k, s, v) VALUES (?, ?, ?)")).await?;
         let mut page = session
-            .prepare(format!("SELECT s, v FROM {table} WHERE k = ? LIMIT {PAGE_ROWS}"))
+            .prepare(format!("SELECT s, v FROM {table} WHERE k = ? AND s >= ? LIMIT ?"))
             .await?;
         put_row.set_consistency(consistency(settings.w)?);
         page.set_consistency(consistency(settings.r)?);
@@ -136,8 +135,9 @@ impl PeerStore for Cql {
         Ok(())
     }
 
-    async fn page(&mut self, key: &[u8]) -> Result<usize, PeerError> {
-        Ok(self.session.execute_unpaged(&self.page, (key,)).await?.into_rows_result()?.rows_num())
+    async fn page(&mut self, key: &[u8], first: u8, count: u8) -> Result<usize, PeerError> {
+        let values = (key, i32::from(first), i32::from(count));
+        Ok(self.session.execute_unpaged(&self.page, values).await?.into_rows_result()?.rows_num())
     }
 
     async fn get(&mut self, key: &[u8]) -> Result<Option<usize>, PeerError> {

@@ -74,12 +74,14 @@ impl PeerStore for Etcd {
         Ok(())
     }
 
-    async fn page(&mut self, key: &[u8]) -> Result<usize, PeerError> {
-        let mut options = GetOptions::new().with_prefix().with_limit(PAGE_ROWS.into());
+    async fn page(&mut self, key: &[u8], first: u8, count: u8) -> Result<usize, PeerError> {
+        let mut options = GetOptions::new()
+            .with_range([key, &[b'/', PAGE_ROWS]].concat())
+            .with_limit(count.into());
         if self.serializable {
             options = options.with_serializable();
         }
-        Ok(self.client.get([key, b"/"].concat(), Some(options)).await?.kvs().len())
+        Ok(self.client.get([key, &[b'/', first]].concat(), Some(options)).await?.kvs().len())
     }
 
     async fn get(&mut self, key: &[u8]) -> Result<Option<usize>, PeerError> {

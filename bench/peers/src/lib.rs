@@ -56,8 +56,8 @@ pub trait PeerStore {
         Err(PeerError("this store does not support `pages`".into()))
     }
 
-    /// Reads the first [`PAGE_ROWS`] rows of a key in order, and returns their number.
-    async fn page(&mut self, _key: &[u8]) -> Result<usize, PeerError> {
+    /// Reads `count` rows of a key in order, from the row `first` on, and returns their number.
+    async fn page(&mut self, _key: &[u8], _first: u8, _count: u8) -> Result<usize, PeerError> {
         Err(PeerError("this store does not support `pages`".into()))
     }
 

@@ -52,7 +52,7 @@ pub struct Workers {
 /// State that the workers share.
 struct SharedLoad {
     run: RunSettings,
-    keys: KeyChooser,
+    keys: RefCell<KeyChooser>,
     noise: ValuePool,
     results: RefCell<Results>,
 }
@@ -67,7 +67,7 @@ impl Workers {
         }
         let load = SharedLoad {
             run: run.clone(),
-            keys: KeyChooser::new(run.keys, run.sessions(), run.distribution),
+            keys: KeyChooser::new(run.keys, run.sessions(), run.distribution).into(),
             noise: ValuePool::new(run.value_bytes, &mut SmallRng::seed_from_u64(run.seed)),
             results: RefCell::new(Results {
                 ops_per_s: Vec::new(),
@@ -87,6 +87,16 @@ impl Workers {
             load.preload(peer, worker).await
         };
         self.run_all(preload).await.into_iter().collect()
+    }
+
+    /// Runs the load without recording it.
+    pub async fn warm_up(&mut self, duration: Duration) {
+        let unmeasured = RunSettings { length: Duration::ZERO, ..self.load.run.clone() };
+        let window = Rc::new(MeasurementWindow::new(Instant::now() + duration, &unmeasured));
+        let work = async move |load: &SharedLoad, peer: &mut dyn PeerStore, worker| {
+            load.work(peer, worker, u32::MAX, &window).await;
+        };
+        self.run_all(work).await;
     }
 
     /// Runs the load for one round.
@@ -151,7 +161,38 @@ impl SharedLoad {
     }
 
     fn has_pages(&self) -> bool {
-        self.run.requests == Requests::Scans
+        self.run.requests == Requests::Scans && self.run.insert_ratio == 0.0
+    }
+
+    /// Returns the key and the row of a record. YCSB's workload E has one record in each row.
+    fn locate(&self, record: u32, row: u8) -> (u32, u8) {
+        let rows = u32::from(PAGE_ROWS);
+        match self.run.requests == Requests::Scans && !self.has_pages() {
+            true => (record / rows, (record % rows) as u8),
+            false => (record, row),
+        }
+    }
+
+    /// Reads a record, a page or `count` consecutive records. Returns true if one is missing.
+    async fn read(
+        &self,
+        peer: &mut dyn PeerStore,
+        name: &mut KeyName,
+        record: u32,
+        count: u8,
+    ) -> Result<bool, PeerError> {
+        let (key, row) = self.locate(record, 0);
+        if self.run.requests != Requests::Scans {
+            return Ok(peer.get(name.get(key)).await?.is_none());
+        } else if self.has_pages() {
+            return Ok(peer.page(name.get(key), 0, PAGE_ROWS).await? < PAGE_ROWS.into());
+        }
+        let in_first_key = count.min(PAGE_ROWS - row);
+        let mut rows = peer.page(name.get(key), row, in_first_key).await?;
+        if in_first_key < count {
+            rows += peer.page(name.get(key + 1), 0, count - in_first_key).await?;
+        }
+        Ok(rows < self.run.keys.saturating_sub(record).clamp(1, count.into()) as usize)
     }
 
     async fn put(
@@ -174,8 +215,9 @@ impl SharedLoad {
     async fn preload(&self, peer: &mut dyn PeerStore, worker: u32) -> Result<(), PeerError> {
         let (mut name, mut rng) = (KeyName::new(), self.rng(u32::MAX, worker));
         let rows = if self.has_pages() { PAGE_ROWS } else { 1 };
+        let records = self.keys.borrow().owned_by(worker);
         for (key, row) in
-            self.keys.owned_by(worker).flat_map(|key| (0..rows).map(move |row| (key, row)))
+            records.flat_map(|record| (0..rows).map(move |row| self.locate(record, row)))
         {
             let value = self.noise.value(self.run.value_bytes, &mut rng);
             let mut attempts = 1;
@@ -200,25 +242,30 @@ impl SharedLoad {
         let (mut name, mut rng) = (KeyName::new(), self.rng(round, worker));
         let operation = async |measured_at: Option<Duration>| {
             let is_get = rng.random_bool(self.run.read_ratio);
-            let (key, value) = if is_get {
-                (self.keys.any(&mut rng), None)
-            } else {
-                let key = self.keys.own(worker, &mut rng);
-                (key, Some(self.noise.value(self.run.value_bytes, &mut rng)))
+            // No workload has more than one kind of write.
+            let is_insert = !is_get && self.run.insert_ratio > 0.0;
+            let record = match (is_get, is_insert) {
+                (true, _) => self.keys.borrow().any(&mut rng),
+                (false, true) => self.keys.borrow_mut().insert(),
+                (false, false) => self.keys.borrow().own(worker, &mut rng),
             };
-            let row = if self.has_pages() { rng.random_range(0..PAGE_ROWS) } else { 0 };
+            let value = (!is_get).then(|| self.noise.value(self.run.value_bytes, &mut rng));
+            let row = rng.random_range(0..PAGE_ROWS);
             let request = async {
-                match value {
-                    None if self.has_pages() => {
-                        peer.page(name.get(key)).await.map(|rows| rows < PAGE_ROWS.into())
-                    }
-                    None => peer.get(name.get(key)).await.map(|found| found.is_none()),
-                    Some(value) => self.put(peer, name.get(key), row, value).await.map(|()| false),
-                }
+                let Some(value) = value else {
+                    return self.read(peer, &mut name, record, row + 1).await;
+                };
+                let (key, row) = self.locate(record, row);
+                let is_missing =
+                    self.run.rmw_ratio > 0.0 && peer.get(name.get(key)).await?.is_none();
+                self.put(peer, name.get(key), row, value).await.map(|()| is_missing)
             };
             let sent = Instant::now();
             let outcome = timeout(self.run.timeout, request).await;
             let outcome = outcome.unwrap_or_else(|_| Err(PeerError("timed out".into())));
+            if is_insert {
+                self.keys.borrow_mut().inserted(record);
+            }
             let backoff = outcome.is_err().then_some(BACKOFF);
             if measured_at.is_some() {
                 self.results.borrow_mut().add(is_get, sent.elapsed(), outcome);

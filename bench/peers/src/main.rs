@@ -19,8 +19,9 @@ use tokio::{task::LocalSet, time::timeout};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The time allowed for connecting all workers of a store and querying its settings.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time allowed for connecting all workers of a store and querying its settings. Cassandra
+/// must also agree on three schema changes in this time.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Run the same load against Atoll, etcd, Redis, and Cassandra or Scylla
 #[derive(Parser)]
@@ -97,6 +98,12 @@ async fn compare(config: &Config) -> Result<PeersReport, ExitError> {
     for (name, _, workers) in &mut stores {
         eprintln!("{name}: writing {} keys", config.run.keys);
         workers.preload().await.map_err(|error| (1, format!("cannot preload {name}: {error}")))?;
+    }
+    for ((name, _, workers), (_, store)) in stores.iter_mut().zip(&config.peers) {
+        if matches!(store, StoreConfig::Cql(_)) {
+            eprintln!("{name}: warming up");
+            workers.warm_up(config.jit_warmup).await;
+        }
     }
     for round in 0..config.rounds {
         for (name, _, workers) in &mut stores {
