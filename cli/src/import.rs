@@ -15,7 +15,7 @@ use std::{
 };
 
 use atoll_client::{
-    BulkClient, Client, ReadRepairMode, RequestError, Row,
+    BulkClient, Client, Kind, ReadRepairMode, RequestError, Row,
     bucket::Layout,
     export::{ExportEntry, ExportHeader, ExportLine, ExportParser},
 };
@@ -204,10 +204,11 @@ impl ImportArgs {
                     .hint("select another bucket with --bucket"))
             }
             Ok((_, definition)) if definition.kind != kind => {
+                let kind = if kind == Kind::Flag && header.sorted { Kind::Set } else { kind };
                 let message = format!(
                     "line 1: the export is of kind `{kind}`, but the bucket `{name}` is of \
                      kind `{}`",
-                    definition.kind
+                    atoll_client::public_kind(&definition)
                 );
                 Err(untouched(CliError::refused(message))
                     .hint("select another bucket with --bucket"))
