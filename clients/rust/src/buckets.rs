@@ -218,7 +218,7 @@ impl Client {
         match self.send(&Bytes::new(), &query, &options).await? {
             (node, Reply::Buckets(reply)) => {
                 self.time().record(sent_at, reply.time_ms);
-                let registry = Registry::decode(&reply.registry, self.view().bucket_n())
+                let registry = Registry::decode_for_client(&reply.registry, self.view().bucket_n())
                     .map_err(|error| invalid_reply(node, &error.to_string()))?;
                 self.buckets.merge(&registry);
                 Ok((registry, reply.builds))

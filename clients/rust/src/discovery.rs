@@ -265,7 +265,7 @@ async fn fetch_buckets(
     match tokio::time::timeout(limit, call).await {
         Ok(Ok((_, Reply::Buckets(reply)))) => {
             time.record(sent_at, reply.time_ms);
-            Registry::decode(&reply.registry, replicas).ok()
+            Registry::decode_for_client(&reply.registry, replicas).ok()
         }
         Ok(Ok(_) | Err(_)) | Err(_) => None,
     }

@@ -60,7 +60,7 @@ impl Client {
         self.time().record(sent_at, reply.time_ms);
         let access = match reply.registry.is_empty() {
             true => None,
-            false => Registry::decode(&reply.registry, self.view().bucket_n())
+            false => Registry::decode_for_client(&reply.registry, self.view().bucket_n())
                 .map(|registry| Some(registry.access().clone()))
                 .map_err(|error| invalid_reply(node, &error.to_string()))?,
         };

@@ -606,8 +606,19 @@ impl Registry {
     /// Decodes the registry of a cluster that was created with the given replication factor.
     ///
     /// # Errors
-    /// Fails if the bytes are malformed or not canonical.
+    /// Fails if the bytes are malformed or not canonical. A node must not store or pass on a
+    /// registry of which it understands only a part.
     pub fn decode(bytes: &[u8], replicas: u8) -> Result<Registry, RegistryError> {
+        let registry = Registry::decode_for_client(bytes, replicas)?;
+        if registry.encode() == bytes { Ok(registry) } else { Err(RegistryError::Malformed) }
+    }
+
+    /// Like [`Registry::decode`], but skips the bucket properties and the sections that a later
+    /// version has appended, so that a client keeps working when its cluster is upgraded.
+    ///
+    /// # Errors
+    /// Fails if the bytes are malformed.
+    pub fn decode_for_client(bytes: &[u8], replicas: u8) -> Result<Registry, RegistryError> {
         let (count, mut rest) = bytes.split_first_chunk().ok_or(RegistryError::Malformed)?;
         let count = u32::from_le_bytes(*count);
         let (has_access, has_retired) = (count & HAS_ACCESS != 0, count & HAS_RETIRED != 0);
@@ -644,18 +655,14 @@ impl Registry {
             registry.set_access(AccessControl::decode(access).map_err(RegistryError::Access)?);
         }
         if has_retired {
-            let (retired, remaining) = parts::split(rest).ok_or(RegistryError::Malformed)?;
-            rest = remaining;
+            let (retired, _) = parts::split(rest).ok_or(RegistryError::Malformed)?;
             for chunk in retired.as_chunks::<21>().0 {
                 let (id, rest) = chunk.split_first_chunk().ok_or(RegistryError::Malformed)?;
                 let replication = Registry::decode_retired(rest).ok_or(RegistryError::Malformed)?;
                 registry.retire(BucketId(*id), replication);
             }
         }
-        match rest.is_empty() && registry.encode() == bytes {
-            true => Ok(registry),
-            false => Err(RegistryError::Malformed),
-        }
+        Ok(registry)
     }
 
     /// Inserts an entry that was loaded from this node's storage.

@@ -493,3 +493,15 @@ fn indexes_keep_the_id_and_converge_if_a_version_is_reused() {
     remote.join(&before);
     assert_eq!(local, remote);
 }
+
+#[test]
+fn property_of_a_later_version_is_skipped_by_clients_and_refused_by_nodes() {
+    let mut registry = Registry::new(3);
+    create(&mut registry, "carts", Kind::Register, 3);
+    let entries = registry.entries.values().map(|entry| [entry.encode(), vec![0; 64], vec![7]]);
+    let count = u32::try_from(entries.len()).expect("few").to_le_bytes();
+    let later = entries.fold(Writer(count.to_vec()), |out, entry| out.bytes(&entry.concat())).0;
+    let decoded = Registry::decode_for_client(&later, 3).expect("the known fields are valid");
+    assert_eq!(decoded.encode(), registry.encode());
+    assert!(matches!(Registry::decode(&later, 3), Err(RegistryError::Malformed)));
+}
