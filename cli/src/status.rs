@@ -29,7 +29,7 @@ pub async fn run(cx: &Context) -> CliResult<Report> {
         .map(|expiry| expiry.client_warning(&profile));
     let headings = [
         "NODE", "STATE", "ADDRESS", "ZONE", "WEIGHT", "SHARE", "RAFT", "EPOCH", "KEYS", "DISK",
-        "HINTS", "CORRUPT", "RSS", "UPTIME", "NOTES",
+        "HINTS", "CORRUPT", "RSS", "UPTIME", "VERSION", "NOTES",
     ];
     let rows = status.nodes.iter().map(|node| (&node.member, row(&status, node)));
     let (headings, rows) = with_datacenters(&status.view, &headings, rows);
@@ -69,8 +69,9 @@ fn row(cluster: &ClusterStatus, node: &MemberReport) -> Vec<String> {
             status.corrupt_records,
             mebibytes(status.resident_bytes),
             humantime::format_duration(Duration::from_secs(status.uptime_ms / 1000)),
+            status.version,
         ]),
-        None => row.extend(std::iter::repeat_n("-".to_owned(), 7)),
+        None => row.extend(std::iter::repeat_n("-".to_owned(), 8)),
     }
     let (incoming, outgoing) =
         (node.ownership.partitions_incoming, node.ownership.partitions_outgoing);
