@@ -229,10 +229,14 @@ impl<'a> FaultRunner<'a> {
             }
         }
         for node in crashed {
+            // `testnet restart` holds the lock until the node is running again.
+            let _lock = self.lock().await?;
+            if node.has_process()? {
+                continue;
+            }
             self.report(format!("{} EXITED UNEXPECTEDLY; restarting it", node.id));
             let last_lines = start::last_lines(&node.log(), 0);
             self.unexpected_exits.push(UnexpectedExit { node: node.id, last_lines });
-            let _lock = self.lock().await?;
             self.launcher.spawn(self.testnet, &node).map_err(degraded)?;
         }
         Ok(())
