@@ -308,9 +308,7 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
             Exit::Refused,
             "use a context from `atoll get KEY -o json` in this cluster, and check --cluster",
         ),
-        E::ContextNeeded => {
-            (Exit::Refused, "pass --context with the value from `atoll get KEY -o json`")
-        }
+
         E::WrongKind
             if ["--sort", "--index", "--kind", "`atoll "]
                 .iter()
@@ -427,7 +425,6 @@ mod tests {
             (E::ContextMalformed, 2, with_hint),
             (E::ContextOtherKey, 2, with_hint),
             (E::ContextOtherCluster, 2, with_hint),
-            (E::ContextNeeded, 2, with_hint),
             (E::UnknownBucket, 2, no_hint),
             (E::NotPermitted, 1, with_hint),
             (E::Malformed, 1, with_hint),

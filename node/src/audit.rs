@@ -6,8 +6,8 @@
 //! previous file.
 //!
 //! ```text
-//! {"at":"2026-12-23T22:45:01.123Z","node":"n1","who":"operator","from":"10.0.0.9:50121",
-//!  "what":"revoke ann","outcome":"done"}
+//! {"at":"2026-12-23T22:45:01.123Z","node":"n1","user":"operator","from":"10.0.0.9:50121",
+//!  "action":"revoke ann","outcome":"done"}
 //! ```
 
 #![expect(clippy::disallowed_methods, reason = "log lines carry the local time")]
@@ -62,13 +62,13 @@ struct RejectionCounter {
 struct AuditEntry<'a> {
     at: String,
     node: String,
-    who: &'a str,
+    user: &'a str,
     /// The certificate's serial number.
     #[serde(skip_serializing_if = "String::is_empty")]
     serial: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     from: Option<SocketAddr>,
-    what: &'a str,
+    action: &'a str,
     outcome: &'a str,
     /// The number of rejections suppressed since the previous entry.
     #[serde(skip_serializing_if = "is_zero")]
@@ -161,10 +161,10 @@ impl AuditLog {
         let line = AuditEntry {
             at: humantime::format_rfc3339_millis(SystemTime::now()).to_string(),
             node: self.node.to_string(),
-            who: &holder.name,
+            user: &holder.name,
             serial,
             from: from.map(|from| SocketAddr::new(from.ip().to_canonical(), from.port())),
-            what: action,
+            action,
             outcome,
             more: suppressed,
         };
@@ -269,11 +269,11 @@ mod tests {
         let lines = lines(&path);
         assert_eq!(lines.len(), 2);
         assert_eq!(
-            (&lines[0]["who"], &lines[0]["outcome"]),
+            (&lines[0]["user"], &lines[0]["outcome"]),
             (&"eve".into(), &"eve may not".into())
         );
         assert_eq!(
-            (&lines[1]["what"], &lines[1]["outcome"]),
+            (&lines[1]["action"], &lines[1]["outcome"]),
             (&"revoke eve".into(), &"done".into())
         );
         assert_eq!(fs::metadata(&path).expect("there").permissions().mode() & 0o777, 0o600);

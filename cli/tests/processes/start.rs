@@ -72,7 +72,7 @@ fn snapshot(path: &Path) -> Vec<(PathBuf, u32, SystemTime, Vec<u8>)> {
 }
 
 #[test]
-fn old_data_directory_is_refused_and_left_untouched() {
+fn data_directory_of_another_format_is_refused_and_left_untouched() {
     let testnet = ProcessTestnet::up_with_partitions(1, 24_010, 16);
     let dir = tempfile::tempdir().expect("a directory");
     let (backup, config) = (dir.path().join("backup"), testnet.node_config(1));
@@ -94,7 +94,7 @@ fn old_data_directory_is_refused_and_left_untouched() {
         for command in commands {
             let output = testnet.run(command);
             assert_eq!(output.code, 2, "{output:?}");
-            for fragment in [detected_format, "supports only format 14", "move the directory away"]
+            for fragment in [detected_format, "supports only format 15", "move the directory away"]
             {
                 assert!(output.stderr.contains(fragment), "no {fragment:?} in {output:?}");
             }
@@ -104,15 +104,20 @@ fn old_data_directory_is_refused_and_left_untouched() {
 
     let identity = data.join("identity");
     fs::remove_file(identity.with_extension("copy")).expect("writable");
-    edit(&identity, "format = 14", "format = 4");
+    edit(&identity, "format = 15", "format = 4");
     assert_refused(&[&run, &restore, &set_aside, &recover], "data format 4");
     for format in 1..=3 {
         fs::write(&identity, format!("format = {format}")).expect("writable");
         assert_refused(&[&run], &format!("data format {format}"));
     }
-    fs::remove_file(&identity).expect("writable");
-    fs::create_dir(data.join("store/keyspaces")).expect("writable");
-    assert_refused(&[&run, &restore, &set_aside], "a fjall store");
+
+    // A later version may add fields, and either copy of its identity is sufficient.
+    let later = "format = 99\nfeatures = 1\n";
+    let checksum = xxhash_rust::xxh3::xxh3_64(later.as_bytes());
+    fs::write(&identity, format!("# checksum {checksum:016x}\n{later}")).expect("writable");
+    assert_refused(&[&run, &restore, &set_aside, &recover], "data format 99");
+    fs::rename(&identity, identity.with_extension("copy")).expect("writable");
+    assert_refused(&[&run, &restore, &set_aside], "data format 99");
 }
 
 /// Regression test: `up` issued new certificates before checking the data format, and `start`
@@ -122,7 +127,7 @@ fn testnet_with_an_old_data_directory_is_refused_entirely() {
     let testnet = ProcessTestnet::up_with_partitions(2, 24_050, 16);
     testnet.ok(&["testnet", "stop", "--all"]);
     fs::remove_file(testnet.dir().join("n1/data/identity.copy")).expect("writable");
-    edit(&testnet.dir().join("n1/data/identity"), "format = 14", "format = 4");
+    edit(&testnet.dir().join("n1/data/identity"), "format = 15", "format = 4");
     fs::remove_dir_all(testnet.dir().join("n2/data")).expect("writable");
     let nodes = || ["n1", "n2"].map(|node| snapshot(&testnet.dir().join(node)));
     let before = nodes();

@@ -514,7 +514,6 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::ContextMalformed
         | ErrorCode::ContextOtherKey
         | ErrorCode::ContextOtherCluster
-        | ErrorCode::ContextNeeded
         | ErrorCode::UnknownBucket
         | ErrorCode::NotPermitted
         | ErrorCode::Malformed

@@ -83,7 +83,7 @@ pub(super) async fn raise(
     let minimum = MinRevision { minimum: raised.minimum, ..stored };
     let writes = vec![
         meta::write(Bytes::from_static(rows::MIN_REVISION), &minimum.encode()),
-        meta::write_number(Bytes::from_static(rows::STEPS), RESTORED),
+        meta::write_number(Bytes::from_static(rows::REVISION_LOSS), RESTORED),
     ];
     disk.write(writes, AckLevel::Durable).done().await?;
     Ok(raised)

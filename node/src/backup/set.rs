@@ -41,7 +41,7 @@ pub const FILE_LIST: &str = "files.json";
 const FILE_LIST_BYTES_MAX: usize = 256 << 20;
 
 /// The format version of the directory.
-pub const FORMAT: u32 = 12;
+pub const FORMAT: u32 = 13;
 
 /// The prefix of the last line of the manifest.
 const CHECKSUM: &str = "# checksum: ";

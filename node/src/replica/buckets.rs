@@ -15,7 +15,7 @@
 //!          retired/<id>     the N and datacenters of a dropped bucket whose entry was removed
 //!          index/<id><kind> the state of a feed index or value index, postcard
 //!          access           grants and revocations, postcard
-//!          revision-floor   the minimum for new revisions, and the high-water mark
+//!          min-revision     the minimum for new revisions, and the high-water mark
 //! ```
 
 use std::{

@@ -10,7 +10,7 @@
 //! the fence of the previous one, because the tombstones below them may already be gone.
 //!
 //! ```text
-//!   meta   `floor/<partition><N><datacenters><needs all members>[<bucket>]`   the watermark
+//!   meta   `watermark/<partition><N><datacenters><needs all members>[<bucket>]`   the watermark
 //! ```
 
 use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc};

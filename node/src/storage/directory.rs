@@ -3,7 +3,7 @@
 //! ```text
 //! DATA/identity       TOML: format number, cluster, node, and the directory's location
 //! DATA/identity.copy  a copy; each has a checksum, and a corrupt one is restored from the other
-//! DATA/unsettled      exists from the first use of an empty directory until it has an identity
+//! DATA/initializing   exists from the first use of an empty directory until it has an identity
 //! DATA/lock           held by the process that uses the directory
 //! DATA/durable-mark   the last fsynced commit, kept outside the engine's WAL; see `mark`
 //! DATA/faults.toml    injected faults, for a node started with --allow-faults; see `faults`
@@ -52,7 +52,7 @@ pub(crate) fn lock(data: &Path) -> io::Result<Option<File>> {
 }
 
 /// The only data directory format that this version reads and writes.
-pub const FORMAT: u32 = 14;
+pub const FORMAT: u32 = 15;
 
 /// An opened data directory. Dropping it releases the lock.
 pub struct DataDirectory {
@@ -82,8 +82,16 @@ struct IdentityFile {
     format: u32,
     cluster: ClusterId,
     node: NodeId,
-    #[serde(rename = "place")]
     location: DirectoryLocation,
+}
+
+impl IdentityFile {
+    /// Parses the identity of the directory `path`.
+    fn parse(path: &Path, text: &str) -> Result<IdentityFile, DirectoryError> {
+        DataDirectory::check_format(path)?;
+        toml::from_str(text)
+            .map_err(|_| DirectoryError::Format { path: path.into(), found: "unreadable".into() })
+    }
 }
 
 /// The physical location of a directory. It differs for a copy or a restored directory.
@@ -208,16 +216,17 @@ impl DataDirectory {
     /// # Errors
     /// [`DirectoryError::Format`].
     pub fn check_format(path: &Path) -> Result<(), DirectoryError> {
-        let identity = read_identity(path).ok();
-        let identity = identity.and_then(|text| text.parse::<toml::Table>().ok());
-        let is_fjall =
-            ["store/version", "store/keyspaces"].iter().any(|name| path.join(name).exists());
-        let found = match identity.and_then(|table| table.get("format")?.as_integer()) {
-            Some(format) if format != i64::from(FORMAT) => format.to_string(),
-            _ if is_fjall => "2 or older (a fjall store)".to_owned(),
-            _ => return Ok(()),
-        };
-        Err(DirectoryError::Format { path: path.into(), found })
+        // The copy counts by itself: a later version raises its format first, and a store without
+        // `identity` would be set aside.
+        let texts = [read_identity(path).ok(), read_verified(&path.join("identity.copy"))];
+        let format = |text: String| text.parse::<toml::Table>().ok()?.get("format")?.as_integer();
+        let mut formats = texts.into_iter().flatten().filter_map(format);
+        match formats.find(|format| *format != i64::from(FORMAT)) {
+            Some(found) => {
+                Err(DirectoryError::Format { path: path.into(), found: found.to_string() })
+            }
+            None => Ok(()),
+        }
     }
 
     /// Opens and locks a data directory, and checks that it belongs to this node.
@@ -397,7 +406,7 @@ impl DataDirectory {
 }
 
 /// The marker file of a directory that has not served any request yet.
-const UNINITIALIZED_MARKER: &str = "unsettled";
+const UNINITIALIZED_MARKER: &str = "initializing";
 
 /// The marker file of an unfinished restore.
 const RESTORING_MARKER: &str = "restoring";
@@ -481,14 +490,7 @@ fn parse_identity(
     text: &str,
     expected: &IdentityFile,
 ) -> Result<IdentityFile, DirectoryError> {
-    let malformed = |found: String| DirectoryError::Format { path: path.into(), found };
-    let table: toml::Table = text.parse().map_err(|_| malformed("unreadable".into()))?;
-    match table.get("format").and_then(toml::Value::as_integer) {
-        Some(found) if found == i64::from(FORMAT) => {}
-        Some(found) => return Err(malformed(found.to_string())),
-        None => return Err(malformed("unreadable".into())),
-    }
-    let stored: IdentityFile = table.try_into().map_err(|_| malformed("unreadable".into()))?;
+    let stored = IdentityFile::parse(path, text)?;
     if (stored.cluster, stored.node) != (expected.cluster, expected.node) {
         return Err(DirectoryError::OtherNode {
             path: path.into(),
@@ -567,15 +569,13 @@ impl DataDirectory {
     /// Returns the cluster and node that a directory belongs to, or `None` if it has no identity.
     ///
     /// # Errors
-    /// The identity is unreadable.
+    /// The identity is unreadable or has another format.
     pub fn owner(path: &Path) -> Result<Option<(ClusterId, NodeId)>, DirectoryError> {
         let text = match read_identity(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             read => read.map_err(|source| DirectoryError::Io { path: path.into(), source })?,
         };
-        let unreadable =
-            |_| DirectoryError::Format { path: path.into(), found: "unreadable".into() };
-        let identity: IdentityFile = toml::from_str(&text).map_err(unreadable)?;
+        let identity = IdentityFile::parse(path, &text)?;
         Ok(Some((identity.cluster, identity.node)))
     }
 

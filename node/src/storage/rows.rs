@@ -25,6 +25,9 @@ const KEY_AT: usize = BUCKET_AT + 16;
 /// The offset of the bucket ID in a digest row key.
 const DIGEST_BUCKET_AT: usize = BUCKET_AT + 8;
 
+/// The offset of the partition in a reservation row key.
+const RESERVATION_PARTITION_AT: usize = RESERVATION.len() + 8;
+
 /// Returns the data row key for a key. With part of a key, the result is a scan prefix.
 pub fn data(partition: Partition, bucket: BucketId, key: &[u8]) -> Bytes {
     [&partition.0.to_be_bytes(), &bucket.0[..], key].concat().into()
@@ -97,12 +100,12 @@ pub fn reservation(actor: Actor, partition: Partition) -> Bytes {
 
 /// Returns the common prefix of an actor's counter reservations.
 pub fn reservations_prefix(actor: Actor) -> Bytes {
-    reservation(actor, Partition(0)).slice(..14)
+    reservation(actor, Partition(0)).slice(..RESERVATION_PARTITION_AT)
 }
 
 /// Returns the partition in a reservation row key.
 pub fn partition_of_reservation(row: &[u8]) -> Option<Partition> {
-    Some(Partition(u16::from_be_bytes(row.get(14..16)?.try_into().ok()?)))
+    partition_of_data(row.get(RESERVATION_PARTITION_AT..)?)
 }
 
 /// Returns the row that lists the owners with which an unverified partition must still be compared.
@@ -277,9 +280,9 @@ pub const DAMAGE_COUNT: &[u8] = b"damage-count";
 /// Present if the next start must assume data loss; holds the reason.
 pub const METADATA_LOST: &[u8] = b"metadata-lost";
 /// The prefix of the GC watermark rows.
-pub const WATERMARK: &[u8] = b"floor/";
+pub const WATERMARK: &[u8] = b"watermark/";
 /// The prefix of the counter reservation rows.
-pub const RESERVATION: &[u8] = b"lease/";
+pub const RESERVATION: &[u8] = b"reservation/";
 /// The prefix of the bucket definition rows.
 pub const BUCKET: &[u8] = b"bucket/";
 /// The prefix of the rows for retired buckets.
@@ -289,16 +292,16 @@ pub const PURGED: &[u8] = b"purged/";
 /// The grants and revocations; absent means the defaults of a new cluster.
 pub const ACCESS: &[u8] = b"access";
 /// The prefix of the membership history rows.
-pub const HISTORY: &[u8] = b"passed/";
+pub const HISTORY: &[u8] = b"history/";
 /// The prefix of the rows about peers.
 pub const PEER: &[u8] = b"peer/";
 /// The prefix of the rows for unverified partitions.
-pub const UNVERIFIED: &[u8] = b"doubt/";
+pub const UNVERIFIED: &[u8] = b"unverified/";
 /// The prefix of the rows that list unconfirmed owners.
-pub const UNCONFIRMED: &[u8] = b"unheard/";
+pub const UNCONFIRMED: &[u8] = b"unconfirmed/";
 /// The human-readable reason that partitions are unverified. Its key is longer than that of any
 /// partition's row.
-pub const UNVERIFIED_REASON: &[u8] = b"doubt/why";
+pub const UNVERIFIED_REASON: &[u8] = b"unverified/reason";
 /// The number of the last commit, and the head of the Merkle trees' journal after it.
 pub const SEQUENCE: &[u8] = b"sequence";
 /// The incarnation under which the node creates events; absent means 0.
@@ -312,14 +315,14 @@ pub const OUTDATED: &[u8] = b"view-outdated";
 /// The node's voter ID for the membership log; absent if it has lost its votes and needs a new one.
 pub const VOTER: &[u8] = b"voter";
 /// The cluster's minimum revision and high-water mark; absent means 0.
-pub const MIN_REVISION: &[u8] = b"revision-floor";
+pub const MIN_REVISION: &[u8] = b"min-revision";
 /// Indicates whether the minimum revision must still be raised for data that this node has lost.
-pub const STEPS: &[u8] = b"steps";
+pub const REVISION_LOSS: &[u8] = b"revision-loss";
 /// An exclusive upper bound on the rounds of all ballots that the node has promised; absent means
 /// 0.
 pub const ROUNDS: &[u8] = b"rounds";
 /// The round up to which this node rejects all ballots.
-pub const MIN_ROUND: &[u8] = b"round-floor";
+pub const MIN_ROUND: &[u8] = b"min-round";
 /// The other members' handoff reports, written at a clean stop.
 pub const HANDOFF_REPORTS: &[u8] = b"handoff-reports";
 /// Never present. A latency probe deletes it, to measure a commit.

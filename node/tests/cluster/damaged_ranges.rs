@@ -316,7 +316,12 @@ pub async fn loss_of_both_metadata_copies_is_treated_as_data_loss() {
         let keys = fill(&cluster, 5, &w(3)).await;
         let incarnation = cluster.status(NODES[0]).await.incarnation;
         for space in [Keyspace::Meta, Keyspace::Mirror] {
-            cluster.store(NODES[0]).lose_rows(space, rows::RESERVATION, Some(b"leasf"), None);
+            cluster.store(NODES[0]).lose_rows(
+                space,
+                rows::RESERVATION,
+                Some(b"reservation0"),
+                None,
+            );
         }
         if is_running {
             sleep(Duration::from_secs(5)).await;

@@ -189,7 +189,7 @@ async fn damaged_metadata_row_is_repaired_from_its_mirror() {
         }
         rows.push(row.escape_ascii().to_string());
     }
-    assert!(rows.iter().any(|row| row.starts_with("lease/")), "{rows:?}");
+    assert!(rows.iter().any(|row| row.starts_with("reservation/")), "{rows:?}");
     for row in ["sequence", "clean", "unclean-starts"] {
         assert!(rows.iter().any(|name| name == row), "{rows:?} has no {row}");
     }

@@ -181,9 +181,9 @@ fn directory_with_another_format_node_or_content_is_rejected() {
     assert!(matches!(open(path, 2, false), Err(DirectoryError::OtherNode { .. })));
     let text = fs::read_to_string(path.join("identity")).expect("the file exists");
     fs::remove_file(path.join("identity.copy")).expect("the file exists");
-    fs::write(path.join("identity"), text.replace("format = 14", "format = 15")).expect("write");
-    let Err(error) = open(path, 1, false) else { panic!("format 15 was accepted") };
-    assert!(error.to_string().contains("data format 15"), "{error}");
+    fs::write(path.join("identity"), text.replace("format = 15", "format = 99")).expect("write");
+    let Err(error) = open(path, 1, false) else { panic!("format 99 was accepted") };
+    assert!(error.to_string().contains("data format 99"), "{error}");
 
     let foreign = tempfile::tempdir().expect("a directory");
     fs::write(foreign.path().join("thesis.txt"), "mine").expect("write");

@@ -6,7 +6,7 @@ use bytes::Bytes;
 /// Covers every flipped bit, every truncation, and a value stored under the wrong row key.
 #[test]
 fn every_corruption_of_a_metadata_row_is_detected() {
-    let row = Bytes::from_static(b"lease/1");
+    let row = Bytes::from_static(b"reservation/1");
     let sealed = write_number(row.clone(), 65_536).value.expect("a value");
     assert_eq!(open_number(&row, &sealed), Ok(65_536));
     for bit in 0..sealed.len() * 8 {
@@ -17,5 +17,5 @@ fn every_corruption_of_a_metadata_row_is_detected() {
     for length in 0..sealed.len() {
         assert!(open(&row, &sealed.slice(..length)).is_err(), "{length} bytes");
     }
-    assert!(open(b"lease/2", &sealed).is_err());
+    assert!(open(b"reservation/2", &sealed).is_err());
 }

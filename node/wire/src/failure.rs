@@ -64,8 +64,6 @@ codes! {
     ContextOtherKey = 5, "context of another key";
     /// The context was issued by another cluster.
     ContextOtherCluster = 6, "context of another cluster";
-    /// A removal requires a context. No longer returned, because the coordinator reads first.
-    ContextNeeded = 7, "context needed";
     /// No such bucket.
     UnknownBucket = 8, "unknown bucket";
     /// The certificate's role may not send this.

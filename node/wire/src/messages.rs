@@ -176,8 +176,7 @@ macro_rules! messages {
             pub const ALL: [MessageKind; [$($number),*].len()] = [$(MessageKind::$kind),*];
 
             /// Returns the number used on the wire. Numbers below 16 are cluster messages, those
-            /// from 16 are client requests, and those from 32 are internode messages. 18 (formerly
-            /// delete) and 35 (formerly the announcement of a new incarnation) are reserved.
+            /// from 16 are client requests, and those from 32 are internode messages.
             /// Numbers from 240 are for experiments that are never released.
             pub fn number(self) -> u8 {
                 match self { $(MessageKind::$kind => $number,)* }

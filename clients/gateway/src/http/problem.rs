@@ -251,7 +251,6 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
         | E::ContextMalformed
         | E::ContextOtherKey
         | E::ContextOtherCluster
-        | E::ContextNeeded
         | E::BadOperation
         | E::BadPage
         | E::BadRange

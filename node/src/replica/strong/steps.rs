@@ -1,9 +1,9 @@
 //! The highest step and Paxos round that this node has seen across all strong keys.
 //!
 //! ```text
-//!   meta   steps         u64   set after data loss, until the minimum revision accounts for it
-//!   meta   rounds        u64   this node has promised no ballot of this or any later round
-//!   meta   round-floor   u64   this node rejects all ballots up to this round, for every key
+//!   meta   revision-loss   u64   set after data loss, until the minimum revision accounts for it
+//!   meta   rounds          u64   this node has promised no ballot of this or any later round
+//!   meta   min-round       u64   this node rejects all ballots up to this round, for every key
 //! ```
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -61,7 +61,7 @@ impl PaxosCounters {
         Ok(PaxosCounters {
             highest_step: 0.into(),
             rounds: read_number(rows::ROUNDS)?.into(),
-            loss: read_number(rows::STEPS)?.into(),
+            loss: read_number(rows::REVISION_LOSS)?.into(),
             is_covered: false.into(),
             min_round: u32::try_from(read_number(rows::MIN_ROUND)?).unwrap_or(u32::MAX).into(),
             peer_min_round: 0.into(),
@@ -83,7 +83,7 @@ impl PaxosCounters {
         let loss = if is_restored { 0 } else { PENDING_LOSS };
         self.is_covered.store(is_restored, Ordering::Relaxed);
         self.loss.store(loss, Ordering::Relaxed);
-        meta::write_number(Bytes::from_static(rows::STEPS), loss)
+        meta::write_number(Bytes::from_static(rows::REVISION_LOSS), loss)
     }
 
     /// Returns true if the node has lost data and not yet checked whether to raise the minimum
@@ -96,7 +96,7 @@ impl PaxosCounters {
     /// queued.
     pub(crate) fn clear_pending_loss(&self, disk: &CommitQueue) {
         self.loss.store(0, Ordering::Relaxed);
-        let write = meta::write_number(Bytes::from_static(rows::STEPS), 0);
+        let write = meta::write_number(Bytes::from_static(rows::REVISION_LOSS), 0);
         drop(disk.write(vec![write], AckLevel::Written));
     }
 

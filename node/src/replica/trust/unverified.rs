@@ -9,9 +9,9 @@
 //! not the lost ones.
 //!
 //! ```text
-//!   meta   `doubt/why`             the reason, as human-readable text
-//!   meta   `doubt/<partition>`     the owners still to be compared with, 4 bytes each
-//!   meta   `unheard/<partition>`   the owners that have not confirmed their strong keys
+//!   meta   `unverified/reason`         the reason, as human-readable text
+//!   meta   `unverified/<partition>`    the owners still to be compared with, 4 bytes each
+//!   meta   `unconfirmed/<partition>`   the owners that have not confirmed their strong keys
 //! ```
 //!
 //! For local consistency levels, the owners in its datacenter can suffice

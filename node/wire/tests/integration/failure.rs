@@ -19,7 +19,6 @@ fn error_code_numbers_are_stable() {
         (4, "context malformed"),
         (5, "context of another key"),
         (6, "context of another cluster"),
-        (7, "context needed"),
         (8, "unknown bucket"),
         (9, "not permitted"),
         (10, "malformed"),
