@@ -1,4 +1,4 @@
-# Functions shared by .ci/run, .ci/full and .ci/soak. Sourced from the repository root.
+# Functions shared by the scripts that consist of steps. Sourced from the repository root.
 
 durations=()
 selected=("$@")
@@ -61,4 +61,23 @@ install_httpx() {
     python3 -m venv --system-site-packages target/python
     target/python/bin/pip install -q httpx
     PATH="$PWD/target/python/bin:$PATH"
+}
+
+# isolate_podman DIRECTORY: makes Podman keep its images and containers in a directory, with
+# settings that also work inside a container.
+isolate_podman() {
+    mkdir -p "$1"
+    export CONTAINERS_STORAGE_CONF=$1/storage.conf CONTAINERS_CONF=$1/containers.conf
+    # Podman limits the length of the run root.
+    printf '[storage]\ndriver = "vfs"\ngraphroot = "%s"\nrunroot = "%s"\n' \
+        "$1/graph" "/tmp/atoll-podman-$(cksum <<<"$1" | cut -d' ' -f1)" >"$CONTAINERS_STORAGE_CONF"
+    cat >"$CONTAINERS_CONF" <<END
+[containers]
+default_ulimits = ["nofile=$(ulimit -Hn):$(ulimit -Hn)", "nproc=4096:4096"]
+http_proxy = false
+[engine]
+cgroup_manager = "cgroupfs"
+events_logger = "file"
+runtime = "runc"
+END
 }

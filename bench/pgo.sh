@@ -2,7 +2,7 @@
 # Builds atolld, atoll and atoll-tools in target/pgo with profile-guided optimization: it builds
 # instrumented executables, runs bench/train.sh on them, and builds again with the recorded profile.
 # It needs `rustup component add llvm-tools` and redis-benchmark. Arguments are passed to
-# `cargo build`.
+# `cargo build`. TARGET selects another target that runs on this machine, such as a musl target.
 set -eu
 
 die() {
@@ -15,7 +15,8 @@ host=$(rustc -vV | sed -n 's/^host: //p')
 profdata=$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata
 [ -x "$profdata" ] || die "llvm-profdata was not found; run \`rustup component add llvm-tools\`"
 command -v redis-benchmark >/dev/null || die "redis-benchmark was not found; install redis-tools"
-built=$root/target/$host/dist
+target=${TARGET:-$host}
+built=$root/target/$target/dist
 profiles=$root/target/pgo/profiles
 
 # With an explicit target, the flag does not apply to build scripts and macros.
@@ -24,7 +25,7 @@ build_with_flag() {
     shift
     separator=$(printf '\037')
     CARGO_ENCODED_RUSTFLAGS=$(printf '%s' "${RUSTFLAGS:+$RUSTFLAGS }" | tr -s ' ' "$separator")$flag \
-        cargo build --profile dist --target "$host" \
+        cargo build --profile dist --target "$target" \
         --manifest-path "$root/Cargo.toml" --target-dir "$root/target" "$@"
 }
 
