@@ -15,7 +15,8 @@ fn single_bit_errors_in_every_file_type_lose_no_key() {
 #[test]
 fn engine_that_hides_damage_is_detected() {
     for mutation in [Mutation::StopReplayAtDamage, Mutation::HideDamagedBlock] {
-        let report = bit_rot::run(1, FLIPS_PER_SEED, Some(mutation));
-        assert!(!report.violations.is_empty(), "{mutation:?}");
+        // About two in five seeds reach the replay bug. Which ones depends on the stored bytes.
+        let mut reports = (1..=32).map(|seed| bit_rot::run(seed, FLIPS_PER_SEED, Some(mutation)));
+        assert!(reports.any(|report| !report.violations.is_empty()), "{mutation:?}");
     }
 }
