@@ -94,6 +94,8 @@ impl BackupSeries {
             set.iter().try_for_each(|set| check_cluster(set, self.cluster))?;
             match set {
                 Err(BackupSetError::Incomplete { .. }) => expired.push(backup),
+                // After a rollback, the series may hold backups of the later version.
+                Err(error @ BackupSetError::Format { .. }) => return Err(error.into()),
                 Ok(_) if kept < keep => kept += 1,
                 // A backup whose state is unknown must not displace a good one.
                 Err(error) if kept < keep => return Err(error.into()),

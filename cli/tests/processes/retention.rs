@@ -44,6 +44,13 @@ fn series_keeps_the_newest_backups_and_nodes_record_the_time() {
     assert!(blocked.code == 1 && blocked.stderr.contains("backup-000003"), "{blocked:?}");
     assert_eq!(names(), ["backup-000002", "backup-000003", "backup-000004", "notes"]);
 
+    // A backup of an unknown format is never deleted.
+    let manifest = series.join("backup-000003/backup.toml");
+    fs::write(&manifest, "format = 99\n").expect("writable");
+    let refused = testnet.run(&["cluster", "backup", dir, "--keep", "1"]);
+    assert!(refused.code != 0 && refused.stderr.contains("format 99"), "{refused:?}");
+    assert!(manifest.exists());
+
     let recorded = last_backup();
     assert!(recorded > 0);
     testnet.ok(&["testnet", "restart", "n1"]);
