@@ -120,6 +120,15 @@ fn data_directory_of_another_format_is_refused_and_left_untouched() {
     assert_refused(&[&run, &restore, &set_aside], "data format 99");
 }
 
+/// Regression test: the error called the directory empty, although it held the only copy.
+#[test]
+fn node_without_identity_reports_where_its_data_is() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 24_160, 16);
+    testnet.ok(&["testnet", "stop", "n1"]);
+    fs::remove_file(testnet.dir().join("n1/data/identity")).expect("writable");
+    assert_start_fails(&testnet, 1, 10, &["no identity file", "store.aside-1"]);
+}
+
 /// Regression test: `up` issued new certificates before checking the data format, and `start`
 /// initialized an empty node with the new format.
 #[test]

@@ -68,6 +68,8 @@ enum PriorDirectoryState {
     New,
     /// Unexpectedly empty.
     Empty,
+    /// It had a store but no identity. The store was moved to this path.
+    NoIdentity(PathBuf),
     /// It belongs to this node, but the engine's files are missing.
     NoStore,
     /// It belongs to this node, but was last used at this other location.
@@ -261,8 +263,12 @@ impl DataDirectory {
                 false => PriorDirectoryState::Intact,
             }
         } else {
+            let aside = DataDirectory::has_served(path).then(|| free_aside_path(path));
             reset_directory(path).map_err(io)?;
-            if first_start { PriorDirectoryState::New } else { PriorDirectoryState::Empty }
+            match first_start {
+                true => PriorDirectoryState::New,
+                false => aside.map_or(PriorDirectoryState::Empty, PriorDirectoryState::NoIdentity),
+            }
         };
         Ok(DataDirectory { path: path.into(), expected, prior_state, _lock: lock })
     }
@@ -328,6 +334,10 @@ impl DataDirectory {
             | PriorDirectoryState::Intact
             | PriorDirectoryState::Relocated(_) => None,
             PriorDirectoryState::Empty => Some(format!("the data directory {path} is empty")),
+            PriorDirectoryState::NoIdentity(aside) => Some(format!(
+                "{path} had no identity file, so its data was moved to {}",
+                aside.display()
+            )),
             PriorDirectoryState::NoStore => Some(format!("{path} has no data in `store`")),
         }
     }
@@ -338,6 +348,7 @@ impl DataDirectory {
             PriorDirectoryState::Relocated(location) => Some(&location.path),
             PriorDirectoryState::New
             | PriorDirectoryState::Empty
+            | PriorDirectoryState::NoIdentity(_)
             | PriorDirectoryState::NoStore
             | PriorDirectoryState::Intact => None,
         }
