@@ -308,7 +308,6 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
             Exit::Refused,
             "use a context from `atoll get KEY -o json` in this cluster, and check --cluster",
         ),
-
         E::WrongKind
             if ["--sort", "--index", "--kind", "`atoll "]
                 .iter()
