@@ -3,7 +3,7 @@
 
 use std::{env, ffi::OsString, path::PathBuf};
 
-use clap::{Args, Command, ValueHint};
+use clap::{Args, Command, CommandFactory as _, ValueHint};
 use clap_complete::Shell;
 
 use crate::{CliError, CliResult, stdio};
@@ -66,8 +66,9 @@ pub fn man(args: ManArgs, program: Command) -> CliResult<()> {
         stdio::raw(&page);
         return Ok(());
     };
-    let written =
-        std::fs::create_dir_all(&dir).and_then(|()| clap_mangen::generate_to(program, &dir));
+    let written = std::fs::create_dir_all(&dir)
+        .and_then(|()| clap_mangen::generate_to(program, &dir))
+        .and_then(|()| clap_mangen::generate_to(atolld::Arguments::command(), &dir));
     written.map_err(|error| {
         let message = format!("cannot write to {}: {error}", dir.display());
         CliError::refused(message)

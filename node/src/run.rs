@@ -103,9 +103,10 @@ pub enum NodeRunError {
     Storage(#[from] StoreError),
     /// The storage engine cannot open its files.
     #[error(
-        "the storage engine cannot open {store}: {source}. Move {store} elsewhere for inspection \
-         and restart the node; it then starts a new incarnation and fetches its data from the \
-         other owners"
+        "the storage engine cannot open {store}: {source}. Check the owner and the permissions of \
+         its files, and the free space. Only if the files are damaged, move {store} elsewhere and \
+         restart the node; it then starts a new incarnation and fetches its data from the other \
+         owners"
     )]
     Engine {
         /// The engine's directory.

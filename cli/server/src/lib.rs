@@ -7,7 +7,7 @@ use std::{ffi::OsString, io::Write as _, process::ExitCode};
 
 use atoll_metrics::MetricDescription;
 use atoll_node::{NodeConfig, NodeRunError};
-use clap::Subcommand;
+use clap::{Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
 
@@ -51,6 +51,27 @@ const FRUGAL_BELOW_BYTES: usize = 3 << 30;
 #[inline(never)]
 pub fn block_on(runtime: &Runtime, main: LocalBoxFuture<'_, ()>) {
     runtime.block_on(main);
+}
+
+/// The Atoll server. Use `atoll` to read and write data and to administer a cluster.
+#[derive(Parser)]
+#[command(name = "atolld", version, arg_required_else_help = true)]
+#[command(after_help = "\
+Exit codes: 0 stopped on request, 1 other error, 2 invalid arguments, settings or data directory,
+10 storage error, 12 the node was removed from the ring.")]
+pub struct Arguments {
+    /// The command to run.
+    #[command(subcommand)]
+    pub command: ServerCommand,
+}
+
+/// The commands of `atolld`.
+#[derive(Subcommand)]
+#[expect(missing_docs, reason = "a comment would replace the help text of the command")]
+pub enum ServerCommand {
+    #[command(flatten)]
+    Node(NodeCommand),
+    Probe(probe::ProbeArgs),
 }
 
 /// Run a node.

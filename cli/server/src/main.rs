@@ -2,25 +2,8 @@
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
-
-/// The Atoll server. Use `atoll` to read and write data and to administer a cluster.
-#[derive(Parser)]
-#[command(name = "atolld", version, arg_required_else_help = true)]
-#[command(after_help = "\
-Exit codes: 0 stopped on request, 1 other error, 2 invalid arguments, settings or data directory,
-10 storage error, 12 the node was removed from the ring.")]
-struct Arguments {
-    #[command(subcommand)]
-    command: ServerCommand,
-}
-
-#[derive(Subcommand)]
-enum ServerCommand {
-    #[command(flatten)]
-    Node(atolld::NodeCommand),
-    Probe(atolld::probe::ProbeArgs),
-}
+use atolld::{Arguments, ServerCommand};
+use clap::Parser as _;
 
 fn main() -> ExitCode {
     atolld::logging::select_early_format();

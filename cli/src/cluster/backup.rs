@@ -135,6 +135,9 @@ pub async fn run(args: BackupArgs, cx: &Context) -> CliResult<Report> {
             return Err(CliError::refused(message).hint(hint));
         }
         let dir = series::newest_complete(&dir).map_or(dir, |newest| newest.dir().clone());
+        if let Err(error @ BackupSetError::Format { .. }) = BackupSet::open(dir.clone()) {
+            return Err(error.into());
+        }
         eprintln!("verifying the existing backup in {dir}; no new backup is taken");
         let (manifest, verification) = verify_backup(&dir);
         return Ok(report(&dir, manifest.as_ref(), None, Some(&verification), cx));

@@ -293,8 +293,14 @@ fn completions_and_man_pages_cover_all_commands() {
     let top_page = site.ok(&["man"]);
     assert!(top_page.contains(".TH atoll 1") && top_page.contains("testnet"), "{top_page}");
     site.ok(&["man", &site.path_text("man")]);
-    for page in ["atoll", "atoll-put", "atoll-cluster-renew", "atoll-testnet-up", "atoll-bench-run"]
-    {
+    for page in [
+        "atoll",
+        "atolld-run",
+        "atoll-put",
+        "atoll-cluster-renew",
+        "atoll-testnet-up",
+        "atoll-bench-run",
+    ] {
         let text = fs::read_to_string(site.path(&format!("man/{page}.1"))).expect(page);
         assert!(text.contains(".TH"), "{page}");
     }

@@ -120,13 +120,21 @@ fn data_directory_of_another_format_is_refused_and_left_untouched() {
     assert_refused(&[&run, &restore, &set_aside], "data format 99");
 }
 
-/// Regression test: the error called the directory empty, although it held the only copy.
+/// Regression test: the node moved the only copy of its data aside.
 #[test]
-fn node_without_identity_reports_where_its_data_is() {
+fn node_without_identity_is_refused_until_the_file_is_restored() {
     let testnet = ProcessTestnet::up_with_partitions(1, 24_160, 16);
+    testnet.ok(&["put", "key", "value"]);
     testnet.ok(&["testnet", "stop", "n1"]);
-    fs::remove_file(testnet.dir().join("n1/data/identity")).expect("writable");
-    assert_start_fails(&testnet, 1, 10, &["no identity file", "store.aside-1"]);
+    let data = testnet.dir().join("n1/data");
+    fs::remove_file(data.join("identity")).expect("writable");
+    let before = snapshot(&data);
+    assert_start_fails(&testnet, 1, 2, &["no valid `identity`", "identity.copy"]);
+    assert!(snapshot(&data) == before, "the start modified the directory");
+
+    fs::copy(data.join("identity.copy"), data.join("identity")).expect("writable");
+    testnet.ok(&["testnet", "start", "n1"]);
+    assert!(testnet.ok(&["get", "key"]).contains("value"));
 }
 
 /// Regression test: `up` issued new certificates before checking the data format, and `start`

@@ -68,8 +68,6 @@ enum PriorDirectoryState {
     New,
     /// Unexpectedly empty.
     Empty,
-    /// It had a store but no identity. The store was moved to this path.
-    NoIdentity(PathBuf),
     /// It belongs to this node, but the engine's files are missing.
     NoStore,
     /// It belongs to this node, but was last used at this other location.
@@ -91,8 +89,7 @@ impl IdentityFile {
     /// Parses the identity of the directory `path`.
     fn parse(path: &Path, text: &str) -> Result<IdentityFile, DirectoryError> {
         DataDirectory::check_format(path)?;
-        toml::from_str(text)
-            .map_err(|_| DirectoryError::Format { path: path.into(), found: "unreadable".into() })
+        toml::from_str(text).map_err(|_| DirectoryError::NoIdentity { path: path.into() })
     }
 }
 
@@ -174,7 +171,17 @@ pub enum DirectoryError {
         /// The path.
         path: PathBuf,
         /// The format that was found.
-        found: String,
+        found: i64,
+    },
+    /// The directory has been used, and its identity is missing or corrupt.
+    #[error(
+        "{path} has no valid `identity` file, so its format and its node are unknown; no data was \
+         changed. Restore that file from `identity.copy` if the copy is intact, or move the \
+         directory away and start with an empty one"
+    )]
+    NoIdentity {
+        /// The path.
+        path: PathBuf,
     },
     /// The directory belongs to another node.
     #[error(
@@ -218,15 +225,12 @@ impl DataDirectory {
     /// # Errors
     /// [`DirectoryError::Format`].
     pub fn check_format(path: &Path) -> Result<(), DirectoryError> {
-        // The copy counts by itself: a later version raises its format first, and a store without
-        // `identity` would be set aside.
+        // The copy counts by itself: a later version raises its format first.
         let texts = [read_identity(path).ok(), read_verified(&path.join("identity.copy"))];
         let format = |text: String| text.parse::<toml::Table>().ok()?.get("format")?.as_integer();
         let mut formats = texts.into_iter().flatten().filter_map(format);
         match formats.find(|format| *format != i64::from(FORMAT)) {
-            Some(found) => {
-                Err(DirectoryError::Format { path: path.into(), found: found.to_string() })
-            }
+            Some(found) => Err(DirectoryError::Format { path: path.into(), found }),
             None => Ok(()),
         }
     }
@@ -263,11 +267,10 @@ impl DataDirectory {
                 false => PriorDirectoryState::Intact,
             }
         } else {
-            let aside = DataDirectory::has_served(path).then(|| free_aside_path(path));
             reset_directory(path).map_err(io)?;
             match first_start {
                 true => PriorDirectoryState::New,
-                false => aside.map_or(PriorDirectoryState::Empty, PriorDirectoryState::NoIdentity),
+                false => PriorDirectoryState::Empty,
             }
         };
         Ok(DataDirectory { path: path.into(), expected, prior_state, _lock: lock })
@@ -282,6 +285,10 @@ impl DataDirectory {
         }
         if !path.join("identity").exists() && has_foreign_files(path) {
             return Err(DirectoryError::Foreign { path: path.into() });
+        }
+        // In this order, a restore that finishes between the two tests causes no error.
+        if DataDirectory::has_served(path) && !path.join("identity").exists() {
+            return Err(DirectoryError::NoIdentity { path: path.into() });
         }
         make_private(path).map_err(io)?;
         lock(path).map_err(io)?.ok_or(DirectoryError::InUse { path: path.into() })
@@ -334,10 +341,6 @@ impl DataDirectory {
             | PriorDirectoryState::Intact
             | PriorDirectoryState::Relocated(_) => None,
             PriorDirectoryState::Empty => Some(format!("the data directory {path} is empty")),
-            PriorDirectoryState::NoIdentity(aside) => Some(format!(
-                "{path} had no identity file, so its data was moved to {}",
-                aside.display()
-            )),
             PriorDirectoryState::NoStore => Some(format!("{path} has no data in `store`")),
         }
     }
@@ -348,7 +351,6 @@ impl DataDirectory {
             PriorDirectoryState::Relocated(location) => Some(&location.path),
             PriorDirectoryState::New
             | PriorDirectoryState::Empty
-            | PriorDirectoryState::NoIdentity(_)
             | PriorDirectoryState::NoStore
             | PriorDirectoryState::Intact => None,
         }
@@ -422,7 +424,7 @@ const UNINITIALIZED_MARKER: &str = "initializing";
 /// The marker file of an unfinished restore.
 const RESTORING_MARKER: &str = "restoring";
 
-/// The files allowed in a directory without an identity, besides those created by [`set_aside`].
+/// The files allowed in a directory without an identity, besides stores that were set aside.
 /// Any other file is foreign.
 const KNOWN_FILES: [&str; 13] = [
     "lock",
@@ -454,28 +456,19 @@ fn is_empty(dir: &Path) -> bool {
 }
 
 /// Clears a directory without an identity. The store of an interrupted first start has served
-/// nothing and is deleted. A store that was in use and has lost its identity is moved aside for
-/// inspection.
+/// nothing and is deleted.
 fn reset_directory(path: &Path) -> io::Result<()> {
     let (store, marker) = (path.join("store"), path.join(UNINITIALIZED_MARKER));
-    if store.exists() {
-        if marker.exists() {
-            fs::remove_dir_all(&store)?;
-        } else {
-            set_aside(path, &store)?;
-        }
+    if store.exists() && marker.exists() {
+        fs::remove_dir_all(&store)?;
     }
     match fs::remove_file(path.join("durable-mark")) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         Ok(()) | Err(_) => {}
     }
-    // If a power loss removes the marker, the store is moved aside instead.
-    File::create(&marker).map(drop)
-}
-
-/// Renames a store to the first free `store.aside-N`.
-fn set_aside(path: &Path, store: &Path) -> io::Result<()> {
-    fs::rename(store, free_aside_path(path))
+    // Without the marker, the next start would refuse the unfinished store.
+    File::create(&marker)?;
+    File::open(path)?.sync_all()
 }
 
 fn free_aside_path(path: &Path) -> PathBuf {
@@ -600,7 +593,7 @@ impl DataDirectory {
     pub(crate) fn disown(path: &Path) -> Result<(), DirectoryError> {
         let disown = || {
             if path.join("store").exists() {
-                set_aside(path, &path.join("store"))?;
+                fs::rename(path.join("store"), free_aside_path(path))?;
             }
             let files = IDENTITY_FILES.iter().map(|name| path.join(name));
             files.filter(|file| file.exists()).try_for_each(fs::remove_file)?;

@@ -108,20 +108,21 @@ fn empty_directory_is_data_loss_except_on_a_first_start() {
     assert!(directory.lost().is_some_and(|lost| lost.contains("no data")));
 }
 
-/// Such a store may contain data, so it is renamed each time and never deleted.
+/// Such a store may hold the only copy of its data, in any format.
 #[test]
-fn a_store_without_an_identity_is_set_aside() {
+fn a_store_without_an_identity_is_refused() {
     let temporary = tempfile::tempdir().expect("a directory");
     let path = temporary.path();
-    for number in 1..=3 {
-        drop(open(path, 1, true).expect("test file I/O succeeds"));
-        fs::create_dir_all(path.join("store")).expect("test file I/O succeeds");
-        fs::write(path.join("store/full"), number.to_string()).expect("test file I/O succeeds");
-        fs::remove_file(path.join("identity")).expect("the file exists");
-        drop(open(path, 1, false).expect("lost"));
-        let aside = path.join(format!("store.aside-{number}/full"));
-        assert_eq!(fs::read_to_string(aside).expect("set aside"), number.to_string());
+    drop(open(path, 1, true).expect("test file I/O succeeds"));
+    fs::create_dir_all(path.join("store")).expect("test file I/O succeeds");
+    fs::write(path.join("store/full"), "data").expect("test file I/O succeeds");
+    for name in ["identity", "identity.copy"] {
+        fs::remove_file(path.join(name)).expect("the file exists");
+        for first in [true, false] {
+            assert!(matches!(open(path, 1, first), Err(DirectoryError::NoIdentity { .. })));
+        }
     }
+    assert!(path.join("store/full").exists());
 }
 
 /// A copied directory reports its origin until it has been opened and synced at its new location.
