@@ -2,6 +2,8 @@
 
 durations=()
 selected=("$@")
+background_steps=()
+background_logs=target/background-steps
 
 # step NAME DESCRIPTION: runs the function NAME and prints how long it took. A failure ends the
 # script. If the script has arguments, only the steps that they name are run.
@@ -12,8 +14,32 @@ step() {
     printf '\n== %s: %s\n' "$1" "$2"
     current=$1
     started=$SECONDS
-    "$1"
+    if [[ " ${background_steps[*]} " = *" $1 "* ]]; then wait_for_step "$1"; else "$1"; fi
     record ok
+}
+
+# start_in_background NAME...: runs steps in order at the lowest priority, so that they use the CPU
+# time during which other steps wait. They must not depend on real time. `step` later waits for
+# each and prints its output. This function has no effect if the script has arguments.
+start_in_background() {
+    [ "${#selected[@]}" -eq 0 ] || return 0
+    background_steps=("$@")
+    rm -rf "$background_logs"
+    mkdir -p "$background_logs"
+    # Linux may schedule each session as a group, which has a priority of its own.
+    LOGS=$background_logs setsid bash -c '
+        echo 19 2>/dev/null >/proc/self/autogroup
+        for name; do
+            chrt --idle 0 "$0" "$name" >"$LOGS/$name" 2>&1 && touch "$LOGS/$name.passed"
+            touch "$LOGS/$name.ended"
+        done' "$script" "$@" &
+    background_group=$!
+}
+
+wait_for_step() {
+    while [ ! -e "$background_logs/$1.ended" ] && kill -0 "$background_group"; do sleep 1; done
+    cat "$background_logs/$1"
+    [ -e "$background_logs/$1.passed" ]
 }
 
 record() {
@@ -25,6 +51,7 @@ record() {
 summary() {
     local status=$?
     [ -z "${current:-}" ] || record FAILED
+    [ -z "${background_group:-}" ] || kill -- "-$background_group" 2>/dev/null || true
     printf '\n== summary\n'
     [ "${#durations[@]}" -eq 0 ] || printf '%s\n' "${durations[@]}"
     printf '%-18s %5d s\n' total "$SECONDS"
@@ -44,8 +71,9 @@ install_packages() {
     dpkg -s "$@" >/dev/null 2>&1 && return
     local sudo=
     [ "$(id -u)" = 0 ] || sudo=sudo
-    $sudo apt-get update -qq
-    $sudo apt-get install -qqy --no-install-recommends "$@" >/dev/null
+    # A step in the background may be installing packages too.
+    flock /etc/apt $sudo apt-get update -qq
+    flock /etc/apt $sudo apt-get install -qqy --no-install-recommends "$@" >/dev/null
 }
 
 # Installs the programs that the examples in the documentation use.
