@@ -303,17 +303,7 @@ async fn back_up(
         else {
             break;
         };
-        let warning = match error {
-            _ if error.is_draining() => "is stopping; the backup continues when it has restarted",
-            RequestError::Lost { .. } | RequestError::Unreachable { .. } if has_started.get() => {
-                "has disconnected; the backup continues when it is back"
-            }
-            // A node refuses the ranges of a snapshot that it does not have as malformed.
-            _ if error.code() == Some(ErrorCode::Malformed) => {
-                "has restarted or discarded its snapshot; continuing with a new one"
-            }
-            _ => break,
-        };
+        let Some(warning) = restart_warning(error, has_started.get()) else { break };
         output::warn(format!("{node} {warning}"));
         if tokio::time::timeout(RESTART_TIMEOUT, wait_for_restart(&client.0, *node)).await.is_err()
         {
@@ -347,6 +337,24 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time for which a backup waits for a node that has drained or disconnected.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Returns a warning about a node if its error may result from a restart.
+fn restart_warning(error: &RequestError, has_started: bool) -> Option<&'static str> {
+    let is_restarting = matches!(error.code(), Some(ErrorCode::Starting | ErrorCode::Stopping));
+    Some(match error {
+        _ if is_restarting || error.is_draining() => {
+            "is stopping or starting; the backup continues when it has restarted"
+        }
+        RequestError::Lost { .. } | RequestError::Unreachable { .. } if has_started => {
+            "has disconnected; the backup continues when it is back"
+        }
+        // A node refuses the ranges of a snapshot that it does not have as malformed.
+        _ if error.code() == Some(ErrorCode::Malformed) => {
+            "has restarted or discarded its snapshot; continuing with a new one"
+        }
+        _ => return None,
+    })
+}
 
 /// Waits until a node serves and has synchronized with its peers.
 async fn wait_for_restart(client: &Client, node: NodeId) {
@@ -610,6 +618,17 @@ impl From<BackupSetError> for CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Regression test: a backup failed if its first request after a restart arrived too early.
+    #[test]
+    fn backup_waits_for_a_node_that_is_starting_or_stopping() {
+        let waits = |code| {
+            let error = RequestError::Failed(atoll_wire::Failure::refused(code, "detail").into());
+            restart_warning(&error, true).is_some()
+        };
+        assert!(waits(ErrorCode::Starting) && waits(ErrorCode::Stopping));
+        assert!(!waits(ErrorCode::NotPermitted));
+    }
 
     /// The name needs no shell quoting and sorts chronologically.
     #[test]
