@@ -29,7 +29,7 @@ fn example_is_valid_and_shows_the_defaults() {
 
 #[test]
 fn configuration_of_the_script_is_valid() {
-    assert_eq!(Config::parse(include_str!("../../../peers.toml")).unwrap().peers.len(), 5);
+    assert_eq!(Config::parse(include_str!("../../../peers.toml")).unwrap().peers.len(), 6);
 }
 
 #[test]
