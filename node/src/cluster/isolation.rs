@@ -6,7 +6,8 @@
 //! [`ErrorCode::Isolated`], and their clients complete them on another node.
 //!
 //! Only a request whose sender [allows it](atoll_wire::Envelope::may_release) is released, so a
-//! wrong verdict costs a retry and never an error.
+//! wrong verdict costs a retry. The caller sees the release only if that retry fails too, as it
+//! can in a cluster that is so overloaded that it answers no probe in time.
 
 use std::{future::pending, pin::Pin, sync::Arc, time::Duration};
 
