@@ -29,7 +29,12 @@ build_with_flag() {
         --manifest-path "$root/Cargo.toml" --target-dir "$root/target" "$@"
 }
 
-build_with_flag "-Cprofile-generate=$profiles" "$@"
+# The compiler inserts its counters before link-time optimization (LTO), so this build needs none.
+# Disabling LTO in the Cargo profile would change the symbol names that identify the counters.
+(
+    RUSTFLAGS="${RUSTFLAGS:+$RUSTFLAGS }-Clto=off -Clinker-plugin-lto=no"
+    build_with_flag "-Cprofile-generate=$profiles" "$@"
+)
 rm -rf "$profiles"
 "$root/bench/train.sh" "$built/atoll"
 profile=$profiles/merged.profdata
