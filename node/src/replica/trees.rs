@@ -30,7 +30,7 @@ use atoll_ring::{
     DatacenterId, DatacenterSet, NodeId, Partition, Partitions, Replication, RingBucket, Token,
     View,
 };
-use atoll_wire::BucketId;
+use atoll_wire::{BucketId, range::Interval};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
@@ -462,9 +462,6 @@ fn shared(view: &View, me: NodeId) -> BTreeMap<NodeId, Arc<[TreeName]>> {
 
 // Queries for the children and keys of tree cells. Digests are read on the I/O pool.
 
-/// Rows in the first page of a cell: slightly more than a typical leaf has.
-const LEAF_PAGE_ROWS: usize = 40;
-
 /// One key in a tree cell.
 pub(crate) struct TreeEntry {
     pub(crate) row: Bytes,
@@ -542,17 +539,19 @@ impl MerkleTrees {
         let cell =
             || Scope::Partition(partition).run(|| self.state.lock().get(name)?.cell(cell_id));
         let tokens = cell_id.tokens(self.bits, self.partitions.start(partition).0);
-        let token_in_cell = |row: &Bytes| {
-            rows::token_of_digest(row).map(|token| token.0).filter(|token| tokens.contains(token))
-        };
         let (expected, mut sum) = (cell(), 0u64);
-        let start = rows::digests_begin(partition, *tokens.start());
-        let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), Some(start));
-        let mut page =
-            self.disk.read_page(RowScan { rows_max: LEAF_PAGE_ROWS, ..scan.clone() }).await?;
-        for doublings in 1.. {
+        // Without the upper bound, each cell would pay for all the removed rows that follow it.
+        let within = Interval {
+            from: rows::digests_begin(partition, *tokens.start()),
+            to: tokens.end().checked_add(1).map(|end| rows::digests_begin(partition, end)),
+        };
+        let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), None);
+        let mut remaining = Some(RowScan { within, ..scan });
+        while let Some(scan) = remaining {
+            let page = self.disk.read_page(scan.clone()).await?;
+            remaining = page.next.map(|next| RowScan { after: Some(next), ..scan });
             for (digest_row, value) in page.rows {
-                let Some(token) = token_in_cell(&digest_row) else { break };
+                let Some(Token(token)) = rows::token_of_digest(&digest_row) else { continue };
                 let row = rows::data_of_digest(&digest_row);
                 if self.contains(name, bucket_of_row(&row)) {
                     let fingerprint = self.version(&row, RecordSummary::read(&value)).fingerprint;
@@ -560,9 +559,6 @@ impl MerkleTrees {
                     visit(token, TreeEntry { row, fingerprint });
                 }
             }
-            let Some(next) = page.next.filter(|next| token_in_cell(next).is_some()) else { break };
-            let (after, rows_max) = (Some(next), LEAF_PAGE_ROWS << doublings.min(5));
-            page = self.disk.read_page(RowScan { after, rows_max, ..scan.clone() }).await?;
         }
         // A cell that has changed during the scan proves nothing.
         if expected.is_some_and(|expected| expected != sum) && cell() == expected {

@@ -10,11 +10,15 @@ use atoll_wire::{
 use tokio::task::JoinHandle;
 
 use super::*;
-use crate::storage::{Store as _, journal, memory::MemoryStore, rows};
+use crate::{
+    storage::{Store as _, journal, memory::MemoryStore, rows},
+    testing::faulty_store::{FaultyStore, StoreFaults},
+};
 
 /// The trees of the first node of a ring with two partitions.
 struct TreeFixture {
     store: Arc<MemoryStore>,
+    counters: Arc<StoreFaults>,
     trees: Arc<MerkleTrees>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -39,13 +43,15 @@ fn view(nodes: &[u16]) -> View {
 impl TreeFixture {
     /// Opens the trees without starting their maintenance.
     fn open_as(store: &Arc<MemoryStore>, me: NodeId) -> TreeFixture {
-        let (disk, writer) = CommitQueue::on_task(store.clone(), Duration::from_millis(1), None)
-            .expect("the store opens");
+        let counters = StoreFaults::new();
+        let counted = Arc::new(FaultyStore::new(store.clone(), counters.clone()));
+        let (disk, writer) =
+            CommitQueue::on_task(counted, Duration::from_millis(1), None).expect("the store opens");
         let disk = Arc::new(disk);
         let buckets = Arc::new(BucketCatalog::open(disk.clone(), 2).expect("the store opens"));
         let trees = MerkleTrees::open(disk, buckets, &ClusterSecret([3; 32]), &view(&[1, 2]), me);
         let trees = Arc::new(trees.expect("the store opens"));
-        TreeFixture { store: store.clone(), trees, tasks: vec![writer] }
+        TreeFixture { store: store.clone(), counters, trees, tasks: vec![writer] }
     }
 
     async fn start() -> TreeFixture {
@@ -255,4 +261,24 @@ async fn variants_for_pinned_buckets_survive_crashes_and_builds() {
             fixture.sync().await;
         }
     }
+}
+
+/// After a purge, the rows beyond a cell can be thousands of deletion markers.
+#[tokio::test(start_paused = true)]
+async fn scan_of_a_cell_reads_no_row_of_another_cell() {
+    let mut fixture = TreeFixture::start().await;
+    (0..400).for_each(|step| fixture.write(step, 400));
+    fixture.settle().await;
+    let mut keys = 0;
+    for partition in fixture.trees.partitions.all() {
+        let name = TreeName { partition, n: 2, remote: None };
+        for cell in (0..16).map(|nibble| CellId::ROOT.child(nibble)) {
+            let before = fixture.counters.scanned();
+            let entries = fixture.trees.entries(name, cell).await.expect("the store cannot fail");
+            let one_page = 1 + entries.len() as u64;
+            assert_eq!(fixture.counters.scanned() - before, one_page, "{cell:?}");
+            keys += entries.len();
+        }
+    }
+    assert_eq!(keys, fixture.store.synced(Keyspace::Digests).len());
 }
