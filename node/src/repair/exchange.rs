@@ -170,7 +170,8 @@ impl<'a> MerkleExchange<'a> {
                 || !(is_copied(&self.repair.cluster, self.peer, tree.partition)
                     || self.repair.is_deferred(self.peer, *tree))
         });
-        let diffs = self.differing_keys(differing).await?;
+        let diffs = self.differing_keys(differing.clone()).await?;
+        differing.retain(|tree, _| diffs[tree].is_over_budget);
         let is_equal = |diff: &TreeDiff| diff.complete && diff.rows.is_empty();
         let (equal, diffs): (BTreeMap<_, _>, BTreeMap<_, _>) =
             diffs.into_iter().partition(|(_, diff)| is_equal(diff));
@@ -178,9 +179,9 @@ impl<'a> MerkleExchange<'a> {
         if diffs.is_empty() {
             return Ok(ExchangeOutcome::Done);
         }
-        let is_complete = diffs.values().all(|diff| diff.complete);
+        let mut incomplete = diffs.values().filter(|diff| !diff.complete).count();
         let keys: usize = diffs.values().map(|diff| diff.rows.len()).sum();
-        let is_bulk = !is_complete && keys >= BULK_KEYS_MIN;
+        let is_bulk = incomplete > 0 && keys >= BULK_KEYS_MIN;
         if self.recovering.is_empty() && !is_bulk {
             tokio::time::sleep(IN_FLIGHT_WAIT).await;
         }
@@ -189,7 +190,17 @@ impl<'a> MerkleExchange<'a> {
         if is_bulk && repaired < keys / 2 {
             tokio::time::sleep(IN_FLIGHT_WAIT).await; // One side may be rejecting the repairs.
         }
-        Ok(if is_complete { ExchangeOutcome::Done } else { ExchangeOutcome::More })
+        if !is_bulk {
+            // Most of the budget went to cells with nothing to repair, such as those of a dropped
+            // bucket. The next exchange would spend it on the same cells.
+            for (tree, remote_depth) in differing {
+                if Box::pin(self.repair_in_parts(tree, remote_depth)).await? {
+                    self.confirm(vec![tree], compared_at).await?;
+                    incomplete -= 1;
+                }
+            }
+        }
+        Ok(if incomplete == 0 { ExchangeOutcome::Done } else { ExchangeOutcome::More })
     }
 
     /// Compares the given partitions without recording them as in sync. Returns those with nothing

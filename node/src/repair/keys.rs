@@ -196,32 +196,34 @@ impl MerkleExchange<'_> {
     ) -> Result<TreeDiff, ExchangeError> {
         let count = u32::try_from(paths.len()).expect("a request has few cells");
         let _permit = budget.leaves.acquire_many(count).await.expect("it is never closed");
+        if budget.is_spent() {
+            return Ok(TreeDiff::default());
+        }
         let mut diff = TreeDiff { complete: true, ..TreeDiff::default() };
-        let mut paths = paths.iter().peekable();
-        while paths.peek().is_some() {
+        let entries = self.repair.replica.trees.entries(tree, level, paths).await?;
+        let mut cells = paths.iter().zip(entries).peekable();
+        while cells.peek().is_some() {
             if budget.is_spent() {
                 diff.complete = false;
                 break;
             }
             let mut request = Fingerprints::new(width);
             let mut sent: Vec<Bytes> = Vec::new();
-            while let Some(path) = paths.peek()
+            while let Some((path, entries)) = cells.peek_mut()
                 && sent.len() < KEYS_PER_CALL
             {
-                let cell = CellId { level, path: **path };
-                let entries = self.repair.replica.trees.entries(tree, cell).await?;
                 if (sent.len() + entries.len()) * width.bytes() > COMPARE_TAIL_BYTES_MAX / 2 {
                     if sent.is_empty() {
                         // The tree is about to grow, which leaves fewer keys per cell.
                         diff.complete = false;
-                        paths.next();
+                        cells.next();
                         continue;
                     }
                     break;
                 }
                 request.add(**path, entries.iter().map(|entry| entry.fingerprint));
-                sent.extend(entries.into_iter().map(|entry| entry.row));
-                paths.next();
+                sent.extend(entries.drain(..).map(|entry| entry.row));
+                cells.next();
             }
             let unmatched = self.compare_entries(tree, level, &request).await?;
             diff.complete &= !unmatched.truncated;

@@ -141,9 +141,11 @@ async fn compare_entries(
     let (before, hidden) = (continuity(replica, name), hidden(replica, name, remote.width)?);
     let mut response = Keys::default();
     let mut offset = 0;
-    for (path, count) in remote.cells {
-        let cell = checked_cell(request.level, path)?;
-        let local = replica.trees.entries(name, cell).await?;
+    let paths = remote.cells.iter().map(|(path, _)| Ok(checked_cell(request.level, *path)?.path));
+    let paths = paths.collect::<Result<Vec<u32>, Failure>>()?;
+    let entries = replica.trees.entries(name, request.level, &paths).await?;
+    for ((path, count), local) in remote.cells.into_iter().zip(entries) {
+        let cell = CellId { level: request.level, path };
         let fingerprints: Vec<u64> = local.iter().map(|entry| entry.fingerprint).collect();
         let (missing, local_only) =
             unmatched(remote.width, &remote.fingerprints[offset..offset + count], &fingerprints);

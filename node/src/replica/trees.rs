@@ -462,6 +462,10 @@ fn shared(view: &View, me: NodeId) -> BTreeMap<NodeId, Arc<[TreeName]>> {
 
 // Queries for the children and keys of tree cells. Digests are read on the I/O pool.
 
+/// The greatest distance between two cells of one scan. Reading the few keys between them costs
+/// less than another seek and another switch to the I/O pool.
+const SCAN_STRIDE_MAX: u32 = 3;
+
 /// One key in a tree cell.
 pub(crate) struct TreeEntry {
     pub(crate) row: Bytes,
@@ -509,41 +513,57 @@ impl MerkleTrees {
             let child = &mut children[nibble as usize];
             *child = child.wrapping_add(entry.fingerprint);
         };
-        self.scan_cell(name, cell_id, add).await?;
+        self.scan_cells(name, cell_id.level, (cell_id.path, cell_id.path), add).await?;
         Ok(children)
     }
 
-    /// Returns the keys in a cell in token order, including those queued before the call. Waits if
-    /// the tree is not built.
+    /// Returns the keys of each cell in token order, including those queued before the call. Waits
+    /// if the tree is not built. Cells that are ascending and close together share one scan.
     pub(crate) async fn entries(
         &self,
         name: TreeName,
-        cell_id: CellId,
-    ) -> Result<Vec<TreeEntry>, StoreError> {
-        self.built(name.partition).await;
-        let mut entries = Vec::new();
-        self.scan_cell(name, cell_id, |_, entry| entries.push(entry)).await?;
-        Ok(entries)
+        level: u8,
+        paths: &[u32],
+    ) -> Result<Vec<Vec<TreeEntry>>, StoreError> {
+        let mut cells: Vec<Vec<TreeEntry>> = Vec::with_capacity(paths.len());
+        for run in paths.chunk_by(|path, next| path < next && next - path <= SCAN_STRIDE_MAX) {
+            self.built(name.partition).await;
+            let offset = cells.len();
+            cells.resize_with(offset + run.len(), Vec::new);
+            let add = |token: u64, entry: TreeEntry| {
+                if let Ok(index) =
+                    run.binary_search(&CellId::for_token(token, self.bits, level).path)
+                {
+                    cells[offset + index].push(entry);
+                }
+            };
+            self.scan_cells(name, level, (run[0], run[run.len() - 1]), add).await?;
+        }
+        Ok(cells)
     }
 
-    /// Passes each key of a cell, with its token, to `visit`. Discards the trees if the keys do not
-    /// add up to the cell.
-    async fn scan_cell(
+    /// Passes each key of the cells from `first` to `last`, with its token, to `visit`. Discards
+    /// the trees if the keys do not add up to the cells.
+    async fn scan_cells(
         &self,
         name: TreeName,
-        cell_id: CellId,
+        level: u8,
+        (first, last): (u32, u32),
         mut visit: impl FnMut(u64, TreeEntry),
     ) -> Result<(), StoreError> {
         let partition = name.partition;
+        let add_cell = |sum: u64, path| {
+            Some(sum.wrapping_add(self.state.lock().get(name)?.cell(CellId { level, path })?))
+        };
         // In the partition's scope, every write that a cell reflects has been queued.
-        let cell =
-            || Scope::Partition(partition).run(|| self.state.lock().get(name)?.cell(cell_id));
-        let tokens = cell_id.tokens(self.bits, self.partitions.start(partition).0);
-        let (expected, mut sum) = (cell(), 0u64);
-        // Without the upper bound, each cell would pay for all the removed rows that follow it.
+        let cells = || Scope::Partition(partition).run(|| (first..=last).try_fold(0, add_cell));
+        let tokens =
+            |path| CellId { level, path }.tokens(self.bits, self.partitions.start(partition).0);
+        let (expected, mut sum) = (cells(), 0u64);
+        // Without the upper bound, each scan would pay for all the removed rows that follow it.
         let within = Interval {
-            from: rows::digests_begin(partition, *tokens.start()),
-            to: tokens.end().checked_add(1).map(|end| rows::digests_begin(partition, end)),
+            from: rows::digests_begin(partition, *tokens(first).start()),
+            to: tokens(last).end().checked_add(1).map(|end| rows::digests_begin(partition, end)),
         };
         let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), None);
         let mut remaining = Some(RowScan { within, ..scan });
@@ -561,7 +581,7 @@ impl MerkleTrees {
             }
         }
         // A cell that has changed during the scan proves nothing.
-        if expected.is_some_and(|expected| expected != sum) && cell() == expected {
+        if expected.is_some_and(|expected| expected != sum) && cells() == expected {
             tracing::error!(%partition, "a Merkle tree does not match its digests; rebuilding it");
             self.discard(partition);
         }

@@ -289,6 +289,34 @@ async fn owner_with_more_collected_tombstones_than_one_exchange_finds_catches_up
     assert_eq!(cluster.store(behind).rows(Keyspace::Data), 0);
 }
 
+/// Regression test: every comparison spent its budget on the same 32,768 cells of the dropped
+/// bucket, so none was complete until most of the rows had been purged.
+#[tokio::test(start_paused = true)]
+#[ignore = "slow"]
+async fn node_that_missed_a_drop_is_ready_before_it_has_purged_the_bucket() {
+    let (mut cluster, rows, [first, _, late]) = Rows::start::<3>(Kind::Lww).await;
+    for batch in 0..140 {
+        let changes = numbered(batch * 1000..(batch + 1) * 1000, "v");
+        rows.batch(first, &changes, &w(3)).await.expect("all owners are up");
+    }
+    cluster.settle().await;
+    cluster.crash(late);
+    let change = RegistryChange::Drop(rows.bucket.id);
+    let drop = BucketChange { change, requested_ms: 0, registry: Bytes::new() };
+    cluster.client().call(first, Request::BucketChange(drop), 5000).await.unwrap();
+    sleep(Duration::from_secs(60)).await;
+    assert_eq!(cluster.store(first).rows(Keyspace::Data), 0);
+
+    cluster.enable_anti_entropy();
+    cluster.boot_in_background(late).await;
+    let (job, cached_for) = (Duration::from_millis(20), Duration::from_secs(60));
+    let slow = ColdReads { seed: 1, misses_per_mille: 0, delay: (job, job), cached_for };
+    cluster.node(late).disk().simulate_cold_reads(slow);
+    cluster.node(late).synchronized().await;
+    let remaining = cluster.store(late).rows(Keyspace::Data);
+    assert!((70_000..140_000).contains(&remaining), "{remaining} rows remain");
+}
+
 /// A replica skips the batches whose rows it must load, so none of them blocks a thread.
 #[tokio::test(start_paused = true)]
 async fn concurrent_batches_share_messages_unless_their_rows_are_not_cached() {

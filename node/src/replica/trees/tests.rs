@@ -105,6 +105,12 @@ impl TreeFixture {
         drop(self.trees.disk.write(writes, AckLevel::Written));
     }
 
+    /// Returns the rows of these cells of the first level.
+    async fn entries(&self, name: TreeName, paths: &[u32]) -> Vec<Vec<Bytes>> {
+        let cells = self.trees.entries(name, 1, paths).await.expect("the store cannot fail");
+        cells.into_iter().map(|cell| cell.into_iter().map(|entry| entry.row).collect()).collect()
+    }
+
     /// Makes one commit per step.
     async fn commit(&self, steps: std::ops::Range<u64>) {
         for step in steps {
@@ -274,11 +280,33 @@ async fn scan_of_a_cell_reads_no_row_of_another_cell() {
         let name = TreeName { partition, n: 2, remote: None };
         for cell in (0..16).map(|nibble| CellId::ROOT.child(nibble)) {
             let before = fixture.counters.scanned();
-            let entries = fixture.trees.entries(name, cell).await.expect("the store cannot fail");
+            let entries = fixture.entries(name, &[cell.path]).await.remove(0);
             let one_page = 1 + entries.len() as u64;
             assert_eq!(fixture.counters.scanned() - before, one_page, "{cell:?}");
             keys += entries.len();
         }
     }
     assert_eq!(keys, fixture.store.synced(Keyspace::Digests).len());
+}
+
+/// Nearly all cells differ while one node has purged a dropped bucket and another has not.
+#[tokio::test(start_paused = true)]
+async fn neighboring_cells_share_one_scan() {
+    let mut fixture = TreeFixture::start().await;
+    (0..400).for_each(|step| fixture.write(step, 400));
+    fixture.settle().await;
+    let name = TreeName { partition: Partition(1), n: 2, remote: None };
+    let all: Vec<u32> = (0..16).collect();
+    let before = fixture.counters.scanned();
+    fixture.entries(name, &all).await;
+    assert_eq!(fixture.counters.scanned() - before, 1 + fixture.trees.keys(name.partition));
+
+    for paths in [&all[..], &[0, 2, 5, 11, 13, 15], &[7, 7, 6, 8], &[]] {
+        let mut one_by_one = Vec::new();
+        for path in paths {
+            one_by_one.extend(fixture.entries(name, &[*path]).await);
+        }
+        assert_eq!(fixture.entries(name, paths).await, one_by_one, "{paths:?}");
+        assert_eq!(fixture.check(), 2, "the trees were not discarded");
+    }
 }
