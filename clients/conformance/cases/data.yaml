@@ -1,7 +1,8 @@
 # Every kind of request on a healthy cluster. The proxy validates all of this traffic.
 cluster: {arguments: [--nodes=3]}
 setup:
-  - {op: connect, urls: [$proxy], token: $token, options: {timeout: 60000}, as: client}
+  # The proxy can take seconds to validate a large batch. With discovery, a client would then leave it.
+  - {op: connect, urls: [$proxy], token: $token, options: {timeout: 60000, discover: false}, as: client}
   - {op: create_bucket, bucket: register, spec: {kind: register, properties: &patient {timeout: 10s}}}
   - {op: create_bucket, bucket: lww, spec: {kind: lww, properties: {timeout: 10s, value-bytes-max: "100"}}}
   - {op: create_bucket, bucket: counter, spec: {kind: counter, properties: *patient}}
