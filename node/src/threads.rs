@@ -43,7 +43,10 @@ use std::{
 use atoll_ring::Partition;
 pub use atoll_transport::threads::is_in_direct_call;
 pub(crate) use atoll_transport::threads::{PerThread, index, runtime};
-use atoll_transport::threads::{RequestThreads, request_thread_count};
+use atoll_transport::{
+    memory_limit::MemoryShare,
+    threads::{RequestThreads, request_thread_count},
+};
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use pin_project_lite::pin_project;
 use tokio::runtime::{Builder, Handle};
@@ -51,6 +54,14 @@ use tokio::runtime::{Builder, Handle};
 mod locks;
 
 pub(crate) use locks::{ReadMostly, Striped};
+
+/// The blocking threads beyond [`io_threads`], for the pool's minimum sizes and for small files.
+const SPARE_BLOCKING_THREADS: usize = 8;
+
+/// Returns the number of threads that the memory limit grants to the I/O pool.
+pub(crate) fn io_threads() -> usize {
+    MemoryShare::IO_THREADS.bytes() >> 20
+}
 
 /// Runs a node's main future on the calling thread. If `threads` is 1, that thread also serves the
 /// requests. Otherwise it runs only background work, beside this number of request threads.
@@ -67,6 +78,9 @@ pub(crate) fn block_on<T>(
     };
     init();
     let mut builder = Builder::new_current_thread();
+    // A thread that has finished a job may wait for a core before it counts as idle, so a limit on
+    // the jobs does not bound the threads.
+    builder.max_blocking_threads(io_threads() + SPARE_BLOCKING_THREADS);
     let runtime = builder.thread_name("atoll-worker").on_thread_start(init).enable_all().build()?;
     let start = || RequestThreads::start(runtime.handle(), threads.get(), init);
     let _request_threads = is_parallel.then(start).transpose()?;

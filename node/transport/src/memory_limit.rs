@@ -88,6 +88,8 @@ impl MemoryShare {
     pub const CAUSAL_CACHE: MemoryShare = MemoryShare::new(64, 16);
     /// The writes that wait for the disk.
     pub const COMMIT_QUEUE: MemoryShare = MemoryShare::new(16, 64);
+    /// The threads that wait for the disk, at 1 MiB each for the stack and the allocator's pages.
+    pub const IO_THREADS: MemoryShare = MemoryShare::new(16, 68);
     /// The recent changes, for reads with a staleness bound.
     pub const CHANGE_LOG: MemoryShare = MemoryShare::new(64, 16);
     /// The writes on their way to one other datacenter for which no client waits.

@@ -37,9 +37,10 @@ pub(super) enum IoClass {
 }
 
 /// The concurrent jobs of each [`IoClass`]. An SSD needs a queue depth of at least 32 for its full
-/// throughput. Scans get few threads, because a scan of cached rows keeps a core busy. Each thread
-/// takes about half a megabyte of memory.
+/// throughput. Scans get few threads, because a scan of cached rows keeps a core busy. A low memory
+/// limit reduces these numbers in proportion, down to [`JOBS_MIN`].
 const JOBS_MAX: [usize; 3] = [48, 16, 4];
+const JOBS_MIN: usize = 4;
 
 /// The number of rows in a simulated cache above which the expired ones are removed.
 const SIMULATED_ROWS_MAX: usize = 4096;
@@ -56,8 +57,10 @@ pub(super) struct IoPool {
 
 impl Default for IoPool {
     fn default() -> Self {
+        let share = |jobs| jobs * crate::threads::io_threads() / JOBS_MAX.iter().sum::<usize>();
         IoPool {
-            permits: JOBS_MAX.map(|jobs| Arc::new(Semaphore::new(jobs))),
+            permits: JOBS_MAX
+                .map(|jobs: usize| Arc::new(Semaphore::new(JOBS_MIN.max(share(jobs))))),
             waiting: 0.into(),
             pooled: 0.into(),
             blocking: 0.into(),
