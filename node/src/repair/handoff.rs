@@ -87,7 +87,7 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
         down_since = (!is_up).then(|| down_since.unwrap_or(now));
         let is_overdue = |since: Option<Instant>| since.is_some_and(|at| now >= at + downtime_max);
         let to = match members.is_empty() || is_overdue(down_since) || is_overdue(postponed_since) {
-            true => HintDestination::AnyOtherOwner,
+            true => HintDestination::OtherOwners,
             false => HintDestination::Target,
         };
         let redirect_at = down_since.filter(|_| to == HintDestination::Target);
@@ -111,7 +111,7 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
         let (count, name) = (pass.delivered, describe_hint_target(target));
         match to {
             _ if count == 0 => {}
-            HintDestination::AnyOtherOwner => {
+            HintDestination::OtherOwners => {
                 tracing::info!(target = %name, count, "owner has been down too long; hints delivered to other owners");
             }
             HintDestination::Target => tracing::info!(target = %name, count, "hints delivered"),
@@ -137,8 +137,8 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
 enum HintDestination {
     /// The owner itself.
     Target,
-    /// The first other owner of the key that fsyncs the hint.
-    AnyOtherOwner,
+    /// Other owners of the key; see [`send_to_others`].
+    OtherOwners,
 }
 
 /// The result of one pass over an owner's hints.
@@ -222,7 +222,7 @@ struct Hint {
 
 /// The outcome of delivering one hint.
 enum Delivery {
-    /// An owner, or a majority in the datacenter, has fsynced the hint.
+    /// The target, enough other owners, or a majority in the datacenter have fsynced the hint.
     Done,
     /// The bucket was dropped. It never returns, so its hints are discarded.
     Obsolete,
@@ -263,14 +263,17 @@ async fn deliver_one(
             send(replica, target, &hint, timeout).await
         }
         // A former owner would reject the hint.
-        (HintDestination::Target | HintDestination::AnyOtherOwner, _) => {
+        (HintDestination::Target | HintDestination::OtherOwners, _) => {
             Box::pin(send_to_others(replica, target, &hint, timeout)).await
         }
     }
 }
 
-/// Delivers a hint to the first other owner of its key that accepts it. The owners in this node's
-/// datacenter come first.
+/// Delivers a hint to other owners of its key, starting with those in this node's datacenter.
+///
+/// The hint may be the second copy of a write that the first recipient already has, so two owners
+/// must fsync it. One is enough if the key has a single owner, or if the hint is for a datacenter
+/// and therefore never counted as a copy.
 async fn send_to_others(
     replica: &LocalReplica,
     target: NodeId,
@@ -281,10 +284,14 @@ async fn send_to_others(
     let partition = view.partition(hint.bucket.token(&hint.write.key));
     let mut owners = replica.owners_of(partition, hint.bucket).all();
     owners.sort_by_key(|owner| replica.cluster.is_remote(*owner));
+    let mut missing = if hinted_datacenter(target).is_some() { 1 } else { owners.len().min(2) };
     for owner in owners.into_iter().filter(|owner| *owner != target) {
         let is_up = owner == replica.cluster.id || replica.cluster.failure_detector.is_up(owner);
         if is_up && let Delivery::Done = send(replica, owner, hint, timeout).await {
-            return Delivery::Done;
+            missing -= 1;
+            if missing == 0 {
+                return Delivery::Done;
+            }
         }
     }
     Delivery::Rejected

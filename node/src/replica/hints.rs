@@ -8,7 +8,7 @@
 //!
 //! A hint that a fallback has acknowledged may be one of the `w` copies of a write, so it is never
 //! dropped. At the size limit the fallback rejects new hints instead. Hints for an owner that is
-//! down for too long go to the key's other owners, and are removed once one of them has fsynced
+//! down for too long go to the key's other owners, and are removed once two of them have fsynced
 //! them.
 //!
 //! A write that another datacenter has missed needs only one hint, whose

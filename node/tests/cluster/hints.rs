@@ -394,9 +394,9 @@ async fn undecodable_hint_does_not_block_writes_on_its_fallback() {
 /// Writes to only one owner, so that no hints are stored for the others.
 const FIRST_OWNER: RequestOptions = RequestOptions { n: Some(1), ..SLOPPY };
 
-/// Owners are down for longer than the hint timeout. Their hints are sent to a live owner and
-/// removed only after it has fsynced them. The other owners get the data through repair when they
-/// return.
+/// Owners are down for longer than the hint timeout. Their hints are sent to the live owners and
+/// removed only after two have fsynced them. The third gets the data through repair when it
+/// returns.
 #[tokio::test(start_paused = true)]
 async fn hints_for_a_long_absent_owner_go_to_the_other_owners() {
     let limits = HintLimits { downtime_max: Duration::from_secs(60), ..HintLimits::default() };
@@ -414,6 +414,7 @@ async fn hints_for_a_long_absent_owner_go_to_the_other_owners() {
     assert_eq!(cluster.hints().await, all, "no owner is up to receive them");
     cluster.crash_all(&fallbacks); // An owner's downtime is not persisted.
     cluster.boot_all(&fallbacks).await;
+    cluster.boot(owners[1]).await;
     cluster.boot_slow(owners[2], Duration::from_millis(500)).await;
     cluster.settle().await;
     assert_eq!(cluster.hints().await, all, "the timeout has not elapsed yet");
@@ -428,7 +429,7 @@ async fn hints_for_a_long_absent_owner_go_to_the_other_owners() {
     cluster.boot_slow(owners[2], Duration::from_millis(2)).await;
     tokio::time::sleep(Duration::from_secs(180)).await;
     assert_eq!(cluster.hints().await, 0);
-    cluster.crash(owners[2]);
+    cluster.crash_all(&owners[1..]);
     cluster.boot_all(&owners).await;
     cluster.settle().await;
     for key in &keys {
@@ -440,6 +441,25 @@ async fn hints_for_a_long_absent_owner_go_to_the_other_owners() {
     for key in &keys {
         cluster.assert_converged(key, &["v"]).await;
     }
+}
+
+/// Regression test for seed 65 of the profile `rows`. The only live owner already has the write, so
+/// the hints are its second copy.
+#[tokio::test(start_paused = true)]
+async fn write_survives_the_loss_of_its_only_live_owner_after_the_hint_timeout() {
+    let limits = HintLimits { downtime_max: Duration::from_secs(60), ..HintLimits::default() };
+    let mut cluster = TestCluster::start_with(5, limits).await;
+    let owners = cluster.owners("k");
+    cluster.crash_all(&owners[1..]);
+    cluster.settle().await;
+    cluster.put(owners[0], "k", "v", &blind(), &sloppy_w(2)).await.expect("the fallbacks are up");
+    tokio::time::sleep(Duration::from_secs(150)).await;
+    cluster.crash(owners[0]);
+    cluster.boot_all(&owners[1..]).await;
+    cluster.settle().await;
+    let found = cluster.get(owners[1], "k", &r(2)).await.expect("two owners are up");
+    assert_eq!(values(&found), ["v"]);
+    assert_eq!(cluster.hints().await, 0);
 }
 
 /// No other owner receives them, and the timeout starts again at the next outage.

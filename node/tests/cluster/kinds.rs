@@ -205,9 +205,9 @@ async fn corrupt_record_of_every_kind_is_repaired() {
     }
 }
 
-/// A hint is sent to an owner that already has its state, and is removed when that owner
-/// acknowledges. The owner must check its stored record and not only its cache. The last change
-/// then survives until the other owners return with the rest.
+/// A hint is sent to an owner that already has its state. The acknowledgement counts toward the
+/// removal of the hint, so the owner must check its stored record and not only its cache. It then
+/// holds the last change until the other owners return with the rest.
 #[tokio::test(start_paused = true)]
 async fn hint_is_not_dropped_if_the_receiving_record_is_corrupt() {
     let limits = HintLimits { downtime_max: Duration::from_secs(20), ..HintLimits::default() };
@@ -227,7 +227,7 @@ async fn hint_is_not_dropped_if_the_receiving_record_is_corrupt() {
                 && cluster.store(owners[0]).damage(Keyspace::Data, &bucket.row(KEY))
         );
         tokio::time::sleep(Duration::from_secs(40)).await;
-        assert_eq!(cluster.hints().await, 0, "the other owners are past the hint timeout");
+        assert!(bucket.state(&cluster, owners[0], KEY).is_some(), "{kind}: the hint is stored");
         cluster.boot_all(&owners[1..]).await;
         cluster.enable_anti_entropy();
         tokio::time::sleep(Duration::from_secs(75)).await;
