@@ -227,7 +227,13 @@ async fn hint_is_not_dropped_if_the_receiving_record_is_corrupt() {
                 && cluster.store(owners[0]).damage(Keyspace::Data, &bucket.row(KEY))
         );
         tokio::time::sleep(Duration::from_secs(40)).await;
-        assert!(bucket.state(&cluster, owners[0], KEY).is_some(), "{kind}: the hint is stored");
+        let stored = bucket.state(&cluster, owners[0], KEY).expect("a record");
+        let hints = cluster.store(owners[0]).synced(Keyspace::Hints);
+        assert!(!hints.is_empty(), "{kind}: only one owner has the change");
+        for (row, value) in hints {
+            let hint = atoll_node::storage::record::StoredRecord::decode(&row, &value);
+            assert!(stored.covers(&hint.expect("the hint is intact").state), "{kind}");
+        }
         cluster.boot_all(&owners[1..]).await;
         cluster.enable_anti_entropy();
         tokio::time::sleep(Duration::from_secs(75)).await;
