@@ -504,6 +504,8 @@ impl QuorumRead {
                 self.unconfirmed.push(target.node());
                 let (ReadTarget::Owner(owner) | ReadTarget::Fallback(_, owner)) = target;
                 self.tally.add_fallback(owner, ReplicaVote::Durable);
+                // The node will not respond again, so `pr` must be met without it.
+                self.tally.add(target.node(), ReplicaVote::Refused);
             }
             FetchOutcome::Unverified(state, recovery_status) => {
                 self.saw_corruption |= recovery_status == RecoveryStatus::Corrupt;
@@ -882,9 +884,9 @@ fn read_local(
 // This includes other datacenters even at a local level, because the read would otherwise fail.
 
 impl QuorumRead {
-    /// Returns true if a response did not count because the replica's data is unverified.
+    /// Returns true if a response did not count as an owner's because its data is unverified.
     fn has_recovering_replica(&self) -> bool {
-        self.reports.iter().any(|report| report.outcome == ReplicaOutcome::Unverified)
+        self.reports.iter().any(|report| self.is_unverified(NodeId(report.node)))
     }
 
     /// Queries all owners and then all fallbacks. Returns true if all responded and no record was

@@ -269,6 +269,40 @@ async fn restored_node_does_not_count_until_its_peers_confirm_its_start() {
     }
 }
 
+/// A sloppy read counts an unsynchronized owner toward `r` but not toward `pr`. The read must then
+/// end as a strict one does, and must not report a deadline that has not passed.
+#[tokio::test(start_paused = true)]
+async fn sloppy_read_with_pr_does_not_wait_for_an_unsynchronized_owner() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.unverified_start = UnverifiedStart::Wait;
+    cluster.put(N1, "k", "v", &blind(), &w(3)).await.expect("the owners are up");
+    cluster.settle().await;
+    let with_pr = |count, pr| RequestOptions { sloppy: true, pr: Some(pr), ..r(count) };
+
+    // n1 cannot synchronize with n3, but n2 reaches all replicas.
+    cluster.crash(N1);
+    cluster.network.cut(N1, N3);
+    cluster.boot(N1).await;
+    cluster.settle().await;
+    for options in [r(3), with_pr(3, 3)] {
+        let found = cluster.get(N2, "k", &options).await.expect("every replica responds");
+        assert_eq!(values(&found), ["v"]);
+    }
+
+    cluster.crash(N3);
+    cluster.settle().await;
+    for via in [N1, N2] {
+        let failure = cluster.get(via, "k", &with_pr(2, 2)).await.expect_err("one owner counts");
+        assert_eq!(failure.code, ErrorCode::ReadQuorumNotMet);
+        let cause = if via == N1 { "n1 has restarted" } else { "n1: not synchronized" };
+        for phrase in ["1 of 2 from owners", cause] {
+            assert!(failure.detail.contains(phrase), "{} lacks {phrase}", failure.detail);
+        }
+        let found = cluster.get(via, "k", &with_pr(2, 1)).await.expect("n1 counts toward r");
+        assert_eq!(values(&found), ["v"]);
+    }
+}
+
 /// A wiped disk is declared to be new, but the peers remember the node.
 #[tokio::test(start_paused = true)]
 async fn first_start_claim_is_overridden_if_peers_remember_the_node() {

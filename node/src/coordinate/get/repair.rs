@@ -199,7 +199,7 @@ impl QuorumRead {
 
     /// Returns true if this replica's response did not count as an owner's because it may have lost
     /// data.
-    fn is_unverified(&self, node: NodeId) -> bool {
+    pub(super) fn is_unverified(&self, node: NodeId) -> bool {
         let mut reports = self.reports.iter();
         self.unconfirmed.contains(&node)
             || reports

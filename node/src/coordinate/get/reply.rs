@@ -282,11 +282,12 @@ impl QuorumRead {
     }
 
     pub(super) fn quorum_failure(mut self, code: ErrorCode) -> Failure {
-        if code == ErrorCode::DeadlinePassed {
-            for report in &mut self.reports {
-                if report.outcome == ReplicaOutcome::Pending {
-                    report.outcome = ReplicaOutcome::Silent;
-                }
+        for report in &mut self.reports {
+            if code == ErrorCode::DeadlinePassed && report.outcome == ReplicaOutcome::Pending {
+                report.outcome = ReplicaOutcome::Silent;
+            }
+            if self.options.quorum.pr() > 0 && self.unconfirmed.contains(&NodeId(report.node)) {
+                report.outcome = ReplicaOutcome::Unverified;
             }
         }
         if let Some(failure) = self.all_corrupt_failure() {
