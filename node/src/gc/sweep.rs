@@ -32,7 +32,7 @@ use crate::{
 };
 
 /// Number of tombstones handled between yields.
-const PAGE_ROWS: usize = 128;
+const SLICE_ROWS: usize = 128;
 
 /// Delay before a bucket is scanned again, per tombstone that was too recent and per partition of
 /// the ring. It limits such reads to 4,000 per second on the node.
@@ -142,8 +142,9 @@ impl GcSweeper<'_> {
     ) -> Result<(), StoreError> {
         let (collector, replica) = (self.collector, &self.collector.replica);
         let prefix = lifetime_rows::tombstones(partition, &bucket.0);
-        let scan = RowScan::new(Keyspace::Lifetimes, &prefix, None);
-        let mut pages = replica.disk.pages(RowScan { rows_max: PAGE_ROWS, ..scan });
+        // Each page waits twice for the I/O pool, which is slow on a busy node. Large pages let the
+        // rate of the sweep rise with its backlog.
+        let mut pages = replica.disk.pages(RowScan::new(Keyspace::Lifetimes, &prefix, None));
         let (mut has_remaining, mut postponed) = (false, 0u32);
         replica.lifetimes.begin_tombstone_scan(partition, bucket);
         while let Some(page) = pages.next().await? {
@@ -151,7 +152,10 @@ impl GcSweeper<'_> {
             let data_rows: Vec<Bytes> = entries.map(|(row, _)| row).collect();
             replica.disk.prefetch(data_rows.clone()).await;
             let past_ms = collector.cluster.time.majority_past_ms();
-            for row in &data_rows {
+            for (index, row) in data_rows.iter().enumerate() {
+                if index > 0 && index % SLICE_ROWS == 0 {
+                    tokio::task::yield_now().await;
+                }
                 let outcome = Scope::Partition(partition)
                     .run(|| collect(replica, row, past_ms, required, &mut self.promises))?;
                 has_remaining |= outcome != SweepOutcome::Done;

@@ -1,7 +1,7 @@
 //! The lifetime index: sweeps read only what they remove, and the index recovers from corruption.
 
 use atoll_antientropy::Lifetime;
-use atoll_node::storage::lifetime_rows;
+use atoll_node::storage::{commit::ColdReads, lifetime_rows};
 
 use super::*;
 
@@ -45,6 +45,26 @@ async fn expiry_and_collection_do_not_scan_other_keys() {
     let scanned = cluster.faults(NODE).scanned() - before;
     assert!(scanned < 3 * 150 + 20, "one expiry row and two tombstone reads per key: {scanned}");
     assert_reads_nothing(&cluster).await;
+}
+
+/// On a busy node, the waits for the I/O pool limit the rate of a sweep. If their number grew with
+/// a partition's tombstones, a sweep that had fallen behind could not catch up.
+#[tokio::test(start_paused = true)]
+async fn backlog_of_tombstones_needs_few_waits_for_the_io_pool() {
+    let cluster = start_with_gc_and_replicas(1, 1).await;
+    let keys = cluster.keys_in_same_partition(KEY, 1000);
+    for key in &keys {
+        write(&cluster, key, "v").await;
+    }
+    sleep(GC_PERIOD).await;
+    let job = Duration::from_secs(5);
+    let slow = ColdReads { seed: 1, misses_per_mille: 0, delay: (job, job), cached_for: job };
+    cluster.node(NODE).disk().simulate_cold_reads(slow);
+    for key in &keys {
+        delete(&cluster, key).await;
+    }
+    sleep(24 * job).await;
+    assert_no_rows(&cluster);
 }
 
 #[tokio::test(start_paused = true)]
