@@ -33,7 +33,7 @@ use atoll_antientropy::{CausalContext, GcWatermark};
 use atoll_ring::{
     DatacenterId, DatacenterSet, Epoch, Member, MemberState, NodeId, Partition, View,
 };
-use atoll_wire::{GcStep, Shard, ShardWatermarks, relay::hinted_datacenter};
+use atoll_wire::{GcStep, Shard, ShardWatermarks, range::Interval, relay::hinted_datacenter};
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
@@ -264,19 +264,13 @@ pub(super) async fn partitions_with_hints(
             hinted_datacenter(target).or_else(|| replica.cluster.view().datacenter_of(target));
         let addressed = datacenter.map_or(DatacenterSet::ALL, DatacenterSet::only);
         let before = |partition: u16| rows::hint(target, &partition.to_be_bytes());
-        let mut after = Some(before(range.start().0));
-        while after.as_ref().is_some_and(|row| rows::partition_of_hint(row) <= Some(*range.end())) {
-            let scan = RowScan::new(Keyspace::Hints, &rows::hints_for(target), after);
-            let scan = RowScan { rows_max: 1, heads_only: true, ..scan };
-            let page = replica.disk.read_page(scan).await?;
-            after = match page.rows.first().and_then(|(row, _)| rows::partition_of_hint(row)) {
-                Some(partition) => {
-                    let datacenters = found.entry(partition).or_insert(addressed);
-                    *datacenters = datacenters.union(addressed);
-                    partition.0.checked_add(1).map(before)
-                }
-                None => page.next,
-            };
+        let (from, to) = (before(range.start().0), range.end().0.checked_add(1).map(before));
+        let scan = RowScan::new(Keyspace::Hints, &rows::hints_for(target), None);
+        let scan = RowScan { within: Interval { from, to }, ..scan };
+        let hints = replica.disk.skip_scan(scan, before(0).len()).await?;
+        for partition in hints.iter().filter_map(|row| rows::partition_of_hint(row)) {
+            let datacenters = found.entry(partition).or_insert(addressed);
+            *datacenters = datacenters.union(addressed);
         }
     }
     Ok(found)

@@ -1,9 +1,12 @@
 //! The sweep: removes the tombstones that the GC watermark covers, and records the watermarks that
 //! the others need.
 //!
-//! It finds them in the [lifetime index](crate::replica::lifetimes), one bucket of one partition at
-//! a time. A tombstone is usually read twice: once to propose a watermark, and once after a round
-//! has raised it. While a shard waits for a round, its tombstones are read only after a raise.
+//! It finds them in the [lifetime index](crate::replica::lifetimes), one bucket of a partition at a
+//! time. A tombstone is usually read twice: once to propose a watermark, and once after a round has
+//! raised it. While a shard waits for a round, its tombstones are read only after a raise.
+//!
+//! On a busy node a sweep mostly waits for the I/O pool, so several partitions are swept at a time.
+//! Until it ends, anti-entropy compares the tombstones that other owners have already removed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,6 +18,8 @@ use atoll_antientropy::{GcWatermark, Lifetime};
 use atoll_ring::Partition;
 use atoll_wire::{BucketId, Shard, ShardWatermarks};
 use bytes::Bytes;
+use futures_util::future::try_join_all;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{GarbageCollector, PASSES_PER_PERIOD};
@@ -31,8 +36,14 @@ use crate::{
     threads::Scope,
 };
 
-/// Number of tombstones handled between yields.
-const SLICE_ROWS: usize = 128;
+/// Number of partitions that are swept concurrently.
+const CONCURRENT_PARTITIONS: usize = 8;
+
+/// Number of tombstones of one partition that are handled between yields.
+const SLICE_ROWS: usize = 32;
+
+/// Minimum number of reads in one job on the I/O pool.
+const READS_PER_JOB_MIN: usize = 128;
 
 /// Delay before a bucket is scanned again, per tombstone that was too recent and per partition of
 /// the ring. It limits such reads to 4,000 per second on the node.
@@ -43,15 +54,15 @@ const RESCAN_DELAY_MAX: Duration = Duration::from_secs(300);
 /// Periodically sweeps the partitions that need it. Returns only if storage fails.
 pub(crate) async fn sweep_loop(collector: Arc<GarbageCollector>, period: Duration) {
     let (postponed, promises) = Default::default();
-    let mut sweeper = GcSweeper { collector: &collector, postponed, promises };
+    let sweeper = GcSweeper { collector: &collector, postponed, promises };
     drop(sweeper.run(period).await); // Storage failed; the node is stopping.
 }
 
 struct GcSweeper<'a> {
     collector: &'a GarbageCollector,
     /// Buckets with tombstones whose timestamps have not passed, and the time of their next scan.
-    postponed: BTreeMap<(Partition, BucketId), Instant>,
-    promises: RecentPromises,
+    postponed: Mutex<BTreeMap<(Partition, BucketId), Instant>>,
+    promises: Mutex<RecentPromises>,
 }
 
 /// The strong rows that held only a promise in this pass, and in the previous one.
@@ -67,6 +78,10 @@ struct RecentPromises {
 impl RecentPromises {
     /// More rows than this are not writes in progress, so the rest counts as old.
     const ROWS_MAX: usize = 4096;
+
+    fn begin_pass(&mut self) {
+        self.previous = std::mem::take(&mut self.current);
+    }
 
     /// Records a row and returns true unless the previous pass has seen it.
     fn is_new(&mut self, row: &Bytes) -> bool {
@@ -88,19 +103,16 @@ enum SweepOutcome {
 }
 
 impl GcSweeper<'_> {
-    async fn run(&mut self, period: Duration) -> Result<(), StoreError> {
+    async fn run(&self, period: Duration) -> Result<(), StoreError> {
         let (collector, mut reclaimed_at) = (self.collector, 0);
         tokio::time::sleep(period / PASSES_PER_PERIOD).await;
-        for partition in collector.cluster.view().partitions().all() {
-            discover_buckets(&collector.replica, partition).await?;
-        }
+        self.for_each_partition(|partition| discover_buckets(&collector.replica, partition))
+            .await?;
         loop {
             let now = collector.clock.now();
-            self.promises.previous = std::mem::take(&mut self.promises.current);
-            self.postponed.retain(|_, until| *until > now);
-            for partition in collector.cluster.view().partitions().all() {
-                self.sweep_partition(partition).await?;
-            }
+            self.promises.lock().begin_pass();
+            self.postponed.lock().retain(|_, until| *until > now);
+            self.for_each_partition(|partition| self.sweep_partition(partition)).await?;
             // The engine frees space while it writes, and writes may have stopped.
             let collected = collector.replica.collected_count();
             if collected > reclaimed_at && !collector.replica.pacer.is_busy() {
@@ -111,15 +123,30 @@ impl GcSweeper<'_> {
         }
     }
 
-    async fn sweep_partition(&mut self, partition: Partition) -> Result<(), StoreError> {
+    /// Runs `work` for all partitions, [`CONCURRENT_PARTITIONS`] at a time.
+    async fn for_each_partition<F: Future<Output = Result<(), StoreError>>>(
+        &self,
+        work: impl Fn(Partition) -> F,
+    ) -> Result<(), StoreError> {
+        let (partitions, work) = (self.collector.cluster.view().partitions(), &work);
+        let worker = |first| async move {
+            for partition in partitions.all().skip(first).step_by(CONCURRENT_PARTITIONS) {
+                work(partition).await?;
+            }
+            Ok(())
+        };
+        try_join_all((0..CONCURRENT_PARTITIONS).map(worker)).await.map(drop)
+    }
+
+    async fn sweep_partition(&self, partition: Partition) -> Result<(), StoreError> {
         let (collector, replica) = (self.collector, &self.collector.replica);
         let (waiting, is_raised) = waiting_shards(collector, partition);
         let mut required = ShardWatermarks::new();
         for bucket in replica.lifetimes.buckets_with_tombstones(partition) {
             let is_skipped = shard_of_bucket(replica, partition, bucket).is_some_and(|shard| {
                 // The other owners collect what a raise covers, even if more must wait for a round.
-                let is_deferred =
-                    waiting.contains(&shard) || self.postponed.contains_key(&(partition, bucket));
+                let is_deferred = waiting.contains(&shard)
+                    || self.postponed.lock().contains_key(&(partition, bucket));
                 (is_deferred && !is_raised)
                     || !owns(&collector.cluster.view(), collector.cluster.id, shard)
             });
@@ -135,7 +162,7 @@ impl GcSweeper<'_> {
     }
 
     async fn sweep_bucket(
-        &mut self,
+        &self,
         partition: Partition,
         bucket: BucketId,
         required: &mut ShardWatermarks,
@@ -150,14 +177,14 @@ impl GcSweeper<'_> {
         while let Some(page) = pages.next().await? {
             let entries = page.iter().filter_map(|(entry, _)| lifetime_rows::decode(entry));
             let data_rows: Vec<Bytes> = entries.map(|(row, _)| row).collect();
-            replica.disk.prefetch(data_rows.clone()).await;
+            replica.disk.prefetch_in_jobs(data_rows.clone(), READS_PER_JOB_MIN).await;
             let past_ms = collector.cluster.time.majority_past_ms();
             for (index, row) in data_rows.iter().enumerate() {
                 if index > 0 && index % SLICE_ROWS == 0 {
                     tokio::task::yield_now().await;
                 }
                 let outcome = Scope::Partition(partition)
-                    .run(|| collect(replica, row, past_ms, required, &mut self.promises))?;
+                    .run(|| collect(replica, row, past_ms, required, &self.promises))?;
                 has_remaining |= outcome != SweepOutcome::Done;
                 postponed = postponed.saturating_add((outcome == SweepOutcome::Postponed).into());
             }
@@ -168,7 +195,7 @@ impl GcSweeper<'_> {
         if postponed > 0 {
             let rows = postponed.saturating_mul(collector.cluster.view().partitions().count());
             let until = collector.clock.now() + (RESCAN_DELAY_PER_ROW * rows).min(RESCAN_DELAY_MAX);
-            self.postponed.insert((partition, bucket), until);
+            self.postponed.lock().insert((partition, bucket), until);
         }
         Ok(())
     }
@@ -176,23 +203,13 @@ impl GcSweeper<'_> {
 
 /// Finds the buckets that have tombstones in a partition, with one seek for each.
 async fn discover_buckets(replica: &LocalReplica, partition: Partition) -> Result<(), StoreError> {
-    let (prefix, mut after) = (lifetime_rows::tombstones(partition, b""), None);
-    loop {
-        let scan = RowScan { rows_max: 1, ..RowScan::new(Keyspace::Lifetimes, &prefix, after) };
-        let page = replica.disk.read_page(scan).await?;
-        after = match page.rows.first().and_then(|(entry, _)| lifetime_rows::decode(entry)) {
-            Some((row, _)) => {
-                let bucket = bucket_of_row(&row);
-                replica.lifetimes.note_tombstones(partition, bucket);
-                let next = u128::from_be_bytes(bucket.0).checked_add(1);
-                next.map(|next| lifetime_rows::tombstones(partition, &next.to_be_bytes()))
-            }
-            None => page.next,
-        };
-        if after.is_none() {
-            return Ok(());
-        }
+    let prefix = lifetime_rows::tombstones(partition, b"");
+    let scan = RowScan::new(Keyspace::Lifetimes, &prefix, None);
+    let entries = replica.disk.skip_scan(scan, prefix.len() + size_of::<BucketId>()).await?;
+    for (row, _) in entries.iter().filter_map(|entry| lifetime_rows::decode(entry)) {
+        replica.lifetimes.note_tombstones(partition, bucket_of_row(&row));
     }
+    Ok(())
 }
 
 /// Removes a tombstone if the watermark covers it, or else adds the watermark that it needs to
@@ -202,7 +219,7 @@ fn collect(
     row: &Bytes,
     past_ms: Option<u64>,
     required: &mut ShardWatermarks,
-    promises: &mut RecentPromises,
+    promises: &Mutex<RecentPromises>,
 ) -> Result<SweepOutcome, StoreError> {
     // The rows of a dropped bucket are purged together with their index rows.
     if !lifetimes::check_entry(replica, row, Lifetime::Tombstone)?
@@ -228,7 +245,7 @@ fn collect(
         replica.count_collected();
         return Ok(SweepOutcome::Done);
     }
-    if !(is_promise && promises.is_new(row)) {
+    if !(is_promise && promises.lock().is_new(row)) {
         required.entry(shard).or_default().join(&needed);
     }
     Ok(SweepOutcome::NeedsRound)

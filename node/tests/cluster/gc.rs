@@ -100,6 +100,13 @@ async fn assert_gone(cluster: &TestCluster, key: &str) {
     }
 }
 
+/// Makes each job on a node's I/O pool take this long, as on a busy machine.
+fn slow_down_io_pool(cluster: &TestCluster, node: NodeId, job: Duration) {
+    use atoll_node::storage::commit::ColdReads;
+    let slow = ColdReads { seed: 1, misses_per_mille: 0, delay: (job, job), cached_for: job };
+    cluster.node(node).disk().simulate_cold_reads(slow);
+}
+
 fn assert_no_rows(cluster: &TestCluster) {
     for node in cluster.up() {
         for space in [

@@ -3,9 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_node::storage::{
-    Keyspace, RowScan, RowWrite, ScanDirection, commit::CommitQueue, memory::MemoryStore,
+    Keyspace, RowScan, RowWrite, ScanDirection, commit::CommitQueue, engine::EngineStore,
+    memory::MemoryStore,
 };
-use atoll_wire::AckLevel;
+use atoll_wire::{AckLevel, range::Interval};
 use bytes::Bytes;
 
 /// A paginated scan returns each row once with its latest value, whether it is applied, queued or
@@ -84,5 +85,34 @@ async fn pages_include_queued_writes_in_both_directions() {
             expected.reverse();
         }
         assert_eq!(found, expected);
+    }
+}
+
+/// Group 3 consists of deleted rows, and those in group 4 exceed what one seek may examine.
+#[tokio::test(start_paused = true)]
+async fn skip_scan_finds_each_prefix_among_deleted_and_queued_rows() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let store = Arc::new(EngineStore::open(directory.path()).expect("the store opens"));
+    let (disk, _writer) =
+        CommitQueue::on_task(store, Duration::from_secs(3600), None).expect("new");
+    let rows = |group: u8, count: u8, exists: bool| {
+        (0..count).map(move |key| RowWrite {
+            space: Keyspace::Hints,
+            row: vec![1, group, key].into(),
+            value: exists.then(|| Bytes::from_static(b"v")),
+        })
+    };
+    let stored = [0, 1, 3, 4, 255].into_iter().flat_map(|group| rows(group, 20, true));
+    disk.write(stored.collect(), AckLevel::Written).done().await.expect("written");
+    let deleted = rows(3, 20, false).chain(rows(4, 19, false));
+    disk.write(deleted.collect(), AckLevel::Written).done().await.expect("written");
+    drop(disk.write(rows(2, 1, true).collect(), AckLevel::Written)); // waits for the previous sync
+    let part = Interval { from: vec![1, 1].into(), to: Some(vec![1, 4].into()) };
+    for (within, expected) in [(Interval::default(), vec![0, 1, 2, 4, 255]), (part, vec![1, 2])] {
+        let scan = RowScan { within, examined_max: 4, ..RowScan::new(Keyspace::Hints, &[1], None) };
+        let found = disk.skip_scan(scan, 2).await.expect("the store is intact");
+        let mut groups: Vec<u8> = found.iter().map(|row| row[1]).collect();
+        groups.sort_unstable();
+        assert_eq!(groups, expected);
     }
 }

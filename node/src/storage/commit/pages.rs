@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use atoll_wire::{AckLevel, range::Intervals};
+use atoll_wire::{
+    AckLevel,
+    range::{Interval, Intervals},
+};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -106,6 +109,41 @@ impl CommitQueue {
         Ok(RowPage { rows, next: page.next })
     }
 
+    /// Returns at least one row key for each distinct prefix of `prefix_bytes` bytes in a forward
+    /// scan, in no particular order. One job on the pool seeks from each prefix to the next. Queued
+    /// rows are included, and so may be rows whose deletion is queued.
+    ///
+    /// # Errors
+    /// The engine failed; the node stops.
+    pub async fn skip_scan(
+        &self,
+        scan: RowScan,
+        prefix_bytes: usize,
+    ) -> Result<Vec<Bytes>, StoreError> {
+        let queued = self.queued_rows(scan.space, |row| scan.includes(row)).into_iter();
+        let mut found: Vec<Bytes> =
+            queued.filter_map(|(row, value)| value.and(Some(row))).collect();
+        let mut scan = RowScan { rows_max: 1, heads_only: true, ..scan };
+        let seek = move |shared: &CommitState| {
+            while scan.within.contains(&scan.within.from) {
+                let StorePage { rows, next, .. } = shared.store.read_page(&scan)?;
+                let passed = match (rows.into_iter().next(), next) {
+                    (Some((row, _)), _) => {
+                        found.push(row.clone());
+                        row.get(..prefix_bytes).map_or(Interval::single(&row), Interval::prefix)
+                    }
+                    (None, Some(position)) => Interval::single(&position),
+                    (None, None) => break,
+                };
+                let Some(from) = passed.to else { break };
+                scan.within.from = from;
+            }
+            Ok(found)
+        };
+        let found = self.run_on_pool(IoClass::Scan, seek).await;
+        found.inspect_err(|error: &StoreError| self.shared.fail(error.clone()))
+    }
+
     /// Returns the stored rows of a page if they are few and cached. A switch to another thread and
     /// back would cost more than reading them.
     fn read_inline(&self, scan: &RowScan, intervals: &Intervals) -> Option<StorePage> {
@@ -129,22 +167,31 @@ impl CommitQueue {
     /// Loads the records and digests of these data rows into the caches, so that the next step
     /// does not wait for the disk. That step reports any error.
     pub async fn prefetch(&self, data_rows: impl IntoIterator<Item = Bytes>) {
+        self.prefetch_in_jobs(data_rows, PREFETCH_ROWS_MIN).await;
+    }
+
+    /// Like [`CommitQueue::prefetch`], with at least `reads_min` reads per job. Concurrent callers
+    /// fill the disk's queue together, and small jobs would only add thread switches.
+    pub(crate) async fn prefetch_in_jobs(
+        &self,
+        data_rows: impl IntoIterator<Item = Bytes>,
+        reads_min: usize,
+    ) {
         let both = |row: Bytes| [(Keyspace::Digests, rows::digest(&row)), (Keyspace::Data, row)];
-        let rows = data_rows.into_iter().flat_map(both).collect();
-        self.prefetch_rows(rows).await;
+        self.prefetch_rows(data_rows.into_iter().flat_map(both).collect(), reads_min).await;
     }
 
     /// Like [`CommitQueue::prefetch`], but loads only the digests.
     pub async fn prefetch_digests(&self, data_rows: impl IntoIterator<Item = Bytes>) {
         let rows =
             data_rows.into_iter().map(|row| (Keyspace::Digests, rows::digest(&row))).collect();
-        self.prefetch_rows(rows).await;
+        self.prefetch_rows(rows, PREFETCH_ROWS_MIN).await;
     }
 
     /// Loads those of the rows that are not cached. It uses no other thread if all of them are.
     pub(crate) async fn prefetch_uncached(&self, mut rows: Vec<(Keyspace, Bytes)>) {
         rows.retain(|(space, row)| !self.is_cached(*space, row));
-        self.prefetch_rows(rows).await;
+        self.prefetch_rows(rows, PREFETCH_ROWS_MIN).await;
     }
 
     /// Returns true if a row, or its absence, can be read without waiting for the disk.
@@ -153,7 +200,7 @@ impl CommitQueue {
         !pool.is_simulated_miss(space, row) && store.read_cached(space, row).is_some()
     }
 
-    async fn prefetch_rows(&self, mut rows: Vec<(Keyspace, Bytes)>) {
+    async fn prefetch_rows(&self, mut rows: Vec<(Keyspace, Bytes)>, reads_min: usize) {
         // A step that changes a digest also reads the record's place in the feed index.
         let digests = rows.iter().filter(|(space, _)| *space == Keyspace::Digests);
         let stamps = digests.filter_map(|(_, row)| {
@@ -175,7 +222,7 @@ impl CommitQueue {
                 }
             })
         };
-        let rows_per_job = rows.len().div_ceil(PREFETCH_JOBS_MAX).max(PREFETCH_ROWS_MIN);
+        let rows_per_job = rows.len().div_ceil(PREFETCH_JOBS_MAX).max(reads_min);
         join_all(rows.chunks(rows_per_job).map(job).collect::<Vec<_>>()).await;
         rows.iter().for_each(|(space, row)| self.shared.pool.simulate_caching(*space, row));
     }

@@ -16,6 +16,33 @@ async fn blocked_by(cluster: &TestCluster, text: &str) -> BTreeSet<atoll_ring::P
     partitions
 }
 
+/// The fence step would time out if a member waited once for each partition in which it has hints.
+#[tokio::test(start_paused = true)]
+async fn hints_in_many_partitions_do_not_block_the_other_partitions_of_a_busy_node() {
+    let (mut cluster, down) = (start_with_gc(4).await, NodeId(4));
+    let keys = (0..200).map(|number| format!("k{number}"));
+    let (hinted, others): (Vec<_>, Vec<_>) =
+        keys.partition(|key| cluster.owners(key).contains(&down));
+    for key in &others {
+        write(&cluster, key, "v").await;
+    }
+    cluster.crash(down);
+    cluster.settle().await;
+    for key in &hinted {
+        cluster.put(NodeId(1), key, "v", &blind(), &sloppy_w(3)).await.expect("a fallback is up");
+    }
+    for node in cluster.up() {
+        slow_down_io_pool(&cluster, node, Duration::from_millis(500));
+    }
+    for key in &others {
+        delete(&cluster, key).await;
+    }
+    sleep(RECOVERY_TIME).await;
+    for key in &others {
+        assert_eq!(cluster.on_disk(NodeId(1), key), None, "{key}");
+    }
+}
+
 /// The member that is down is the GC leader.
 #[tokio::test(start_paused = true)]
 async fn only_the_partitions_of_an_absent_member_are_blocked() {

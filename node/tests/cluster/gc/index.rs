@@ -1,7 +1,7 @@
 //! The lifetime index: sweeps read only what they remove, and the index recovers from corruption.
 
 use atoll_antientropy::Lifetime;
-use atoll_node::storage::{commit::ColdReads, lifetime_rows};
+use atoll_node::storage::lifetime_rows;
 
 use super::*;
 
@@ -58,12 +58,29 @@ async fn backlog_of_tombstones_needs_few_waits_for_the_io_pool() {
     }
     sleep(GC_PERIOD).await;
     let job = Duration::from_secs(5);
-    let slow = ColdReads { seed: 1, misses_per_mille: 0, delay: (job, job), cached_for: job };
-    cluster.node(NODE).disk().simulate_cold_reads(slow);
+    slow_down_io_pool(&cluster, NODE, job);
     for key in &keys {
         delete(&cluster, key).await;
     }
     sleep(24 * job).await;
+    assert_no_rows(&cluster);
+}
+
+/// One partition after another would need four waits for each of about 60 partitions.
+#[tokio::test(start_paused = true)]
+async fn partitions_wait_for_the_io_pool_concurrently() {
+    let cluster = start_with_gc_and_replicas(1, 1).await;
+    let keys: Vec<String> = (0..200).map(|number| format!("k{number}")).collect();
+    for key in &keys {
+        write(&cluster, key, "v").await;
+    }
+    sleep(GC_PERIOD).await;
+    let job = Duration::from_secs(1);
+    slow_down_io_pool(&cluster, NODE, job);
+    for key in &keys {
+        delete(&cluster, key).await;
+    }
+    sleep(120 * job).await;
     assert_no_rows(&cluster);
 }
 
