@@ -247,6 +247,7 @@ impl Node {
             replica.clone(),
             strong.clone(),
             collector.clone(),
+            repair.clone(),
             log.clone(),
         ));
         let votes =
@@ -376,14 +377,14 @@ impl Node {
     fn start_repair_tasks(self: &Arc<Self>, other: NodeId) {
         self.tasks.spawn_in(Scope::Shared, handoff::deliver(self.repair.clone(), other));
         self.tasks.spawn_in(Scope::Shared, poller::poll_peer(self.votes.clone(), other));
-        let subsystems = (self.rebalance.clone(), self.repair.clone(), self.collector.clone());
+        let subsystems = (self.rebalance.clone(), self.collector.clone());
         if let Some(period) = self.collector.period {
             self.tasks.spawn(gc::absent::report_loop(self.collector.clone(), other, period));
         }
         let catch_up = move |unverified_partitions| {
-            let (rebalance, repair, collector) = subsystems.clone();
+            let (rebalance, collector) = subsystems.clone();
             async move {
-                rebalance::rebuild::from_peer(&rebalance, &repair, other).await;
+                rebalance::rebuild::from_peer(&rebalance, other).await;
                 catch_up::with_peer(
                     &collector,
                     other,

@@ -40,6 +40,7 @@ use crate::{
     gc::GarbageCollector,
     membership::MembershipLog,
     mutation::{self, Mutation},
+    repair::AntiEntropy,
     replica::LocalReplica,
     storage::rows,
     strong::StrongCoordinator,
@@ -70,6 +71,10 @@ const CONCURRENT_PARTITIONS_MAX: usize = 128;
 /// are enough to fill the window, and more would only finish later.
 const CONCURRENT_STREAMS_MAX: usize = 16;
 
+/// Maximum number of copied partitions that are synchronized concurrently after a restart. Each
+/// comparison has its own window.
+const CONCURRENT_RECOVERIES_MAX: usize = 8;
+
 /// Maximum number of pages built concurrently for other nodes.
 const CONCURRENT_SENDS_MAX: usize = 8;
 
@@ -84,6 +89,8 @@ pub(crate) struct Rebalance {
     strong: Arc<StrongCoordinator>,
     /// Fetches the GC watermarks of a partition after it is copied.
     collector: Arc<GarbageCollector>,
+    /// Synchronizes a copied partition after a restart, and counts the keys of a rebuild.
+    repair: Arc<AntiEntropy>,
     /// The membership log, through which the leader starts and finishes moves.
     log: Arc<dyn MembershipLog>,
     clock: Arc<dyn Clock>,
@@ -93,6 +100,7 @@ pub(crate) struct Rebalance {
     partition_permits: Semaphore,
     stream_permits: Semaphore,
     send_permits: Semaphore,
+    recovery_permits: Semaphore,
     rebuilds: rebuild::PartitionRebuilds,
     faults: OnceLock<Arc<StoreFaults>>,
 }
@@ -164,6 +172,7 @@ impl Rebalance {
         replica: Arc<LocalReplica>,
         strong: Arc<StrongCoordinator>,
         collector: Arc<GarbageCollector>,
+        repair: Arc<AntiEntropy>,
         log: Arc<dyn MembershipLog>,
     ) -> Self {
         Rebalance {
@@ -173,11 +182,13 @@ impl Rebalance {
             replica,
             strong,
             collector,
+            repair,
             log,
             state: Mutex::default(),
             partition_permits: Semaphore::new(CONCURRENT_PARTITIONS_MAX),
             stream_permits: Semaphore::new(CONCURRENT_STREAMS_MAX),
             send_permits: Semaphore::new(CONCURRENT_SENDS_MAX),
+            recovery_permits: Semaphore::new(CONCURRENT_RECOVERIES_MAX),
             rebuilds: rebuild::PartitionRebuilds::default(),
             faults: OnceLock::new(),
         }

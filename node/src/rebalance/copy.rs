@@ -38,7 +38,7 @@ use crate::{
     flow::Backoff,
     gc::catch_up::{self, CompareMode},
     mutation::{self, Mutation},
-    repair::scrub,
+    repair::{exchange::compare_fully, scrub},
     replica::{
         LocalReplica,
         trust::{Purpose, Rows},
@@ -57,6 +57,9 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
 /// The maximum delay before asking a seed again, which normally refuses until its own copy is done.
 const SEED_RETRY_DELAY_MAX: Duration = Duration::from_millis(250);
+
+/// The attempts to synchronize a partition after its copy. Their delays add up to five seconds.
+const RECOVERY_ATTEMPTS_MAX: usize = 7;
 
 /// The reason that a copy cannot proceed.
 pub(super) enum CopyInterruption {
@@ -138,6 +141,7 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
                 return;
             }
         }
+        recover_after_copy(&rebalance, &job).await;
         while !rebalance.replica.trust.counts(Rows::Partition(partition), Purpose::FinishCopy) {
             tokio::time::sleep(RETRY_DELAY_MAX).await; // The former owner is needed for the repair.
         }
@@ -181,6 +185,39 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
     if job.is_required(&rebalance.replica) {
         tracing::info!(%partition, %session, "partition copied");
         rebalance.mark_copied(partition, session);
+    }
+}
+
+/// Synchronizes the partition with its old owners if this node has restarted during the move.
+///
+/// The node would otherwise do so when the move ends, and not count toward quorums meanwhile. That
+/// is safe, so the move does not wait for an owner that is unreachable or keeps failing.
+async fn recover_after_copy(rebalance: &Rebalance, job: &CopyJob) {
+    let Rebalance { cluster, replica, collector, repair, .. } = rebalance;
+    let partition = BTreeSet::from([job.partition]);
+    let mut owners = replica.trust.to_synchronize_after_copy(job.partition);
+    let mut backoff = Backoff::default();
+    let is_unreachable = |owner: &NodeId| cluster.failure_detector.is_unreachable(*owner);
+    for _ in 0..RECOVERY_ATTEMPTS_MAX {
+        if owners.is_empty() || owners.iter().any(is_unreachable) {
+            return;
+        }
+        for owner in owners.clone() {
+            let _permit = rebalance.recovery_permits.acquire().await;
+            // An owner that has lost its data would receive the whole partition key by key.
+            if !repair.is_recovering(owner)
+                && replica.trust.may_synchronize_after_copy(owner)
+                && catch_up::with_peer(collector, owner, &partition, CompareMode::IfBehind).await
+                    == partition
+                && compare_fully(repair, owner, &partition).await == partition
+            {
+                owners.remove(&owner);
+            }
+        }
+        if owners.is_empty() {
+            return replica.trust.record_synchronized_after_copy(job.partition, job.session);
+        }
+        tokio::time::sleep(backoff.next_delay(RETRY_DELAY, RETRY_DELAY_MAX)).await;
     }
 }
 

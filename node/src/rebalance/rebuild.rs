@@ -24,7 +24,6 @@ use super::{
     job::CopyJob,
     pages::stream_records,
 };
-use crate::repair::AntiEntropy;
 
 /// The progress of the rebuilds since startup.
 #[derive(Default)]
@@ -37,12 +36,12 @@ pub(super) struct PartitionRebuilds {
 
 /// Streams the unverified partitions that mostly differ from a peer's, each at most once. Stops at
 /// the first failure; the next call continues.
-pub(crate) async fn from_peer(rebalance: &Rebalance, repair: &AntiEntropy, peer: NodeId) {
+pub(crate) async fn from_peer(rebalance: &Rebalance, peer: NodeId) {
     let mut partitions = rebalance.replica.trust.to_compare_with(peer);
     let rebuilds = &rebalance.rebuilds;
     partitions.retain(|partition| !rebuilds.finished.lock().contains(&(*partition, peer)));
     let mut outcomes = stream::iter(partitions)
-        .map(|partition| rebuild(rebalance, repair, partition, peer))
+        .map(|partition| rebuild(rebalance, partition, peer))
         .buffer_unordered(CONCURRENT_PARTITIONS_MAX);
     while let Some(Ok(()) | Err(CopyInterruption::Cancelled)) = outcomes.next().await {}
 }
@@ -50,7 +49,6 @@ pub(crate) async fn from_peer(rebalance: &Rebalance, repair: &AntiEntropy, peer:
 /// Streams a partition from the owners that are nearer than `peer`, and then from `peer`.
 async fn rebuild(
     rebalance: &Rebalance,
-    repair: &AntiEntropy,
     partition: Partition,
     peer: NodeId,
 ) -> Result<(), CopyInterruption> {
@@ -67,14 +65,13 @@ async fn rebuild(
     nearer.sort_by_cached_key(|owner| cluster.is_remote(*owner));
     for source in nearer {
         // Whatever a nearer owner fails to send comes from `peer`.
-        let _ = stream_from(rebalance, repair, partition, source).await;
+        let _ = stream_from(rebalance, partition, source).await;
     }
-    stream_from(rebalance, repair, partition, peer).await
+    stream_from(rebalance, partition, peer).await
 }
 
 async fn stream_from(
     rebalance: &Rebalance,
-    repair: &AntiEntropy,
     partition: Partition,
     source: NodeId,
 ) -> Result<(), CopyInterruption> {
@@ -88,7 +85,7 @@ async fn stream_from(
     if replica.trees.keys(partition) == 0
         || is_most_of_partition(replica, &differing_ranges(replica, &job, source).await?)
     {
-        let count = |keys, bytes| repair.count_streamed(partition, keys, bytes);
+        let count = |keys, bytes| rebalance.repair.count_streamed(partition, keys, bytes);
         stream_records(rebalance, &job, source, count).await?;
     }
     finished.lock().insert((partition, source));

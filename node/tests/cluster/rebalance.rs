@@ -22,7 +22,7 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use crate::{
-    cluster::{DEFAULT, TestCluster, blind, r, values, w},
+    cluster::{DEFAULT, RequestOptions, TestCluster, blind, r, values, w},
     exchange::assert_trees,
 };
 
@@ -384,6 +384,47 @@ async fn a_bootstrapping_node_may_crash_at_every_step() {
         ring.finish().await;
         ring.assert_converged().await;
     }
+}
+
+/// The node has synchronized before it reports its copy, so another owner may fail at any time.
+#[tokio::test(start_paused = true)]
+async fn node_that_restarted_during_a_move_counts_as_soon_as_the_move_ends() {
+    let mut ring = RebalanceFixture::start().await;
+    ring.cluster.enable_anti_entropy();
+    ring.plan_move(&[3, 1, 2]).await;
+    ring.begin().await;
+    ring.cluster.crash(ring.nodes[3]);
+    ring.boot_paused(3, &[]).await;
+    ring.wait_until_done(3).await;
+    ring.cluster.isolate(ring.nodes[1]);
+    let partitions = vec![(ring.partition, ring.cluster.view.last_changed(ring.partition))];
+    ring.change_at(ring.nodes[3], MembershipCommand::Finish { partitions }).await;
+    let options = RequestOptions { pr: Some(2), timeout_ms: 200, ..r(2) };
+    let found = ring.cluster.get(ring.nodes[3], &ring.keys[0], &options).await;
+    assert_eq!(values(&found.expect("two owners count")), ["v"]);
+}
+
+/// The source of the copy also lacks the write, so only the other old owners can return it.
+#[tokio::test(start_paused = true)]
+async fn node_that_was_rolled_back_during_a_move_recovers_from_all_old_owners() {
+    let mut ring = RebalanceFixture::start().await;
+    let [source, owner, _, target, _] = ring.nodes[..] else { panic!("there are five nodes") };
+    let key = ring.cluster.keys_in_same_partition(KEY, KEYS + 1).pop().expect("a new key");
+    ring.plan_move(&[3, 1, 2]).await;
+    ring.begin().await;
+    ring.wait_until_done(3).await;
+    let backups = [source, target].map(|node| (node, ring.cluster.backup(node)));
+    ring.cluster.put(owner, &key, "new", &blind(), &w(3)).await.expect("all are up");
+    for (node, backup) in backups {
+        ring.cluster.crash(node);
+        ring.cluster.restore(node, &backup);
+    }
+    ring.cluster.boot(source).await;
+    ring.boot_paused(3, &[MoveStep::Copy]).await;
+    assert_eq!([source, target].map(|node| ring.cluster.on_disk(node, &key)), [None, None]);
+    ring.hold(3, &[]);
+    ring.wait_until_done(3).await;
+    assert_eq!(ring.cluster.state(target, &key), ring.cluster.state(owner, &key));
 }
 
 /// The target reports that it is waiting for the source, and resumes when the source returns.

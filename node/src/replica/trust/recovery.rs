@@ -60,7 +60,7 @@ impl PartitionRecovery {
     /// Returns the initial state; `None` if the node has nothing to recover in this partition.
     fn for_partition(view: &View, me: NodeId, partition: Partition) -> Option<PartitionRecovery> {
         // During a move every quorum includes one of the old owners. A joining owner therefore
-        // starts its recovery when the move ends.
+        // counts until the move ends. It synchronizes after its copy, or else after the move.
         let old = before_move(view.owners(partition));
         let is_joining = !view.live_owners(old).contains(&me);
         let owners = if is_joining { BTreeSet::new() } else { live_peers(view, me, old) };
@@ -232,6 +232,30 @@ impl Trust {
         let partitions = self.recovery.partitions.lock();
         let shared = partitions.iter().filter(|(_, pending)| pending.owners.contains(&peer));
         shared.map(|(partition, _)| *partition).collect()
+    }
+
+    /// Returns the old owners with which this node must synchronize a partition that it is joining,
+    /// if it is to keep counting when the move ends. There are none unless it has restarted. There
+    /// are also none if one is dead, because another joining owner may then have the last copy.
+    pub(crate) fn to_synchronize_after_copy(&self, partition: Partition) -> BTreeSet<NodeId> {
+        let view = self.cluster.view();
+        let old = before_move(view.owners(partition));
+        let peers = live_peers(&view, self.cluster.id, old);
+        let is_pending = self.recovery.partitions.lock().contains_key(&partition);
+        if is_pending && peers.len() == old.all().len() { peers } else { BTreeSet::new() }
+    }
+
+    /// Returns true if a comparison with this old owner counts for a joining one if it begins now.
+    pub(crate) fn may_synchronize_after_copy(&self, peer: NodeId) -> bool {
+        self.view_confirmation.is_confirmed() && self.cluster.starts.is_acknowledged_by(peer)
+    }
+
+    /// Ends the recovery of a partition that this node is joining and has synchronized with all old
+    /// owners. Does nothing if the move that began in the epoch `session` has ended.
+    pub(crate) fn record_synchronized_after_copy(&self, partition: Partition, session: Epoch) {
+        if self.cluster.view().last_changed(partition) == session {
+            self.recovery.update(|partitions| drop(partitions.remove(&partition)));
+        }
     }
 
     /// Returns the reachable peers with which the node has not synchronized since its start. The
