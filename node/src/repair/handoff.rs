@@ -125,6 +125,7 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
         let delay = match pass.complete {
             false => RETRY_DELAY,
             true if pass.has_postponed => POSTPONED_DELAY,
+            true if pass.has_kept => RETRY_DELAY_MAX,
             true if made_no_progress => CHANGED_HINT_DELAY,
             true => continue,
         };
@@ -147,6 +148,8 @@ struct HandoffPass {
     /// True if all hints were tried; false if a recipient did not respond.
     complete: bool,
     has_postponed: bool,
+    /// True if hints were [kept](Delivery::Kept) that the next pass will send again.
+    has_kept: bool,
 }
 
 /// Makes one pass over an owner's hints, skipping rejected ones. Stops when a recipient is
@@ -162,7 +165,8 @@ async fn deliver_all(
     let mut pages = disk.pages(RowScan::new(Keyspace::Hints, &rows::hints_for(target), None));
     let mut waiting: VecDeque<(Bytes, Bytes)> = VecDeque::new();
     let mut in_flight = FuturesUnordered::new();
-    let mut pass = HandoffPass { delivered: 0, complete: true, has_postponed: false };
+    let mut pass =
+        HandoffPass { delivered: 0, complete: true, has_postponed: false, has_kept: false };
     loop {
         while pass.complete
             && waiting.is_empty()
@@ -206,9 +210,10 @@ async fn deliver_all(
                     .await?;
             }
             Delivery::Postponed => pass.has_postponed = true,
-            Delivery::Rejected if rejected.len() < REJECTED_MAX => {
+            Delivery::Rejected | Delivery::Kept if rejected.len() < REJECTED_MAX => {
                 rejected.insert(row);
             }
+            Delivery::Kept => pass.has_kept = true,
             Delivery::Rejected | Delivery::Unreachable => pass.complete = false,
         }
     }
@@ -230,6 +235,8 @@ enum Delivery {
     Rejected,
     /// Too few of the key's owners in the datacenter are up. Nothing was sent.
     Postponed,
+    /// All live owners have fsynced a redirected hint, but they are too few for its removal.
+    Kept,
     /// The stored hint is corrupt.
     Corrupt,
     /// The owner did not respond or cannot accept any writes.
@@ -285,16 +292,17 @@ async fn send_to_others(
     let mut owners = replica.owners_of(partition, hint.bucket).all();
     owners.sort_by_key(|owner| replica.cluster.is_remote(*owner));
     let mut missing = if hinted_datacenter(target).is_some() { 1 } else { owners.len().min(2) };
-    for owner in owners.into_iter().filter(|owner| *owner != target) {
-        let is_up = owner == replica.cluster.id || replica.cluster.failure_detector.is_up(owner);
-        if is_up && let Delivery::Done = send(replica, owner, hint, timeout).await {
-            missing -= 1;
-            if missing == 0 {
-                return Delivery::Done;
-            }
+    let is_up =
+        |owner| owner == replica.cluster.id || replica.cluster.failure_detector.is_up(owner);
+    let mut outcome = Delivery::Kept;
+    for owner in owners.into_iter().filter(|owner| *owner != target && is_up(*owner)) {
+        match send(replica, owner, hint, timeout).await {
+            Delivery::Done if missing == 1 => return Delivery::Done,
+            Delivery::Done => missing -= 1,
+            _ => outcome = Delivery::Rejected,
         }
     }
-    Delivery::Rejected
+    outcome
 }
 
 /// Sends one hint to an owner and waits until it is fsynced there.
