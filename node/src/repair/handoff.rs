@@ -125,7 +125,7 @@ pub(crate) async fn deliver(repair: Arc<AntiEntropy>, target: NodeId) {
         let delay = match pass.complete {
             false => RETRY_DELAY,
             true if pass.has_postponed => POSTPONED_DELAY,
-            true if pass.has_kept => RETRY_DELAY_MAX,
+            true if pass.has_retained => RETRY_DELAY_MAX,
             true if made_no_progress => CHANGED_HINT_DELAY,
             true => continue,
         };
@@ -148,8 +148,8 @@ struct HandoffPass {
     /// True if all hints were tried; false if a recipient did not respond.
     complete: bool,
     has_postponed: bool,
-    /// True if hints were [kept](Delivery::Kept) that the next pass will send again.
-    has_kept: bool,
+    /// True if hints were [retained](Delivery::Retained) that the next pass will send again.
+    has_retained: bool,
 }
 
 /// Makes one pass over an owner's hints, skipping rejected ones. Stops when a recipient is
@@ -166,7 +166,7 @@ async fn deliver_all(
     let mut waiting: VecDeque<(Bytes, Bytes)> = VecDeque::new();
     let mut in_flight = FuturesUnordered::new();
     let mut pass =
-        HandoffPass { delivered: 0, complete: true, has_postponed: false, has_kept: false };
+        HandoffPass { delivered: 0, complete: true, has_postponed: false, has_retained: false };
     loop {
         while pass.complete
             && waiting.is_empty()
@@ -210,10 +210,10 @@ async fn deliver_all(
                     .await?;
             }
             Delivery::Postponed => pass.has_postponed = true,
-            Delivery::Rejected | Delivery::Kept if rejected.len() < REJECTED_MAX => {
+            Delivery::Rejected | Delivery::Retained if rejected.len() < REJECTED_MAX => {
                 rejected.insert(row);
             }
-            Delivery::Kept => pass.has_kept = true,
+            Delivery::Retained => pass.has_retained = true,
             Delivery::Rejected | Delivery::Unreachable => pass.complete = false,
         }
     }
@@ -236,7 +236,7 @@ enum Delivery {
     /// Too few of the key's owners in the datacenter are up. Nothing was sent.
     Postponed,
     /// All live owners have fsynced a redirected hint, but they are too few for its removal.
-    Kept,
+    Retained,
     /// The stored hint is corrupt.
     Corrupt,
     /// The owner did not respond or cannot accept any writes.
@@ -294,7 +294,7 @@ async fn send_to_others(
     let mut missing = if hinted_datacenter(target).is_some() { 1 } else { owners.len().min(2) };
     let is_up =
         |owner| owner == replica.cluster.id || replica.cluster.failure_detector.is_up(owner);
-    let mut outcome = Delivery::Kept;
+    let mut outcome = Delivery::Retained;
     for owner in owners.into_iter().filter(|owner| *owner != target && is_up(*owner)) {
         match send(replica, owner, hint, timeout).await {
             Delivery::Done if missing == 1 => return Delivery::Done,

@@ -445,16 +445,17 @@ async fn hints_for_a_long_absent_owner_go_to_the_other_owners() {
 
 /// The first partition has more hints than a node tracks as rejected, and only one live owner.
 #[tokio::test(start_paused = true)]
-async fn overdue_hints_that_must_be_kept_do_not_block_the_others() {
+async fn overdue_hints_that_must_be_retained_do_not_block_the_others() {
     let limits = HintLimits { downtime_max: Duration::from_secs(60), ..HintLimits::default() };
     let mut cluster = TestCluster::start_with(5, limits).await;
     let mut keys: Vec<String> = (0..200).map(|number| format!("key{number}")).collect();
     keys.sort_by_key(|key| cluster.row(key));
-    let (kept, owners) = (cluster.keys_in_same_partition(&keys[0], 3000), cluster.owners(&keys[0]));
+    let (retained, owners) =
+        (cluster.keys_in_same_partition(&keys[0], 3000), cluster.owners(&keys[0]));
     keys.retain(|key| !cluster.owners(key).contains(&owners[2]));
     cluster.crash_all(&owners[1..]);
     cluster.settle().await;
-    for key in kept.iter().chain(&keys) {
+    for key in retained.iter().chain(&keys) {
         cluster.put(owners[0], key, "v", &blind(), &sloppy_w(3)).await.expect("fallbacks are up");
     }
     let is_hinted = |key: &String| {
@@ -463,7 +464,7 @@ async fn overdue_hints_that_must_be_kept_do_not_block_the_others() {
     assert!(keys.iter().any(is_hinted));
     tokio::time::sleep(Duration::from_secs(70)).await;
     assert!(!keys.iter().any(is_hinted));
-    assert!(kept.iter().all(is_hinted));
+    assert!(retained.iter().all(is_hinted));
 }
 
 /// Regression test for seed 65 of the profile `rows`. The only live owner already has the write, so
