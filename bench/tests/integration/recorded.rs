@@ -58,7 +58,6 @@ fn correct_cluster_has_no_violations() {
         let stats = verdict.stats;
         assert!(stats.reads >= report.reads.count, "{stats:?}");
         assert!(stats.acknowledged >= report.writes.count, "{stats:?}");
-        assert!(stats.guaranteed_reads > stats.reads / 10, "{stats:?}");
         assert_eq!(stats.unanswered, 0);
         let blind = events.iter().filter(|event| {
             matches!(
@@ -68,20 +67,28 @@ fn correct_cluster_has_no_violations() {
         });
         let firsts = 2 * 40 + report.keys_inserted as usize;
         assert!(blind.count() <= firsts, "each key has one first put, or two that overlap");
+        stats
     };
-    let rate = OpenLoop { rate: 2000, arrivals: Arrivals::Poisson, outstanding_max: 1000 };
-    check(tiny());
-    check(RunSettings { preload: false, ..tiny() });
-    check(RunSettings { pace: LoadPace::Open(rate), keys: 64, ..tiny() });
-    check(RunSettings { insert_ratio: 0.2, distribution: Distribution::Latest, ..tiny() });
-    check(RunSettings { rmw_ratio: 0.5, ..tiny() });
-    check(RunSettings {
-        rmw_ratio: 0.3,
-        insert_ratio: 0.1,
-        pace: LoadPace::Open(rate),
-        keys: 64,
-        ..tiny()
-    });
+    let open_loops = |outstanding_max| {
+        let rate = OpenLoop { rate: 2000, arrivals: Arrivals::Poisson, outstanding_max };
+        let open = RunSettings { pace: LoadPace::Open(rate), keys: 64, ..tiny() };
+        [open.clone(), RunSettings { rmw_ratio: 0.3, insert_ratio: 0.1, ..open }]
+    };
+    let closed_loops = [
+        tiny(),
+        RunSettings { preload: false, ..tiny() },
+        RunSettings { insert_ratio: 0.2, distribution: Distribution::Latest, ..tiny() },
+        RunSettings { rmw_ratio: 0.5, ..tiny() },
+    ];
+    for settings in closed_loops.into_iter().chain(open_loops(32)) {
+        let stats = check(settings);
+        assert!(stats.guaranteed_reads > stats.reads / 10, "{stats:?}");
+    }
+    // A read that overlaps a write of its key need not return the earlier value. With more
+    // outstanding operations than keys, the share of such reads depends on the machine's speed.
+    for settings in open_loops(1000) {
+        check(settings);
+    }
 }
 
 /// A stuck node returns replaced values, and a node without data returns nothing. Both violate only
