@@ -9,8 +9,8 @@ use atoll_ring::{Address, ClusterId, ConsistencyLevel, Epoch, NodeId, Partition}
 use atoll_transport::{Caller, CertificateHolder, Drain, Handler, HandlerReply};
 use atoll_wire::{
     AccessControl, Envelope, ErrorCode, Failure, GetRequest, Ping, Pong, RaftReply, RaftRequest,
-    ReplicateRequest, Reply, Request, Role, RootsDigest, TraceEvent, TransactRequest, ViewReply,
-    WriteRequest,
+    ReadRepairMode, ReplicateRequest, Reply, Request, Role, RootsDigest, TraceEvent,
+    TransactRequest, ViewReply, WriteRequest,
     messages::{Admission, MessageScope},
 };
 use futures_util::FutureExt as _;
@@ -239,6 +239,14 @@ impl Node {
             // A request that waits for a change holds no permit.
             Request::Get(args) if let Some(revision) = args.newer_than => {
                 HandlerReply::defer(wait_for_newer(self.strong.clone(), args, revision, ctx))
+            }
+            Request::Get(args)
+                if envelope.role == Role::Node
+                    && args.repair == ReadRepairMode::Blocking
+                    && self.replica.buckets.is_strong(ctx.bucket) =>
+            {
+                let read = strong::read::get_after_round(self.strong.clone(), args, ctx);
+                holding(permit, read.map(|result| result.map_or_else(failed, Reply::Found)))
             }
             Request::Get(args) => {
                 let reply = holding(permit, get(self.coordinator.clone(), args, ctx));

@@ -13,8 +13,8 @@ use atoll_paxos::{
 use atoll_ring::{NodeId, OwnerList};
 use atoll_transport::BoxFuture;
 use atoll_wire::{
-    AckLevel, ConsensusResult, ErrorCode, Failure, FetchRequest, GetRequest, ReadResponse,
-    ReplicaOutcome, ReplicateRequest, Request, TraceEvent,
+    AckLevel, ConsensusResult, ErrorCode, Failure, FetchRequest, GetRequest, ReadRepairMode,
+    ReadResponse, ReplicaOutcome, ReplicateRequest, Request, TraceEvent,
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -42,6 +42,10 @@ use crate::{
 
 /// The number of read attempts after which the read forces a new Paxos round.
 const MAX_PLAIN_READ_ATTEMPTS: u32 = 2;
+
+/// The number of write-backs to witnesses. A proposer on another node learns a witness's promise in
+/// one round, and exceeds it in the next.
+const MAX_REPLICATION_ATTEMPTS: u32 = 3;
 
 /// The number of rounds that a read starts to delete an expired value. If the value remains, for
 /// example because a running transaction has locked it, the read returns it.
@@ -113,7 +117,7 @@ pub(super) async fn replicate(
     witnesses: impl Fn(&KeyRoute, &RegisterRecord) -> Vec<OwnerList>,
     ctx: RequestContext,
 ) -> Result<(), Failure> {
-    for _ in 0..MAX_PLAIN_READ_ATTEMPTS {
+    for _ in 0..MAX_REPLICATION_ATTEMPTS {
         let (mut read, record) = read_newest(strong, key.clone(), ctx, strong.clock.now()).await?;
         let mut missing = witnesses(&read.route, &record.record()?);
         missing.retain(|list| !list.iter().any(|owner| read.tally.holds(*owner)));
@@ -182,29 +186,33 @@ pub(super) async fn force_new_round(
         drop(proposer::decide(strong, route, None, ctx).await);
         return;
     }
-    // Forward the read to an owner, which will reach this function and can propose.
-    let (cluster, mut owners) = (&strong.cluster, route.owners(route.bucket_n()).all());
-    owners.retain(|owner| *owner != cluster.id && !cluster.failure_detector.is_down(*owner));
-    owners.sort_by_key(|owner| cluster.failure_detector.rank(*owner));
-    for owner in owners {
-        let get = GetRequest {
-            key: route.key.clone(),
-            session: None,
-            quorum: Default::default(),
-            repair: Default::default(),
-            newer_than: None,
-            max_staleness_ms: None,
-            downgrade_after_ms: None,
-        };
+    let cluster = &strong.cluster;
+    for owner in write::proposer_candidates(&strong.replica, route, 1) {
+        // The owner serves this request with `get_after_round`.
+        let (key, repair) = (route.key.clone(), ReadRepairMode::Blocking);
+        let get = GetRequest { key, repair, ..GetRequest::default() };
         tokio::select! { biased;
-            answer = cluster.call(owner, get, route.terms(Policy::REQUEST, ctx)) => {
-                if !matches!(answer, Err(CallFailure::Unreachable(_))) {
-                    return;
-                }
-            }
+            answer = cluster.call(owner, get, route.terms(Policy::REQUEST, ctx)) => match answer {
+                Err(CallFailure::Unreachable(_)) => {}
+                Err(CallFailure::Refused(failure)) if write::should_try_next_owner(&failure) => {}
+                _ => return,
+            },
             () = write::until_silent(cluster, owner, write::FIRST_PASS_PROBE_MAX, ctx) => {}
         }
     }
+}
+
+/// Runs a round and then reads the key, for a node that cannot propose. A plain read would start no
+/// round if the majority that is nearest to this owner already agrees.
+pub(crate) async fn get_after_round(
+    strong: Arc<StrongCoordinator>,
+    request: GetRequest,
+    ctx: RequestContext,
+) -> Result<ReadResponse, Failure> {
+    let route = KeyRoute::new(&strong.replica, ctx.bucket, request.key.clone())?;
+    proposer::check_can_propose(&strong.replica, &route)?;
+    proposer::decide(&strong, &route, None, ctx).await?;
+    get(&strong, request, ctx).await
 }
 
 /// One attempt to read from a majority.

@@ -372,7 +372,11 @@ pub(super) fn decode_change(
 /// ones last. A node that received a forwarded request puts itself first if it can propose.
 ///
 /// The datacenter with the most owners comes first, because it needs the fewest distant votes.
-fn proposer_candidates(replica: &LocalReplica, route: &KeyRoute, hops: u8) -> Vec<NodeId> {
+pub(super) fn proposer_candidates(
+    replica: &LocalReplica,
+    route: &KeyRoute,
+    hops: u8,
+) -> Vec<NodeId> {
     let me = replica.cluster.id;
     let placement = route.owners(route.bucket_n());
     let mut owners = placement.all();
@@ -396,7 +400,7 @@ fn proposer_candidates(replica: &LocalReplica, route: &KeyRoute, hops: u8) -> Ve
 }
 
 /// Returns true if the next owner should be tried after this failure.
-fn should_try_next_owner(failure: &Failure) -> bool {
+pub(super) fn should_try_next_owner(failure: &Failure) -> bool {
     matches!(
         failure.code,
         ErrorCode::StaleView

@@ -61,14 +61,23 @@ pub(crate) async fn run(mut worker: Worker<'_>, cycles_key: bool) {
 }
 
 /// Reads a key through each node. A coordinating owner reads its own record, which detects
-/// corruption that a majority of other owners would hide.
+/// corruption that a majority of other owners would hide. The faults have ended, so a read that
+/// keeps timing out is a violation.
 pub(crate) async fn read_through_each_node(worker: &mut Worker<'_>, key: &Key) {
+    const ATTEMPTS: u32 = 10;
     for node in worker.environment.nodes() {
-        for _ in 0..10 {
+        for attempt in 1..=ATTEMPTS {
             let options = Options { via: Some(node), ..key.options(2000) };
             let (_, result) = execute(worker, &[(key, StrongOperation::Get)], options).await;
             if is_outcome(&result) {
                 break;
+            }
+            if attempt == ATTEMPTS
+                && let StrongResult::Failed { code, .. } = &result
+                && code == ErrorCode::DeadlinePassed.as_str()
+            {
+                let message = format!("reads of {} through {node} keep timing out", key.id);
+                worker.environment.report_violation(message);
             }
             // A restarted node first has to synchronize with its peers.
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;

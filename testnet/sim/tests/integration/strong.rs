@@ -20,6 +20,7 @@ use crate::{
 
 mod collection;
 pub mod fixture;
+mod forced_rounds;
 mod positions;
 mod rollback;
 
