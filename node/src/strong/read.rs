@@ -183,18 +183,23 @@ pub(super) async fn force_new_round(
     ctx: RequestContext,
 ) {
     if proposer::check_can_propose(&strong.replica, route).is_ok() {
-        drop(proposer::decide(strong, route, None, ctx).await);
-        return;
+        // A full disk may have no room for the newest record.
+        let decision = proposer::decide(strong, route, None, ctx).await;
+        if !decision.is_err_and(|failure| write::should_try_next_owner(&failure, false)) {
+            return;
+        }
     }
-    let cluster = &strong.cluster;
-    for owner in write::proposer_candidates(&strong.replica, route, 1) {
+    let (cluster, owners) =
+        (&strong.cluster, write::proposer_candidates(&strong.replica, route, 1));
+    for owner in owners.into_iter().filter(|owner| *owner != cluster.id) {
         // The owner serves this request with `get_after_round`.
         let (key, repair) = (route.key.clone(), ReadRepairMode::Blocking);
         let get = GetRequest { key, repair, ..GetRequest::default() };
         tokio::select! { biased;
             answer = cluster.call(owner, get, route.terms(Policy::REQUEST, ctx)) => match answer {
                 Err(CallFailure::Unreachable(_)) => {}
-                Err(CallFailure::Refused(failure)) if write::should_try_next_owner(&failure) => {}
+                Err(CallFailure::Refused(failure))
+                    if write::should_try_next_owner(&failure, true) => {}
                 _ => return,
             },
             () = write::until_silent(cluster, owner, write::FIRST_PASS_PROBE_MAX, ctx) => {}

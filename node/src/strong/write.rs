@@ -127,10 +127,7 @@ pub(super) async fn write(
                 }
             };
             let was_attempted = &mut request.write.is_retry;
-            // An owner that has just rejoined may still consider all the others down.
-            let is_cut_off =
-                owner != strong.cluster.id && failure.code == ErrorCode::WriteQuorumNotMet;
-            if !should_try_next_owner(&failure) && !is_cut_off {
+            if !should_try_next_owner(&failure, owner != strong.cluster.id) {
                 return Err(adjust_effect(failure, *was_attempted));
             }
             *was_attempted |= failure.effect != WriteEffect::NotApplied;
@@ -400,17 +397,19 @@ pub(super) fn proposer_candidates(
 }
 
 /// Returns true if the next owner should be tried after this failure.
-pub(super) fn should_try_next_owner(failure: &Failure) -> bool {
-    matches!(
-        failure.code,
+pub(super) fn should_try_next_owner(failure: &Failure, was_forwarded: bool) -> bool {
+    match failure.code {
         ErrorCode::StaleView
-            | ErrorCode::ReadOnly
-            | ErrorCode::Stopping
-            | ErrorCode::Starting
-            | ErrorCode::Overloaded
-            | ErrorCode::Corrupt
-            | ErrorCode::NoOwnerReachable
-    )
+        | ErrorCode::ReadOnly
+        | ErrorCode::Stopping
+        | ErrorCode::Starting
+        | ErrorCode::Overloaded
+        | ErrorCode::Corrupt
+        | ErrorCode::NoOwnerReachable => true,
+        // An owner that has just rejoined may still consider all the others down.
+        ErrorCode::WriteQuorumNotMet => was_forwarded,
+        _ => false,
+    }
 }
 
 /// Changes "not applied" to "unknown" if an earlier attempt may have been applied, unless the

@@ -80,24 +80,18 @@ struct RowRead<'a> {
 impl RowRead<'_> {
     /// Returns a strict majority read with blocking repair, whatever the bucket's defaults are.
     fn majority_get(&self) -> GetRequest {
-        let (level, mut quorum) = (Some(ConsistencyLevel::Quorum), QuorumRequest::default());
-        if self.route.kind != Kind::Strong {
-            (quorum.r, quorum.pr, quorum.sloppy) = (level, level, Some(false));
+        let key = self.route.key.clone();
+        if self.route.kind == Kind::Strong {
+            // A strong read always writes back. Blocking repair would also request a Paxos round.
+            return GetRequest { key, ..GetRequest::default() };
         }
+        let (level, mut quorum) = (Some(ConsistencyLevel::Quorum), QuorumRequest::default());
+        (quorum.r, quorum.pr, quorum.sloppy) = (level, level, Some(false));
         let repair = match mutation::is_on(Mutation::FeedNoBlockingRepair) {
             true => ReadRepairMode::None,
             false => ReadRepairMode::Blocking,
         };
-        let key = self.route.key.clone();
-        GetRequest {
-            key,
-            session: None,
-            quorum,
-            repair,
-            newer_than: None,
-            max_staleness_ms: None,
-            downgrade_after_ms: None,
-        }
+        GetRequest { key, quorum, repair, ..GetRequest::default() }
     }
 
     /// Returns the state of a majority, and whether it holds the intent of an undecided

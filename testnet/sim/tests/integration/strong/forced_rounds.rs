@@ -1,7 +1,8 @@
-//! Reads through a node that is not an owner, after a proposer has stopped in the middle of a round.
+//! Reads through a node that cannot propose, after a proposer has left a round unfinished.
 
 use std::time::Duration;
 
+use atoll_node::storage::DiskCapacity;
 use atoll_paxos::ChangeCondition;
 use atoll_ring::NodeId;
 use tokio::time::sleep;
@@ -37,4 +38,25 @@ async fn next_owner_runs_the_round_if_the_nearest_cannot_propose() {
     let (fixture, [a, .., d]) = start_with_unfinished_round().await;
     fixture.cluster.stop(a).await;
     assert_eq!(fixture.get(d, KEY).await.expect("two owners are up"), "ann");
+}
+
+#[tokio::test(start_paused = true)]
+async fn next_owner_runs_the_round_if_the_first_is_cut_off_from_the_others() {
+    let (fixture, [a, b, c, d]) = start_with_unfinished_round().await;
+    for (from, to) in [(a, b), (b, a), (a, c), (c, a)] {
+        fixture.cluster.network.cut(from, to);
+    }
+    sleep(Duration::from_secs(30)).await; // `a` marks the other owners as down.
+    assert_eq!(fixture.get(d, KEY).await.expect("two owners are connected"), "ann");
+}
+
+#[tokio::test(start_paused = true)]
+async fn owner_without_space_for_the_record_lets_another_run_the_round() {
+    let (fixture, [a, b, c, _]) = start_with_unfinished_round().await;
+    fixture.prepare(b, &[a]).await;
+    let capacity = DiskCapacity { free_bytes: 1 << 30, total_bytes: 100 << 30 };
+    fixture.cluster.store(c).set_capacity(Some(capacity));
+    fixture.cluster.settle().await;
+    assert!(!fixture.cluster.status(c).await.read_only.is_empty());
+    assert_eq!(fixture.get(c, KEY).await.expect("two owners have space"), "ann");
 }
