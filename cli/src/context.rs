@@ -42,8 +42,8 @@ impl Context {
         self.connect_in(None, None).await
     }
 
-    /// Connects from the datacenter that `--datacenter` names, if it is given. While no node
-    /// responds, it starts further attempts until `--timeout` has passed.
+    /// Connects from the datacenter that `--datacenter` names, if it is given. While the nodes are
+    /// silent or busy, it starts further attempts until `--timeout` has passed.
     pub async fn connect_in(
         &self,
         datacenter: Option<Datacenter>,

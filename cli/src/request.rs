@@ -302,12 +302,12 @@ pub async fn connect_as(profile: &Profile) -> CliResult<Client> {
     connect_within(profile, Duration::ZERO).await
 }
 
-/// Like [`connect_as`], but while no node responds, starts further attempts for up to `timeout`.
+/// Like [`connect_as`], but retries for up to `timeout` while the nodes are silent or busy.
 pub async fn connect_within(profile: &Profile, timeout: Duration) -> CliResult<Client> {
     let started_at = tokio::time::Instant::now();
     let mut client = Client::connect(profile).await;
-    while let Err(error @ ConnectError::Unreachable { cause: ConnectCause::NoResponse, .. }) =
-        &client
+    while let Err(error @ ConnectError::Unreachable { cause, .. }) = &client
+        && matches!(cause, ConnectCause::NoResponse | ConnectCause::Busy)
         && started_at.elapsed() < timeout
     {
         output::warn(format!("{error}; retrying"));

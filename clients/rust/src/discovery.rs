@@ -19,6 +19,7 @@ use atoll_wire::{
 };
 use rand::seq::SliceRandom as _;
 use tokio::{
+    sync::Mutex,
     task::JoinSet,
     time::{Instant, sleep, sleep_until},
 };
@@ -100,7 +101,7 @@ impl Dialer {
         let mut seeds = seeds.to_vec();
         seeds.shuffle(&mut rand::rng());
         let (mut next_at, mut delay, mut count) = (Instant::now(), REPEAT_DELAY, 0);
-        let repeat_until = next_at + DIAL_TIMEOUT;
+        let (repeat_until, retry_lock) = (next_at + DIAL_TIMEOUT, Arc::new(Mutex::new(())));
         loop {
             let is_repetition = count >= seeds.len();
             let may_change = |seed: &&Address| match failures.get(*seed) {
@@ -137,8 +138,9 @@ impl Dialer {
                         let answered = Arc::new(AtomicBool::new(false));
                         let dialer = self.for_attempt(is_redial || is_repetition, &answered);
                         attempts.insert(count, Attempt { is_repetition, answered: answered.clone() });
+                        let lock = retry_lock.clone();
                         dials.spawn(async move {
-                            let result = dialer.dial_while_busy(&seed, &answered).await;
+                            let result = dial_while_busy(|| dialer.dial(&seed), &answered, &lock).await;
                             (count, seed, result)
                         });
                         count += 1;
@@ -160,24 +162,6 @@ impl Dialer {
         let on_new_port = needs_new_port.then(|| self.quic.on_new_socket().ok()).flatten();
         let quic = on_new_port.as_ref().unwrap_or(&self.quic).reporting_to(answered.clone());
         Dialer { quic, ..self.clone() }
-    }
-
-    async fn dial_while_busy(
-        &self,
-        seed: &Address,
-        answered: &AtomicBool,
-    ) -> Result<Discovered, SeedFailure> {
-        let (until, mut pause_max_ms) = (Instant::now() + BUSY_SEED_TIMEOUT, 500);
-        loop {
-            let result = self.dial(seed).await;
-            if !matches!(result, Err((ConnectCause::Busy, _))) || Instant::now() >= until {
-                return result;
-            }
-            // Exponential backoff with jitter, so that the retries do not keep the seed busy.
-            sleep(Duration::from_millis(rand::random_range(50..pause_max_ms))).await;
-            pause_max_ms = (2 * pause_max_ms).min(4000);
-            answered.store(false, Ordering::Relaxed);
-        }
     }
 
     /// Connects to a seed and fetches the view and the bucket definitions.
@@ -210,6 +194,29 @@ impl Discovered {
         let registry = registry.unwrap_or_else(|| Registry::new(view.bucket_n()));
         Ok(Discovered { link, view, registry, time, dial_time })
     }
+}
+
+/// Dials a seed, and retries while it is busy. `retry_lock` admits one retry at a time over all
+/// seeds, because the concurrent handshakes of many clients keep each other from completing.
+async fn dial_while_busy<F: Future<Output = Result<Discovered, SeedFailure>>>(
+    dial: impl Fn() -> F,
+    answered: &AtomicBool,
+    retry_lock: &Mutex<()>,
+) -> F::Output {
+    let (until, mut pause_max_ms) = (Instant::now() + BUSY_SEED_TIMEOUT, 500);
+    let mut result = dial().await;
+    while matches!(result, Err((ConnectCause::Busy, _))) {
+        let _guard = retry_lock.lock().await;
+        if Instant::now() >= until {
+            break;
+        }
+        // Exponential backoff with jitter, so that the retries do not keep the seed busy.
+        sleep(Duration::from_millis(rand::random_range(50..pause_max_ms))).await;
+        pause_max_ms = (2 * pause_max_ms).min(4000);
+        answered.store(false, Ordering::Relaxed);
+        result = dial().await;
+    }
+    result
 }
 
 /// Classifies a failed dial.
@@ -294,5 +301,28 @@ pub(crate) async fn fetch_view(link: &NodeLink, role: Role) -> Result<View, Seed
         Err(_) => {
             Err((ConnectCause::Busy, format!("did not send a view within {VIEW_TIMEOUT_MS} ms")))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_seeds_are_retried_one_at_a_time() {
+        let starts = RefCell::new(Vec::new());
+        let dial = || async {
+            starts.borrow_mut().push(Instant::now());
+            sleep(DIAL_TIMEOUT).await;
+            Err((ConnectCause::Busy, String::new()))
+        };
+        let (answered, lock) = (AtomicBool::new(true), Mutex::new(()));
+        let seed = || dial_while_busy(dial, &answered, &lock);
+        drop(tokio::join!(seed(), seed(), seed()));
+        let retries = starts.take().split_off(3);
+        assert!(retries.len() >= 3);
+        assert!(retries.windows(2).all(|pair| pair[1] - pair[0] >= DIAL_TIMEOUT));
     }
 }
