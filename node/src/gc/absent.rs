@@ -25,7 +25,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -33,7 +33,7 @@ use atoll_antientropy::{CausalContext, GcWatermark};
 use atoll_ring::{
     DatacenterId, DatacenterSet, Epoch, Member, MemberState, NodeId, Partition, View,
 };
-use atoll_wire::{GcStep, Shard, ShardWatermarks, range::Interval, relay::hinted_datacenter};
+use atoll_wire::{GcStep, Shard, ShardWatermarks, relay::hinted_datacenter};
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
@@ -48,8 +48,8 @@ use crate::{
         LocalReplica,
         watermarks::{datacenters_of, owns},
     },
-    storage::{Keyspace, RowScan, RowWrite, StoreError, meta, rows},
-    threads::Scope,
+    storage::{Keyspace, RowWrite, StoreError, meta, rows},
+    threads::{self, Scope},
 };
 
 /// For this many GC periods after a start, a missing report is requested at short intervals.
@@ -226,11 +226,11 @@ async fn request_report(collector: &Arc<GarbageCollector>, member: NodeId) -> Op
 }
 
 /// Builds this node's reply to [`GcStep::Report`] under the view of `epoch`.
-pub(super) async fn build_report(
+pub(super) fn build_report(
     replica: &LocalReplica,
     range: RangeInclusive<Partition>,
     epoch: Epoch,
-) -> Result<ShardWatermarks, StoreError> {
+) -> ShardWatermarks {
     let (view, incarnation) = (replica.cluster.view(), replica.lifecycle.incarnation_state());
     let mut report = ShardWatermarks::new();
     // The dots come first: the hint of each is stored in the step that assigns it.
@@ -245,35 +245,34 @@ pub(super) async fn build_report(
             dots,
         );
     }
-    let hinted = partitions_with_hints(replica, range).await?;
+    let hinted = partitions_with_hints(replica);
     report.retain(|Shard { partition, .. }, _| {
         !hinted.contains_key(partition) && !replica.orphans().may_exist(*partition, epoch)
     });
-    Ok(report)
+    report
 }
 
-/// Returns the partitions in a range for which this node has hints, including queued ones, each
-/// with the datacenters to which they may be addressed.
-pub(super) async fn partitions_with_hints(
-    replica: &LocalReplica,
-    range: RangeInclusive<Partition>,
-) -> Result<BTreeMap<Partition, DatacenterSet>, StoreError> {
+/// Returns the partitions for which this node has hints, including queued ones, each with the
+/// datacenters to which they may be addressed. It reads no rows, because all members request a
+/// report at once when an outage ends.
+pub(super) fn partitions_with_hints(replica: &LocalReplica) -> BTreeMap<Partition, DatacenterSet> {
+    let counted_at = replica.hints.counted_at.load(Ordering::SeqCst);
     let mut found = BTreeMap::new();
     for target in replica.hints.targets() {
         let datacenter =
             hinted_datacenter(target).or_else(|| replica.cluster.view().datacenter_of(target));
         let addressed = datacenter.map_or(DatacenterSet::ALL, DatacenterSet::only);
-        let before = |partition: u16| rows::hint(target, &partition.to_be_bytes());
-        let (from, to) = (before(range.start().0), range.end().0.checked_add(1).map(before));
-        let scan = RowScan::new(Keyspace::Hints, &rows::hints_for(target), None);
-        let scan = RowScan { within: Interval { from, to }, ..scan };
-        let hints = replica.disk.skip_scan(scan, before(0).len()).await?;
-        for partition in hints.iter().filter_map(|row| rows::partition_of_hint(row)) {
+        for partition in replica.hints.partitions(target) {
             let datacenters = found.entry(partition).or_insert(addressed);
             *datacenters = datacenters.union(addressed);
         }
     }
-    Ok(found)
+    if counted_at != replica.disk.guard().damage_count() {
+        // Until the hints are counted again, any partition may have some.
+        found.extend(replica.cluster.view().partitions().all().map(|it| (it, DatacenterSet::ALL)));
+    }
+    threads::wait_for_steps(); // The deletion of every hint that is no longer counted is queued.
+    found
 }
 
 /// Returns the other members that this node cannot reach.

@@ -3,10 +3,7 @@
 //! From the fence step onward, a member keeps the round's state in memory only. A restart, a
 //! corrupt record or a new view ends its participation and thereby aborts the round.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use atoll_antientropy::GcWatermark;
 use atoll_ring::{Epoch, MemberState, NodeId, Partition};
@@ -108,8 +105,7 @@ async fn run_step(
             fence(collector, id, watermarks, &absent).await?
         }
         GcStep::Report => {
-            let report = absent::build_report(&collector.replica, range, epoch).await;
-            watermark_response(&report?)
+            watermark_response(&absent::build_report(&collector.replica, range, epoch))
         }
         GcStep::Compare => compare(collector, id, &watermarks)?,
         GcStep::Raise => finish(collector, id, &watermarks)?,
@@ -151,13 +147,7 @@ async fn fence(
     if !mutation::is_on(Mutation::CollectWithoutFence) {
         collector.replica.watermarks.fence(&watermarks);
     }
-    let hinted = match (watermarks.keys().next(), watermarks.keys().next_back()) {
-        (Some(first), Some(last)) => {
-            absent::partitions_with_hints(&collector.replica, first.partition..=last.partition)
-                .await?
-        }
-        _ => BTreeMap::new(),
-    };
+    let hinted = absent::partitions_with_hints(&collector.replica);
     let mut blocked = BlockedPartitions::new();
     watermarks.retain(|shard, watermark| {
         // A hint is addressed to a datacenter that stores its bucket, or once did.

@@ -15,7 +15,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -66,13 +66,14 @@ const CONCURRENT_KEYS_MAX: usize = 16;
 /// Runs the local step for every range. Returns when the storage fails.
 pub(crate) async fn verify(replica: Arc<LocalReplica>) {
     let guard = replica.disk.guard();
-    let mut damage_count = replica.hints.counted_at;
     let error = loop {
         let changed = guard.changed.notified();
         let step = async {
             replica.disk.process_damage().await?;
-            if std::mem::replace(&mut damage_count, guard.damage_count()) != damage_count {
+            let damage_count = guard.damage_count();
+            if replica.hints.counted_at.load(Ordering::SeqCst) != damage_count {
                 replica.hints.recount().await?;
+                replica.hints.counted_at.store(damage_count, Ordering::SeqCst);
                 replica.watermarks.rewrite();
             }
             for range in guard.ranges(|_| true) {

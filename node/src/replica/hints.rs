@@ -25,7 +25,7 @@ use std::{
 };
 
 use atoll_antientropy::CrdtState;
-use atoll_ring::NodeId;
+use atoll_ring::{NodeId, Partition};
 use atoll_wire::{AckLevel, limits::STATE_TAIL_BYTES_MAX};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -55,14 +55,35 @@ pub(crate) struct Hints {
     changes: AtomicU64,
     refused: AtomicU64,
     pub(crate) added: Notify,
-    /// The store's corruption count when the hints were first counted.
-    pub(crate) counted_at: u64,
+    /// The store's corruption count when the hints were last counted. Corruption can remove hints
+    /// and bring delivered ones back, so the counts are exact only while it is unchanged.
+    pub(crate) counted_at: AtomicU64,
 }
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct HintUsage {
     count: u64,
     bytes: u64,
+    /// The number of hints in each partition that has any.
+    by_partition: BTreeMap<Partition, u64>,
+}
+
+impl HintUsage {
+    fn add_row(&mut self, row: &[u8]) {
+        self.count += 1;
+        if let Some(partition) = rows::partition_of_hint(row) {
+            *self.by_partition.entry(partition).or_default() += 1;
+        }
+    }
+
+    fn remove_row(&mut self, row: &[u8]) {
+        self.count = self.count.saturating_sub(1);
+        if let Some(partition) = rows::partition_of_hint(row)
+            && let Some(count @ 2..) = self.by_partition.remove(&partition)
+        {
+            self.by_partition.insert(partition, count - 1);
+        }
+    }
 }
 
 /// Adds stored hints to the usage of their owners.
@@ -74,7 +95,7 @@ fn add_usage(
         let target = rows::target_of_hint(row)
             .ok_or_else(|| StoreError("a stored hint has no target node".into()))?;
         let usage = all.entry(target).or_default();
-        usage.count += 1;
+        usage.add_row(row);
         usage.bytes += value.len() as u64;
     }
     Ok(())
@@ -83,7 +104,7 @@ fn add_usage(
 impl Hints {
     /// Opens the hint store and counts the stored hints.
     pub(crate) fn open(disk: Arc<CommitQueue>, limits: HintLimits) -> Result<Self, StoreError> {
-        let counted_at = disk.guard().damage_count();
+        let counted_at = disk.guard().damage_count().into();
         let (usage, refused, added) = (Mutex::default(), AtomicU64::new(0), Notify::new());
         let hints = Hints { disk, limits, usage, changes: 0.into(), refused, added, counted_at };
         hints.recount_blocking()?;
@@ -177,7 +198,9 @@ impl Hints {
             }
             self.changes.fetch_add(1, Ordering::Relaxed);
             usage.bytes = bytes;
-            usage.count += u64::from(before.is_none());
+            if before.is_none() {
+                usage.add_row(&row);
+            }
         }
         let write = RowWrite { space: Keyspace::Hints, row, value: Some(value) };
         let commit = self.disk.write(vec![write], AckLevel::Durable);
@@ -204,7 +227,7 @@ impl Hints {
             // delivered again.
             return Ok(false);
         }
-        self.subtract_usage(target, value);
+        self.subtract_usage(target, row, value);
         let write = RowWrite { space: Keyspace::Hints, row: row.clone(), value: None };
         self.disk.write(vec![write], AckLevel::Written);
         Ok(true)
@@ -219,11 +242,11 @@ impl Hints {
         }
     }
 
-    fn subtract_usage(&self, target: NodeId, value: &Bytes) {
+    fn subtract_usage(&self, target: NodeId, row: &Bytes, value: &Bytes) {
         let mut all = self.usage.lock();
         let usage = all.entry(target).or_default();
         self.changes.fetch_add(1, Ordering::Relaxed);
-        usage.count = usage.count.saturating_sub(1);
+        usage.remove_row(row);
         usage.bytes = usage.bytes.saturating_sub(value.len() as u64);
     }
 
@@ -252,6 +275,12 @@ impl Hints {
     /// Counts a hint that was rejected without an attempt to store it.
     pub(crate) fn count_refused(&self) {
         self.refused.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the partitions in which a target has hints, including queued ones.
+    pub(crate) fn partitions(&self, target: NodeId) -> Vec<Partition> {
+        let usage = self.usage.lock();
+        usage.get(&target).map_or(Vec::new(), |usage| usage.by_partition.keys().copied().collect())
     }
 
     /// Returns the number of hints rejected because of a size limit.

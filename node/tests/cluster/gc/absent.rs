@@ -43,6 +43,77 @@ async fn hints_in_many_partitions_do_not_block_the_other_partitions_of_a_busy_no
     }
 }
 
+/// Returns the partitions that a node omits from its handoff report.
+async fn unreported(cluster: &TestCluster, node: NodeId) -> BTreeSet<atoll_ring::Partition> {
+    let request = GcRequest {
+        step: GcStep::Report,
+        round: 0,
+        partitions: (0, 63),
+        absent: vec![],
+        blockers: vec![],
+        watermarks: encode_watermarks(&Default::default()),
+    };
+    let reply = send_as_peer(cluster, node, Request::Collect(request)).await;
+    let Reply::Collected(report) = reply else { panic!("{reply:?}") };
+    let shards = atoll_wire::gc::decode_watermarks(&report.watermarks).expect("it is valid");
+    let reported: BTreeSet<_> = shards.keys().map(|shard| shard.partition).collect();
+    (0..64).map(atoll_ring::Partition).filter(|it| !reported.contains(it)).collect()
+}
+
+/// All members request a report when an outage ends, and a scan for each would displace clients.
+#[tokio::test(start_paused = true)]
+async fn handoff_report_follows_the_hints_without_reading_them() {
+    let (mut cluster, via, down) = (start_with_gc(3).await, NodeId(2), NodeId(3));
+    cluster.crash(down);
+    cluster.settle().await;
+    let mut hinted = BTreeSet::new();
+    for number in (0..40).chain(0..10) {
+        let key = format!("k{number}");
+        cluster.put(via, &key, "v", &blind(), &w(2)).await.expect("two owners are up");
+        hinted.extend(rows::partition_of_data(&cluster.row(&key)));
+    }
+    cluster.settle().await;
+    assert_eq!(unreported(&cluster, via).await, hinted);
+
+    cluster.crash(via);
+    cluster.boot(via).await;
+    sleep(GC_TIME).await;
+    let (job, started) = (Duration::from_millis(500), tokio::time::Instant::now());
+    slow_down_io_pool(&cluster, via, job);
+    assert_eq!(unreported(&cluster, via).await, hinted);
+    assert!(started.elapsed() < job, "the report has waited for the I/O pool");
+
+    cluster.boot(down).await;
+    sleep(RECOVERY_TIME).await;
+    assert_eq!(unreported(&cluster, via).await, BTreeSet::new());
+}
+
+#[tokio::test(start_paused = true)]
+async fn handoff_report_includes_a_hint_that_corruption_has_brought_back() {
+    let (mut cluster, via, down) = (start_with_gc(3).await, NodeId(2), NodeId(3));
+    cluster.crash(down);
+    cluster.settle().await;
+    cluster.put(via, KEY, "v", &blind(), &w(2)).await.expect("two owners are up");
+    cluster.settle().await;
+    let (older, hinted) = (cluster.store(via).copy(), unreported(&cluster, via).await);
+    assert_eq!(hinted.len(), 1);
+    cluster.boot(down).await;
+    sleep(GC_TIME).await;
+    cluster.crash(down);
+    cluster.settle().await;
+
+    slow_down_io_pool(&cluster, via, Duration::from_millis(500));
+    let store = cluster.store(via);
+    store.lose_rows(Keyspace::Hints, b"", None, Some(&older));
+    for _ in 0..200 {
+        sleep(Duration::from_millis(50)).await;
+        if atoll_node::storage::Store::damage(store).is_empty() {
+            assert!(unreported(&cluster, via).await.is_superset(&hinted));
+        }
+    }
+    assert_eq!(unreported(&cluster, via).await, hinted);
+}
+
 /// The member that is down is the GC leader.
 #[tokio::test(start_paused = true)]
 async fn only_the_partitions_of_an_absent_member_are_blocked() {
