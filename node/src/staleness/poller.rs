@@ -120,6 +120,9 @@ struct Poller {
     last_poll_at: Option<Instant>,
     /// True if the next poll should not wait for the full interval.
     is_poll_urgent: bool,
+    /// True if the peer has been down since its last reply. Polls are then not pipelined, because
+    /// each would return a full page of a backlog that may be left to repair.
+    is_resuming: bool,
     /// The number of the latest poll that asks for everything after the cursor. It may be unsent.
     resend_poll: u64,
     /// Rows with pending changes that are not being resolved yet.
@@ -151,6 +154,7 @@ impl Poller {
             polls_sent: 0,
             last_poll_at,
             is_poll_urgent: false,
+            is_resuming: false,
             resend_poll: 0,
             waiting_rows: VecDeque::new(),
             fetches: FuturesUnordered::new(),
@@ -197,7 +201,13 @@ impl Poller {
         // The local log identifies the reported changes that have already arrived. It stays on
         // while the peer is down, so that the peer finds no gap in it afterwards.
         change_log::keep_active(&self.collector.replica);
-        if self.polls.len() >= POLLS_MAX || cluster.failure_detector.is_down(peer) {
+        if cluster.failure_detector.is_down(peer) {
+            self.polls.clear();
+            self.is_resuming = true;
+            return now + interval;
+        }
+        let polls_max = if self.is_resuming { 1 } else { POLLS_MAX };
+        if self.polls.len() >= polls_max {
             return now + interval;
         }
         self.collector.replica.freshness.counters.polls.fetch_add(1, Ordering::Relaxed);
@@ -218,6 +228,7 @@ impl Poller {
     fn on_reply(&mut self, poll: SentPoll, reply: ChangesReply) {
         let replica = self.collector.replica.clone();
         let peer_epoch = Epoch(reply.epoch);
+        self.is_resuming = false;
 
         if !reply.is_complete && self.collector.repair.is_catching_up(self.peer) {
             // Repair transfers a large backlog once and at a limited rate. Following it would make

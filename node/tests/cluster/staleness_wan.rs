@@ -199,6 +199,35 @@ async fn large_backlog_crosses_the_link_once() {
     }
 }
 
+/// The small bound leads to six polls per round trip, and the backlog's keys fill five replies.
+#[tokio::test(start_paused = true)]
+async fn frequent_polls_list_only_one_page_of_a_large_backlog() {
+    const KEYS: usize = 2400;
+    const KEY_BYTES: usize = 1000;
+    let cluster = TestCluster::start_datacenters("eu=3,us=1", "eu=3,us=1", RTT).await;
+    let (bucket, eu, us) =
+        (create_sorted(&cluster).await, cluster.nodes_in("eu"), cluster.nodes_in("us")[0]);
+    sleep(seconds(10)).await;
+    cluster.cut_off("us");
+    sleep(seconds(5)).await;
+    let (prefix, options) = (incompressible_text(KEY_BYTES), at(LocalQuorum, "us"));
+    for number in 0..KEYS {
+        let key = format!("{prefix}{number}");
+        cluster.put(us, &key, "v", &blind(), &options).await.expect("us is up");
+    }
+    for via in &eu {
+        // The read sets the poll interval, whether or not it succeeds.
+        let _ = bucket.client().call(*via, range(RangeContent::Count, 40), 1000).await;
+    }
+    let sent_to_eu = || eu.iter().map(|to| cluster.network.bytes_sent(us, *to)).sum::<u64>();
+    let before = sent_to_eu();
+    cluster.heal();
+    sleep(seconds(10)).await;
+    // Each key crosses in a hint, and a fifth of the keys in one reply to each of three nodes.
+    let per_key = (sent_to_eu() - before) as usize / KEYS;
+    assert!((KEY_BYTES * 3 / 2..KEY_BYTES * 5 / 2).contains(&per_key), "{per_key} bytes per key");
+}
+
 /// The restarted nodes already count toward quorums, so their recovery can wait for the hints.
 #[tokio::test(start_paused = true)]
 async fn backlog_crosses_the_link_once_after_restarts_during_the_cut() {
