@@ -10,7 +10,10 @@ use std::{
 
 use serde_json::{Value, json};
 
-use crate::testnet::{ProcessTestnet, until};
+use crate::{
+    links::list_faults,
+    testnet::{ProcessTestnet, until},
+};
 
 mod lifecycle;
 mod logs;
@@ -668,6 +671,22 @@ fn console_link_is_exchanged_once_for_a_session_cookie() {
         gateway.request("GET", "/ui/freshness", &with_cookie, b"").assert_status(200).json();
     assert!(traffic["buckets"].is_array(), "{traffic}");
     gateway.request("POST", "/ui/freshness?r=9", &with_cookie, b"").assert_status(400);
+}
+
+/// The gateway is located in eu, so each of these faults cuts it off from a node that it controls.
+#[test]
+fn console_isolates_and_reconnects_across_the_simulated_wan() {
+    let testnet = ProcessTestnet::up_with_datacenters("eu=1,us=1", "400ms", 23_900);
+    let gateway = HttpTestClient::for_testnet(&testnet);
+    for name in ["us", "eu", "n2"] {
+        gateway.request("PUT", &format!("/ui/cut/{name}"), &[], b"").assert_status(200);
+        let mut next_event = gateway.events("/ui/events");
+        until("the console shows the fault", || next_event()["cut"][name].is_number());
+        assert_eq!(list_faults(&testnet).len(), 2);
+        gateway.request("DELETE", "/ui/cut", &[], b"").assert_status(200);
+        assert_eq!(list_faults(&testnet), [""; 0]);
+        until("the console shows no fault", || next_event()["cut"] == json!({}));
+    }
 }
 
 impl HttpTestClient {

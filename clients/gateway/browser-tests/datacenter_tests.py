@@ -53,3 +53,11 @@ def test_datacenters(browser: Browser) -> None:
     browser.wait_until("the age", lambda: "is at most" in "".join(browser.texts(".result.ok")))
     browser.screenshot("explore-datacenters")
     expect_table(browser, r"unreachable, [1-9]\d* hints?, lag .*")
+
+    # This fault does not expire, and it separates the gateway from the nodes in us.
+    atoll("testnet", "fault", "add", "isolate", "us")
+    browser.open("explore")
+    browser.wait_for(".node.unreachable")
+    browser.wait_for("[aria-labelledby=isolate] [aria-pressed=true]")
+    browser.click("us")
+    expect_table(browser, r"[\d.]+ ms, 0 hints, lag .*")

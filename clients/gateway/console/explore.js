@@ -327,8 +327,10 @@ class ExplorePage {
     Object.assign(this.cluster, { names, unreachable, isolated: cut ?? {} });
     this.cluster.datacenters = datacenterNames(status);
     this.labels = nodeLabels(status);
-    // Fault injection must update every node.
-    this.allowsFaults = cut != null && !unreachable.length;
+    // Fault injection must update every node. The nodes behind a cut between datacenters are
+    // unreachable, but they still receive these updates.
+    const isWanCut = this.cluster.datacenters.length > 0 && Object.keys(cut ?? {}).length > 0;
+    this.allowsFaults = cut != null && (!unreachable.length || isWanCut);
     this.layout();
     // The guarantees include the number of further nodes that may fail. If they cannot be fetched,
     // the next request reports the cause.

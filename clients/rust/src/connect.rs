@@ -27,6 +27,7 @@ use crate::{
     seeds::SeedUpdater,
     strong::step_of,
     throttle::Throttle,
+    wan_bypass::WanBypass,
 };
 
 /// A connection to a cluster. Cheap to share behind an `Arc`; all methods take `&self`.
@@ -54,6 +55,7 @@ pub struct Client {
     pub(crate) tasks: Mutex<JoinSet<()>>,
     certificate: Arc<CertificateState>,
     host: Option<HostNode>,
+    pub(crate) wan_bypass: Option<WanBypass>,
 }
 
 /// The inputs of [`Client::connect_over`], which otherwise come from the profile and the system.
@@ -145,6 +147,7 @@ impl Client {
         client.tasks.lock().spawn(renewal.run_with(move || routes.replace_links()));
         client.locality.remote_failover = profile.remote_failover;
         if node_identity.is_none() {
+            client.wan_bypass = WanBypass::for_profile(profile);
             client.locate(profile.datacenter).await;
             // Another datacenter may be cut off, so its members are added in the background.
             let (view, limit) = (client.view(), client.routes.head_start());
@@ -220,6 +223,7 @@ impl Client {
             tasks: Mutex::new(tasks),
             certificate: Arc::default(),
             host,
+            wan_bypass: None,
         }
     }
 
@@ -242,6 +246,9 @@ impl Client {
     /// Closes the connections to all nodes.
     pub async fn close(&self) {
         self.tasks.lock().abort_all();
+        if let Some(client) = self.wan_bypass.as_ref().and_then(WanBypass::connected) {
+            Box::pin(client.close()).await;
+        }
         if self.routes.close() {
             tokio::time::sleep(CLOSE_GRACE).await;
         }

@@ -58,6 +58,7 @@ mod throttle;
 mod time;
 mod tokens;
 mod transaction;
+mod wan_bypass;
 mod watch;
 
 pub use atoll_antientropy::{

@@ -58,6 +58,9 @@ impl Client {
     /// new faults are active when the call returns and persist across restarts. The node must have
     /// been started with `--allow-faults`.
     ///
+    /// In a testnet with datacenters, the request bypasses the simulated WAN, so it also crosses a
+    /// cut. The time to set up these connections does not count toward `timeout`.
+    ///
     /// # Errors
     /// See [`RequestError`].
     pub async fn faults(
@@ -68,7 +71,15 @@ impl Client {
     ) -> Result<FaultsReport, RequestError> {
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
         let request = Request::Faults(FaultsRequest { list: list.map(Box::new) });
-        match self.send(&Bytes::new(), &request, &options).await? {
+        let client = match &self.wan_bypass {
+            Some(bypass) if self.view().datacenters().len() > 1 => {
+                let failed =
+                    |reason| RequestError::Unreachable { tried: vec![(node.to_string(), reason)] };
+                bypass.connect(&self.view(), timeout).await.map_err(failed)?
+            }
+            _ => self,
+        };
+        match client.send(&Bytes::new(), &request, &options).await? {
             (_, Reply::Faults(report)) => Ok(*report),
             (node, _) => Err(invalid_reply(node, "expected a fault report")),
         }

@@ -1,6 +1,6 @@
 //! Temporarily isolates a node or a datacenter to demonstrate the effect on reads and writes. This
-//! requires nodes started with `--allow-faults` and an operator certificate. Clients can still
-//! reach every node.
+//! requires nodes started with `--allow-faults` and an operator certificate. The requests that
+//! control the faults still reach every node; see [`Client::faults`].
 
 use std::{collections::BTreeMap, time::Duration};
 
