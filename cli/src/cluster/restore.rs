@@ -9,6 +9,7 @@
 //! requires that one responds, and a whole-cluster restore that none does.
 
 use std::{
+    os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -173,6 +174,7 @@ async fn restore_one_node(args: &RestoreArgs, set: &BackupSet, path: &Path) -> C
         RestoreScope::Cluster => recent.for_entire_cluster(set, &args.access),
     };
     access.join(&peer_access);
+    let warning = ownership_warning(&config.data);
     set_aside_existing_data(&config, args.set_aside)?;
     if args.entire_cluster {
         mark_restoring(&config)?;
@@ -183,7 +185,20 @@ async fn restore_one_node(args: &RestoreArgs, set: &BackupSet, path: &Path) -> C
         RestoreScope::OneNode => "Start the node as usual",
         RestoreScope::Cluster => "Restore the other nodes the same way, then start all of them",
     };
-    Ok(report(set, None, &[(config, restored)], &format!("{next_step}: {start}")))
+    Ok(report(set, None, &[(config, restored)], &format!("{next_step}: {start}")).warnings(warning))
+}
+
+/// Returns a warning if the data directory, or else its parent, belongs to another unprivileged
+/// user, who cannot open the files that this process creates.
+fn ownership_warning(data: &Path) -> Option<String> {
+    let metadata = data.ancestors().take(2).flat_map(Path::metadata).find(|dir| dir.uid() != 0)?;
+    let (user, group, data) = (metadata.uid(), metadata.gid(), data.display());
+    (user != rustix::process::geteuid().as_raw()).then(|| {
+        format!(
+            "user {user} cannot open the restored files; if the node runs as that user, first run: \
+             chown -R {user}:{group} '{data}/'"
+        )
+    })
 }
 
 /// Checks the state of the other nodes, connecting as the restored node. Returns their access

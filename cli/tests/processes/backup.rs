@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    os::unix::fs::{MetadataExt as _, chown},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -276,4 +277,26 @@ fn backup_fails_unless_a_down_node_is_excluded() {
     let created = testnet.ok(&["cluster", "backup", path(&backup), "--without", "n3"]);
     assert!(created.contains("n3 was excluded"), "{created}");
     assert!(backup.join("n2").exists() && !backup.join("n3").exists());
+}
+
+#[test]
+fn restored_store_is_private_and_another_owner_is_reported() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 24_190, 16);
+    let (_dir, backup) = backup_location();
+    testnet.ok(&["cluster", "backup", path(&backup)]);
+    testnet.ok(&["testnet", "fault", "add", "wipe", "n1"]);
+    let (config, data) = (testnet.node_config(1), testnet.dir().join("n1/data"));
+    let restore = ["cluster", "restore", path(&backup), "--config", path(&config)];
+    let restore = [&restore[..], &["--whole-cluster", "--set-aside"]].concat();
+    let output = testnet.run(&restore);
+    assert!(output.code == 0 && !output.stderr.contains("chown"), "{output:?}");
+    for file in fs::read_dir(data.join("store")).expect("readable").flatten() {
+        assert_eq!(file.metadata().expect("readable").mode() & 0o777, 0o600, "{file:?}");
+    }
+
+    // Only root can write to the directory of another user.
+    if chown(&data, Some(4242), Some(4343)).is_ok() {
+        let output = testnet.run(&restore);
+        assert!(output.code == 0 && output.stderr.contains("chown -R 4242:4343"), "{output:?}");
+    }
 }

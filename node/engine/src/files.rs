@@ -5,7 +5,7 @@ use std::{
     fs,
     hash::{BuildHasher as _, Hasher as _, RandomState},
     io,
-    os::unix::fs::FileExt as _,
+    os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::PathBuf,
     sync::Arc,
 };
@@ -223,7 +223,7 @@ impl BufferedReader<'_> {
     }
 }
 
-/// A directory in the operating system's file system.
+/// A directory in the operating system's file system. New files have mode 600.
 pub struct OsDirectory(PathBuf);
 
 impl OsDirectory {
@@ -246,7 +246,7 @@ impl EngineDir for OsDirectory {
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
         let mut options = fs::File::options();
-        options.read(true).write(true).create(true).truncate(true);
+        options.read(true).write(true).create(true).truncate(true).mode(0o600);
         Ok(OsFile::wrap(options.open(self.0.join(name))?))
     }
 

@@ -18,6 +18,7 @@
 use std::{
     fs::{self, File},
     io::{self, Write as _},
+    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -367,7 +368,9 @@ fn copy_files(
     fs::create_dir_all(store).map_err(write_error)?;
     let mut copied = 0;
     for file in set.files(node)? {
-        let mut copy = File::create_new(store.join(&file.name)).map_err(write_error)?;
+        let copy =
+            File::options().write(true).create_new(true).mode(0o600).open(store.join(&file.name));
+        let mut copy = copy.map_err(write_error)?;
         for piece in &file.pieces {
             copy.write_all(&piece.read(set.dir(), node)?).map_err(write_error)?;
             copied += u64::from(piece.bytes);
