@@ -2,7 +2,8 @@
 //!
 //! The startup order matters:
 //! 1. Settings, secrets and certificates are checked before anything is modified.
-//! 2. The data directory is locked and its ownership verified before the engine opens it.
+//! 2. The data directory is locked and its ownership verified before the engine opens it. A dry run
+//!    of that opening finds a data loss that would prevent the start.
 //! 3. The node looks for another process with its ID and binds its sockets before anything is
 //!    written, so a copy of a running node exits without changes.
 //! 4. Any data loss is recorded in the store before the directory is marked as intact.
@@ -45,6 +46,7 @@ use crate::{
 
 mod addresses;
 pub(crate) mod bootstrap;
+mod dry_run;
 mod history_file;
 mod memory;
 pub(crate) mod recovery;
@@ -104,9 +106,10 @@ pub enum NodeRunError {
     /// The storage engine cannot open its files.
     #[error(
         "the storage engine cannot open {store}: {source}. Check the owner and the permissions of \
-         its files, and the free space. Only if the files are damaged, move {store} elsewhere and \
-         restart the node; it then starts a new incarnation and fetches its data from the other \
-         owners"
+         its files and the free space, and put back any missing files. If files are damaged or \
+         lost and the cluster has no other node, restore a backup. If it has others, move {store} \
+         elsewhere and restart the node; it then starts a new incarnation and fetches its data \
+         from the other owners"
     )]
     Engine {
         /// The engine's directory.
@@ -191,6 +194,7 @@ async fn serve(
     monitor.set_starting("opening the data directory and replaying the write-ahead log");
     let directory =
         DataDirectory::open_to_serve(&config.data, start.cluster, config.node, start.is_first)?;
+    dry_run::check_recoverable(&directory, start.view.as_ref())?;
     let engine = EngineStore::open_for(config.node, &directory.store())
         .map_err(|source| NodeRunError::Engine { store: directory.store(), source })?;
     let injectors = faults.map(|store| FaultInjectors {

@@ -161,6 +161,7 @@ fn recovery_error(from: NodeId, error: &RecoveryError) -> CliError {
     let failed = CliError::unchanged(error);
     match error {
         RecoveryError::Open(NodeRunError::Directory(DirectoryError::Format { .. })) => failed,
+        RecoveryError::Open(NodeRunError::Engine { .. } | NodeRunError::Isolated(_)) => failed,
         RecoveryError::Open(_) => {
             failed.hint(format!("stop {from}, and check that --config is its configuration file"))
         }

@@ -120,6 +120,46 @@ fn data_directory_of_another_format_is_refused_and_left_untouched() {
     assert_refused(&[&run, &restore, &set_aside], "data format 99");
 }
 
+/// Regression test: the node exited with code 10 and named neither version.
+#[test]
+fn store_of_another_format_is_refused_with_both_versions() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 24_170, 16);
+    testnet.ok(&["testnet", "stop", "n1"]);
+    let data = testnet.dir().join("n1/data");
+    let later = b"ATLENG\x09\nfields";
+    let later = [&later[..], &xxhash_rust::xxh3::xxh3_64(later).to_le_bytes()].concat();
+    for name in ["store/manifest", "store/manifest-copy"] {
+        let original = fs::read(data.join(name)).expect("readable");
+        fs::write(data.join(name), &later).expect("writable");
+        let before = snapshot(&data);
+        assert_start_fails(&testnet, 1, 2, &["store has data format 9", "only format 3"]);
+        assert!(snapshot(&data) == before, "the start modified the directory");
+        fs::write(data.join(name), original).expect("writable");
+    }
+}
+
+#[test]
+fn errors_of_the_data_directory_name_the_file() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 24_175, 16);
+    testnet.ok(&["testnet", "stop", "n1"]);
+    let data = testnet.dir().join("n1/data");
+    let text = fs::read_to_string(data.join("identity")).expect("readable");
+    let (checksum, _) = text.split_once("format = ").expect("a format");
+    fs::write(data.join("identity"), format!("{checksum}format = 1")).expect("writable");
+    fs::remove_file(data.join("identity.copy")).expect("writable");
+    assert_start_fails(&testnet, 1, 2, &["no valid `identity`"]);
+
+    for name in ["identity", "lock"] {
+        fs::remove_file(data.join(name)).expect("writable");
+        fs::create_dir(data.join(name)).expect("writable"); // not even root can open it
+        assert_start_fails(&testnet, 1, 2, &[&format!("n1/data/{name}")]);
+    }
+
+    fs::remove_dir_all(&data).expect("writable");
+    fs::create_dir_all(data.join(".hidden")).expect("writable");
+    assert_start_fails(&testnet, 1, 2, &[".hidden", "no Atoll data"]);
+}
+
 /// Regression test: the node moved the only copy of its data aside.
 #[test]
 fn node_without_identity_is_refused_until_the_file_is_restored() {
@@ -181,6 +221,107 @@ fn single_node_with_data_loss_refuses_to_start() {
     assert_start_fails(&testnet, 1, 10, &["lost its newest commits"]);
     fs::remove_dir_all(testnet.dir().join("n1/data")).expect("the file is accessible");
     assert_start_fails(&testnet, 1, 10, &["is empty", "--first-start"]);
+}
+
+/// Regression test: the refused start rewrote the store, so returning the files did not help.
+#[test]
+fn single_node_starts_after_its_missing_files_are_returned() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 24_180, 16);
+    let (store, aside) = (testnet.dir().join("n1/data/store"), testnet.dir().join("aside"));
+    fs::create_dir(&aside).expect("writable");
+    let config = testnet.node_config(1);
+    let config = config.to_str().expect("UTF-8");
+    let recover = ["cluster", "recover", "--from", "n1", "--config", config, "--yes"];
+    let cases: [&[&str]; 5] =
+        [&["log-"], &["log-", "keys-"], &["manifest"], &["table-", "index-"], &[""]];
+    let mut keys = Vec::new();
+    for (prefixes, stop) in cases.iter().flat_map(|case| [(case, "kill"), (case, "stop")]) {
+        let key = format!("{stop}-{}", prefixes.concat());
+        testnet.ok(&["put", &key, &key.repeat(100)]);
+        testnet.ok(&["testnet", stop, "n1"]);
+        move_files(&store, &aside, prefixes);
+        let before = snapshot(&store);
+        assert_start_fails(&testnet, 1, 10, &["missing files", "restore a backup"]);
+        assert_ne!(testnet.run(&recover).code, 0, "{key}");
+        assert!(snapshot(&store) == before, "{key}: the store was modified");
+
+        move_files(&aside, &store, prefixes);
+        testnet.ok(&["testnet", "start", "n1"]);
+        keys.push(key);
+    }
+    for key in keys {
+        assert_eq!(testnet.ok(&["get", &key, "--raw"]), key.repeat(100));
+    }
+}
+
+/// Regression test: the node started, and discarded the rows of the file permanently.
+#[test]
+fn single_node_starts_without_an_old_file_only_if_an_empty_one_replaces_it() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 24_195, 16);
+    testnet.ok(&["testnet", "restart", "n1"]);
+    // The engine does not collect a segment with more than 5 MiB of incompressible live values.
+    let hash = |number: u32| format!("{:x}", xxhash_rust::xxh3::xxh3_64(&number.to_le_bytes()));
+    let value: String = (0..7000).map(hash).collect();
+    for number in 0..50 {
+        testnet.ok(&["put", &format!("old{number}"), &value]);
+    }
+    let segment = newest_wal(&testnet, 1);
+    testnet.ok(&["testnet", "restart", "n1"]);
+    testnet.ok(&["put", "new", "value"]);
+    testnet.ok(&["testnet", "stop", "n1"]);
+
+    let (store, aside) = (testnet.dir().join("n1/data/store"), testnet.dir().join("aside"));
+    fs::rename(&segment, &aside).expect("writable");
+    let before = snapshot(&store);
+    let name = segment.file_name().expect("a file").to_string_lossy();
+    let output = testnet.run(&["testnet", "start", "n1"]);
+    assert!(output.code == 10 && output.stderr.contains(&format!("lacks {name}")), "{output:?}");
+    assert!(snapshot(&store) == before, "the start modified the store");
+
+    fs::write(&segment, "").expect("writable");
+    testnet.ok(&["testnet", "start", "n1"]);
+    assert_eq!(testnet.ok(&["get", "new", "--raw"]), "value");
+    assert!(testnet.run(&["get", "old0"]).stderr.contains("corrupt"));
+}
+
+/// Regression test: the node served the empty store of a copy that had only the identity.
+#[test]
+fn single_node_refuses_a_copy_without_store_and_durable_mark() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 24_165, 16);
+    testnet.ok(&["testnet", "stop", "n1"]);
+    let (data, original) = (testnet.dir().join("n1/data"), testnet.dir().join("original"));
+    fs::rename(&data, &original).expect("writable");
+    fs::create_dir(&data).expect("writable");
+    move_files(&original, &data, &["identity"]);
+    let output = testnet.run(&["testnet", "start", "n1"]);
+    assert!(output.code == 10 && output.stderr.contains("missing files"), "{output:?}");
+    assert!(!data.join("store").exists());
+}
+
+/// Regression test: the restore rewrote the store when it read the grants in it.
+#[test]
+fn incomplete_store_is_set_aside_unchanged() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 24_185, 16);
+    let (node, backup) = (testnet.dir().join("n1"), testnet.dir().join("backup"));
+    let backup = backup.to_str().expect("UTF-8");
+    testnet.ok(&["cluster", "backup", backup]);
+    testnet.ok(&["testnet", "down"]);
+    fs::remove_file(newest_wal(&testnet, 1)).expect("writable");
+    let before = snapshot(&node.join("data/store"));
+    testnet.ok(&["cluster", "restore", backup, "--set-aside"]);
+
+    fs::remove_dir_all(node.join("data")).expect("writable");
+    fs::rename(node.join("data.aside-1"), node.join("data")).expect("writable");
+    assert!(snapshot(&node.join("data/store")) == before, "the store was modified");
+}
+
+/// Moves the files whose names start with one of the prefixes to another directory.
+fn move_files(from: &Path, to: &Path, prefixes: &[&str]) {
+    for file in fs::read_dir(from).expect("readable").flatten() {
+        if prefixes.iter().any(|prefix| file.file_name().to_string_lossy().starts_with(prefix)) {
+            fs::rename(file.path(), to.join(file.file_name())).expect("writable");
+        }
+    }
 }
 
 /// The error names the original directory and the registered address, at any listen address.

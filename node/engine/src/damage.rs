@@ -80,6 +80,8 @@ pub(crate) struct SharedEngineState {
     pub index_pages: IndexMemory,
     /// The directory from which the copies of the indexes are read.
     pub dir: Option<Arc<dyn EngineDir>>,
+    /// See [`Engine::missing_files`](crate::Engine::missing_files).
+    pub missing_files: Vec<String>,
     pub damaged_rows: Mutex<BTreeMap<u64, Damage>>,
     /// The number of damaged rows and holes found so far.
     pub damage_count: AtomicU64,

@@ -187,6 +187,12 @@ impl Engine {
         self.core.lost.as_deref()
     }
 
+    /// Returns the names of the tables and WAL segments that this opening was the first to miss.
+    /// The engine treats their rows as damaged.
+    pub fn missing_files(&self) -> &[String] {
+        &self.core.shared.missing_files
+    }
+
     /// Returns the value of a row.
     ///
     /// # Errors

@@ -79,6 +79,7 @@ pub use engine::{Engine, EngineSettings, EngineSnapshot, EngineStats, RowChange}
 pub use files::{EngineDir, EngineFile, OsDirectory};
 pub use filter::FilteredPrefix;
 pub use key::HEAD_BYTES;
+pub use manifest::{FORMAT_VERSION, unsupported_version};
 pub use memory_fs::{Corruption, MemoryFs, SECTOR_BYTES};
 pub use recovery::{NewestLog, newest_log};
 pub use scan::{EngineRows, ScanOptions};

@@ -3,7 +3,7 @@
 //! There are two copies. Each is written under a temporary name, synced and renamed. The engine
 //! removes a file only after both copies have stopped naming it, so either copy is sufficient.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fs, path::Path};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -56,7 +56,20 @@ pub(crate) const NAMES: [&str; 2] = ["manifest", "manifest-copy"];
 
 /// The magic number and format version at the start of the manifest. It applies to all files.
 const FORMAT: [u8; 8] = *b"ATLENG\x03\n";
+const MAGIC_BYTES: usize = 6;
 const CHECKSUM_BYTES: usize = 8;
+
+/// The only format version that the engine reads and writes.
+pub const FORMAT_VERSION: u8 = FORMAT[MAGIC_BYTES];
+
+/// Returns the format version of the store in a directory if it is not [`FORMAT_VERSION`]. Changes
+/// nothing, and ignores a copy of the manifest that is missing, unreadable or corrupt.
+pub fn unsupported_version(store: &Path) -> Option<u8> {
+    NAMES.into_iter().find_map(|name| {
+        let bytes = fs::read(store.join(name)).ok().filter(|bytes| is_intact(bytes))?;
+        Some(bytes[MAGIC_BYTES]).filter(|version| *version != FORMAT_VERSION)
+    })
+}
 
 impl EngineManifest {
     /// Returns the newest intact copy, or `None` if there is none.

@@ -1,6 +1,10 @@
 //! Recovery: opens the files of a store, even corrupt ones, and replays the WAL into tables.
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
@@ -43,6 +47,7 @@ pub(crate) fn recover(
         blocks: BlockCache::new(block_cache::BYTES_MAX.min(settings.memory_bytes / 8)),
         index_pages: IndexMemory::new(settings.index_cache_bytes),
         dir: Some(shared_dir.clone()),
+        missing_files: missing_files(&manifest, &names),
         filtered_prefix,
         mutation,
         ..Default::default()
@@ -124,6 +129,19 @@ pub(crate) fn recover(
     version.segments = Arc::new(segments);
     version.flushed_until = WalPosition { segment: newest + 1, offset: 0, batch: position.batch };
     Ok((version, manifest))
+}
+
+/// Returns the tables and segments that have disappeared since the manifest listed them as intact.
+fn missing_files(manifest: &EngineManifest, names: &[String]) -> Vec<String> {
+    let tables = manifest.tables.iter().filter(|(_, holes)| holes.is_empty());
+    let intact = manifest.segments.iter().filter(|(.., state)| *state == SegmentCondition::Intact);
+    let mut segments = file_numbers(names, SEGMENT_FILES);
+    segments.retain(|number| *number >= manifest.replay_from.segment);
+    segments.extend(intact.map(|(number, ..)| number));
+    let names: BTreeSet<&String> = names.iter().collect();
+    let tables = tables.map(|(number, _)| SsTable::name(*number));
+    let needed = tables.chain(segments.into_iter().map(Segment::name));
+    needed.filter(|name| !names.contains(name)).collect()
 }
 
 /// Returns the key ranges of a manifest. If it has none, a range starts at each table's first key.

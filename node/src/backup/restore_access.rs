@@ -16,8 +16,8 @@ use super::set::BackupSet;
 use crate::{
     config::NodeConfig,
     storage::{
-        Keyspace, Store as _, StoreError, commit::CommitQueue, directory::DataDirectory,
-        engine::EngineStore, meta, rows,
+        Keyspace, Store as _, StoreError, checkpoint, commit::CommitQueue,
+        directory::DataDirectory, engine::EngineStore, meta, rows,
     },
 };
 
@@ -37,7 +37,9 @@ pub fn read_replaced(set: &BackupSet, config: &NodeConfig) -> Option<ReplacedAcc
     }
     let manifest = set.manifest();
     let directory = DataDirectory::open(&config.data, manifest.cluster, config.node, false).ok()?;
-    let store = EngineStore::open(&directory.store()).ok()?;
+    // Only a real opening can correct a flipped bit in the WAL.
+    let path = directory.store();
+    let store = checkpoint::inspect(&path).or_else(|_| EngineStore::open(&path)).ok()?;
     let access =
         decode(store.read(Keyspace::Meta, &Bytes::from_static(rows::ACCESS)).ok()?).ok()?;
     // The identity file is rewritten whenever the node starts from another directory.

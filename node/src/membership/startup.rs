@@ -151,6 +151,15 @@ pub(crate) async fn record_start(
     ))
 }
 
+/// Returns the error message for a data loss on the only node of a cluster.
+pub(crate) fn describe_unrecoverable_loss(reason: &str) -> String {
+    format!(
+        "{reason}, and the cluster has no other node to recover the data from. Put back any \
+         missing files or restore a backup. To accept the loss, empty the data directory and start \
+         the node once with --first-start, or with --bootstrap-expect 1 if it has no `view` setting"
+    )
+}
+
 /// Announces the start to the peers, and returns the actor under which it may serve.
 pub(crate) async fn announce_start(
     replica: &LocalReplica,
@@ -172,11 +181,7 @@ pub(crate) async fn announce_start(
         && others.is_empty()
         && !replica.lifecycle.boot_info.is_restored
     {
-        return Err(StoreError(format!(
-            "{reason}, and the cluster has no other node to recover the data from. Restore the \
-             original data directory or a backup. To accept the loss, empty the directory and \
-             start the node once with --first-start"
-        )));
+        return Err(StoreError(describe_unrecoverable_loss(reason)));
     }
     // Any two such sets of peers intersect, so one of them knows of a start that used the
     // incarnation.

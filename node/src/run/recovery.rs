@@ -62,6 +62,7 @@ impl QuorumRecovery {
         let cluster = stored.unwrap_or(cluster);
         let directory = DataDirectory::open(&config.data, cluster, config.node, false)
             .map_err(|error: DirectoryError| NodeRunError::from(error))?;
+        super::dry_run::check_recoverable(&directory, None)?;
         let engine = EngineStore::open(&directory.store())
             .map_err(|source| NodeRunError::Engine { store: directory.store(), source })?;
         let store: Arc<dyn Store> = Arc::new(engine);

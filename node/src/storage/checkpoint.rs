@@ -5,12 +5,17 @@
 
 use std::{
     collections::BTreeMap,
+    fs::File,
     io,
     ops::Range,
+    os::unix::fs::FileExt as _,
+    path::Path,
     sync::{Arc, Weak},
 };
 
 use atoll_engine::{EngineDir, EngineFile, EngineSettings, MemoryFs};
+use atoll_ring::NodeId;
+use atoll_transport::{memory_limit::MemoryShare, volume};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -95,7 +100,7 @@ pub(super) fn from_rows(rows: &[RowWrite]) -> Result<Vec<CheckpointFile>, StoreE
 /// A function that fills a buffer with the bytes of a file at an offset.
 pub type ReadAt = Box<dyn Fn(&mut [u8], u64) -> io::Result<()> + Send + Sync>;
 
-/// The copy of a checkpoint's file.
+/// A file of a store that is opened with [`open_read_only`].
 pub struct ReadOnlyFile {
     /// The length in bytes.
     pub bytes: u64,
@@ -103,7 +108,7 @@ pub struct ReadOnlyFile {
     pub read_at: ReadAt,
 }
 
-/// Opens a store on the copies of a checkpoint's files, given by name. They are never modified:
+/// Opens a store on files that are given by name, such as a checkpoint's. They are never modified:
 /// whatever the engine writes, such as the rows of the replayed WAL tail, stays in memory.
 ///
 /// # Errors
@@ -111,9 +116,34 @@ pub struct ReadOnlyFile {
 pub fn open_read_only(
     files: impl IntoIterator<Item = (String, ReadOnlyFile)>,
 ) -> Result<EngineStore, StoreError> {
+    open_overlay(files, MemoryFs::default())
+}
+
+fn open_overlay(
+    files: impl IntoIterator<Item = (String, ReadOnlyFile)>,
+    memory: MemoryFs,
+) -> Result<EngineStore, StoreError> {
     let files = files.into_iter().map(|(name, file)| (name, Arc::new(file) as Arc<dyn EngineFile>));
-    let settings = EngineSettings { has_threads: false, ..EngineSettings::default() };
-    EngineStore::open_in(Arc::new(OverlayDir(Mutex::new(files.collect()))), settings)
+    let settings = EngineSettings { has_threads: false, ..EngineStore::settings_for(NodeId(0)) };
+    EngineStore::open_in(
+        Arc::new(OverlayDir { files: Mutex::new(files.collect()), memory }),
+        settings,
+    )
+}
+
+/// Opens the store in a directory like [`open_read_only`]. A missing directory is an empty store.
+/// Writes fail when they exceed the engine's share of the memory limit.
+pub(crate) fn inspect(store: &Path) -> io::Result<EngineStore> {
+    let mut files = Vec::new();
+    for name in volume::entries(store)? {
+        let file = File::open(store.join(&name))?;
+        let bytes = file.metadata()?.len();
+        let read_at = Box::new(move |buffer: &mut [u8], offset| file.read_exact_at(buffer, offset));
+        files.push((name.to_string_lossy().into_owned(), ReadOnlyFile { bytes, read_at }));
+    }
+    let memory = MemoryFs::default();
+    memory.set_capacity(MemoryShare::ENGINE.bytes() as u64);
+    open_overlay(files, memory).map_err(io::Error::other)
 }
 
 impl EngineFile for ReadOnlyFile {
@@ -135,32 +165,35 @@ impl EngineFile for ReadOnlyFile {
 }
 
 /// A directory whose entries and new files are in memory.
-struct OverlayDir(Mutex<BTreeMap<String, Arc<dyn EngineFile>>>);
+struct OverlayDir {
+    files: Mutex<BTreeMap<String, Arc<dyn EngineFile>>>,
+    memory: MemoryFs,
+}
 
 impl EngineDir for OverlayDir {
     fn file_names(&self) -> io::Result<Vec<String>> {
-        Ok(self.0.lock().keys().cloned().collect())
+        Ok(self.files.lock().keys().cloned().collect())
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
-        let file = MemoryFs::default().create(name)?;
-        self.0.lock().insert(name.into(), file.clone());
+        let file = self.memory.create(name)?;
+        self.files.lock().insert(name.into(), file.clone());
         Ok(file)
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
-        Ok(self.0.lock().get(name).ok_or(io::ErrorKind::NotFound)?.clone())
+        Ok(self.files.lock().get(name).ok_or(io::ErrorKind::NotFound)?.clone())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        let mut files = self.0.lock();
+        let mut files = self.files.lock();
         let file = files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         files.insert(to.into(), file);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        Ok(self.0.lock().remove(name).map(drop).ok_or(io::ErrorKind::NotFound)?)
+        Ok(self.files.lock().remove(name).map(drop).ok_or(io::ErrorKind::NotFound)?)
     }
 
     fn sync(&self) -> io::Result<()> {

@@ -220,6 +220,14 @@ impl CommitQueue {
         Ok((disk, writer))
     }
 
+    /// Creates a commit queue for inspecting a store. It commits nothing and never sets the mark.
+    pub(crate) fn without_writer(
+        store: Arc<dyn Store>,
+        mark: Option<DurableMark>,
+    ) -> Result<Self, StoreError> {
+        Ok(Self::new(store, mark)?.0)
+    }
+
     fn new(
         store: Arc<dyn Store>,
         mark: Option<DurableMark>,

@@ -18,6 +18,7 @@
 //! location only improves the error message when the listen address is in use.
 
 use std::{
+    ffi::OsString,
     fs::{self, DirBuilder, File, Permissions, TryLockError},
     io::{self, Write as _},
     os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
@@ -130,9 +131,9 @@ const MACHINE_ID: &str = "/etc/machine-id";
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     /// A file system operation failed.
-    #[error("cannot use the data directory {path}: {source}")]
+    #[error("cannot use the data directory: {path}: {source}")]
     Io {
-        /// The path.
+        /// The directory, or the file in it.
         path: PathBuf,
         /// The underlying I/O error.
         source: io::Error,
@@ -147,10 +148,12 @@ pub enum DirectoryError {
         path: PathBuf,
     },
     /// The directory contains unrelated files.
-    #[error("{path} holds files but no Atoll data; choose an empty directory")]
+    #[error("{path} holds files, such as {name:?}, but no Atoll data; choose an empty directory")]
     Foreign {
         /// The path.
         path: PathBuf,
+        /// The name of one of the files.
+        name: OsString,
     },
     /// A restore into this directory did not finish.
     #[error(
@@ -163,15 +166,17 @@ pub enum DirectoryError {
     },
     /// The directory has an unsupported format.
     #[error(
-        "{path} has data format {found}, but this version of Atoll supports only format {FORMAT}; \
-         no data was changed. Use the version that wrote the directory, or move the directory away \
-         and start with an empty one"
+        "{path} has data format {found}, but this version of Atoll supports only format \
+         {supported}; no data was changed. Use the version that wrote the directory, or move the \
+         directory away and start with an empty one"
     )]
     Format {
         /// The path.
         path: PathBuf,
         /// The format that was found.
         found: i64,
+        /// The format that this version reads.
+        supported: u32,
     },
     /// The directory has been used, and its identity is missing or corrupt.
     #[error(
@@ -196,6 +201,11 @@ pub enum DirectoryError {
         /// The cluster that it belongs to.
         cluster: ClusterId,
     },
+}
+
+/// Returns a function that attributes an I/O error to a file of the data directory.
+fn file_error(directory: &Path, name: &str) -> impl FnOnce(io::Error) -> DirectoryError {
+    move |source| DirectoryError::Io { path: directory.join(name), source }
 }
 
 /// Creates a directory that only its owner can access. For an existing directory, removes the
@@ -228,9 +238,15 @@ impl DataDirectory {
         // The copy counts by itself: a later version raises its format first.
         let texts = [read_identity(path).ok(), read_verified(&path.join("identity.copy"))];
         let format = |text: String| text.parse::<toml::Table>().ok()?.get("format")?.as_integer();
-        let mut formats = texts.into_iter().flatten().filter_map(format);
-        match formats.find(|format| *format != i64::from(FORMAT)) {
-            Some(found) => Err(DirectoryError::Format { path: path.into(), found }),
+        // A truncated file may end within the format number.
+        let is_complete = |text: &String| !text.starts_with("# checksum") || text.ends_with('\n');
+        let mut formats = texts.into_iter().flatten().filter(is_complete).filter_map(format);
+        if let Some(found) = formats.find(|format| *format != i64::from(FORMAT)) {
+            return Err(DirectoryError::Format { path: path.into(), found, supported: FORMAT });
+        }
+        let (path, supported) = (path.join("store"), atoll_engine::FORMAT_VERSION.into());
+        match atoll_engine::unsupported_version(&path) {
+            Some(found) => Err(DirectoryError::Format { path, found: found.into(), supported }),
             None => Ok(()),
         }
     }
@@ -257,7 +273,7 @@ impl DataDirectory {
             location: DirectoryLocation::for_path(path).map_err(io)?,
         };
         let prior_state = if has_identity {
-            let text = read_identity(path).map_err(io)?;
+            let text = read_identity(path).map_err(file_error(path, "identity"))?;
             let stored = parse_identity(path, &text, &expected)?;
             match is_empty(&path.join("store")) {
                 _ if !stored.location.is_same(&expected.location) => {
@@ -283,15 +299,17 @@ impl DataDirectory {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(io(error)),
             Ok(_) | Err(_) => {}
         }
-        if !path.join("identity").exists() && has_foreign_files(path) {
-            return Err(DirectoryError::Foreign { path: path.into() });
+        if let Some(name) = find_foreign_file(path).filter(|_| !path.join("identity").exists()) {
+            return Err(DirectoryError::Foreign { path: path.into(), name });
         }
         // In this order, a restore that finishes between the two tests causes no error.
         if DataDirectory::has_served(path) && !path.join("identity").exists() {
             return Err(DirectoryError::NoIdentity { path: path.into() });
         }
         make_private(path).map_err(io)?;
-        lock(path).map_err(io)?.ok_or(DirectoryError::InUse { path: path.into() })
+        lock(path)
+            .map_err(file_error(path, "lock"))?
+            .ok_or(DirectoryError::InUse { path: path.into() })
     }
 
     /// Like [`DataDirectory::open`], for a starting node: also rejects an unfinished restore.
@@ -331,6 +349,11 @@ impl DataDirectory {
     /// Returns true if the directory was empty and the operator declared a first start.
     pub fn is_new(&self) -> bool {
         matches!(self.prior_state, PriorDirectoryState::New)
+    }
+
+    /// Returns true if the directory had an identity, so that its store must contain a view.
+    pub(crate) fn is_initialized(&self) -> bool {
+        !matches!(self.prior_state, PriorDirectoryState::New | PriorDirectoryState::Empty)
     }
 
     /// Returns a description of the data loss that is evident from the directory, if any.
@@ -443,12 +466,12 @@ const KNOWN_FILES: [&str; 13] = [
 ];
 const ASIDE_PREFIX: &str = "store.aside-";
 
-fn has_foreign_files(path: &Path) -> bool {
+fn find_foreign_file(path: &Path) -> Option<OsString> {
     let names = volume::entries(path).unwrap_or_default();
     let is_known = |name: &str| {
         KNOWN_FILES.contains(&name) || FILES.contains(&name) || name.starts_with(ASIDE_PREFIX)
     };
-    names.into_iter().any(|name| !name.to_str().is_some_and(is_known))
+    names.into_iter().find(|name| !name.to_str().is_some_and(is_known))
 }
 
 fn is_empty(dir: &Path) -> bool {
@@ -577,7 +600,7 @@ impl DataDirectory {
     pub fn owner(path: &Path) -> Result<Option<(ClusterId, NodeId)>, DirectoryError> {
         let text = match read_identity(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|source| DirectoryError::Io { path: path.into(), source })?,
+            read => read.map_err(file_error(path, "identity"))?,
         };
         let identity = IdentityFile::parse(path, &text)?;
         Ok(Some((identity.cluster, identity.node)))

@@ -73,18 +73,19 @@ impl EngineStore {
     /// A write failed, or the files have another format. Corrupt and missing files are not errors:
     /// see [`Store::damage`] and [`Store::lost`].
     pub fn open_for(node: NodeId, path: &Path) -> Result<Self, StoreError> {
-        let memtable_bytes = size_for_node(node, MEMTABLE_BYTES);
-        let segment_bytes = size_for_node(node, SEGMENT_BYTES) as u64;
         let dir = OsDirectory::create_at(path).map_err(|error| StoreError(error.to_string()))?;
-        let memory_bytes = MemoryShare::ENGINE.bytes();
-        let settings = EngineSettings {
-            memtable_bytes,
-            segment_bytes,
-            memory_bytes,
+        Ok(EngineStore { path: Some(path.into()), ..Self::open_in(dir, Self::settings_for(node))? })
+    }
+
+    /// Returns the engine settings of a node, within the memory limit of the process.
+    pub(super) fn settings_for(node: NodeId) -> EngineSettings {
+        EngineSettings {
+            memtable_bytes: size_for_node(node, MEMTABLE_BYTES),
+            segment_bytes: size_for_node(node, SEGMENT_BYTES) as u64,
+            memory_bytes: MemoryShare::ENGINE.bytes(),
             index_cache_bytes: MemoryShare::INDEX_CACHE.bytes(),
             ..EngineSettings::default()
-        };
-        Ok(EngineStore { path: Some(path.into()), ..Self::open_in(dir, settings)? })
+        }
     }
 
     /// Opens or creates a store on any file system, such as [`atoll_engine::MemoryFs`]. The store
@@ -110,6 +111,11 @@ impl EngineStore {
     /// The engine failed.
     pub fn maintain(&self) -> Result<bool, StoreError> {
         self.engine.maintain().map_err(to_store_error)
+    }
+
+    /// See [`Engine::missing_files`].
+    pub(crate) fn missing_files(&self) -> &[String] {
+        self.engine.missing_files()
     }
 
     /// Completes a store that was copied from a checkpoint, which omits redundant files.

@@ -520,3 +520,15 @@ fn check_detects_each_mutation() {
         assert!(catch_unwind(AssertUnwindSafe(|| mutated.check())).is_err(), "{mutation:?}");
     }
 }
+
+#[test]
+fn missing_table_or_segment_is_named_by_the_first_opening() {
+    let store = TestStore::filled(1).reopen().closed();
+    for (name, _) in files(&store.fs) {
+        let fs = store.fs.after_crash(0);
+        atoll_engine::EngineDir::remove(&fs, &name).expect("the file exists");
+        let has_rows = name.starts_with("table-") || name.starts_with("log-");
+        assert_eq!(open(&fs).missing_files(), Vec::from_iter(has_rows.then(|| name.clone())));
+        assert_eq!(open(&fs).missing_files(), [""; 0], "{name}");
+    }
+}

@@ -50,6 +50,7 @@ impl CrashHistory {
 
     fn reopen(&mut self) {
         self.engine = Engine::open(Arc::new(self.disk.clone()), self.settings).expect("it opens");
+        assert_eq!(self.engine.missing_files(), [""; 0]);
     }
 
     fn latest(&self) -> &RowMap {
@@ -151,7 +152,9 @@ impl CrashHistory {
 }
 
 fn open(disk: &MemoryFs) -> Engine {
-    Engine::open(Arc::new(disk.clone()), SMALL).expect("it opens")
+    let engine = Engine::open(Arc::new(disk.clone()), SMALL).expect("it opens");
+    assert_eq!(engine.missing_files(), [""; 0], "a crash must not look like an incomplete copy");
+    engine
 }
 
 /// Asserts that the rows are equal, and prints the keys and lengths of those that differ.
