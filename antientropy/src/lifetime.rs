@@ -72,6 +72,11 @@ impl CrdtState {
         self.store().latest_stamp_ms()
     }
 
+    /// Returns true if the state contains a counter that must recognize retries.
+    pub fn has_retry_window(&self) -> bool {
+        self.store().has_retry_window()
+    }
+
     /// Returns the delta that deletes the values that have expired by `wall_ms`, if any.
     ///
     /// The delta also covers the values that they replaced, so a replica that missed them does not
@@ -120,6 +125,14 @@ impl ValueStore {
                 fields.iter().filter_map(|(_, field)| field.latest_stamp_ms()).max()
             }
             _ => None,
+        }
+    }
+
+    fn has_retry_window(&self) -> bool {
+        match self {
+            ValueStore::Counter(counter) => counter.retry_window_end_ms().is_some(),
+            ValueStore::Map(fields) => fields.iter().any(|(_, field)| field.has_retry_window()),
+            _ => false,
         }
     }
 

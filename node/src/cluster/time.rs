@@ -22,7 +22,9 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::{CrdtState, HybridTimestamp, Lifetime};
+use atoll_antientropy::{
+    CrdtState, HybridTimestamp, Lifetime, OPERATION_RETENTION_MS, RETRY_WINDOW_MS,
+};
 use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, Failure};
 use parking_lot::Mutex;
@@ -36,6 +38,9 @@ use crate::{
 /// follows it. Meanwhile the peers are sampled again, so a clock that has just been corrected does
 /// not form a majority with one that has just gone wrong.
 const STEP_DELAY_MS: i64 = 2000;
+
+/// The largest forward step of the cluster time for which the retry window of counters has room.
+const HARMLESS_STEP_MS: i64 = (OPERATION_RETENTION_MS - RETRY_WINDOW_MS).cast_signed() / 2;
 
 /// The offset while no cluster time is known, and in a cluster of one node.
 const UNKNOWN: i64 = i64::MIN;
@@ -59,6 +64,10 @@ struct TimeState {
     /// The uptime since which the median has differed from the cluster time by more than the bound.
     differs_since_ms: Option<i64>,
     last_stamp: HybridTimestamp,
+    /// The offset at the last call of [`ClusterTime::has_stepped_recently`].
+    checked_offset: Option<i64>,
+    /// The uptime at which that function last found a step.
+    stepped_at_ms: Option<i64>,
 }
 
 impl ClusterTime {
@@ -172,6 +181,18 @@ impl ClusterTime {
         let state = self.state.lock();
         let offset = *self.sorted_offsets(&state).get(state.peers.div_ceil(2))?;
         Some(self.time_at(offset).max(self.estimate_ms()))
+    }
+
+    /// Returns true if the cluster time has stepped forward within [`RETRY_WINDOW_MS`] of uptime,
+    /// so that recent increments appear old. It detects the steps between two of its calls.
+    pub(crate) fn has_stepped_recently(&self) -> bool {
+        let (mut state, uptime_ms) = (self.state.lock(), self.uptime_ms());
+        let offset = self.offset().unwrap_or_else(|| self.own_offset());
+        let previous = state.checked_offset.replace(offset).unwrap_or(offset);
+        if offset.saturating_sub(previous) > HARMLESS_STEP_MS {
+            state.stepped_at_ms = Some(uptime_ms);
+        }
+        state.stepped_at_ms.is_some_and(|at_ms| uptime_ms.abs_diff(at_ms) < RETRY_WINDOW_MS)
     }
 
     /// Returns how far the local wall clock is ahead of the cluster time or, while that is unknown,

@@ -410,6 +410,7 @@ impl PlannedWrite<'_> {
         if bytes < FOLD_BYTES_MIN
             || !matches!(state.kind(), Kind::Counter | Kind::Map)
             || self.change.operation.only_removes()
+            || self.coordinator.cluster.time.has_stepped_recently()
         {
             return None;
         }

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::{GcWatermark, Lifetime};
+use atoll_antientropy::{GcWatermark, Lifetime, RETRY_WINDOW_MS};
 use atoll_ring::Partition;
 use atoll_wire::{BucketId, Shard, ShardWatermarks};
 use bytes::Bytes;
@@ -54,12 +54,14 @@ const RESCAN_DELAY_MAX: Duration = Duration::from_secs(300);
 /// Periodically sweeps the partitions that need it. Returns only if storage fails.
 pub(crate) async fn sweep_loop(collector: Arc<GarbageCollector>, period: Duration) {
     let (postponed, promises) = Default::default();
-    let sweeper = GcSweeper { collector: &collector, postponed, promises };
+    let started = collector.clock.now();
+    let sweeper = GcSweeper { collector: &collector, started, postponed, promises };
     drop(sweeper.run(period).await); // Storage failed; the node is stopping.
 }
 
 struct GcSweeper<'a> {
     collector: &'a GarbageCollector,
+    started: Instant,
     /// Buckets with tombstones whose timestamps have not passed, and the time of their next scan.
     postponed: Mutex<BTreeMap<(Partition, BucketId), Instant>>,
     promises: Mutex<RecentPromises>,
@@ -110,6 +112,7 @@ impl GcSweeper<'_> {
             .await?;
         loop {
             let now = collector.clock.now();
+            collector.cluster.time.has_stepped_recently(); // Regular calls date each step.
             self.promises.lock().begin_pass();
             self.postponed.lock().retain(|_, until| *until > now);
             self.for_each_partition(|partition| self.sweep_partition(partition)).await?;
@@ -121,6 +124,13 @@ impl GcSweeper<'_> {
             }
             tokio::time::sleep(period / PASSES_PER_PERIOD).await;
         }
+    }
+
+    /// Returns true if a step of the cluster time may have ended retry windows early. The steps
+    /// before the node's start are unknown.
+    fn must_keep_counters(&self) -> bool {
+        self.collector.cluster.time.has_stepped_recently()
+            || self.collector.clock.now() < self.started + Duration::from_millis(RETRY_WINDOW_MS)
     }
 
     /// Runs `work` for all partitions, [`CONCURRENT_PARTITIONS`] at a time.
@@ -179,12 +189,14 @@ impl GcSweeper<'_> {
             let data_rows: Vec<Bytes> = entries.map(|(row, _)| row).collect();
             replica.disk.prefetch_in_jobs(data_rows.clone(), READS_PER_JOB_MIN).await;
             let past_ms = collector.cluster.time.majority_past_ms();
+            let keeps_counters = self.must_keep_counters();
             for (index, row) in data_rows.iter().enumerate() {
                 if index > 0 && index % SLICE_ROWS == 0 {
                     tokio::task::yield_now().await;
                 }
-                let outcome = Scope::Partition(partition)
-                    .run(|| collect(replica, row, past_ms, required, &self.promises))?;
+                let outcome = Scope::Partition(partition).run(|| {
+                    collect(replica, row, past_ms, keeps_counters, required, &self.promises)
+                })?;
                 has_remaining |= outcome != SweepOutcome::Done;
                 postponed = postponed.saturating_add((outcome == SweepOutcome::Postponed).into());
             }
@@ -218,6 +230,7 @@ fn collect(
     replica: &LocalReplica,
     row: &Bytes,
     past_ms: Option<u64>,
+    keeps_counters: bool,
     required: &mut ShardWatermarks,
     promises: &Mutex<RecentPromises>,
 ) -> Result<SweepOutcome, StoreError> {
@@ -230,8 +243,9 @@ fn collect(
     let shard = shard_of(replica, row)
         .filter(|shard| owns(&replica.cluster.view(), replica.cluster.id, *shard));
     let Some(shard) = shard else { return Ok(SweepOutcome::Postponed) }; // It will be handed off.
-    let record =
-        replica::read(replica, row)?.filter(|local| local.state.latest_stamp_ms() <= past_ms);
+    let record = replica::read(replica, row)?
+        .filter(|local| local.state.latest_stamp_ms() <= past_ms)
+        .filter(|local| !(keeps_counters && local.state.has_retry_window()));
     let is_promise = record.as_ref().is_some_and(horizon::holds_only_promise);
     let Some(needed) = record.and_then(|local| horizon::watermark_to_remove(&local)) else {
         return Ok(SweepOutcome::Postponed);

@@ -222,3 +222,25 @@ async fn retry_counts_once_if_the_first_attempt_arrives_after_the_window() {
     assert_eq!(bucket.read_value(first, KEY).await, VisibleValue::Number(808));
     assert!(state_bytes(&cluster, &bucket, second) < 1000);
 }
+
+#[tokio::test(start_paused = true)]
+async fn retry_counts_once_after_a_step_of_all_clocks() {
+    let cluster = crate::key_expiry::start_with_gc().await;
+    let bucket = TestBucket::create(&cluster, Kind::Counter).await;
+    let (node, increment) = (NodeId(1), |id| identified(Kind::Counter, id));
+    for id in 1..=800 {
+        bucket.apply(node, KEY, &increment(id)).await;
+    }
+    cluster.up().into_iter().for_each(|node| cluster.clock(node).jump(86_400_000));
+    for id in [801, 802, 803, 804, 1] {
+        sleep(Duration::from_secs(20)).await;
+        bucket.apply(node, KEY, &increment(id)).await;
+    }
+    assert_eq!(bucket.read_value(node, KEY).await, VisibleValue::Number(804));
+
+    for id in 805..=840 {
+        sleep(Duration::from_secs(20)).await;
+        bucket.apply(node, KEY, &increment(id)).await;
+    }
+    assert!(state_bytes(&cluster, &bucket, node) < 4000, "the old IDs are forgotten later");
+}

@@ -106,3 +106,32 @@ async fn deleted_increments_of_a_session_never_count_again() {
     let refused = bucket.change(owners[2], KEY, &next, &WriteParams::none(), &w(2)).await;
     assert_eq!(refused.expect_err("the session has ended").code, ErrorCode::CounterSessionEnded);
 }
+
+/// Regression test for seed 9985625420033627210: the step ended the retry window, and the next
+/// increment of the session brought back its deleted total.
+#[tokio::test(start_paused = true)]
+async fn step_of_all_clocks_does_not_shorten_the_retry_window() {
+    let window = Duration::from_millis(RETRY_WINDOW_MS);
+    let total =
+        |sequence, total| Operation::Increment(Increment::Session { session: 7, sequence, total });
+    for restarts in [false, true] {
+        let mut cluster = start_with_gc().await;
+        let bucket = TestBucket::create(&cluster, Kind::Counter).await;
+        let owners = bucket.owners(KEY);
+        sleep(window).await;
+        bucket.apply(owners[0], KEY, &total(1, 5)).await;
+        bucket.apply(owners[0], KEY, &Operation::Clear).await;
+        owners.iter().for_each(|owner| cluster.clock(*owner).jump(86_400_000));
+        if restarts {
+            cluster.crash_all(&owners);
+            cluster.boot_all(&owners).await;
+        }
+        sleep(3 * GC_TIME).await;
+        bucket.apply(owners[1], KEY, &total(2, 6)).await;
+        assert_eq!(bucket.read_value(owners[0], KEY).await, VisibleValue::Number(1), "{restarts}");
+
+        bucket.apply(owners[0], KEY, &Operation::Clear).await;
+        sleep(window + GC_TIME).await;
+        assert!(!is_stored(&cluster, &bucket, KEY));
+    }
+}

@@ -737,6 +737,7 @@ fn find_divergence(world: &SimWorld) -> Option<String> {
                 Some((_, RowContent::State(state)))
                     if cluster.gc_period.is_some()
                         && state.lifetime() == Lifetime::Tombstone
+                        && !state.has_retry_window() // which outlasts the run
                         && state.latest_stamp_ms() < Some(gc_horizon_ms(cluster)) =>
                 {
                     let reason = cluster.status(owner).unwrap_or_default().gc_blocked_reason;
