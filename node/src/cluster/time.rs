@@ -64,16 +64,17 @@ struct TimeState {
     /// The uptime since which the median has differed from the cluster time by more than the bound.
     differs_since_ms: Option<i64>,
     last_stamp: HybridTimestamp,
-    /// The offset at the last call of [`ClusterTime::has_stepped_recently`].
+    /// The offset at the last call of [`ClusterTime::may_have_stepped`].
     checked_offset: Option<i64>,
-    /// The uptime at which that function last found a step.
-    stepped_at_ms: Option<i64>,
+    /// The uptime at which that function last found a step, or at which the node started.
+    stepped_at_ms: i64,
 }
 
 impl ClusterTime {
     /// Creates the time of a node with `peers` other members. `bound` is `clock_bound_ms`.
     pub(crate) fn new(clock: Arc<dyn Clock>, bound: Duration, peers: usize) -> Self {
-        let state = Mutex::new(TimeState { peers, ..TimeState::default() });
+        let stepped_at_ms = millis(clock.uptime());
+        let state = Mutex::new(TimeState { peers, stepped_at_ms, ..TimeState::default() });
         let bound_ms = millis(bound).unsigned_abs();
         ClusterTime { clock, bound_ms, offset: AtomicI64::new(UNKNOWN), state }
     }
@@ -183,16 +184,17 @@ impl ClusterTime {
         Some(self.time_at(offset).max(self.estimate_ms()))
     }
 
-    /// Returns true if the cluster time has stepped forward within [`RETRY_WINDOW_MS`] of uptime,
-    /// so that recent increments appear old. It detects the steps between two of its calls.
-    pub(crate) fn has_stepped_recently(&self) -> bool {
+    /// Returns true if the cluster time may have stepped forward within [`RETRY_WINDOW_MS`] of
+    /// uptime, so that recent increments appear old. It detects the steps between two of its calls.
+    /// The node's start counts as a step, because the steps before it are unknown.
+    pub(crate) fn may_have_stepped(&self) -> bool {
         let (mut state, uptime_ms) = (self.state.lock(), self.uptime_ms());
         let offset = self.offset().unwrap_or_else(|| self.own_offset());
         let previous = state.checked_offset.replace(offset).unwrap_or(offset);
         if offset.saturating_sub(previous) > HARMLESS_STEP_MS {
-            state.stepped_at_ms = Some(uptime_ms);
+            state.stepped_at_ms = uptime_ms;
         }
-        state.stepped_at_ms.is_some_and(|at_ms| uptime_ms.abs_diff(at_ms) < RETRY_WINDOW_MS)
+        uptime_ms.abs_diff(state.stepped_at_ms) < RETRY_WINDOW_MS
     }
 
     /// Returns how far the local wall clock is ahead of the cluster time or, while that is unknown,

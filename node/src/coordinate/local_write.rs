@@ -410,7 +410,7 @@ impl PlannedWrite<'_> {
         if bytes < FOLD_BYTES_MIN
             || !matches!(state.kind(), Kind::Counter | Kind::Map)
             || self.change.operation.only_removes()
-            || self.coordinator.cluster.time.has_stepped_recently()
+            || self.coordinator.cluster.time.may_have_stepped()
         {
             return None;
         }

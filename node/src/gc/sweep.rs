@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_antientropy::{GcWatermark, Lifetime, RETRY_WINDOW_MS};
+use atoll_antientropy::{GcWatermark, Lifetime};
 use atoll_ring::Partition;
 use atoll_wire::{BucketId, Shard, ShardWatermarks};
 use bytes::Bytes;
@@ -54,14 +54,12 @@ const RESCAN_DELAY_MAX: Duration = Duration::from_secs(300);
 /// Periodically sweeps the partitions that need it. Returns only if storage fails.
 pub(crate) async fn sweep_loop(collector: Arc<GarbageCollector>, period: Duration) {
     let (postponed, promises) = Default::default();
-    let started = collector.clock.now();
-    let sweeper = GcSweeper { collector: &collector, started, postponed, promises };
+    let sweeper = GcSweeper { collector: &collector, postponed, promises };
     drop(sweeper.run(period).await); // Storage failed; the node is stopping.
 }
 
 struct GcSweeper<'a> {
     collector: &'a GarbageCollector,
-    started: Instant,
     /// Buckets with tombstones whose timestamps have not passed, and the time of their next scan.
     postponed: Mutex<BTreeMap<(Partition, BucketId), Instant>>,
     promises: Mutex<RecentPromises>,
@@ -112,7 +110,7 @@ impl GcSweeper<'_> {
             .await?;
         loop {
             let now = collector.clock.now();
-            collector.cluster.time.has_stepped_recently(); // Regular calls date each step.
+            collector.cluster.time.may_have_stepped(); // Regular calls date each step.
             self.promises.lock().begin_pass();
             self.postponed.lock().retain(|_, until| *until > now);
             self.for_each_partition(|partition| self.sweep_partition(partition)).await?;
@@ -124,13 +122,6 @@ impl GcSweeper<'_> {
             }
             tokio::time::sleep(period / PASSES_PER_PERIOD).await;
         }
-    }
-
-    /// Returns true if a step of the cluster time may have ended retry windows early. The steps
-    /// before the node's start are unknown.
-    fn must_keep_counters(&self) -> bool {
-        self.collector.cluster.time.has_stepped_recently()
-            || self.collector.clock.now() < self.started + Duration::from_millis(RETRY_WINDOW_MS)
     }
 
     /// Runs `work` for all partitions, [`CONCURRENT_PARTITIONS`] at a time.
@@ -189,7 +180,7 @@ impl GcSweeper<'_> {
             let data_rows: Vec<Bytes> = entries.map(|(row, _)| row).collect();
             replica.disk.prefetch_in_jobs(data_rows.clone(), READS_PER_JOB_MIN).await;
             let past_ms = collector.cluster.time.majority_past_ms();
-            let keeps_counters = self.must_keep_counters();
+            let keeps_counters = collector.cluster.time.may_have_stepped();
             for (index, row) in data_rows.iter().enumerate() {
                 if index > 0 && index % SLICE_ROWS == 0 {
                     tokio::task::yield_now().await;

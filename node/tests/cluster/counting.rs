@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use atoll_antientropy::{Increment, Kind, Operation};
+use atoll_antientropy::{Increment, Kind, Operation, RETRY_WINDOW_MS};
 use atoll_ring::NodeId;
 use atoll_wire::{ErrorCode, Failure, WriteEffect, WriteResponse};
 use tokio::time::sleep;
@@ -225,18 +225,41 @@ async fn retry_counts_once_if_the_first_attempt_arrives_after_the_window() {
 
 #[tokio::test(start_paused = true)]
 async fn retry_counts_once_after_a_step_of_all_clocks() {
-    let cluster = crate::key_expiry::start_with_gc().await;
-    let bucket = TestBucket::create(&cluster, Kind::Counter).await;
-    let (node, increment) = (NodeId(1), |id| identified(Kind::Counter, id));
+    check_retry_after_clock_step(Kind::Counter, false).await;
+}
+
+/// Regression test: a restarted node did not know of the step, and forgot the IDs at once.
+#[tokio::test(start_paused = true)]
+async fn retry_counts_once_after_a_step_of_all_clocks_and_a_restart() {
+    check_retry_after_clock_step(Kind::Counter, true).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn retry_counts_once_in_a_map_after_a_step_of_all_clocks_and_a_restart() {
+    check_retry_after_clock_step(Kind::Map, true).await;
+}
+
+/// Retries an increment of a large counter 100 seconds after all clocks have jumped a day ahead.
+async fn check_retry_after_clock_step(kind: Kind, restarts: bool) {
+    let mut cluster = crate::key_expiry::start_with_gc().await;
+    let bucket = TestBucket::create(&cluster, kind).await;
+    let (node, increment) = (NodeId(1), |id| identified(kind, id));
+    sleep(Duration::from_millis(RETRY_WINDOW_MS)).await; // The start counts as a step.
     for id in 1..=800 {
         bucket.apply(node, KEY, &increment(id)).await;
     }
-    cluster.up().into_iter().for_each(|node| cluster.clock(node).jump(86_400_000));
+    let nodes = cluster.up();
+    nodes.iter().for_each(|node| cluster.clock(*node).jump(86_400_000));
+    if restarts {
+        cluster.crash_all(&nodes);
+        cluster.boot_all(&nodes).await;
+    }
     for id in [801, 802, 803, 804, 1] {
         sleep(Duration::from_secs(20)).await;
         bucket.apply(node, KEY, &increment(id)).await;
     }
-    assert_eq!(bucket.read_value(node, KEY).await, VisibleValue::Number(804));
+    let value = format!("{:?}", bucket.read_value(node, KEY).await);
+    assert!(value.contains("Number(804)"), "{value}");
 
     for id in 805..=840 {
         sleep(Duration::from_secs(20)).await;
