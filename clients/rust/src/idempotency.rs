@@ -21,7 +21,7 @@ use atoll_antientropy::{Operation, ReadValue};
 use atoll_paxos::ChangeCondition;
 use atoll_ring::QuorumRequest;
 use atoll_wire::{
-    ConsensusResult, ErrorCode, Failure, RESERVED_KEY_PREFIX, Receipt, Reply, WriteEffect,
+    ConsensusResult, ErrorCode, Failure, OPERATION_SHARD_PREFIX, Receipt, Reply, WriteEffect,
     WriteRequest, WriteResponse,
 };
 use bytes::Bytes;
@@ -37,6 +37,11 @@ use crate::{
 /// The time for which an ID is kept: the documented 10 minutes, plus 5 for the timeouts of requests
 /// and for differences between the clients' copies of the cluster time.
 const RETENTION: Duration = Duration::from_secs(15 * 60);
+
+/// The longest interval between two writes of a shard that adds to the age of its entries. A longer
+/// one may be a step of the cluster time. [`RETENTION`] has room for twice this interval, because a
+/// client that has not yet noticed a step can date its entry back by as much.
+const COUNTED_GAP_MAX_MS: u64 = 2 * 60_000;
 
 /// The number of shards per bucket.
 const SHARDS: u16 = 4096;
@@ -60,7 +65,8 @@ struct OperationEntry {
     id: [u8; 16],
     /// A hash of the change.
     fingerprint: [u8; 8],
-    /// The cluster time of the last transition, in milliseconds since the Unix epoch.
+    /// The cluster time of the last transition, in milliseconds since the Unix epoch, as adjusted
+    /// by [`skip_gap`].
     written_ms: u64,
     state: OperationState,
 }
@@ -170,8 +176,8 @@ fn entry_id(operation: u128, key: &[u8]) -> [u8; 16] {
 /// transaction, `key` is empty.
 pub fn operation_shard_key(operation: u128, key: &[u8]) -> Bytes {
     let [high, low, ..] = entry_id(operation, key);
-    let name = format!("operations/{}", u16::from_be_bytes([high, low]) % SHARDS);
-    [RESERVED_KEY_PREFIX, name.as_bytes()].concat().into()
+    let number = u16::from_be_bytes([high, low]) % SHARDS;
+    [OPERATION_SHARD_PREFIX, number.to_string().as_bytes()].concat().into()
 }
 
 /// A copy of the shard that holds one operation ID.
@@ -280,9 +286,10 @@ impl<'a> OperationShard<'a> {
     async fn write(&mut self, state: Option<OperationState>) -> Result<bool, RequestError> {
         let is_new = self.entry()?.is_none();
         let (id, fingerprint) = (self.id, self.fingerprint);
-        let mut entries = self.entries.clone();
-        entries.retain(|entry| entry.id != id && self.age(entry.written_ms) < RETENTION);
-        let written_ms = self.client.time().now_ms();
+        let (mut entries, written_ms) = (self.entries.clone(), self.client.time().now_ms());
+        skip_gap(&mut entries, written_ms);
+        let age = |entry: &OperationEntry| written_ms.saturating_sub(entry.written_ms);
+        entries.retain(|entry| entry.id != id && Duration::from_millis(age(entry)) < RETENTION);
         entries.extend(state.map(|state| OperationEntry { id, fingerprint, written_ms, state }));
         let value = postcard::to_stdvec(&entries).expect("plain data");
         if is_new && value.len() > SHARD_BYTES_MAX {
@@ -374,6 +381,18 @@ impl<'a> OperationShard<'a> {
             revision.map(|revision| KeyResult { revision, previous_revision: None, sum: None });
         let receipt = result.map(|result| Box::new(self.receipt_with(result)));
         RequestError::Failed(Box::new(Failure { receipt, ..failure }))
+    }
+}
+
+/// Shifts the times of all entries so that the newest is `now_ms`, if it is further from that time
+/// than [`COUNTED_GAP_MAX_MS`]. The shift can be backward, because after a step some clients still
+/// use the earlier time.
+fn skip_gap(entries: &mut [OperationEntry], now_ms: u64) {
+    let newest_ms = entries.iter().map(|entry| entry.written_ms).max().unwrap_or(now_ms);
+    if newest_ms.abs_diff(now_ms) > COUNTED_GAP_MAX_MS {
+        for entry in entries {
+            entry.written_ms = now_ms.saturating_sub(newest_ms - entry.written_ms);
+        }
     }
 }
 

@@ -11,7 +11,9 @@
 use std::sync::Arc;
 
 use atoll_paxos::{ValueChange, ValueExpiry};
-use atoll_wire::{BucketId, ErrorCode, Failure, WriteRequest, limits::TTL_MS_MAX};
+use atoll_wire::{
+    BucketId, ErrorCode, Failure, OPERATION_SHARD_PREFIX, WriteRequest, limits::TTL_MS_MAX,
+};
 use bytes::Bytes;
 
 use super::{StrongCoordinator, intents, proposer, read, transact::background_context};
@@ -28,6 +30,12 @@ use crate::{
 /// Returns true if the record has a value whose expiry time has passed.
 pub(super) fn is_due(cluster: &Cluster, record: &StrongState) -> bool {
     record.expires_ms().is_some_and(|end| cluster.time.now_ms().is_ok_and(|now| end <= now))
+}
+
+/// Returns true if the key must not expire now, because it holds operation IDs that a step of the
+/// cluster time may have made to appear old.
+pub(super) fn is_postponed(cluster: &Cluster, key: &[u8]) -> bool {
+    key.starts_with(OPERATION_SHARD_PREFIX) && cluster.time.may_have_stepped()
 }
 
 /// Returns the expiry of a change without an explicit expiry time. `ttl_ms` is as in
@@ -70,6 +78,9 @@ pub(super) async fn commit(
 /// Deletes the expired value of a key that this node owns. Returns true if the local record has no
 /// expired value afterwards.
 pub(crate) async fn expire(strong: &Arc<StrongCoordinator>, bucket: BucketId, key: Bytes) -> bool {
+    if is_postponed(&strong.cluster, &key) {
+        return false;
+    }
     let Ok(route) = KeyRoute::new(&strong.replica, bucket, key) else { return false };
     let expire = async {
         let local = async || {

@@ -31,7 +31,7 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
-    ReplicaReports, StrongCoordinator,
+    ReplicaReports, StrongCoordinator, expiry,
     proposers::PendingProposal,
     transact,
     votes::{OwnerVote, PendingVotes, Preemption, drain_votes, suspect_awaited},
@@ -487,8 +487,12 @@ impl<'a> ProposerRound<'a> {
             })
             .collect();
         let highest_step = strong.replica.paxos.highest_step().max(min_revision);
-        if base.expires_ms.is_some() {
-            base.expire(strong.cluster.time.now_ms().unwrap_or(0), highest_step);
+        // The time is read first, so that the check notices any step that it includes.
+        if base.expires_ms.is_some()
+            && let Ok(now_ms) = strong.cluster.time.now_ms()
+            && !expiry::is_postponed(&strong.cluster, &route.key)
+        {
+            base.expire(now_ms, highest_step);
         }
         let (record, results) = strong
             .proposers

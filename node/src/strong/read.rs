@@ -88,7 +88,10 @@ pub(crate) async fn get_with_record(
                 None => continue,
             },
         };
-        if expiry_rounds < MAX_EXPIRY_ROUNDS && expiry::is_due(&strong.cluster, &record) {
+        if expiry_rounds < MAX_EXPIRY_ROUNDS
+            && expiry::is_due(&strong.cluster, &record)
+            && !expiry::is_postponed(&strong.cluster, &read.route.key)
+        {
             expiry_rounds += 1;
             Box::pin(expiry::commit(strong, &read.route, &stored, ctx)).await;
             continue;

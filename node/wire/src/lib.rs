@@ -107,7 +107,10 @@ pub use request::{
     ReplicateRequest, RootsDigest, StatusQuery, ViewQuery, WriteRequest,
 };
 pub use role::{Role, Roles};
-pub use strong::{KeyAddress, RESERVED_KEY_PREFIX, StrongWrite, TransactRequest, TransactionPart};
+pub use strong::{
+    KeyAddress, OPERATION_SHARD_PREFIX, RESERVED_KEY_PREFIX, StrongWrite, TransactRequest,
+    TransactionPart,
+};
 pub use tails::{DumpReply, DumpedRow, PartitionRepair, RepairReport};
 pub use trace::{Trace, TraceEvent, TraceStep};
 pub use trust::{CaId, ConnectionTrust, TrustStatus};

@@ -11,9 +11,12 @@ use crate::{
     BucketId, ErrorCode, Failure, Request, WriteRequest, limits::TRANSACTION_KEYS_MAX, list,
 };
 
-/// The prefix of the strong keys in which clients record operation IDs. These keys are omitted from
-/// listings and are exempt from their bucket's limit on values.
+/// The prefix of the strong keys that record operation IDs and transactions. These keys are omitted
+/// from listings and are exempt from their bucket's limit on values.
 pub const RESERVED_KEY_PREFIX: &[u8] = b"\xff\xffatoll/";
+
+/// The prefix of the reserved keys that hold operation IDs. The number of a shard follows.
+pub const OPERATION_SHARD_PREFIX: &[u8] = b"\xff\xffatoll/operations/";
 
 /// A write to a strong key with fields that [`WriteRequest`] lacks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
