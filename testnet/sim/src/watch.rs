@@ -56,12 +56,18 @@ pub async fn run_during(
         [first, first + 1].map(|number| Watcher { number, delivered: RefCell::default() });
     let checking = async {
         scenario.await;
-        let history = WatchedKeyHistory::from_events(world.borrow().recorder.events());
+        let mut history = WatchedKeyHistory::from_events(world.borrow().recorder.events());
         let until = Instant::now() + FINAL_STATE_TIMEOUT;
         while watchers.iter().any(|watcher| !history.ends_at(watcher.state()))
             && Instant::now() < until
         {
             sleep(RETRY_DELAY).await;
+        }
+        // The key may have been collected after the final reads.
+        if watchers.iter().any(|watcher| !history.ends_at(watcher.state())) {
+            let key = world.borrow().cluster.locate(KEY).1;
+            let read = client.read(&key, &in_strong_bucket()).await;
+            history.ends_collected = read.is_ok_and(|read| watched_state(read.value).0 == 0);
         }
         watchers.iter().for_each(|watcher| watcher.check(&mut world.borrow_mut(), &history));
     };
@@ -80,9 +86,8 @@ struct Watcher {
 impl Watcher {
     /// Watches with the client library.
     async fn watch(&self, world: &RefCell<SimWorld>, client: &Client) -> Infallible {
-        let options = Options { bucket: Some("strong".into()), ..Options::default() };
         let key = world.borrow().cluster.locate(KEY).1;
-        let mut watch = client.watch(&key, Some(0), &options);
+        let mut watch = client.watch(&key, Some(0), &in_strong_bucket());
         loop {
             if let Ok(reply) = watch.next().await {
                 self.deliver(&mut world.borrow_mut(), watched_state(reply.value));
@@ -155,6 +160,10 @@ impl Watcher {
             ));
         }
     }
+}
+
+fn in_strong_bucket() -> Options {
+    Options { bucket: Some("strong".into()), ..Options::default() }
 }
 
 fn watched_state(value: ReadValue) -> WatchedState {
