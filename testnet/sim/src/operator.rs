@@ -101,6 +101,7 @@ impl Operator {
         }
         while Instant::now() < until {
             self.remove_dead_nodes(world).await;
+            self.revert_blocked_removal(world).await;
             let head = world.borrow().cluster.head();
             let has = |state| head.members().iter().any(|member| member.state == state);
             let dead_node_owns_data = || {
@@ -121,6 +122,19 @@ impl Operator {
             }
             tokio::time::sleep(Duration::from_millis(300)).await;
         }
+    }
+
+    /// Reverts the removal of a datacenter whose moves wait because a bucket is pinned to it. The
+    /// leader accepts such a removal if it does not know the bucket yet.
+    async fn revert_blocked_removal(&mut self, world: &RefCell<SimWorld>) {
+        let head = world.borrow().cluster.head();
+        let needed = removed_datacenter_in_use(&world.borrow(), &head);
+        let Some(datacenter) = needed.filter(|_| is_busy(&head)) else { return };
+        self.propose(world, MembershipCommand::Cancel).await;
+        let active = members_in(&head, datacenter).active.len();
+        let count = REPLICATION_FACTOR.min(u8::try_from(active).expect("a small cluster"));
+        let replicas = ReplicaCounts::PerDatacenter(Replicas([(datacenter, count)].into()));
+        self.plan_and_propose(world, TopologyChange::Replicas { replicas }).await;
     }
 
     /// Removes or replaces members that were shut down permanently and are not yet marked dead.
@@ -567,6 +581,17 @@ fn members_in(view: &View, datacenter: Datacenter) -> DatacenterMembers {
         joining: in_state(MemberState::Joining),
         replicas: view.datacenter_id(datacenter).map_or(0, |id| view.replicas_in(id)),
     }
+}
+
+/// Returns a datacenter of a bucket that would have no replicas once all moves have completed.
+fn removed_datacenter_in_use(world: &SimWorld, head: &View) -> Option<Datacenter> {
+    let stored_in = |key: &String| head.replication(world.cluster.on_ring(key)).narrower();
+    let remaining = head.target_datacenters();
+    let stranded = world
+        .all_keys()
+        .map(|key| stored_in(key).datacenters)
+        .find(|datacenters| datacenters.intersection(remaining).is_empty())?;
+    head.datacenter_name(stranded.iter().next()?)
 }
 
 /// Returns true if a proposal would make a node the leader that Raft cannot elect. Without a
