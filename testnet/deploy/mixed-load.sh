@@ -81,9 +81,7 @@ for name in sys.argv[1:]:
     report = json.load(open(name + ".json"))
     parts = [report[part] for part in ("reads", "writes") if report.get(part)]
     count = sum(part["count"] for part in parts)
-    # A snapshot read gives up if transfers keep changing its keys, with or without a restart.
-    failed = sum(part["failed"] - part.get("errors", {}).get("snapshot conflict", 0) for part in parts)
-    if count == 0 or failed:
+    if count == 0 or any(part["failed"] for part in parts):
         sys.exit(f"{name}: {[(part['count'], part['failed'], part.get('errors')) for part in parts]}")
     total += count
 print(total, "requests", end="")
