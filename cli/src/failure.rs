@@ -184,7 +184,7 @@ fn advice(request_class: RequestClass, error: &RequestError) -> (Exit, Option<St
         RequestError::InvalidReply { .. } => (Exit::Other, CHECK_VERSIONS.into()),
         RequestError::SnapshotConflict => (
             Exit::Other,
-            "read fewer keys at once, or retry when there are fewer concurrent writes".into(),
+            "raise --timeout, read fewer keys at once, or retry when there are fewer writes".into(),
         ),
         RequestError::OtherKind(_) => {
             (Exit::Refused, "use `atoll get KEY`, which reads any kind".into())

@@ -448,7 +448,7 @@ class AsyncBucket:
         A key of another bucket is named by `other.key(key)`.
 
         Raises:
-            ConflictError: The keys changed during every attempt.
+            ConflictError: Several of the keys kept changing until the timeout.
         """
         if not (unique := _distinct(keys)):
             return {}

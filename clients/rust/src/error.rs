@@ -63,8 +63,8 @@ pub enum RequestError {
     /// The bucket's values are not plain bytes.
     #[error("the bucket holds values of kind `{0}`, which cannot be read as plain bytes")]
     OtherKind(Kind),
-    /// A snapshot read failed because the keys changed during every attempt.
-    #[error("cannot read a consistent snapshot: the keys changed during every attempt")]
+    /// A snapshot read failed because several of its keys kept changing until the timeout.
+    #[error("cannot read a consistent snapshot: the keys kept changing until the timeout")]
     SnapshotConflict,
     /// The session cannot serve this request. Nothing was sent.
     #[error("{0}")]

@@ -1,6 +1,6 @@
 //! Atomic transactions and snapshot reads over several keys of strong buckets.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use atoll_antientropy::{Increment, Kind, Operation};
 use atoll_wire::{
@@ -9,14 +9,12 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
 use crate::{
     ChangeCondition, Client, Options, ReadReply, RequestError, Ttl, WriteEffect,
     attempt::ChangeTarget, buckets::ResolvedBucket,
 };
-
-/// The maximum number of times a snapshot read is retried because a key changed.
-const MAX_SNAPSHOT_RETRIES: usize = 5;
 
 /// A set of changes that are applied atomically; see [`Client::transaction`].
 pub struct Transaction<'a> {
@@ -59,12 +57,13 @@ impl Client {
 
     /// Reads a consistent snapshot of several keys in a strong bucket.
     ///
-    /// The keys are read twice, and the result is returned if no revision changed in between.
-    /// Otherwise the read is retried up to five times.
+    /// The keys are read repeatedly until two consecutive passes find the same revisions (the
+    /// "double collect" of Afek et al., *Atomic Snapshots of Shared Memory*, 1993), or until at
+    /// most one key changes during three passes. The read takes no locks.
     ///
     /// # Errors
-    /// See [`RequestError`]. Returns [`RequestError::SnapshotConflict`] if a key changed during
-    /// every attempt.
+    /// See [`RequestError`]. Returns [`RequestError::SnapshotConflict`] if several keys have kept
+    /// changing until the timeout. A pass that has started is completed first.
     pub async fn snapshot(
         &self,
         keys: &[Bytes],
@@ -89,10 +88,12 @@ impl Client {
         for (position, (bucket, key)) in keys.iter().enumerate() {
             by_bucket.entry(bucket).or_default().extend([(position, key.clone())]);
         }
-        let mut groups = Vec::new();
+        let (started_at, mut timeout_ms, mut groups) = (Instant::now(), 0, Vec::new());
         for (bucket, (positions, keys)) in by_bucket {
             let options = Options { bucket: Some(bucket.into()), ..options.clone() };
-            if !self.is_strong(&options).await? {
+            let resolved = self.bucket(&options).await?;
+            timeout_ms = timeout_ms.max(options.timeout_ms(&resolved.definition().properties));
+            if resolved.definition().kind != Kind::Strong {
                 let reason = format!("cannot read `{bucket}`: {SNAPSHOTS_NEED_STRONG_BUCKET}");
                 let entry = u8::try_from(positions[0]).ok();
                 let failure = Failure { entry, ..Failure::refused(ErrorCode::WrongKind, reason) };
@@ -109,22 +110,32 @@ impl Client {
             let positions = groups.iter().flat_map(|(positions, ..)| positions);
             positions.zip(replies).collect::<BTreeMap<_, _>>().into_values().collect()
         };
-        // A key that was written and collected in between has revision 0 again, but a higher
-        // ballot.
-        let revision = |read: &ReadReply| {
-            let ConsensusResult { revision, ballot, .. } = *read.receipt.consensus.as_deref()?;
-            Some((revision, (revision == 0).then_some(ballot)))
-        };
-        let mut before = read().await?;
-        for _ in 0..=MAX_SNAPSHOT_RETRIES {
-            let current = read().await?;
-            if before.iter().map(revision).eq(current.iter().map(revision)) {
-                return Ok(current);
+        let mut first = read().await?;
+        let mut second = read().await?;
+        while count_changed(&first, &second) > 0 {
+            let third = read().await?;
+            // All other keys were unchanged at the instant when the second pass read this one.
+            if count_changed(&first, &third) <= 1 {
+                break;
             }
-            before = current;
+            let is_late = started_at.elapsed() >= Duration::from_millis(timeout_ms.into());
+            if is_late && count_changed(&second, &third) > 0 {
+                return Err(RequestError::SnapshotConflict);
+            }
+            (first, second) = (second, third);
         }
-        Err(RequestError::SnapshotConflict)
+        Ok(second)
     }
+}
+
+/// Returns the number of keys that were written between two passes of a snapshot read.
+fn count_changed(earlier: &[ReadReply], later: &[ReadReply]) -> usize {
+    // A key that was written and collected in between has revision 0 again, but a higher ballot.
+    let revision = |read: &ReadReply| {
+        let ConsensusResult { revision, ballot, .. } = *read.receipt.consensus.as_deref()?;
+        Some((revision, (revision == 0).then_some(ballot)))
+    };
+    earlier.iter().zip(later).filter(|(a, b)| revision(a) != revision(b)).count()
 }
 
 impl Transaction<'_> {

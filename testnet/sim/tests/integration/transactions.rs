@@ -35,6 +35,7 @@ use crate::{
 
 mod fixture;
 mod operation_ids;
+mod snapshots;
 
 const N1: NodeId = NodeId(1);
 const US_BUCKETS: [&str; 2] = ["orders@us", "stock@us"];

@@ -291,7 +291,7 @@ fn increment(bucket: BucketId, key: Bytes) -> TransactionPart {
     TransactionPart { key, condition, token: 0, ttl_ms: None, bucket: Some(bucket), operation }
 }
 
-fn text(value: &ReadValue) -> String {
+pub fn text(value: &ReadValue) -> String {
     let ReadValue::Strong { value, .. } = value else { panic!("{value:?}") };
     String::from_utf8_lossy(value.as_deref().unwrap_or_default()).into()
 }
