@@ -79,6 +79,7 @@ async fn try_wait_for_newer(
     ctx: RequestContext,
 ) -> Result<ReadResponse, Failure> {
     if !is_strong(&strong.replica, ctx.bucket) {
+        strong.replica.buckets.active(ctx.bucket)?;
         let detail = "only keys in strong buckets can be watched, because writes to other buckets \
                       have no total order";
         return Err(Failure::refused(ErrorCode::WrongKind, detail));

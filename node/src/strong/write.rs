@@ -69,7 +69,8 @@ pub(crate) async fn handle_write(
         }
         false => {
             let detail = "fencing tokens are supported only in strong buckets";
-            Err(Failure::refused(ErrorCode::WrongKind, detail))
+            let wrong_kind = Failure::refused(ErrorCode::WrongKind, detail);
+            strong.replica.buckets.active(ctx.bucket).and(Err(wrong_kind))
         }
     };
     match outcome {

@@ -7,8 +7,9 @@ use atoll_node::storage::Keyspace;
 use atoll_paxos::{Ballot, ChangeCondition};
 use atoll_ring::{MembershipCommand, NodeId, QuorumRequest};
 use atoll_wire::{
-    Channel, Envelope, ErrorCode, Failure, FetchRequest, GetRequest, Guarantee, ReadRepairMode,
-    RepairRun, Reply, Request, Role, WriteEffect, WriteRequest, WriteResponse,
+    BucketId, Channel, Envelope, ErrorCode, Failure, FetchRequest, GetRequest, Guarantee,
+    ReadRepairMode, RepairRun, Reply, Request, Role, StrongWrite, WriteEffect, WriteRequest,
+    WriteResponse,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -730,4 +731,19 @@ async fn preempted_read_does_not_wait_for_a_silent_owner() {
         }
     }
     assert_eq!(failures, []);
+}
+
+/// Regression test: these requests were refused as `wrong kind`.
+#[tokio::test(start_paused = true)]
+async fn fenced_write_and_watch_report_an_unknown_bucket() {
+    let cluster = TestCluster::start(3).await;
+    let write = WriteRequest::put(KEY.into(), QuorumRequest::default(), "v".into());
+    let fenced = StrongWrite { token: 1, ..write.into() };
+    let watch = GetRequest { key: KEY.into(), newer_than: Some(0), ..GetRequest::default() };
+    for request in [Request::StrongWrite(fenced), Request::Get(watch)] {
+        let reply = cluster.client_of(BucketId([9; 16])).call(N[0], request.clone(), 5000).await;
+        assert_eq!(reply.expect_err("it does not exist").code, ErrorCode::UnknownBucket);
+        let reply = cluster.client().call(N[0], request, 5000).await;
+        assert_eq!(reply.expect_err("it is not strong").code, ErrorCode::WrongKind);
+    }
 }
