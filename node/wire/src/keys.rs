@@ -157,7 +157,8 @@ impl ScannedRow {
 /// The position at which a listing resumes.
 ///
 /// ```text
-///   order (1)  | bucket id (16) | fingerprint of the prefix (4) | partition u16, big endian | row
+///   order (1) | bucket id (16) | fingerprint of the prefix (4) | partition u16, big endian | row |
+///   fingerprint of the preceding bytes (4)
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PageToken {
@@ -226,6 +227,7 @@ impl PageToken {
         out.extend_from_slice(&fingerprint(prefix));
         out.extend_from_slice(&self.partition.to_be_bytes());
         out.extend_from_slice(&self.after);
+        out.extend(fingerprint(&out));
         out.into()
     }
 
@@ -238,6 +240,8 @@ impl PageToken {
         if token.is_empty() {
             return Ok(Self::first());
         }
+        let parts = token.split_last_chunk().filter(|(body, sum)| fingerprint(body) == **sum);
+        let token = token.slice_ref(parts.ok_or(PageError::Malformed)?.0);
         if token.len() < PARTITION_RANGE.end || ![BY_KEY, BY_TOKEN].contains(&token[0]) {
             return Err(PageError::Malformed);
         }
@@ -257,8 +261,8 @@ impl PageToken {
     }
 }
 
-fn fingerprint(prefix: &[u8]) -> [u8; 4] {
-    *blake3::hash(prefix).as_bytes().first_chunk().expect("32 bytes")
+fn fingerprint(bytes: &[u8]) -> [u8; 4] {
+    *blake3::hash(bytes).as_bytes().first_chunk().expect("32 bytes")
 }
 
 #[cfg(test)]
@@ -274,9 +278,20 @@ mod tests {
         assert_eq!(PageToken::decode(&Bytes::new(), bucket, b""), Ok(PageToken::first()));
         assert_eq!(PageToken::decode(&token, other_bucket, b"cart:"), Err(PageError::OtherBucket));
         assert_eq!(PageToken::decode(&token, bucket, b"cars:"), Err(PageError::OtherPrefix));
-        for length in 1..PARTITION_RANGE.end {
-            let cut = token.slice(..length);
-            assert_eq!(PageToken::decode(&cut, bucket, b"cart:"), Err(PageError::Malformed));
+    }
+
+    /// Regression test: the listing continued from the wrong position, and could skip keys.
+    #[test]
+    fn truncated_or_altered_page_token_is_refused() {
+        let bucket = BucketId([1; 16]);
+        let page = PageToken { partition: 515, after: Bytes::from_static(b"row"), by_token: true };
+        let token = page.encode(bucket, b"");
+        for at in 1..token.len() {
+            let mut altered = token.to_vec();
+            altered[at] ^= 1;
+            for damaged in [token.slice(..at), altered.into()] {
+                assert_eq!(PageToken::decode(&damaged, bucket, b""), Err(PageError::Malformed));
+            }
         }
     }
 }
