@@ -16,6 +16,11 @@ use crate::{
     attempt::ChangeTarget, buckets::ResolvedBucket,
 };
 
+/// The number of passes that a snapshot read may make even after its timeout. On slow links a few
+/// passes use up the timeout, and the first ones can differ without any writer, because a read
+/// completes unfinished rounds.
+const SNAPSHOT_PASSES_MIN: usize = 7;
+
 /// A set of changes that are applied atomically; see [`Client::transaction`].
 pub struct Transaction<'a> {
     client: &'a Client,
@@ -63,7 +68,7 @@ impl Client {
     ///
     /// # Errors
     /// See [`RequestError`]. Returns [`RequestError::SnapshotConflict`] if several keys have kept
-    /// changing until the timeout. A pass that has started is completed first.
+    /// changing until the timeout, and for at least seven passes. Each pass has the whole timeout.
     pub async fn snapshot(
         &self,
         keys: &[Bytes],
@@ -112,14 +117,16 @@ impl Client {
         };
         let mut first = read().await?;
         let mut second = read().await?;
+        let mut passes = 2;
         while count_changed(&first, &second) > 0 {
             let third = read().await?;
+            passes += 1;
             // All other keys were unchanged at the instant when the second pass read this one.
             if count_changed(&first, &third) <= 1 {
                 break;
             }
             let is_late = started_at.elapsed() >= Duration::from_millis(timeout_ms.into());
-            if is_late && count_changed(&second, &third) > 0 {
+            if is_late && passes >= SNAPSHOT_PASSES_MIN && count_changed(&second, &third) > 0 {
                 return Err(RequestError::SnapshotConflict);
             }
             (first, second) = (second, third);

@@ -53,6 +53,20 @@ async fn snapshot_outlasts_a_burst_of_writes() {
     assert!(values[0] > 0 && values[0] == values[1], "{values:?}");
 }
 
+/// Regression test: the read gave up after three passes, because they had used up the timeout.
+#[tokio::test(start_paused = true)]
+async fn distant_client_makes_several_passes_beyond_its_timeout() {
+    let (shop, keys) = (start().await, keys(2));
+    read(&shop, &keys).await.expect("nothing is written yet");
+    for node in shop.cluster.up() {
+        shop.cluster.network.set_delay(NodeId(2001), node, TIMEOUT * 2 / 5);
+    }
+    let burst = timeout(TIMEOUT, increment(&shop, &keys, 1));
+    let (_, values) = tokio::join!(burst, read(&shop, &keys));
+    let values = values.expect("the writes have ended before the third pass");
+    assert!(values[0] > 0 && values[0] == values[1], "{values:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn snapshot_reports_a_conflict_at_its_timeout() {
     let (shop, keys) = (start().await, keys(2));
