@@ -183,7 +183,7 @@ impl SimWorld {
     /// where too many owners have lost data to prove that.
     pub fn accept_losses(&self) {
         let cluster = &self.cluster;
-        if self.has_alterations && self.is_finished {
+        if self.is_finished {
             self.accept_losses_of_sole_owners();
         }
         let Some(strong) = self.strong_keys.first() else { return };
@@ -223,6 +223,8 @@ impl SimWorld {
 
     /// Accepts the loss of the partitions in which a node was a bucket's only owner when it lost
     /// its data. The fault spares nodes that have such a key, but the node cannot know that.
+    /// An alteration can leave a bucket with one owner, and so can a change of the replicas in the
+    /// datacenter to which it is pinned.
     fn accept_losses_of_sole_owners(&self) {
         let (cluster, head) = (&self.cluster, self.cluster.head());
         let buckets: BTreeSet<_> = self.all_keys().map(|key| cluster.on_ring(key)).collect();
