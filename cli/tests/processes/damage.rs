@@ -78,3 +78,20 @@ fn corrupt_records_and_truncated_wal_are_repaired_from_replicas() {
         assert!(refused.stderr.contains("no data"), "{refused:?}");
     }
 }
+
+/// Regression test: the work to find the next range to repair was cubic in the number of
+/// partitions, and kept the node from responding.
+#[test]
+#[ignore = "slow"]
+fn node_that_has_lost_both_manifests_is_repaired_from_replicas() {
+    let testnet = ProcessTestnet::up_with_partitions(3, 32_150, 1024);
+    testnet.ok(&["put", "key", "value", "-w", "all"]);
+    testnet.ok(&["testnet", "stop", "n3"]);
+    let store = testnet.node_config(3).with_file_name("data/store");
+    for name in ["manifest", "manifest-copy"] {
+        assert!(store.join(name).exists());
+        std::fs::write(store.join(name), "").expect("the file is writable");
+    }
+    testnet.ok(&["testnet", "start", "n3"]);
+    assert!(testnet.until_ok(&["get", "key", "-r", "all"]).contains("value"));
+}

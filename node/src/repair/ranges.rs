@@ -179,9 +179,14 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
         retries.retain(|id, _| ids.contains(id));
         found_at =
             origins.iter().map(|origin| (*origin, *found_at.get(origin).unwrap_or(&now))).collect();
+        // The local step wakes this loop after each range, so a range that is only waiting must not
+        // cost a scan of all ranges.
+        let local = guard.ranges(|range| range.loss.is_local());
+        let unverified: BTreeSet<Partition> =
+            local.iter().filter_map(|range| partition_of(&replica, &range.rows)).collect();
         for range in &ranges {
             let Some(partition) = partition_of(&replica, &range.rows) else { continue };
-            if replica.trust.quarantined_ranges(&range.rows).iter().any(|it| it.loss.is_local()) {
+            if unverified.contains(&partition) {
                 continue;
             }
             let started_at = replica.clock.now();
@@ -190,7 +195,9 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
             if is_accepted {
                 retry.hasten(started_at + RETRY_DELAY);
             }
-            if !retry.is_due(started_at) {
+            // A range that needs the local step may be newer than this pass, or not yet split.
+            let overlapping = || replica.trust.quarantined_ranges(&range.rows);
+            if !retry.is_due(started_at) || overlapping().iter().any(|it| it.loss.is_local()) {
                 continue;
             }
             let final_from = found_at[&range.origin] + replica.trust.recovery_delay;
