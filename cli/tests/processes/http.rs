@@ -464,7 +464,10 @@ fn invalid_requests_return_problem_documents() {
     let patched = gateway.request("PATCH", &path, &[], b"").assert_problem(405, "no such method");
     assert_eq!(patched.header("allow"), "GET,HEAD,PUT,POST,DELETE");
     gateway.get("/v2/keys").assert_problem(404, "no such resource");
-    gateway.get("/v1/buckets/none/keys/a").assert_problem(404, "unknown bucket");
+    let missing = gateway.get("/v1/buckets/none/keys/a").assert_problem(404, "unknown bucket");
+    assert_eq!(missing.json()["code"], 8);
+    let undecodable = gateway.get("/v1/buckets/default/keys?page=A").assert_status(400);
+    assert_eq!(undecodable.json()["code"], 24);
     gateway.put(&path, &vec![0; 3 << 20]).assert_problem(413, "value too large");
     gateway
         .request("PUT", &path, &[("Content-Encoding", "gzip")], b"x")

@@ -197,9 +197,10 @@ impl HttpGateway {
         let query = parts.uri.query().unwrap_or_default();
         let mut query =
             Query::parse(query, &resource.parameters()).map_err(match resource.endpoint {
-                Endpoint::RangeRead | Endpoint::RangeDelete | Endpoint::Changes => {
-                    rows::query_problem
-                }
+                Endpoint::Keys
+                | Endpoint::RangeRead
+                | Endpoint::RangeDelete
+                | Endpoint::Changes => rows::query_problem,
                 _ => HttpProblem::bad_request,
             })?;
         if let Some(node) = query.options.via.filter(|it| self.client.view().member(*it).is_none())

@@ -142,6 +142,7 @@ impl HttpProblem {
                 Some(ErrorCode::BadDatacenter)
             }
             RequestError::Quorum(_) => Some(ErrorCode::BadQuorum),
+            RequestError::Bucket(_) => Some(ErrorCode::UnknownBucket),
             _ => failure.map(|failure| failure.code),
         };
         let status = status(error);

@@ -698,7 +698,8 @@ pub enum ResolveBucketError {
     /// No bucket has this name.
     #[error(
         "there is no bucket `{name}`; list buckets with `atoll bucket list`, or create it with \
-         `atoll bucket create {name} --kind KIND`"
+         `atoll bucket create {} --kind KIND`",
+        .name.split('@').next().unwrap_or_default()
     )]
     Unknown {
         /// The requested name.

@@ -212,6 +212,8 @@ fn unresolvable_names_return_specific_errors() {
         unresolved(&registry, &other),
         Some(ResolveBucketError::Unknown { name: other.clone() })
     );
+    let advice = unresolved(&registry, &other).expect("unknown").to_string();
+    assert!(advice.ends_with("`atoll bucket create b --kind KIND`"), "{advice}");
     registry.drop_bucket(id).expect("the bucket exists");
     let name = "a".to_owned();
     assert_eq!(unresolved(&registry, "a"), Some(ResolveBucketError::Dropped { name }));
