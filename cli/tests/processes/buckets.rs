@@ -1,6 +1,9 @@
 //! End-to-end tests of the bucket commands and their errors.
 
-use atoll_client::Options;
+use std::time::Duration;
+
+use atoll_client::{ErrorCode, Options};
+use bytes::Bytes;
 use serde_json::Value;
 
 use crate::testnet::{ProcessTestnet, TIMEOUT};
@@ -121,4 +124,33 @@ async fn bucket_change_with_default_options_outlasts_a_slow_sync() {
     testnet.ok(&["testnet", "fault", "add", "disk-slow", "n1", "1300ms"]);
     let dropped = client.drop_bucket(id, &Options::default()).await.expect("the node is up");
     assert!(dropped.changed);
+}
+
+/// Regression test: listings, batches and snapshots failed until the cached definition expired.
+#[tokio::test]
+async fn every_read_follows_the_name_to_a_recreated_bucket() {
+    // Not the shared testnet: dropping a strong bucket raises the revisions of all later ones.
+    let testnet = ProcessTestnet::up(3, 32_270);
+    let recreate = |kind: &str| {
+        testnet.ok(&["bucket", "drop", "reborn", "--yes"]);
+        testnet.create_bucket("reborn", kind);
+        testnet.ok(&["put", "a", "1", "--bucket", "reborn"]);
+    };
+    testnet.create_bucket("reborn", "lww");
+    let client = testnet.client().await;
+    let timeout = Some(Duration::from_secs(10));
+    let options = Options { bucket: Some("reborn".into()), timeout, ..Options::default() };
+    let keys = [Bytes::from("a")];
+
+    recreate("lww");
+    client.read_many(&keys, &options).await.remove(0).expect("a batch");
+    recreate("lww");
+    client.keys(b"", None, 10, &options).await.expect("a listing");
+    recreate("strong");
+    client.snapshot(&keys, &options).await.expect("a snapshot of a bucket that was not strong");
+    recreate("strong");
+    client.snapshot(&keys, &options).await.expect("a snapshot");
+    recreate("lww");
+    let refused = client.snapshot(&keys, &options).await.expect_err("no longer strong");
+    assert_eq!(refused.code(), Some(ErrorCode::WrongKind), "{refused}");
 }

@@ -2,8 +2,10 @@
 
 use std::{thread, time::Duration};
 
-use atoll_antientropy::{Increment, Operation, ReadValue};
-use atoll_client::{KeyChange, Options};
+use atoll_antientropy::{Increment, Kind, Operation, ReadValue};
+use atoll_client::{Client, KeyChange, Options};
+use atoll_ring::NodeId;
+use atoll_wire::bucket::BucketSpec;
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -76,5 +78,68 @@ async fn failing_reads_of_all_owners_do_not_fail_other_requests() {
         for outcome in join_all(keys.iter().map(|key| client.put(key, "v", None, &options))).await {
             outcome.expect("two nodes are connected");
         }
+    }
+}
+
+fn spec(name: &str, kind: Kind) -> BucketSpec {
+    let (datacenters, layout, properties) = Default::default();
+    BucketSpec { name: name.into(), kind, n: None, datacenters, layout, properties }
+}
+
+fn in_bucket(name: &str) -> Options {
+    Options {
+        bucket: Some(name.into()),
+        timeout: Some(Duration::from_secs(5)),
+        ..Options::default()
+    }
+}
+
+/// Regression test: clients believed a node that had missed the creation of a bucket. Each client
+/// and command chooses its nodes at random, so every step is repeated.
+#[tokio::test]
+async fn bucket_is_usable_while_a_minority_has_missed_its_creation() {
+    let testnet = ProcessTestnet::up_with_faults(5, 32_200);
+    let clients = join_all((0..12).map(|_| testnet.client())).await;
+    let creator = testnet.client().await;
+    testnet.ok(&["testnet", "fault", "add", "partition", "n1,n2", "n3,n4,n5"]);
+    let options = in_bucket("strict");
+    let on_majority = Options { via: Some(NodeId(3)), ..options.clone() };
+    creator.create_bucket(spec("strict", Kind::Strong), &on_majority).await.expect("n3 is up");
+    // One owner of each key is in the minority.
+    let mut keys = Vec::new();
+    for key in (0..200).map(|number| Bytes::from(format!("key{number}"))) {
+        let owners = creator.explain(&key, &on_majority).await.expect("n3 is up").details.owners;
+        keys.extend((owners.iter().filter(|owner| **owner <= 2).count() == 1).then_some(key));
+    }
+    let use_bucket = async |(number, client): (usize, &Client)| {
+        let key = &keys[number];
+        match number % 3 {
+            0 => drop(client.put(key, "v", None, &options).await?),
+            1 => drop(client.transaction().put(key, "v").commit(&options).await?),
+            _ => drop(client.snapshot(std::slice::from_ref(key), &options).await?),
+        }
+        client.buckets(None, Duration::from_secs(5)).await
+    };
+    for outcome in join_all(clients.iter().enumerate().map(use_bucket)).await {
+        outcome.expect("three of five nodes are connected");
+    }
+    for _ in 0..8 {
+        assert!(testnet.ok(&["bucket", "list"]).contains("strict"));
+    }
+}
+
+/// Regression test: an isolated node accepted a bucket change, and reported that a bucket which the
+/// others had dropped still existed.
+#[tokio::test]
+async fn bucket_changes_avoid_an_isolated_node() {
+    let testnet = ProcessTestnet::up_with_faults(3, 32_250);
+    let clients = join_all((0..16).map(|_| testnet.client())).await;
+    testnet.ok(&["testnet", "fault", "add", "isolate", "n1"]);
+    let options = in_bucket("default");
+    let create = async |(number, client): (usize, &Client)| {
+        client.create_bucket(spec(&format!("b{number}"), Kind::Lww), &options).await
+    };
+    for created in join_all(clients.iter().enumerate().map(create)).await {
+        assert_eq!(created.expect("two nodes are connected").acknowledged, [2, 3]);
     }
 }

@@ -36,7 +36,7 @@ pub(crate) async fn ensure_recent(client: &Client) {
     if client.time().age().is_none_or(|age| age > STALE_AGE) {
         let mut requested = REQUESTED.lock().await;
         if requested.is_none_or(|at| at.elapsed() > STALE_AGE) {
-            drop(Box::pin(client.buckets(None, REPORT_TIMEOUT)).await);
+            drop(Box::pin(client.poll_buckets(REPORT_TIMEOUT)).await);
             *requested = Some(Instant::now());
         }
     }

@@ -282,7 +282,7 @@ fn follow_reachability(client: Arc<Client>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         loop {
             sleep(REACHABILITY_INTERVAL).await;
-            let is_reachable = client.buckets(None, REACHABILITY_INTERVAL).await.is_ok();
+            let is_reachable = client.poll_buckets(REACHABILITY_INTERVAL).await.is_ok();
             GATEWAY_METRICS.is_cluster_reachable.store(is_reachable, Relaxed);
         }
     })

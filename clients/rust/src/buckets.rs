@@ -2,7 +2,8 @@
 //!
 //! The client caches all bucket definitions when it connects. It refreshes them when a name does
 //! not resolve, when a node does not recognize a bucket, after changing a bucket itself, and every
-//! minute.
+//! minute. A node that is cut off misses changes, so the client asks a majority of the members
+//! before it reports that a bucket does not exist.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,9 +17,12 @@ use atoll_wire::{
     },
 };
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::Instant};
+use tokio::{
+    sync::watch,
+    time::{Instant, timeout_at},
+};
 
 use crate::{Client, Options, RequestError, request::invalid_reply};
 
@@ -27,7 +31,7 @@ use crate::{Client, Options, RequestError, request::invalid_reply};
 const CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// The timeout for fetching bucket definitions from a node.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The default timeout of a change to the definitions or grants. It is longer than that of a write,
 /// because the change is synced on one node and then on all others.
@@ -140,19 +144,77 @@ impl Client {
         &self,
         options: &Options,
     ) -> Result<ResolvedBucket, RequestError> {
+        self.look_up(options, None).await
+    }
+
+    /// Returns the bucket that has taken the name of `rejected`, which a node has reported as
+    /// dropped or unknown. Returns `None` if a request to `rejected` cannot be sent to it instead.
+    pub(crate) async fn successor(
+        &self,
+        rejected: &ResolvedBucket,
+        options: &Options,
+    ) -> Result<Option<ResolvedBucket>, RequestError> {
+        let current = Box::pin(self.look_up(options, Some(rejected.id))).await?;
+        // The same bytes name another record if only one of the buckets is sorted.
+        let is_alike = current.id.is_sorted() == rejected.id.is_sorted();
+        Ok((current.id != rejected.id && is_alike).then_some(current))
+    }
+
+    /// Fetches definitions until the name in `options` resolves to a bucket other than `rejected`,
+    /// and resolves it.
+    async fn look_up(
+        &self,
+        options: &Options,
+        rejected: Option<BucketId>,
+    ) -> Result<ResolvedBucket, RequestError> {
         let name = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
-        let fetched = self.fetch_registry(None, REFRESH_TIMEOUT).await;
+        let is_found = |it: &Registry| it.resolve(name).is_ok_and(|(id, _)| Some(id) != rejected);
+        let fetched = self.fetch_from_majority(REFRESH_TIMEOUT, is_found).await;
         let (registry, _) = self.buckets.cached();
         match (registry.resolve(name), fetched) {
             // If the refresh failed, keep using the cached definition.
             (Ok((id, entry)), _) => Ok(ResolvedBucket { id, entry: entry.clone() }),
             (Err(_), Err(error)) => Err(error),
-            (Err(unresolved), Ok(_)) => Err(unresolved.into()),
+            (Err(unresolved), Ok(())) => Err(unresolved.into()),
         }
     }
 
-    /// Fetches all bucket definitions, including dropped ones, from the node `via` or from any
-    /// node. The result is merged with the definitions that this client has cached.
+    /// Fetches definitions from any node, and then from a majority of the members unless the cached
+    /// ones satisfy `is_enough`. If no majority responds in time, those of the first node suffice.
+    async fn fetch_from_majority(
+        &self,
+        timeout: Duration,
+        is_enough: impl Fn(&Registry) -> bool,
+    ) -> Result<(), RequestError> {
+        let deadline = Instant::now() + timeout.min(REFRESH_TIMEOUT);
+        self.fetch_registry(None, timeout).await?;
+        let view = self.view();
+        let members = view.members().iter().filter(|member| member.state != MemberState::Dead);
+        let mut fetches: FuturesUnordered<_> =
+            members.map(|member| self.fetch_registry(Some(member.id), timeout)).collect();
+        let mut missing = fetches.len() / 2 + 1;
+        while missing > 0
+            && !is_enough(&self.buckets.cached().0)
+            && let Ok(Some(fetched)) = timeout_at(deadline, fetches.next()).await
+        {
+            missing -= usize::from(fetched.is_ok());
+        }
+        Ok(())
+    }
+
+    /// Refreshes the cached definitions and the cluster time from any one node, and returns all
+    /// definitions. This is cheaper than [`Client::buckets`], but that node may be out of date.
+    ///
+    /// # Errors
+    /// See [`RequestError`].
+    pub async fn poll_buckets(&self, timeout: Duration) -> Result<Arc<Registry>, RequestError> {
+        self.fetch_registry(None, timeout).await?;
+        Ok(self.buckets.cached().0)
+    }
+
+    /// Fetches all bucket definitions, including dropped ones, from the node `via`, or else from a
+    /// majority of the members if one responds within two seconds. The result is merged with the
+    /// definitions that this client has cached.
     ///
     /// # Errors
     /// See [`RequestError`].
@@ -161,7 +223,10 @@ impl Client {
         via: Option<NodeId>,
         timeout: Duration,
     ) -> Result<Arc<Registry>, RequestError> {
-        self.fetch_registry(via, timeout).await?;
+        match via {
+            Some(_) => drop(self.fetch_registry(via, timeout).await?),
+            None => Box::pin(self.fetch_from_majority(timeout, |_| false)).await?,
+        }
         Ok(self.buckets.cached().0)
     }
 

@@ -8,7 +8,10 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use crate::{BucketId, Client, Options, RequestError, request::invalid_reply};
+use crate::{
+    BucketId, Client, Options, RequestError,
+    request::{invalid_reply, is_bucket_error},
+};
 
 /// One page of keys. Each page scans some partitions, and a complete listing scans all of them.
 #[derive(Clone, Debug)]
@@ -190,7 +193,13 @@ impl Client {
             max_staleness_ms: options.max_staleness_ms(),
         });
         // Any node can coordinate, because the partitions are spread over all of them.
-        let (node, reply) = self.send_in_bucket(&bucket, &Bytes::new(), &list, options).await?;
+        let mut sent = self.send_in_bucket(&bucket, &Bytes::new(), &list, options).await;
+        if sent.as_ref().is_err_and(is_bucket_error)
+            && let Some(bucket) = self.successor(&bucket, options).await?
+        {
+            sent = self.send_in_bucket(&bucket, &Bytes::new(), &list, options).await;
+        }
+        let (node, reply) = sent?;
         let Reply::Listed(listed) = reply else {
             return Err(invalid_reply(node, "expected a list of keys"));
         };

@@ -25,7 +25,7 @@ use crate::{
     buckets::ResolvedBucket,
     distance::NearRange,
     random::Random,
-    request::{check_limits, invalid_reply, token_bytes, write_reply},
+    request::{check_limits, invalid_reply, is_bucket_error, token_bytes, write_reply},
     retries::combine_attempts,
     send::{affects_all_requests, is_node_specific},
     session::counting::with_operation_id,
@@ -160,7 +160,7 @@ impl Client {
             .iter()
             .map(|key| BatchedRequest::get(key, repair, options, &self.random))
             .collect();
-        let outcomes = self.send_many(&requests, options, Failover::Individually).await;
+        let outcomes = self.send_many_by_name(&requests, options).await;
         outcomes.into_iter().map(|outcome| self.read_outcome(outcome)).collect()
     }
 
@@ -186,7 +186,7 @@ impl Client {
             .iter()
             .map(|change| BatchedRequest::write(change, options, &self.random))
             .collect();
-        let outcomes = self.send_many(&requests, options, Failover::Individually).await;
+        let outcomes = self.send_many_by_name(&requests, options).await;
         outcomes.into_iter().map(write_outcome).collect()
     }
 
@@ -205,6 +205,29 @@ impl Client {
             outcomes.extend(join_all(writes).await);
         }
         outcomes
+    }
+
+    /// Like [`Client::send_many`], but sends the requests again if none was applied because the
+    /// bucket's name has passed to another bucket.
+    async fn send_many_by_name(
+        &self,
+        requests: &[BatchedRequest],
+        options: &Options,
+    ) -> Vec<KeyOutcome> {
+        loop {
+            let bucket = match self.bucket(options).await {
+                Ok(bucket) => bucket,
+                Err(error) => return requests.iter().map(|_| Err(error.clone())).collect(),
+            };
+            let outcomes = self.send_many(requests, options, Failover::Individually).await;
+            let errors = || outcomes.iter().map(|outcome| outcome.as_ref().err());
+            let is_replaced = errors().flatten().any(is_bucket_error)
+                && matches!(self.successor(&bucket, options).await, Ok(Some(_)));
+            let is_unapplied = |error: &RequestError| error.effect() == WriteEffect::NotApplied;
+            if !is_replaced || !errors().all(|error| error.is_some_and(is_unapplied)) {
+                return outcomes;
+            }
+        }
     }
 
     pub(crate) async fn send_many(

@@ -9,7 +9,7 @@ use atoll_antientropy::{Actor, ContextToken, Dot, Kind, Operation, ReadValue, Si
 use atoll_paxos::ChangeCondition;
 use atoll_ring::{Epoch, NodeId};
 use atoll_wire::{
-    DotParts, ErrorCode, ExplainReply, ExplainRequest, Failure, GetRequest, HopLatencyQuery,
+    DotParts, ErrorCode, ExplainReply, ExplainRequest, GetRequest, HopLatencyQuery,
     HopLatencyReport, NodeStatus, ReadRepairMode, ReadResponse, Receipt, Reply, Request,
     ReturnedValue, StatusQuery, WriteEffect, WriteRequest, WriteResponse,
     bucket::Definition,
@@ -512,15 +512,10 @@ impl Client {
                 quorum.datacenter = self.request_datacenter(options);
             }
             let refused = match self.send_in_bucket(&bucket, key, &request, options).await {
-                Err(RequestError::Failed(failure)) if is_bucket_error(&failure) => failure,
+                Err(error) if is_bucket_error(&error) => error,
                 outcome => return outcome,
             };
-            let refreshed = Box::pin(self.refresh_bucket(options)).await?;
-            // The same bytes name another record if only one of the buckets is sorted.
-            if refreshed.id == bucket.id || refreshed.id.is_sorted() != bucket.id.is_sorted() {
-                return Err(RequestError::Failed(refused));
-            }
-            bucket = refreshed;
+            bucket = self.successor(&bucket, options).await?.ok_or(refused)?;
         }
     }
 }
@@ -558,10 +553,9 @@ const CONDITIONS_NEED_STRONG_BUCKET: &str = "conditions require a strong bucket 
                              met and accept conflicting writes";
 
 /// Returns true if a request was not applied because its bucket is unknown or dropped.
-fn is_bucket_error(failure: &Failure) -> bool {
-    let is_bucket_code =
-        matches!(failure.code, ErrorCode::UnknownBucket | ErrorCode::BucketDropped);
-    is_bucket_code && failure.effect == WriteEffect::NotApplied
+pub(crate) fn is_bucket_error(error: &RequestError) -> bool {
+    matches!(error.code(), Some(ErrorCode::UnknownBucket | ErrorCode::BucketDropped))
+        && error.effect() == WriteEffect::NotApplied
 }
 
 pub(crate) fn token_bytes(context: Option<&ContextToken>) -> Bytes {

@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 use crate::{
     ChangeCondition, Client, Options, ReadReply, RequestError, Ttl, WriteEffect,
-    attempt::ChangeTarget, buckets::ResolvedBucket,
+    attempt::ChangeTarget,
+    buckets::{REFRESH_TIMEOUT, ResolvedBucket},
 };
 
 /// The number of passes that a snapshot read may make even after its timeout. On slow links a few
@@ -98,12 +99,6 @@ impl Client {
             let options = Options { bucket: Some(bucket.into()), ..options.clone() };
             let resolved = self.bucket(&options).await?;
             timeout_ms = timeout_ms.max(options.timeout_ms(&resolved.definition().properties));
-            if resolved.definition().kind != Kind::Strong {
-                let reason = format!("cannot read `{bucket}`: {SNAPSHOTS_NEED_STRONG_BUCKET}");
-                let entry = u8::try_from(positions[0]).ok();
-                let failure = Failure { entry, ..Failure::refused(ErrorCode::WrongKind, reason) };
-                return Err(RequestError::Failed(Box::new(failure)));
-            }
             groups.push((positions, keys, options));
         }
         let read = async || -> Result<Vec<ReadReply>, RequestError> {
@@ -112,6 +107,17 @@ impl Client {
                 reads.push(self.read_many(keys, options));
             }
             let replies = join_all(reads).await.into_iter().flatten();
+            // The reads follow a name to a newer bucket, which may be of another kind.
+            for (positions, _, options) in &groups {
+                if self.bucket(options).await?.definition().kind != Kind::Strong {
+                    let bucket = keys[positions[0]].0;
+                    let reason = format!("cannot read `{bucket}`: {SNAPSHOTS_NEED_STRONG_BUCKET}");
+                    let entry = u8::try_from(positions[0]).ok();
+                    let failure =
+                        Failure { entry, ..Failure::refused(ErrorCode::WrongKind, reason) };
+                    return Err(RequestError::Failed(Box::new(failure)));
+                }
+            }
             let positions = groups.iter().flat_map(|(positions, ..)| positions);
             positions.zip(replies).collect::<BTreeMap<_, _>>().into_values().collect()
         };
@@ -264,7 +270,8 @@ impl Transaction<'_> {
                 if error.code() == Some(ErrorCode::BucketDropped)
                     && error.effect() == WriteEffect::NotApplied =>
             {
-                let bucket = Box::pin(client.refresh_bucket(options)).await?;
+                client.buckets(None, REFRESH_TIMEOUT).await?;
+                let bucket = client.bucket(options).await?;
                 let current = self.resolve(&bucket, options).await.unwrap_or_default();
                 // The same bytes name another record if only one of the buckets is sorted.
                 let is_sorted = |bucket: &ResolvedBucket| bucket.id.is_sorted();

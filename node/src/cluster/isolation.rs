@@ -98,6 +98,12 @@ impl Cluster {
         (may_release && is_isolated).then(|| self.isolation_failure())
     }
 
+    /// Checks for isolation before a request that would succeed on this node alone, and fails if
+    /// the request is to be released.
+    pub(crate) async fn check_peers(self: &Arc<Self>, may_release: bool) -> Result<(), Failure> {
+        if may_release && self.is_isolated().await { Err(self.isolation_failure()) } else { Ok(()) }
+    }
+
     fn isolation_failure(&self) -> Failure {
         let detail = format!("no other node responds to {}; use another node", self.id);
         Failure::refused(ErrorCode::Isolated, detail)

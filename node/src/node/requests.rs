@@ -8,8 +8,8 @@ use std::{net::SocketAddr, sync::Arc};
 use atoll_ring::{Address, ClusterId, ConsistencyLevel, Epoch, NodeId, Partition};
 use atoll_transport::{Caller, CertificateHolder, Drain, Handler, HandlerReply};
 use atoll_wire::{
-    AccessControl, Envelope, ErrorCode, Failure, GetRequest, Ping, Pong, RaftReply, RaftRequest,
-    ReadRepairMode, ReplicateRequest, Reply, Request, Role, RootsDigest, TraceEvent,
+    AccessControl, BucketId, Envelope, ErrorCode, Failure, GetRequest, Ping, Pong, RaftReply,
+    RaftRequest, ReadRepairMode, ReplicateRequest, Reply, Request, Role, RootsDigest, TraceEvent,
     TransactRequest, ViewReply, WriteRequest,
     messages::{Admission, MessageScope},
 };
@@ -373,8 +373,7 @@ impl Node {
             }
             Request::BucketChange(args) => {
                 let (replica, permissions) = (self.replica.clone(), self.permissions.clone());
-                let change =
-                    buckets::handlers::change(replica, permissions, caller, args, ctx.deadline);
+                let change = buckets::handlers::change(replica, permissions, caller, args, ctx);
                 HandlerReply::defer(change)
             }
 
@@ -471,8 +470,8 @@ impl Node {
         ctx.traced = tracing.as_ref().map_or(TraceHandle::Off, TraceGuard::traced);
         let is_unknown_bucket = self.must_look_up(envelope);
         let is_behind = self.is_behind(envelope, request);
-        if is_unknown_bucket {
-            buckets::gossip::look_up(&self.replica, envelope.bucket, ctx.deadline).await;
+        if is_unknown_bucket && let Err(release) = self.look_up(envelope.bucket, *ctx).await {
+            return failed(release);
         }
         if is_behind {
             catch_up::wait_briefly(&self.cluster, envelope.epoch, ctx.deadline).await;
@@ -497,6 +496,19 @@ impl Node {
         self.replica.buckets.is_unknown(envelope.bucket) && !names_decision_bucket(envelope)
     }
 
+    /// Queries the peers for a bucket if it is unknown, and releases the request if it remains so.
+    /// The client has the ID from some node, from which this one is then probably cut off.
+    async fn look_up(&self, bucket: BucketId, ctx: RequestContext) -> Result<(), Failure> {
+        buckets::gossip::look_up(&self.replica, bucket, ctx.deadline).await;
+        if ctx.may_release && self.replica.buckets.is_unknown(bucket) {
+            let me = self.cluster.id;
+            let detail =
+                format!("{me} reaches no node that knows bucket {bucket}; use another node");
+            return Err(Failure::refused(ErrorCode::Isolated, detail));
+        }
+        Ok(())
+    }
+
     /// Looks up the buckets of a transaction's entries and checks the caller's rights to them, as
     /// [`Node::serve`] does for the bucket in an envelope, and then runs the transaction.
     async fn transact_across_buckets(
@@ -508,7 +520,9 @@ impl Node {
         let parts = request.decode_parts().unwrap_or_default();
         for bucket in parts.iter().filter_map(|part| part.bucket).filter(|id| !id.holds_decisions())
         {
-            buckets::gossip::look_up(&self.replica, bucket, ctx.deadline).await;
+            if let Err(release) = self.look_up(bucket, ctx).await {
+                return failed(release);
+            }
         }
         match permissions::check_entries(&self.permissions, &caller, &parts) {
             Ok(()) => transact(self.strong.clone(), request, ctx).await,

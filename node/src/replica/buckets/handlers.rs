@@ -23,7 +23,7 @@ use crate::{
         permissions::{self, Permissions},
         strong::min_revision,
     },
-    request::failed,
+    request::{RequestContext, failed},
     storage::commit::CommitTicket,
 };
 
@@ -74,8 +74,13 @@ pub(crate) async fn change(
     permissions: Arc<Permissions>,
     caller: Caller,
     request: BucketChange,
-    deadline: Instant,
+    ctx: RequestContext,
 ) -> Reply {
+    // The other nodes would not learn of the change, and this one may have missed theirs.
+    if let Err(release) = replica.cluster.check_peers(ctx.may_release).await {
+        return failed(release);
+    }
+    let deadline = ctx.deadline;
     let needs_newest_state = match &request.change {
         RegistryChange::Access(change) => !matches!(change, AccessChange::Revoke(_)),
         change => matches!(

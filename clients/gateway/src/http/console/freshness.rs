@@ -80,7 +80,7 @@ pub(crate) async fn traffic(
     client: &Client,
     may_read: impl Fn(&str) -> bool,
 ) -> Result<impl Serialize + 'static, HttpProblem> {
-    let registry = client.buckets(None, Duration::from_secs(1)).await;
+    let registry = client.poll_buckets(Duration::from_secs(1)).await;
     let registry = registry.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
     let live =
         registry.user_entries().filter(|(_, it)| !it.dropped && it.definition.kind != Kind::Strong);
