@@ -37,6 +37,26 @@ type Headers<'a> = &'a [(&'a str, &'a str)];
 
 const KEYS: &str = "/v1/buckets/default/keys/";
 
+/// Regression test: the gateway rejected requests because of the cached definition.
+#[test]
+fn request_follows_the_name_to_a_bucket_of_another_kind() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 32_310, 16);
+    testnet.create_bucket("reborn", "lww");
+    let gateway = HttpTestClient::for_testnet(&testnet);
+    let json = [("Content-Type", "application/json")];
+    for (kind, path, body) in [
+        ("strong", "locks/l", ""),
+        ("set", "keys/k", r#"{"add": ["a"]}"#),
+        ("counter", "keys/k", r#"{"increment": 1}"#),
+        ("strong", "tx", r#"{"changes": [{"key": "a", "put": "b"}]}"#),
+    ] {
+        testnet.ok(&["bucket", "drop", "reborn", "--yes"]);
+        testnet.create_bucket("reborn", kind);
+        let path = format!("/v1/buckets/reborn/{path}");
+        gateway.request("POST", &path, &json, body.as_bytes()).assert_status(200);
+    }
+}
+
 /// A second put replaces the first even without a context.
 #[test]
 fn arbitrary_keys_and_values_round_trip() {

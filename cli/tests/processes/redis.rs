@@ -115,6 +115,38 @@ fn strong_database_ignores_an_inherited_staleness_bound_and_rejects_an_explicit_
     ]);
 }
 
+/// Regression test: the first commands failed because of the cached definition, or because of the
+/// context of the connection's last write.
+#[test]
+fn connection_follows_the_name_to_a_recreated_bucket() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 32_290, 16);
+    let gateway = RedisGatewayProcess::open(&testnet, &["lww"]);
+    let mut client = gateway.client();
+    client.check(&[("SET k 1", "+OK")]);
+    let multi = [("MULTI", "+OK"), ("SET k 5", "+QUEUED"), ("EXEC", "*1…")];
+    for (kind, commands) in [
+        ("lww", &[("GET k", "$-1"), ("SET k 2", "+OK")][..]),
+        ("lww", &[("SET k 3", "+OK"), ("GET k", "3")]),
+        ("counter", &[("INCRBY k 4", ":4"), ("GET k", "4")]),
+        ("strong", &[("SET k 5", "+OK"), ("GET k", "5")]),
+        ("map", &[("SADD k a", ":1"), ("SCARD k", ":1")]),
+        ("strong", &multi),
+        ("lww", &[("SET k 6", "+OK"), ("GET k", "6")]),
+        ("strong", &[("EVAL return(7) 0", ":7")]),
+        ("counter", &[("INCR k", ":1"), ("GET k", "1")]),
+        ("strong", &[("SET k 8 NX", "+OK"), ("GET k", "8")]),
+        ("set", &[("SET k 1", "-ERR ATOLL bucket kind…")]),
+        ("register", &[("SET k 9", "+OK"), ("GET k", "9")]),
+    ] {
+        testnet.ok(&["bucket", "drop", "lww", "--yes"]);
+        match kind {
+            "map" => create_map_database(&testnet, "lww"),
+            _ => testnet.create_bucket("lww", kind),
+        }
+        client.check(commands);
+    }
+}
+
 /// Another connection may read stale data. Errors indicate whether a write may have been applied.
 #[test]
 fn connection_reads_its_own_writes() {

@@ -139,6 +139,19 @@ impl Client {
         Ok((bucket.id, bucket.definition().clone()))
     }
 
+    /// Like [`Client::bucket_named`], but first refreshes the definitions from one node. Use it
+    /// before rejecting a request because of a cached definition.
+    ///
+    /// # Errors
+    /// The name does not resolve to exactly one bucket.
+    pub async fn poll_bucket_named(
+        &self,
+        name: &str,
+    ) -> Result<(BucketId, Definition), RequestError> {
+        drop(self.poll_buckets(REFRESH_TIMEOUT).await);
+        self.bucket_named(name).await
+    }
+
     /// Refreshes the definitions from the cluster, then resolves the bucket named in `options`.
     pub(crate) async fn refresh_bucket(
         &self,

@@ -242,7 +242,7 @@ impl HttpGateway {
         let check =
             || guard::check_again(&gateway.tokens, token.as_deref(), resource.access, &name);
         check()?;
-        let request = GatewayRequest {
+        let mut request = GatewayRequest {
             gateway: self,
             target,
             bucket,
@@ -252,42 +252,48 @@ impl HttpGateway {
             body,
             usage: usage.clone(),
         };
-        // The boxes keep the future of a plain read or put small, which is moved several times.
-        let response = match resource.endpoint {
-            Endpoint::Read => keys::read(&request).await,
-            Endpoint::Put => keys::put(&request).await,
-            Endpoint::Change => Box::pin(keys::change(&request)).await,
-            Endpoint::Delete => Box::pin(keys::delete(&request)).await,
-            Endpoint::Keys => Box::pin(listing::keys(request)).await,
-            Endpoint::RangeRead => Box::pin(rows::read(&request)).await,
-            Endpoint::RangeDelete => Box::pin(rows::delete(&request)).await,
-            Endpoint::RowBatch => Box::pin(rows::batch(&request)).await,
-            Endpoint::Many => Box::pin(many::handle(request)).await,
-            Endpoint::Watch => Box::pin(events::watch(request)).await,
-            Endpoint::Changes => Box::pin(super::feed::changes(request)).await,
-            Endpoint::LockAcquire => Box::pin(locks::acquire(request)).await,
-            Endpoint::LockRenew => Box::pin(locks::renew(&request)).await,
-            Endpoint::LockRelease => Box::pin(locks::release(&request)).await,
-            Endpoint::LockShow => Box::pin(locks::show(&request)).await,
-            Endpoint::LogAppend => Box::pin(logs::append(&request)).await,
-            Endpoint::LogRead => Box::pin(logs::read(request)).await,
-            Endpoint::LogTrim => Box::pin(logs::trim(&request)).await,
-            Endpoint::Transact => Box::pin(transaction::commit(&request)).await,
-            Endpoint::Snapshot => Box::pin(transaction::snapshot(&request)).await,
-            Endpoint::Prepare => Box::pin(prepare::handle(&request)).await,
-            Endpoint::ShowBucket => Box::pin(buckets::show(&request)).await,
-            Endpoint::CreateBucket => Box::pin(buckets::create(&request)).await,
-            Endpoint::AlterBucket => Box::pin(buckets::alter(&request)).await,
-            Endpoint::DropBucket => Box::pin(buckets::remove(&request)).await,
-            Endpoint::Buckets => Box::pin(cluster::buckets(&request)).await,
-            Endpoint::Explain => Box::pin(cluster::explain(&request)).await,
-            Endpoint::Status => Box::pin(cluster::status(&request)).await,
-            Endpoint::Ring => Ok(cluster::ring(&request)),
-            Endpoint::Gateways => Ok(Box::pin(discovery::list(&request)).await),
-            Endpoint::Metrics => Ok(Box::pin(metrics::scrape(&request)).await),
-            Endpoint::Live => Ok("ok\n".into_response()),
-            Endpoint::Ready => Box::pin(health::ready(&request)).await,
-            Endpoint::OpenApi => Ok(openapi::handle()),
+        let response = loop {
+            // The boxes keep the future of a plain read or put small, which is moved several times.
+            let response = match resource.endpoint {
+                Endpoint::Read => keys::read(&request).await,
+                Endpoint::Put => keys::put(&request).await,
+                Endpoint::Change => Box::pin(keys::change(&request)).await,
+                Endpoint::Delete => Box::pin(keys::delete(&request)).await,
+                Endpoint::Keys => Box::pin(listing::keys(request.detach())).await,
+                Endpoint::RangeRead => Box::pin(rows::read(&request)).await,
+                Endpoint::RangeDelete => Box::pin(rows::delete(&request)).await,
+                Endpoint::RowBatch => Box::pin(rows::batch(&request)).await,
+                Endpoint::Many => Box::pin(many::handle(request.detach())).await,
+                Endpoint::Watch => Box::pin(events::watch(request.detach())).await,
+                Endpoint::Changes => Box::pin(super::feed::changes(request.detach())).await,
+                Endpoint::LockAcquire => Box::pin(locks::acquire(request.detach())).await,
+                Endpoint::LockRenew => Box::pin(locks::renew(&request)).await,
+                Endpoint::LockRelease => Box::pin(locks::release(&request)).await,
+                Endpoint::LockShow => Box::pin(locks::show(&request)).await,
+                Endpoint::LogAppend => Box::pin(logs::append(&request)).await,
+                Endpoint::LogRead => Box::pin(logs::read(request.detach())).await,
+                Endpoint::LogTrim => Box::pin(logs::trim(&request)).await,
+                Endpoint::Transact => Box::pin(transaction::commit(&request)).await,
+                Endpoint::Snapshot => Box::pin(transaction::snapshot(&request)).await,
+                Endpoint::Prepare => Box::pin(prepare::handle(&request)).await,
+                Endpoint::ShowBucket => Box::pin(buckets::show(&request)).await,
+                Endpoint::CreateBucket => Box::pin(buckets::create(&request)).await,
+                Endpoint::AlterBucket => Box::pin(buckets::alter(&request)).await,
+                Endpoint::DropBucket => Box::pin(buckets::remove(&request)).await,
+                Endpoint::Buckets => Box::pin(cluster::buckets(&request)).await,
+                Endpoint::Explain => Box::pin(cluster::explain(&request)).await,
+                Endpoint::Status => Box::pin(cluster::status(&request)).await,
+                Endpoint::Ring => Ok(cluster::ring(&request)),
+                Endpoint::Gateways => Ok(Box::pin(discovery::list(&request)).await),
+                Endpoint::Metrics => Ok(Box::pin(metrics::scrape(&request)).await),
+                Endpoint::Live => Ok("ok\n".into_response()),
+                Endpoint::Ready => Box::pin(health::ready(&request)).await,
+                Endpoint::OpenApi => Ok(openapi::handle()),
+            };
+            let may_be_outdated = response.as_ref().is_err_and(HttpProblem::depends_on_bucket);
+            if !may_be_outdated || !Box::pin(request.follow_successor()).await {
+                break response;
+            }
         };
         usage.release_slot();
         match resource.method {

@@ -127,6 +127,12 @@ impl HttpProblem {
         self.status.is_server_error() || self.status == StatusCode::TOO_MANY_REQUESTS
     }
 
+    /// Returns true if the request had no effect, and another bucket might accept it.
+    pub(crate) fn depends_on_bucket(&self) -> bool {
+        matches!(self.title, "wrong kind" | "no compare-and-set" | "bucket dropped")
+            && self.effect.is_none_or(|effect| effect == WriteEffect::NotApplied)
+    }
+
     /// Converts an error from the cluster or from the connection to it.
     pub(crate) fn from_error(request_kind: RequestKind, error: &RequestError) -> Self {
         let effect = match request_kind {

@@ -122,6 +122,28 @@ impl GatewayRequest {
             .expect("the gateway resolves the bucket in the path before it calls the handler")
     }
 
+    /// Refreshes the bucket's definition, and returns true if another bucket has taken its name.
+    pub(crate) async fn follow_successor(&mut self) -> bool {
+        let Some(cached) = self.bucket.as_ref().map(Definition::id) else { return false };
+        let current = self.gateway.client.poll_bucket_named(&self.target.bucket).await;
+        let Ok((_, current)) = current else { return false };
+        self.bucket.insert(current).id() != cached
+    }
+
+    /// Returns a copy for a handler whose response may outlive it. The body's memory passes to it.
+    pub(crate) fn detach(&mut self) -> GatewayRequest {
+        GatewayRequest {
+            gateway: self.gateway.clone(),
+            target: self.target.clone(),
+            bucket: self.bucket.clone(),
+            query: self.query.clone(),
+            headers: self.headers.clone(),
+            grant: self.grant.clone(),
+            body: RequestBody { bytes: self.body.bytes.clone(), _memory: self.body._memory.take() },
+            usage: self.usage.clone(),
+        }
+    }
+
     /// Checks that the request's token currently has `right` on the bucket.
     pub(crate) fn check_right(&self, right: Right) -> Result<(), HttpProblem> {
         self.check_right_on(&self.target.bucket, right)

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_client::{Kind, Options, QuorumRequest};
+use atoll_client::{BucketId, Kind, Options, QuorumRequest};
 use atoll_wire::Right;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -198,10 +198,44 @@ impl<'a> RedisSession<'a> {
         let alike = calls.iter().take_while(|call| class(call) == class(&calls[0])).count();
         let calls = &calls[..alike];
         let right = calls.iter().filter_map(|call| call.right()).max();
-        let run = pin!(async { self.store(&calls[0]).await?.run_leading(calls).await });
+        let run = pin!(async {
+            loop {
+                let store = self.store(&calls[0]).await?;
+                let outcome = store.run_leading(calls).await;
+                // a script may have written before it failed
+                let is_script = store.kind == Kind::Strong && calls[0].is_evaluation();
+                let error = match outcome.as_deref() {
+                    Err(error) => error,
+                    Ok([Err(error), others @ ..])
+                        if !is_script
+                            && others.iter().all(|it| it.as_ref().err() == Some(error)) =>
+                    {
+                        error
+                    }
+                    Ok(_) => break outcome,
+                };
+                if !Box::pin(self.was_meant_for_successor(store.bucket, error)).await {
+                    break outcome;
+                }
+            }
+        });
         let outcome = self.while_permitted(right, run).await;
         self.record_replies(outcome.iter().flatten());
         outcome.unwrap_or_else(|error| calls.iter().map(|_| Err(error.clone())).collect())
+    }
+
+    /// Returns true if a command has failed without effect in a bucket that has since lost the
+    /// database's name to another.
+    async fn was_meant_for_successor(&self, bucket: BucketId, error: &RedisError) -> bool {
+        if error.is_uncertain() || error.is_transient() {
+            return false;
+        }
+        let (client, name) = (&self.gateway.client, &self.gateway.databases[self.database]);
+        let current = match error.is_strong_required() {
+            true => client.poll_bucket_named(name).await, // no node may have seen the command
+            false => client.bucket_named(name).await,
+        };
+        current.is_ok_and(|(id, _)| id != bucket)
     }
 
     /// Records the size of the largest successful reply, which weights the token's next commands.
@@ -352,9 +386,12 @@ impl<'a> RedisSession<'a> {
     async fn store(&self, call: &CommandCall) -> RedisResult<DatabaseHandle<'_>> {
         let RedisSession { gateway, history, .. } = self;
         let name = &gateway.databases[self.database];
-        let (bucket, definition) =
-            gateway.client.bucket_named(name).await.map_err(RedisError::from_read)?;
+        let mut found = gateway.client.bucket_named(name).await;
         // The bucket may have been altered or replaced since the gateway started.
+        if found.as_ref().is_ok_and(|(_, definition)| check_database(definition).is_err()) {
+            found = Box::pin(gateway.client.poll_bucket_named(name)).await;
+        }
+        let (bucket, definition) = found.map_err(RedisError::from_read)?;
         check_database(&definition).map_err(RedisError::unsupported)?;
         let mut options = Options { bucket: Some(name.clone()), ..call.options.clone() };
         if definition.kind == Kind::Strong {
@@ -393,8 +430,16 @@ impl<'a> RedisSession<'a> {
     }
 
     async fn strong_store(&self, call: &CommandCall) -> RedisResult<DatabaseHandle<'_>> {
-        let store = Some(self.store(call).await?).filter(|store| store.kind == Kind::Strong);
-        store.ok_or_else(|| self.gateway.strong_required_error(call.command.name))
+        loop {
+            let store = self.store(call).await?;
+            if store.kind == Kind::Strong {
+                return Ok(store);
+            }
+            let error = self.gateway.strong_required_error(call.command.name);
+            if !self.was_meant_for_successor(store.bucket, &error).await {
+                return Err(error);
+            }
+        }
     }
 }
 
