@@ -403,7 +403,8 @@ pub fn describe_propagation(client: &Client, propagation: &Propagation) -> Strin
     if !propagation.missing.is_empty() {
         let missing = propagation.missing.join(", ");
         text += &format!(
-            "\n{missing} could not be reached and will receive the change from the other nodes"
+            "\n{missing} could not be reached and will receive the change from the other nodes. A \
+             node that is running but cut off serves its clients as before until then."
         );
     }
     text

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 
 use crate::{
     redis::RedisGatewayProcess,
-    testnet::{ProcessTestnet, until},
+    testnet::{ProcessTestnet, TIMEOUT, until},
 };
 
 /// The requests start before the node has noticed the fault, and the fault outlasts them, so any
@@ -141,5 +141,34 @@ async fn bucket_changes_avoid_an_isolated_node() {
     };
     for created in join_all(clients.iter().enumerate().map(create)).await {
         assert_eq!(created.expect("two nodes are connected").acknowledged, [2, 3]);
+    }
+}
+
+/// Regression test: a command that had connected to the isolated node used its definitions. That
+/// node acknowledged writes to a dropped bucket, and applied a TTL that had been removed. Each
+/// command chooses its first node at random, so the writes are repeated.
+#[test]
+fn new_client_avoids_a_seed_that_has_missed_bucket_changes() {
+    let testnet = ProcessTestnet::up_with_faults(3, 32_280);
+    let create = |name: &str, options: &[&str]| {
+        let create = ["bucket", "create", name, "--kind", "lww", "-r", "1", "-w", "1"];
+        testnet.ok(&[&create[..], options].concat())
+    };
+    create("reborn", &[]);
+    create("altered", &["--ttl", "1h"]);
+    testnet.ok(&["testnet", "fault", "add", "isolate", "n3"]);
+    // This command fails only after n3 has noticed that its peers do not respond.
+    let failed = testnet.run(&["get", "k", "-r", "all", "--via", "n3", "--timeout", "3s"]);
+    assert_ne!(failed.code, 0, "{failed:?}");
+    testnet.ok(&["bucket", "drop", "reborn", "--yes"]);
+    create("reborn", &[]);
+    testnet.ok(&["bucket", "alter", "altered", "--unset", "ttl"]);
+    for bucket in ["reborn", "altered"] {
+        for key in (0..10).map(|number| format!("k{number}")) {
+            testnet.ok(&["put", &key, "v", "--bucket", bucket, "--timeout", TIMEOUT]);
+            let read = ["get", &key, "--bucket", bucket, "-r", "2", "--via", "n1", "-o", "json"];
+            let found = testnet.ok(&[&read[..], &["--timeout", TIMEOUT]].concat());
+            assert!(!found.contains("expires"), "{found}");
+        }
     }
 }

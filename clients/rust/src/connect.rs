@@ -7,6 +7,7 @@ use atoll_ring::{Address, Epoch, Member, NodeId, View};
 use atoll_transport::{
     CertificateState, Identity, Quic, Renewal, Transport, rng::SeededRng, tls::DIAL_TIMEOUT,
 };
+use atoll_wire::ErrorCode;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -29,6 +30,10 @@ use crate::{
     throttle::Throttle,
     wan_bypass::WanBypass,
 };
+
+/// The minimum time for which a new client waits for other members if its first node is isolated.
+/// It delays every command while they are all down.
+const OTHER_MEMBERS_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// A connection to a cluster. Cheap to share behind an `Arc`; all methods take `&self`.
 ///
@@ -139,13 +144,14 @@ impl Client {
         let seeds = SeedUpdater::for_profile(profile);
         let renewal = Renewal::for_client(dialer.quic.clone(), &identity);
         let network = Network::quic(dialer, discovered.view.cluster());
-        let addresses = profile.seeds.clone();
+        let (addresses, isolated) = (profile.seeds.clone(), discovered.isolated);
         let mut client =
             Client::new(network, addresses, seeds, None, Random::default(), discovered);
         client.certificate = renewal.state();
         let routes = client.routes.clone();
         client.tasks.lock().spawn(renewal.run_with(move || routes.replace_links()));
         client.locality.remote_failover = profile.remote_failover;
+        client.avoid_seed(isolated).await;
         if node_identity.is_none() {
             client.wan_bypass = WanBypass::for_profile(profile);
             client.locate(profile.datacenter).await;
@@ -181,12 +187,23 @@ impl Client {
                 discovered.time.record(Instant::now(), Some(wall_ms));
             }
             let seeds = SeedUpdater::without_file(discovered.view.cluster());
+            let isolated = discovered.isolated;
             let mut client =
                 Client::new(network, Vec::new(), seeds, None, Random::seeded(rng), discovered);
             client.locality.remote_failover = remote_failover;
+            client.avoid_seed(isolated).await;
             client.locate(None).await;
             Ok(client)
         })
+    }
+
+    /// If the first node is isolated, connects to other members and fetches their definitions.
+    /// Otherwise that node could acknowledge a write to a bucket that they have dropped.
+    async fn avoid_seed(&self, isolated: Option<NodeId>) {
+        let Some(node) = isolated else { return };
+        self.routes.suspect_after(node, ErrorCode::Isolated);
+        let timeout = OTHER_MEMBERS_TIMEOUT_MIN.max(2 * self.routes.head_start());
+        drop(Box::pin(self.buckets(None, timeout)).await);
     }
 
     pub(crate) fn new(
@@ -195,7 +212,7 @@ impl Client {
         seed_updater: SeedUpdater,
         host: Option<HostNode>,
         random: Random,
-        Discovered { link, view, registry, time, dial_time }: Discovered,
+        Discovered { link, view, registry, time, dial_time, .. }: Discovered,
     ) -> Client {
         let buckets = BucketCache::new(registry, random.value());
         let node_identity = network.dialer().and_then(|dialer| dialer.node_identity);

@@ -15,7 +15,8 @@ use std::{
 use atoll_ring::{Address, ClusterId, Epoch, NodeId, View, ViewUpdate};
 use atoll_transport::{DialError, ExpectedPeer, Quic, drain::DRAINING, tls::DIAL_TIMEOUT};
 use atoll_wire::{
-    BucketId, BucketsQuery, Channel, Envelope, Reply, Request, Role, ViewQuery, bucket::Registry,
+    BucketId, BucketsQuery, Channel, Envelope, ErrorCode, Reply, Request, Role, ViewQuery,
+    bucket::Registry,
 };
 use rand::seq::SliceRandom as _;
 use tokio::{
@@ -68,6 +69,8 @@ pub(crate) struct Discovered {
     pub(crate) time: Arc<ClusterTime>,
     /// The duration of the dial alone.
     pub(crate) dial_time: Duration,
+    /// The node, if it hears from no peer and may therefore have missed changes to the buckets.
+    pub(crate) isolated: Option<NodeId>,
 }
 
 /// A dial in progress.
@@ -190,9 +193,16 @@ impl Discovered {
         // If the node cannot provide the definitions now, they are fetched when a name fails to
         // resolve.
         let time = Arc::<ClusterTime>::default();
-        let registry = fetch_buckets(&link, role, view.bucket_n(), &time).await;
-        let registry = registry.unwrap_or_else(|| Registry::new(view.bucket_n()));
-        Ok(Discovered { link, view, registry, time, dial_time })
+        let fetch = |may_release| {
+            let envelope = Envelope { may_release, ..bootstrap_envelope(role) };
+            fetch_buckets(&link, envelope, view.bucket_n(), &time)
+        };
+        let (registry, isolated) = match fetch(true).await {
+            Err(Some(ErrorCode::Isolated)) => (fetch(false).await, Some(link.node())),
+            fetched => (fetched, None),
+        };
+        let registry = registry.unwrap_or_else(|_| Registry::new(view.bucket_n()));
+        Ok(Discovered { link, view, registry, time, dial_time, isolated })
     }
 }
 
@@ -259,22 +269,24 @@ pub(crate) async fn probe(link: &NodeLink, role: Role) -> bool {
     matches!(reply, Ok(Ok(_)))
 }
 
+/// Fetches the bucket definitions. The error is the code of the node's refusal, if there is one.
 async fn fetch_buckets(
     link: &NodeLink,
-    role: Role,
+    envelope: Envelope,
     replicas: u8,
     time: &ClusterTime,
-) -> Option<Registry> {
+) -> Result<Registry, Option<ErrorCode>> {
     let request = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
-    let (envelope, sent_at) = (bootstrap_envelope(role), Instant::now());
+    let sent_at = Instant::now();
     let call = link.call(Channel::Control, &envelope, &request);
     let limit = Duration::from_millis(u64::from(VIEW_TIMEOUT_MS));
     match tokio::time::timeout(limit, call).await {
         Ok(Ok((_, Reply::Buckets(reply)))) => {
             time.record(sent_at, reply.time_ms);
-            Registry::decode_for_client(&reply.registry, replicas).ok()
+            Registry::decode_for_client(&reply.registry, replicas).map_err(|_| None)
         }
-        Ok(Ok(_) | Err(_)) | Err(_) => None,
+        Ok(Ok((_, Reply::Failed(failure)))) => Err(Some(failure.code)),
+        Ok(Ok(_) | Err(_)) | Err(_) => Err(None),
     }
 }
 

@@ -186,6 +186,13 @@ impl FailureDetector {
         peers.get(&node).is_some_and(|peer| peer.state == Liveness::Up)
     }
 
+    /// Returns true if this node has peers and none of them is up and responsive.
+    pub(crate) fn misses_all_peers(&self) -> bool {
+        let peers = self.peers.read();
+        let is_missed = |peer: &PeerLiveness| peer.state != Liveness::Up || peer.is_unresponsive;
+        !peers.is_empty() && peers.values().all(is_missed)
+    }
+
     /// Records that a response from the node is overdue.
     pub(crate) fn mark_unresponsive(&self, node: NodeId) {
         let mut peers = self.peers.write();

@@ -104,7 +104,8 @@ impl Cluster {
         if may_release && self.is_isolated().await { Err(self.isolation_failure()) } else { Ok(()) }
     }
 
-    fn isolation_failure(&self) -> Failure {
+    /// Returns the failure that releases a request.
+    pub(crate) fn isolation_failure(&self) -> Failure {
         let detail = format!("no other node responds to {}; use another node", self.id);
         Failure::refused(ErrorCode::Isolated, detail)
     }

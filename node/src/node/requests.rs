@@ -368,6 +368,14 @@ impl Node {
                 HandlerReply::defer(membership::propose(self.membership.clone(), caller, args))
             }
             Request::Raft(raft) => self.handle_raft_message(&caller, raft),
+            // A client that is connecting has no view yet, and would rely on this node alone.
+            Request::Buckets(_)
+                if ctx.may_release
+                    && envelope.epoch == Epoch(0)
+                    && self.cluster.failure_detector.misses_all_peers() =>
+            {
+                return Err(self.cluster.isolation_failure());
+            }
             Request::Buckets(query) => {
                 buckets::handlers::list(&self.replica, &query, &caller).into()
             }
