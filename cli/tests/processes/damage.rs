@@ -80,7 +80,7 @@ fn corrupt_records_and_truncated_wal_are_repaired_from_replicas() {
 }
 
 /// Regression test: the work to find the next range to repair was cubic in the number of
-/// partitions, and kept the node from responding.
+/// partitions, and later quadratic. It kept the node from responding and delayed its recovery.
 #[test]
 #[ignore = "slow"]
 fn node_that_has_lost_both_manifests_is_repaired_from_replicas() {

@@ -57,6 +57,10 @@ use crate::{
 /// Interval at which the store is polled for corruption found by its background work.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 
+/// The number of ranges awaiting the local step up to which each of them starts a remote pass at
+/// once. With more, the passes are [`POLL_PERIOD`] apart.
+const EAGER_RANGES_MAX: usize = 64;
+
 /// Records verified without yielding. Few, because each may be large.
 const VERIFY_BATCH_ROWS: usize = 16;
 
@@ -179,8 +183,7 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
         retries.retain(|id, _| ids.contains(id));
         found_at =
             origins.iter().map(|origin| (*origin, *found_at.get(origin).unwrap_or(&now))).collect();
-        // The local step wakes this loop after each range, so a range that is only waiting must not
-        // cost a scan of all ranges.
+        // A range that is only waiting must not cost a scan of all ranges.
         let local = guard.ranges(|range| range.loss.is_local());
         let unverified: BTreeSet<Partition> =
             local.iter().filter_map(|range| partition_of(&replica, &range.rows)).collect();
@@ -221,6 +224,10 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
             () = changed => {}
             () = peer_up => retries.values_mut().for_each(|retry| retry.hasten(now + RETRY_DELAY)),
             () = sleep_until(next) => {}
+        }
+        // Each pass lists all ranges, so one pass per local step would be quadratic.
+        if local.len() > EAGER_RANGES_MAX {
+            tokio::time::sleep(POLL_PERIOD).await;
         }
     }
 }
