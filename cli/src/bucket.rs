@@ -50,6 +50,8 @@ Examples:
   atoll bucket create chat --kind lww --sorted --feed          rows with sort keys
   atoll bucket create scores --kind lww --sorted --index value
                                                                rows that are also ordered by value
+  atoll bucket create users --kind lww --add-index email=/email
+                                                               JSON documents, for `atoll find`
   atoll put cart:7 'two apples' --bucket carts
 
 The kind and --sorted are fixed; other properties can be altered.
@@ -75,7 +77,7 @@ refers to the one with the smaller ID; use NAME@ID for the other.")]
         #[arg(long)]
         all: bool,
     },
-    /// Change the N, datacenters, request defaults, limits, change feed or value index of a bucket
+    /// Change the N, datacenters, request defaults, limits, change feed or indexes of a bucket
     #[command(after_help = "\
 Examples:
   atoll bucket alter carts -w all --timeout 2s
@@ -84,6 +86,10 @@ Examples:
   atoll bucket alter pages --feed --wait                  add a change feed to the existing rows
   atoll bucket alter scores --index value --wait          add or replace the value index
   atoll bucket alter scores --unset feed --unset index    remove them
+  atoll bucket alter orders --add-index recent=/status,/created --wait
+                                                          index two fields of JSON values
+  atoll bucket alter orders --add-index total=/total:number --drop-index recent
+  atoll bucket alter users --add-index city=address/city  index JSON in the map field `address`
   atoll bucket alter default carts --n 3 --wait           keep three copies of each key
   atoll bucket alter accounts --datacenters eu            store the bucket only in eu
 
@@ -126,6 +132,9 @@ pub struct BucketCreateArgs {
     #[arg(long, value_name = "value|FIELD")]
     index: Option<String>,
 
+    #[command(flatten)]
+    indexes: IndexFlags,
+
     /// Replication factor per datacenter [default: the cluster's number of replicas]
     #[arg(short, long)]
     n: Option<u8>,
@@ -162,6 +171,13 @@ pub struct BucketAlterArgs {
     #[arg(long, value_name = "value|FIELD")]
     index: Option<String>,
 
+    #[command(flatten)]
+    indexes: IndexFlags,
+
+    /// Drop a secondary index; may be repeated
+    #[arg(long, value_name = "NAME")]
+    drop_index: Vec<String>,
+
     /// Add a change feed, which begins with the existing rows
     #[arg(long)]
     feed: bool,
@@ -180,6 +196,31 @@ pub struct BucketAlterArgs {
 
     #[command(flatten)]
     properties: PropertyFlags,
+}
+
+/// The secondary indexes that a command adds.
+#[derive(Args)]
+struct IndexFlags {
+    /// Add or replace a secondary index for `atoll find`; may be repeated. PARTS is up to three JSON
+    /// pointers, separated by commas, or nothing for the whole value. A part is a string unless it
+    /// ends in :number or :boolean. In a map, the name of the field comes first
+    #[arg(long, value_name = "NAME=PARTS")]
+    add_index: Vec<String>,
+}
+
+impl IndexFlags {
+    /// Returns the definitions by name, and `None` for each of the `dropped` names.
+    fn changes(&self, dropped: &[String]) -> CliResult<BTreeMap<String, Option<String>>> {
+        let added = self.add_index.iter().map(|text| text.split_once('=').unwrap_or((text, "")));
+        let added = added.map(|(name, parts)| (name, Some(parts.to_owned())));
+        let mut changes = BTreeMap::new();
+        for (name, parts) in added.chain(dropped.iter().map(|name| (name.as_str(), None))) {
+            if changes.insert(name.to_owned(), parts).is_some() {
+                return Err(CliError::unchanged(format!("the index `{name}` is named twice")));
+            }
+        }
+        Ok(changes)
+    }
 }
 
 /// The bucket properties: limits, and defaults for requests that do not override them.
@@ -292,13 +333,15 @@ pub async fn run(command: BucketCommand, cx: &Context) -> CliResult<Report> {
 
 async fn create(client: &Client, args: BucketCreateArgs) -> CliResult<Report> {
     let properties = args.properties.properties();
+    let indexes = args.indexes.changes(&[])?.into_iter();
+    let indexes = indexes.map(|(name, parts)| (name, parts.unwrap_or_default())).collect();
     let BucketCreateArgs { name, kind, n, datacenters, .. } = args;
     let spec = BucketSpec {
         name: name.clone(),
         kind,
         n,
         datacenters,
-        layout: Layout { sorted: args.sorted, index: args.index, feed: args.feed },
+        layout: Layout { sorted: args.sorted, index: args.index, feed: args.feed, indexes },
         properties,
     };
     let reply = client.create_bucket(spec, &Options::default()).await.map_err(read_error)?;
@@ -307,9 +350,10 @@ async fn create(client: &Client, args: BucketCreateArgs) -> CliResult<Report> {
 }
 
 impl BucketAlterArgs {
-    fn update(&self) -> PropertyUpdate {
+    fn update(&self) -> CliResult<PropertyUpdate> {
         let (set, unset) = (self.properties.properties(), self.unset.clone());
-        PropertyUpdate { unset, feed: self.feed, index: self.index.clone(), set }
+        let indexes = self.indexes.changes(&self.drop_index)?;
+        Ok(PropertyUpdate { unset, feed: self.feed, index: self.index.clone(), indexes, set })
     }
 
     /// Validates the arguments without contacting the cluster.
@@ -321,7 +365,7 @@ impl BucketAlterArgs {
             let hint = format!("create a new bucket and copy the data from `{}`", self.name);
             return Err(CliError::refused(message).hint(hint));
         }
-        let update = self.update();
+        let update = self.update()?;
         let named = PropertyUpdate { unset: Vec::new(), ..update.clone() };
         let effect =
             |it| (Layout::default().with_update(it), Properties::default().with_update(it));
@@ -345,7 +389,7 @@ impl BucketAlterArgs {
 async fn alter(client: &Arc<Client>, args: &BucketAlterArgs) -> CliResult<Report> {
     let (id, entry) = resolve_bucket(client, &args.name).await?;
     let reply =
-        client.alter_bucket(id, args.update(), &Options::default()).await.map_err(read_error)?;
+        client.alter_bucket(id, args.update()?, &Options::default()).await.map_err(read_error)?;
     let action = if reply.changed { "altered" } else { "unchanged" };
     let wait = async {
         let view = client.refresh(REQUEST_TIMEOUT).await;
@@ -430,7 +474,9 @@ fn format_kind(bucket: &BucketDocument) -> String {
     let sorted = if bucket.sorted && bucket.kind != Kind::Set.as_str() { ", sorted" } else { "" };
     let index = bucket.index.as_ref().map(|index| format!(", index {index}"));
     let feed = if bucket.feed { ", feed" } else { "" };
-    format!("{}{sorted}{}{feed}", bucket.kind, index.unwrap_or_default())
+    let names = output::strings(bucket.indexes.keys()).join(" ");
+    let indexes = if names.is_empty() { names } else { format!(", indexes {names}") };
+    format!("{}{sorted}{}{feed}{indexes}", bucket.kind, index.unwrap_or_default())
 }
 
 async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Report> {
@@ -559,6 +605,7 @@ applied on  {} of {} nodes",
         text += &format!("\n            {node}: {description}");
     }
     text.extend(bucket.altering.iter().map(|altering| format!("\nstate       {altering}")));
+    text.extend(bucket.indexes.iter().map(|(name, parts)| format!("\nindex       {name}={parts}")));
     for build in &bucket.builds {
         text += &format!("\nbuild       {}", builds::describe(build));
     }

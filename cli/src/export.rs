@@ -120,6 +120,7 @@ pub async fn run(args: ExportArgs, cx: &Context) -> CliResult<Report> {
         kind: definition.kind,
         sorted: definition.layout.sorted,
         index: definition.layout.index.clone(),
+        indexes: definition.layout.indexes.clone(),
         feed: definition.layout.feed,
         datacenters: crate::output::strings(definition.pin(&bulk.client().view()).names()),
         taken_ms: bulk.client().time().now_ms(),

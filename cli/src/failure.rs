@@ -281,6 +281,8 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         | E::KeyLength
         | E::ValueTooLarge
         | E::UnknownBucket
+        | E::UnknownIndex
+        | E::UpgradeRequired
         | E::RingRejected
         | E::BadOperation
         | E::OperationIdReused
@@ -456,6 +458,8 @@ mod tests {
             (E::BadDatacenter, 2, no_hint),
             (E::BadStaleness, 2, no_hint),
             (E::BadRange, 2, with_hint),
+            (E::UnknownIndex, 2, no_hint),
+            (E::UpgradeRequired, 2, no_hint),
             (E::WriteQuorumNotMet, 6, with_hint),
             (E::ReadQuorumNotMet, 6, with_hint),
             (E::NoOwnerReachable, 6, with_hint),

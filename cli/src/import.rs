@@ -192,8 +192,8 @@ impl ImportArgs {
     ) -> CliResult<Arc<BulkClient>> {
         let (name, kind) = (self.bucket.as_deref().unwrap_or(&header.bucket), header.kind);
         let pinned = header.datacenters.join(",");
-        let layout =
-            Layout { sorted: header.sorted, index: header.index.clone(), feed: header.feed };
+        let ExportHeader { sorted, index, feed, mut indexes, .. } = header.clone();
+        let layout = Layout { sorted, index, feed, indexes: indexes.clone() };
         match client.bucket_named(name).await {
             Ok((id, _)) if id.is_sorted() != header.sorted => {
                 let message = match header.sorted {
@@ -228,6 +228,14 @@ impl ImportArgs {
                     output::warn(format!(
                         "the exported bucket was pinned to {pinned}, but `{name}` may be stored \
                          in other datacenters"
+                    ));
+                }
+                indexes.retain(|index, _| !definition.layout.indexes.contains_key(index));
+                if !indexes.is_empty() {
+                    let flags = Layout { indexes, ..Layout::default() };
+                    output::warn(format!(
+                        "`{name}` lacks secondary indexes of the exported bucket; add them with \
+                         `atoll bucket alter {name}{flags}`"
                     ));
                 }
                 // An unchanged key counts as imported, so the read must make its value durable.

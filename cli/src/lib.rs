@@ -34,6 +34,7 @@ mod explain;
 mod export;
 pub mod failure;
 mod feed;
+mod find;
 mod get;
 mod import;
 pub mod interrupt;
@@ -126,6 +127,8 @@ pub enum AtollCommand {
     Del(del::DelArgs),
     /// Read or count the rows of a key in order
     Range(range::RangeArgs),
+    /// Find records by value with a secondary index
+    Find(find::FindArgs),
     /// Change several rows of one key (not atomically)
     Batch(batch::BatchArgs),
     /// Read several keys (not atomically)
@@ -248,6 +251,7 @@ async fn dispatch(command: AtollCommand, cx: &Context) -> CliResult<Report> {
         AtollCommand::Get(args) => get::run(args, cx).boxed_local(),
         AtollCommand::Del(args) => del::run(args, cx).boxed_local(),
         AtollCommand::Range(args) => range::run(args, cx).boxed_local(),
+        AtollCommand::Find(args) => find::run(args, cx).boxed_local(),
         AtollCommand::Batch(args) => batch::run(args, cx).boxed_local(),
         AtollCommand::Mget(args) => many::mget(args, cx).boxed_local(),
         AtollCommand::Mput(args) => many::mput(args, cx).boxed_local(),

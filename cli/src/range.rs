@@ -100,11 +100,15 @@ impl BoundFlags {
         self.from.is_some() || self.to.is_some() || self.prefix.is_some()
     }
 
+    /// Returns `from`, `to` and `prefix`.
+    pub fn arguments(&self) -> [Option<Bytes>; 3] {
+        [&self.from, &self.to, &self.prefix].map(|name| name.as_ref().map(ByteName::bytes))
+    }
+
     /// Returns the selected range.
     pub fn range(&self) -> CliResult<Range> {
-        let bytes = |name: &Option<ByteName>| name.as_ref().map(ByteName::bytes);
-        Range::from_arguments(bytes(&self.from), bytes(&self.to), bytes(&self.prefix))
-            .map_err(read_error)
+        let [from, to, prefix] = self.arguments();
+        Range::from_arguments(from, to, prefix).map_err(read_error)
     }
 }
 

@@ -57,6 +57,17 @@ pub fn notes_for_page(receipt: &Receipt, output_options: &OutputOptions) -> Vec<
     notes_with(guarantee.into(), &reason, receipt, output_options)
 }
 
+/// Returns the lines that follow a page of a query. Its receipt lists the scanned members.
+pub fn notes_for_query(receipt: &Receipt, output_options: &OutputOptions) -> Vec<String> {
+    let guarantee = match receipt.guarantee() {
+        Guarantee::Eventual => "eventual: can miss recent writes (see --strict and -r)".into(),
+        _ => describe_guarantee(RequestClass::Read, receipt),
+    };
+    let (needed, n) = (receipt.needed, receipt.n);
+    let reason = format!("{needed} of {n} owners of every partition had to respond");
+    notes_with(guarantee, &reason, receipt, output_options)
+}
+
 fn notes_with(
     guarantee: String,
     why: &str,

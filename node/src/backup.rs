@@ -261,7 +261,8 @@ impl Backups {
         };
         let files: Vec<BackupFile> = snapshot.files.iter().map(describe).collect();
         let data = postcard::to_stdvec(&files).expect("plain data").into();
-        Ok(BackupPage { status, data, ..BackupPage::default() })
+        let min_protocol = self.replica.buckets.min_protocol();
+        Ok(BackupPage { status, data, min_protocol, ..BackupPage::default() })
     }
 
     async fn check(

@@ -37,6 +37,7 @@ use crate::{
 pub(crate) mod explain;
 pub(crate) mod fallbacks;
 pub(crate) mod feed;
+pub(crate) mod find;
 mod forward;
 pub(crate) mod get;
 pub(crate) mod hop_latencies;
@@ -44,6 +45,7 @@ mod in_flight;
 pub(crate) mod list;
 mod local_write;
 pub(crate) mod many;
+mod paging;
 pub(crate) mod proof;
 pub(crate) mod range;
 mod read_before_write;

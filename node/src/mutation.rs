@@ -31,6 +31,18 @@ pub enum Mutation {
     RecoverOldBucketsOnly,
     /// Rows stay in a datacenter that their bucket has left.
     KeepUnpinnedRows,
+    /// A query shows a record that an index lists, without checking its value.
+    TrustIndex,
+    /// A query shows a record that matches, even at another position than that of its value.
+    PlaceNotRechecked,
+    /// A query uses the entries beyond the nearest end of a member's response.
+    NoFrontier,
+    /// During a move, a query counts the old and the new owners together.
+    AnyTwoInMove,
+    /// The value in an intent has no entry in a secondary index.
+    IntentNotIndexed,
+    /// A member counts in a query although its records or entries are corrupt.
+    IndexSkipsDamage,
     /// A feed cursor is a time of writing, kept one second behind the present.
     FeedConfidenceWindow,
     /// A feed cursor is the highest dot of each coordinator.
@@ -383,7 +395,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 183] = [
+    pub const ALL: [Mutation; 189] = [
         Mutation::SwitchAtOnce,
         Mutation::NoCopyOnShrink,
         Mutation::OneSource,
@@ -394,6 +406,12 @@ impl Mutation {
         Mutation::KeepTreesAfterAlter,
         Mutation::RecoverOldBucketsOnly,
         Mutation::KeepUnpinnedRows,
+        Mutation::TrustIndex,
+        Mutation::PlaceNotRechecked,
+        Mutation::NoFrontier,
+        Mutation::AnyTwoInMove,
+        Mutation::IntentNotIndexed,
+        Mutation::IndexSkipsDamage,
         Mutation::FeedConfidenceWindow,
         Mutation::FeedHighestDot,
         Mutation::FeedOneOwner,

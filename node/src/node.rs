@@ -569,6 +569,7 @@ impl Node {
             incarnation: self.replica.lifecycle.incarnation(),
             epoch: self.epoch().0,
             version: env!("CARGO_PKG_VERSION").into(),
+            protocol: atoll_wire::PROTOCOL,
             uptime_ms: u64::try_from((self.clock.now() - self.started).as_millis()).unwrap_or(0),
             wall_ms: self.cluster.time.local_ms(),
             clock_ahead_ms: self.cluster.time.ahead_ms(),

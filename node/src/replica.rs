@@ -35,6 +35,7 @@ pub(crate) mod relay;
 mod replicate_handler;
 pub(crate) mod reservations;
 pub(crate) mod route;
+pub(crate) mod secondary_index;
 pub(crate) mod strong;
 pub(crate) mod transfer;
 pub(crate) mod trees;

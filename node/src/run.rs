@@ -194,6 +194,7 @@ async fn serve(
     monitor.set_starting("opening the data directory and replaying the write-ahead log");
     let directory =
         DataDirectory::open_to_serve(&config.data, start.cluster, config.node, start.is_first)?;
+    let directory = Arc::new(directory);
     dry_run::check_recoverable(&directory, start.view.as_ref())?;
     let engine = EngineStore::open_for(config.node, &directory.store())
         .map_err(|source| NodeRunError::Engine { store: directory.store(), source })?;
@@ -214,8 +215,9 @@ async fn serve(
         .clone()
         .map(|injectors| load_fault_file(directory.faults(), injectors))
         .transpose()?;
-    let (disk, writer) = CommitQueue::on_thread(store.clone(), Some(directory.mark()?))
+    let (mut disk, writer) = CommitQueue::on_thread(store.clone(), Some(directory.mark()?))
         .map_err(|error| storage_failed(store.clone(), error))?;
+    disk.directory = Some(directory.clone());
     let view = match stored_view(disk.guard())? {
         Some(view) => {
             check_removed(&view, config.node)?;

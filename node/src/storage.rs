@@ -67,11 +67,13 @@ pub enum Keyspace {
     ValueIndex,
     /// The index of the change feeds; see [`feed_rows`].
     Feed,
+    /// The entries of the secondary indexes, ordered by bucket, index and value.
+    SecondaryIndex,
 }
 
 impl Keyspace {
     /// All keyspaces.
-    pub const ALL: [Keyspace; 10] = [
+    pub const ALL: [Keyspace; 11] = [
         Keyspace::Data,
         Keyspace::Hints,
         Keyspace::Meta,
@@ -82,6 +84,7 @@ impl Keyspace {
         Keyspace::Trees,
         Keyspace::ValueIndex,
         Keyspace::Feed,
+        Keyspace::SecondaryIndex,
     ];
 }
 

@@ -11,7 +11,7 @@ x-environment: &environment
   ATOLL_GATEWAY_PLAINTEXT: "true"
 
 x-node: &node
-  image: ${IMAGE:-atoll:0.1.0}
+  image: ${IMAGE:-atoll:0.2.0}
   # The owner of ./node, which holds private keys. Group 0 may write to the data volume.
   user: ${OWNER:?set OWNER to the output of id -u}:0
   environment: *environment

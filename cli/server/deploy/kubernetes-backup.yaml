@@ -24,7 +24,7 @@ spec:
             seccompProfile: { type: RuntimeDefault }
           containers:
             - name: backup
-              image: atoll:0.1.0
+              image: atoll:0.2.0
               command: [atoll, cluster, backup, $(BACKUP_LOCATION), --keep, "14", --verify]
               env:
                 - name: ATOLL_CLUSTER

@@ -14,7 +14,7 @@ spec:
     seccompProfile: { type: RuntimeDefault }
   containers:
     - name: atoll
-      image: atoll:0.1.0
+      image: atoll:0.2.0
       # The image has no `sleep`. This gateway keeps the pod running, and serves the console to
       # `kubectl port-forward atoll-operator 7480`.
       command: [atoll, serve, --http, "127.0.0.1:7480"]

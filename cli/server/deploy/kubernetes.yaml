@@ -80,7 +80,7 @@ spec:
                 matchLabels: { app.kubernetes.io/name: atoll }
       containers:
         - name: atolld
-          image: atoll:0.1.0
+          image: atoll:0.2.0
           env:
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }

@@ -141,6 +141,8 @@ fn malicious_requests(node: u16) -> Vec<Request> {
         }),
         Request::Range(Default::default()),
         Request::RangeScan(Default::default()),
+        Request::Find(Default::default()),
+        Request::IndexScan(Default::default()),
         Request::Feed(Default::default()),
         Request::FeedScan(Default::default()),
         Request::FeedNotify(Default::default()),

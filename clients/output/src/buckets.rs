@@ -5,11 +5,11 @@ use std::{collections::BTreeMap, time::Duration};
 use atoll_client::{
     BucketChangeReply, BucketId, NodeId, View,
     bucket::{
-        BucketProperty, Definition, IndexBuild, PinnedDatacenters, Properties, Registry,
-        RegistryEntry,
+        BucketProperty, BuildState, Definition, IndexBuild, IndexKind, PinnedDatacenters,
+        Properties, Registry, RegistryEntry, SecondaryIndex,
     },
 };
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 use crate::object;
 
@@ -34,6 +34,9 @@ pub struct BucketDocument {
     /// The value index: `value` or the name of a map field. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub index: Option<String>,
+    /// The definitions of the secondary indexes, by name. Omitted if there are none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub indexes: BTreeMap<String, String>,
     /// The replication factor per datacenter.
     pub n: u8,
     /// The datacenters to which the bucket is pinned. Omitted if it is stored in all of them.
@@ -58,27 +61,49 @@ pub struct BucketDocument {
     pub version: u64,
     /// The bucket's request defaults and limits, in command-line syntax.
     pub properties: BTreeMap<&'static str, String>,
-    /// The unfinished builds of the feed and the value index, each with `node`, `index`, `state`,
-    /// `percent` and `rows`. Omitted if there are none.
-    #[serde(skip_serializing_if = "Vec::is_empty", serialize_with = "serialize_builds")]
-    pub builds: Vec<(NodeId, IndexBuild)>,
+    /// The unfinished builds of the feed and the indexes. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub builds: Vec<BuildDocument>,
 }
 
 impl BucketDocument {
     /// Selects the bucket's builds from the result of [`atoll_client::Client::index_builds`].
     pub fn set_builds(&mut self, all: &[(NodeId, IndexBuild)]) {
+        let indexes =
+            self.indexes.iter().map(|(name, definition)| SecondaryIndex { name, definition });
+        let name_of = |kind| indexes.clone().find(|it| IndexKind::Secondary(it.hash()) == kind);
+        let document = |&(node, IndexBuild { index, state, percent, rows, .. }): &(NodeId, _)| {
+            let name = name_of(index).map(|it| it.name.to_owned());
+            BuildDocument {
+                node: node.to_string(),
+                index: index.as_str(),
+                name,
+                state,
+                percent,
+                rows,
+            }
+        };
         self.builds =
-            all.iter().filter(|(_, it)| it.bucket.to_string() == self.id).copied().collect();
+            all.iter().filter(|(_, it)| it.bucket.to_string() == self.id).map(document).collect();
     }
 }
 
-fn serialize_builds<S: Serializer>(
-    all: &[(NodeId, IndexBuild)],
-    out: S,
-) -> Result<S::Ok, S::Error> {
-    out.collect_seq(all.iter().map(|&(node, IndexBuild { index, state, percent, rows, .. })| {
-        object! { node: node.to_string(), index, state, percent, rows }
-    }))
+/// An unfinished [build](IndexBuild) on one node.
+#[derive(Serialize)]
+pub struct BuildDocument {
+    /// The node.
+    pub node: String,
+    /// `feed`, `index` for the value index, or `secondary`.
+    pub index: &'static str,
+    /// The name of a secondary index. Omitted if it has been dropped or replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub name: Option<String>,
+    /// The node's activity.
+    pub state: BuildState,
+    /// The share of the partitions that the node has finished, from 0 to 99.
+    pub percent: u8,
+    /// The number of records that the node has indexed so far.
+    pub rows: u64,
 }
 
 /// The progress of a change of a bucket's N or datacenters.
@@ -139,6 +164,7 @@ pub fn document(
         kind: atoll_client::public_kind(&entry.definition).to_string(),
         sorted: entry.definition.layout.sorted,
         index: entry.definition.layout.index.clone(),
+        indexes: entry.definition.layout.indexes.clone(),
         n: transition.to.n,
         datacenters: names(entry.definition.pin(view)),
         altering,

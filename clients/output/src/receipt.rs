@@ -7,12 +7,18 @@ use crate::object;
 
 /// Builds the JSON for the receipt of a write.
 pub fn for_write(receipt: &Receipt) -> impl Serialize + use<> {
-    document(receipt, Some(receipt.durable_needed))
+    document(receipt, Some(receipt.durable_needed), true)
 }
 
 /// Builds the JSON for the receipt of a read.
 pub fn for_read(receipt: &Receipt) -> impl Serialize + use<> {
-    document(receipt, None)
+    document(receipt, None, true)
+}
+
+/// Builds the JSON for the receipt of a query, whose replicas are the scanned members. It omits the
+/// clauses, because each partition has its own.
+pub fn for_query(receipt: &Receipt) -> impl Serialize + use<> {
+    document(receipt, None, false)
 }
 
 /// Builds the JSON for the receipt of a listing, which omits the nodes of the single partitions.
@@ -38,7 +44,11 @@ fn staleness(receipt: &Receipt) -> Option<impl Serialize + use<>> {
     })
 }
 
-fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + use<> {
+fn document(
+    receipt: &Receipt,
+    durable_needed: Option<u8>,
+    has_clauses: bool,
+) -> impl Serialize + use<> {
     let name = |node: &u32| NodeId(*node).to_string();
     let names = |nodes: &[u32]| nodes.iter().map(name).collect::<Vec<_>>();
     let replicas = receipt.replicas.iter().map(|replica| {
@@ -50,7 +60,7 @@ fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + u
             ?ms: is_response(replica.outcome).then(|| f64::from(replica.micros) / 1000.0),
         }
     });
-    let datacenters = datacenters(receipt, durable_needed.is_some());
+    let datacenters = datacenters(receipt, durable_needed.is_some(), has_clauses);
     object! {
         epoch: receipt.epoch.0,
         coordinator: name(&receipt.coordinator),
@@ -74,7 +84,11 @@ fn document(receipt: &Receipt, durable_needed: Option<u8>) -> impl Serialize + u
 }
 
 /// Builds the fields that a receipt has only in a cluster with several datacenters.
-fn datacenters(receipt: &Receipt, is_write: bool) -> Option<impl Serialize + use<>> {
+fn datacenters(
+    receipt: &Receipt,
+    is_write: bool,
+    has_clauses: bool,
+) -> Option<impl Serialize + use<>> {
     let datacenters = receipt.datacenters.as_deref()?;
     let level = |placed: PlacedLevel| {
         object! { level: placed.level.to_string(), ?datacenter: placed.datacenter }
@@ -93,7 +107,7 @@ fn datacenters(receipt: &Receipt, is_write: bool) -> Option<impl Serialize + use
     Some(object! {
         ..own,
         ?coordinator_datacenter: receipt.datacenter_of(receipt.coordinator),
-        clauses: clauses.collect::<Vec<_>>(),
+        ?clauses: has_clauses.then(|| clauses.collect::<Vec<_>>()),
         ?overlaps: (receipt.consensus.is_none() && !receipt.downgraded).then(overlaps),
         ?may_be_lost_with: is_write.then(|| datacenters.may_be_lost_with()),
     })

@@ -1,6 +1,6 @@
-//! Documents for requests on several rows of one key.
+//! Documents for requests on several rows of one key, and for queries of secondary indexes.
 
-use atoll_client::{BatchReply, Kind, RangePage, ReadValue, RowValue};
+use atoll_client::{BatchReply, FindPage, FoundRow, Kind, RangePage, ReadValue, RowValue};
 use bytes::Bytes;
 use data_encoding::BASE64;
 use serde::Serialize;
@@ -14,7 +14,7 @@ pub fn page(key: &ByteName, kind: Kind, page: &RangePage, is_compact: bool) -> i
         schema: "atoll.range/v1",
         key,
         kind: kind.as_str(),
-        rows: page.rows.iter().map(|it| row(it, is_compact)).collect::<Vec<_>>(),
+        rows: page.rows.iter().map(|it| row(it, true, is_compact)).collect::<Vec<_>>(),
         // null on the last page
         next: page.next.as_ref().map(page_text),
         scanned: page.scanned,
@@ -22,7 +22,26 @@ pub fn page(key: &ByteName, kind: Kind, page: &RangePage, is_compact: bool) -> i
     }
 }
 
-fn row(row: &RowValue, is_compact: bool) -> impl Serialize {
+/// Builds the `atoll.find/v1` document for one page of a query. Its rows are those of [`page`],
+/// with their keys.
+pub fn found(index: &str, page: &FindPage, is_compact: bool) -> impl Serialize {
+    let rows = page.rows.iter().map(|FoundRow { key, row: found }| {
+        let fields = row(found, page.is_sorted, is_compact);
+        object! { key: ByteName::from(key), key_base64: BASE64.encode(key), ..fields }
+    });
+    object! {
+        schema: "atoll.find/v1",
+        index,
+        kind: page.kind.as_str(),
+        rows: rows.collect::<Vec<_>>(),
+        // null on the last page
+        next: page.next.as_ref().map(page_text),
+        scanned: page.scanned,
+        receipt: receipt::for_query(&page.receipt),
+    }
+}
+
+fn row(row: &RowValue, is_sorted: bool, is_compact: bool) -> impl Serialize {
     // These kinds are serialized directly, because a tree of JSON values costs more than the read.
     let siblings = match &row.value {
         Some(ReadValue::Register(siblings)) => Some(&siblings[..]),
@@ -34,8 +53,8 @@ fn row(row: &RowValue, is_compact: bool) -> impl Serialize {
     let full = row.value.as_ref().filter(|_| single.is_none());
     let other_kind = full.filter(|_| siblings.is_none()).map(reading::document);
     object! {
-        sort: ByteName::from(&row.sort_key),
-        sort_base64: BASE64.encode(&row.sort_key),
+        ?sort: is_sorted.then(|| ByteName::from(&row.sort_key)),
+        ?sort_base64: is_sorted.then(|| BASE64.encode(&row.sort_key)),
         ?text: text,
         ?base64: single.filter(|_| text.is_none()).map(|bytes| BASE64.encode(bytes)),
         ?kind: full.map(|value| value.kind().as_str()),

@@ -5,14 +5,14 @@
 //! minute. A node that is cut off misses changes, so the client asks a majority of the members
 //! before it reports that a bucket does not exist.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use atoll_ring::{MemberState, NodeId, Quorum, View};
 use atoll_wire::{
-    AccessChange, AccessControl, BucketChange, BucketChangeReply, BucketId, BucketsQuery,
-    RegistryChange, Reply, Request,
+    AccessChange, AccessControl, BucketChange, BucketChangeReply, BucketId, BucketsQuery, Feature,
+    NodeStatus, RegistryChange, Reply, Request,
     bucket::{
-        BucketSpec, BuildState, DEFAULT_BUCKET, Definition, IndexBuild, IndexKind, PropertyUpdate,
+        BucketSpec, BuildState, DEFAULT_BUCKET, Definition, IndexBuild, PropertyUpdate,
         REPORTED_BUILDS_MAX, Registry, RegistryEntry,
     },
 };
@@ -157,7 +157,16 @@ impl Client {
         &self,
         options: &Options,
     ) -> Result<ResolvedBucket, RequestError> {
-        self.look_up(options, None).await
+        self.look_up(options, |_, _| true).await
+    }
+
+    /// Like [`Client::refresh_bucket`], for a bucket that should have this secondary index.
+    pub(crate) async fn refresh_for_index(
+        &self,
+        index: &str,
+        options: &Options,
+    ) -> Result<ResolvedBucket, RequestError> {
+        self.look_up(options, |_, bucket| bucket.layout.indexes.contains_key(index)).await
     }
 
     /// Returns the bucket that has taken the name of `rejected`, which a node has reported as
@@ -167,21 +176,23 @@ impl Client {
         rejected: &ResolvedBucket,
         options: &Options,
     ) -> Result<Option<ResolvedBucket>, RequestError> {
-        let current = Box::pin(self.look_up(options, Some(rejected.id))).await?;
+        let current = Box::pin(self.look_up(options, |id, _| id != rejected.id)).await?;
         // The same bytes name another record if only one of the buckets is sorted.
         let is_alike = current.id.is_sorted() == rejected.id.is_sorted();
         Ok((current.id != rejected.id && is_alike).then_some(current))
     }
 
-    /// Fetches definitions until the name in `options` resolves to a bucket other than `rejected`,
-    /// and resolves it.
+    /// Fetches definitions until the name in `options` resolves to a bucket that `is_expected`, and
+    /// resolves it.
     async fn look_up(
         &self,
         options: &Options,
-        rejected: Option<BucketId>,
+        is_expected: impl Fn(BucketId, &Definition) -> bool,
     ) -> Result<ResolvedBucket, RequestError> {
         let name = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
-        let is_found = |it: &Registry| it.resolve(name).is_ok_and(|(id, _)| Some(id) != rejected);
+        let is_found = |it: &Registry| {
+            it.resolve(name).is_ok_and(|(id, entry)| is_expected(id, &entry.definition))
+        };
         let fetched = self.fetch_from_majority(REFRESH_TIMEOUT, is_found).await;
         let (registry, _) = self.buckets.cached();
         match (registry.resolve(name), fetched) {
@@ -256,8 +267,8 @@ impl Client {
         Ok(self.fetch_registry(Some(node), timeout).await?.0)
     }
 
-    /// Returns the change feeds and value indexes that each member has yet to build or remove, in
-    /// the order of the members. The indexes of a bucket that has no entry are complete everywhere.
+    /// Returns the change feeds and the indexes that each member has yet to build or remove, in the
+    /// order of the members. The indexes of a bucket that has no entry are complete everywhere.
     /// A member that does not respond within `timeout` has an entry for every index.
     pub async fn index_builds(&self, timeout: Duration) -> Vec<(NodeId, IndexBuild)> {
         let view = self.view();
@@ -270,7 +281,13 @@ impl Client {
             let (own, builds) =
                 reply.unwrap_or_else(|| (Registry::new(view.bucket_n()), Vec::new()));
             for (bucket, entry) in newest.user_entries().filter(|(_, entry)| !entry.dropped) {
-                for index in IndexKind::ALL {
+                // A dropped index is known only from the member's definition or builds.
+                let mut kinds = BTreeSet::from_iter(entry.definition.layout.index_kinds());
+                kinds.extend(
+                    own.entry(bucket).into_iter().flat_map(|it| it.definition.layout.index_kinds()),
+                );
+                kinds.extend(builds.iter().filter(|it| it.bucket == bucket).map(|it| it.index));
+                for index in kinds {
                     let hash =
                         |entry: &Arc<RegistryEntry>| entry.definition.layout.index_hash(index);
                     let is_unknown = own.entry(bucket).and_then(hash) != hash(entry)
@@ -363,17 +380,26 @@ impl Client {
     /// Changes the properties of a bucket. Its kind cannot be changed, and its N and datacenters
     /// are changed through the ring; see [`atoll_ring::Alteration`].
     ///
-    /// If the change adds a change feed or a value index, the nodes build it in the background;
-    /// see [`Client::index_builds`].
+    /// If the change adds a change feed or an index, the nodes build it in the background; see
+    /// [`Client::index_builds`].
     ///
     /// # Errors
-    /// See [`RequestError`].
+    /// See [`RequestError`]: `unknown index` if a secondary index to drop does not exist, and
+    /// `upgrade required` if a member does not support secondary indexes.
     pub async fn alter_bucket(
         &self,
         bucket: BucketId,
         alteration: PropertyUpdate,
         options: &Options,
     ) -> Result<BucketChangeReply, RequestError> {
+        // A node accepts the drop of a missing index, because the request may be a repetition.
+        for (name, _) in alteration.indexes.iter().filter(|(_, definition)| definition.is_none()) {
+            let registry = self.buckets(None, REFRESH_TIMEOUT).await?;
+            registry
+                .entry(bucket)
+                .map(|entry| entry.definition.secondary_index(name))
+                .transpose()?;
+        }
         self.change_buckets(RegistryChange::Alter(bucket, alteration), options).await
     }
 
@@ -403,11 +429,32 @@ impl Client {
         self.change_buckets(RegistryChange::Access(change), options).await
     }
 
+    /// Checks that every member supports a feature, unless the cluster has used it before. The node
+    /// that applies a change checks this too, but an older node cannot.
+    async fn check_members_support(&self, feature: Feature) -> Result<(), RequestError> {
+        if self.poll_buckets(REFRESH_TIMEOUT).await?.min_protocol() >= feature.protocol {
+            return Ok(());
+        }
+        let view = self.view();
+        let members = view.members().iter().filter(|member| member.state != MemberState::Dead);
+        let status = async |node| (node, self.status(node, REFRESH_TIMEOUT).await.ok());
+        let statuses = join_all(Vec::from_iter(members.map(|member| status(member.id)))).await;
+        // A member that this client cannot reach may still respond to the other members.
+        let is_old = |status: &NodeStatus| status.protocol < feature.protocol;
+        match statuses.iter().any(|(_, status)| status.as_ref().is_some_and(is_old)) {
+            true => Ok(feature.check_members(statuses)?),
+            false => Ok(()),
+        }
+    }
+
     pub(crate) async fn change_buckets(
         &self,
         change: RegistryChange,
         options: &Options,
     ) -> Result<BucketChangeReply, RequestError> {
+        if let Some(feature) = change.feature() {
+            Box::pin(self.check_members_support(feature)).await?;
+        }
         let requested_ms = self.time().now_ms();
         let request =
             Request::BucketChange(BucketChange { change, requested_ms, registry: Bytes::new() });

@@ -387,7 +387,9 @@ impl RowValue {
         }
     }
 
-    fn decode(RangeRow { sort_key, context, expires_ms, reading }: RangeRow) -> Option<RowValue> {
+    pub(crate) fn decode(
+        RangeRow { sort_key, context, expires_ms, reading }: RangeRow,
+    ) -> Option<RowValue> {
         let value = (!reading.is_empty()).then(|| ReadValue::decode(&reading)).transpose().ok()?;
         let context = (!context.is_empty()).then(|| ContextToken::from(context));
         Some(RowValue { sort_key, value, context, expires_ms })

@@ -277,8 +277,10 @@ impl Client {
             let sent = (channel != Channel::Bulk).then(|| self.in_flight.send(node));
             // A healthy coordinator fills a page of a listing for more than half of the timeout, so
             // only a probe can distinguish it from a failed one.
-            let is_listing =
-                matches!(request, Request::List(_) | Request::Feed(_) | Request::Range(_));
+            let is_listing = matches!(
+                request,
+                Request::List(_) | Request::Feed(_) | Request::Range(_) | Request::Find(_)
+            );
             // Requests for strong keys can be resent, so they need not wait for a failed node.
             let is_strong = bucket.definition().kind == Kind::Strong && channel == Channel::Request;
             let is_probed = !is_last && (is_strong || (is_listing && self.retries.has_retry()));
@@ -529,6 +531,8 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::NothingToDelete
         | ErrorCode::BadPage
         | ErrorCode::BadRange
+        | ErrorCode::UnknownIndex
+        | ErrorCode::UpgradeRequired
         | ErrorCode::FaultsNotAllowed
         | ErrorCode::BadFaults
         | ErrorCode::BadGrant
@@ -716,8 +720,8 @@ impl Client {
                 tried.push(("other datacenters".into(), "remote_failover is off".into()));
             }
         }
-        // A listing covers all partitions, so the owners of its empty key have no advantage.
-        if matches!(request, Request::List(_)) && !is_away {
+        // These requests cover all partitions, so the owners of their empty key have no advantage.
+        if matches!(request, Request::List(_) | Request::Find(_)) && !is_away {
             first.append(&mut rest);
         }
         // A strong key is written by its first available owner; any other node would only forward

@@ -61,6 +61,15 @@ pub struct Intent {
     outcome: ChangeOutcome,
 }
 
+impl Intent {
+    /// Returns the value that the key has if the transaction commits, unless the transaction
+    /// deletes the key or leaves it unchanged.
+    #[must_use]
+    pub fn new_value(&self) -> Option<&Bytes> {
+        self.value.as_ref()?.0.as_ref()
+    }
+}
+
 /// A transaction that was committed at this key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommittedTransaction {

@@ -204,13 +204,13 @@ impl ConsistentCut {
         let transfers: Vec<_> = self.coverage.nodes.keys().map(transfer).collect();
         let copied = async {
             let lists = try_join_all(transfers.iter().map(SnapshotTransfer::list)).await?;
-            for (transfer, (files, status)) in transfers.iter().zip(&lists) {
+            for (transfer, (listed, status)) in transfers.iter().zip(&lists) {
                 self.coverage.add(transfer.node, status);
-                total.set(total.get() + files.iter().map(|file| file.bytes).sum::<u64>());
+                total.set(total.get() + listed.files.iter().map(|file| file.bytes).sum::<u64>());
             }
             self.coverage.check(&self.view).map_err(BackupError::Uncovered)?;
             let copies = transfers.iter().zip(lists);
-            try_join_all(copies.map(|(transfer, (files, _))| transfer.copy(files))).await
+            try_join_all(copies.map(|(transfer, (listed, _))| transfer.copy(listed))).await
         };
         let copied = copied.await;
         if copied.is_err() {

@@ -20,6 +20,7 @@ use std::{
 
 use atoll_ring::{ClusterId, NodeId, View};
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
+use atoll_wire::feature::StoredFormat;
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -40,8 +41,8 @@ pub const FILE_LIST: &str = "files.json";
 /// The maximum size of that list, which is enough for a store of 20 TB.
 const FILE_LIST_BYTES_MAX: usize = 256 << 20;
 
-/// The format version of the directory.
-pub const FORMAT: u32 = 13;
+/// The format of the directory. It rises when the cluster first uses a newer feature.
+pub const FORMAT: StoredFormat = StoredFormat(13);
 
 /// The prefix of the last line of the manifest.
 const CHECKSUM: &str = "# checksum: ";
@@ -192,7 +193,7 @@ impl BackupSet {
         // first line and may have lost a digit.
         let is_intact = text.rfind(CHECKSUM).map(|at| with_checksum(&text[..at]) == text);
         if let Ok(ManifestVersion { format }) = toml::from_str(&text)
-            && format != FORMAT
+            && !FORMAT.is_supported(format.into())
             && is_intact != Some(false)
             && text.contains('\n')
         {
@@ -320,7 +321,7 @@ mod tests {
             fs::write(dir.path().join(MANIFEST), text).unwrap();
             BackupSet::open(dir.path()).unwrap_err()
         };
-        let intact = with_checksum(&manifest(FORMAT));
+        let intact = with_checksum(&manifest(FORMAT.number(0)));
         for length in 0..intact.len() {
             let error = open(&intact[..length]);
             assert!(

@@ -64,6 +64,8 @@ pub struct CopiedSnapshot {
     pub copied_bytes: u64,
     /// The bytes that were taken from earlier backups.
     pub reused_bytes: u64,
+    /// The protocol version that a reader of the files must support; 0 if any suffices.
+    pub min_protocol: u16,
 }
 
 /// The transfer of one node's snapshot.
@@ -81,14 +83,17 @@ pub(super) struct SnapshotTransfer<'a, N, S> {
 }
 
 impl<N: BackupTransport, S: BackupSink> SnapshotTransfer<'_, N, S> {
-    /// Returns the files of the snapshot, and the partitions in which it has corrupt strong keys.
+    /// Returns the snapshot, whose files have no pieces yet, and the partitions in which it has
+    /// corrupt strong keys.
     pub(super) async fn list(
         &self,
-    ) -> Result<(Vec<BackupFile>, BackupStatus), BackupError<N::Error>> {
-        let BackupPage { data, status, .. } = self.call(BackupStep::List).await?;
+    ) -> Result<(CopiedSnapshot, BackupStatus), BackupError<N::Error>> {
+        let BackupPage { data, status, min_protocol, .. } = self.call(BackupStep::List).await?;
         let is_valid = |file: &BackupFile| is_plain_name(&file.name) && file.pieces.is_empty();
         match postcard::from_bytes::<Vec<BackupFile>>(&data) {
-            Ok(files) if files.iter().all(is_valid) => Ok((files, status)),
+            Ok(files) if files.iter().all(is_valid) => {
+                Ok((CopiedSnapshot { files, min_protocol, ..CopiedSnapshot::default() }, status))
+            }
             _ => Err(BackupError::Mismatch(self.node, "the list of files".into())),
         }
     }
@@ -96,9 +101,9 @@ impl<N: BackupTransport, S: BackupSink> SnapshotTransfer<'_, N, S> {
     /// Copies the files, and lets the node discard its snapshot.
     pub(super) async fn copy(
         &self,
-        files: Vec<BackupFile>,
+        mut snapshot: CopiedSnapshot,
     ) -> Result<CopiedSnapshot, BackupError<N::Error>> {
-        let mut snapshot = CopiedSnapshot { files: files.clone(), ..CopiedSnapshot::default() };
+        let files = snapshot.files.clone();
         let candidates = self.sink.candidates(self.node);
         let pieces = stream::iter(plan(&files, &candidates)).map(async |(extent, known)| {
             let name = &files[extent.file as usize].name;
@@ -106,7 +111,7 @@ impl<N: BackupTransport, S: BackupSink> SnapshotTransfer<'_, N, S> {
         });
         let copied =
             pieces.buffered(PIECES_IN_FLIGHT).try_for_each(|(file, (piece, is_reused))| {
-                let CopiedSnapshot { files, copied_bytes, reused_bytes } = &mut snapshot;
+                let CopiedSnapshot { files, copied_bytes, reused_bytes, .. } = &mut snapshot;
                 *(if is_reused { reused_bytes } else { copied_bytes }) += u64::from(piece.bytes);
                 (self.progress)(piece.bytes.into());
                 files[file].pieces.push(piece);

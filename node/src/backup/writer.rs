@@ -204,7 +204,7 @@ impl BackupSetWriter {
         let dir = &self.dir;
         self.reconcile_pieces(snapshots)?;
         let mut nodes = Vec::new();
-        for (node, CopiedSnapshot { files, copied_bytes, reused_bytes }) in snapshots {
+        for (node, CopiedSnapshot { files, copied_bytes, reused_bytes, .. }) in snapshots {
             let list = serde_json::to_string_pretty(files).expect("plain data");
             write(&dir.join(node).join(FILE_LIST), list.clone())?;
             sync_dir(&dir.join(node))?;
@@ -220,7 +220,7 @@ impl BackupSetWriter {
         let text = serde_json::to_string(view).expect("a view is always serializable");
         write(&dir.join(VIEW), text.clone())?;
         let manifest = BackupManifest {
-            format: FORMAT,
+            format: FORMAT.number(snapshots.values().map(|it| it.min_protocol).max().unwrap_or(0)),
             backup: format!("{:032x}", self.backup),
             cluster: view.cluster(),
             testnet: metadata.testnet,

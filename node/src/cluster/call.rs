@@ -68,6 +68,10 @@ impl Policy {
         view: ViewRule::AwaitIfOutdated,
     };
 
+    /// Like `REQUEST`, for a reply that must not be interpreted under an older view than the peer's.
+    pub(crate) const REQUEST_IN_VIEW: Policy =
+        Policy { view: ViewRule::Require, ..Policy::REQUEST };
+
     /// A request for a vote. The coordinator replaces silent replicas and applies the deadline.
     pub(crate) const QUORUM: Policy = Policy { timeout: Timeout::Caller, ..Policy::REQUEST };
 

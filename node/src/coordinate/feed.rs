@@ -11,10 +11,10 @@ use atoll_wire::{
     feed::{FeedCursor, FeedFilter, FeedReply, FeedRequest, RETENTION_MS_DEFAULT},
 };
 use bytes::Bytes;
-use futures_util::stream::{FuturesOrdered, StreamExt as _};
+use futures_util::TryFutureExt as _;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::Coordinator;
+use super::{Coordinator, paging};
 use crate::{
     mutation::{self, Mutation},
     replica::{
@@ -38,13 +38,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A first scan turns to the new changes when its cursor is older than this part of the retention.
 const LOOKAHEAD_DIVISOR: u64 = 4;
-
-/// The size after which a page ends. Its last row may exceed it.
-const PAGE_BYTES: usize = 1 << 20;
-
-/// The number of rows that are read concurrently before their size is known, and at most.
-const FIRST_READS: usize = 16;
-const READS_MAX: usize = 128;
 
 /// Returns one page of a bucket's change feed.
 pub(crate) async fn changes(
@@ -196,38 +189,19 @@ impl FeedPass<'_> {
         }
     }
 
-    /// Reads rows in order until the page is full, `end` has passed or a read fails. Returns their
-    /// record keys and their encoding.
-    ///
-    /// # Errors
-    /// The first row cannot be read.
+    /// Reads as many rows as fit in a page before `end`. Returns their record keys and encoding.
     async fn read_rows(
         &self,
-        mut rows: &[ChangedRow],
+        rows: &[ChangedRow],
         end: Instant,
     ) -> Result<(BTreeSet<Bytes>, Bytes), Failure> {
-        let (mut keys, mut tail, mut count) = (BTreeSet::new(), Vec::new(), FIRST_READS);
-        while !rows.is_empty() && (keys.is_empty() || self.coordinator.clock.now() < end) {
-            let mut reads = FuturesOrdered::new();
-            for changed in rows.iter().take(count) {
-                let scope = self.coordinator.cluster.scope_of(self.ctx.bucket, &changed.key);
-                reads.push_back(scope.wrap(row::read(self.coordinator, changed, self.ctx)));
-            }
-            rows = &rows[reads.len()..];
-            while let Some(result) = reads.next().await {
-                match result {
-                    Ok(row) if tail.len() < PAGE_BYTES => {
-                        tail = row.encode_into(tail);
-                        keys.insert(row.key);
-                    }
-                    Err(failure) if keys.is_empty() => return Err(failure),
-                    Ok(_) | Err(_) => return Ok((keys, tail.into())),
-                }
-            }
-            let row_bytes = tail.len() / keys.len();
-            count = (PAGE_BYTES.saturating_sub(tail.len()) / row_bytes).clamp(1, READS_MAX);
-        }
-        Ok((keys, tail.into()))
+        let page = paging::read_rows(rows, end, |changed| {
+            let scope = self.coordinator.cluster.scope_of(self.ctx.bucket, &changed.key);
+            let read = scope.wrap(row::read(self.coordinator, changed, self.ctx));
+            read.map_ok(|row| row.encode_into(Vec::new()))
+        });
+        let page = page.await?;
+        Ok((rows[..page.len()].iter().map(|row| row.key.clone()).collect(), page.concat().into()))
     }
 }
 

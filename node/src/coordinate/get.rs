@@ -107,7 +107,8 @@ pub(crate) async fn get(
     }
 }
 
-async fn try_get(
+/// Like [`get`], but records no statistics of a client's request.
+pub(super) async fn try_get(
     coordinator: &Arc<Coordinator>,
     get: GetRequest,
     ctx: RequestContext,

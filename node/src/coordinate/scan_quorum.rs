@@ -28,6 +28,12 @@ pub(super) trait ScanResponse {
     fn recovery_status(&self) -> RecoveryStatus;
 }
 
+impl ScanResponse for RecoveryStatus {
+    fn recovery_status(&self) -> RecoveryStatus {
+        *self
+    }
+}
+
 /// Scans enough owners to meet every clause of r. The result also includes the responses of
 /// unverified owners, which do not count. `scan_owner` returns `None` if an owner fails.
 ///

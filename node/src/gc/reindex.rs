@@ -1,5 +1,5 @@
 //! Rebuilds the [lifetime index](crate::replica::lifetimes) after corruption, and restarts the
-//! builds of the [value indexes](crate::replica::value_index).
+//! builds of the [value indexes](crate::replica::value_index) and the secondary indexes.
 //!
 //! The storage guard records the affected partitions in a metadata row, which is deleted when they
 //! are done. A rebuild only adds the missing index rows. The sweeps delete stale ones.
@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::GarbageCollector;
 use crate::{
-    replica::lifetimes,
+    replica::{buckets::builds::ALL_PARTITIONS, lifetimes},
     storage::{
         Keyspace, RowScan, RowWrite, StoreError, lifetime_rows, rows, summary::RecordSummary,
     },
@@ -45,6 +45,10 @@ async fn rebuild_requested(collector: &GarbageCollector) -> Result<(), StoreErro
         let affected =
             u32::from(*range.start())..partitions.count().min(u32::from(*range.end()) + 1);
         collector.replica.buckets.builds.restart(|(_, kind)| kind == IndexKind::Values, affected);
+        if rows::is_every_partition(&range) {
+            let is_secondary = |(_, kind)| matches!(kind, IndexKind::Secondary(_));
+            collector.replica.buckets.builds.restart(is_secondary, ALL_PARTITIONS);
+        }
         for partition in partitions.all() {
             if range.contains(&partition.0) {
                 rebuild(collector, partition).await?;

@@ -73,6 +73,7 @@ pub(crate) async fn propose(
         ),
         node: Some(membership.cluster.id),
         address: None,
+        protocol: atoll_wire::PROTOCOL,
     };
     let command = postcard::to_stdvec(&command).expect("serialization cannot fail").into();
     match membership::propose(membership.clone(), caller, ProposeRequest { command }).await {

@@ -27,8 +27,8 @@ use crate::{
         catch_up,
     },
     coordinate::{
-        explain::explain, feed::changes, get::get, hop_latencies, list::list, many::many, proof,
-        range::range, traffic, write::write,
+        explain::explain, feed::changes, find::find, get::get, hop_latencies, list::list,
+        many::many, proof, range::range, traffic, write::write,
     },
     fast_paths,
     gc::{member, residual},
@@ -174,6 +174,11 @@ impl Node {
             }
         }
 
+        if envelope.role == Role::Node && caller.protocol < self.replica.buckets.min_protocol() {
+            // An older node takes a peer that refuses with this code for unavailable.
+            return Err(Failure::refused(ErrorCode::Starting, heartbeat::TOO_OLD));
+        }
+
         // 2. Admit.
         let needs_start = !matches!(admission, Admission::Startup | Admission::Control);
         if needs_start && self.replica.lifecycle.actor().is_none() {
@@ -257,6 +262,7 @@ impl Node {
                 holding(permit, changes(self.coordinator.clone(), args, ctx))
             }
             Request::Range(args) => holding(permit, range(self.coordinator.clone(), args, ctx)),
+            Request::Find(args) => holding(permit, find(self.coordinator.clone(), args, ctx)),
             Request::Many(args) => holding(permit, async move {
                 many(&self.coordinator, caller, args, ctx, envelope.trace).await
             }),
@@ -278,6 +284,11 @@ impl Node {
             Request::Fetch(args) => replica::handle_fetch(&self.replica, envelope, args, ctx),
             Request::RangeScan(args) => HandlerReply::defer(async move {
                 replica::range_scan::handle_scan(&self.replica, &envelope, &args).await
+            }),
+            Request::IndexScan(args) => HandlerReply::defer(async move {
+                catch_up::wait_briefly(&self.cluster, envelope.epoch, ctx.deadline).await;
+                let scanned = replica::secondary_index::scan(&self.replica, ctx.bucket, &args);
+                scanned.await.map_or_else(failed, Reply::IndexScanned)
             }),
             Request::Batch(args) => replica::batch::handle_batch(&self.replica, &args),
             Request::Scan(args) => HandlerReply::defer(async move {
@@ -643,6 +654,7 @@ impl Node {
             buckets: self.replica.buckets.digest(),
             news: heartbeat::news(self),
             time_ms: self.cluster.time.now_ms().ok(),
+            protocol: atoll_wire::PROTOCOL,
         })
     }
 

@@ -13,9 +13,10 @@
 //! ```text
 //!   meta   bucket/<id>      the entry, postcard
 //!          retired/<id>     the N and datacenters of a dropped bucket whose entry was removed
-//!          index/<id><kind> the state of a feed index or value index, postcard
+//!          index/<id><kind> the state of a local index, postcard
 //!          access           grants and revocations, postcard
 //!          min-revision     the minimum for new revisions, and the high-water mark
+//!          min-protocol     the protocol version that every member must support
 //! ```
 
 use std::{
@@ -24,7 +25,7 @@ use std::{
     ops::Range,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering},
     },
 };
 
@@ -67,6 +68,8 @@ pub(crate) struct BucketCatalog {
     any_strong: AtomicBool,
     /// The registry's minimum revision, which every change of a strong key reads.
     min_revision: AtomicU64,
+    /// The registry's minimum protocol version, as last queued for disk.
+    min_protocol: AtomicU16,
     /// Notified when a bucket is dropped.
     dropped: Notify,
     /// Notified when a bucket changes while any has a change feed.
@@ -91,6 +94,12 @@ pub(crate) fn read_min_revision(disk: &CommitQueue) -> Result<MinRevision, Store
     };
     MinRevision::decode(&meta::open(rows::MIN_REVISION, &value)?)
         .ok_or_else(|| StoreError("the stored minimum revision is malformed".into()))
+}
+
+/// Reads the stored minimum protocol version.
+pub(crate) fn read_min_protocol(disk: &CommitQueue) -> Result<u16, StoreError> {
+    let stored = disk.get(Keyspace::Meta, &Bytes::from_static(rows::MIN_PROTOCOL))?;
+    Ok(stored.map_or(Ok(0), |value| meta::open_number(rows::MIN_PROTOCOL, &value))? as u16)
 }
 
 fn all_replications(registry: &Registry) -> BTreeSet<Replication> {
@@ -135,6 +144,8 @@ impl BucketCatalog {
         let stored_min_revision = read_min_revision(&disk)?;
         registry.raise_min_revision(stored_min_revision);
         let min_revision = AtomicU64::new(stored_min_revision.minimum);
+        let min_protocol = read_min_protocol(&disk)?;
+        registry.raise_min_protocol(min_protocol);
         let digest = registry.digest();
         let (dropped, gossip) = (Notify::new(), gossip::BucketGossip::default());
         let (access, _) = watch::channel(registry.access().clone());
@@ -156,6 +167,7 @@ impl BucketCatalog {
             is_access_stale,
             any_strong,
             min_revision,
+            min_protocol: min_protocol.into(),
             dropped,
             feed_changed: Notify::new(),
             builds,
@@ -290,12 +302,18 @@ impl BucketCatalog {
         })
     }
 
-    /// Returns true if the bucket is active and has a value index.
+    /// Returns the protocol version that every member must support.
+    pub(crate) fn min_protocol(&self) -> u16 {
+        self.min_protocol.load(Ordering::Relaxed)
+    }
+
+    /// Returns true if the bucket is active and has a value index or a secondary index.
     pub(crate) fn is_indexed(&self, bucket: BucketId) -> bool {
-        let is_indexed =
-            |it: &Arc<RegistryEntry>| it.definition.layout.index.is_some() && !it.dropped;
-        bucket.is_sorted()
-            && self.read(|state| state.registry.entry(bucket).is_some_and(is_indexed))
+        let is_indexed = |it: &Arc<RegistryEntry>| {
+            let layout = &it.definition.layout;
+            !it.dropped && (layout.index.is_some() || !layout.indexes.is_empty())
+        };
+        self.read(|state| state.registry.entry(bucket).is_some_and(is_indexed))
     }
 
     /// Returns true if any bucket, including dropped ones, is strong.
@@ -433,10 +451,18 @@ impl BucketCatalog {
         let min_revision = state.registry.min_revision();
         let min_revision_changed =
             std::mem::replace(&mut state.stored_min_revision, min_revision) != min_revision;
-        if changed.is_empty() && !access_changed && !min_revision_changed {
+        let protocol = state.registry.min_protocol();
+        let protocol_changed = self.min_protocol.swap(protocol, Ordering::Relaxed) != protocol;
+        if changed.is_empty() && !access_changed && !min_revision_changed && !protocol_changed {
             return self.disk.synced();
         }
         let mut writes = self.builds.follow(&state.registry, changed);
+        if protocol_changed {
+            tracing::info!(protocol, "the cluster uses a feature that earlier releases lack");
+            self.disk.raise_format(protocol);
+            writes
+                .push(meta::write_number(Bytes::from_static(rows::MIN_PROTOCOL), protocol.into()));
+        }
         if access_changed {
             self.barrier.get().inspect(|barrier| barrier.require(&access));
             writes.push(meta::write(Bytes::from_static(rows::ACCESS), &access.encode()));

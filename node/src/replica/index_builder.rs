@@ -1,4 +1,4 @@
-//! Builds the feed and value indexes from the records, and purges those that were removed.
+//! Builds the feed, value and secondary indexes from the records, and purges removed ones.
 //!
 //! Writes maintain an index from the moment at which the node stores its definition. The builder
 //! adds the older records, one page at a time and in turn for all [builds](super::buckets::builds).
@@ -16,10 +16,14 @@ use bytes::Bytes;
 use super::{
     LocalReplica,
     buckets::builds::{Build, IndexId, Stage},
-    feed, value_index,
+    feed, secondary_index, value_index,
 };
 use crate::storage::{
-    Keyspace, RowScan, RowWrite, ScanDirection, StoreError, commit::scope_of, rows,
+    Keyspace, RowScan, RowWrite,
+    ScanDirection::{Forward, Reverse},
+    StoreError,
+    commit::scope_of,
+    rows,
 };
 
 /// The delay before builds that cannot proceed are tried again.
@@ -80,16 +84,18 @@ async fn step(replica: &LocalReplica, id: IndexId, build: &mut Build) -> Result<
             build.stage = Stage::Sweep;
             return Ok(());
         }
-        // Writes append to the feed index, so a forward scan might never reach its end.
-        (Stage::Sweep, IndexKind::Feed) => (Keyspace::Feed, &bucket.0[..], ScanDirection::Reverse),
-        (Stage::Sweep, IndexKind::Values) => {
-            (Keyspace::ValueIndex, &*records, ScanDirection::Forward)
+        // Writes append to the feed index, and to an index of times or serial numbers, so a forward
+        // scan might never reach its end.
+        (Stage::Sweep, IndexKind::Feed) => (Keyspace::Feed, bucket.0.to_vec().into(), Reverse),
+        (Stage::Sweep, IndexKind::Secondary(index)) => {
+            (Keyspace::SecondaryIndex, secondary_index::prefix(bucket, index), Reverse)
         }
-        (Stage::Fill, _) => (Keyspace::Data, &*records, ScanDirection::Forward),
+        (Stage::Sweep, IndexKind::Values) => (Keyspace::ValueIndex, records, Forward),
+        (Stage::Fill, _) => (Keyspace::Data, records, Forward),
     };
     let (rows_max, heads_only) =
         (replica.pacer.slice_bytes() / ROW_COST_BYTES, space == Keyspace::Data);
-    let scan = RowScan::new(space, prefix, build.after.take());
+    let scan = RowScan::new(space, &prefix, build.after.take());
     let page = replica.disk.read_page(RowScan { rows_max, heads_only, direction, ..scan }).await?;
     let names = page.rows.iter().map(|(row, _)| row.clone());
     if build.stage == Stage::Fill {
@@ -100,16 +106,16 @@ async fn step(replica: &LocalReplica, id: IndexId, build: &mut Build) -> Result<
         feed::maintenance::check_rows(replica, &page.rows).await?;
     } else if !page.rows.is_empty() {
         let removals = names.map(|row| RowWrite { space, row, value: None }).collect();
-        drop(scope_of(space, prefix).run(|| replica.disk.write(removals, AckLevel::Written)));
+        drop(scope_of(space, &prefix).run(|| replica.disk.write(removals, AckLevel::Written)));
         replica.disk_space.record_removal();
     }
     build.after = page.next;
     match (build.stage, kind) {
         _ if build.after.is_some() => {}
         (Stage::Sweep, _) if is_wanted => build.stage = Stage::Fill,
-        // One sweep covers all partitions of the feed index.
-        (Stage::Sweep, IndexKind::Feed) => build.remaining = 0..0,
-        (_, IndexKind::Feed) => build.remaining.start += 1,
+        // One sweep covers all partitions of these indexes.
+        (Stage::Sweep, IndexKind::Feed | IndexKind::Secondary(_)) => build.remaining = 0..0,
+        (_, IndexKind::Feed | IndexKind::Secondary(_)) => build.remaining.start += 1,
         (_, IndexKind::Values) => {
             (build.remaining.start, build.stage) = (build.remaining.start + 1, Stage::Sweep);
         }
@@ -124,7 +130,7 @@ async fn fill(replica: &LocalReplica, kind: IndexKind, rows: Vec<Bytes>) -> Resu
             replica.disk.prefetch_digests(rows.iter().cloned()).await;
             feed::entries::repair
         }
-        IndexKind::Values => {
+        IndexKind::Values | IndexKind::Secondary(_) => {
             let records = rows.iter().map(|row| (Keyspace::Data, row.clone()));
             replica.disk.prefetch_uncached(records.collect()).await;
             value_index::repair
@@ -160,7 +166,7 @@ pub(crate) fn report(replica: &LocalReplica) -> Vec<IndexBuild> {
 
 /// Returns the error of a scan or a request that needs an index which is not complete.
 pub(crate) fn building_failure() -> Failure {
-    let detail = "too few owners have finished building the bucket's change feed or value index; \
+    let detail = "too few owners have finished building the bucket's change feed or index; \
                   try again later (`atoll bucket list` shows the progress)";
     Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::IndexBuilding, detail) }
 }

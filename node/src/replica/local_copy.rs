@@ -103,7 +103,7 @@ pub(crate) fn read_prior(
     from_causal_part: impl FnOnce(CausalPart) -> Option<CrdtState>,
 ) -> Result<Option<PriorCopy>, StoreError> {
     super::feed::entries::preload(replica, row)?;
-    // The value index needs the previous value, which must be loaded before the first change.
+    // An index by value needs the previous value, which must be loaded before the first change.
     if !replica.buckets.is_indexed(buckets::bucket_of_row(row))
         && let Some(CausalSummary { note, part, summary, bytes }) = replica.disk.causal_summary(row)
         && let Some(state) = from_causal_part(part)

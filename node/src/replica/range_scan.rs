@@ -4,6 +4,8 @@
 //! was found meanwhile, so each row and each absence is one that a fetch could have reported
 //! together with the returned watermark and recovery status.
 
+use std::ops::RangeInclusive;
+
 use atoll_antientropy::Kind;
 use atoll_ring::Epoch;
 use atoll_wire::{
@@ -173,8 +175,9 @@ impl OwnerScan<'_> {
             return Ok(status.of_page(|_| false));
         }
         // The position of a damaged row in the index is unknown.
+        let is_affected = |range: &RangeInclusive<u16>| range.contains(&route.partition.0);
         if request.by_value
-            && (value_index::is_being_rebuilt(replica, route.partition)?
+            && (value_index::rebuild_requests(replica)?.iter().any(is_affected)
                 || !status.damaged_keys.is_empty())
         {
             return Ok(RecoveryStatus::Corrupt);

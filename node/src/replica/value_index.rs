@@ -7,13 +7,16 @@
 //! The entries are in [`Keyspace::ValueIndex`], have empty values and are never replicated. They
 //! are written in the commit of their record. Corruption can leave a stale entry, which the first
 //! scan that meets it deletes, or lose entries, which [`super::index_builder`] then restores.
+//!
+//! The same writes maintain the [secondary indexes](secondary_index).
+
+use std::ops::RangeInclusive;
 
 use atoll_antientropy::{CrdtState, Lifetime};
-use atoll_ring::Partition;
 use atoll_wire::{AckLevel, row_key};
 use bytes::Bytes;
 
-use super::{LocalCopy, LocalReplica, buckets::bucket_of_row};
+use super::{LocalCopy, LocalReplica, buckets::bucket_of_row, secondary_index};
 use crate::storage::{Keyspace, RowWrite, StoreError, rows, summary::RecordSummary};
 
 /// Returns the index entries of a record. Expired values keep theirs until they are deleted.
@@ -30,7 +33,18 @@ pub(super) fn entries(replica: &LocalReplica, row: &Bytes, state: &CrdtState) ->
     build().unwrap_or_default()
 }
 
-/// Appends the index writes for a record that is about to be replaced by `after` or removed.
+/// Returns the entries of a record in the value index and in the secondary indexes.
+fn all_entries(replica: &LocalReplica, row: &Bytes, state: &CrdtState) -> Vec<(Keyspace, Bytes)> {
+    let Some(bucket) = replica.buckets.entry(bucket_of_row(row)) else { return Vec::new() };
+    let layout = &bucket.definition.layout;
+    let by_value = layout.index.iter().flat_map(|_| entries(replica, row, state));
+    let secondary = secondary_index::entries(layout, row, state).into_iter();
+    let secondary = secondary.map(|entry| (Keyspace::SecondaryIndex, entry));
+    by_value.map(|entry| (Keyspace::ValueIndex, entry)).chain(secondary).collect()
+}
+
+/// Appends the writes of the value index and the secondary indexes for a record that is about to be
+/// replaced by `after` or removed.
 pub(super) fn update(
     replica: &LocalReplica,
     row: &Bytes,
@@ -42,15 +56,21 @@ pub(super) fn update(
     if !replica.buckets.is_indexed(bucket_of_row(row)) {
         return;
     }
-    let current = after.map(|state| entries(replica, row, state)).unwrap_or_default();
+    let current = after.map(|state| all_entries(replica, row, state)).unwrap_or_default();
     // A read error stops the node before it commits anything.
     if before.is_some_and(|before| before.lifetime != Lifetime::Tombstone)
         && let Ok(value) = replica.disk.get(Keyspace::Data, row)
         && let Some(record) = LocalCopy::decode(row, value).record()
     {
-        let previous = entries(replica, row, &record.state).into_iter();
-        writes.extend(previous.filter(|entry| !current.contains(entry)).map(removal));
+        let mut previous = all_entries(replica, row, &record.state);
+        previous.retain(|entry| !current.contains(entry));
+        writes.extend(previous.into_iter().map(|(space, row)| RowWrite {
+            space,
+            row,
+            value: None,
+        }));
     }
+    let insertion = |(space, row)| RowWrite { space, row, value: Some(Bytes::new()) };
     writes.extend(current.into_iter().map(insertion));
 }
 
@@ -69,18 +89,12 @@ pub(super) fn repair(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreErr
     Ok(())
 }
 
-/// Returns true if entries of this partition may be missing because of corruption.
-pub(super) fn is_being_rebuilt(
+/// Returns the ranges of partitions whose entries may be missing because of corruption.
+pub(super) fn rebuild_requests(
     replica: &LocalReplica,
-    partition: Partition,
-) -> Result<bool, StoreError> {
+) -> Result<Vec<RangeInclusive<u16>>, StoreError> {
     let requests = replica.disk.scan(Keyspace::Meta, rows::REINDEX, None, usize::MAX)?;
-    let mut ranges = requests.iter().filter_map(|(row, _)| rows::partitions_of_reindex(row));
-    Ok(ranges.any(|range| range.contains(&partition.0)))
-}
-
-fn insertion(row: Bytes) -> RowWrite {
-    RowWrite { space: Keyspace::ValueIndex, row, value: Some(Bytes::new()) }
+    Ok(requests.iter().filter_map(|(row, _)| rows::partitions_of_reindex(row)).collect())
 }
 
 pub(super) fn removal(row: Bytes) -> RowWrite {

@@ -12,8 +12,8 @@ use atoll_metrics::{Histogram, Samples};
 use atoll_wire::{ErrorCode, Reply, messages::ClientOperation};
 
 /// The values of the label `op`, in the order of [`ClientOperation`].
-pub(crate) const OPERATIONS: [&str; 8] =
-    ["read", "write", "strong_write", "transaction", "list", "range", "batch", "watch"];
+pub(crate) const OPERATIONS: [&str; 9] =
+    ["read", "write", "strong_write", "transaction", "list", "range", "batch", "watch", "find"];
 
 /// The values of the label `outcome`, in the order of [`Outcome`].
 const OUTCOMES: [&str; 8] =

@@ -38,6 +38,7 @@ use tokio::sync::{Notify, OwnedMutexGuard, mpsc, oneshot};
 use super::{
     DiskCapacity, Keyspace, RowWrite, Store, StoreError,
     causal_cache::{CausalCache, CausalSummary},
+    directory::DataDirectory,
     guard::GuardedStore,
     journal::{self, JournalHead, TreeJournal},
     mark::{self, DurableMark},
@@ -89,6 +90,8 @@ pub struct CommitQueue {
     turns: RowTurns,
     /// The buckets with a change feed, whose records are prefetched together with their stamps.
     pub(crate) feeds: ReadMostly<BTreeSet<BucketId>>,
+    /// The directory that holds the store, unless the store is in memory.
+    pub(crate) directory: Option<Arc<DataDirectory>>,
 }
 
 struct CommitState {
@@ -266,7 +269,17 @@ impl CommitQueue {
             (Mutex::new(Some(BatchSender::new(sender))), CausalCache::default());
         let (is_closed, reply_cache, turns, feeds) = Default::default();
         Ok((
-            CommitQueue { shared, queue, is_closed, lost, causal_cache, reply_cache, turns, feeds },
+            CommitQueue {
+                shared,
+                queue,
+                is_closed,
+                lost,
+                causal_cache,
+                reply_cache,
+                turns,
+                feeds,
+                directory: None,
+            },
             receiver,
         ))
     }
@@ -522,6 +535,14 @@ impl CommitQueue {
         self.shared.fail(error);
     }
 
+    /// Raises the format of the data directory before data is written that needs this protocol
+    /// version. If that fails, so does every later write.
+    pub(crate) fn raise_format(&self, min_protocol: u16) {
+        if let Some(Err(error)) = self.directory.as_ref().map(|it| it.raise_format(min_protocol)) {
+            self.fail_permanently(StoreError(error.to_string()));
+        }
+    }
+
     /// Resolves when the storage has failed. The node must then stop.
     pub async fn failed(&self) -> StoreError {
         loop {
@@ -648,7 +669,7 @@ pub(crate) fn scope_of(space: Keyspace, row: &[u8]) -> Scope {
         Keyspace::Hints => rows::partition_of_hint(row),
         Keyspace::Meta if row.starts_with(rows::RESERVATION) => rows::partition_of_reservation(row),
         // The key of an entry does not contain its partition.
-        Keyspace::Feed => return Scope::Shared,
+        Keyspace::Feed | Keyspace::SecondaryIndex => return Scope::Shared,
         Keyspace::Meta | Keyspace::Mirror | Keyspace::Trees => return Scope::Shared,
     };
     partition.map_or(Scope::Node, Scope::Partition)

@@ -32,6 +32,8 @@ use atoll_transport::{
     small_file::{self, SETTINGS_BYTES_MAX},
     volume,
 };
+use atoll_wire::feature::StoredFormat;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::mark::DurableMark;
@@ -52,13 +54,13 @@ pub(crate) fn lock(data: &Path) -> io::Result<Option<File>> {
     Ok(None)
 }
 
-/// The only data directory format that this version reads and writes.
-pub const FORMAT: u32 = 15;
+/// The format of a data directory. It rises when the cluster first uses a newer feature.
+pub const FORMAT: StoredFormat = StoredFormat(15);
 
 /// An opened data directory. Dropping it releases the lock.
 pub struct DataDirectory {
     path: PathBuf,
-    expected: IdentityFile,
+    expected: Mutex<IdentityFile>,
     prior_state: PriorDirectoryState,
     _lock: File,
 }
@@ -175,8 +177,8 @@ pub enum DirectoryError {
         path: PathBuf,
         /// The format that was found.
         found: i64,
-        /// The format that this version reads.
-        supported: u32,
+        /// The formats that this version reads.
+        supported: String,
     },
     /// The directory has been used, and its identity is missing or corrupt.
     #[error(
@@ -241,10 +243,11 @@ impl DataDirectory {
         // A truncated file may end within the format number.
         let is_complete = |text: &String| !text.starts_with("# checksum") || text.ends_with('\n');
         let mut formats = texts.into_iter().flatten().filter(is_complete).filter_map(format);
-        if let Some(found) = formats.find(|format| *format != i64::from(FORMAT)) {
-            return Err(DirectoryError::Format { path: path.into(), found, supported: FORMAT });
+        if let Some(found) = formats.find(|format| !FORMAT.is_supported(*format)) {
+            let supported = FORMAT.to_string();
+            return Err(DirectoryError::Format { path: path.into(), found, supported });
         }
-        let (path, supported) = (path.join("store"), atoll_engine::FORMAT_VERSION.into());
+        let (path, supported) = (path.join("store"), atoll_engine::FORMAT_VERSION.to_string());
         match atoll_engine::unsupported_version(&path) {
             Some(found) => Err(DirectoryError::Format { path, found: found.into(), supported }),
             None => Ok(()),
@@ -266,8 +269,8 @@ impl DataDirectory {
         let identity = path.join("identity");
         // Check only after locking: the previous lock holder may have written it.
         let has_identity = identity.exists();
-        let expected = IdentityFile {
-            format: FORMAT,
+        let mut expected = IdentityFile {
+            format: FORMAT.number(0),
             cluster,
             node,
             location: DirectoryLocation::for_path(path).map_err(io)?,
@@ -275,6 +278,7 @@ impl DataDirectory {
         let prior_state = if has_identity {
             let text = read_identity(path).map_err(file_error(path, "identity"))?;
             let stored = parse_identity(path, &text, &expected)?;
+            expected.format = stored.format;
             match is_empty(&path.join("store")) {
                 _ if !stored.location.is_same(&expected.location) => {
                     PriorDirectoryState::Relocated(stored.location)
@@ -289,7 +293,7 @@ impl DataDirectory {
                 false => PriorDirectoryState::Empty,
             }
         };
-        Ok(DataDirectory { path: path.into(), expected, prior_state, _lock: lock })
+        Ok(DataDirectory { path: path.into(), expected: expected.into(), prior_state, _lock: lock })
     }
 
     fn check_and_lock(path: &Path) -> Result<File, DirectoryError> {
@@ -387,12 +391,13 @@ impl DataDirectory {
     pub fn commit_identity(&self) -> Result<(), DirectoryError> {
         let identity = self.path.join("identity");
         let io = |source| DirectoryError::Io { path: identity.clone(), source };
+        let expected = self.expected.lock();
         for name in IDENTITY_FILES {
             let file = self.path.join(name);
             if !matches!(self.prior_state, PriorDirectoryState::Intact)
                 || read_verified(&file).is_none()
             {
-                write_durably(&file, &self.expected).map_err(io)?;
+                write_durably(&file, &expected).map_err(io)?;
             }
         }
         for marker in [UNINITIALIZED_MARKER, RESTORING_MARKER, BOOTSTRAP_STATE] {
@@ -401,6 +406,26 @@ impl DataDirectory {
                 Ok(()) | Err(_) => {}
             }
         }
+        Ok(())
+    }
+
+    /// Durably raises the format to that of a cluster with this minimum protocol version, so that
+    /// older executables refuse the directory. One that has no identity yet gets the format with it.
+    ///
+    /// # Errors
+    /// The identity files cannot be read or written.
+    pub fn raise_format(&self, min_protocol: u16) -> Result<(), DirectoryError> {
+        let (mut expected, format) = (self.expected.lock(), FORMAT.number(min_protocol));
+        if format > expected.format && self.path.join("identity").exists() {
+            // The new location must not be recorded before `commit_identity`.
+            let text = read_identity(&self.path).map_err(file_error(&self.path, "identity"))?;
+            let raised = IdentityFile { format, ..IdentityFile::parse(&self.path, &text)? };
+            for name in IDENTITY_FILES {
+                write_durably(&self.path.join(name), &raised)
+                    .map_err(file_error(&self.path, name))?;
+            }
+        }
+        expected.format = expected.format.max(format);
         Ok(())
     }
 

@@ -169,7 +169,7 @@ impl Store for EngineStore {
     }
 
     fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
-        static PREFIXES: [u8; Keyspace::ALL.len()] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9];
+        static PREFIXES: [u8; Keyspace::ALL.len()] = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10];
         let changes = writes.iter().map(|RowWrite { space, row, value }| {
             ([&PREFIXES[*space as usize..][..1], row], value.as_deref())
         });

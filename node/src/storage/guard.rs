@@ -10,6 +10,7 @@
 //! | `Data`, `Digests` | a [`DamagedRange`], until `repair::ranges` releases it |
 //! | `Meta`, `Mirror` | copied from the other; if both are bad, [`Store::lost`] at next start |
 //! | `Lifetimes`, `ValueIndex` | their partitions are indexed again (`gc::reindex`) |
+//! | `SecondaryIndex` | all partitions are indexed again |
 //! | `Feed` | the index is renamed and built again (`replica::feed`) |
 //! | `Hints` | none: the write also went to the replicas that acknowledged it |
 //! | `Quarantine` | none: the quarantined row keys are also in `Meta` |
@@ -208,8 +209,11 @@ impl GuardedStore {
             writes.extend(state.add_damage(&range, RangeLoss::Digests));
         }
         let unindexed = [Keyspace::Lifetimes, Keyspace::ValueIndex].map(damaged_in).concat();
-        let reindex = |range| rows::reindex(range, self.count.load(Ordering::SeqCst));
+        let reindex = |range: &RowRange| rows::reindex(range, self.count.load(Ordering::SeqCst));
         writes.extend(unindexed.iter().map(|range| meta::write(reindex(range), b"")));
+        if !damaged_in(Keyspace::SecondaryIndex).is_empty() {
+            writes.push(meta::write(reindex(&RowRange::ALL), b""));
+        }
         if !damaged_in(Keyspace::Feed).is_empty() {
             let row = Bytes::from_static(super::feed_rows::DAMAGE);
             writes.push(meta::write_number(row, self.count.load(Ordering::SeqCst)));
@@ -600,6 +604,11 @@ impl RowRange {
     /// Returns true if the range contains the row.
     pub fn contains(&self, row: &[u8]) -> bool {
         *self.after < *row && *row <= *self.last
+    }
+
+    /// Returns true if the range may contain data rows of a bucket in a partition.
+    pub(crate) fn overlaps_bucket(&self, partition: Partition, bucket: BucketId) -> bool {
+        self.intersection(&RowRange::for_bucket(partition, bucket)).is_some()
     }
 
     /// Returns the intersection of two ranges, or `None` if they are disjoint.

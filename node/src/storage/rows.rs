@@ -248,6 +248,12 @@ pub fn partitions_of_reindex(row: &[u8]) -> Option<RangeInclusive<u16>> {
     Some(partition_of_data(range)?.0..=partition_of_data(range.get(2..)?)?.0)
 }
 
+/// Returns true if a [`reindex`] request has no bounds. Only such a request applies to the
+/// secondary indexes, whose entries are not ordered by partition.
+pub fn is_every_partition(requested: &RangeInclusive<u16>) -> bool {
+    *requested == (0..=u16::MAX)
+}
+
 /// Returns the row that records that the key of a data row is quarantined.
 pub fn quarantined(data_row: &[u8]) -> Bytes {
     [QUARANTINED, data_row].concat().into()
@@ -260,7 +266,8 @@ pub fn belongs_in_backup(row: &[u8]) -> bool {
     [BUCKET, RETIRED, HISTORY, UNVERIFIED, WATERMARK, RANGE, QUARANTINED, REINDEX, INDEX]
         .iter()
         .any(|prefix| row.starts_with(prefix))
-        || [VIEW, ACCESS, MIN_REVISION, DAMAGE_COUNT, super::feed_rows::STATE].contains(&row)
+        || [VIEW, ACCESS, MIN_REVISION, MIN_PROTOCOL, DAMAGE_COUNT].contains(&row)
+        || row == super::feed_rows::STATE
 }
 
 /// The time at which the last backup was completed, in milliseconds since 1970.
@@ -271,7 +278,7 @@ pub const RANGE: &[u8] = b"range/";
 pub const QUARANTINED: &[u8] = b"quarantined/";
 /// The prefix of the rows that request a rebuild of the lifetime index.
 pub const REINDEX: &[u8] = b"reindex/";
-/// The prefix of the rows that hold the state of each feed index and value index.
+/// The prefix of the rows that hold the state of each feed index, value index and secondary index.
 pub const INDEX: &[u8] = b"index/";
 /// The prefix of the rows that hold unprocessed corruption reports.
 pub const DAMAGE: &[u8] = b"damage/";
@@ -316,6 +323,8 @@ pub const OUTDATED: &[u8] = b"view-outdated";
 pub const VOTER: &[u8] = b"voter";
 /// The cluster's minimum revision and high-water mark; absent means 0.
 pub const MIN_REVISION: &[u8] = b"min-revision";
+/// The protocol version that every member must support; absent means 0.
+pub const MIN_PROTOCOL: &[u8] = b"min-protocol";
 /// Indicates whether the minimum revision must still be raised for data that this node has lost.
 pub const REVISION_LOSS: &[u8] = b"revision-loss";
 /// An exclusive upper bound on the rounds of all ballots that the node has promised; absent means

@@ -58,6 +58,7 @@ pub async fn send_as_node(
         holder: CertificateHolder::named("node", Roles::new(&[Role::Node])),
         node: from,
         address: None,
+        protocol: atoll_wire::PROTOCOL,
     };
     let reply = match node.handle(caller, envelope, request) {
         HandlerReply::Ready(reply) => reply,

@@ -210,6 +210,7 @@ fn move_reports(node: &Arc<Node>) -> Vec<MoveReport> {
         holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),
         node: None,
         address: None,
+        protocol: atoll_wire::PROTOCOL,
     };
     match node.clone().handle(caller, envelope, Request::Moves(MovesQuery {})) {
         HandlerReply::Ready(Reply::Moves(report)) => report.decode_moves().expect("a report"),

@@ -65,7 +65,12 @@ pub async fn send_as_in(
         traceparent: None,
     };
     let member = holder.name.parse().ok().filter(|_| role == Role::Node);
-    let caller = Caller { holder: holder.clone(), node: member, address: None };
+    let caller = Caller {
+        holder: holder.clone(),
+        node: member,
+        address: None,
+        protocol: atoll_wire::PROTOCOL,
+    };
     let reply = match node.handle(caller, envelope, request) {
         HandlerReply::Ready(reply) => reply,
         HandlerReply::Deferred(reply) => reply.await,

@@ -77,6 +77,7 @@ fn keyspace_numbers_are_stable() {
         "Trees",
         "ValueIndex",
         "Feed",
+        "SecondaryIndex",
     ];
     assert!(names.into_iter().eq((0..).zip(expected.map(String::from))));
 }

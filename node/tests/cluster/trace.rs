@@ -263,6 +263,7 @@ async fn cancelled_requests_release_their_trace_capacity() {
             holder: CertificateHolder::named("client", Roles::new(&[Role::Client])),
             node: None,
             address: None,
+            protocol: atoll_wire::PROTOCOL,
         };
         let node = cluster.node(via).clone();
         match node.handle(caller, envelope, Request::Write(write)) {

@@ -259,6 +259,8 @@ pub struct Caller {
     pub node: Option<NodeId>,
     /// Its source address, which behind a NAT is not the address that it advertises.
     pub address: Option<SocketAddr>,
+    /// The [protocol version](atoll_wire::PROTOCOL) in its hello.
+    pub protocol: u16,
 }
 
 /// The reason why a call returned no reply.

@@ -395,7 +395,7 @@ impl Link {
     }
 
     async fn send(&self, channel: Channel, envelope: &Envelope, request: &Request) -> CallResult {
-        request.kind().check_supported(self.peer_protocol)?;
+        request.check_supported(self.peer_protocol)?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let frame = encode_request(id, envelope, request)?;
         let reply = self.pending.register(id)?;

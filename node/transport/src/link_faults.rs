@@ -191,7 +191,7 @@ mod tests {
     async fn rules_track_member_addresses() {
         let faults = LinkFaults::new(NodeId(1));
         faults.set_faults(0, &[cut(1), cut(2), cut(4)]);
-        assert_eq!(cut_ports(&faults), []);
+        assert!(cut_ports(&faults).is_empty());
         let members = |ports: &[(u32, u16)]| -> Vec<_> {
             ports.iter().map(|(node, port)| (NodeId(*node), at(*port))).collect()
         };
@@ -204,7 +204,7 @@ mod tests {
         faults.set_faults(0, &[cut(3)]);
         assert_eq!(cut_ports(&faults), [2]);
         faults.set_faults(0, &[]);
-        assert_eq!(cut_ports(&faults), []);
+        assert!(cut_ports(&faults).is_empty());
         let mapped = SocketAddr::new("::ffff:127.0.0.1".parse().expect("an address"), 2);
         faults.set_faults(0, &[cut(3)]);
         assert!(faults.is_cut(mapped));

@@ -227,7 +227,7 @@ impl Network {
         let node = is_node.then_some(me);
         let user = self.state.lock().users.get(&me).cloned();
         let holder = user.unwrap_or_else(|| CertificateHolder::in_process(is_node));
-        let caller = Caller { holder, node, address: None };
+        let caller = Caller { holder, node, address: None, protocol: atoll_wire::PROTOCOL };
         let reply = match handler.clone().handle(caller, envelope, request) {
             HandlerReply::Ready(reply) => reply,
             HandlerReply::Deferred(reply) => {

@@ -198,6 +198,7 @@ impl Listener {
             requests,
             relays: Semaphore::new(1),
             node: OnceLock::new(),
+            protocol: OnceLock::new(),
             node_connections: self.node_connections.clone(),
             traffic: self.traffic.clone(),
             large_frames: LargeFrames::default(),
@@ -227,6 +228,8 @@ struct InboundConnection {
     /// Allows one relay at a time, because each needs a socket.
     relays: Semaphore,
     node: OnceLock<NodeId>,
+    /// The protocol version in the caller's hello.
+    protocol: OnceLock<u16>,
     node_connections: Arc<NodeConnections>,
     traffic: Arc<PeerTraffic>,
     /// Closed when the first valid hello arrives.
@@ -507,7 +510,8 @@ impl InboundConnection {
         }
         let address = Some(self.connection.remote_address());
         let (holder, node) = (self.holder.clone(), self.node.get().copied());
-        let caller = Caller { holder, node, address };
+        let protocol = self.protocol.get().copied().unwrap_or_default();
+        let caller = Caller { holder, node, address, protocol };
         self.handler.clone().handle(caller, envelope, request)
     }
 
@@ -534,6 +538,7 @@ impl InboundConnection {
                 self.traffic.track(node, &self.connection);
             }
         }
+        self.protocol.get_or_init(|| hello.protocol);
         let addresses = match hello.node.map(NodeId).zip(hello.address.as_ref()) {
             Some(peer) if role == atoll_wire::Role::Node => {
                 self.book.on_hello(self.handler.node(), peer, self.connection.remote_address())

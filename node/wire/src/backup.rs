@@ -104,6 +104,9 @@ pub struct BackupPage {
     pub checksum: [u8; 16],
     /// True if the node has returned the checksum without reading the range.
     pub is_cached: bool,
+    /// In the reply to [`BackupStep::List`], the node's
+    /// [minimum protocol version](crate::bucket::Registry::min_protocol).
+    pub min_protocol: u16,
     /// The list of files, or a range of one.
     #[serde(skip)]
     pub data: Bytes,

@@ -21,6 +21,7 @@ pub mod min_revision;
 pub mod properties;
 pub mod registry;
 mod ring_changes;
+mod secondary_index;
 
 /// The value kinds, re-exported from `antientropy`.
 pub use atoll_antientropy::Kind;
@@ -33,6 +34,7 @@ pub use registry::{
     BucketChangeError, PropertiesVersion, Registry, RegistryEntry, RegistryError,
     ResolveBucketError,
 };
+pub use secondary_index::SecondaryIndex;
 
 /// The ID of a bucket: 16 bytes of the BLAKE3 hash of its name, kind, generation, initial N and,
 /// if it was created with a pin, those datacenters.

@@ -94,7 +94,7 @@ codes! {
     CounterSessionEnded = 22, "counter session ended";
     /// A delete without a context found no value to delete.
     NothingToDelete = 23, "nothing to delete";
-    /// The page token or cursor is not valid for this listing, range or feed.
+    /// The page token or cursor is not valid for this listing, range, query or feed.
     BadPage = 24, "bad page";
     /// Fault injection is disabled, because the node was started without `--allow-faults`.
     FaultsNotAllowed = 25, "faults not allowed";
@@ -132,8 +132,14 @@ codes! {
     BadDatacenter = 42, "bad datacenter";
     /// The staleness bound is out of range or cannot be used with this bucket or quorum.
     BadStaleness = 43, "bad staleness bound";
-    /// The bounds or the limit of a range are invalid, or a snapshot does not fit in one page.
+    /// The bounds or the limit of a range or a query are invalid, or a snapshot does not fit in one
+    /// page.
     BadRange = 44, "bad range";
+    /// The bucket has no secondary index with this name.
+    UnknownIndex = 45, "unknown index";
+    /// The change needs a newer version of Atoll than some member runs, or a member did not report
+    /// its version. The detail text names these members.
+    UpgradeRequired = 46, "upgrade required";
     /// Fewer owners than needed stored the write in time.
     WriteQuorumNotMet = 100, "write quorum not met";
     /// Fewer owners than needed answered the read in time.
@@ -160,7 +166,7 @@ codes! {
     OutcomeForgotten = 110, "outcome forgotten";
     /// No replica could prove that it is fresh enough, and too few owners answered for a quorum.
     StalenessBoundNotMet = 111, "staleness bound not met";
-    /// Too few owners have finished building the change feed or the value index. Retry later.
+    /// Too few owners have finished building the change feed or the index. Retry later.
     IndexBuilding = 112, "index building";
     /// The node's copy of this key is corrupt.
     Corrupt = 200, "corrupt";

@@ -10,6 +10,8 @@
 //! - [`limits`]: size limits
 //! - [`bucket`]: bucket definitions and their registry
 //! - [`row_key`], [`range`], [`row_batch`]: the rows of sorted buckets
+//! - [`find`]: queries of secondary indexes
+//! - [`feature`]: features that every member must support
 //! - [`membership`]: ring changes
 //! - [`changes`]: polls of a change log, for reads with a staleness bound
 //! - [`explain`], [`trace`]: the plan of a request and the trace of its execution
@@ -34,7 +36,9 @@ pub mod datacenters;
 pub mod explain;
 pub mod failure;
 pub mod faults;
+pub mod feature;
 pub mod feed;
+pub mod find;
 pub mod frame;
 pub mod gateways;
 pub mod gc;
@@ -76,6 +80,7 @@ pub use explain::{
 };
 pub use failure::{ErrorCode, Failure, WriteEffect};
 pub use faults::{FaultList, FaultListError, FaultsReport, FaultsRequest};
+pub use feature::Feature;
 pub use frame::{Frame, FrameError};
 pub use gc::{
     GcBlocker, GcReply, GcRequest, GcStep, ResidualQuery, ResidualReport, RowKind, Shard,
@@ -115,9 +120,9 @@ pub use tails::{DumpReply, DumpedRow, PartitionRepair, RepairReport};
 pub use trace::{Trace, TraceEvent, TraceStep};
 pub use trust::{CaId, ConnectionTrust, TrustStatus};
 
-/// The protocol version. It is incremented by each release that adds a message kind, or an enum
-/// variant to an existing message. Both sides send their version in the handshake.
-pub const PROTOCOL: u16 = 5;
+/// The protocol version. It is incremented by each release that adds a message kind, an enum
+/// variant to an existing message, or a [`Feature`]. Both sides send it in the handshake.
+pub const PROTOCOL: u16 = 6;
 
 /// The ALPN protocol name. It changes only when adjacent versions become incompatible. The TLS
 /// handshake rejects a peer that offers no common name.

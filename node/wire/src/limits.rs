@@ -14,6 +14,23 @@ pub const RECORD_KEY_BYTES_MAX: usize = 2 * KEY_BYTES_MAX + 2 + SORT_KEY_BYTES_M
 /// Maximum number of rows in a page or a batch, and of intervals in a range read.
 pub const ROWS_MAX: usize = 1000;
 
+/// Maximum number of secondary indexes of a bucket. Each adds up to two index rows to a write.
+pub const INDEXES_MAX: usize = 8;
+
+/// Maximum number of parts of a secondary index.
+pub const INDEX_PARTS_MAX: usize = 3;
+
+/// Maximum length of the name of a secondary index in bytes.
+pub const INDEX_NAME_BYTES_MAX: usize = 64;
+
+/// Maximum length of the definition of a secondary index in bytes. The indexes of [`BUCKETS_MAX`]
+/// buckets must fit in the registry.
+pub const INDEX_DEFINITION_BYTES_MAX: usize = 192;
+
+/// Maximum number of entries in a member's reply to an index scan: a full page, and one that shows
+/// whether another page follows.
+pub const INDEX_SCAN_ENTRIES_MAX: usize = ROWS_MAX + 1;
+
 /// Maximum total size of the sort keys, contexts and operations of a batch.
 pub const ROW_BATCH_BYTES_MAX: usize = 4 << 20;
 

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Envelope, Failure, Frame, FrameError, Right, Role, activity, backup, batch, changes, explain,
-    faults, feed,
+    Envelope, Failure, Feature, Frame, FrameError, Right, Role, activity, backup, batch, changes,
+    explain, faults, feature, feed, find,
     frame::{EncodedFrame, FLAG_FAILED, FLAG_REPLY, encode},
     gateways, gc, history, hop_latencies, keys, limits, many, membership, range, relay, reply,
     request, strong, tails, traffic,
@@ -77,6 +77,8 @@ pub enum ClientOperation {
     Batch,
     /// A read that waits for a change.
     Watch,
+    /// A query of a secondary index.
+    Find,
 }
 
 /// The consequence of executing a request.
@@ -383,6 +385,9 @@ messages! {
     /// Reads a page of the rows of a key.
     Range = 25: range::RangeRequest { intervals <= KEYS_TAIL_BYTES_MAX } => Range(range::RangeReply) { rows <= DUMP_TAIL_BYTES_MAX };
         USERS, Client(Range), Key(key), READ, DATA, Reads;
+    /// Reads a page of a query of a secondary index.
+    Find = 27: find::FindRequest => Range { rows <= DUMP_TAIL_BYTES_MAX };
+        USERS, Client(Find), Shared, READ, DATA, Reads;
     /// Reads a page of a change feed.
     Feed = 26: feed::FeedRequest => Feed(feed::FeedReply) { rows <= DUMP_TAIL_BYTES_MAX };
         USERS, Client(Watch), Shared, READ, DATA, Reads;
@@ -455,6 +460,9 @@ messages! {
     /// Scans the receiver's rows of a key.
     RangeScan = 51: range::RangeScan { intervals <= KEYS_TAIL_BYTES_MAX } => RangeScanned(range::RangeScanReply) { rows <= DUMP_TAIL_BYTES_MAX };
         NODES, Replica, Key(key), NO_RIGHT, DATA, Reads;
+    /// Scans the receiver's entries of a secondary index.
+    IndexScan = 64: find::IndexScan { positions <= KEYS_TAIL_BYTES_MAX } => IndexScanned(find::IndexScanReply) { entries <= DUMP_TAIL_BYTES_MAX };
+        NODES, Replica, Shared, NO_RIGHT, DATA, Reads;
     /// Scans the receiver's feed index of a bucket.
     FeedScan = 52: feed::FeedScan => FeedScanned(feed::FeedScanReply) { entries <= KEYS_TAIL_BYTES_MAX };
         NODES, Direct, Shared, NO_RIGHT, DATA, Reads;
@@ -537,26 +545,31 @@ impl Request {
             _ => self.kind().rules().admission,
         }
     }
+
+    /// Checks that a peer with the given protocol version understands the whole request. An older
+    /// peer would skip the fields of a feature that it lacks, and report success.
+    ///
+    /// # Errors
+    /// [`FrameError::TooNew`].
+    pub fn check_supported(&self, peer_protocol: u16) -> Result<(), FrameError> {
+        let since = match self {
+            Request::BucketChange(body) if let Some(used) = body.change.feature() => used.protocol,
+            _ => self.kind().since(),
+        };
+        match since > peer_protocol {
+            true => Err(FrameError::TooNew { kind: self.kind(), since, peer_protocol }),
+            false => Ok(()),
+        }
+    }
 }
 
 impl MessageKind {
     /// Returns the first [`PROTOCOL`](crate::PROTOCOL) version that supports this kind. It is never
     /// sent to older peers.
     pub fn since(self) -> u16 {
-        // Protocol 5 is the oldest supported one. Match on `self` here when a kind is added.
-        5
-    }
-
-    /// Checks that a peer with the given protocol version supports this kind.
-    ///
-    /// # Errors
-    /// [`FrameError::TooNew`].
-    pub fn check_supported(self, peer_protocol: u16) -> Result<(), FrameError> {
-        match self.since() {
-            since if since > peer_protocol => {
-                Err(FrameError::TooNew { kind: self, since, peer_protocol })
-            }
-            _ => Ok(()),
+        match self {
+            MessageKind::Find | MessageKind::IndexScan => Feature::SECONDARY_INDEXES.protocol,
+            _ => feature::FIRST_PROTOCOL,
         }
     }
 }

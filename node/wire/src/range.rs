@@ -77,11 +77,7 @@ impl RangeRequest {
     /// Returns the token of the page that begins at a boundary. `scope` is the result of
     /// [`PageToken::scope`](crate::PageToken::scope).
     pub fn page_token(&self, scope: BucketId, boundary: &[u8]) -> Bytes {
-        let mut hash = blake3::Hasher::new();
-        for part in [&scope.0[..], &[self.by_value.into()], &self.key, &self.intervals, boundary] {
-            hash.update(&(part.len() as u64).to_le_bytes()).update(part);
-        }
-        [&hash.finalize().as_bytes()[..CHECKSUM_BYTES], boundary].concat().into()
+        with_checksum(&[&scope.0, &[self.by_value.into()], &self.key, &self.intervals], boundary)
     }
 
     /// Returns the boundary at which the requested page begins, or `None` for the first page.
@@ -102,6 +98,15 @@ impl RangeRequest {
             Err(Failure::refused(ErrorCode::BadPage, detail))
         }
     }
+}
+
+/// Returns the page token for a boundary of the read that `read` describes.
+pub(crate) fn with_checksum(read: &[&[u8]], boundary: &[u8]) -> Bytes {
+    let mut hash = blake3::Hasher::new();
+    for part in read.iter().chain([&boundary]) {
+        hash.update(&(part.len() as u64).to_le_bytes()).update(part);
+    }
+    [&hash.finalize().as_bytes()[..CHECKSUM_BYTES], boundary].concat().into()
 }
 
 /// Returns the boundary in a page token, without verifying the token.

@@ -57,6 +57,8 @@ pub struct Pong {
     pub news: crate::LivenessNews,
     /// The cluster time in milliseconds since 1970, if the node knows it.
     pub time_ms: Option<u64>,
+    /// The node's [protocol version](crate::PROTOCOL). Atoll 0.1.0 reports 0.
+    pub protocol: u16,
 }
 
 /// Confirms a bucket change. The change is on stable storage on every node that acknowledged it.
@@ -214,6 +216,8 @@ pub struct NodeStatus {
         deserialize_with = "atoll_ring::bounded_list::<_, _, { atoll_ring::DATACENTERS_MAX }>"
     )]
     pub datacenters: Vec<crate::DatacenterTraffic>,
+    /// The node's [protocol version](crate::PROTOCOL). Atoll 0.1.0 reports 0.
+    pub protocol: u16,
 }
 
 /// The status of a peer, as seen by one node.

@@ -3,6 +3,8 @@
 //! Every request has an [`Envelope`] with the common fields. Fields marked "Tail" are sent as raw
 //! bytes after the header and are never copied by the codec.
 
+use std::collections::BTreeMap;
+
 use atoll_antientropy::{GcWatermark, Operation};
 use atoll_paxos::{Ballot, ChangeCondition};
 use atoll_ring::{Address, Epoch, QuorumRequest};
@@ -10,7 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    AccessChange, BucketId, DotParts, Request, Role,
+    AccessChange, BucketId, DotParts, Feature, Request, Role,
     bucket::{BucketSpec, PropertyUpdate},
 };
 
@@ -143,6 +145,7 @@ pub struct StatusQuery {}
 /// Changes a bucket or the access control state. The receiver applies the change locally, sends it
 /// to all reachable nodes, and reports which of them acknowledged it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "BucketChangeFields", into = "BucketChangeFields")]
 pub struct BucketChange {
     /// The change to apply.
     pub change: RegistryChange,
@@ -150,8 +153,54 @@ pub struct BucketChange {
     /// display only.
     pub requested_ms: u64,
     /// Tail: the sender's registry, for [`RegistryChange::Join`].
-    #[serde(skip)]
     pub registry: Bytes,
+}
+
+/// The header of a [`BucketChange`]. The fields that nested structs have gained are at its end.
+#[derive(Serialize, Deserialize)]
+struct BucketChangeFields {
+    change: RegistryChange,
+    requested_ms: u64,
+    indexes: BTreeMap<String, Option<String>>,
+}
+
+impl From<BucketChange> for BucketChangeFields {
+    fn from(BucketChange { change, requested_ms, .. }: BucketChange) -> Self {
+        BucketChangeFields { indexes: change.indexes(), change, requested_ms }
+    }
+}
+
+impl From<BucketChangeFields> for BucketChange {
+    fn from(BucketChangeFields { mut change, requested_ms, indexes }: BucketChangeFields) -> Self {
+        match &mut change {
+            RegistryChange::Create(spec) | RegistryChange::Stage(spec) => {
+                let added = indexes.into_iter().filter_map(|(name, parts)| Some((name, parts?)));
+                spec.layout.indexes.extend(added);
+            }
+            RegistryChange::Alter(_, update) => update.indexes = indexes,
+            _ => {}
+        }
+        BucketChange { change, requested_ms, registry: Bytes::new() }
+    }
+}
+
+impl RegistryChange {
+    /// Returns the feature that the change uses, unless every release supports the change.
+    pub fn feature(&self) -> Option<Feature> {
+        (!self.indexes().is_empty()).then_some(Feature::SECONDARY_INDEXES)
+    }
+
+    /// Returns the secondary indexes that the change adds or drops.
+    fn indexes(&self) -> BTreeMap<String, Option<String>> {
+        match self {
+            RegistryChange::Create(spec) | RegistryChange::Stage(spec) => {
+                let added = spec.layout.indexes.clone().into_iter();
+                added.map(|(name, parts)| (name, Some(parts))).collect()
+            }
+            RegistryChange::Alter(_, update) => update.indexes.clone(),
+            _ => BTreeMap::new(),
+        }
+    }
 }
 
 /// A change to the bucket registry.

@@ -101,6 +101,7 @@ impl BucketOptions {
                         || name.ends_with("-rows")
                         || (has_rows && matches!(name, "strong" | "flag")),
                     index: is_indexed.then(|| Layout::WHOLE_VALUE.into()),
+                    indexes: Default::default(),
                     feed: feed_retention_ms.is_some(),
                 },
                 properties: Properties { feed_retention_ms, ttl_ms, ..Properties::default() },

@@ -482,6 +482,7 @@ impl SimCluster {
             holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),
             node: None,
             address: None,
+            protocol: atoll_wire::PROTOCOL,
         };
         match node.handle(caller, envelope, request) {
             HandlerReply::Ready(reply) => Some(reply),

@@ -152,6 +152,12 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::FeedHorizonNotCopied
         | Mutation::FeedAgeByCatchUp
         | Mutation::FeedEnabledWithoutHorizon
+        | Mutation::TrustIndex
+        | Mutation::PlaceNotRechecked
+        | Mutation::NoFrontier
+        | Mutation::AnyTwoInMove
+        | Mutation::IntentNotIndexed
+        | Mutation::IndexSkipsDamage
         | Mutation::UnbuiltCounts
         | Mutation::BuiltSurvivesDrop
         | Mutation::RelearnedIndexCounts

@@ -6,6 +6,7 @@
 //!   GET    /v1/buckets/carts
 //!   POST   /v1/buckets/carts             {"properties": {"w": "all", "ttl": null}}
 //!   POST   /v1/buckets/carts             {"feed": true, "index": ""}
+//!   POST   /v1/buckets/carts             {"indexes": {"total": "/total:number", "old": null}}
 //!   DELETE /v1/buckets/carts@5f0c21aa
 //! ```
 //!
@@ -47,13 +48,15 @@ struct BucketSettings {
     datacenters: Option<Vec<String>>,
     feed: Option<bool>,
     #[serde(default)]
+    indexes: BTreeMap<String, Option<String>>,
+    #[serde(default)]
     properties: BTreeMap<String, Value>,
 }
 
 /// Handles GET: returns the bucket's current definition, and the builds of its indexes.
 pub(crate) async fn show(request: &GatewayRequest) -> Result<Response, HttpProblem> {
     let (_, mut bucket) = resolve(request, RequestKind::Read).await?;
-    if bucket.feed || bucket.index.is_some() {
+    if bucket.feed || bucket.index.is_some() || !bucket.indexes.is_empty() {
         bucket.set_builds(&request.gateway.client.index_builds(NODE_TIMEOUT / 5).await);
     }
     Ok(document(&buckets::single(&bucket)))
@@ -138,7 +141,7 @@ fn parse_settings(json: &[u8]) -> Result<BucketSettings, String> {
 }
 
 fn parse_creation(name: &str, json: &[u8]) -> Result<BucketSpec, String> {
-    let BucketSettings { kind, sorted, index, feed, n, datacenters, properties } =
+    let BucketSettings { kind, sorted, index, feed, n, datacenters, indexes, properties } =
         parse_settings(json)?;
     let kind = parse(&kind.ok_or("a new bucket requires a `kind`")?)?;
     if datacenters.as_ref().is_some_and(Vec::is_empty) {
@@ -147,18 +150,24 @@ fn parse_creation(name: &str, json: &[u8]) -> Result<BucketSpec, String> {
     let datacenters = datacenters.iter().flatten().map(|name| parse(name));
     let datacenters = datacenters.collect::<Result<_, _>>()?;
     let properties = parse_update(properties)?.set;
+    let indexes = indexes.into_iter().filter_map(|(name, parts)| Some((name, parts?))).collect();
     Ok(BucketSpec {
         name: name.to_owned(),
         kind,
         n,
         datacenters,
-        layout: Layout { sorted: sorted.unwrap_or(false), index, feed: feed.unwrap_or(false) },
+        layout: Layout {
+            sorted: sorted.unwrap_or(false),
+            index,
+            feed: feed.unwrap_or(false),
+            indexes,
+        },
         properties,
     })
 }
 
 fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
-    let BucketSettings { kind, sorted, index, feed, n, datacenters, properties } =
+    let BucketSettings { kind, sorted, index, feed, n, datacenters, indexes, properties } =
         parse_settings(json)?;
     if kind.is_some() {
         return Err("cannot change the kind of a bucket after it has been created; create a new \
@@ -180,11 +189,11 @@ fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
                 .into(),
         );
     }
-    if properties.is_empty() && feed.is_none() && index.is_none() {
-        return Err("no `properties`, `feed` or `index` to alter were specified".into());
+    if properties.is_empty() && feed.is_none() && index.is_none() && indexes.is_empty() {
+        return Err("no `properties`, `feed`, `index` or `indexes` to alter were specified".into());
     }
     let mut update =
-        PropertyUpdate { feed: feed == Some(true), index, ..parse_update(properties)? };
+        PropertyUpdate { feed: feed == Some(true), index, indexes, ..parse_update(properties)? };
     update.unset.extend((feed == Some(false)).then_some(BucketProperty::Feed));
     update
         .unset
@@ -262,6 +271,7 @@ pub(crate) fn settings_schema() -> Value {
             "kind": {"type": "string", "enum": Kind::ALL.map(Kind::as_str)},
             "sorted": {"type": "boolean", "description": "Whether the bucket has sort keys"},
             "index": {"type": "string", "description": "`value`, or the name of a map field; an empty string removes the index"},
+            "indexes": {"type": "object", "additionalProperties": {"type": ["string", "null"]}, "description": "The definitions of secondary indexes by name, such as `/status,/total:number`; `null` drops one"},
             "n": {"type": "integer", "minimum": 1, "maximum": u8::MAX},
             "datacenters": {"type": "array", "items": {"type": "string"}, "minItems": 1, "x-nullable": true, "description": "The datacenters to which a new bucket is pinned"},
             "feed": {"type": "boolean", "description": "Whether the bucket has a change feed"},
@@ -296,7 +306,7 @@ mod tests {
         };
         alter("{}", "no `properties`");
         alter(r#"{"properties": {"feed": true}}"#, "`feed`: set it beside `properties`");
-        alter(r#"{"feed": null, "index": null}"#, "no `properties`, `feed` or `index`");
+        alter(r#"{"feed": null, "index": null}"#, "no `properties`, `feed`, `index` or");
         alter(r#"{"n": 2, "properties": {"w": 1}}"#, "atoll bucket alter NAME --n N");
     }
 }

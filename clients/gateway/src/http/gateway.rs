@@ -198,6 +198,7 @@ impl HttpGateway {
         let mut query =
             Query::parse(query, &resource.parameters()).map_err(match resource.endpoint {
                 Endpoint::Keys
+                | Endpoint::Find
                 | Endpoint::RangeRead
                 | Endpoint::RangeDelete
                 | Endpoint::Changes => rows::query_problem,
@@ -260,6 +261,7 @@ impl HttpGateway {
                 Endpoint::Change => Box::pin(keys::change(&request)).await,
                 Endpoint::Delete => Box::pin(keys::delete(&request)).await,
                 Endpoint::Keys => Box::pin(listing::keys(request.detach())).await,
+                Endpoint::Find => Box::pin(rows::find(&request)).await,
                 Endpoint::RangeRead => Box::pin(rows::read(&request)).await,
                 Endpoint::RangeDelete => Box::pin(rows::delete(&request)).await,
                 Endpoint::RowBatch => Box::pin(rows::batch(&request)).await,

@@ -83,7 +83,7 @@ enum KeyLocation {
 }
 
 fn operation(resource: &Resource, key: KeyLocation) -> Value {
-    let in_path = ["bucket", "key"].into_iter().filter(|name| {
+    let in_path = ["bucket", "key", "index"].into_iter().filter(|name| {
         resource.path.contains(&format!("{{{name}}}"))
             && (*name != "key" || key == KeyLocation::InPath)
     });
@@ -164,6 +164,7 @@ fn parameter(param: &QueryParameter) -> Value {
             json!({"type": "integer", "format": bits, "minimum": min, "maximum": max})
         }
         ParameterFormat::Text => json!({"type": "string"}),
+        ParameterFormat::Texts => json!({"type": "array", "items": {"type": "string"}}),
         ParameterFormat::Pattern(pattern) => json!({"type": "string", "pattern": pattern}),
         ParameterFormat::Flag => json!({"type": "boolean"}),
         ParameterFormat::OneOf(values) => json!({"type": "string", "enum": values}),

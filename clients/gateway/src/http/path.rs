@@ -26,14 +26,14 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 
 impl PathTarget {
     /// Extracts `{bucket}` and `{key}` from a path that matches `template`. The key is the rest of
-    /// the path.
+    /// the path. The name of an `{index}` takes the place of the key.
     ///
     /// # Errors
     /// Fails if the bucket name is empty or not valid UTF-8.
     pub(crate) fn parse(template: &str, path: &str) -> Result<PathTarget, String> {
         let (mut target, mut rest) = (PathTarget::default(), path);
         for part in template.split('/') {
-            if part == "{key}" {
+            if matches!(part, "{key}" | "{index}") {
                 target.key = percent_decode_str(rest).collect();
                 break;
             }

@@ -263,7 +263,7 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
         | E::BadRange
         | E::BadBucket => StatusCode::BAD_REQUEST,
         E::NotPermitted | E::FaultsNotAllowed => StatusCode::FORBIDDEN,
-        E::UnknownBucket | E::NothingToDelete => StatusCode::NOT_FOUND,
+        E::UnknownBucket | E::UnknownIndex | E::NothingToDelete => StatusCode::NOT_FOUND,
         E::BucketDropped | E::PositionLost | E::PositionTrimmed => StatusCode::GONE,
         E::ValueTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
         E::OperationIdReused => StatusCode::UNPROCESSABLE_ENTITY,
@@ -276,6 +276,7 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
         | E::CounterSessionEnded
         | E::BucketExists
         | E::TooManyBuckets
+        | E::UpgradeRequired
         | E::TokenTooOld
         | E::TransactionAborted
         | E::OutcomeForgotten

@@ -34,6 +34,8 @@ pub(crate) enum ParameterFormat {
     Number(i64, u64),
     /// Any text.
     Text,
+    /// Any text, in a parameter that may be repeated.
+    Texts,
     /// A string that matches this regular expression.
     Pattern(&'static str),
     /// `true` or `false`. A parameter without a value means `true`.
@@ -101,9 +103,10 @@ pub(crate) struct Query {
     pub(crate) node: Option<NodeId>,
 }
 
-/// The parameters that only range reads and range deletes have.
+/// The parameters that only range reads, range deletes and queries of indexes have.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct RangeQuery {
+    pub(crate) equal: Vec<Bytes>,
     pub(crate) from: Option<Bytes>,
     pub(crate) to: Option<Bytes>,
     pub(crate) reverse: bool,
@@ -213,6 +216,12 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
         "Sort key of the row in a sorted bucket; may be empty.",
     ),
     parameter("sort64", BASE64URL, "The sort key in base64url, instead of `sort`."),
+    parameter(
+        "eq",
+        ParameterFormat::Texts,
+        "Exact value of the next part of the index. The range or prefix applies to the part after \
+         the last one.",
+    ),
     parameter("from", ParameterFormat::Text, "Lower bound of the range, inclusive."),
     parameter("to", ParameterFormat::Text, "Upper bound of the range, exclusive."),
     parameter("reverse", ParameterFormat::Flag, "Return the rows in descending order."),
@@ -222,7 +231,7 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
         ParameterFormat::Flag,
         "Omit the contexts, and return a row's only value as just `text` or `base64`.",
     ),
-    parameter("keys-only", ParameterFormat::Flag, "Return only the sort keys."),
+    parameter("keys-only", ParameterFormat::Flag, "Omit the values and the contexts."),
     parameter(
         "by",
         ParameterFormat::OneOf(&["sort", "value"]),
@@ -285,7 +294,7 @@ impl Query {
                 };
                 return Err(format!("unknown parameter `{name}`; {all}"));
             }
-            if seen.contains(&name) {
+            if seen.contains(&name) && name != "eq" {
                 return Err(format!("duplicate parameter `{name}`"));
             }
             let value = decoded(value);
@@ -308,6 +317,10 @@ impl Query {
     fn set(&mut self, name: &str, value: &[u8]) -> Result<(), String> {
         if name == "key" {
             self.feed.key = Some(Bytes::copy_from_slice(value));
+            return Ok(());
+        }
+        if name == "eq" {
+            self.range.equal.push(Bytes::copy_from_slice(value));
             return Ok(());
         }
         if name == "prefix" {
@@ -423,7 +436,10 @@ mod tests {
                 (_, &LEVEL) => &["1", "one", "quorum", "all"],
                 (_, &LEVEL_OR_ZERO) => &["0", "1", "quorum", "all"],
                 (_, ParameterFormat::Number(min, max)) => &[&min.to_string(), &max.to_string()],
-                (_, ParameterFormat::Text | ParameterFormat::Pattern(_)) => &["x"],
+                (
+                    _,
+                    ParameterFormat::Text | ParameterFormat::Texts | ParameterFormat::Pattern(_),
+                ) => &["x"],
                 (_, ParameterFormat::Flag) => &["", "true", "false"],
                 (_, ParameterFormat::OneOf(values)) => values,
             };

@@ -44,6 +44,7 @@ pub(crate) enum Endpoint {
     RangeRead,
     RangeDelete,
     RowBatch,
+    Find,
     Watch,
     Changes,
     LogAppend,
@@ -304,6 +305,25 @@ pub(crate) const RESOURCES: &[Resource] = &[
     },
     Resource {
         method: Method::Get,
+        path: "/v1/buckets/{bucket}/indexes/{index}",
+        endpoint: Endpoint::Find,
+        access: RequiredAccess::Right(Right::Read),
+        parameter_groups: &[
+            QUORUM,
+            RANGE,
+            &["eq", "limit", "reverse", "keys-only", "compact", "repair"],
+        ],
+        headers: &[],
+        body: None,
+        description: "Find records by value with a secondary index, which visits every node",
+        responses: &[ResponseSpec(
+            200,
+            "A page; continue until `next` is null",
+            &[(JSON, "FindPage")],
+        )],
+    },
+    Resource {
+        method: Method::Get,
         path: "/v1/buckets/{bucket}/keys",
         endpoint: Endpoint::Keys,
         access: RequiredAccess::Right(Right::Read),
@@ -516,7 +536,7 @@ pub(crate) const RESOURCES: &[Resource] = &[
         ..bucket_resource(
             Method::Post,
             Endpoint::AlterBucket,
-            "Change the properties, feed or index of a bucket",
+            "Change the properties, feed or indexes of a bucket",
         )
     },
     Resource {

@@ -1,7 +1,8 @@
-//! Handlers for several rows of one key: range reads, counts, range deletes and batches.
+//! Handlers for several rows: range reads, counts, range deletes, batches and queries of indexes.
 //!
 //! ```text
 //!   GET    …/rows/room:7?prefix=2026&reverse&limit=20
+//!   GET    …/indexes/recent?eq=open&from=2026-12
 //!   DELETE …/rows/room:7?to=2026
 //!   POST   …/rows/room:7    {"change": [{"sort": "a", "put": "x"}, {"sort": "b", "delete": true}]}
 //! ```
@@ -10,7 +11,8 @@
 //! `next` of their response is null.
 
 use atoll_client::{
-    ContextToken, ErrorCode, Failure, Range, RangeContent, RequestError, RowChange, public_kind,
+    ContextToken, ErrorCode, Failure, IndexQuery, Range, RangeContent, RequestError, RowChange,
+    public_kind,
 };
 use atoll_output::{options::parse_context, receipt, rows};
 use atoll_wire::{Right, limits::ROWS_MAX};
@@ -70,6 +72,31 @@ pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProbl
     };
     add_receipt_headers(response.headers_mut(), &page.receipt);
     Ok(response)
+}
+
+/// Handles GET of a secondary index: returns the first page that has rows.
+pub(crate) async fn find(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+    check_headers(request)?;
+    let (query, flags) = (&request.query, &request.query.range);
+    let index = String::from_utf8_lossy(&request.target.key);
+    let prefix = Some(query.prefix.clone()).filter(|prefix| !prefix.is_empty());
+    let mut find = IndexQuery::new(&*index)
+        .with_arguments(flags.equal.clone(), [flags.from.clone(), flags.to.clone(), prefix])
+        .reverse(flags.reverse)
+        .keys_only(flags.keys_only)
+        .limit(query.limit.unwrap_or(Range::DEFAULT_LIMIT))
+        .page(query.page.clone());
+    let started = Instant::now();
+    loop {
+        let page = request.gateway.client.find(&find, &query.options).await;
+        let page = page.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
+        if !page.rows.is_empty() || page.next.is_none() || started.elapsed() >= SCAN_TIME {
+            let mut response = document(&rows::found(&index, &page, flags.compact));
+            add_receipt_headers(response.headers_mut(), &page.receipt);
+            return Ok(response);
+        }
+        find = find.page(page.next);
+    }
 }
 
 /// Handles DELETE: deletes the pages of a range until it ends or the time is over.

@@ -1,5 +1,7 @@
 //! Encodes and parses single lines of an export.
 
+use std::collections::BTreeMap;
+
 use atoll_antientropy::{DEPTH_MAX, Kind};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -49,6 +51,9 @@ pub struct ExportHeader {
     /// The bucket's value index. The target of an import may have another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub index: Option<String>,
+    /// The definitions of the bucket's secondary indexes, by name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub indexes: BTreeMap<String, String>,
     /// True if the bucket has a change feed. The target of an import need not have one.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub feed: bool,

@@ -1,5 +1,5 @@
-//! The state of this node's feed and value indexes: which definition each one has, and how much of
-//! it remains to be built or purged. [`crate::replica::index_builder`] does that work.
+//! The state of this node's local indexes: which definition each one has, and how much of it
+//! remains to be built or purged. [`crate::replica::index_builder`] does that work.
 //!
 //! An index is complete only if a stored [`Build`] says so for exactly its definition. The loss of
 //! metadata therefore causes a build, and cannot end one. See `docs/internals/indexes.md`.
@@ -32,7 +32,7 @@ pub(crate) const ALL_PARTITIONS: Range<u32> = 0..1 << 16;
 pub(crate) type IndexId = (BucketId, IndexKind);
 
 /// The builds of all indexes that this node has ever had. A finished purge stays, so that it can be
-/// repeated if corruption exposes old entries. The limits on buckets bound their number.
+/// repeated if corruption exposes old entries. Each takes less than 100 bytes.
 pub(crate) struct IndexBuilds {
     disk: Arc<CommitQueue>,
     builds: Mutex<BTreeMap<IndexId, Build>>,
@@ -100,7 +100,11 @@ impl IndexBuilds {
         for &bucket in changed {
             let is_unknown = self.known.lock().insert(bucket);
             let entry = registry.entry(bucket).filter(|entry| !entry.dropped);
-            for id in IndexKind::ALL.map(|kind| (bucket, kind)) {
+            let earlier = builds.range((bucket, IndexKind::Feed)..).map(|(id, _)| *id);
+            let mut ids = BTreeSet::from_iter(earlier.take_while(|id| id.0 == bucket));
+            let kinds = entry.iter().flat_map(|entry| entry.definition.layout.index_kinds());
+            ids.extend(kinds.map(|kind| (bucket, kind)));
+            for id in ids {
                 let definition = entry.and_then(|entry| entry.definition.layout.index_hash(id.1));
                 let previous = builds.get(&id);
                 if previous.and_then(|build| build.definition) == definition
@@ -161,7 +165,8 @@ impl IndexBuilds {
         let value = postcard::to_stdvec(&(id, &build)).expect("serializing to memory cannot fail");
         builds.insert(id, build);
         self.started.notify_one();
-        meta::write([rows::INDEX, &id.0.0, &[id.1 as u8]].concat().into(), &value)
+        let row = postcard::to_extend(&id, rows::INDEX.to_vec()).expect("serializing cannot fail");
+        meta::write(row.into(), &value)
     }
 
     /// Returns the builds and purges that are not finished.

@@ -6,18 +6,22 @@
 
 use std::sync::Arc;
 
+use atoll_ring::MemberState;
 use atoll_transport::Caller;
 use atoll_wire::{
     AccessChange, BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, ErrorCode,
-    Failure, GrantError, RegistryChange, Reply, Role, TokenChange, TokenCreator, TokenError,
-    bucket::{BucketChangeError, DefinitionError, Registry},
+    Failure, Feature, GrantError, RegistryChange, Reply, Role, StatusQuery, TokenChange,
+    TokenCreator, TokenError,
+    bucket::{BucketChangeError, DefinitionError, IndexKind, Registry},
 };
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use super::gossip;
 use crate::{
     audit::AuditLog,
+    cluster::call::Policy,
     replica::{
         LocalReplica, index_builder,
         permissions::{self, Permissions},
@@ -36,7 +40,11 @@ pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller
     }
     let digest = replica.buckets.digest();
     let time_ms = replica.cluster.time.now_ms().ok();
-    let builds = if query.known_digest == 0 { index_builder::report(replica) } else { Vec::new() };
+    let mut builds =
+        if query.known_digest == 0 { index_builder::report(replica) } else { Vec::new() };
+    if caller.protocol < Feature::SECONDARY_INDEXES.protocol {
+        builds.retain(|build| !matches!(build.index, IndexKind::Secondary(_)));
+    }
     if query.known_digest == digest {
         return Reply::Buckets(BucketsReply { digest, time_ms, builds, registry: Bytes::new() });
     }
@@ -83,14 +91,15 @@ pub(crate) async fn change(
     let deadline = ctx.deadline;
     let needs_newest_state = match &request.change {
         RegistryChange::Access(change) => !matches!(change, AccessChange::Revoke(_)),
+        change if change.feature().is_some() => true,
         change => matches!(
             change,
             RegistryChange::Token(_) | RegistryChange::Stage(_) | RegistryChange::Publish { .. }
         ),
     };
     if needs_newest_state {
-        // The change depends on the newest version of a grant, a token or a bucket's name, which
-        // only a peer may have.
+        // The change depends on the newest version of a grant, a token, or a bucket's name or
+        // indexes, which only a peer may have.
         let now = replica.clock.now();
         let limit = gossip::RESPONSE_TIMEOUT.min(deadline.saturating_duration_since(now) / 3);
         gossip::pull_all(&replica, now + limit).await;
@@ -152,10 +161,14 @@ async fn apply_change(
     replica.check_change_allowed(match change {
         // Removing an index frees space.
         RegistryChange::Alter(_, it) => {
-            !it.feed && it.index.is_none() && it.set == Default::default()
+            let adds_index = it.index.is_some() || it.indexes.values().any(Option::is_some);
+            !it.feed && !adds_index && it.set == Default::default()
         }
         other => matches!(other, RegistryChange::Drop(_)),
     })?;
+    if let Some(feature) = change.feature() {
+        check_members_support(replica, feature, deadline).await?;
+    }
     let (me, view) = (replica.cluster.id.0, replica.cluster.view());
 
     if matches!(change, RegistryChange::Create(_) | RegistryChange::Stage(_)) {
@@ -193,10 +206,31 @@ async fn apply_change(
             *registry = before;
             return Err(error.into());
         }
+        if let Some(feature) = change.feature().filter(|_| changed) {
+            registry.raise_min_protocol(feature.protocol);
+        }
         Ok((bucket, changed))
     });
     let ((bucket, changed), commit) = result.map_err(|refused| failure(&refused))?;
     commit_and_push(replica, bucket, changed, commit, deadline).await
+}
+
+/// Checks that every member supports a feature, unless the cluster has used it before.
+async fn check_members_support(
+    replica: &LocalReplica,
+    feature: Feature,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    if replica.buckets.min_protocol() >= feature.protocol {
+        return Ok(());
+    }
+    let (cluster, view) = (&replica.cluster, replica.cluster.view());
+    let terms = Policy::CONTROL.until(deadline.min(cluster.clock.now() + gossip::RESPONSE_TIMEOUT));
+    let others =
+        view.members().iter().filter(|it| it.id != cluster.id && it.state != MemberState::Dead);
+    let status =
+        async |node| (node, cluster.call(node, StatusQuery {}, terms).await.ok().map(|it| *it));
+    feature.check_members(join_all(Vec::from_iter(others.map(|member| status(member.id)))).await)
 }
 
 async fn apply_access_change(

@@ -198,7 +198,10 @@ pub async fn owner_that_is_building_does_not_count() {
     assert_eq!(consumer.page(&feed).await, Ok(false), "only n1 has listed its rows");
     assert_eq!(consumer.refusal(&feed).await, ErrorCode::IndexBuilding);
     let states = Vec::from_iter(feed.builds(N2).await.iter().map(|it| (it.index, it.state)));
-    assert_eq!(states, IndexKind::ALL.map(|index| (index, BuildState::DiskFull)));
+    assert_eq!(
+        states,
+        [IndexKind::Feed, IndexKind::Values].map(|index| (index, BuildState::DiskFull))
+    );
     assert_eq!(feed.cluster.store(N2).rows(Keyspace::ValueIndex), 0);
 
     feed.fill_disks(&[]).await;

@@ -177,7 +177,9 @@ impl SteeredSocket {
         for start in (0..meta.len).step_by(stride) {
             let range = start..meta.len.min(start + stride);
             let inboxes = match self.thread_of(&buffer[range.clone()]) {
-                Some(thread) if thread != self.ids.thread.into() => &self.inboxes[thread..=thread],
+                Some(thread) if thread != usize::from(self.ids.thread) => {
+                    &self.inboxes[thread..=thread]
+                }
                 None if self.may_broadcast() => &self.inboxes[..],
                 Some(_) | None => {
                     if retained < start {

@@ -224,6 +224,7 @@ mod tests {
             buckets: 0,
             news: atoll_wire::LivenessNews::default(),
             time_ms: None,
+            protocol: atoll_wire::PROTOCOL,
         });
         let bytes = encode_reply(MessageKind::Ping, id, Epoch(3), &reply).unwrap().concat();
         Frame::parse(&bytes.into()).unwrap()

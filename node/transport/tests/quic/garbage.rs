@@ -192,6 +192,7 @@ async fn unrequested_large_replies_are_not_read() {
             buckets: 0,
             news: atoll_wire::LivenessNews::default(),
             time_ms: None,
+            protocol: atoll_wire::PROTOCOL,
         }),
     );
     let (result, ()) = tokio::join!(send(&link, atoll_wire::Channel::Control, &request), async {
@@ -241,6 +242,7 @@ async fn rejected_dial_closes_its_connection() {
             buckets: 0,
             news: atoll_wire::LivenessNews::default(),
             time_ms: None,
+            protocol: atoll_wire::PROTOCOL,
         })),
         None,
     ];

@@ -77,6 +77,7 @@ impl Handler for CountingNode {
             buckets: 0,
             news: atoll_wire::LivenessNews::default(),
             time_ms: None,
+            protocol: atoll_wire::PROTOCOL,
         });
         if let Request::Ping(_) = request {
             self.done.fetch_add(1, Ordering::SeqCst);
@@ -167,6 +168,7 @@ async fn reply_carries_responder_epoch_without_added_delay() {
                 buckets: 0,
                 news: atoll_wire::LivenessNews::default(),
                 time_ms: None,
+                protocol: atoll_wire::PROTOCOL
             })
         )
     );

@@ -172,6 +172,7 @@ impl StubNode {
                 buckets: 0,
                 news: atoll_wire::LivenessNews::default(),
                 time_ms: None,
+                protocol: atoll_wire::PROTOCOL,
             }),
             Request::View(_) => Reply::View(ViewReply { view: Bytes::from_static(b"a view") }),
             Request::Status(_) => Reply::Status(Box::default()),
@@ -192,7 +193,8 @@ impl StubNode {
                 receipt: receipt(),
                 keys: Bytes::new(),
             }),
-            Request::Range(_) => Reply::Range(RangeReply {
+            Request::IndexScan(_) => Reply::IndexScanned(Default::default()),
+            Request::Range(_) | Request::Find(_) => Reply::Range(RangeReply {
                 next: Bytes::new(),
                 count: 0,
                 scanned: 0,
@@ -534,6 +536,8 @@ pub fn sample_request(kind: MessageKind) -> Request {
             Request::Explain(ExplainRequest { key, quorum, max_staleness_ms: None })
         }
         MessageKind::Range => Request::Range(Default::default()),
+        MessageKind::Find => Request::Find(Default::default()),
+        MessageKind::IndexScan => Request::IndexScan(Default::default()),
         MessageKind::RangeScan => Request::RangeScan(Default::default()),
         MessageKind::List => {
             let (prefix, page, quorum) = (Bytes::new(), Bytes::new(), QuorumRequest::default());

@@ -11,7 +11,9 @@ use atoll_ring::{
 use serde::{Deserialize, Serialize};
 
 use super::{BucketId, DEFAULT_BUCKET, Layout, Properties, decisions};
-use crate::limits::{BUCKET_N_MAX, ELEMENTS_MAX, NAME_BYTES_MAX, TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
+use crate::limits::{
+    BUCKET_N_MAX, ELEMENTS_MAX, INDEXES_MAX, NAME_BYTES_MAX, TIMEOUT_MS_MAX, VALUE_BYTES_MAX,
+};
 
 /// The definition of a bucket. The first five fields and [`Layout::sorted`] determine its ID and
 /// never change.
@@ -429,7 +431,8 @@ pub enum DefinitionError {
     LevelsOnStrongBucket,
     /// A bucket without sort keys has an index.
     #[error(
-        "an index orders the rows of one key, so --index requires a bucket created with --sorted"
+        "--index orders the rows of one key, so it requires a bucket created with --sorted; to \
+         find values across keys, use --add-index"
     )]
     IndexNotSorted,
     /// The index does not match the bucket's kind.
@@ -442,6 +445,17 @@ pub enum DefinitionError {
         /// The kind.
         kind: Kind,
     },
+    /// The name or the definition of a secondary index is invalid.
+    #[error("invalid secondary index `{index}`: {reason}")]
+    SecondaryIndex {
+        /// The index, as `NAME=DEFINITION`.
+        index: String,
+        /// The rule that it violates.
+        reason: String,
+    },
+    /// The bucket has too many secondary indexes.
+    #[error("a bucket can have at most {INDEXES_MAX} secondary indexes; drop one first")]
+    TooManyIndexes,
     /// A bucket without a change feed has a feed retention.
     #[error("--feed-retention applies only to a bucket with a change feed; add --feed")]
     RetentionWithoutFeed,

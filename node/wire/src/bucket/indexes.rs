@@ -11,25 +11,40 @@ pub const REPORTED_BUILDS_MAX: usize = 512;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum IndexKind {
     /// The index behind the [change feed](Layout::feed).
-    #[serde(rename = "feed")]
     Feed,
     /// The [value index](Layout::index).
-    #[serde(rename = "index")]
     Values,
+    /// The [secondary index](super::SecondaryIndex) with this hash. Protocol 5 lacks this variant.
+    Secondary(u64),
 }
 
 impl IndexKind {
-    /// All kinds.
-    pub const ALL: [IndexKind; 2] = [IndexKind::Feed, IndexKind::Values];
+    /// Returns the name in JSON output.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            IndexKind::Feed => "feed",
+            IndexKind::Values => "index",
+            IndexKind::Secondary(_) => "secondary",
+        }
+    }
 }
 
 impl Layout {
+    /// Returns the kinds of all indexes that the bucket has, and of those that any bucket may have.
+    pub fn index_kinds(&self) -> impl Iterator<Item = IndexKind> {
+        let secondary = self.secondary_indexes().map(|index| IndexKind::Secondary(index.hash()));
+        [IndexKind::Feed, IndexKind::Values].into_iter().chain(secondary)
+    }
+
     /// Returns the hash of an index's definition, or `None` if the bucket does not have the index.
     /// Two indexes of one kind have the same entries if their hashes are equal.
     pub fn index_hash(&self, kind: IndexKind) -> Option<u64> {
         let definition = match kind {
             IndexKind::Feed => self.feed.then_some("")?,
             IndexKind::Values => self.index.as_deref()?,
+            IndexKind::Secondary(hash) => {
+                return self.index_kinds().any(|it| it == kind).then_some(hash);
+            }
         };
         blake3::hash(definition.as_bytes())
             .as_bytes()

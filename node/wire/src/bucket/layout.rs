@@ -1,6 +1,6 @@
 //! The layout of a bucket: how its records are named and indexed.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use atoll_antientropy::{Kind, ReadValue};
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{BucketProperty, Definition, DefinitionError, PropertyUpdate};
 use crate::{
     ErrorCode, Failure,
-    limits::{NAME_BYTES_MAX, SORT_KEY_BYTES_MAX},
+    limits::{INDEXES_MAX, NAME_BYTES_MAX, SORT_KEY_BYTES_MAX},
 };
 
 /// The layout options of a bucket. `sorted` is fixed at its creation and is part of its ID. The
@@ -23,6 +23,10 @@ pub struct Layout {
     pub index: Option<String>,
     /// If true, the bucket has a [change feed](crate::feed).
     pub feed: bool,
+    /// The [secondary indexes](super::SecondaryIndex), as definitions by name. A nested struct
+    /// cannot gain fields on the wire, so the registry entry and the bucket change append them.
+    #[serde(skip)]
+    pub indexes: BTreeMap<String, String>,
 }
 
 impl Layout {
@@ -39,7 +43,15 @@ impl Layout {
     pub fn with_update(&self, update: &PropertyUpdate) -> Layout {
         let is_kept = |property| !update.unset.contains(&property);
         let index = update.index.clone().or_else(|| self.index.clone());
+        let mut indexes = self.indexes.clone();
+        for (name, definition) in update.indexes.clone() {
+            match definition {
+                Some(definition) => indexes.insert(name, definition),
+                None => indexes.remove(&name),
+            };
+        }
         Layout {
+            indexes,
             sorted: self.sorted,
             index: index.filter(|_| is_kept(BucketProperty::Index)),
             feed: (self.feed || update.feed) && is_kept(BucketProperty::Feed),
@@ -47,6 +59,10 @@ impl Layout {
     }
 
     pub(super) fn check(&self, kind: Kind) -> Result<(), DefinitionError> {
+        if self.indexes.len() > INDEXES_MAX {
+            return Err(DefinitionError::TooManyIndexes);
+        }
+        self.secondary_indexes().try_for_each(|index| index.check(kind))?;
         match (self.index.as_deref(), kind) {
             (None, _) => Ok(()),
             _ if !self.sorted => Err(DefinitionError::IndexNotSorted),
@@ -61,22 +77,29 @@ impl Layout {
     /// [`SORT_KEY_BYTES_MAX`] bytes.
     pub fn indexed_values(&self, value: &ReadValue) -> Vec<Bytes> {
         let Some(name) = &self.index else { return Vec::new() };
-        let siblings = |value: &ReadValue| match value {
-            ReadValue::Register(all) => all.iter().map(|sibling| sibling.value.clone()).collect(),
-            ReadValue::Lww(Some(latest)) => vec![latest.value.clone()],
-            _ => Vec::new(),
-        };
-        let mut values: Vec<Bytes> = match value {
-            ReadValue::Map(fields) => {
-                let named = fields.iter().filter(|(field, _)| field.name == name.as_bytes());
-                named.flat_map(|(_, value)| siblings(value)).collect()
-            }
-            value => siblings(value),
-        };
+        let mut values = values_in(value, name);
         values.iter_mut().for_each(|value| value.truncate(SORT_KEY_BYTES_MAX));
         values.sort_unstable();
         values.dedup();
         values
+    }
+}
+
+/// Returns the values of a register, an `lww` register or a strong key. In a map, returns those of
+/// the fields with this name.
+pub(super) fn values_in(record: &ReadValue, field: &str) -> Vec<Bytes> {
+    let siblings = |value: &ReadValue| match value {
+        ReadValue::Register(all) => all.iter().map(|sibling| sibling.value.clone()).collect(),
+        ReadValue::Lww(Some(latest)) => vec![latest.value.clone()],
+        ReadValue::Strong { value: Some(value), .. } => vec![value.clone()],
+        _ => Vec::new(),
+    };
+    match record {
+        ReadValue::Map(fields) => {
+            let named = fields.iter().filter(|(it, _)| it.name == field.as_bytes());
+            named.flat_map(|(_, value)| siblings(value)).collect()
+        }
+        value => siblings(value),
     }
 }
 
@@ -89,7 +112,8 @@ impl fmt::Display for Layout {
         if self.feed {
             f.write_str(" --feed")?;
         }
-        self.index.iter().try_for_each(|index| write!(f, " --index {index}"))
+        self.index.iter().try_for_each(|index| write!(f, " --index {index}"))?;
+        self.indexes.iter().try_for_each(|(name, parts)| write!(f, " --add-index '{name}={parts}'"))
     }
 }
 

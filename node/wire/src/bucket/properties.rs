@@ -4,7 +4,7 @@
 //! change keeps using the old values. This is safe because properties only supply defaults for
 //! requests and never affect the correctness of stored data.
 
-use std::fmt;
+use std::{collections::BTreeMap, fmt};
 
 use atoll_antientropy::Kind;
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumError, QuorumRequest, REPLICAS_MAX};
@@ -272,7 +272,11 @@ pub struct PropertyUpdate {
     /// The new [value index](super::Layout::index), which replaces the present one. Unsetting
     /// [`BucketProperty::Index`] removes it.
     pub index: Option<String>,
-    /// The new values. This must be the last field, because `Properties` may gain fields.
+    /// The [secondary indexes](super::Layout::indexes) to add or replace, as definitions by name.
+    /// `None` drops an index.
+    #[serde(skip)]
+    pub indexes: BTreeMap<String, Option<String>>,
+    /// The new values.
     pub set: Properties,
 }
 

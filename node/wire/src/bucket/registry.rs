@@ -52,6 +52,7 @@ pub struct Registry {
     /// The access control state.
     access: Arc<AccessControl>,
     min_revision: MinRevision,
+    min_protocol: u16,
 }
 
 /// The registry's record of one bucket.
@@ -65,8 +66,7 @@ pub struct RegistryEntry {
     /// True while a restore fills the bucket. Once it is false, it stays false.
     #[serde(skip)]
     pub is_staged: bool,
-    /// The definition. This must be the last field, because its trailing properties may gain
-    /// fields.
+    /// The definition. Its secondary indexes, and any later fields, follow the entry.
     pub definition: Definition,
 }
 
@@ -99,8 +99,8 @@ impl RegistryEntry {
     /// version does not change the encoding of buckets that leave it unset.
     pub fn encode(&self) -> Vec<u8> {
         let first = if self.is_staged { FORMAT | STAGED } else { FORMAT };
-        let mut bytes =
-            postcard::to_extend(self, vec![first]).expect("serializing to memory cannot fail");
+        let mut bytes = postcard::to_extend(&(self, &self.definition.layout.indexes), vec![first])
+            .expect("serializing to memory cannot fail");
         let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         bytes.truncate(end);
         bytes
@@ -113,7 +113,9 @@ impl RegistryEntry {
     pub fn decode(bytes: &[u8]) -> Result<RegistryEntry, RegistryError> {
         let split = bytes.split_first().filter(|(first, _)| *first & !STAGED == FORMAT);
         let (first, entry) = split.ok_or(RegistryError::Malformed)?;
-        let entry = parts::read(entry).map_err(|_| RegistryError::Malformed)?;
+        let (mut entry, indexes): (RegistryEntry, _) =
+            parts::read(entry).map_err(|_| RegistryError::Malformed)?;
+        entry.definition.layout.indexes = indexes;
         Ok(RegistryEntry { is_staged: first & STAGED != 0, ..entry })
     }
 
@@ -151,7 +153,19 @@ impl Registry {
             retired: Arc::default(),
             access: Arc::default(),
             min_revision: MinRevision::default(),
+            min_protocol: 0,
         }
+    }
+
+    /// Returns the protocol version that every member needs for the [features](crate::feature) that
+    /// the cluster has ever used, or 0 if it has used none.
+    pub fn min_protocol(&self) -> u16 {
+        self.min_protocol
+    }
+
+    /// Merges a minimum protocol version into the registry's, which never decreases.
+    pub fn raise_min_protocol(&mut self, protocol: u16) {
+        self.min_protocol = self.min_protocol.max(protocol);
     }
 
     /// Returns the lower bound for new revisions of strong keys.
@@ -393,10 +407,15 @@ impl Registry {
             }
         }
         if entry.version.number > 1 {
-            let Layout { sorted, index, feed } = requested.layout;
-            let named = PropertyUpdate { unset: Vec::new(), feed, index, set: spec.properties };
+            let Layout { sorted, index, feed, indexes } = requested.layout;
+            let indexes = indexes.into_iter().map(|(name, parts)| (name, Some(parts))).collect();
+            let (unset, set) = (Vec::new(), spec.properties);
+            let named = PropertyUpdate { unset, feed, index, indexes, set };
             requested.layout = Layout { sorted, ..existing.layout.with_update(&named) };
             requested.properties = existing.properties.with_update(&named);
+        }
+        if spec.layout.indexes.is_empty() {
+            requested.layout.indexes = existing.layout.indexes.clone();
         }
         (requested == *existing)
             .then_some((id, false))
@@ -577,6 +596,7 @@ impl Registry {
             changed.push(*id);
         }
         self.raise_min_revision(other.min_revision);
+        self.raise_min_protocol(other.min_protocol);
         if self.access != other.access {
             Arc::make_mut(&mut self.access).join(&other.access);
         }
@@ -599,7 +619,10 @@ impl Registry {
         let has_min_revision = self.min_revision != MinRevision::default();
         let count = if has_min_revision { count | HAS_MIN_REVISION } else { count };
         let encoded_min_revision = has_min_revision.then(|| self.min_revision.encode().to_vec());
-        let parts = entries.chain(encoded_min_revision).chain(access).chain(retired);
+        // This section has no flag, because the clients of 0.1.0 accept no further flags.
+        let protocol = (self.min_protocol > 0).then(|| self.min_protocol.to_le_bytes().to_vec());
+        let parts =
+            entries.chain(encoded_min_revision).chain(access).chain(retired).chain(protocol);
         parts.fold(Writer(count.to_le_bytes().to_vec()), |out, part| out.bytes(&part)).0
     }
 
@@ -610,7 +633,8 @@ impl Registry {
     /// registry of which it understands only a part.
     pub fn decode(bytes: &[u8], replicas: u8) -> Result<Registry, RegistryError> {
         let registry = Registry::decode_for_client(bytes, replicas)?;
-        if registry.encode() == bytes { Ok(registry) } else { Err(RegistryError::Malformed) }
+        let is_understood = registry.encode() == bytes && registry.min_protocol <= crate::PROTOCOL;
+        if is_understood { Ok(registry) } else { Err(RegistryError::Malformed) }
     }
 
     /// Like [`Registry::decode`], but skips the bucket properties and the sections that a later
@@ -655,13 +679,16 @@ impl Registry {
             registry.set_access(AccessControl::decode(access).map_err(RegistryError::Access)?);
         }
         if has_retired {
-            let (retired, _) = parts::split(rest).ok_or(RegistryError::Malformed)?;
+            let (retired, remaining) = parts::split(rest).ok_or(RegistryError::Malformed)?;
+            rest = remaining;
             for chunk in retired.as_chunks::<21>().0 {
                 let (id, rest) = chunk.split_first_chunk().ok_or(RegistryError::Malformed)?;
                 let replication = Registry::decode_retired(rest).ok_or(RegistryError::Malformed)?;
                 registry.retire(BucketId(*id), replication);
             }
         }
+        let protocol = parts::split(rest).and_then(|(section, _)| section.first_chunk());
+        registry.min_protocol = protocol.map_or(0, |bytes| u16::from_le_bytes(*bytes));
         Ok(registry)
     }
 

@@ -14,6 +14,7 @@ use atoll_wire::{
     ScannedRow, TransactRequest, ViewReply, WriteRequest, WriteResponse,
     changes::ChangesReply,
     feed::{FeedEntry, FeedReply, FeedRow, FeedScanReply, MarkerScanReply},
+    find::{IndexScan, IndexScanReply},
     frame::{FIXED_BYTES, encode_reply, encode_request, peek_length},
     gc::decode_watermarks,
     limits::{
@@ -392,6 +393,8 @@ fn tail_cap(kind: MessageKind, flags: u16) -> usize {
             KEYS_TAIL_BYTES_MAX
         }
         (MessageKind::Range | MessageKind::RangeScan, FLAG_REPLY) => DUMP_TAIL_BYTES_MAX,
+        (MessageKind::IndexScan, 0) => KEYS_TAIL_BYTES_MAX,
+        (MessageKind::Find | MessageKind::IndexScan, FLAG_REPLY) => DUMP_TAIL_BYTES_MAX,
         (MessageKind::StrongWrite, 0) => OPERATION_TAIL_BYTES_MAX,
         (MessageKind::Transact, 0) => TRANSACTION_TAIL_BYTES_MAX,
         (MessageKind::Transact, FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
@@ -452,7 +455,13 @@ fn write_with_tail(
         (MessageKind::RangeScan, 0) => {
             request(Request::RangeScan(RangeScan { intervals: tail, ..Default::default() }))
         }
-        (MessageKind::Range, FLAG_REPLY) => reply(Reply::Range(RangeReply {
+        (MessageKind::IndexScan, 0) => {
+            request(Request::IndexScan(IndexScan { positions: tail, ..Default::default() }))
+        }
+        (MessageKind::IndexScan, FLAG_REPLY) => {
+            reply(Reply::IndexScanned(IndexScanReply { entries: tail, ..Default::default() }))
+        }
+        (MessageKind::Range | MessageKind::Find, FLAG_REPLY) => reply(Reply::Range(RangeReply {
             next: key,
             count: 0,
             scanned: 0,

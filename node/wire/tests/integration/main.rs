@@ -4,6 +4,7 @@ mod bucket;
 mod bucket_properties;
 mod explain;
 mod failure;
+mod find;
 mod frames;
 mod golden;
 mod receipt;

@@ -19,6 +19,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::Transact, [false, true, true]),
         (MessageKind::List, [false, true, true]),
         (MessageKind::Range, [false, true, true]),
+        (MessageKind::Find, [false, true, true]),
         (MessageKind::Explain, [false, true, true]),
         (MessageKind::HopLatencies, [false, true, true]),
         (MessageKind::Traffic, [false, true, true]),

@@ -326,7 +326,7 @@ async fn send_as_ann(shop: &Shop, via: NodeId, attempt: &Attempt, request: Reque
         may_release: false,
         traceparent: None,
     };
-    let caller = Caller { holder, node: None, address: None };
+    let caller = Caller { holder, node: None, address: None, protocol: atoll_wire::PROTOCOL };
     match shop.cluster.node(via).clone().handle(caller, envelope, request) {
         HandlerReply::Ready(reply) => reply,
         HandlerReply::Deferred(reply) => reply.await,

@@ -81,7 +81,13 @@ fn reachable() -> impl Strategy<Value = [Registry; 3]> {
                     let r = Some(ConsistencyLevel::Count(level));
                     let set = Properties { r, ..Properties::default() };
                     let unset = Vec::from_iter((level == 1).then_some(BucketProperty::Feed));
-                    let update = PropertyUpdate { set, unset, feed: level == 2, index: None };
+                    let update = PropertyUpdate {
+                        set,
+                        unset,
+                        feed: level == 2,
+                        index: None,
+                        indexes: BTreeMap::new(),
+                    };
                     if let Some(id) = nth(registry, position) {
                         let _ = registry.alter(id, &update, node);
                     }

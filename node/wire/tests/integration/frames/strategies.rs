@@ -23,6 +23,7 @@ use atoll_wire::{
     bucket::{BucketProperty, BucketSpec, Properties, PropertyUpdate},
     changes::{ChangesReply, ChangesRequest},
     faults::{ClockFault, DiskFault, FaultWindow, LinkFault, Probability},
+    find::{FindRequest, IndexScan, IndexScanReply},
     frame::{encode_reply, encode_request},
     keys::RepairScan,
     membership::InquiryMessage,
@@ -116,6 +117,14 @@ pub(super) fn request() -> impl Strategy<Value = Request> {
                 })
             }
         ),
+        (any::<String>(), vec(bytes(), 0..4), option::of(bytes()), quorum()).prop_map(
+            |(index, equal, from, quorum)| {
+                Request::Find(FindRequest { index, equal, from, quorum, ..Default::default() })
+            }
+        ),
+        (any::<(u64, u16)>(), bytes()).prop_map(|((index, limit), positions)| {
+            Request::IndexScan(IndexScan { index, limit, positions })
+        }),
         (bytes(), any::<Option<[u8; 16]>>(), bytes()).prop_map(|(key, known_hash, intervals)| {
             Request::RangeScan(RangeScan { key, known_hash, intervals, ..Default::default() })
         }),
@@ -232,8 +241,15 @@ fn bucket_requests() -> BoxedStrategy<Request> {
         vec(select(&BucketProperty::ALL[..]), 0..4),
         any::<bool>(),
         proptest::option::of("[a-z]{0,8}"),
+        proptest::collection::btree_map("[a-z]{0,8}", option::of("[a-z/,]{0,8}"), 0..3),
     )
-        .prop_map(|(set, unset, feed, index)| PropertyUpdate { set, unset, feed, index });
+        .prop_map(|(set, unset, feed, index, indexes)| PropertyUpdate {
+            set,
+            unset,
+            feed,
+            index,
+            indexes,
+        });
     let kind = select(&ValueKind::ALL[..]);
     let change = prop_oneof![
         (any::<String>(), kind, option::of(any::<u8>()), properties()).prop_map(
@@ -605,6 +621,7 @@ fn status() -> BoxedStrategy<NodeStatus> {
             datacenters: Vec::new(),
             unconfirmed: vec![ids.1; (counts[0] % 3) as usize],
             waits_for: vec![ids.0; (counts[1] % 3) as usize],
+            protocol: 6,
         })
         .boxed()
 }
@@ -656,6 +673,7 @@ pub(super) fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
                 buckets,
                 news,
                 time_ms: wall_ms.checked_sub(buckets),
+                protocol: 6,
             })
         },
     );
@@ -718,6 +736,9 @@ pub(super) fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
                 )
             }
         ),
+        (option::of(bytes()), any::<u64>(), bytes()).prop_map(|(end, epoch, entries)| {
+            (MessageKind::IndexScan, Reply::IndexScanned(IndexScanReply { end, epoch, entries }))
+        }),
         (bytes(), any::<(bool, u64)>(), bytes()).prop_map(|(end, (matches, token), tail)| {
             (
                 MessageKind::RangeScan,
@@ -808,7 +829,8 @@ fn repair_replies() -> BoxedStrategy<(MessageKind, Reply)> {
                 status: BackupStatus::default(),
                 checksum,
                 is_cached,
-                data
+                data,
+                min_protocol: 6
             })
         )),
         (faults(), any::<u64>()).prop_map(|(list, wall_ms)| (

@@ -15,6 +15,7 @@ use atoll_wire::{
     ViewReply, WriteEffect, WriteResponse,
     changes::{ChangesReply, KeyChange, ProofReply, encode_changes},
     feed::{FeedEntry, FeedNotified, FeedReply, FeedRow, FeedScanReply, MarkerScanReply},
+    find::{IndexEntries, IndexScanReply},
     histogram::HISTOGRAM_BUCKETS,
     history::{HistoryEvent, HistoryEventKind, HistoryReport, HistorySample},
     hop_latencies::LatencyProbeReply,
@@ -71,6 +72,7 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
                 wall_ms: 1_700_000_000_001,
                 buckets: 0x5152_5354_5556_5758,
                 news: atoll_wire::LivenessNews { suspected: vec![4, 300], returned: vec![5] },
+                protocol: 300,
             }),
         ),
         (
@@ -400,6 +402,28 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
             MessageKind::Activity,
             Reply::Activity(atoll_wire::activity::ActivityReply { report: "a report".into() }),
         ),
+        (
+            MessageKind::Find,
+            Reply::Range(RangeReply {
+                next: "the next page".into(),
+                count: 2,
+                scanned: 3,
+                receipt: receipt(),
+                rows: "rows, as they are".into(),
+            }),
+        ),
+        (
+            MessageKind::IndexScan,
+            Reply::IndexScanned(IndexScanReply {
+                end: Some("an end".into()),
+                epoch: 601,
+                entries: IndexEntries {
+                    statuses: vec![RecoveryStatus::Verified, RecoveryStatus::Corrupt],
+                    positions: vec![atoll_wire::find::position(b"open\0\x01", b"a key")],
+                }
+                .encode(),
+            }),
+        ),
     ]
 }
 
@@ -483,7 +507,13 @@ fn backup_page() -> BackupPage {
         buckets: vec![(atoll_ring::Replication::everywhere(3).into(), true)],
         incomplete: vec![5],
     };
-    BackupPage { status, checksum: [7; 16], is_cached: true, data: "part of a file".into() }
+    BackupPage {
+        status,
+        checksum: [7; 16],
+        is_cached: true,
+        data: "part of a file".into(),
+        min_protocol: 300,
+    }
 }
 
 /// Returns a local record and a corrupt hint.
@@ -742,5 +772,6 @@ fn status() -> NodeStatus {
             hints: 10,
             lag_ms: 61,
         }],
+        protocol: 300,
     }
 }

@@ -13,6 +13,7 @@ use atoll_wire::{
     bucket::{BucketSpec, Properties},
     changes::{ChangesRequest, ProofRequest},
     feed::{FeedFilter, FeedRequest, FeedScan, MarkerScan},
+    find::{FindRequest, IndexScan},
     history::HistoryQuery,
     keys::RepairScan,
     membership::InquiryMessage,
@@ -302,6 +303,24 @@ pub(super) fn requests() -> Vec<Request> {
         Request::Activity(atoll_wire::activity::ActivityQuery {
             slow_threshold_ms: Some(20),
             buckets: "sixteen bytes ID".into(),
+        }),
+        Request::Find(FindRequest {
+            index: "recent".into(),
+            equal: vec!["open".into(), "7".into()],
+            from: Some("a".into()),
+            to: Some("b".into()),
+            prefix: Some("c".into()),
+            reverse: true,
+            keys_only: false,
+            page: "a page".into(),
+            limit: 50,
+            quorum,
+            repair: ReadRepairMode::Blocking,
+        }),
+        Request::IndexScan(IndexScan {
+            index: 0x0102_0304_0506_0708,
+            limit: 51,
+            positions: Intervals { list: vec![Interval::prefix(b"open")], reverse: true }.encode(),
         }),
     ]
 }

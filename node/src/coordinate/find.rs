@@ -1,0 +1,189 @@
+//! Coordinates one page of a query of a secondary index.
+//!
+//! A *round* scans the index of the members until every partition meets the level ([`candidates`]),
+//! and reads each listed record with an ordinary get. A current replica does not list a record that
+//! has stopped matching, so it cannot overrule the entry of a stale one. The get does, like the
+//! replica filtering protection of Cassandra (CASSANDRA-8272). It also applies expiry, resolves
+//! intents and repairs replicas.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use atoll_antientropy::{Kind, ReadValue};
+use atoll_ring::{ConsistencyLevel, QuorumRequest};
+use atoll_wire::{
+    ErrorCode, Failure, GetRequest, PageToken, ReadRepairMode, Reply,
+    bucket::{RegistryEntry, SecondaryIndex},
+    find::{self, FindRequest},
+    limits::{INDEX_SCAN_ENTRIES_MAX, NO_STALENESS_BOUND, RANGE_PAGE_BYTES},
+    range::{self, Interval, RangeReply, RangeRow},
+    row_key,
+};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::{Coordinator, get::try_get, paging::read_rows};
+use crate::{
+    mutation::{self, Mutation},
+    replica::{LocalReplica, buckets::gossip, secondary_index},
+    request::{RequestContext, failed},
+    strong::reject_quorum_options,
+    threads::Scope,
+};
+
+mod candidates;
+
+/// The number of candidates after which a page ends, however few of them have matched.
+const CANDIDATES_MAX: usize = 10_000;
+
+/// Returns one page of a query.
+pub(crate) async fn find(
+    coordinator: Arc<Coordinator>,
+    request: FindRequest,
+    ctx: RequestContext,
+) -> Reply {
+    let read = std::pin::pin!(try_find(&coordinator, &request, ctx));
+    let page = coordinator.cluster.read_unless_isolated(ctx, read).await;
+    let page = page.inspect_err(|failure| coordinator.request_stats.record_failure(failure));
+    page.map_or_else(failed, Reply::Range)
+}
+
+async fn try_find(
+    coordinator: &Arc<Coordinator>,
+    request: &FindRequest,
+    ctx: RequestContext,
+) -> Result<RangeReply, Failure> {
+    let now = coordinator.clock.now();
+    let halfway = now + ctx.deadline.saturating_duration_since(now) / 2;
+    let entry = bucket_with_index(&coordinator.replica, &request.index, ctx, halfway).await?;
+    let index = entry.definition.secondary_index(&request.index)?;
+    let (mut quorum, mut repair) = (request.quorum, request.repair);
+    if entry.definition.kind == Kind::Strong {
+        reject_quorum_options(&quorum)?;
+        let majority = Some(ConsistencyLevel::Quorum);
+        quorum = QuorumRequest { r: majority, pr: majority, sloppy: Some(false), ..quorum };
+        repair = ReadRepairMode::default();
+    }
+    let (values, repaired) = (request.values(index)?, Mutex::default());
+    Query { coordinator, request, index, values, quorum, repair, repaired, halfway, ctx }
+        .page()
+        .await
+}
+
+/// Returns the bucket's definition, after asking the other members if it lacks the index.
+async fn bucket_with_index(
+    replica: &LocalReplica,
+    index: &str,
+    ctx: RequestContext,
+    until: Instant,
+) -> Result<Arc<RegistryEntry>, Failure> {
+    if !replica.buckets.active(ctx.bucket)?.definition.layout.indexes.contains_key(index) {
+        Box::pin(Scope::Background.wrap(gossip::pull_all(replica, until))).await;
+    }
+    replica.buckets.active(ctx.bucket)
+}
+
+/// A validated request for a page.
+struct Query<'a> {
+    coordinator: &'a Arc<Coordinator>,
+    request: &'a FindRequest,
+    index: SecondaryIndex<'a>,
+    /// The index values that match.
+    values: Interval,
+    /// The level of the scans.
+    quorum: QuorumRequest,
+    repair: ReadRepairMode,
+    /// The owners that the gets have repaired.
+    repaired: Mutex<BTreeSet<u32>>,
+    /// The time from which no further round or retry begins.
+    halfway: Instant,
+    ctx: RequestContext,
+}
+
+impl Query<'_> {
+    /// Runs rounds until the page is full, the query has ended or half of the time has passed.
+    async fn page(&self) -> Result<RangeReply, Failure> {
+        let Query { coordinator, request, ctx, .. } = *self;
+        let scope = PageToken::scope(coordinator.cluster.view().cluster(), ctx.bucket);
+        let (positions, hash) = (request.positions(&self.values), self.index.hash());
+        let token = |boundary: &[u8]| find::page_token(scope, hash, &positions, boundary);
+        let mut boundary = (!request.page.is_empty()).then(|| range::page_boundary(&request.page));
+        if boundary.as_ref().is_some_and(|boundary| token(boundary) != request.page) {
+            let detail = "the page token is damaged or belongs to another bucket, index, range or \
+                          direction; omit it to read from the start";
+            return Err(Failure::refused(ErrorCode::BadPage, detail));
+        }
+        let limit = usize::from(request.limit);
+        let (mut rows, mut count, mut examined) = (Vec::new(), 0, 0);
+        let mut receipt = loop {
+            let remaining = boundary.as_ref().map_or(positions.clone(), |it| positions.after(it));
+            // The more candidates have failed to match, the more a round examines.
+            let wanted = (limit - count + (examined - count)).min(INDEX_SCAN_ENTRIES_MAX - 1);
+            let found = self.candidates(&remaining, wanted + 1).await?;
+            let listed = &found.positions[..wanted.min(found.positions.len())];
+            let mut passed = 0;
+            for row in read_rows(listed, self.halfway, |position| self.read(position)).await? {
+                if count < limit && rows.len() < RANGE_PAGE_BYTES {
+                    (passed, count) = (passed + 1, count + usize::from(!row.is_empty()));
+                    rows.extend(row);
+                }
+            }
+            examined += passed;
+            boundary = match passed < found.positions.len() {
+                true => Some(positions.boundary_after(&found.positions[passed - 1])),
+                false => found.frontier,
+            };
+            let is_full = count == limit || passed < listed.len() || rows.len() >= RANGE_PAGE_BYTES;
+            let is_long = examined >= CANDIDATES_MAX || coordinator.clock.now() >= self.halfway;
+            if boundary.is_none() || is_full || is_long {
+                break found.receipt;
+            }
+        };
+        receipt.repaired = self.repaired.lock().iter().copied().collect();
+        let next = boundary.as_deref().map(token).unwrap_or_default();
+        Ok(RangeReply {
+            next,
+            count: count as u64,
+            scanned: examined as u64,
+            receipt,
+            rows: rows.into(),
+        })
+    }
+
+    /// Reads the record of a candidate. Returns its encoded row, or nothing unless the record
+    /// belongs at this position now.
+    async fn read(&self, position: &Bytes) -> Result<Vec<u8>, Failure> {
+        let Query { coordinator, request, repair, ctx, .. } = *self;
+        let malformed =
+            || Failure::refused(ErrorCode::Internal, "a member returned a malformed row");
+        let (_, key) = row_key::decode(position).ok_or_else(malformed)?;
+        let (quorum, max_staleness_ms) = (request.quorum, Some(NO_STALENESS_BOUND));
+        let get = GetRequest {
+            key: key.clone(),
+            quorum,
+            repair,
+            max_staleness_ms,
+            ..GetRequest::default()
+        };
+        let scope = coordinator.cluster.scope_of(ctx.bucket, &key);
+        let response = scope.wrap(Box::pin(try_get(coordinator, get, ctx))).await?;
+        self.repaired.lock().extend(&response.receipt.repaired);
+        let record = ReadValue::decode(&response.reading).map_err(|_| malformed())?;
+        let belongs_here = |value: &Bytes| {
+            self.values.contains(value)
+                && (find::position(value, &key) == position
+                    || mutation::is_on(Mutation::PlaceNotRechecked))
+        };
+        if !secondary_index::values(self.index, &record).iter().any(belongs_here)
+            && !mutation::is_on(Mutation::TrustIndex)
+        {
+            return Ok(Vec::new());
+        }
+        let mut row = RangeRow { sort_key: key, ..RangeRow::default() };
+        if !request.keys_only {
+            (row.context, row.expires_ms) = (response.context, response.expires_ms);
+            row.reading = response.reading;
+        }
+        Ok(row.encode_into(Vec::new()))
+    }
+}
