@@ -79,6 +79,7 @@ pub(crate) struct Coordinator {
     pub(crate) traffic: traffic::Traffic,
     session_quotas: session_quota::SessionQuotas,
     large_reads: get::LargeReads,
+    sufficient_sets: find::candidates::SufficientSets,
     read_repair_permits: Arc<Semaphore>,
     repaired: AtomicU64,
 }
@@ -108,6 +109,7 @@ impl Coordinator {
             peer_latencies: PeerLatencies::default(),
             session_quotas: session_quota::SessionQuotas::default(),
             large_reads: get::LargeReads::default(),
+            sufficient_sets: Default::default(),
             read_repair_permits: Arc::new(Semaphore::new(READ_REPAIRS_MAX)),
             repaired: AtomicU64::new(0),
         }

@@ -31,7 +31,7 @@ use crate::{
     threads::Scope,
 };
 
-mod candidates;
+pub(super) mod candidates;
 
 /// The number of candidates after which a page ends, however few of them have matched.
 const CANDIDATES_MAX: usize = 10_000;

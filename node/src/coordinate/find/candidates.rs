@@ -8,14 +8,15 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{MemberState, NodeId, Partition, Quorum, QuorumScope};
+use atoll_ring::{Epoch, MemberState, NodeId, Partition, Quorum, QuorumScope};
 use atoll_wire::{
-    ErrorCode, Failure, Receipt, RecoveryStatus, ReplicaOutcome, ReplicaReport,
+    BucketId, ErrorCode, Failure, Receipt, RecoveryStatus, ReplicaOutcome, ReplicaReport,
     find::{IndexEntries, IndexScan, IndexScanReply},
     range::Intervals,
 };
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use quick_cache::sync::Cache;
 use tokio::time::{sleep, timeout_at};
 
 use super::Query;
@@ -34,6 +35,16 @@ const BACKOFF_MAX: Duration = Duration::from_millis(100);
 
 /// The maximum number of members in a receipt, which must fit in the header of a reply.
 const REPORTS_MAX: usize = 1024;
+
+/// Sets of members that have met a level in every partition while all of them were verified and
+/// had the coordinator's view. Checking a thousand partitions takes longer than the scans.
+pub(in crate::coordinate) struct SufficientSets(Cache<(Epoch, BucketId, Quorum, Vec<NodeId>), ()>);
+
+impl Default for SufficientSets {
+    fn default() -> Self {
+        SufficientSets(Cache::new(256))
+    }
+}
 
 /// The merged entries of one scan of the members.
 pub(super) struct Candidates {
@@ -70,12 +81,9 @@ impl Query<'_> {
                 Ok(receipt) => return Ok(responses.merge(positions, receipt)),
                 Err(failure) => failure,
             };
-            let epoch = self.coordinator.cluster.view().epoch().0;
-            let may_count_soon = |(reply, entries): &(IndexScanReply, IndexEntries)| {
-                reply.epoch < epoch || !entries.statuses.is_empty()
-            };
+            let epoch = self.coordinator.cluster.view().epoch();
             let delay = backoff.next_delay(BACKOFF_MIN, BACKOFF_MAX);
-            if !(responses.is_building || responses.by_node.values().any(may_count_soon))
+            if (!responses.is_building && responses.are_current(epoch))
                 || self.coordinator.clock.now() + delay >= self.halfway
             {
                 return Err(failure);
@@ -159,6 +167,17 @@ impl Query<'_> {
     ) -> Result<Option<(u8, u8)>, Failure> {
         let mut quorum = coordinate::quorum(&self.quorum, route)?;
         let is_altering = !route.view.replication(route.on_ring()).is_settled();
+        let is_plain = !is_altering && responses.are_current(route.epoch());
+        let members = (
+            route.epoch(),
+            route.bucket,
+            quorum,
+            Vec::from_iter(responses.by_node.keys().copied()),
+        );
+        let SufficientSets(sufficient) = &self.coordinator.sufficient_sets;
+        if is_plain && sufficient.get(&members).is_some() {
+            return Ok(None);
+        }
         for partition in route.view.partitions().all().skip(route.partition.index()) {
             route.partition = partition;
             if is_altering {
@@ -167,6 +186,9 @@ impl Query<'_> {
             if let Some(gap) = responses.shortfall(route, &quorum) {
                 return Ok(Some(gap));
             }
+        }
+        if is_plain {
+            sufficient.insert(members, ());
         }
         Ok(None)
     }
@@ -209,6 +231,11 @@ impl Responses {
             }
         };
         self.report(node, outcome, micros);
+    }
+
+    /// Returns true if every member that has responded is verified and knows this epoch.
+    fn are_current(&self, epoch: Epoch) -> bool {
+        self.by_node.values().all(|(reply, it)| reply.epoch >= epoch.0 && it.statuses.is_empty())
     }
 
     /// Returns the counted and the needed responses of a clause that the route's partition does not
