@@ -37,7 +37,7 @@ class Specification:
     def operation(self, method, url):
         path = urllib.parse.urlsplit(url).path
         for template, operations in self.document["paths"].items():
-            if re.fullmatch(template.replace("{bucket}", "[^/]+").replace("{key}", ".+"), path):
+            if re.fullmatch(re.sub(r"\{\w+\}", "[^/]+", template.replace("{key}", ".+")), path):
                 return template.removesuffix("{key}"), operations[method.lower()]
         raise KeyError(path)
 

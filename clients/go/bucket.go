@@ -312,7 +312,7 @@ func (b *Bucket) parameters(accepted []string, given []Option) parameters {
 // refuseSession fails for a session, which accesses only single keys.
 func (b *Bucket) refuseSession() error {
 	if b.session != nil {
-		return refused(ErrInvalidRequest, "a session supports no batches or ranges; use its bucket")
+		return refused(ErrInvalidRequest, "a session accesses only single keys; use its bucket")
 	}
 	return nil
 }

@@ -163,6 +163,8 @@ type BucketSpec struct {
 	// Index also orders the rows of a register or LWW bucket by "value", or those of a map by
 	// the register or LWW field with this name. Counters cannot be indexed.
 	Index string `json:"index,omitempty"`
+	// Indexes defines secondary indexes for [Bucket.Find], such as "total": "/total:number".
+	Indexes map[string]string `json:"indexes,omitempty"`
 	// N is the number of replicas in each datacenter. The default is the cluster's.
 	N int `json:"n,omitempty"`
 	// Datacenters pins the bucket. By default it is stored in all of them.
@@ -178,6 +180,8 @@ type BucketInfo struct {
 	Name string `json:"name"`
 	ID   string `json:"id"`
 	BucketSpec
+	// Builds lists the unfinished builds. Only [Client.BucketInfo] reports them.
+	Builds []IndexBuild `json:"builds,omitempty"`
 }
 
 // Alteration changes a bucket. A nil field stays as it is.
@@ -185,6 +189,8 @@ type Alteration struct {
 	Feed *bool `json:"feed,omitempty"`
 	// Index replaces the value index. An empty string removes it.
 	Index *string `json:"index,omitempty"`
+	// Indexes adds or replaces secondary indexes by name, and drops those whose definition is nil.
+	Indexes map[string]any `json:"indexes,omitempty"`
 	// Properties sets properties, and resets those whose value is nil.
 	Properties map[string]any `json:"properties,omitempty"`
 }
@@ -217,7 +223,7 @@ func (c *Client) CreateBucket(ctx context.Context, name string, spec BucketSpec)
 	return c.Bucket(name), nil
 }
 
-// AlterBucket changes the properties, the feed or the index of a bucket.
+// AlterBucket changes the properties, the feed or the indexes of a bucket.
 func (c *Client) AlterBucket(ctx context.Context, name string, change Alteration) (BucketChange, error) {
 	return call[BucketChange](ctx, c, write("POST", bucketPath(name), change))
 }

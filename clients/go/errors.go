@@ -33,6 +33,8 @@ var (
 	ErrWrongKind        = errors.New("wrong kind of bucket")
 	ErrBucketNotFound   = errors.New("bucket not found")
 	ErrBucketExists     = errors.New("a different bucket exists")
+	ErrIndexNotFound    = errors.New("index not found")
+	ErrUpgradeRequired  = errors.New("upgrade required")
 	ErrConflict         = errors.New("conflict")
 	ErrConditionFailed  = errors.New("condition not met")
 	ErrNotANumber       = errors.New("not a number")
@@ -146,6 +148,8 @@ var classByTitle = map[string]error{
 	"position trimmed":   ErrPositionTrimmed,
 	"token too old":      ErrStaleToken,
 	"unknown bucket":     ErrBucketNotFound,
+	"unknown index":      ErrIndexNotFound,
+	"upgrade required":   ErrUpgradeRequired,
 	"wrong kind":         ErrWrongKind,
 	"wrong value kind":   ErrWrongKind,
 }

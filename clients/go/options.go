@@ -133,6 +133,7 @@ var (
 	quorumOptions  = extend(generalOptions, "n", "r", "w", "pr", "pw", "dw", "strict")
 	rangeOptions   = extend(quorumOptions, "trace", "repair", "max-staleness", "downgrade-after")
 	readOptions    = extend(rangeOptions, "token")
+	findOptions    = extend(generalOptions, "n", "r", "pr", "strict", "repair")
 	deleteOptions  = extend(quorumOptions, "trace", "token")
 	putOptions     = extend(deleteOptions, "ttl")
 	changeOptions  = extend(putOptions, "keep-ttl")

@@ -76,23 +76,37 @@ type rowsDocument struct {
 // Rows yields the selected rows of a key, or the elements of a set, and reads as many pages as
 // necessary. The result is not a snapshot. The iteration ends after an error.
 func (b *Bucket) Rows(ctx context.Context, key string, selection Range, options ...Option) iter.Seq2[Row, error] {
-	return func(yield func(Row, error) bool) {
-		for next, remaining := selection, selection.Limit; ; {
-			if next.Limit = rowsPerPage; selection.Limit != 0 {
-				next.Limit = min(remaining, rowsPerPage)
+	read := func(token string, limit int) ([]Row, string, error) {
+		next := selection
+		next.Page, next.Limit = token, limit
+		page, err := b.Page(ctx, key, next, options...)
+		return page.Rows, page.Next, err
+	}
+	return iteratePages(read, selection.Page, selection.Limit)
+}
+
+// iteratePages yields up to limit rows, or all if that is zero, starting at the page token first.
+func iteratePages[T any](
+	read func(token string, limit int) (rows []T, next string, _ error), first string, limit int,
+) iter.Seq2[T, error] {
+	return func(yield func(T, error) bool) {
+		for token, remaining := first, limit; ; {
+			size := rowsPerPage
+			if limit != 0 {
+				size = min(remaining, rowsPerPage)
 			}
-			page, err := b.Page(ctx, key, next, options...)
+			rows, next, err := read(token, size)
 			if err != nil {
-				yield(Row{}, err)
+				yield(*new(T), err)
 				return
 			}
-			for _, row := range page.Rows {
+			for _, row := range rows {
 				if !yield(row, nil) {
 					return
 				}
 			}
-			next.Page, remaining = page.Next, remaining-len(page.Rows)
-			if page.Next == "" || selection.Limit != 0 && remaining == 0 {
+			token, remaining = next, remaining-len(rows)
+			if token == "" || limit != 0 && remaining == 0 {
 				return
 			}
 		}

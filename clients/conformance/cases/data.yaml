@@ -183,6 +183,135 @@ cases:
       - {op: delete_range, bucket: rows, key: room, options: {prefix: a, strict: true}, expect: {count: 2, guarantee: strict}}
       - {op: delete_range, bucket: rows, key: room, options: {all: true}, expect: {count: 2}}
 
+  - name: an index finds keys by exact values, bounds and prefixes in both directions
+    steps:
+      - op: create_bucket
+        bucket: sales
+        spec:
+          kind: lww
+          properties: *patient
+          indexes: &indexes
+            recent: /status,/created
+            total: /total:number
+            paid: /paid:boolean,/total:number
+      - {op: bucket_info, bucket: sales, expect: {indexes: *indexes}}
+      - op: batch
+        bucket: sales
+        changes:
+          - {key: a, put: &a '{"status": "open", "created": "2026-12", "total": 100}'}
+          - {key: b, put: '{"status": "open", "created": "2026-11", "total": 9.5, "paid": true}'}
+          - {key: c, put: '{"status": "open", "created": "2027-01", "total": -3, "paid": false}'}
+          - {key: "\xff", put: '{"status": "a b+&", "created": "2026-12", "total": 0}'}
+          - {key: empty, put: '{"status": "", "created": "2026-12", "total": 1e30}'}
+          - {key: other, put: not JSON}
+      - &recent
+        op: find
+        bucket: sales
+        index: recent
+        eq: [open]
+        expect: [{key: b, sort: null}, {key: a, values: [*a]}, {key: c}]
+      - {<<: *recent, options: {reverse: true, limit: 2}, expect: [{key: c}, {key: a}]}
+      - {<<: *recent, options: {start: 2026-12, stop: 2027-01}, expect: [{key: a}]}
+      - {<<: *recent, options: {prefix: "2026"}, expect: [{key: b}, {key: a}]}
+      - {<<: *recent, eq: [open, 2026-12], expect: [{key: a}]}
+      - {<<: *recent, eq: [open, open], expect: []}
+      - {<<: *recent, eq: [a b+&], options: {keys_only: true}, expect: [{key: "\xff", values: []}]}
+      - {<<: *recent, eq: [""], expect: [{key: empty}]}
+      - &total
+        op: find
+        bucket: sales
+        index: total
+        expect: [{key: c}, {key: "\xff"}, {key: b}, {key: a}, {key: empty}]
+      - {<<: *total, options: {start: 0, stop: 100}, expect: [{key: "\xff"}, {key: b}]}
+      - {<<: *total, options: {start: -3.5, stop: 0}, expect: [{key: c}]}
+      - {<<: *total, options: {start: 1.0e+29}, expect: [{key: empty}]}
+      - {<<: *total, eq: [9.5], expect: [{key: b}]}
+      - {<<: *total, index: paid, eq: [false], expect: [{key: c}]}
+      - {<<: *total, index: paid, eq: [true, 9.5], expect: [{key: b}]}
+      - {<<: *total, eq: [many], error: {class: InvalidRequest, title: bad range}}
+
+  - name: a query takes request options and the defaults that apply, and has a receipt
+    steps:
+      - op: create_bucket
+        bucket: words
+        spec: {kind: lww, indexes: &whole {whole: ""}, properties: *patient}
+      - {op: put, bucket: words, key: k, value: v, options: {w: all}}
+      - &words
+        op: find_page
+        bucket: words
+        index: whole
+        defaults: {r: 1, w: 2, ttl: 5000, max_staleness: 5000, trace: true, via: n2}
+        expect: {guarantee: eventual, coordinator: n2, rows: [{key: k, guarantee: eventual}]}
+      - {<<: *words, options: {r: quorum, strict: true}, expect: {guarantee: strict}}
+      - {<<: *words, options: {max_staleness: 5000}, error: {class: InvalidRequest}}
+      - {op: session, bucket: words, as: session}
+      - {<<: *words, session: session, error: {class: InvalidRequest}}
+
+  - name: a query spans several pages, and refuses the token of another query
+    steps:
+      - op: create_bucket
+        bucket: paged
+        spec: {kind: lww, sorted: true, indexes: *whole, properties: *patient}
+      - {op: batch_rows, bucket: paged, key: a, changes: {times: 600, each: {key: "#", put: "a#"}}}
+      - {op: batch_rows, bucket: paged, key: b, changes: {times: 500, each: {key: "#", put: "b#"}}}
+      - &all {op: find, bucket: paged, index: whole, expect: {length: 1100}}
+      - {<<: *all, options: {limit: 1001, keys_only: true}, expect: {length: 1001}}
+      - &page
+        op: find_page
+        bucket: paged
+        index: whole
+        options: {start: a0598, stop: b0001, reverse: true, limit: 2}
+        expect: {rows: [{key: b, sort: "0000", values: [b0000]}, {key: a, sort: "0599"}]}
+        as: first
+      - {<<: *page, cursor: $first.next, as: last, expect: {rows: [{sort: "0598"}], next: null}}
+      - <<: *page
+        cursor: $first.next
+        options: {prefix: a}
+        error: {class: InvalidRequest, title: bad page}
+
+  - name: a row that was found is written back with its context or revision
+    steps:
+      - op: create_bucket
+        bucket: tasks
+        spec: {kind: register, indexes: *whole, properties: *patient}
+      - {op: put, bucket: tasks, key: k, value: open}
+      - {op: find_first, bucket: tasks, index: whole, eq: [open], as: found}
+      - {op: put, bucket: tasks, key: k, value: unseen, options: {previous: found}}
+      - {op: put, bucket: tasks, key: k, value: done, options: {previous: found}}
+      - {op: find, bucket: tasks, index: whole, expect: {times: 2, each: {values: [done, unseen]}}}
+      - op: create_bucket
+        bucket: jobs
+        spec: {kind: strong, indexes: *whole, properties: *patient}
+      - {op: put, bucket: jobs, key: k, value: open}
+      - {op: find_first, bucket: jobs, index: whole, eq: [open], expect: {values: [open]}, as: job}
+      - &take {op: put, bucket: jobs, key: k, value: taken, options: {previous: job}}
+      - {<<: *take, error: {class: ConditionFailed}}
+
+  - name: an index is added to existing data, replaced and dropped
+    steps:
+      - {op: create_bucket, bucket: people, spec: {kind: map, properties: *patient}}
+      - op: update
+        bucket: people
+        key: ann
+        changes: [{key: city, put: Oslo}, {key: work, put: '{"city": "Bergen"}'}]
+      - &oslo {op: find, bucket: people, index: city, eq: [Oslo], error: {class: IndexNotFound}}
+      - {op: alter_bucket, bucket: people, indexes: {city: city, job: work/title}, expect: true}
+      - op: find
+        bucket: people
+        index: city
+        eq: [Oslo]
+        expect: [{key: ann, fields: [{name: city, values: [Oslo]}, {name: work}]}]
+      - {op: alter_bucket, bucket: people, indexes: {city: work/city}, expect: true}
+      - {op: find, bucket: people, index: city, eq: [Oslo], expect: []}
+      - {op: find, bucket: people, index: city, eq: [Bergen], expect: [{key: ann}]}
+      - {op: alter_bucket, bucket: people, indexes: {city: null}, expect: true}
+      - {op: bucket_info, bucket: people, expect: {indexes: {city: null, job: work/title}}}
+      - *oslo
+      - op: alter_bucket
+        bucket: people
+        indexes: {wide: "work/a,work/b,work/c,work/d"}
+        error: {class: InvalidRequest, title: bad bucket}
+
   - name: batches are split, keep the order of a key and report failed writes
     steps:
       - {op: batch, bucket: lww, changes: {times: 260, each: {key: "k#", put: "#"}}, expect: {length: 260}}

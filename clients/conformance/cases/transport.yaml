@@ -70,6 +70,39 @@ cases:
       - faults: [{status: 502, body: <h1>Bad Gateway</h1>}, {status: 200, body: '{"schema":"atoll.'}, {status: 200, body: ""}]
       - {op: put, bucket: register, key: p, value: v}
 
+  - name: a required upgrade is not retried, and an index build is reported and awaited
+    steps:
+      - faults:
+          - status: 409
+            body: >-
+              {"type": "urn:atoll:upgrade-required", "title": "upgrade required", "status": 409}
+      - op: alter_bucket
+        bucket: register
+        indexes: {whole: ""}
+        error: {class: UpgradeRequired, effect: not applied}
+      - {op: alter_bucket, bucket: register, indexes: {whole: ""}, expect: true}
+      - faults:
+          - status: 200
+            body: >-
+              {"schema": "atoll.bucket/v1", "name": "b", "id": "1", "kind": "lww", "n": 3,
+              "sorted": false, "feed": false, "properties": {}, "builds": [
+              {"node": "n1", "index": "secondary", "name": "whole", "state": "building",
+              "percent": 40, "rows": 7},
+              {"node": "n2", "index": "secondary", "state": "removing", "percent": 0, "rows": 0}]}
+      - op: bucket_info
+        bucket: register
+        expect:
+          builds:
+            - {node: n1, index: secondary, name: whole, state: building, percent: 40, rows: 7}
+            - {node: n2, name: null, state: removing}
+      - {op: put, bucket: register, key: indexed, value: wanted}
+      - faults:
+          - status: 503
+            body: >-
+              {"type": "urn:atoll:index-building", "title": "index building", "status": 503,
+              "transient": true}
+      - {op: find, bucket: register, index: whole, eq: [wanted], expect: [{key: indexed}]}
+
   - name: streams resume after a connection ends within an event
     steps:
       - {op: append, bucket: logs, key: cut, value: a}

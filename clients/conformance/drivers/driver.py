@@ -16,7 +16,7 @@ warnings.simplefilter("ignore", atoll.DowngradedWarning)
 
 
 def raw(text):
-    return None if text is None else text.encode("latin-1")
+    return text.encode("latin-1") if isinstance(text, str) else text
 
 
 def shown(data):
@@ -80,6 +80,14 @@ def map_update(changes):
     return update
 
 
+def has_value(reading):
+    """Returns false for a row that was read with `keys_only`."""
+    try:
+        return bool(reading.kind)
+    except atoll.InvalidRequestError:
+        return False
+
+
 def describe(result):
     """Returns the fields of any result that a case can expect."""
     if isinstance(result, (list, tuple)):
@@ -100,7 +108,11 @@ def describe(result):
             fields[name] = describe(value)
     if isinstance(result, (atoll.LogEntry, atoll.WatchEvent)):
         fields["values"] = [] if result.value is None else [shown(result.value)]
-    if isinstance(result, atoll.Reading):
+    if isinstance(result, atoll.FoundPage):
+        fields.update(rows=describe(result.rows), next=result.next)
+    if isinstance(result, atoll.FoundRow):
+        fields["key"] = shown(result.key)
+    if isinstance(result, atoll.Reading) and has_value(result):
         kind, fields["expires"] = result.kind, result.expires is not None
         if kind in ("register", "lww", "strong"):
             fields["values"] = sorted(map(shown, result.get().values))
@@ -144,7 +156,8 @@ async def execute(request):
             spec = dict(request["spec"])
             await done(client.create_bucket(name, **spec.pop("properties", {}), **spec))
         case "alter_bucket":
-            return (await done(client.alter_bucket(name, **request["properties"]))).changed
+            indexes, properties = request.get("indexes"), request.get("properties", {})
+            return (await done(client.alter_bucket(name, indexes=indexes, **properties))).changed
         case "drop_bucket":
             await done(client.drop_bucket(name))
         case "bucket_info":
@@ -154,6 +167,8 @@ async def execute(request):
                 "kind": info.kind,
                 "n": info.n,
                 "properties": info.properties,
+                "indexes": info.indexes,
+                "builds": [vars(build) for build in info.builds],
                 "listed": is_listed,
             }
         case "session":
@@ -186,6 +201,12 @@ async def execute(request):
             return await done(bucket.range(key, **options).count())
         case "delete_range":
             return await done(bucket.delete_range(key, **options))
+        case "find" | "find_first" | "find_page":
+            query = bucket.find(request["index"], *map(raw, request.get("eq", [])), **options)
+            if op == "find_page":
+                return await done(query.page(request.get("cursor")))
+            rows = await listed(query)
+            return rows if op == "find" else rows[0]
         case "get_many" | "snapshot":
             keys = [key_of(entry, client) for entry in request["keys"]]
             found = await done(

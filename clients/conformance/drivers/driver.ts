@@ -12,6 +12,8 @@ const saved = new Map<string, any>();
 const raw = (text: string) => Buffer.from(text, "latin1");
 const shown = (bytes: Uint8Array) => Buffer.from(bytes).toString("latin1");
 
+const indexValue = (value: any) => (typeof value === "string" ? raw(value) : value);
+
 async function listed<T>(items: AsyncIterable<T>): Promise<T[]> {
   const all = [];
   for await (const item of items) all.push(item);
@@ -21,7 +23,8 @@ async function listed<T>(items: AsyncIterable<T>): Promise<T[]> {
 function optionsOf(fields: Json = {}): any {
   const renamed: Json = { start: "from", stop: "to" };
   const entries = Object.entries(fields).map(([name, value]) => {
-    if (["sort", "if_value", "start", "stop", "prefix"].includes(name)) value = raw(value);
+    if (["sort", "if_value", "prefix"].includes(name)) value = raw(value);
+    if (["start", "stop"].includes(name)) value = indexValue(value);
     if (["token", "if_revision", "since"].includes(name)) value = BigInt(value);
     if (name === "previous") value = saved.get(value);
     if (name === "by_value") return ["by", "value"];
@@ -43,6 +46,15 @@ function changeOf({ key, options, ...fields }: Json, nameField = "key"): any {
   return change;
 }
 
+/** Returns undefined for a result without a value, such as a row that was read with `keysOnly`. */
+function kindOf(result: any): string | undefined {
+  try {
+    return result.kind;
+  } catch {
+    return undefined;
+  }
+}
+
 /** Returns the fields of any result that a case can expect. */
 function describe(result: any): unknown {
   if (Array.isArray(result)) return result.map(describe);
@@ -52,7 +64,7 @@ function describe(result: any): unknown {
     const isHandle = typeof result === "object" && result?.constructor !== Object;
     return isHandle ? null : result;
   }
-  const { receipt, kind } = result;
+  const [receipt, kind] = [result.receipt, kindOf(result)];
   const fields: Json = {
     guarantee: receipt.guarantee,
     coordinator: receipt.coordinator,
@@ -72,9 +84,12 @@ function describe(result: any): unknown {
     "sort",
     "name",
     "deleted",
+    "rows",
+    "next",
   ]) {
     fields[name] = describe(result[name]);
   }
+  if (kind === undefined && result.key !== undefined) return fields;
   if (kind === undefined)
     return { ...fields, count: result.count, values: result.value && [shown(result.value)] };
   if (kind === "counter") fields.number = result.count;
@@ -98,14 +113,17 @@ async function execute(request: Json): Promise<unknown> {
   const [key, value] = [raw(request.key ?? ""), raw(request.value ?? "")];
   const changes = (nameField: string) =>
     (request.changes ?? request.keys).map((it: Json) => changeOf(it, nameField));
+  const query = () => bucket.find(request.index, { ...options, eq: request.eq?.map(indexValue) });
   const lease: Lease = saved.get(request.lease);
   switch (request.op) {
     case "gateway":
       return client.gateway;
     case "create_bucket":
       return client.createBucket(name, request.spec);
-    case "alter_bucket":
-      return (await client.alterBucket(name, { properties: request.properties })).changed;
+    case "alter_bucket": {
+      const { properties, indexes } = request;
+      return (await client.alterBucket(name, { properties, indexes })).changed;
+    }
     case "drop_bucket":
       return client.dropBucket(name);
     case "bucket_info":
@@ -156,6 +174,12 @@ async function execute(request: Json): Promise<unknown> {
       return bucket.range(key, options).count();
     case "delete_range":
       return bucket.deleteRange(key, options);
+    case "find":
+      return listed(query());
+    case "find_first":
+      return (await listed(query()))[0];
+    case "find_page":
+      return query().page(request.cursor);
     case "get_many":
       return bucket.getMany(changes("key"), options);
     case "snapshot":

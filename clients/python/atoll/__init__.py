@@ -10,10 +10,10 @@ Transient failures are retried on other gateways until the timeout expires, with
 twice. Every failed request raises an `AtollError`, which says whether a write was applied.
 """
 
-from .blocking import Atoll, Bucket, EventStream, Lease, Lock, Log, RowRange
+from .blocking import Atoll, Bucket, EventStream, IndexQuery, Lease, Lock, Log, RowRange
 from .bucket import AsyncBucket
 from .changes import AsyncBatch, AsyncTransaction, Batch, Condition, MapUpdate, Transaction
-from .client import AsyncAtoll, BucketChange, BucketInfo, ClientOptions, Kind
+from .client import AsyncAtoll, BucketChange, BucketInfo, ClientOptions, IndexBuild, Kind
 from .errors import (
     AtollConnectionError,
     AtollError,
@@ -28,6 +28,7 @@ from .errors import (
     DowngradedWarning,
     Effect,
     FailedEntry,
+    IndexNotFoundError,
     InvalidRequestError,
     LockHeldError,
     LockLostError,
@@ -42,9 +43,11 @@ from .errors import (
     TlsError,
     TooLargeError,
     UnavailableError,
+    UpgradeRequiredError,
     WrongKindError,
 )
 from .feed import Change, ChangesPage
+from .indexes import AsyncIndexQuery, FoundPage, FoundRow, IndexValue
 from .locks import AsyncLease, AsyncLock
 from .logs import AsyncLog, LogEntry
 from .options import Level, Options
@@ -71,6 +74,7 @@ __all__ = [
     "AsyncBatch",
     "AsyncBucket",
     "AsyncEventStream",
+    "AsyncIndexQuery",
     "AsyncLease",
     "AsyncLock",
     "AsyncLog",
@@ -101,8 +105,14 @@ __all__ = [
     "Effect",
     "EventStream",
     "FailedEntry",
+    "FoundPage",
+    "FoundRow",
     "GetResult",
     "Guarantee",
+    "IndexBuild",
+    "IndexNotFoundError",
+    "IndexQuery",
+    "IndexValue",
     "InvalidRequestError",
     "KeyPage",
     "Kind",
@@ -135,6 +145,7 @@ __all__ = [
     "TooLargeError",
     "Transaction",
     "UnavailableError",
+    "UpgradeRequiredError",
     "WatchEvent",
     "WriteResult",
     "WrongKindError",

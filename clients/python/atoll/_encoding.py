@@ -78,13 +78,13 @@ def bucket_path(bucket: str) -> str:
 
 
 def with_query(path: str, parameters: Mapping[str, object]) -> str:
-    """Appends the parameters that are not None."""
+    """Appends the parameters that are not None. A list repeats its parameter."""
     query = {
         name: str(value).lower() if isinstance(value, bool) else value
         for name, value in parameters.items()
         if value is not None
     }
-    return f"{path}?{urllib.parse.urlencode(query)}" if query else path
+    return f"{path}?{urllib.parse.urlencode(query, doseq=True)}" if query else path
 
 
 def key_url(bucket: str, resource: str, key: Key, parameters: Mapping[str, object]) -> str:

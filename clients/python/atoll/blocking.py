@@ -11,6 +11,7 @@ from ._runtime import BlockingRuntime, iterate, run
 from .bucket import AsyncBucket
 from .changes import Batch, Transaction
 from .client import AsyncAtoll, ClientOptions, from_environment
+from .indexes import AsyncIndexQuery, FoundRow
 from .locks import AsyncLease, AsyncLock
 from .logs import AsyncLog, LogEntry
 from .options import Options
@@ -92,6 +93,15 @@ class RowRange(_Blocking[AsyncRowRange]):
         return iterate(aiter(self._inner))
 
 
+class IndexQuery(_Blocking[AsyncIndexQuery]):
+    __doc__ = AsyncIndexQuery.__doc__
+
+    page = _completed(AsyncIndexQuery.page)
+
+    def __iter__(self) -> Iterator[FoundRow]:
+        return iterate(aiter(self._inner))
+
+
 class Log(_Blocking[AsyncLog]):
     __doc__ = AsyncLog.__doc__
 
@@ -170,6 +180,7 @@ class Bucket(_Blocking[AsyncBucket]):
     keys = _iterated(AsyncBucket.keys)
     key_page = _completed(AsyncBucket.key_page)
     range = _converted(AsyncBucket.range, RowRange)
+    find = _converted(AsyncBucket.find, IndexQuery)
     delete_range = _completed(AsyncBucket.delete_range)
     delete_many = _completed(AsyncBucket.delete_many)
     batch = _converted(AsyncBucket.batch, lambda batch: Batch(batch._send))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import urllib.parse
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import dataclass
@@ -35,9 +36,10 @@ from .errors import (
     InvalidRequestError,
 )
 from .feed import ChangesPage, read_pages
+from .indexes import AsyncIndexQuery, IndexValue, encode_index_value
 from .locks import AsyncLock, LockSettings
 from .logs import AsyncLog
-from .options import CHANGE, DELETE, GENERAL, PUT, QUORUM, READ, Options, check, to_query
+from .options import CHANGE, DELETE, FIND, GENERAL, PUT, QUORUM, READ, Options, check, to_query
 from .streams import AsyncEventStream
 from .values import (
     BucketKey,
@@ -362,6 +364,42 @@ class AsyncBucket:
             "snapshot": snapshot,
         }
         return rows.AsyncRowRange(self._transport, self._rows_url(key, query), limit)
+
+    def find(
+        self,
+        index: str,
+        *eq: IndexValue,
+        start: IndexValue | None = None,
+        stop: IndexValue | None = None,
+        prefix: Data | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        keys_only: bool = False,
+        **options: Unpack[Options],
+    ) -> AsyncIndexQuery:
+        """Selects rows by a secondary index, to iterate over or page through.
+
+        Each page visits every node.
+
+        Args:
+            eq: The exact values of the leading parts of the index, in order.
+            start: The lower bound of the next part, inclusive, in both directions.
+            stop: The upper bound of the next part, exclusive.
+            prefix: A prefix of the next part, instead of bounds.
+            limit: The maximum number of rows, at least 1. Default: all.
+        """
+        if self._session is not None:
+            raise InvalidRequestError("a session cannot query an index; use the bucket itself")
+        bounds = {"from": start, "to": stop, "prefix": prefix}
+        query = {
+            **self._query(FIND, options),
+            "eq": [encode_index_value(value) for value in eq],
+            **{name: encode_index_value(it) for name, it in bounds.items() if it is not None},
+            "reverse": reverse,
+            "keys-only": keys_only,
+        }
+        path = f"{self._path}/indexes/{urllib.parse.quote(index, safe='')}"
+        return AsyncIndexQuery(self._transport, path, query, limit)
 
     async def delete_range(
         self,

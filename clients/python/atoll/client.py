@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import re
 import ssl
@@ -42,6 +43,25 @@ class ClientOptions(TypedDict, total=False):
 
 
 @dataclass(frozen=True)
+class IndexBuild:
+    """An unfinished build or removal of an index or a change feed on one node.
+
+    Attributes:
+        index: `secondary`, `feed`, or `index` for the value index of a sorted bucket.
+        name: The name of a secondary index. It is None while a dropped index is being removed.
+        state: `building`, `removing`, `disk-full`, `pending` or `unreachable`.
+        rows: The number of records that the node has indexed so far.
+    """
+
+    node: str
+    index: str
+    name: str | None
+    state: str
+    percent: int
+    rows: int
+
+
+@dataclass(frozen=True)
 class BucketInfo:
     """The definition of a bucket. `properties` has the settings that differ from the defaults."""
 
@@ -55,6 +75,10 @@ class BucketInfo:
     sorted: bool = False
     index: str | None = None
     feed: bool = False
+    indexes: dict[str, str] = dataclasses.field(default_factory=dict)
+    """The definitions of the secondary indexes, by name."""
+    builds: tuple[IndexBuild, ...] = ()
+    """The unfinished builds. Only `bucket_info` reports them."""
 
 
 @dataclass(frozen=True)
@@ -156,6 +180,7 @@ class AsyncAtoll:
         *,
         sorted: bool = False,
         index: str | None = None,
+        indexes: Mapping[str, str] | None = None,
         n: int | None = None,
         datacenters: str | Iterable[str] | None = None,
         feed: bool = False,
@@ -169,6 +194,8 @@ class AsyncAtoll:
         With `sorted`, a key holds rows that are ordered by a sort key. `index`, which is `"value"`
         or the name of a map field, also orders them by value.
 
+        `indexes` defines secondary indexes for `find`, e.g. `{"total": "/total:number"}`.
+
         The properties are those of `atoll bucket create`, e.g. `w="all"`, `strict=True`, `ttl=3600`
         or `value_bytes_max=1024`. Raises `BucketExistsError` if a different bucket has the name.
         If an operator has altered the bucket, omitted settings are not compared.
@@ -176,17 +203,19 @@ class AsyncAtoll:
         if isinstance(datacenters, str):
             datacenters = datacenters.split(",")
         pinned = None if datacenters is None else list(datacenters)
-        body = {"kind": kind, "n": n, "datacenters": pinned, "sorted": sorted, "index": index}
-        await self._change(
-            "PUT", name, {**body, "feed": feed, "properties": _properties(properties)}
-        )
+        body = {"kind": kind, "n": n, "datacenters": pinned, "properties": _properties(properties)}
+        layout = {"sorted": sorted, "index": index, "indexes": _indexes(indexes), "feed": feed}
+        await self._change("PUT", name, {**body, **layout})
         return self.bucket(name)
 
-    async def alter_bucket(self, /, name: str, **properties: object) -> BucketChange:
+    async def alter_bucket(
+        self, /, name: str, *, indexes: Mapping[str, str | None] | None = None, **properties: object
+    ) -> BucketChange:
         """Changes the properties of a bucket. None resets a property to its default.
 
         `feed=True` adds a change feed, and `index` adds or replaces the value index; None removes
-        them. The nodes build them in the background, and reads that need them fail until then.
+        them. `indexes` adds or replaces secondary indexes by name, and drops those that are None.
+        The nodes build all of these in the background, and reads that need them fail until then.
         """
         # The gateway explains that these are not properties.
         fixed = ("kind", "n", "datacenters", "sorted")
@@ -194,6 +223,7 @@ class AsyncAtoll:
         for field, removed in (("feed", False), ("index", "")):
             if field in properties:
                 body[field] = properties.pop(field) or removed
+        body["indexes"] = _indexes(indexes)
         return await self._change("POST", name, {**body, "properties": _properties(properties)})
 
     async def drop_bucket(self, name: str) -> BucketChange:
@@ -251,8 +281,27 @@ def _properties(properties: Document) -> Document:
     return converted
 
 
+def _indexes(indexes: Mapping[str, str | None] | None) -> Document | None:
+    return dict(indexes) if indexes else None
+
+
+def _index_build(document: Document) -> IndexBuild:
+    progress = document["state"], document["percent"], int(document["rows"])
+    return IndexBuild(document["node"], document["index"], document.get("name"), *progress)
+
+
 def _bucket_info(document: Document) -> BucketInfo:
     properties = {name.replace("-", "_"): text for name, text in document["properties"].items()}
-    name, kind, pinned = document["name"], document["kind"], document.get("datacenters", ())
-    layout = document["sorted"], document.get("index"), document["feed"]
-    return BucketInfo(name, document["id"], kind, document["n"], properties, tuple(pinned), *layout)
+    return BucketInfo(
+        name=document["name"],
+        id=document["id"],
+        kind=document["kind"],
+        n=document["n"],
+        properties=properties,
+        datacenters=tuple(document.get("datacenters", ())),
+        sorted=document["sorted"],
+        index=document.get("index"),
+        feed=document["feed"],
+        indexes=document.get("indexes", {}),
+        builds=tuple(map(_index_build, document.get("builds", ()))),
+    )

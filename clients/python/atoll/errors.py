@@ -146,12 +146,20 @@ class BucketNotFoundError(AtollError):
     """The bucket does not exist or was dropped."""
 
 
+class IndexNotFoundError(AtollError):
+    """The bucket has no secondary index with this name."""
+
+
 class ConflictError(AtollError):
     """The request conflicts with the stored data."""
 
 
 class BucketExistsError(ConflictError):
     """A bucket with this name and a different definition exists."""
+
+
+class UpgradeRequiredError(ConflictError):
+    """The change requires a newer version on members that are outdated or do not respond."""
 
 
 class ConditionFailedError(ConflictError):
@@ -212,6 +220,8 @@ _BY_TITLE: dict[str, type[AtollError]] = {
     "position trimmed": PositionTrimmedError,
     "token too old": StaleTokenError,
     "unknown bucket": BucketNotFoundError,
+    "unknown index": IndexNotFoundError,
+    "upgrade required": UpgradeRequiredError,
     "wrong kind": WrongKindError,
     "wrong value kind": WrongKindError,
 }

@@ -45,6 +45,7 @@ class Options(TypedDict, total=False):
 GENERAL = ("datacenter", "timeout", "via")
 QUORUM = (*GENERAL, "n", "r", "w", "pr", "pw", "dw", "strict")
 READ = (*QUORUM, "trace", "repair", "max_staleness", "downgrade_after")
+FIND = (*GENERAL, "n", "r", "pr", "strict", "repair")
 # Every write carries the fencing token. If the resource has no fence, the gateway refuses it.
 DELETE = (*QUORUM, "trace", "token")
 PUT = (*DELETE, "ttl")

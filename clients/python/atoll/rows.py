@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import uuid
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from typing import Protocol, TypeVar
 
 from ._encoding import Data, Document, to_bytes
 from ._transport import Request, Transport
@@ -15,9 +16,19 @@ from .values import Count, Receipt, Row, WriteResult, receipt_of
 _ROWS_MAX = 1000
 
 # The time for which the gateway may scan before it responds.
-_SCAN_SECONDS = 2
+SCAN_SECONDS = 2
 
 Url = Callable[[Document], str]
+
+_Row = TypeVar("_Row", covariant=True)
+
+
+class _Page(Protocol[_Row]):
+    @property
+    def rows(self) -> Sequence[_Row]: ...
+
+    @property
+    def next(self) -> str | None: ...
 
 
 @dataclass(frozen=True)
@@ -38,16 +49,8 @@ class AsyncRowRange:
     def __init__(self, transport: Transport, url: Url, limit: int | None) -> None:
         self._transport, self._url, self._limit = transport, url, limit
 
-    async def __aiter__(self) -> AsyncIterator[Row]:
-        token, remaining = None, self._limit
-        while True:
-            limit = _ROWS_MAX if remaining is None else min(remaining, _ROWS_MAX)
-            page = await self._page(token, limit)
-            for row in page.rows:
-                yield row
-            token, remaining = page.next, None if remaining is None else remaining - len(page.rows)
-            if token is None or remaining == 0:
-                return
+    def __aiter__(self) -> AsyncIterator[Row]:
+        return iterate_pages(self._page, self._limit)
 
     async def page(self, token: str | None = None) -> RowPage:
         """Reads one page of at most `limit` rows, from 1 to 1,000 (default: 100).
@@ -63,10 +66,24 @@ class AsyncRowRange:
 
     async def _page(self, token: str | None, limit: int | None) -> RowPage:
         path = self._url({"page": token, "limit": limit})
-        request = Request("GET", path, "atoll.range/", wait=_SCAN_SECONDS)
+        request = Request("GET", path, "atoll.range/", wait=SCAN_SECONDS)
         document = (await self._transport.request(request)).document
         receipt = receipt_of(document)
         return RowPage([Row(row, receipt) for row in document["rows"]], document["next"], receipt)
+
+
+async def iterate_pages(
+    read: Callable[[str | None, int], Awaitable[_Page[_Row]]], limit: int | None
+) -> AsyncIterator[_Row]:
+    """Yields up to `limit` rows. `read` receives the token and the size of each page."""
+    token, remaining = None, limit
+    while True:
+        page = await read(token, _ROWS_MAX if remaining is None else min(remaining, _ROWS_MAX))
+        for row in page.rows:
+            yield row
+        token, remaining = page.next, None if remaining is None else remaining - len(page.rows)
+        if token is None or remaining == 0:
+            return
 
 
 def bounds(start: Data | None, stop: Data | None, prefix: Data | None) -> Document:
@@ -81,7 +98,7 @@ async def add_pages(transport: Transport, method: str, url: Url, field: str) -> 
     total, receipt = 0, None
     while True:
         try:
-            request = Request(method, url(query), "atoll.", wait=_SCAN_SECONDS)
+            request = Request(method, url(query), "atoll.", wait=SCAN_SECONDS)
             document = (await transport.request(request)).document
         except AtollError as error:
             if total and method != "GET":

@@ -26,6 +26,7 @@ import {
   withQuery,
 } from "./encoding.js";
 import { BucketNotFoundError, ConditionFailedError, InvalidRequestError, own } from "./errors.js";
+import type { FindOptions, IndexQuery } from "./indexes.js";
 import { type Lease, type LockOptions, acquire } from "./locks.js";
 import { Log } from "./logs.js";
 import {
@@ -33,6 +34,7 @@ import {
   CHANGE,
   type ChangeOptions,
   DELETE,
+  FIND,
   GENERAL,
   type GeneralOptions,
   PUT,
@@ -46,11 +48,12 @@ import {
   checkDefaults,
   toQuery,
 } from "./options.js";
-import { type Bounds, type RangeOptions, RowRange, addPages } from "./rows.js";
+import { type Bounds, type RangeOptions, RowRange, RowSelection, addPages } from "./rows.js";
 import { type ChangesPage, events, pages } from "./streams.js";
 import { Backoff, type Request, type Response, type Transport } from "./transport.js";
 import {
   type Count,
+  FoundRow,
   Reading,
   type Receipt,
   WatchEvent,
@@ -263,6 +266,17 @@ export class Bucket {
       (query) => this.sendRows(key, RANGE, options, query, { method: "GET" }),
       limit,
     );
+  }
+
+  /** Selects rows by a secondary index. Each page visits every node. */
+  find(index: string, { limit, ...options }: FindOptions = {}): IndexQuery {
+    const resource = `indexes/${encodeURIComponent(index)}`;
+    const send = async (query: Query) => {
+      this.refuseSession();
+      const request = this.request("GET", resource, FIND, { ...options, ...query });
+      return (await this.transport.request({ ...request, wait: ROW_SCAN_MS })).document;
+    };
+    return new RowSelection(send, (document, receipt) => new FoundRow(document, receipt), limit);
   }
 
   /**
@@ -622,6 +636,6 @@ export class Bucket {
 
   private refuseSession(): void {
     if (this.sessionKeys)
-      throw new InvalidRequestError("a session supports no batches or ranges; use its bucket");
+      throw new InvalidRequestError("a session accesses only single keys; use its bucket");
   }
 }

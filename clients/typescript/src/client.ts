@@ -5,6 +5,7 @@ import { readFileSync } from "node:fs";
 import { Bucket } from "./bucket.js";
 import { type Document, bucketPath } from "./encoding.js";
 import { BucketNotFoundError, ConfigurationError } from "./errors.js";
+import type { IndexBuild } from "./indexes.js";
 import type { BucketOptions } from "./options.js";
 import { Transport } from "./transport.js";
 import type { Kind } from "./values.js";
@@ -40,6 +41,8 @@ export interface BucketSpec {
   sorted?: boolean;
   /** Also orders the rows by `value` or by the map field with this name. */
   index?: string;
+  /** Defines secondary indexes for `Bucket.find`, such as `{ total: "/total:number" }`. */
+  indexes?: Record<string, string>;
   /** The number of replicas in each datacenter. Default: the cluster's. */
   n?: number;
   /** Pins the bucket. By default it is stored in all datacenters. */
@@ -53,12 +56,16 @@ export interface BucketSpec {
 export interface BucketInfo extends BucketSpec {
   name: string;
   id: string;
+  /** The unfinished builds, if there are any. Only `bucketInfo` reports them. */
+  builds?: IndexBuild[];
 }
 
 export interface Alteration {
   feed?: boolean;
   /** Replaces the value index. An empty string removes it. */
   index?: string;
+  /** Adds or replaces secondary indexes by name, and drops those that are null. */
+  indexes?: Record<string, string | null>;
   /** Sets properties, and resets those that are null. */
   properties?: Record<string, string | null>;
 }
@@ -133,7 +140,7 @@ export class Atoll {
     return this.bucket(name);
   }
 
-  /** Changes the properties, the feed or the index of a bucket. */
+  /** Changes the properties, the feed or the indexes of a bucket. */
   alterBucket(name: string, change: Alteration, options: Abortable = {}): Promise<BucketChange> {
     return this.send("POST", bucketPath(name), options, change);
   }

@@ -18,7 +18,9 @@ export type Key = Data | KeyName;
 /** A JSON object, as described in `/openapi.json`. */
 export type Document = Record<string, any>;
 
-export type Query = Record<string, Data | Integer | boolean | undefined>;
+type Parameter = Data | number | bigint | boolean;
+
+export type Query = Record<string, Parameter | Parameter[] | undefined>;
 
 export function toBytes(data: Data): Buffer {
   if (typeof data === "string") return Buffer.from(data);
@@ -71,18 +73,20 @@ export function bucketPath(bucket: string): string {
   return `/v1/buckets/${encodeURIComponent(bucket)}`;
 }
 
-/** Appends the parameters that are defined. */
+/** Appends the parameters that are defined. An array repeats its parameter. */
 export function withQuery(path: string, query: Query): string {
   let separator = "?";
   for (const name in query) {
-    const value = query[name];
-    if (value === undefined) continue;
-    const escaped =
-      value instanceof Uint8Array
-        ? toBytes(value).toString("hex").replace(/../g, "%$&")
-        : encodeURIComponent(value.toString());
-    path += `${separator}${name}=${escaped}`;
-    separator = "&";
+    const given = query[name];
+    if (given === undefined) continue;
+    for (const value of Array.isArray(given) ? given : [given]) {
+      const escaped =
+        value instanceof Uint8Array
+          ? toBytes(value).toString("hex").replace(/../g, "%$&")
+          : encodeURIComponent(value.toString());
+      path += `${separator}${name}=${escaped}`;
+      separator = "&";
+    }
   }
   return path;
 }

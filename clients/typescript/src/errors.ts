@@ -94,10 +94,14 @@ export class AuthenticationError extends AtollError {}
 export class PermissionDeniedError extends AtollError {}
 /** The bucket does not exist or was dropped. */
 export class BucketNotFoundError extends AtollError {}
+/** The bucket has no secondary index with this name. */
+export class IndexNotFoundError extends AtollError {}
 /** The request conflicts with the stored data. */
 export class ConflictError extends AtollError {}
 /** A bucket with this name and a different definition exists. */
 export class BucketExistsError extends ConflictError {}
+/** The change requires a newer version on members that are outdated or do not respond. */
+export class UpgradeRequiredError extends ConflictError {}
 /** A condition of a strong write or of a transaction is not met. */
 export class ConditionFailedError extends ConflictError {}
 /** The strong key does not contain an integer, or the sum would overflow 64 bits. */
@@ -138,6 +142,8 @@ const BY_TITLE: Record<string, typeof AtollError> = {
   "position trimmed": PositionTrimmedError,
   "token too old": StaleTokenError,
   "unknown bucket": BucketNotFoundError,
+  "unknown index": IndexNotFoundError,
+  "upgrade required": UpgradeRequiredError,
   "wrong kind": WrongKindError,
   "wrong value kind": WrongKindError,
 };

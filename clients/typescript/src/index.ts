@@ -18,6 +18,7 @@ export { text } from "./encoding.js";
 export type * from "./bucket.js";
 export type * from "./changes.js";
 export type { Data, Integer, Key, KeyName } from "./encoding.js";
+export type * from "./indexes.js";
 export type * from "./locks.js";
 export type * from "./logs.js";
 export type * from "./options.js";

@@ -88,6 +88,8 @@ export const QUORUM = [...GENERAL, "n", "r", "w", "pr", "pw", "dw", "strict"];
 export const RANGE = [...QUORUM, "trace", "repair", "maxStaleness", "downgradeAfter"];
 /** @internal */
 export const READ = [...RANGE, "token"];
+/** @internal */
+export const FIND = [...GENERAL, "n", "r", "pr", "strict", "repair"];
 /**
  * Every write carries the fencing token. If the resource has no fence, the gateway refuses it.
  * @internal

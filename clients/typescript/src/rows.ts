@@ -27,25 +27,26 @@ export interface RangeOptions extends Bounds, ReadOptions {
   snapshot?: boolean;
 }
 
-/** A page of a range. It can be short or empty; the range has ended only if `next` is absent. */
-export interface RowPage {
-  rows: Row[];
+/** A page of rows. It can be short or empty; the selection has ended only if `next` is absent. */
+export interface RowPage<T = Row> {
+  rows: T[];
   next?: string;
   receipt: Receipt;
 }
 
-/** Sends a request for a range with further parameters. */
+/** Sends a request for a selection with further parameters. */
 type Send = (query: Query) => Promise<Document>;
 
 /** A selection of rows. Each iteration reads them page by page; the result is not a snapshot. */
-export class RowRange implements AsyncIterable<Row> {
+export class RowSelection<T> implements AsyncIterable<T> {
   /** @internal */
   constructor(
-    private readonly send: Send,
+    protected readonly send: Send,
+    private readonly toRow: (document: Document, receipt: Receipt) => T,
     private readonly limit: number | undefined,
   ) {}
 
-  async *[Symbol.asyncIterator](): AsyncGenerator<Row> {
+  async *[Symbol.asyncIterator](): AsyncGenerator<T> {
     let [token, remaining] = [undefined as string | undefined, this.limit ?? Infinity];
     do {
       const page = await this.read(token, Math.min(remaining, ROWS_MAX));
@@ -55,22 +56,30 @@ export class RowRange implements AsyncIterable<Row> {
   }
 
   /** Reads one page of at most 1,000 rows. `token` is the `next` of the previous page. */
-  page(token?: string): Promise<RowPage> {
+  page(token?: string): Promise<RowPage<T>> {
     return this.read(token, this.limit);
+  }
+
+  private async read(page: string | undefined, limit: number | undefined): Promise<RowPage<T>> {
+    const { rows, next, receipt } = await this.send({ page, limit });
+    return {
+      rows: rows.map((row: Document) => this.toRow(row, receipt)),
+      next: next ?? undefined,
+      receipt,
+    };
+  }
+}
+
+/** A selection of the rows of one key. */
+export class RowRange extends RowSelection<Row> {
+  /** @internal */
+  constructor(send: Send, limit: number | undefined) {
+    super(send, (document, receipt) => new Row(document, receipt), limit);
   }
 
   /** Counts the rows, regardless of `limit`. This scans the whole range. */
   count(): Promise<Count> {
     return addPages((query) => this.send({ ...query, count: true }), "count");
-  }
-
-  private async read(page: string | undefined, limit: number | undefined): Promise<RowPage> {
-    const { rows, next, receipt } = await this.send({ page, limit });
-    return {
-      rows: rows.map((row: Document) => new Row(row, receipt)),
-      next: next ?? undefined,
-      receipt,
-    };
   }
 }
 

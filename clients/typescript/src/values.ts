@@ -214,8 +214,8 @@ export class Row extends Reading {
   }
 }
 
-/** The current state of a changed key or row. */
-export class RowChange extends Reading {
+/** A key or row that matches a query. With `keysOnly`, it has only its key and sort key. */
+export class FoundRow extends Reading {
   get key(): Uint8Array {
     return fromBase64(this.document.key_base64);
   }
@@ -226,7 +226,10 @@ export class RowChange extends Reading {
       ? undefined
       : fromBase64(this.document.sort_base64);
   }
+}
 
+/** The current state of a changed key or row. */
+export class RowChange extends FoundRow {
   get deleted(): boolean {
     return this.document.deleted;
   }

@@ -59,7 +59,8 @@ type change struct {
 type request struct {
 	ID                                     int
 	Op, As, Client, Session, Stream, Lease string
-	Bucket, Token, Cursor                  string
+	Bucket, Token, Cursor, Index           string
+	Eq                                     []any
 	URLs                                   []string
 	Key                                    raw
 	Value                                  *raw
@@ -67,7 +68,7 @@ type request struct {
 	Elements                               []raw
 	Changes, Keys                          []change
 	Spec                                   atoll.BucketSpec
-	Options, Defaults, Properties          object
+	Options, Defaults, Properties, Indexes object
 }
 
 var saved sync.Map
@@ -98,12 +99,22 @@ func text(value any) string {
 	return raw(given).bytes()
 }
 
+func indexValue(value any) any {
+	switch it := value.(type) {
+	case string:
+		return text(it)
+	case json.Number:
+		number, _ := it.Float64()
+		return number
+	}
+	return value
+}
+
 func optionsOf(fields object) (options []atoll.Option) {
 	for name, value := range fields {
-		level, version := atoll.Level(fmt.Sprint(value)), load[atoll.Written](text(value)).Version
-		if found, _ := saved.Load(text(value)); name == "previous" && version == (atoll.Version{}) {
-			version = found.(atoll.Value).Version
-		}
+		level, as := atoll.Level(fmt.Sprint(value)), text(value)
+		version := cmp.Or(load[atoll.Written](as).Version, load[atoll.Value](as).Version,
+			load[atoll.FoundRow](as).Version)
 		if option, ok := map[string]atoll.Option{
 			"r": atoll.R(level), "w": atoll.W(level), "strict": atoll.Strict(value == true),
 			"datacenter": atoll.Datacenter(text(value)), "via": atoll.Via(text(value)),
@@ -193,6 +204,11 @@ func describe(result any) any {
 		return describeValue(it.Value, object{})
 	case atoll.Row:
 		return describeValue(it.Value, object{"sort": shown(it.Sort)})
+	case atoll.FoundRow:
+		return describeValue(it.Value, object{"key": shown(it.Key), "sort": shown(it.Sort)})
+	case atoll.FoundPage:
+		rows := each(it.Rows, func(row atoll.FoundRow) any { return describe(row) })
+		return withReceipt(it.Receipt, object{"rows": rows, "next": it.Next})
 	case atoll.Written:
 		return withReceipt(it.Receipt, object{"revision": it.Version.Revision, "sum": it.Sum, "skipped": it.Skipped})
 	case atoll.Count:
@@ -259,6 +275,11 @@ func execute(ctx context.Context, r request) (any, error) {
 		From: text(given["start"]), To: text(given["stop"]), Prefix: text(given["prefix"]), Limit: int(integer(given["limit"])),
 		Reverse: given["reverse"] == true, ByValue: given["by_value"] == true, All: given["all"] == true,
 	}
+	query := atoll.Query{
+		Eq: each(r.Eq, indexValue), From: indexValue(given["start"]), To: indexValue(given["stop"]),
+		Prefix: selection.Prefix, Reverse: selection.Reverse, Limit: selection.Limit,
+		KeysOnly: given["keys_only"] == true, Page: r.Cursor,
+	}
 	feed := atoll.Feed{Cursor: r.Cursor, Prefix: selection.Prefix, Limit: selection.Limit, Follow: r.Op == "follow_changes"}
 	switch log, after := bucket.Log(key), uint64(integer(given["after"])); r.Op {
 	case "gateway":
@@ -266,7 +287,8 @@ func execute(ctx context.Context, r request) (any, error) {
 	case "create_bucket":
 		return client.CreateBucket(ctx, name, r.Spec)
 	case "alter_bucket":
-		result, err := client.AlterBucket(ctx, name, atoll.Alteration{Properties: r.Properties})
+		alteration := atoll.Alteration{Properties: r.Properties, Indexes: r.Indexes}
+		result, err := client.AlterBucket(ctx, name, alteration)
 		return result.Changed, err
 	case "drop_bucket":
 		return client.DropBucket(ctx, name)
@@ -274,7 +296,10 @@ func execute(ctx context.Context, r request) (any, error) {
 		info, err := client.BucketInfo(ctx, name)
 		all, listErr := client.Buckets(ctx)
 		isListed := slices.ContainsFunc(all, func(it atoll.BucketInfo) bool { return it.Name == name })
-		return object{"kind": info.Kind, "n": info.N, "properties": info.Properties, "listed": isListed}, cmp.Or(err, listErr)
+		return object{
+			"kind": info.Kind, "n": info.N, "properties": info.Properties, "listed": isListed,
+			"indexes": info.Indexes, "builds": info.Builds,
+		}, cmp.Or(err, listErr)
 	case "session":
 		return bucket.Session(), nil
 	case "get":
@@ -319,6 +344,13 @@ func execute(ctx context.Context, r request) (any, error) {
 		return bucket.CountRows(ctx, key, selection, options...)
 	case "delete_range":
 		return bucket.DeleteRange(ctx, key, selection, options...)
+	case "find":
+		return many(listed(bucket.Find(ctx, r.Index, query, options...)))
+	case "find_first":
+		rows, err := listed(bucket.Find(ctx, r.Index, query, options...))
+		return append(rows, atoll.FoundRow{})[0], err
+	case "find_page":
+		return bucket.FindPage(ctx, r.Index, query, options...)
 	case "get_many":
 		return many(bucket.GetMany(ctx, each(r.Keys, change.key), options...))
 	case "snapshot":
@@ -382,6 +414,7 @@ var classes = map[error]string{
 	atoll.ErrStaleToken: "StaleToken", atoll.ErrSiblings: "Siblings", atoll.ErrBatch: "Batch",
 	atoll.ErrLockHeld: "LockHeld", atoll.ErrLockLost: "LockLost",
 	atoll.ErrPositionLost: "PositionLost", atoll.ErrPositionTrimmed: "PositionTrimmed",
+	atoll.ErrIndexNotFound: "IndexNotFound", atoll.ErrUpgradeRequired: "UpgradeRequired",
 }
 
 func describeError(err error) object {
