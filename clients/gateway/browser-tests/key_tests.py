@@ -3,6 +3,7 @@
 import base64
 import json
 import os
+import shlex
 import urllib.parse
 import urllib.request
 from datetime import datetime
@@ -22,6 +23,7 @@ class Api:
     def __init__(self, browser: Browser, bucket: str, kind: str = "register", *flags: str):
         atoll("bucket", "create", bucket, "--kind", kind, *flags)
         [cookie] = browser.request("/cookie")
+        self.bucket = bucket
         self.url = f"{browser.execute('return location.origin')}/v1/buckets/{bucket}"
         self.headers = {"authorization": f"Bearer {cookie['value']}", "accept": "application/json"}
 
@@ -112,6 +114,126 @@ def test_filter_and_pages(browser: Browser) -> None:
     assert page("Filter", "No key matches.") == []
     browser.open("key/missing/%")
     browser.expect("h1", ["No such bucket"])
+
+
+def add_index(browser: Browser, api: Api, definition: str) -> None:
+    """Adds an index, and waits until the gateway knows it and all nodes have built it."""
+    atoll("bucket", "alter", api.bucket, "--add-index", definition)
+    name = definition.partition("=")[0]
+
+    def is_built() -> bool:
+        bucket = api.request("GET", "")
+        return name in bucket.get("indexes", {}) and "builds" not in bucket
+
+    browser.wait_until(f"the build of {name}", is_built)
+
+
+def find(browser: Browser, status: str, button: str = "Find", **inputs: str) -> list[str]:
+    """Enters the inputs, whose IDs have `-` for `_`, and returns the rows of the resulting page."""
+    for name, value in inputs.items():
+        browser.enter(f"#{name.replace('_', '-')}", value)
+    browser.click(button)
+    browser.expect(".browser p", [status])
+    return browser.texts(".key-list a")
+
+
+def test_index_queries(browser: Browser) -> None:
+    api = Api(browser, "sales", "lww", "--strict")
+    sales = [{"status": "open", "created": f"{n:03}", "total": n - 5} for n in range(60)]
+    sales += [{"status": status, "created": "000"} for status in ["", "<b>a&b</b> c"]]
+    changes = [{"key": f"sale:{n}", "put": json.dumps(sale)} for n, sale in enumerate(sales)]
+    api.request("POST", "/many?w=all", json.dumps({"change": changes}).encode())
+    add_index(browser, api, "recent=/status,/created")
+    add_index(browser, api, "total=/total:number")
+    browser.open("key/sales")
+    browser.enter("#index", "recent")
+    strict = "Guarantee: strict; reflects every write acknowledged by 2 owners."
+    browser.expect(".browser p", [f"Page 1: 50 rows. {strict}"])
+
+    def check_command(expected: str, keys: list[str]) -> None:
+        browser.expect(".browser code", [f"atoll find {expected}"])
+        page = json.loads(atoll("find", *shlex.split(expected), "-o", "json"))
+        assert [row["key"] for row in page["rows"]] == keys, page
+
+    newest = [f"sale:{n} open, {n:03}" for n in reversed(range(60))]
+    inputs = {"condition_0": "Equals", "eq_0": "open", "order": "Descending"}
+    assert find(browser, f"Page 1: 50 rows. {strict}", **inputs) == newest[:50]
+    assert find(browser, f"Page 2 (last): 10 rows. {strict}", "Next") == newest[50:]
+    assert find(browser, f"Page 1: 50 rows. {strict}", "Previous") == newest[:50]
+    inputs = {"condition_1": "Range", "from_1": "057", "r": "one"}
+    status = "3 rows. Guarantee: strict; reflects every write acknowledged by 3 owners."
+    assert find(browser, status, **inputs) == newest[:3]
+    command = "recent --bucket sales --eq open --from 057 --reverse -r one"
+    check_command(command, ["sale:59", "sale:58", "sale:57"])
+    browser.type(".key-list a", ENTER)
+    browser.expect("h1:focus", ["sale:59 has one version"])
+    browser.expect(".key-list [aria-current]", newest[:1])
+    browser.screenshot("key-index")
+    browser.check_narrow_screen("key-index")
+
+    open_key(browser, "sales", "sale:59")
+    browser.enter("#index", "recent")
+    assert find(browser, f"1 row. {strict}", condition_0="Equals", eq_0="") == ["sale:60 , 000"]
+    rows = find(browser, f"1 row. {strict}", condition_0="Prefix", prefix_0="<b>a&b</b> ")
+    assert rows == ["sale:61 <b>a&b</b> c, 000"], rows
+    check_command("recent --bucket sales --prefix '<b>a&b</b> '", ["sale:61"])
+    find(browser, f"No row matches. {strict}", prefix_0="closed")
+
+    browser.enter("#index", "total")
+    rows = find(browser, f"2 rows. {strict}", condition_0="Range", from_0="-1.5", to_0="1")
+    assert rows == ["sale:4 -1", "sale:5 0"], rows
+    check_command("total --bucket sales --from=-1.5 --to 1", ["sale:4", "sale:5"])
+    browser.enter("#to-0", "many")
+    browser.click("Find")
+    [notice] = browser.wait_for(".browser .notice")
+    assert notice.startswith("Cannot query the index. Bad range"), notice
+    browser.enter("#index", "")
+    browser.expect(".browser p", ["Page 1: 50 keys. Pages are in ring order."])
+
+
+def test_index_of_sorted_bucket(browser: Browser) -> None:
+    api = Api(browser, "tickets", "strong", "--sorted")
+    api.put(b"ann", b"open", "&sort=%FF/1")
+    api.put(b"ann", b"done", "&sort=")
+    add_index(browser, api, "state=")
+    browser.open("key/tickets")
+    browser.enter("#index", "state")
+    browser.expect(".key-list a", ["ann[%%] done", "ann[%%%FF/1] open"])
+    browser.type(".key-list a", ENTER)
+    browser.expect(".values pre", ["done"])
+    browser.type(".key-list li:last-child a", ENTER)
+    browser.expect("h1:focus", ["ann[%%%FF/1]"])
+    edit(browser, "closed")
+    browser.expect(".key-list a", ["ann[%%%FF/1] closed", "ann[%%] done"])
+    browser.reload()
+    browser.expect(".values pre", ["closed"])
+
+
+def test_index_building(browser: Browser) -> None:
+    api = Api(browser, "cities", "map")
+    api.post(b"ann", {"update": [{"field": "home", "kind": "lww", "put": '{"city": "Oslo"}'}]})
+    add_index(browser, api, "city=home/city")
+    browser.open("key/cities")
+    browser.expect(".key-list a", ["ann"])
+    # A real build of this size ends too soon to be observed, so the next two responses are given.
+    builds = [
+        {"node": "n1", "index": "secondary", "name": "city", "state": "building", "percent": 40},
+        {"node": "n2", "index": "secondary", "name": "city", "state": "pending", "percent": 0},
+        {"node": "n2", "index": "feed", "state": "building", "percent": 7},
+    ]
+    script = """
+        const [responses, original] = [[...arguments], fetch];
+        window.fetch = (...request) => {
+            const body = responses.shift();
+            return body ? Response.json(body, { status: body.status }) : original(...request);
+        };"""
+    browser.execute(script, {"title": "index building", "status": 503}, {"builds": builds})
+    browser.enter("#index", "city")
+    notice = "The index city is still being built (n1 40%, n2 pending). Select Find to try again."
+    browser.expect(".browser .notice", [notice])
+    browser.screenshot("key-index-building")
+    browser.click("Find")
+    browser.expect(".key-list a", ["ann Oslo"])
 
 
 def test_create_edit_and_delete(browser: Browser) -> None:
@@ -313,6 +435,9 @@ def test_read_only_token(browser: Browser) -> None:
 
 TESTS = [
     test_filter_and_pages,
+    test_index_queries,
+    test_index_of_sorted_bucket,
+    test_index_building,
     test_create_edit_and_delete,
     test_conflicts,
     test_time_to_live,

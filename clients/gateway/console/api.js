@@ -1,6 +1,6 @@
 // Client for the gateway's HTTP API, and the status feed that all pages share.
 
-import { toBase64, utf8 } from "./bytes.js";
+import { percentEncode, toBase64, utf8 } from "./bytes.js";
 
 /** Sends a request and returns the JSON response. Throws the problem document on failure. */
 export async function fetchJson(url, { method = "GET", body, headers } = {}) {
@@ -41,11 +41,15 @@ export const keyUrl = (bucket, key, options) =>
 export const explain = (bucket, key, options) =>
   fetchJson(withKey(`/v1/explain/${joinPath(bucket)}/`, key, options));
 
-/** Formats options as `?r=1&strict`. Options that are null or false are omitted. */
+/**
+ * Formats options as `?r=1&strict`. They are an object or, if a name is repeated, a list of names
+ * and values. A value can be bytes. Options that are null or false are omitted.
+ */
 export function queryString(options = {}) {
-  const parameters = Object.entries(options)
+  const escape = (it) => (it instanceof Uint8Array ? percentEncode(it) : encodeURIComponent(it));
+  const parameters = (Array.isArray(options) ? options : Object.entries(options))
     .filter(([, value]) => value != null && value !== false)
-    .map(([name, value]) => (value === true ? name : `${name}=${encodeURIComponent(value)}`));
+    .map(([name, value]) => (value === true ? name : `${name}=${escape(value)}`));
   return parameters.length ? `?${parameters.join("&")}` : "";
 }
 

@@ -22,6 +22,7 @@ export function editableText(bytes) {
 
 /** Returns the bytes of a name. In one that starts with `%%`, each `%XX` is a byte. */
 export function parseName(name) {
+  if (name === "%%") return new Uint8Array();
   if (!/^%%.*%[\da-f]{2}/i.test(name)) return utf8(name);
   const parts = name.slice(2).split(/%([\da-f]{2})/i);
   return Uint8Array.from(parts.flatMap((it, at) => (at % 2 ? parseInt(it, 16) : [...utf8(it)])));

@@ -1,4 +1,4 @@
-// The shell commands that are equivalent to the request on the Explore page.
+// The shell commands that are equivalent to the requests on the Explore and Key pages.
 
 import { keyUrl } from "./api.js";
 import { html, setText } from "./dom.js";
@@ -17,6 +17,17 @@ export function commandRows(bucket, key, value, read) {
   ].map(commandRow);
 }
 
+/** Returns the row for a query of an index. `parameters` is a list of names and values. */
+export function findCommandRow(bucket, index, parameters) {
+  const flag = ([name, value]) => {
+    const option = `${name[1] ? "--" : "-"}${name}`;
+    if (value === true) return option;
+    return `${option}${value.startsWith("-") ? "=" : " "}${shellQuote(value)}`;
+  };
+  const flags = [["bucket", bucket], ...parameters].map(flag).join(" ");
+  return commandRow(`atoll find ${shellQuote(index)} ${flags}`);
+}
+
 function commandRow(command) {
   const copy = async () => {
     await navigator.clipboard.writeText(command);
@@ -28,7 +39,10 @@ function commandRow(command) {
     { type: "button", "aria-label": `Copy ${command}`, click: copy },
     "Copy",
   );
-  return html("div", html("code", command), button);
+  // A line must not break at the hyphens of an option.
+  const pieces = command.split(/(?<= )(--?[a-z][a-z-]*)/);
+  const content = pieces.map((text, at) => (at % 2 ? html("span", text) : text));
+  return html("div", html("code", content), button);
 }
 
 const shellQuote = (text) =>

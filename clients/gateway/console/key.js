@@ -17,13 +17,17 @@ const CONFLICT =
   "Conflict: the key was changed after it was loaded, so nothing was written. Review the current " +
   "value and try again.";
 
-const nameLink = (bucket, name) => `#key/${joinPath(bucket, name.toWellFormed())}`;
+/** Returns the URL fragment for a key and, in a sorted bucket, optionally a sort key. */
+const nameLink = (bucket, name, sort) =>
+  `#key/${joinPath(bucket, name.toWellFormed(), ...(sort === undefined ? [] : [sort]))}`;
+
+const rowName = (name, sort) => (sort === undefined ? name : `${name}[${sort}]`);
 
 /** Returns the URL fragment that opens this page for a key that is given as text. */
 export const keyPageLink = (bucket, key) =>
   nameLink(bucket, key.startsWith("%%") ? `%%${percentEncode(utf8(key))}` : key);
 
-export async function keyPage(root, [requested, initialName = ""]) {
+export async function keyPage(root, [requested, initialName = "", initialSort]) {
   const details = html("section", html("h1", "Loading…"));
   const browser = html("section", { class: "browser", "aria-label": "Find a key" });
   root.append(browser, details);
@@ -46,15 +50,16 @@ export async function keyPage(root, [requested, initialName = ""]) {
   }
 
   const nameInput = textInput({ id: "name", required: true });
-  const link = (name) => {
+  const link = (name, sort) => {
     const click = (event) => {
       if (event.ctrlKey || event.metaKey || event.shiftKey) return;
       event.preventDefault();
-      navigate(name);
+      navigate(name, sort);
     };
-    return html("a", { href: nameLink(bucketName, name), title: name, click }, name);
+    const title = rowName(name, sort);
+    return html("a", { href: nameLink(bucketName, name, sort), title, click }, title);
   };
-  const list = keyList(bucketName, labeled("Bucket", select), link);
+  const list = keyList(bucket, labeled("Bucket", select), link);
   const openButton = button("Open", null, { type: "submit" });
   const openForm = [labeled("Open or create a key", nameInput), openButton];
   fill(
@@ -63,30 +68,33 @@ export async function keyPage(root, [requested, initialName = ""]) {
     form("fields", () => navigate(nameInput.value), openForm),
   );
 
-  async function navigate(name) {
-    const hash = nameLink(bucketName, name);
+  async function navigate(name, sort) {
+    const hash = nameLink(bucketName, name, sort);
     if (hash !== location.hash) history.pushState(null, "", hash);
-    await open(name);
+    await open(name, sort);
     details.querySelector("h1").focus();
   }
 
-  function open(name) {
-    list.mark(name);
+  function open(name, sort) {
+    list.mark(nameLink(bucketName, name, sort));
     if (!name) return showError("Select a key", "Choose one from the list, or enter a name.");
     const view = html("div");
     fill(details, view);
-    return keyView(view, bucket, name, list.load);
+    return keyView(view, bucket, name, sort, list.load);
   }
 
   list.load();
-  await open(initialName);
+  await open(initialName, initialSort);
 }
 
-/** Renders one key into `root`. Calls `onChange` after each write. */
-async function keyView(root, bucket, name, onChange) {
+/** Renders one key or row into `root`. Calls `onChange` after each write. */
+async function keyView(root, bucket, key, sort, onChange) {
   const { kind } = bucket;
+  const name = rowName(key, sort);
+  const row = { sort: sort === undefined ? null : parseName(sort) };
   // With the ID, a write cannot reach a new bucket of the same name.
-  const url = (options) => keyUrl(`${bucket.name}@${bucket.id}`, parseName(name), options);
+  const url = (options) =>
+    keyUrl(`${bucket.name}@${bucket.id}`, parseName(key), { ...row, ...options });
   const fetchAccess = () => fetchJson(`/ui/access/${joinPath(bucket.name)}`);
   const title = html("h1", { tabindex: -1 }, name);
   const subtitle = html("p", { class: "muted" }, "Loading…");
@@ -108,7 +116,7 @@ async function keyView(root, bucket, name, onChange) {
       fill(clock);
       return fill(content, html("div", { class: "fields" }, button("Reload", reload)));
     }
-    const [heading, description] = describe(read);
+    const [heading, description] = describe(read, sort);
     const expiry = expiryOf(read);
     setText(title, heading);
     fill(subtitle, description, expiry && ` Expires ${new Date(expiry).toLocaleString()}.`);
@@ -297,8 +305,9 @@ function clockSection(read) {
 }
 
 /** Returns the heading and the description for a read. */
-function describe(read) {
-  const { key, kind, values, revision, vector_clock: clock } = read;
+function describe(read, sort) {
+  const { kind, values, revision, vector_clock: clock } = read;
+  const key = rowName(read.key, sort);
   if (!BYTE_KINDS.includes(kind)) {
     const type = kind === "max" ? "max register" : kind;
     return [key, `This key is a ${type}. Concurrent updates are merged automatically.`];

@@ -6,7 +6,7 @@ import { statusFeed } from "./api.js";
 import { datacenterNames } from "./datacenters.js";
 import { html, setAttributes, setText } from "./dom.js";
 
-const LEVELS = ["local-quorum", "local-one", "quorum", "each-quorum", "one", "all"];
+export const LEVELS = ["local-quorum", "local-one", "quorum", "each-quorum", "one", "all"];
 const BOUNDS = ["none", "50ms", "200ms", "1s", "5s"];
 
 const SLIDERS = {
