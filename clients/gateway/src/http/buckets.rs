@@ -56,7 +56,8 @@ struct BucketSettings {
 /// Handles GET: returns the bucket's current definition, and the builds of its indexes.
 pub(crate) async fn show(request: &GatewayRequest) -> Result<Response, HttpProblem> {
     let (_, mut bucket) = resolve(request, RequestKind::Read).await?;
-    if bucket.feed || bucket.index.is_some() || !bucket.indexes.is_empty() {
+    // An altered bucket may have had an index that is still being removed.
+    if bucket.feed || bucket.index.is_some() || !bucket.indexes.is_empty() || bucket.version > 1 {
         bucket.set_builds(&request.gateway.client.index_builds(NODE_TIMEOUT / 5).await);
     }
     Ok(document(&buckets::single(&bucket)))
