@@ -87,6 +87,8 @@ pub struct SimCluster {
     pub(crate) bucket_options: BucketOptions,
     /// Notified when a node starts serving.
     pub node_ready: Arc<Notify>,
+    /// The number of node processes that have ended.
+    pub terminations: u64,
     machines: BTreeMap<NodeId, SimMachine>,
     /// Generates start IDs.
     rng: SeededRng,
@@ -171,6 +173,7 @@ impl SimCluster {
             keys: Vec::new(),
             bucket_options: BucketOptions::default(),
             node_ready: Arc::new(Notify::new()),
+            terminations: 0,
             machines: (1..=nodes).map(machine).collect(),
         }
     }
@@ -443,6 +446,7 @@ impl SimCluster {
             process.node.halt();
             process.startup.abort();
             process.writer.abort();
+            self.terminations += 1;
         }
         self.machine_mut(id).engine.iter_mut().for_each(EngineDisk::close);
     }

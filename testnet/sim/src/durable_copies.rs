@@ -51,6 +51,12 @@ impl DurableState {
         DurableState(joined)
     }
 
+    /// Returns the join of the copies of a key.
+    pub fn of_key(&self, cluster: &SimCluster, key: &str) -> WatermarkedState {
+        let unknown = || CrdtState::unknown(cluster.definition(key).kind).into();
+        self.0.get(&cluster.row(key)).cloned().unwrap_or_else(unknown)
+    }
+
     /// Returns true if this state contains everything in `other`.
     pub fn covers(&self, other: &DurableState) -> bool {
         other
@@ -105,6 +111,13 @@ fn synced_replica(
         }),
         Some(RowContent::Damaged) | None => None,
     }
+}
+
+/// Returns true if a node's synced replica of a key contains everything in `state`.
+pub fn stores(cluster: &SimCluster, node: NodeId, key: &str, state: &WatermarkedState) -> bool {
+    let unknown = || CrdtState::unknown(state.state.kind()).into();
+    let own = || synced_replica(cluster, &cluster.machine(node).store, &cluster.row(key));
+    !cluster.is_removed(node) && covers(&own().unwrap_or_else(unknown), state)
 }
 
 /// Returns true if `own` contains everything in `other`.

@@ -5,7 +5,8 @@
 //! - [`profile`] selects the topology: one datacenter or several, with or without bounded reads.
 //! - [`cluster`] holds the nodes and their machines.
 //! - [`clients`] connects the client library, on which `atoll-workload` uses the [`buckets`].
-//!   [`watch`], [`feed`], [`transfers`] and [`backup`] are further clients with their own checks.
+//!   [`watch`], [`feed`], [`queries`], [`transfers`] and [`backup`] are further clients with their
+//!   own checks.
 //! - [`faults`] names the fault kinds and [`nemesis`] injects them. [`operator`] changes the ring
 //!   during the run.
 //! - [`durable_copies`] prevents faults that would destroy the last copy of any data, so every loss
@@ -41,6 +42,7 @@ pub mod mutations;
 pub mod nemesis;
 pub mod operator;
 pub mod profile;
+pub mod queries;
 pub mod recorder;
 pub mod run;
 pub mod stats;

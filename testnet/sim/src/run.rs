@@ -29,7 +29,7 @@ use atoll_workload::{RegisterHabits, Role, Worker, Workload, keys};
 use bytes::Bytes;
 use futures_util::{
     StreamExt as _,
-    future::{join, join_all, join5},
+    future::{join, join_all, join3, join5},
     stream::FuturesUnordered,
 };
 use tokio::time::Instant;
@@ -48,6 +48,7 @@ use crate::{
     nemesis::Nemesis,
     operator::Operator,
     profile::{Layout, SimProfile},
+    queries::{self, Finder},
     recorder::{Recorder, RunRecord},
     stats::SimStats,
     transfers::{self, Ledger},
@@ -75,6 +76,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// One seed in this many also runs the scenario of [`access`].
 const ACCESS_EVERY: u64 = 16;
+
+/// The share of the seeds with [`queries`], outside [`SimProfile::Indexes`].
+const QUERIES_PER_MILLE: u64 = 330;
 
 /// The number of clients that read with a staleness bound in [`SimProfile::Staleness`].
 const BOUNDED_READERS: u32 = 3;
@@ -275,6 +279,12 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         && !fault_kinds.contains(&SimFaultKind::Twin);
     let has_watchers = has_strong && mutation.is_none_or(affects_watches);
     let has_gc = has_feeds || mutation.is_none_or(|it| search_scope(it) == SearchScope::Gc);
+    let mut query_rng = stream(seed, 0xf19d);
+    // A rollback of all disks can undo a write during a query.
+    let has_queries = alters_indexes
+        || (mutation.is_none()
+            && !fault_kinds.contains(&SimFaultKind::Rollback)
+            && query_rng.happens(QUERIES_PER_MILLE));
     let fault_pause_ms = rng.choose(&[800, 2500, 6000]);
     let register_pause_ms = rng.choose(&[100, 400, 1200]);
     let phase = Duration::from_secs(rng.choose(&[20, 30, 40, 90]));
@@ -385,6 +395,9 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         let index_task =
             join_all(index_clients.iter().map(|it| indexes::run(&world, it, index_rng.split())));
         let ledger = Ledger::connect(&world, first_teller..all_clients, stream(seed, 0x7e11)).await;
+        let finders =
+            join_all(has_queries.then(|| Finder::connect(&world, query_rng.split()))).await;
+        let query_task = join_all(finders.iter().map(|it| it.run(&world, query_rng.split())));
         let until = Instant::now() + phase;
         let faults = async {
             nemesis.run(&world, until).await;
@@ -410,7 +423,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
             faults,
             operator_task,
             join(worker_tasks.count(), ledger.run(&world)),
-            join(followers.count(), index_task),
+            join3(followers.count(), index_task, query_task),
             backup_tasks,
         )
         .await;
@@ -423,6 +436,9 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
         await_convergence(&world, &mut nemesis, final_reader, &mut consumers).await;
         if has_transfers {
             ledger.check_balances(&world, &client).await;
+        }
+        if has_queries {
+            queries::check_entries(&world, &client).await;
         }
     });
     match has_watchers {

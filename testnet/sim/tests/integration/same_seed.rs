@@ -70,6 +70,7 @@ fn ten_seeds_pass_and_cover_most_faults() {
         "register writes that a fallback coordinated",
         "locks acquired",
         "log appends",
+        "records that a query had to show",
         "strong changes repeated with their operation ID",
         "transactions",
         "watch updates",
