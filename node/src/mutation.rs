@@ -41,6 +41,8 @@ pub enum Mutation {
     AnyTwoInMove,
     /// The value in an intent has no entry in a secondary index.
     IntentNotIndexed,
+    /// The value of a map in a secondary index includes its other fields.
+    TwoFields,
     /// A member counts in a query although its records or entries are corrupt.
     IndexSkipsDamage,
     /// A feed cursor is a time of writing, kept one second behind the present.
@@ -395,7 +397,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 189] = [
+    pub const ALL: [Mutation; 190] = [
         Mutation::SwitchAtOnce,
         Mutation::NoCopyOnShrink,
         Mutation::OneSource,
@@ -411,6 +413,7 @@ impl Mutation {
         Mutation::NoFrontier,
         Mutation::AnyTwoInMove,
         Mutation::IntentNotIndexed,
+        Mutation::TwoFields,
         Mutation::IndexSkipsDamage,
         Mutation::FeedConfidenceWindow,
         Mutation::FeedHighestDot,

@@ -57,7 +57,15 @@ pub(super) fn entries(layout: &Layout, row: &Bytes, state: &CrdtState) -> Vec<By
 
 /// Returns the values under which an index lists a record.
 pub(crate) fn values(index: SecondaryIndex<'_>, record: &ReadValue) -> Vec<Bytes> {
-    index.values(record)
+    let mut values = index.values(record);
+    if mutation::is_on(Mutation::TwoFields)
+        && let ReadValue::Map(fields) = record
+    {
+        let whole = SecondaryIndex { definition: "", ..index };
+        let parts = Vec::from_iter(fields.iter().flat_map(|(_, field)| whole.values(field)));
+        values.iter_mut().for_each(|value| *value = [&value[..], &parts.concat()].concat().into());
+    }
+    values
 }
 
 /// Returns the value in the intent of a strong key. Its transaction can commit, and be

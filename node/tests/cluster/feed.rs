@@ -18,7 +18,7 @@ use crate::{
 };
 
 mod builds;
-mod consumer;
+pub(crate) mod consumer;
 mod faults;
 
 use consumer::{

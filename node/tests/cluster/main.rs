@@ -39,6 +39,7 @@ mod failing_disk;
 mod failures;
 mod feed;
 mod fencing;
+mod find;
 mod full_disk;
 mod gc;
 mod hedge;

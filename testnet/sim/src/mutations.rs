@@ -157,6 +157,7 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::NoFrontier
         | Mutation::AnyTwoInMove
         | Mutation::IntentNotIndexed
+        | Mutation::TwoFields
         | Mutation::IndexSkipsDamage
         | Mutation::UnbuiltCounts
         | Mutation::BuiltSurvivesDrop

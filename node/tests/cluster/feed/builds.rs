@@ -74,7 +74,7 @@ async fn ranking() -> FeedCluster {
 
 impl FeedCluster {
     /// Continues with a bucket without indexes, and returns the previous one, which has a feed.
-    async fn use_new_bucket(&mut self, kind: Kind, sorted: bool) -> BucketId {
+    pub async fn use_new_bucket(&mut self, kind: Kind, sorted: bool) -> BucketId {
         let create = spec("plain", kind, Layout { sorted, ..Layout::default() });
         std::mem::replace(&mut self.bucket, change_bucket(&self.cluster, create).await)
     }
@@ -98,7 +98,7 @@ impl FeedCluster {
         change_bucket(&self.cluster, RegistryChange::Alter(self.bucket, update)).await;
     }
 
-    async fn builds(&self, node: NodeId) -> Vec<IndexBuild> {
+    pub async fn builds(&self, node: NodeId) -> Vec<IndexBuild> {
         let query = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
         match self.cluster.client().call(node, query, 1000).await {
             Ok(Reply::Buckets(reply)) => reply.builds,
@@ -107,7 +107,7 @@ impl FeedCluster {
     }
 
     /// Waits until no running node reports a build.
-    async fn finish_builds(&self) {
+    pub async fn finish_builds(&self) {
         for node in self.cluster.up() {
             let mut polls = 0..6000;
             while let [build, ..] = self.builds(node).await[..] {
@@ -118,7 +118,7 @@ impl FeedCluster {
     }
 
     /// Makes the disks of these nodes full, and those of the others empty.
-    async fn fill_disks(&self, nodes: &[NodeId]) {
+    pub async fn fill_disks(&self, nodes: &[NodeId]) {
         for node in self.cluster.up() {
             let free_bytes = if nodes.contains(&node) { 1 << 30 } else { 50 << 30 };
             let capacity = DiskCapacity { free_bytes, total_bytes: 100 << 30 };

@@ -7,9 +7,11 @@ use atoll_node::{
     GC_PERIOD, HintLimits,
     storage::{Keyspace, Store as _, rows},
 };
+use atoll_paxos::TransactionPhase;
 use atoll_ring::{Epoch, MembershipCommand, MembershipEntry, NodeId, Partition, TopologyChange};
 use atoll_wire::{
-    BucketChange, BucketId, ErrorCode, Failure, RegistryChange, Reply, Request, WriteRequest,
+    BucketChange, BucketId, Channel, Envelope, ErrorCode, Failure, RegistryChange, Reply, Request,
+    Role, StrongWrite, WriteRequest,
     bucket::{BucketSpec, Layout, Properties},
     feed::{FeedRequest, FeedRow},
 };
@@ -94,6 +96,25 @@ impl FeedCluster {
         self.write(key, &Operation::Clear, None).await;
     }
 
+    /// Runs one phase of a transaction that writes `v` to a strong key.
+    pub async fn transaction_step(&self, operation: u128, key: &str, phase: TransactionPhase) {
+        let write = WriteRequest::put(key.to_owned().into(), Default::default(), "v".into());
+        let request = Request::StrongWrite(StrongWrite { phase, ..write.into() });
+        let envelope = Envelope {
+            epoch: self.cluster.view.epoch(),
+            remaining_ms: 1000,
+            operation,
+            bucket: self.bucket,
+            trace: false,
+            role: Role::Node,
+            may_release: false,
+            traceparent: None,
+        };
+        let port = self.cluster.network.port(NodeId(2));
+        let reply = port.call(NodeId(1), Channel::Request, envelope, request).await;
+        assert!(matches!(reply, Ok((_, Reply::Written(_)))), "{reply:?}");
+    }
+
     /// Deletes a key and waits until no owner has its tombstone.
     pub async fn delete_and_collect(&self, key: &str) {
         self.delete(key).await;
@@ -114,7 +135,7 @@ impl FeedCluster {
         self.change_ring(MembershipCommand::Finish { partitions }).await;
     }
 
-    async fn change_ring(&mut self, command: MembershipCommand) {
+    pub async fn change_ring(&mut self, command: MembershipCommand) {
         let cluster = &mut self.cluster;
         let entry = MembershipEntry { epoch: Epoch(cluster.view.epoch().0 + 1), at_ms: 0, command };
         cluster.view = Arc::new(cluster.view.apply(&entry).expect("the ring change is valid"));

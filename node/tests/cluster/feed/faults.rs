@@ -12,10 +12,7 @@ use atoll_node::{
 };
 use atoll_paxos::TransactionPhase;
 use atoll_ring::{NodeId, TopologyChange};
-use atoll_wire::{
-    Channel, Envelope, ErrorCode, Reply, Request, Role, StrongWrite, WriteRequest,
-    feed::FeedRequest,
-};
+use atoll_wire::{ErrorCode, feed::FeedRequest};
 use tokio::time::sleep;
 
 use super::consumer::{Consumer, FeedCluster, RETENTION, all_rows, one_key};
@@ -104,24 +101,8 @@ pub async fn write_on_one_owner_is_stored_on_a_majority_before_it_is_delivered()
 pub async fn transaction_that_commits_on_another_key_is_delivered() {
     let feed = FeedCluster::with(3, 3, Kind::Strong, false).await;
     let mut consumer = feed.follow().await;
-    let (operation, epoch) = (feed.client().next_operation(), feed.cluster.view.epoch());
-    let step = async |key: &'static str, phase| {
-        let write = WriteRequest::put(key.into(), Default::default(), "v".into());
-        let request = Request::StrongWrite(StrongWrite { phase, ..write.into() });
-        let envelope = Envelope {
-            epoch,
-            remaining_ms: 1000,
-            operation,
-            bucket: feed.bucket,
-            trace: false,
-            role: Role::Node,
-            may_release: false,
-            traceparent: None,
-        };
-        let port = feed.cluster.network.port(NodeId(2));
-        let reply = port.call(NodeId(1), Channel::Request, envelope, request).await;
-        assert!(matches!(reply, Ok((_, Reply::Written(_)))), "{reply:?}");
-    };
+    let operation = feed.client().next_operation();
+    let step = async |key, phase| feed.transaction_step(operation, key, phase).await;
     let anchor = atoll_wire::KeyAddress { bucket: feed.bucket, key: "a".into() }.encode();
     step("b", TransactionPhase::Prepare { anchor }).await;
     // An owner that stored the intent late would list the key again.

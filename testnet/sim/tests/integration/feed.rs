@@ -8,7 +8,7 @@ use atoll_node::mutation::{self, Mutation};
 #[path = "../../../../node/tests/cluster/feed/builds.rs"]
 mod builds;
 #[path = "../../../../node/tests/cluster/feed/consumer.rs"]
-mod consumer;
+pub(crate) mod consumer;
 #[path = "../../../../node/tests/cluster/feed/faults.rs"]
 mod scenarios;
 

@@ -13,6 +13,7 @@ mod datacenter_moves;
 mod durable_copies;
 mod fast_paths;
 mod feed;
+mod find;
 mod gc;
 mod kv679;
 mod moving;

@@ -1,0 +1,112 @@
+//! The first secondary index raises the protocol version that every member must support.
+
+use atoll_antientropy::Kind;
+use atoll_ring::NodeId;
+use atoll_transport::{Caller, CertificateHolder, Handler as _, HandlerReply};
+use atoll_wire::{
+    BucketsQuery, BucketsReply, Envelope, ErrorCode, Feature, RegistryChange, Reply, Request, Role,
+    Roles,
+    bucket::{IndexKind, PropertyUpdate, Registry},
+};
+
+use super::fixture::{Fixture, INDEX, N1, N2, N3, RANKS, start};
+use crate::feed::consumer::change_bucket;
+
+const NEW: u16 = Feature::SECONDARY_INDEXES.protocol;
+const OLD: u16 = NEW - 1;
+
+/// Asks a node for its buckets, as an operator or as n1, with this protocol version.
+async fn buckets(
+    test: &Fixture,
+    via: NodeId,
+    role: Role,
+    protocol: u16,
+) -> Result<BucketsReply, ErrorCode> {
+    let envelope = Envelope {
+        epoch: test.cluster.view.epoch(),
+        remaining_ms: 1000,
+        operation: 1,
+        bucket: test.bucket,
+        trace: false,
+        role,
+        may_release: false,
+        traceparent: None,
+    };
+    let holder = CertificateHolder::named("caller", Roles::new(&[role]));
+    let caller =
+        Caller { holder, node: (role == Role::Node).then_some(N1), address: None, protocol };
+    let request = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+    let reply = match test.cluster.node(via).clone().handle(caller, envelope, request) {
+        HandlerReply::Ready(reply) => reply,
+        HandlerReply::Deferred(reply) => reply.await,
+    };
+    match reply {
+        Reply::Buckets(reply) => Ok(reply),
+        Reply::Failed(failure) => Err(failure.code),
+        other => panic!("unexpected reply to a query of the buckets: {other:?}"),
+    }
+}
+
+async fn min_protocol(test: &Fixture, node: NodeId) -> u16 {
+    let reply = buckets(test, node, Role::Node, NEW).await.expect("the node serves");
+    Registry::decode(&reply.registry, 3).expect("a valid registry").min_protocol()
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_index_is_refused_while_a_member_is_down_and_later_ones_are_not() {
+    let mut test = start(3, 3, Kind::Lww).await;
+    test.put_ranks().await;
+    test.cluster.crash(N3);
+    assert_eq!(test.alter_index("first", Some("")).await, Err(ErrorCode::UpgradeRequired));
+    assert!(min_protocol(&test, N2).await < NEW);
+    test.cluster.boot(N3).await;
+    test.cluster.settle().await;
+    test.alter_index("first", Some("")).await.unwrap();
+
+    test.cluster.crash(N3);
+    test.add_index("").await;
+    assert_eq!(test.find_all(N1, 2).await.unwrap(), RANKS);
+    test.cluster.boot(N3).await;
+    test.cluster.settle().await;
+    assert_eq!(test.find_all(N3, 3).await.unwrap(), RANKS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn minimum_protocol_spreads_and_outlasts_the_index_a_restart_and_a_lost_disk() {
+    let mut test = start(3, 3, Kind::Lww).await;
+    test.add_index("").await;
+    test.alter_index(INDEX, None).await.unwrap();
+    let all = test.cluster.up();
+    test.cluster.crash_all(&all);
+    // No other node can supply the minimum.
+    test.cluster.boot(N2).await;
+    assert_eq!(min_protocol(&test, N2).await, NEW);
+    test.cluster.wipe(N3);
+    test.cluster.boot_all(&[N1, N3]).await;
+    test.cluster.settle().await;
+    assert_eq!(min_protocol(&test, N3).await, NEW);
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_node_is_refused_once_an_index_exists() {
+    let test = start(3, 3, Kind::Lww).await;
+    buckets(&test, N2, Role::Node, OLD).await.expect("no feature excludes the node yet");
+    test.add_index("").await;
+    assert_eq!(buckets(&test, N2, Role::Node, OLD).await, Err(ErrorCode::Starting));
+}
+
+#[tokio::test(start_paused = true)]
+async fn older_client_receives_the_builds_of_feeds_but_not_of_secondary_indexes() {
+    let test = start(3, 3, Kind::Lww).await;
+    test.put_ranks().await;
+    test.fill_disks(&[N2]).await;
+    test.alter_index(INDEX, Some("")).await.unwrap();
+    let add_feed = PropertyUpdate { feed: true, ..PropertyUpdate::default() };
+    change_bucket(&test.cluster, RegistryChange::Alter(test.bucket, add_feed)).await;
+    let kinds = async |protocol| {
+        let builds = buckets(&test, N2, Role::Operator, protocol).await.unwrap().builds;
+        Vec::from_iter(builds.iter().map(|build| build.index))
+    };
+    assert!(matches!(kinds(NEW).await[..], [IndexKind::Feed, IndexKind::Secondary(_)]));
+    assert_eq!(kinds(OLD).await, [IndexKind::Feed]);
+}
