@@ -119,6 +119,7 @@ impl Query<'_> {
             let remaining = boundary.as_ref().map_or(positions.clone(), |it| positions.after(it));
             // The more candidates have failed to match, the more a round examines.
             let wanted = (limit - count + (examined - count)).min(INDEX_SCAN_ENTRIES_MAX - 1);
+            let wanted = wanted.min(CANDIDATES_MAX - examined);
             let found = self.candidates(&remaining, wanted + 1).await?;
             let listed = &found.positions[..wanted.min(found.positions.len())];
             let mut passed = 0;

@@ -11,6 +11,7 @@ use atoll_wire::{
     find::FindRequest,
     limits::{RANGE_PAGE_BYTES, VALUE_BYTES_MAX},
 };
+use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use crate::{
@@ -244,6 +245,22 @@ async fn query_needs_the_right_to_read_its_bucket() {
     change_access(&test.cluster, N1, AccessChange::Grant(grant("ann read plain"))).await;
     let Ok(Reply::Range(page)) = send(find(INDEX)).await else { panic!("the query is refused") };
     assert_eq!(describe(&page).join(" "), RANKS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn page_ends_after_10_000_candidates_that_do_not_match() {
+    let test = start(1, 1, Kind::Lww).await;
+    test.add_index("").await;
+    let (keys, expiring) = (Vec::from_iter((0..10_100).map(|it| it.to_string())), put("expired"));
+    for batch in keys.chunks(100) {
+        join_all(batch.iter().map(|key| test.write(key, &expiring, Some(1000)))).await;
+    }
+    test.put("last", "live").await;
+    test.cluster.settle().await;
+    let first = test.page(N1, query(r(1).quorum())).await.unwrap();
+    assert_eq!((first.count, first.scanned), (0, 10_000));
+    let second = FindRequest { page: first.next, ..query(r(1).quorum()) };
+    assert_eq!(test.find(N1, second).await.unwrap(), "last=live");
 }
 
 #[tokio::test(start_paused = true)]
