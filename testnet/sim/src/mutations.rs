@@ -83,6 +83,8 @@ pub enum SearchScope {
     Access,
     /// Seeds of the profile `feed`, with only registers.
     Feed,
+    /// Seeds of the profile `indexes`, with only registers.
+    Indexes,
     /// Seeds of the profile `expiry`, with only registers.
     Expiry,
     /// Seeds of the profile `staleness`, with only registers.
@@ -140,6 +142,7 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::FeedOnlyCoordinatorLogs
         | Mutation::FeedOwnersState
         | Mutation::FeedOneOwner => SearchScope::Feed,
+        Mutation::TrustIndex | Mutation::PlaceNotRechecked => SearchScope::Indexes,
         Mutation::FeedPastIntent
         | Mutation::FeedConfidenceWindow
         | Mutation::FeedHighestDot
@@ -152,8 +155,6 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::FeedHorizonNotCopied
         | Mutation::FeedAgeByCatchUp
         | Mutation::FeedEnabledWithoutHorizon
-        | Mutation::TrustIndex
-        | Mutation::PlaceNotRechecked
         | Mutation::NoFrontier
         | Mutation::AnyTwoInMove
         | Mutation::IntentNotIndexed
@@ -327,6 +328,9 @@ pub fn search(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
         SearchScope::ScenarioTest => return Ok(None),
         SearchScope::Feed => {
             command.args(["--registers-only", "--seeds", &seeds, "--profile", "feed"])
+        }
+        SearchScope::Indexes => {
+            command.args(["--registers-only", "--seeds", &seeds, "--profile", "indexes"])
         }
         SearchScope::Expiry => {
             command.args(["--registers-only", "--seeds", &seeds, "--profile", "expiry"])
