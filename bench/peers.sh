@@ -7,6 +7,7 @@
 # With PAGES=1, a read returns a page of 100 rows, and Redis is left out.
 # With YCSB="a b c f d e", these workloads run in turn, and only Cassandra is compared.
 # With TRANSACTIONS=1, a write is a transaction of three keys, and only etcd is compared.
+# With INDEXES=1, KEYS documents are found by a secondary index, and only Cassandra is compared.
 #
 # Cassandra needs Java 17, as `java` or in JAVA_HOME. Maven downloads it, unless CASSANDRA_LIB is the
 # directory with its JAR files.
@@ -22,6 +23,8 @@ if [ -n "${YCSB:-}" ]; then
     programs=(java) config=ycsb.toml
 elif [ -n "${PAGES:-}" ]; then
     programs=(java etcd) config=pages.toml KEYS=${KEYS:-500} READS=${READS:-1}
+elif [ -n "${INDEXES:-}" ]; then
+    programs=(java)
 elif [ -n "${TRANSACTIONS:-}" ]; then
     programs=(etcd) config=transactions.toml KEYS=${KEYS:-5k} READS=0
 else
@@ -34,7 +37,7 @@ done
 if [ -z "${ATOLL_PEERS:-}" ]; then
     target=${CARGO_TARGET_DIR:-$here/../target}
     cargo build --release --locked --manifest-path "$here/peers/Cargo.toml" \
-        --target-dir "$target"
+        --target-dir "$target" --bins ${INDEXES:+--examples}
     ATOLL_PEERS=$target/release/atoll-peers
 fi
 
@@ -177,6 +180,11 @@ for program in "${programs[@]}"; do
     esac
 done
 "$atoll" testnet up --name peers --nodes 3 >/dev/null 2>"$work/atoll.log"
+if [ -n "${INDEXES:-}" ]; then
+    "${ATOLL_PEERS%/*}/examples/indexes" "$atoll" "$ATOLL_HOME/testnets/peers/profile.toml" \
+        "${KEYS:-1000000}" 127.0.0.1:17432
+    exit
+fi
 for kind in strong lww; do
     "$atoll" bucket create "$kind" --kind "$kind" ${PAGES:+--sorted} >>"$work/atoll.log" 2>&1
 done

@@ -1,7 +1,9 @@
-//! Adding and removing the change feed and the value index of a bucket that has rows.
+//! Adding, removing and querying the change feed and the indexes of a bucket that has rows.
 
 use std::{
+    fs,
     io::{BufRead as _, BufReader},
+    path::Path,
     process::Stdio,
     time::{Duration, Instant},
 };
@@ -88,6 +90,113 @@ fn paused_and_unreachable_builds_are_shown_and_fail_reads_and_waits() {
     assert_eq!(lines.filter(|line| line.contains("cannot confirm the builds on n3")).count(), 1);
     assert_eq!(wait.wait().expect("it ends").code(), Some(5));
     assert_eq!(scores.plain("range game --by-value"), "bob\t1\nann\t3\n");
+}
+
+#[test]
+fn secondary_index_is_added_queried_and_dropped() {
+    let testnet = ProcessTestnet::shared(3);
+    let orders = CommandBucket::create(testnet, "indexes-orders", "register --sorted --strict");
+    for (key, document) in [
+        ("ann --sort 1", r#"{"status": "open", "total": 100}"#),
+        ("ann --sort 2", r#"{"status": "open", "total": -2.5}"#),
+        ("bob --sort 1", r#"{"status": "open", "total": 20}"#),
+        ("bob --sort 2", r#"{"status": "opened", "total": 1}"#),
+        ("eve --sort 1", r#"{"status": "open", "total": "7"}"#),
+        ("eve --sort 2", "not JSON"),
+    ] {
+        orders.plain(&format!("put {key} '{document}'"));
+    }
+    orders.fails("find due", 2, "has no secondary index `due`");
+    let alter = |flags: &str| testnet.run(&words(&format!("bucket alter indexes-orders {flags}")));
+    let nine = Vec::from_iter((0..9).map(|number| format!("--add-index i{number}=/a"))).join(" ");
+    for (flags, cause) in [
+        ("--add-index due=status", "begins with `/`"),
+        ("--add-index due=/a --drop-index due", "named twice"),
+        ("--drop-index due", "unknown index"),
+        (&nine, "at most 8"),
+    ] {
+        let output = alter(flags);
+        assert!(output.code == 2 && output.stderr.contains(cause), "{flags}: {output:?}");
+    }
+    assert_eq!(alter("--add-index due=/status,/total:number --wait").code, 0);
+
+    let find = |flags: &str| orders.plain(&format!("find due --keys-only {flags}"));
+    assert_eq!(find("--eq open --all --limit 1"), "ann\t2\nbob\t1\nann\t1\n");
+    assert_eq!(find("--eq open --from -2.5 --to 100 --reverse"), "bob\t1\nann\t2\n");
+    assert_eq!(find("--prefix opene -r all"), "bob\t2\n");
+    let page = orders.json("find due --eq open --limit 2");
+    assert_eq!(
+        (&page["schema"], &page["receipt"]["guarantee"]),
+        (&json!("atoll.find/v1"), &json!("strict"))
+    );
+    let next = page["next"].as_str().expect("a third row matches");
+    assert_eq!(find(&format!("--eq open --page {next}")), "ann\t1\n");
+    orders.fails(&format!("find due --eq open --reverse --page {next}"), 2, "bad page");
+    orders.fails("find due --eq open --eq many", 2, "`many` is not a number");
+
+    // The context of a row replaces its value, which then no longer matches.
+    let context = page["rows"][0]["context"].as_str().expect("a row has a context");
+    orders.plain(&format!("put ann {{}} --sort 2 --context={context}"));
+    assert_eq!(find("--eq open"), "bob\t1\nann\t1\n");
+    assert_eq!(alter("--drop-index due --wait").code, 0);
+    orders.fails("find due", 2, "unknown index");
+}
+
+#[test]
+fn first_index_raises_the_formats_and_survives_backups_and_exports() {
+    let testnet = ProcessTestnet::up_with_partitions(3, 29_380, 16);
+    let users = CommandBucket::create(&testnet, "users", "strong");
+    users.plain(r#"put ann '{"city": "Kiel"}'"#);
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| directory.path().join(name).to_str().expect("UTF-8").to_owned();
+    let has_format = |file: &Path, format: u32| {
+        fs::read_to_string(file).expect("the file exists").contains(&format!("format = {format}\n"))
+    };
+    let assert_directories = |format| {
+        for node in 1..=3 {
+            for name in ["identity", "identity.copy"] {
+                assert!(has_format(&testnet.dir().join(format!("n{node}/data/{name}")), format));
+            }
+        }
+    };
+    let back_up = |name: &str, format| {
+        testnet.until_healthy();
+        testnet.ok(&["cluster", "backup", &path(name)]);
+        assert!(has_format(&directory.path().join(name).join("backup.toml"), format));
+    };
+    let add_index = words("bucket alter users --add-index city=/city --wait");
+    testnet.ok(&words("testnet stop n3"));
+    let refused = testnet.run(&add_index);
+    assert!(refused.code == 2 && refused.stderr.contains("n3 did not report"), "{refused:?}");
+    testnet.ok(&words("testnet start n3"));
+    back_up("before", 13);
+    assert_directories(15);
+
+    testnet.until_ok(&add_index);
+    assert_directories(16);
+    back_up("after", 14);
+    users.plain(&format!("export {}", path("users.jsonl")));
+    testnet.ok(&["cluster", "restore", &path("after"), "--bucket", "users", "--as", "restored"]);
+    let find = |bucket| {
+        testnet.until_ok(&words(&format!("find city --bucket {bucket} --keys-only -o plain")))
+    };
+    assert_eq!(find("restored"), "ann\n");
+    let import = || testnet.run(&["import", &path("users.jsonl"), "--bucket", "copy"]);
+    assert!(import().stderr.contains("create copy --kind strong --add-index 'city=/city'"));
+    testnet.create_bucket("copy", "strong");
+    let imported = import();
+    assert!(
+        imported.code == 0 && imported.stderr.contains("alter copy --add-index"),
+        "{imported:?}"
+    );
+
+    for (backup, format) in [("before", 15), ("after", 16)] {
+        testnet.ok(&words("testnet down"));
+        testnet.ok(&["cluster", "restore", &path(backup), "--set-aside"]);
+        assert_directories(format);
+    }
+    testnet.ok(&words("testnet up"));
+    assert_eq!(find("users"), "ann\n");
 }
 
 /// Run it with `cargo test --release --workspace --test processes build_rate -- --ignored

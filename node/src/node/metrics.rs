@@ -41,8 +41,8 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
     counter(
         "atoll_requests_total",
         "Requests received from clients, by `op` (read, write, strong_write, transaction, list, \
-         batch, watch) and `outcome` (ok, conflict, invalid, denied, overloaded, redirected, \
-         unavailable, error).",
+         range, batch, watch, find) and `outcome` (ok, conflict, invalid, denied, overloaded, \
+         redirected, unavailable, error).",
         |source, out| source.node.request_outcomes.export_counts(out),
     ),
     histogram(

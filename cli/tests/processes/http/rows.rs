@@ -97,3 +97,44 @@ fn feed_and_index_are_added_and_removed_and_their_builds_are_shown() {
     gateway.get(&url("/changes")).assert_problem(409, "wrong kind");
     gateway.get(&url("/rows/k?by=value")).assert_problem(409, "wrong kind");
 }
+
+#[test]
+fn secondary_index_is_defined_and_queried_and_mistakes_have_their_error_codes() {
+    let testnet = ProcessTestnet::shared(3);
+    let gateway = HttpTestClient::for_testnet(testnet);
+    let url = |path: &str| format!("/v1/buckets/http-indexes{path}");
+    let send =
+        |method, body: Value| gateway.request(method, &url(""), &[], body.to_string().as_bytes());
+    let properties = json!({"sloppy": false, "timeout": "20s"});
+    let indexes = json!({"place": "address/country,/city", "name": "name"});
+    send("PUT", json!({"kind": "map", "indexes": indexes, "properties": properties}))
+        .assert_status(201);
+    send("PUT", json!({"kind": "map", "properties": properties})).assert_status(200);
+    assert_eq!(gateway.get(&url("")).json()["indexes"], indexes);
+    for (key, city) in [("ann", "Kiel"), ("bob", "Bonn")] {
+        let address = format!(r#"address:lww={{"country": "de", "city": "{city}"}}"#);
+        testnet.ok(&["map", "update", key, &address, "--bucket", "http-indexes"]);
+    }
+    let keys = |query: &str| {
+        let page =
+            gateway.get(&url(&format!("/indexes/place?keys-only&{query}"))).assert_status(200);
+        page.json()["rows"].clone()
+    };
+    assert_eq!(keys("eq=de&eq=Kiel"), json!([{"key": "ann", "key_base64": "YW5u"}]));
+    assert_eq!(keys("eq=de&limit=1"), json!([{"key": "bob", "key_base64": "Ym9i"}]));
+    assert_eq!(keys("eq="), json!([]));
+
+    assert_eq!(send("POST", json!({"indexes": {"two": "city,zip"}})).json()["code"], 30);
+    send("POST", json!({"indexes": {"name": null}})).assert_status(200);
+    for (query, status, code) in [
+        ("name", 404, 45),
+        ("place?eq=a&eq=b&eq=c", 400, 44),
+        ("place?eq=a&eq=b&eq=c&eq=d", 400, 44),
+        ("place?limit=0", 400, 44),
+        ("place?page=AAAA", 400, 24),
+        ("place?r=4", 400, 1),
+    ] {
+        let problem = gateway.get(&url(&format!("/indexes/{query}"))).json();
+        assert_eq!([&problem["status"], &problem["code"]], [status, code], "{query}: {problem}");
+    }
+}
