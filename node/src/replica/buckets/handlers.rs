@@ -6,13 +6,13 @@
 
 use std::sync::Arc;
 
-use atoll_ring::MemberState;
+use atoll_ring::{MemberState, NodeId};
 use atoll_transport::Caller;
 use atoll_wire::{
     AccessChange, BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, ErrorCode,
     Failure, Feature, GrantError, RegistryChange, Reply, Role, StatusQuery, TokenChange,
-    TokenCreator, TokenError,
-    bucket::{BucketChangeError, DefinitionError, IndexKind, Registry},
+    TokenCreator, TokenError, WriteEffect,
+    bucket::{BucketChangeError, DefinitionError, IndexKind, PropertyUpdate, Registry},
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -30,6 +30,9 @@ use crate::{
     request::{RequestContext, failed},
     storage::commit::CommitTicket,
 };
+
+/// The number of times that an alteration may be replaced by a concurrent one before it fails.
+const ALTERATION_ATTEMPTS_MAX: usize = 8;
 
 /// Returns the registry. Users receive only their own grants, and no decision buckets.
 pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller) -> Reply {
@@ -120,8 +123,10 @@ pub(crate) async fn change(
         RegistryChange::Token(change) => {
             apply_token_change(&replica, change, &caller, request.requested_ms, deadline).await
         }
+        RegistryChange::Alter(bucket, update) => {
+            apply_alteration(&replica, *bucket, update, deadline).await
+        }
         RegistryChange::Create(_)
-        | RegistryChange::Alter(..)
         | RegistryChange::Drop(_)
         | RegistryChange::Stage(_)
         | RegistryChange::Publish { .. } => apply_change(&replica, &request.change, deadline).await,
@@ -151,6 +156,31 @@ async fn merge_registry(
         acknowledged: vec![replica.cluster.id.0],
         missing: Vec::new(),
     })
+}
+
+/// Applies an alteration, and repeats it if a concurrent one has replaced it. A node that has
+/// acknowledged the push either has that other alteration by now, or builds on this one.
+async fn apply_alteration(
+    replica: &LocalReplica,
+    bucket: BucketId,
+    update: &PropertyUpdate,
+    deadline: Instant,
+) -> Result<BucketChangeReply, Failure> {
+    let change = &RegistryChange::Alter(bucket, update.clone());
+    let mut reply = apply_change(replica, change, deadline).await?;
+    for _ in 0..ALTERATION_ATTEMPTS_MAX {
+        let until = deadline.min(replica.clock.now() + gossip::RESPONSE_TIMEOUT);
+        let peers = reply.acknowledged.iter().filter(|node| **node != replica.cluster.id.0);
+        join_all(peers.map(|peer| gossip::pull(replica, NodeId(*peer), until))).await;
+        if replica.buckets.registry().alter(bucket, update, replica.cluster.id.0) == Ok(false) {
+            return Ok(reply);
+        }
+        let repeated = apply_change(replica, change, deadline).await?;
+        reply = BucketChangeReply { changed: true, ..repeated };
+    }
+    let detail = "other alterations of the bucket keep replacing this one; check it with `atoll \
+                  bucket list`";
+    Err(Failure { effect: WriteEffect::Unknown, ..Failure::refused(ErrorCode::Overloaded, detail) })
 }
 
 async fn apply_change(
