@@ -12,7 +12,12 @@ use atoll_node::{
 };
 use atoll_paxos::TransactionPhase;
 use atoll_ring::{MembershipCommand, NodeId, RebalancePlan, TopologyChange};
-use atoll_wire::{ErrorCode, KeyAddress, bucket::BuildState, find::FindRequest};
+use atoll_wire::{
+    BucketChange, ErrorCode, KeyAddress, RegistryChange, Request,
+    bucket::{BuildState, PropertyUpdate},
+    find::FindRequest,
+};
+use bytes::Bytes;
 use tokio::time::sleep;
 
 use super::fixture::{Fixture, INDEX, N1, N2, N3, RANKS, query, ranking, start};
@@ -182,4 +187,36 @@ pub async fn member_with_a_corrupt_index_does_not_count_until_it_has_built_it_ag
     test.finish_builds().await;
     assert_eq!(test.find_all(N2, 3).await.unwrap(), RANKS);
     assert_eq!(test.cluster.store(N2).rows(Keyspace::SecondaryIndex), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn field_of_a_nested_map_is_indexed() {
+    let test = start(3, 3, Kind::Map).await;
+    test.add_index("address/place/city").await;
+    let in_address =
+        |kind, value| update(&[("address", Kind::Map, update(&[("place", kind, value)]))]);
+    let city = update(&[("city", Kind::Lww, put("Oslo"))]);
+    test.write("ann", &in_address(Kind::Map, city), None).await;
+    test.write("bob", &in_address(Kind::Lww, put(r#"{"city": "Bern"}"#)), None).await;
+    test.write("cy", &in_address(Kind::Lww, put("Kiel")), None).await;
+    assert_eq!(test.find_all(N1, 2).await.unwrap(), "bob ann");
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_alterations_through_different_nodes_all_take_effect() {
+    let test = start(3, 3, Kind::Lww).await;
+    test.put_ranks().await;
+    let add = async |node: NodeId| {
+        let indexes = [(node.to_string(), Some(String::new()))].into();
+        let update = PropertyUpdate { indexes, ..PropertyUpdate::default() };
+        let change = RegistryChange::Alter(test.bucket, update);
+        let change = BucketChange { change, requested_ms: 0, registry: Bytes::new() };
+        test.client().call(node, Request::BucketChange(change), 5000).await.unwrap();
+    };
+    tokio::join!(add(N1), add(N2), add(N3));
+    test.finish_builds().await;
+    for node in [N1, N2, N3] {
+        let request = FindRequest { index: node.to_string(), ..query(r(2).quorum()) };
+        assert_eq!(test.find(N1, request).await.as_deref(), Ok(RANKS), "the index of {node}");
+    }
 }

@@ -8,9 +8,11 @@
 //! An *index value* is the concatenation of its parts, each encoded like the key of a
 //! [row](crate::row_key), so that byte order is the order of the tuples.
 
+use std::collections::BTreeMap;
+
 use atoll_antientropy::{Kind, ReadValue};
 use bytes::Bytes;
-use serde_json::Value;
+use serde_json::{from_slice, value::RawValue};
 
 use super::{DefinitionError, Layout, layout::values_in};
 use crate::{
@@ -64,9 +66,14 @@ impl<'a> SecondaryIndex<'a> {
     /// Returns the index values of a record, in ascending order: one for each distinct sibling that
     /// has all parts with the right types.
     pub fn values(self, record: &ReadValue) -> Vec<Bytes> {
-        let field = self.parts().next().map_or("", |part| part.field);
-        let siblings = values_in(record, field);
-        let mut values = Vec::from_iter(siblings.iter().filter_map(|it| self.value_of(it)));
+        let parts = Vec::from_iter(self.parts());
+        let mut values = match record {
+            ReadValue::Map(fields) => {
+                let named = fields.iter().filter(|(it, _)| it.name == parts[0].field.as_bytes());
+                named.flat_map(|(_, value)| values_below(&parts, value)).collect()
+            }
+            value => values_below(&parts, value),
+        };
         values.sort_unstable();
         values.dedup();
         values
@@ -74,14 +81,7 @@ impl<'a> SecondaryIndex<'a> {
 
     /// Returns the index value of one document, or `None` if it is not indexed.
     pub fn value_of(self, document: &[u8]) -> Option<Bytes> {
-        if let Some(whole) = self.parts().find(|part| part.pointer.is_empty()) {
-            return Some(row_key::encode(&whole.encode_text(document)?, b""));
-        }
-        let (json, mut value) = (serde_json::from_slice::<Value>(document).ok()?, Vec::new());
-        for part in self.parts() {
-            value.extend(row_key::encode(&part.encode(json.pointer(part.pointer)?)?, b""));
-        }
-        Some(value.into())
+        value_of(self.parts(), document)
     }
 
     /// Checks that the name and the definition are valid in a bucket of this kind.
@@ -124,15 +124,60 @@ impl<'a> SecondaryIndex<'a> {
     }
 }
 
+/// Returns the index values of a register. In a nested map, the pointers lead to that register.
+fn values_below(parts: &[Part], value: &ReadValue) -> Vec<Bytes> {
+    let ReadValue::Map(fields) = value else {
+        let siblings = values_in(value, "");
+        return siblings.iter().filter_map(|it| value_of(parts.iter().copied(), it)).collect();
+    };
+    let below = fields.iter().filter_map(|(field, value)| {
+        let rest = parts.iter().map(|part| {
+            part.step().and_then(|(name, rest)| (field.name == name.as_bytes()).then_some(rest))
+        });
+        Some(values_below(&rest.collect::<Option<Vec<_>>>()?, value))
+    });
+    below.flatten().collect()
+}
+
+fn value_of<'a>(parts: impl Iterator<Item = Part<'a>>, document: &[u8]) -> Option<Bytes> {
+    let mut value = Vec::new();
+    for part in parts {
+        let encoded = match part.pointer {
+            "" => part.encode_text(document)?,
+            _ => part.encode(document)?,
+        };
+        value.extend(row_key::encode(&encoded, b""));
+    }
+    Some(value.into())
+}
+
 impl Part<'_> {
-    /// Returns the ordered encoding of a JSON value, or `None` if it has another type.
-    fn encode(self, json: &Value) -> Option<Vec<u8>> {
-        match (self.type_name, json) {
-            ("string", Value::String(text)) => Some(text.as_bytes().to_vec()),
-            ("boolean", Value::Bool(is_true)) => Some(vec![1 + u8::from(*is_true)]),
-            ("number", Value::Number(number)) => {
+    /// Returns the first name in the pointer, and the part with the rest of the pointer.
+    fn step(self) -> Option<(String, Self)> {
+        let path = self.pointer.strip_prefix('/')?;
+        let (name, pointer) = path.split_at(path.find('/').unwrap_or(path.len()));
+        Some((name.replace("~1", "/").replace("~0", "~"), Part { pointer, ..self }))
+    }
+
+    /// Returns the ordered encoding of the JSON value at the pointer, or `None` if there is none of
+    /// the right type. Other values are only checked for their syntax, so that their depth, the
+    /// size of their numbers and unpaired surrogates do not matter.
+    fn encode(self, json: &[u8]) -> Option<Vec<u8>> {
+        if let Some((name, rest)) = self.step() {
+            let child: &RawValue = match name.parse::<usize>() {
+                Ok(index) if json.trim_ascii_start().starts_with(b"[") => {
+                    from_slice::<Vec<_>>(json).ok()?.into_iter().nth(index)?
+                }
+                _ => from_slice::<BTreeMap<Bytes, _>>(json).ok()?.remove(name.as_bytes())?,
+            };
+            return rest.encode(child.get().as_bytes());
+        }
+        match self.type_name {
+            "string" if json.starts_with(b"\"") => from_slice::<Bytes>(json).ok().map(Vec::from),
+            "boolean" => Some(vec![1 + u8::from(from_slice::<bool>(json).ok()?)]),
+            "number" => {
                 // Adding zero turns -0 into 0. The bits of a negative number are in reverse order.
-                let bits = (number.as_f64()? + 0.0).to_bits();
+                let bits = (from_slice::<f64>(json).ok()? + 0.0).to_bits();
                 Some((if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }).to_be_bytes().into())
             }
             _ => None,
@@ -143,7 +188,7 @@ impl Part<'_> {
     pub(crate) fn encode_text(self, text: &[u8]) -> Option<Vec<u8>> {
         match self.type_name {
             "string" => Some(text.to_vec()),
-            _ => self.encode(&serde_json::from_slice(text).ok()?),
+            _ => Part { pointer: "", ..self }.encode(text),
         }
     }
 }

@@ -186,3 +186,15 @@ fn stored_format_rises_only_with_the_minimum_protocol() {
     assert!(!format.is_supported(14) && format.is_supported(15) && format.is_supported(16));
     assert!(!format.is_supported(format.number(PROTOCOL + 1).into()));
 }
+
+#[test]
+fn unusual_json_in_another_field_does_not_hide_a_document() {
+    let nested = "[".repeat(100_000) + &"]".repeat(100_000);
+    let expected = index("/a").value_of(br#"{"a": "x"}"#);
+    for other in
+        [r#""b": "\ud800""#, r#""\ud800": 1"#, r#""b": 1e999"#, &format!(r#""b": {nested}"#)]
+    {
+        let document = format!(r#" {{{other}, "\u0061": "\u0078"}}"#);
+        assert_eq!(index("/a").value_of(document.as_bytes()), expected, "{document:.30}");
+    }
+}
