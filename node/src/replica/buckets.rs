@@ -102,6 +102,13 @@ pub(crate) fn read_min_protocol(disk: &CommitQueue) -> Result<u16, StoreError> {
     Ok(stored.map_or(Ok(0), |value| meta::open_number(rows::MIN_PROTOCOL, &value))? as u16)
 }
 
+/// Raises the format of the data directory, and returns the row of a new minimum protocol version.
+fn store_min_protocol(disk: &CommitQueue, protocol: u16) -> RowWrite {
+    tracing::info!(protocol, "the cluster uses a feature that earlier releases lack");
+    disk.raise_format(protocol);
+    meta::write_number(Bytes::from_static(rows::MIN_PROTOCOL), protocol.into())
+}
+
 fn all_replications(registry: &Registry) -> BTreeSet<Replication> {
     let entries = registry.entries().map(|(_, entry)| entry.definition.initial_replication());
     entries.chain(registry.retired().values().copied()).collect()
@@ -144,8 +151,12 @@ impl BucketCatalog {
         let stored_min_revision = read_min_revision(&disk)?;
         registry.raise_min_revision(stored_min_revision);
         let min_revision = AtomicU64::new(stored_min_revision.minimum);
-        let min_protocol = read_min_protocol(&disk)?;
-        registry.raise_min_protocol(min_protocol);
+        let stored_min_protocol = read_min_protocol(&disk)?;
+        registry.raise_min_protocol(stored_min_protocol);
+        let min_protocol = registry.min_protocol();
+        if min_protocol > stored_min_protocol {
+            drop(disk.write(vec![store_min_protocol(&disk, min_protocol)], AckLevel::Durable));
+        }
         let digest = registry.digest();
         let (dropped, gossip) = (Notify::new(), gossip::BucketGossip::default());
         let (access, _) = watch::channel(registry.access().clone());
@@ -458,10 +469,7 @@ impl BucketCatalog {
         }
         let mut writes = self.builds.follow(&state.registry, changed);
         if protocol_changed {
-            tracing::info!(protocol, "the cluster uses a feature that earlier releases lack");
-            self.disk.raise_format(protocol);
-            writes
-                .push(meta::write_number(Bytes::from_static(rows::MIN_PROTOCOL), protocol.into()));
+            writes.push(store_min_protocol(&self.disk, protocol));
         }
         if access_changed {
             self.barrier.get().inspect(|barrier| barrier.require(&access));

@@ -1,6 +1,7 @@
 //! The first secondary index raises the protocol version that every member must support.
 
 use atoll_antientropy::Kind;
+use atoll_node::storage::{Keyspace, rows};
 use atoll_ring::NodeId;
 use atoll_transport::{Caller, CertificateHolder, Handler as _, HandlerReply};
 use atoll_wire::{
@@ -109,4 +110,19 @@ async fn older_client_receives_the_builds_of_feeds_but_not_of_secondary_indexes(
     };
     assert!(matches!(kinds(NEW).await[..], [IndexKind::Feed, IndexKind::Secondary(_)]));
     assert_eq!(kinds(OLD).await, [IndexKind::Feed]);
+}
+
+/// The restore of 0.1.0 keeps the definitions, but omits the metadata rows that it does not know.
+#[tokio::test(start_paused = true)]
+async fn minimum_protocol_is_recovered_from_the_definitions() {
+    let mut test = start(3, 3, Kind::Lww).await;
+    test.add_index("").await;
+    let all = test.cluster.up();
+    test.cluster.crash_all(&all);
+    let mut backup = test.cluster.backup(N2);
+    backup.retain(|write| write.row != rows::MIN_PROTOCOL);
+    test.cluster.restore(N2, &backup);
+    test.cluster.boot(N2).await;
+    assert_eq!(min_protocol(&test, N2).await, NEW);
+    assert!(test.cluster.store(N2).get(Keyspace::Meta, rows::MIN_PROTOCOL).unwrap().is_some());
 }

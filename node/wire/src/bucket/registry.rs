@@ -705,6 +705,10 @@ impl Registry {
         {
             return Err(RegistryError::InvalidDefinition(DefinitionError::Default));
         }
+        // An older release keeps an entry that it restores from a backup, but not the minimum.
+        if !entry.definition.layout.indexes.is_empty() {
+            self.raise_min_protocol(crate::Feature::SECONDARY_INDEXES.protocol);
+        }
         self.entries.insert(id, Arc::new(entry));
         Ok(())
     }
