@@ -16,7 +16,9 @@ use std::{
 use atoll_client::{Client, NodeId, NodeStatus, View};
 use atoll_ring::{DatacenterId, Member, PartitionOwners, Quorum, Replication};
 use atoll_transport::drain::DRAINING;
-use atoll_wire::{CaId, MovesReport, Serial, SparseHistogram, TrustStatus, bucket::Registry};
+use atoll_wire::{
+    CaId, MovesReport, Serial, SparseHistogram, TrustStatus, bucket::Registry, feature::TOO_OLD,
+};
 use futures_util::future::{join, join_all};
 use serde::Serialize;
 
@@ -311,17 +313,17 @@ fn diagnose(
     let statuses = responses.iter().flatten().map(|status| (NodeId(status.node), status));
     let availability = Availability::new(view, replications, &statuses.collect(), &links);
     let owned = ownership(view);
+    let peers = || responses.iter().flatten().flat_map(|status| &status.peers);
+    let too_old = Vec::from_iter(peers().filter(|it| it.reason == TOO_OLD).map(|it| it.node));
     // A lookup can take longer than the status request, but the other nodes know its result.
-    let unresolved: BTreeMap<NodeId, String> = responses
-        .iter()
-        .flatten()
-        .flat_map(|status| &status.peers)
+    let unresolved: BTreeMap<NodeId, String> = peers()
         .filter(|peer| peer.reason.starts_with("cannot resolve"))
         .map(|peer| (NodeId(peer.node), peer.reason.clone()))
         .collect();
     let reports = view.members().iter().zip(responses).map(|(member, response)| {
         let is_isolated = links.is_isolated(member.id);
         let (reason, status) = match response {
+            Ok(status) if too_old.contains(&status.node) => (Some(TOO_OLD.into()), Some(status)),
             Ok(status) => (health_problems(&status, is_isolated), Some(status)),
             Err(reason) => (Some(unresolved.get(&member.id).cloned().unwrap_or(reason)), None),
         };

@@ -35,10 +35,6 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// time out soon after this one.
 const SUSPECT_AFTER: Duration = Duration::from_millis(250);
 
-/// The reason why a node that runs an older release counts as down, and is refused.
-pub(super) const TOO_OLD: &str =
-    "the cluster uses features that the node's version of Atoll lacks; upgrade the node";
-
 /// Builds the ping for a peer.
 pub(super) fn ping(node: &Node, peer: NodeId) -> Ping {
     Ping {
@@ -102,7 +98,7 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
                 detector.record_failure(peer, STARTING)
             }
             Ok((_, Reply::Pong(pong))) if pong.protocol < node.replica.buckets.min_protocol() => {
-                detector.record_failure(peer, TOO_OLD)
+                detector.record_failure(peer, atoll_wire::feature::TOO_OLD)
             }
             reply => {
                 let round_trip = node.clock.now() - sent_at;

@@ -176,7 +176,7 @@ impl Node {
 
         if envelope.role == Role::Node && caller.protocol < self.replica.buckets.min_protocol() {
             // An older node takes a peer that refuses with this code for unavailable.
-            return Err(Failure::refused(ErrorCode::Starting, heartbeat::TOO_OLD));
+            return Err(Failure::refused(ErrorCode::Starting, atoll_wire::feature::TOO_OLD));
         }
 
         // 2. Admit.

@@ -22,6 +22,10 @@ use crate::{ErrorCode, Failure, NodeStatus, PROTOCOL};
 /// The protocol version of Atoll 0.1.0, which is the oldest supported one.
 pub const FIRST_PROTOCOL: u16 = 5;
 
+/// The reason why a node that runs an older release counts as down, and is refused.
+pub const TOO_OLD: &str =
+    "the cluster uses features that the node's version of Atoll lacks; upgrade the node";
+
 /// A capability that a cluster can use only when all its members support it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Feature {

@@ -439,3 +439,12 @@ fn loss_of_a_local_quorum_is_reported_and_forbids_a_stop() {
     assert!(!cluster.cluster_status().availability.available);
     assert!(cluster.stop_check(&buckets, &[1]).is_ok(), "eu keeps its quorums");
 }
+
+#[test]
+fn node_that_its_peers_refuse_as_too_old_is_told_to_upgrade() {
+    let mut cluster = TestCluster::new(3);
+    cluster.cut(&[3], &[1, 2]);
+    let reason = atoll_wire::feature::TOO_OLD;
+    cluster.status(1).peers[1].reason = reason.into();
+    assert_eq!(cluster.cluster_status().nodes[2].reason.as_deref(), Some(reason));
+}
