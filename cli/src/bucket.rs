@@ -201,18 +201,22 @@ pub struct BucketAlterArgs {
 /// The secondary indexes that a command adds.
 #[derive(Args)]
 struct IndexFlags {
-    /// Add or replace a secondary index for `atoll find`; may be repeated. PARTS is up to three JSON
-    /// pointers, separated by commas, or nothing for the whole value. A part is a string unless it
-    /// ends in :number or :boolean. In a map, the name of the field comes first
-    #[arg(long, value_name = "NAME=PARTS")]
-    add_index: Vec<String>,
+    /// Add or replace a secondary index for `atoll find`; may be repeated. PARTS is up to three
+    /// JSON pointers, separated by commas, or nothing for the whole value. A part is a string
+    /// unless it ends in :number or :boolean. In a map, the name of the field comes first
+    #[arg(long, value_name = "NAME=PARTS", value_parser = parse_index)]
+    add_index: Vec<(String, String)>,
+}
+
+fn parse_index(text: &str) -> Result<(String, String), &'static str> {
+    let (name, parts) = text.split_once('=').ok_or("expected NAME=PARTS, as in `email=/email`")?;
+    Ok((name.into(), parts.into()))
 }
 
 impl IndexFlags {
     /// Returns the definitions by name, and `None` for each of the `dropped` names.
     fn changes(&self, dropped: &[String]) -> CliResult<BTreeMap<String, Option<String>>> {
-        let added = self.add_index.iter().map(|text| text.split_once('=').unwrap_or((text, "")));
-        let added = added.map(|(name, parts)| (name, Some(parts.to_owned())));
+        let added = self.add_index.iter().map(|(name, parts)| (name.as_str(), Some(parts.clone())));
         let mut changes = BTreeMap::new();
         for (name, parts) in added.chain(dropped.iter().map(|name| (name.as_str(), None))) {
             if changes.insert(name.to_owned(), parts).is_some() {

@@ -10,8 +10,8 @@ use bytes::Bytes;
 use clap::Args;
 
 use crate::{
-    CliResult, Context, Report, failure::read_error, get::repair_mode_parser, name::ByteName,
-    output, output::OutputFormat, range::BoundFlags, reading, receipt, request::RequestFlags,
+    CliResult, Context, Report, failure::failure, get::repair_mode_parser, name::ByteName, output,
+    output::OutputFormat, range::BoundFlags, reading, receipt, request::RequestFlags,
     session_client::SessionClient, stdio,
 };
 
@@ -70,13 +70,13 @@ pub async fn run(args: FindArgs, cx: &Context) -> CliResult<Report> {
         .keys_only(args.keys_only)
         .limit(args.limit.unwrap_or(if all { ROWS_MAX } else { Range::DEFAULT_LIMIT }))
         .page(args.page);
-    let (mut is_first, mut resume_hint) = (true, None);
+    let (class, mut is_first, mut resume_hint) = (session.read_class().await, true, None);
     loop {
         let find = async || session.client.find(&query, &session.options).await;
         let page =
             session.retry_while_overloaded(find).await.map_err(|error| match error.code() {
-                Some(ErrorCode::BadRange) => read_error(error).hint("see `atoll find --help`"),
-                _ => read_error(error).hint_if(resume_hint),
+                Some(ErrorCode::BadRange) => failure(class, &error).hint("see `atoll find --help`"),
+                _ => failure(class, &error).hint_if(resume_hint),
             })?;
         let is_last = page.next.is_none() || (!all && !page.rows.is_empty());
         match format {

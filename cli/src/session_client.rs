@@ -167,7 +167,7 @@ impl SessionClient {
     }
 
     /// Returns the request class of a read in the command's bucket.
-    async fn read_class(&self) -> RequestClass {
+    pub async fn read_class(&self) -> RequestClass {
         match self.client.is_strong(&self.options).await {
             Ok(true) => RequestClass::StrongRead,
             Ok(false) | Err(_) => RequestClass::Read,

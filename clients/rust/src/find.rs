@@ -90,8 +90,8 @@ pub struct FindPage {
     pub kind: Kind,
     /// True if the bucket has sort keys.
     pub is_sorted: bool,
-    /// The token of the next page, for [`IndexQuery::page`]. Only `None` marks the end of the query:
-    /// a page can be short or empty, because its size and duration are bounded.
+    /// The token of the next page, for [`IndexQuery::page`]. Only `None` marks the end of the
+    /// query: a page can be short or empty, because its size and duration are bounded.
     pub next: Option<Bytes>,
     /// The number of records that the coordinator read, including those that no longer match.
     pub scanned: u64,
@@ -116,8 +116,8 @@ impl Client {
     /// level. The pages are not a snapshot, even in a strong bucket.
     ///
     /// # Errors
-    /// See [`RequestError`]: `unknown index`, `index building`, `bad range` if the conditions do not
-    /// fit the index, `bad page`, and `bad staleness bound` if `options` has one.
+    /// See [`RequestError`]: `unknown index`, `index building`, `bad range` if the conditions do
+    /// not fit the index, `bad page`, and `bad staleness bound` if `options` has one.
     pub async fn find(
         &self,
         query: &IndexQuery,

@@ -68,7 +68,7 @@ impl Policy {
         view: ViewRule::AwaitIfOutdated,
     };
 
-    /// Like `REQUEST`, for a reply that must not be interpreted under an older view than the peer's.
+    /// Like `REQUEST`, for a reply that must not be read under an older view than the peer's.
     pub(crate) const REQUEST_IN_VIEW: Policy =
         Policy { view: ViewRule::Require, ..Policy::REQUEST };
 

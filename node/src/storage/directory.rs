@@ -410,7 +410,7 @@ impl DataDirectory {
     }
 
     /// Durably raises the format to that of a cluster with this minimum protocol version, so that
-    /// older executables refuse the directory. One that has no identity yet gets the format with it.
+    /// older executables refuse the directory. One without an identity gets the format with it.
     ///
     /// # Errors
     /// The identity files cannot be read or written.

@@ -143,7 +143,7 @@ impl Definition {
         self.layout.secondary_indexes().find(|index| index.name == name).ok_or_else(|| {
             let names = Vec::from_iter(self.layout.indexes.keys().map(String::as_str));
             let advice = match names.join(", ") {
-                names if names.is_empty() => "add one with `atoll bucket alter --add-index`".into(),
+                names if names.is_empty() => "it has none; see `atoll bucket alter --help`".into(),
                 names => format!("its indexes are: {names}"),
             };
             let (bucket, name) = (&self.name, name.escape_debug());

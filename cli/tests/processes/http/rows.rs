@@ -101,7 +101,10 @@ fn feed_and_index_are_added_and_removed_and_their_builds_are_shown() {
 #[test]
 fn secondary_index_is_defined_and_queried_and_mistakes_have_their_error_codes() {
     let testnet = ProcessTestnet::shared(3);
-    let gateway = HttpTestClient::for_testnet(testnet);
+    let create = "serve token create indexer --allow manage --buckets http-indexes";
+    let token = testnet.ok(&create.split(' ').collect::<Vec<_>>()).trim().to_owned();
+    let gateway = HttpTestClient { token, ..HttpTestClient::for_testnet(testnet) };
+    until("the gateway knows the new token", || gateway.get("/v1/ring").status == 200);
     let url = |path: &str| format!("/v1/buckets/http-indexes{path}");
     let send =
         |method, body: Value| gateway.request(method, &url(""), &[], body.to_string().as_bytes());

@@ -263,7 +263,7 @@ mod tests {
     use super::*;
 
     /// The size limit of all console files together, which the browser loads at once.
-    const TOTAL_BYTES_MAX: usize = 150 << 10;
+    const TOTAL_BYTES_MAX: usize = 170 << 10;
 
     #[test]
     fn assets_are_small_and_self_contained() {

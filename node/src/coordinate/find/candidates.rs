@@ -125,12 +125,20 @@ impl Query<'_> {
             gap = self.find_gap(&mut route, responses)?;
         }
         let quorum = coordinate::quorum(&self.quorum, &route)?;
+        for (node, (_, entries)) in responses.by_node.iter().filter(|_| gap.is_some()) {
+            if !is_counted(&route, &quorum, &entries.status(route.partition)) {
+                responses
+                    .reports
+                    .entry(*node)
+                    .and_modify(|it| it.outcome = ReplicaOutcome::Unverified);
+            }
+        }
         let reports = responses.reports.values().take(REPORTS_MAX).cloned().collect();
         let receipt =
             Receipt::for_read(&route.view, route.owners(quorum.n()), &quorum, cluster.id, reports);
         let Some((received, needed)) = gap else { return Ok(receipt) };
         if responses.is_building {
-            return Err(building_failure());
+            return Err(Failure { receipt: Some(Box::new(receipt)), ..building_failure() });
         }
         let detail = format!(
             "only {received} of {needed} required owners of partition {} responded with complete \

@@ -51,6 +51,8 @@ fn error_code_numbers_are_stable() {
         (42, "bad datacenter"),
         (43, "bad staleness bound"),
         (44, "bad range"),
+        (45, "unknown index"),
+        (46, "upgrade required"),
         (100, "write quorum not met"),
         (101, "read quorum not met"),
         (102, "no owner reachable"),
