@@ -111,6 +111,7 @@ fn secondary_index_is_added_queried_and_dropped() {
     let nine = Vec::from_iter((0..9).map(|number| format!("--add-index i{number}=/a"))).join(" ");
     for (flags, cause) in [
         ("--add-index due=status", "begins with `/`"),
+        ("--add-index due", "NAME=PARTS"),
         ("--add-index due=/a --drop-index due", "named twice"),
         ("--drop-index due", "unknown index"),
         (&nine, "at most 8"),
@@ -196,7 +197,12 @@ fn first_index_raises_the_formats_and_survives_backups_and_exports() {
         assert_directories(format);
     }
     testnet.ok(&words("testnet up"));
+    testnet.until_ok(&words("repair run --accept-loss"));
     assert_eq!(find("users"), "ann\n");
+    testnet.ok(&words("testnet kill n2"));
+    testnet.ok(&words("testnet kill n3"));
+    let failed = testnet.run(&words("find city --bucket users"));
+    assert!(failed.code == 6 && !failed.stderr.contains(" -r"), "{failed:?}");
 }
 
 /// Run it with `cargo test --release --workspace --test processes build_rate -- --ignored
