@@ -28,7 +28,7 @@ pub enum SimProfile {
     /// in either direction. A third of the seeds each use rows and change feeds.
     Expiry,
     /// Like `Feed`, always with rows, and with a client that adds, removes and redefines the feeds
-    /// and value indexes. Every seed has [queries](crate::queries) of secondary indexes.
+    /// and value indexes. Every seed has queries of secondary indexes.
     Indexes,
     /// One or several datacenters, and an operator who also changes the N and the datacenters of
     /// buckets, and cancels, resumes and reverses such changes. Every third seed uses rows.
