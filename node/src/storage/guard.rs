@@ -70,6 +70,9 @@ pub struct GuardedStore {
 #[derive(Default)]
 struct GuardState {
     ranges: BTreeMap<u64, DamagedRange>,
+    /// The IDs of `ranges` by [`RowRange::partition`]. After a large loss, every partition has
+    /// ranges, and tasks that visit all partitions look each one up.
+    by_partition: BTreeSet<(Option<Partition>, u64)>,
     next_id: u64,
 }
 
@@ -79,8 +82,35 @@ impl GuardState {
         let id = self.next_id;
         self.next_id += 1;
         let write = encode_range(rows::range(id), &rows, loss);
-        self.ranges.insert(id, DamagedRange { id, origin: origin.unwrap_or(id), rows, loss });
+        self.add(DamagedRange { id, origin: origin.unwrap_or(id), rows, loss });
         write
+    }
+
+    /// Adds a range unless its ID is known.
+    fn add(&mut self, range: DamagedRange) {
+        self.by_partition.insert((range.rows.partition(), range.id));
+        self.ranges.entry(range.id).or_insert(range);
+    }
+
+    fn remove(&mut self, id: u64) -> Option<DamagedRange> {
+        let range = self.ranges.remove(&id)?;
+        self.by_partition.remove(&(range.rows.partition(), id));
+        Some(range)
+    }
+
+    /// Returns the ranges in the order of their IDs. With a partition, it omits the ranges that lie
+    /// within another one.
+    fn select(
+        &self,
+        partition: Option<Partition>,
+        filter: impl Fn(&DamagedRange) -> bool,
+    ) -> Vec<DamagedRange> {
+        if partition.is_none() {
+            return self.ranges.values().filter(|range| filter(range)).cloned().collect();
+        }
+        let listed = |key| self.by_partition.range((key, 0)..=(key, u64::MAX));
+        let ids: BTreeSet<u64> = listed(None).chain(listed(partition)).map(|it| it.1).collect();
+        ids.iter().map(|id| &self.ranges[id]).filter(|range| filter(range)).cloned().collect()
     }
 
     /// Adds a corrupt range. Where both records and digests are corrupt, the keys are unknown.
@@ -258,7 +288,7 @@ impl GuardedStore {
             }
             let Some(id) = rows::id_of_range(row) else { continue };
             let (rows, loss) = decode_range(row, sealed)?;
-            state.ranges.entry(id).or_insert(DamagedRange { id, origin: id, rows, loss });
+            state.add(DamagedRange { id, origin: id, rows, loss });
             state.next_id = state.next_id.max(id + 1);
         }
         Ok(())
@@ -292,10 +322,20 @@ impl GuardedStore {
 
     /// Returns the quarantined ranges that `filter` selects, without locking if there are none.
     pub fn ranges(&self, filter: impl Fn(&DamagedRange) -> bool) -> Vec<DamagedRange> {
+        self.ranges_in(None, filter)
+    }
+
+    /// Like [`GuardedStore::ranges`], but skips the ranges that lie within other partitions than
+    /// `partition`, if there is one.
+    pub(crate) fn ranges_in(
+        &self,
+        partition: Option<Partition>,
+        filter: impl Fn(&DamagedRange) -> bool,
+    ) -> Vec<DamagedRange> {
         if !self.is_active.load(Ordering::SeqCst) {
             return Vec::new();
         }
-        self.state.lock().ranges.values().filter(|range| filter(range)).cloned().collect()
+        self.state.lock().select(partition, filter)
     }
 
     /// Returns the number of times that corruption has been processed in this store. It never
@@ -315,11 +355,10 @@ impl GuardedStore {
     pub(crate) fn quarantine(&self, rows: RowRange, loss: RangeLoss) -> Result<(), StoreError> {
         self.update(|state| {
             let mut writes = Vec::new();
-            state.ranges.retain(|id, range| {
-                let is_same = range.rows == rows && range.loss == loss;
-                writes.extend(is_same.then(|| removal(rows::range(*id))));
-                !is_same
-            });
+            for same in state.select(rows.partition(), |it| it.rows == rows && it.loss == loss) {
+                state.remove(same.id);
+                writes.push(removal(rows::range(same.id)));
+            }
             writes.push(state.insert(rows, loss, None));
             writes
         })
@@ -333,7 +372,7 @@ impl GuardedStore {
         parts: Vec<(RowRange, RangeLoss)>,
     ) -> Result<(), StoreError> {
         self.update(|state| {
-            let Some(old) = state.ranges.remove(&id) else { return Vec::new() };
+            let Some(old) = state.remove(id) else { return Vec::new() };
             let parts = parts.into_iter();
             let parts = parts.map(|(rows, loss)| state.insert(rows, loss, Some(old.origin)));
             parts.chain([removal(rows::range(id))]).collect()
@@ -601,6 +640,12 @@ impl RowRange {
         RowRange { after: partition(&self.after), last: last.min(RowRange::ALL.last) }
     }
 
+    /// Returns the partition whose number begins both bounds, and therefore every row between them.
+    pub(crate) fn partition(&self) -> Option<Partition> {
+        let first = rows::partition_of_data(&self.after);
+        first.filter(|_| first == rows::partition_of_data(&self.last))
+    }
+
     /// Returns true if the range contains the row.
     pub fn contains(&self, row: &[u8]) -> bool {
         *self.after < *row && *row <= *self.last
@@ -664,4 +709,40 @@ pub struct DamagedRange {
     pub rows: RowRange,
     /// The data that may be missing.
     pub loss: RangeLoss,
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+    use crate::storage::memory::MemoryStore;
+
+    /// Regression test: every lookup visited all ranges. After the loss of a whole store, each loop
+    /// over the partitions therefore blocked the node for seconds.
+    #[test]
+    fn lookup_in_partition_visits_only_ranges_that_may_overlap_it() {
+        let store = Arc::new(MemoryStore::new());
+        let guard = GuardedStore::open(store.clone()).expect("the store is intact");
+        let of = |partition| RowRange::for_partition(Partition(partition));
+        let spanning = RowRange { after: of(6).after, last: of(7).last };
+        // The second range of partition 7 supersedes the first.
+        for rows in (0..300).map(of).chain([spanning.clone(), RowRange::ALL, of(7)]) {
+            guard.quarantine(rows, RangeLoss::ALL_KEYS).expect("the store is intact");
+        }
+        let part = RowRange::for_bucket(Partition(7), BucketId([1; _]));
+        let replaced = guard.ranges(|range| range.rows == of(7))[0].id;
+        guard.replace(replaced, vec![(part.clone(), RangeLoss::Records)]).expect("it is intact");
+
+        for guard in [guard, GuardedStore::open(store).expect("the store is intact")] {
+            let visited = Cell::new(0);
+            let found = guard.ranges_in(Some(Partition(7)), |range| {
+                visited.set(visited.get() + 1);
+                range.rows.intersection(&of(7)).is_some()
+            });
+            let found: Vec<RowRange> = found.into_iter().map(|range| range.rows).collect();
+            assert_eq!(found, [spanning.clone(), RowRange::ALL, part.clone()]);
+            assert_eq!(visited.get(), 3);
+        }
+    }
 }

@@ -107,7 +107,8 @@ impl Trust {
             (_, Rows::Rank(_, copies)) => affects(range, copies),
             _ => affects(range, self.copies(rows)),
         };
-        let overlapping = self.disk.guard().ranges(|range| overlaps(&range.rows));
+        let overlapping =
+            self.disk.guard().ranges_in(rows.partition(), |range| overlaps(&range.rows));
         overlapping.into_iter().filter(fails).map(|range| range.rows).collect()
     }
 
@@ -132,7 +133,7 @@ impl Trust {
 
     /// Returns the quarantined ranges that overlap `rows`, for their repair or for a dump.
     pub(crate) fn quarantined_ranges(&self, rows: &RowRange) -> Vec<DamagedRange> {
-        self.disk.guard().ranges(|range| range.rows.intersection(rows).is_some())
+        self.disk.guard().ranges_in(rows.partition(), |it| it.rows.intersection(rows).is_some())
     }
 
     /// Returns the rows of all individually quarantined keys, with their corruption event IDs.
@@ -341,7 +342,8 @@ fn key_rows(row: &Bytes, corrupt_bytes: Option<Bytes>) -> Vec<RowWrite> {
 ///
 /// This must happen before the record is overwritten, which would destroy the evidence.
 pub(crate) fn verify_digest(replica: &LocalReplica, row: &Bytes) -> Result<bool, StoreError> {
-    let covering = || replica.disk.guard().ranges(|range| range.rows.contains(row));
+    let partition = rows::partition_of_data(row);
+    let covering = || replica.disk.guard().ranges_in(partition, |range| range.rows.contains(row));
     if !covering().iter().any(|range| range.loss.is_local()) {
         return Ok(false);
     }
