@@ -57,8 +57,8 @@ use crate::{
 /// Interval at which the store is polled for corruption found by its background work.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
 
-/// The number of ranges awaiting the local step up to which each of them starts a remote pass at
-/// once. With more, the passes are [`POLL_PERIOD`] apart.
+/// The number of ranges awaiting one step up to which each change starts a pass of the other step
+/// at once. With more, the passes are [`POLL_PERIOD`] apart, because each lists all ranges.
 const EAGER_RANGES_MAX: usize = 64;
 
 /// Records verified without yielding. Few, because each may be large.
@@ -80,21 +80,23 @@ pub(crate) async fn verify(replica: Arc<LocalReplica>) {
                 replica.hints.counted_at.store(damage_count, Ordering::SeqCst);
                 replica.watermarks.rewrite();
             }
+            let mut remote_count = 0;
             for range in guard.ranges(|_| true) {
                 match partition_of(&replica, &range.rows) {
                     None => guard.replace(range.id, split(&replica, &range))?,
                     Some(partition) if range.loss.is_local() => {
                         verify_range(&replica, partition, &range).await?
                     }
-                    Some(_) => {}
+                    Some(_) => remote_count += 1,
                 }
             }
-            Ok(())
+            Ok(remote_count)
         };
-        if let Err(error) = step.await {
-            break error;
+        match step.await {
+            Ok(0..=EAGER_RANGES_MAX) => drop(tokio::time::timeout(POLL_PERIOD, changed).await),
+            Ok(_) => tokio::time::sleep(POLL_PERIOD).await,
+            Err(error) => break error,
         }
-        let _ = tokio::time::timeout(POLL_PERIOD, changed).await;
     };
     replica.disk.fail_permanently(error);
 }
@@ -225,7 +227,6 @@ pub(crate) async fn repair(replica: Arc<LocalReplica>) {
             () = peer_up => retries.values_mut().for_each(|retry| retry.hasten(now + RETRY_DELAY)),
             () = sleep_until(next) => {}
         }
-        // Each pass lists all ranges, so one pass per local step would be quadratic.
         if local.len() > EAGER_RANGES_MAX {
             tokio::time::sleep(POLL_PERIOD).await;
         }
