@@ -10,7 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
 use atoll_antientropy::{CrdtState, Dot, GcWatermark, WatermarkedState};
-use atoll_node::storage::{Keyspace, memory::MemoryStore, rows};
+use atoll_node::storage::{Keyspace, Store as _, memory::MemoryStore, rows};
 use atoll_ring::{NodeId, PartitionOwners, View};
 use atoll_wire::Shard;
 use bytes::Bytes;
@@ -155,6 +155,16 @@ pub fn is_fault_safe(cluster: &SimCluster, replacements: &[(NodeId, MemoryStore)
         && replacements
             .iter()
             .all(|(node, store)| is_retained_elsewhere(cluster, replacements, *node, store))
+}
+
+/// Returns true if the next sync of a node's disk creates the first durable copy of a write to a
+/// data row. The node then reports that write as synced, so corrupting the row destroys a write
+/// that must survive.
+pub fn has_only_copy_unsynced(cluster: &SimCluster, node: NodeId, row: &Bytes) -> bool {
+    let after_sync = cluster.machine(node).store.clone_state();
+    after_sync.sync().expect("in-memory store cannot fail");
+    let durable = DurableState::from_cluster(cluster, &[]).of_key(cluster, &cluster.key_name(row));
+    synced_replica(cluster, &after_sync, row).is_some_and(|state| !covers(&durable, &state))
 }
 
 /// Returns true if everything a disk loses has a copy that will be retained. A hint for the node

@@ -711,6 +711,10 @@ impl Nemesis {
                 // Only the recorded keys are read at the end, which reveals hidden damage.
                 rows.retain(|(row, _)| buckets::is_recorded(&world.cluster.key_name(row)));
                 let (row, _) = rows.get(self.rng.below(rows.len().max(1) as u64) as usize)?;
+                if durable_copies::has_only_copy_unsynced(&world.cluster, node, row) {
+                    world.stats.skipped_faults += 1;
+                    return None;
+                }
                 after_fault.damage(Keyspace::Data, row);
                 format!("a record on {node} is corrupted (key {})", world.cluster.key_name(row))
             }

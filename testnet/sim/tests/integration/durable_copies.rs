@@ -8,7 +8,7 @@ use atoll_node::{
 use atoll_ring::NodeId;
 use atoll_sim::{
     cluster::SimCluster,
-    durable_copies::{DurableState, is_fault_safe},
+    durable_copies::{DurableState, has_only_copy_unsynced, is_fault_safe},
 };
 use atoll_transport::rng::SeededRng;
 use bytes::Bytes;
@@ -70,4 +70,24 @@ fn hint_delivered_between_two_disk_copies_is_in_neither() {
     assert!(
         !DurableState::from_cluster(&cluster, &[early, copy(NodeId(1))]).covers(&durable_state)
     );
+}
+
+/// Regression test for seed 17715425947111559886 of the profile `indexes`: a record was corrupted
+/// while the only copy of a write waited for its sync.
+#[test]
+fn write_that_awaits_its_first_sync_must_not_be_corrupted() {
+    let cluster = SimCluster::new(3, HintLimits::default(), &mut SeededRng::from_seed(1));
+    let row = cluster.row("a");
+    let event = DotEvent::single(Actor { node: 1, incarnation: 0 }, 1);
+    let state = CrdtState::put(&CausalContext::new(), event, "1".into());
+    let value = Some(StoredRecord::encode(&row, None, &state.encode()));
+    let write = [RowWrite { space: Keyspace::Data, row: row.clone(), value }];
+    let [first, second] = [1, 2].map(|node| &cluster.machine(NodeId(node)).store);
+    let is_only_copy = || has_only_copy_unsynced(&cluster, NodeId(1), &row);
+    assert!(!is_only_copy());
+
+    first.apply(&write).and_then(|()| second.apply(&write)).expect("in-memory store cannot fail");
+    assert!(is_only_copy());
+    second.sync().expect("in-memory store cannot fail");
+    assert!(!is_only_copy());
 }
