@@ -115,7 +115,7 @@ pub fn render(format: OutputFormat, headings: &[&str], rows: &[Vec<String>]) -> 
     }
     let mut table = Table::new();
     table
-        .load_preset(presets::NOTHING)
+        .load_style(presets::NOTHING)
         .set_content_arrangement(ContentArrangement::Disabled)
         .set_header(headings);
     for row in rows {

@@ -127,7 +127,7 @@ fn print(report: &PeersReport, format: PeersFormat) {
         PeersFormat::Plain => rows.for_each(|row| println!("{}", row.join("\t"))),
         PeersFormat::Table => {
             let mut table = Table::new();
-            table.load_preset(presets::NOTHING).set_header(PeersReport::HEADINGS).add_rows(rows);
+            table.load_style(presets::NOTHING).set_header(PeersReport::HEADINGS).add_rows(rows);
             println!("{}", table.trim_fmt());
             report.peers.iter().flat_map(|peer| peer.remarks()).for_each(|it| println!("{it}"));
         }
