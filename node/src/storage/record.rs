@@ -238,7 +238,7 @@ impl StoredRecord {
         let (encoded, bytes) = (&out[state_at..], out.len() - state_at);
         summary.digest = state.digest_with(encoded);
         if bytes > UNCOMPRESSED_BYTES_MAX && !looks_random(encoded) && may_compress() {
-            let compressed = lz4_flex::compress_prepend_size(encoded);
+            let compressed = lz4_flex::block::compress_prepend_size(encoded);
             if compressed.len() <= bytes - bytes / 8 {
                 out = [&out[..state_at], &compressed].concat();
                 out[0] |= COMPRESSED;
@@ -312,7 +312,7 @@ fn unpack(
     let (note, state) = LocalNote::take(value[0] & TWO_BITS, body).ok_or(CorruptRecord)?;
     let bytes = match value[0] & COMPRESSED {
         0 => value.slice_ref(state),
-        _ => lz4_flex::decompress_size_prepended(state).map_err(|_| CorruptRecord)?.into(),
+        _ => lz4_flex::block::decompress_size_prepended(state).map_err(|_| CorruptRecord)?.into(),
     };
     Ok((head, note, bytes))
 }
