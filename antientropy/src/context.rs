@@ -26,17 +26,10 @@ use crate::{
 };
 
 /// The exact set of known events of one key.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CausalContext {
     /// Sorted by (actor, lo). Intervals of one actor are disjoint and not adjacent.
-    intervals: SmallVec<[DotInterval; 3]>,
-}
-
-impl Clone for CausalContext {
-    /// `SmallVec` would clone one interval at a time.
-    fn clone(&self) -> Self {
-        CausalContext { intervals: SmallVec::from_slice(&self.intervals) }
-    }
+    intervals: SmallVec<DotInterval, 3>,
 }
 
 /// All events of `actor` on this key with a counter in (lo, hi].
@@ -57,7 +50,7 @@ const LINEAR_SEARCH_MAX: usize = 8;
 impl CausalContext {
     /// Creates an empty context.
     pub const fn new() -> CausalContext {
-        CausalContext { intervals: SmallVec::new_const() }
+        CausalContext { intervals: SmallVec::new() }
     }
 
     /// Returns true if the context contains no events.

@@ -34,7 +34,7 @@ use std::fmt::Debug;
 use std::ops::DerefMut;
 
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::{
     Actor, CausalContext, Dot,
@@ -145,7 +145,7 @@ impl DotItem for i64 {
 pub(crate) struct DotFun<V> {
     /// Sorted by dot, without duplicates. One entry is stored inline, because that is the common
     /// case and a set has one of these lists per element.
-    entries: SmallVec<[(Dot, V); 1]>,
+    entries: SmallVec<(Dot, V), 1>,
 }
 
 /// A set of dots, representing a flag or element that is present while the set is not empty.
@@ -154,7 +154,7 @@ pub(crate) type DotSet = DotFun<()>;
 impl<V> DotFun<V> {
     /// Creates a store with a single value.
     pub fn single(dot: Dot, value: V) -> DotFun<V> {
-        DotFun { entries: smallvec![(dot, value)] }
+        DotFun { entries: SmallVec::from([(dot, value)]) }
     }
 
     /// Returns the values in dot order.
@@ -196,7 +196,7 @@ impl<V> DotFun<V> {
 /// Collects values with distinct dots.
 impl<V> FromIterator<(Dot, V)> for DotFun<V> {
     fn from_iter<I: IntoIterator<Item = (Dot, V)>>(values: I) -> DotFun<V> {
-        let mut entries = SmallVec::<[(Dot, V); 1]>::from_iter(values);
+        let mut entries = SmallVec::<(Dot, V), 1>::from_iter(values);
         entries.sort_by(|(a, _), (b, _)| a.cmp(b));
         DotFun { entries }
     }
@@ -216,7 +216,7 @@ impl<V: DotItem> DotFun<V> {
     /// context.
     pub fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
         let count = reader.count(DOT_BYTES_MIN + V::BYTES_MIN)?;
-        let mut entries: SmallVec<[(Dot, V); 1]> =
+        let mut entries: SmallVec<(Dot, V), 1> =
             SmallVec::with_capacity(count.min(PREALLOCATED_MAX));
         for _ in 0..count {
             let dot = decode_dot(reader)?;

@@ -11,7 +11,7 @@ const CAPACITY: usize = REPLICAS_MAX as usize;
 
 /// A set of owners. Up to four are stored inline, because these sets would otherwise account for
 /// half of a request's allocations.
-pub type OwnerSet = SmallVec<[NodeId; 4]>;
+pub type OwnerSet = SmallVec<NodeId, 4>;
 
 /// Up to [`REPLICAS_MAX`] ordered owners with their datacenters. Dereferences to the node IDs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -190,8 +190,8 @@ impl PartitionOwners {
 
     /// Returns the node IDs of [`PartitionOwners::lists`].
     #[must_use]
-    pub fn sets(self) -> SmallVec<[OwnerSet; 1]> {
-        self.lists().map(|list| OwnerSet::from_slice(list)).collect()
+    pub fn sets(self) -> SmallVec<OwnerSet, 1> {
+        self.lists().map(|list| OwnerSet::from(&list[..])).collect()
     }
 
     /// Returns the owners that store the keys of a bucket with this replication.

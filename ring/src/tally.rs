@@ -32,7 +32,7 @@ pub struct QuorumTally {
     owners: PartitionOwners,
     clauses: QuorumClauses,
     /// Sorted by owner. Slots without any response are absent.
-    slots: SmallVec<[(NodeId, SlotVotes); 4]>,
+    slots: SmallVec<(NodeId, SlotVotes), 4>,
     requirements: QuorumRequirements,
     sloppy: bool,
     /// The result of the votes so far, which callers check much more often than it changes.

@@ -27,12 +27,12 @@ impl Token {
     /// If either is 4 GiB or longer. The protocol limits are far lower.
     #[must_use]
     pub fn for_key(bucket: &[u8], key: &[u8]) -> Token {
-        let mut input = smallvec::SmallVec::<[u8; 128]>::new();
+        let mut input = smallvec::SmallVec::<u8, 128>::new();
         for part in [bucket, key] {
             let length =
                 u32::try_from(part.len()).expect("the protocol limits the length of names");
-            input.extend_from_slice(&length.to_le_bytes());
-            input.extend_from_slice(part);
+            input.extend_from_slice_copy(&length.to_le_bytes());
+            input.extend_from_slice_copy(part);
         }
         let hash = blake3::hash(&input);
         let first = hash.as_bytes().first_chunk::<8>().expect("a blake3 hash has 32 bytes");

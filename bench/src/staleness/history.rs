@@ -38,7 +38,7 @@ pub struct AckHistory {
 #[derive(Clone, Debug, Default)]
 struct KeyAcks {
     /// Writes that no later acknowledged write has superseded.
-    current: smallvec::SmallVec<[AckedWrite; 1]>,
+    current: smallvec::SmallVec<AckedWrite, 1>,
     /// Writes that a later acknowledged write has superseded.
     replaced: VecDeque<AckedWrite>,
 }

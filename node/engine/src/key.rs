@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) struct RowKey {
     /// The first eight bytes, padded with zeros, which decide most comparisons.
     head: u64,
-    bytes: SmallVec<[u8; INLINE_KEY_BYTES]>,
+    bytes: SmallVec<u8, INLINE_KEY_BYTES>,
 }
 
 const INLINE_KEY_BYTES: usize = 48;
@@ -28,7 +28,9 @@ impl RowKey {
         }
         inline[..prefix.len()].copy_from_slice(prefix);
         inline[prefix.len()..length].copy_from_slice(rest);
-        RowKey { head: head(&inline), bytes: SmallVec::from_buf_and_len(inline, length) }
+        let mut bytes = SmallVec::from(inline);
+        bytes.truncate(length);
+        RowKey { head: head(&inline), bytes }
     }
 
     pub fn as_bytes(&self) -> &[u8] {

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 /// owners.
 #[derive(Clone, Debug)]
 pub struct Majority {
-    sets: SmallVec<[OwnerSet; 1]>,
+    sets: SmallVec<OwnerSet, 1>,
     agreed: OwnerSet,
     refused: OwnerSet,
 }
@@ -76,7 +76,7 @@ impl Majority {
 #[derive(Clone, Debug)]
 pub struct AcceptorRecovery {
     /// The other owners of each set that contains this owner.
-    others: SmallVec<[OwnerSet; 1]>,
+    others: SmallVec<OwnerSet, 1>,
     sources: OwnerSet,
 }
 

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 
 /// A stream of the results of a few futures, in the order of their completion. It polls all of them
 /// at each wake-up, which costs less than the allocations and wakers of a `FuturesUnordered`.
-pub(super) struct InFlight<T>(SmallVec<[BoxFuture<T>; 3]>);
+pub(super) struct InFlight<T>(SmallVec<BoxFuture<T>, 3>);
 
 impl<T> InFlight<T> {
     pub(super) fn new() -> Self {

@@ -237,7 +237,7 @@ pub(super) fn provable_age(
     let continuity = replica.watermarks.continuity(replica);
     let counts =
         |owner: &NodeId| tally.clauses().iter().any(|clause| clause.owners.contains(owner));
-    let mut ages: SmallVec<[(Duration, NodeId); 8]> = SmallVec::new();
+    let mut ages: SmallVec<(Duration, NodeId), 8> = SmallVec::new();
     for owner in owners.all().into_iter().filter(|owner| *owner != me && counts(owner)) {
         let peer = replica.freshness.peer(owner);
         peer.demand(bound, now);

@@ -640,7 +640,7 @@ impl RangeRead<'_> {
             } else if self.request.content == RangeContent::ValuesWithoutContexts {
                 (Bytes::new(), state.expires_ms(now_ms))
             } else {
-                let live: SmallVec<[Dot; 2]> = state.values().map(|(dot, _)| dot.clone()).collect();
+                let live: SmallVec<Dot, 2> = state.values().map(|(dot, _)| dot.clone()).collect();
                 let context =
                     self.row_route(&sort_key).seal_context(cluster, state.context(), &live);
                 (context, state.expires_ms(now_ms))
@@ -676,7 +676,7 @@ struct Round {
 struct RowCopies<'a> {
     position: &'a Bytes,
     /// `None` for an owner that has no record.
-    copies: SmallVec<[Option<&'a OwnerRow>; 3]>,
+    copies: SmallVec<Option<&'a OwnerRow>, 3>,
 }
 
 impl<'a> RowCopies<'a> {

@@ -25,7 +25,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::OptionFuture, stream::StreamExt as _};
-use smallvec::smallvec;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::{
@@ -868,7 +868,7 @@ impl Replication {
     /// Records for the receipt whether the hint for an owner or a datacenter is on disk.
     fn record_hint(&mut self, target: NodeId, is_stored: bool) {
         let owners = self.remote.as_ref().and_then(|remote| remote.owners_behind(target));
-        for owner in owners.unwrap_or_else(|| smallvec![target]) {
+        for owner in owners.unwrap_or_else(|| SmallVec::from([target])) {
             match is_stored {
                 true => self.tracker.record_hinted(owner),
                 false => self.tracker.record_unhinted(owner),

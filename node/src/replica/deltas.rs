@@ -11,7 +11,7 @@ use atoll_wire::{
     row_key,
 };
 use bytes::Bytes;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::{LocalReplica, join, row_of};
 use crate::storage::{Keyspace, StoreError, commit::CommitTicket, rows};
@@ -19,7 +19,7 @@ use crate::storage::{Keyspace, StoreError, commit::CommitTicket, rows};
 /// The states of one write, each with its data row key.
 #[derive(Clone)]
 pub(crate) struct Deltas {
-    pub(crate) rows: SmallVec<[(Bytes, CrdtState); 1]>,
+    pub(crate) rows: SmallVec<(Bytes, CrdtState), 1>,
     /// The sender's watermark, if the state is a replica's full state.
     pub(crate) watermark: GcWatermark,
     pub(crate) is_batch: bool,
@@ -40,7 +40,7 @@ impl Deltas {
         row: Bytes,
         WatermarkedState { state, watermark }: WatermarkedState,
     ) -> Self {
-        Deltas { rows: smallvec![(row, state)], watermark, is_batch: false }
+        Deltas { rows: SmallVec::from([(row, state)]), watermark, is_batch: false }
     }
 
     /// Decodes the states of a request whose key has the data row key `row`. Returns `None` if one
@@ -56,7 +56,7 @@ impl Deltas {
             let decode = |(row, state)| Some((row, replica.decode_state(bucket, &state)?));
             batch_rows(bucket, row, request)?.into_iter().map(decode).collect::<Option<_>>()?
         } else {
-            smallvec![(row.clone(), replica.decode_state(bucket, &request.state)?)]
+            SmallVec::from([(row.clone(), replica.decode_state(bucket, &request.state)?)])
         };
         Some(Deltas { rows, watermark, is_batch })
     }

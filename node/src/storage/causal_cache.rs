@@ -29,15 +29,10 @@ pub(super) fn row_key_cache<V: Clone, W: Weighter<CachedRowKey, V> + Clone>(
 }
 
 /// Typical keys and summaries are stored inline, so a lookup follows no pointer.
-pub(super) type CachedRowKey = SmallVec<[u8; 48]>;
-struct EncodedSummary(SmallVec<[u8; 160]>);
+pub(super) type CachedRowKey = SmallVec<u8, 48>;
 
-impl Clone for EncodedSummary {
-    /// `SmallVec` would clone byte by byte.
-    fn clone(&self) -> Self {
-        EncodedSummary(SmallVec::from_slice(&self.0))
-    }
-}
+#[derive(Clone)]
+struct EncodedSummary(SmallVec<u8, 160>);
 
 /// Larger summaries, such as those of counters with many sessions, are not cached.
 const SUMMARY_BYTES_MAX: usize = 1 << 10;
@@ -88,7 +83,7 @@ impl CausalCache {
     pub(super) fn insert(&self, row: &[u8], causal_summary: &CausalSummary) {
         let encoded = causal_summary.encode();
         if encoded.0.len() <= SUMMARY_BYTES_MAX {
-            self.0.insert(SmallVec::from_slice(row), encoded);
+            self.0.insert(SmallVec::from(row), encoded);
         } else {
             self.remove(row);
         }
@@ -132,7 +127,7 @@ impl CausalSummary {
                 note.encode_into(out);
             }
             self.part.encode_into(out);
-            EncodedSummary(SmallVec::from_slice(out))
+            EncodedSummary(SmallVec::from(&out[..]))
         })
     }
 

@@ -233,10 +233,10 @@ impl From<&RowWrite> for RowChange {
     }
 }
 
-fn engine_key(space: Keyspace, row: &[u8]) -> SmallVec<[u8; 96]> {
+fn engine_key(space: Keyspace, row: &[u8]) -> SmallVec<u8, 96> {
     let mut key = SmallVec::with_capacity(1 + row.len());
     key.push(space as u8);
-    key.extend_from_slice(row);
+    key.extend_from_slice_copy(row);
     key
 }
 

@@ -53,7 +53,7 @@ impl ReplyCache {
         let is_admitted = self.offers.fetch_add(1, Ordering::Relaxed).is_multiple_of(ADMIT_EVERY)
             || self.replies.weight() < MemoryShare::REPLY_CACHE.bytes() as u64 / 16 * 15;
         if is_admitted && reply.reading.len() <= READING_BYTES_MAX {
-            self.replies.insert(CachedRowKey::from_slice(row), reply);
+            self.replies.insert(CachedRowKey::from(row), reply);
         }
     }
 }

@@ -134,7 +134,7 @@ pub struct QuorumClause {
 }
 
 /// The clauses of a request. Most requests have one.
-pub type QuorumClauses = SmallVec<[QuorumClause; 1]>;
+pub type QuorumClauses = SmallVec<QuorumClause, 1>;
 
 impl QuorumRequirements {
     /// Returns requirements with fixed counts among all owners.
@@ -207,7 +207,7 @@ impl QuorumRequirements {
         let (acks, owner_acks, durable) =
             (needed(self.acks), needed(self.owners), needed(self.durable));
         let acks = acks.max(owner_acks).max(durable);
-        let owners = (acks > 0).then(|| OwnerSet::from_slice(owners))?;
+        let owners = (acks > 0).then(|| OwnerSet::from(&owners[..]))?;
         Some(QuorumClause { owners, datacenter, acks, owner_acks, durable })
     }
 }

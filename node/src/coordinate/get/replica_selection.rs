@@ -19,7 +19,7 @@ pub(super) fn select_owners(
     order: &[NodeId],
     clauses: &[QuorumClause],
 ) -> (VecDeque<NodeId>, usize) {
-    let mut shortfall: SmallVec<[u8; 2]> = clauses.iter().map(|clause| clause.acks).collect();
+    let mut shortfall: SmallVec<u8, 2> = clauses.iter().map(|clause| clause.acks).collect();
     let (mut selected, mut reserve) = (VecDeque::new(), VecDeque::new());
     for owner in order {
         let counts = |clause: &QuorumClause| clause.owners.contains(owner);

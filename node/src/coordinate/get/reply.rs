@@ -26,7 +26,7 @@ pub(super) fn present(
     required: &CausalContext,
 ) -> Result<(CachedReply, Option<u64>), Failure> {
     let now_ms = coordinator.cluster.time.for_state(state)?;
-    let live_dots: SmallVec<[Dot; 2]> = state.values().map(|(dot, _)| dot.clone()).collect();
+    let live_dots: SmallVec<Dot, 2> = state.values().map(|(dot, _)| dot.clone()).collect();
     // Keep garbage-collected events in the session's context, as one interval per actor.
     let mut context = Cow::Borrowed(state.context());
     if !context.covers(required) {

@@ -83,7 +83,7 @@ impl RowCache {
     fn set(&self, row: &[u8], damage_count: u64, value: Option<&Bytes>) {
         match value.filter(|value| value.len() <= VALUE_BYTES_MAX) {
             Some(value) => {
-                self.rows.insert(CachedRowKey::from_slice(row), (damage_count, value.clone()))
+                self.rows.insert(CachedRowKey::from(row), (damage_count, value.clone()))
             }
             None => drop(self.rows.remove(row)),
         }
