@@ -30,7 +30,7 @@ mod one_way_latency;
 use atoll_ring::{
     DatacenterId, NodeId, OwnerList, PartitionOwners, Quorum, QuorumRequirements, REPLICAS_MAX,
 };
-use rand::Rng;
+use rand::RngExt;
 
 use self::curve::Curve;
 
@@ -45,7 +45,7 @@ pub trait LatencyModel {
     }
 
     /// Samples the latencies of one write and one read.
-    fn draw(&self, rng: &mut impl Rng, trial: &mut ModelTrial);
+    fn draw(&self, rng: &mut impl RngExt, trial: &mut ModelTrial);
 }
 
 /// The latencies of one write and one subsequent read.
@@ -147,7 +147,7 @@ pub fn predict(
     model: &impl LatencyModel,
     settings: &[ClauseSetting],
     trials: u64,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
 ) -> Vec<ModelPrediction> {
     let replicas = model.replicas();
     let mut predictions = vec![ModelPrediction::default(); settings.len()];
@@ -213,7 +213,7 @@ fn bounded_read_times(
     hops: &[WarsLatencies],
     needed: u8,
     bound_ms: f64,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
 ) -> (f64, f64) {
     let mut without_vote = [WarsLatencies::default(); REPLICAS_MAX as usize];
     let (mut count, mut missing, mut visible_after) = (0, needed, f64::INFINITY);
@@ -234,7 +234,7 @@ fn bounded_read_times(
 }
 
 /// Returns the delay before a read queries one more replica: the p95 of remote response times.
-pub fn default_hedge_delay(model: &impl LatencyModel, rng: &mut impl Rng) -> f64 {
+pub fn default_hedge_delay(model: &impl LatencyModel, rng: &mut impl RngExt) -> f64 {
     let (mut response_times, mut trial) = (Curve::default(), ModelTrial::default());
     for _ in 0..20_000 {
         model.draw(rng, &mut trial);

@@ -15,7 +15,7 @@ use atoll_client::{
     bucket::{BucketSpec, Layout},
 };
 use futures_util::future::try_join_all;
-use rand::{Rng as _, SeedableRng as _, distr::Alphanumeric, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, distr::Alphanumeric, rngs::SmallRng};
 use scylla::{
     client::{session::Session, session_builder::SessionBuilder},
     statement::{Consistency, prepared::PreparedStatement},

@@ -10,7 +10,7 @@ use atoll_bench::{
     generator::{KeyChooser, KeyName, MeasurementWindow, ValuePool, cpu_time, micros, record},
 };
 use hdrhistogram::Histogram;
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use tokio::{
     task::spawn_local,
     time::{Instant, sleep, sleep_until, timeout},

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rand::{Rng as _, rngs::SmallRng};
+use rand::{RngExt as _, rngs::SmallRng};
 use serde::{Deserialize, Serialize};
 
 /// The distribution of arrivals over time.

@@ -10,7 +10,7 @@
 //! most popular keys thus get less traffic than under Zipf's law, and the rest is spread evenly.
 //! For results comparable to YCSB, use `Distribution::Scrambled`.
 
-use rand::Rng;
+use rand::RngExt;
 use rand_distr::Distribution as _;
 
 /// A Zipf distribution over the ranks 0 to count - 1. Rank 0 is the most popular.
@@ -40,12 +40,12 @@ impl Zipf {
     }
 
     /// Samples a rank.
-    pub fn draw(&self, rng: &mut impl Rng) -> u32 {
+    pub fn draw(&self, rng: &mut impl RngExt) -> u32 {
         u32::try_from(self.draw_wide(rng)).expect("there are no more ranks than keys")
     }
 
     /// Samples a rank that may not fit in a `u32`.
-    pub(crate) fn draw_wide(&self, rng: &mut impl Rng) -> u64 {
+    pub(crate) fn draw_wide(&self, rng: &mut impl RngExt) -> u64 {
         // Samples start at 1, and rounding may exceed the last rank by one (rand_distr issue 54).
         self.law.sample(rng).min(self.count) as u64 - 1
     }

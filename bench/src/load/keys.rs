@@ -13,7 +13,7 @@
 
 use std::collections::BTreeSet;
 
-use rand::Rng;
+use rand::RngExt;
 
 use crate::{Distribution, Zipf, load::distribution};
 
@@ -47,7 +47,7 @@ impl KeyChooser {
     }
 
     /// Selects any key by popularity.
-    pub fn any(&self, rng: &mut impl Rng) -> u32 {
+    pub fn any(&self, rng: &mut impl RngExt) -> u32 {
         match self.distribution {
             Distribution::Uniform => rng.random_range(0..self.count),
             Distribution::Zipf => self.zipf.draw(rng),
@@ -69,7 +69,7 @@ impl KeyChooser {
 
     /// Selects one of this writer's keys by popularity. There must be at least as many keys as
     /// writers.
-    pub fn own(&self, writer: u32, rng: &mut impl Rng) -> u32 {
+    pub fn own(&self, writer: u32, rng: &mut impl RngExt) -> u32 {
         assert!(self.count >= self.writers, "checked with the settings: every writer has a key");
         let drawn = self.any(rng);
         let own = drawn - drawn % self.writers + writer;

@@ -4,7 +4,7 @@
 
 use atoll_client::NodeId;
 use bytes::Bytes;
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use crate::{
     KEYS_MAX, ReadCoordinator, Requests,

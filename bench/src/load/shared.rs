@@ -12,7 +12,7 @@ use atoll_client::{
 use atoll_ring::Quorum;
 use atoll_workload::record::{self, History as _, HistoryWriter};
 use bytes::Bytes;
-use rand::{Rng as _, RngCore as _, rngs::SmallRng};
+use rand::{Rng as _, RngExt as _, rngs::SmallRng};
 use tokio::time::Instant;
 
 use crate::{

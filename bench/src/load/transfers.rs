@@ -9,7 +9,7 @@ use std::{ops::Range, time::Duration};
 
 use atoll_client::{Options, ReadValue, RequestError, WriteEffect};
 use bytes::Bytes;
-use rand::{Rng as _, rngs::SmallRng, seq::SliceRandom as _};
+use rand::{RngExt as _, rngs::SmallRng, seq::SliceRandom as _};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 

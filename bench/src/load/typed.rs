@@ -6,7 +6,7 @@ use std::{ops::Range, time::Duration};
 
 use atoll_client::{Increment, Kind, Operation, RequestError, Session};
 use bytes::Bytes;
-use rand::{Rng as _, rngs::SmallRng};
+use rand::{RngExt as _, rngs::SmallRng};
 use tokio::time::Instant;
 
 use super::{

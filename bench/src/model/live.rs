@@ -22,7 +22,7 @@ use std::{
 
 use atoll_client::{NodeId, View};
 use atoll_ring::{DatacenterId, OwnerList, Quorum, Replication};
-use rand::{Rng, SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
+use rand::{RngExt, SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
 
 use super::{
     ClauseSetting, LatencyModel, ModelPrediction, ModelTrial, ReadStrategy, WarsLatencies,
@@ -193,7 +193,7 @@ impl RoundTrips {
     }
 
     /// Samples the time until the request arrives, and from then until the response arrives.
-    fn draw(&self, rng: &mut impl Rng) -> [f64; 2] {
+    fn draw(&self, rng: &mut impl RngExt) -> [f64; 2] {
         let [travel, commit] = self.trips[rng.random_range(0..STEPS)];
         let outbound = self.splitter.split(travel, rng);
         [outbound, travel - outbound + commit]
@@ -216,7 +216,7 @@ impl LatencyModel for MeasuredLatencies {
 
     /// Picks a partition and the coordinators of the write and of the read. The read uses its local
     /// replica first, then the nearest ones.
-    fn draw(&self, rng: &mut impl Rng, trial: &mut ModelTrial) {
+    fn draw(&self, rng: &mut impl RngExt, trial: &mut ModelTrial) {
         let partition = self.partitions.choose(rng).expect("there are partitions");
         let [writer, reader] =
             partition.coordinators.each_ref().map(|it| *it.choose(rng).expect("it is not empty"));

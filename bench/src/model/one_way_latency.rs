@@ -8,7 +8,7 @@
 //! Halving each round trip would ignore that one direction alone can be slow. Splitting it
 //! uniformly at random would turn a one-way time of 10 ± 5 ms into one of up to 25 ms.
 
-use rand::Rng;
+use rand::RngExt;
 
 /// The number of bins. A node reports 64 quantiles, so more would add nothing.
 const BINS: usize = 64;
@@ -65,7 +65,7 @@ impl OneWaySplitter {
     }
 
     /// Samples the time of one direction, given the round-trip time.
-    pub fn split(&self, round_trip: f64, rng: &mut impl Rng) -> f64 {
+    pub fn split(&self, round_trip: f64, rng: &mut impl RngExt) -> f64 {
         let excess = round_trip - self.minimum;
         if excess <= 0.0 || self.width == 0.0 {
             return round_trip / 2.0;

@@ -207,7 +207,7 @@ const SIBLINGS_MAX: usize = 64;
 #[cfg(test)]
 mod tests {
     use atoll_antientropy::{Actor, DotEvent};
-    use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+    use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
     use super::*;
 

@@ -7,7 +7,7 @@
 //! reproduce this bias.
 
 use atoll_bench::Curve;
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use crate::paper_latencies::LatencySet;
 

@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use hdrhistogram::Histogram;
-use rand::{Rng, SeedableRng, rngs::SmallRng};
+use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use atoll_bench::{
     BenchReport, FaultBand, FaultConvergence, FreshAfter, IntervalOperations, Latencies, Latency,

@@ -2,7 +2,7 @@
 
 use atoll_bench::{ClauseSetting, LatencyModel, ModelTrial, ReadStrategy, WarsLatencies, predict};
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
-use rand::{Rng, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt, SeedableRng as _, rngs::SmallRng};
 
 /// Returns the setting in which a read waits for `r` replicas of the model, and a write for `w`.
 pub fn setting(model: &impl LatencyModel, r: u8, w: u8, strategy: ReadStrategy) -> ClauseSetting {
@@ -20,7 +20,7 @@ impl LatencyModel for FixedLatencies {
         self.0.len()
     }
 
-    fn draw(&self, _: &mut impl Rng, trial: &mut ModelTrial) {
+    fn draw(&self, _: &mut impl RngExt, trial: &mut ModelTrial) {
         for (hops, [write, ack, read, response]) in trial.hops.iter_mut().zip(&self.0) {
             *hops = WarsLatencies { write: *write, ack: *ack, read: *read, response: *response };
         }

@@ -7,7 +7,7 @@
 use std::fmt;
 
 use atoll_bench::{LatencyModel, ModelTrial, WarsLatencies};
-use rand::Rng;
+use rand::RngExt;
 
 /// One of the published sets of latencies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ const WAN_MS: f64 = 75.0;
 impl Mixture {
     /// Samples a latency in milliseconds. One random number suffices, because it is still uniform
     /// on either side of `pareto`.
-    fn draw(&self, rng: &mut impl Rng) -> f64 {
+    fn draw(&self, rng: &mut impl RngExt) -> f64 {
         let uniform = 1.0 - rng.random::<f64>(); // above 0, up to 1
         if uniform <= self.pareto {
             self.least_ms * (uniform / self.pareto).powf(-1.0 / self.alpha)
@@ -112,7 +112,7 @@ impl LatencyModel for PublishedLatencies {
 
     /// In [`LatencySet::Wan`], the writer and the reader are each located with a random replica.
     /// The read queries its local replica first.
-    fn draw(&self, rng: &mut impl Rng, trial: &mut ModelTrial) {
+    fn draw(&self, rng: &mut impl RngExt, trial: &mut ModelTrial) {
         let hops = &mut trial.hops[..usize::from(self.n)];
         let [write, other] = self.set.mixtures();
         for replica in hops.iter_mut() {

@@ -17,7 +17,7 @@ use std::{fmt::Write as _, thread};
 
 use atoll_bench::{ModelPrediction, ReadStrategy, predict};
 use rand::{
-    Rng as _, SeedableRng as _,
+    RngExt as _, SeedableRng as _,
     rngs::{SmallRng, StdRng},
 };
 

@@ -236,7 +236,7 @@ impl fmt::Display for RowName {
 
 #[cfg(test)]
 mod tests {
-    use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+    use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
     use super::*;
 

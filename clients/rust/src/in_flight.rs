@@ -25,7 +25,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_ring::{NodeId, OwnerSet};
 use parking_lot::Mutex;
-use rand::{Rng, seq::SliceRandom as _};
+use rand::{RngExt, seq::SliceRandom as _};
 use tokio::time::Instant;
 
 use crate::distance::{Distance, NearRange};
@@ -118,7 +118,7 @@ impl InFlight {
         &self,
         nodes: &mut [NodeId],
         distance_to: impl Fn(NodeId) -> Distance,
-        rng: &mut impl Rng,
+        rng: &mut impl RngExt,
     ) {
         if nodes.len() < 2 {
             return;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use atoll_transport::rng::SeededRng;
 use parking_lot::Mutex;
 use rand::{
-    RngCore,
+    TryRng,
     distr::{Distribution, StandardUniform},
-    rand_core::impls,
+    rand_core::utils,
 };
 
 /// The generator of all IDs, jitter and choices of a client. By default it is the generator of the
@@ -29,16 +29,18 @@ impl Random {
     }
 }
 
-impl RngCore for &Random {
-    fn next_u32(&mut self) -> u32 {
-        self.next_u64() as u32
+impl TryRng for &Random {
+    type Error = !;
+
+    fn try_next_u32(&mut self) -> Result<u32, !> {
+        Ok(self.try_next_u64()? as u32)
     }
 
-    fn next_u64(&mut self) -> u64 {
-        self.0.as_ref().map_or_else(rand::random, |seeded| seeded.lock().next_u64())
+    fn try_next_u64(&mut self) -> Result<u64, !> {
+        Ok(self.0.as_ref().map_or_else(rand::random, |seeded| seeded.lock().next_u64()))
     }
 
-    fn fill_bytes(&mut self, bytes: &mut [u8]) {
-        impls::fill_bytes_via_next(self, bytes);
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), !> {
+        utils::fill_bytes_via_next_word(bytes, || self.try_next_u64())
     }
 }

@@ -489,7 +489,7 @@ impl Routes {
             sleep(PROBE_INTERVAL).await;
             let distant = self.distances.take_distant();
             let links: Vec<NodeLink> = distant
-                .choose_multiple(&mut &random, PROBED_NODES_MAX)
+                .sample(&mut &random, PROBED_NODES_MAX)
                 .filter_map(|node| self.peek(*node))
                 .collect();
             join_all(links.iter().map(|link| probe(link, self.network.role()))).await;

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::Instant;
 
 /// The number of requests sent for each one that is accepted.
@@ -50,7 +50,7 @@ impl Default for Throttle {
 
 impl Throttle {
     /// Returns true if a request may be sent. A throttled request counts as rejected.
-    pub(crate) fn may_send(&self, rng: &mut impl Rng) -> bool {
+    pub(crate) fn may_send(&self, rng: &mut impl RngExt) -> bool {
         let mut counts = self.0.lock();
         counts.decay();
         let total = counts.accepted + counts.refused;

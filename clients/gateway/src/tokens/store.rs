@@ -345,7 +345,7 @@ impl Shared {
             let mut others = self.source.members();
             others.retain(|other| *other != node);
             let others: Vec<NodeId> =
-                others.choose_multiple(&mut rand::rng(), SECOND_OPINIONS).copied().collect();
+                others.sample(&mut rand::rng(), SECOND_OPINIONS).copied().collect();
             let ask = |other| timeout(SECOND_OPINION_TIMEOUT, self.fetch(&hashes, Some(other)));
             let opinions = join_all(others.into_iter().map(ask)).await;
             for (_, _, opinion) in opinions.into_iter().flatten().flatten() {

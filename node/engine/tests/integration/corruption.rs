@@ -13,7 +13,7 @@ use atoll_engine::{
     newest_log,
 };
 use bytes::Bytes;
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
 
 const SETTINGS: EngineSettings = EngineSettings {
     memtable_bytes: 6 << 10,

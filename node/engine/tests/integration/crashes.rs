@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use atoll_engine::{Engine, EngineSettings, EngineSnapshot, MemoryFs, RowChange};
 use bytes::Bytes;
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 const SMALL: EngineSettings = EngineSettings {
     memtable_bytes: 4 << 10,

@@ -19,7 +19,7 @@ use atoll_engine::{
 };
 use bytes::Bytes;
 use parking_lot::RwLock;
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use xxhash_rust::xxh3::xxh3_64;
 
 const SETTINGS: EngineSettings = EngineSettings {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use atoll_engine::{Engine, EngineSettings, OsDirectory, RowChange};
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 const ROWS: usize = 250;
 const ROUNDS: u32 = 8000;

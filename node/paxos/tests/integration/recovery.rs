@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use atoll_paxos::{Acceptor, AcceptorRecovery, Ballot, Stamp, Stamped};
 use atoll_ring::{Epoch, NodeId, PartitionOwners};
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 const PARTITION_EPOCH: Epoch = Epoch(1);
 const STEPS: usize = 600;

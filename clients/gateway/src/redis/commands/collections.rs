@@ -116,7 +116,7 @@ pub(super) fn random(
     let rng = &mut rand::rng();
     let sampled: Vec<_> = match count {
         None => return Ok(elements.choose(rng).map(|(name, _)| *name).into()),
-        Some(count @ 0..) => elements.choose_multiple(rng, count as usize).copied().collect(),
+        Some(count @ 0..) => elements.sample(rng, count as usize).copied().collect(),
         Some(count) if count >= -SAMPLES_MAX || elements.is_empty() => {
             (count..0).map_while(|_| elements.choose(rng).copied()).collect()
         }
@@ -199,7 +199,7 @@ pub(super) fn spop(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespRep
     let count = pop_count(args)?;
     let members = keys.at(&args[0]).elements(Set)?;
     let sample_size = count.unwrap_or(1).min(members.len());
-    let sampled = members.keys().cloned().choose_multiple(&mut rand::rng(), sample_size);
+    let sampled = members.keys().cloned().sample(&mut rand::rng(), sample_size);
     keys.at_mut(&args[0]).remove(Set, &sampled)?;
     Ok(match count {
         None => sampled.first().into(),

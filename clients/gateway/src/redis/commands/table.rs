@@ -281,7 +281,7 @@ impl CommandSpec {
 mod tests {
     use atoll_client::Options;
     use bytes::Bytes;
-    use rand::{Rng as _, SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
+    use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
 
     use super::*;
     use crate::redis::{commands::CommandCall, keys::KeySet};

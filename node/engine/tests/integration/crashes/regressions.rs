@@ -3,7 +3,7 @@
 use std::{ops::Bound, sync::Arc};
 
 use atoll_engine::{Corruption, Engine, EngineSettings, MemoryFs, RowChange, newest_log};
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use crate::crashes::{collect_rows, open};
 

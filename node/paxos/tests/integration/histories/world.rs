@@ -7,7 +7,7 @@ use atoll_paxos::{
 };
 use atoll_ring::Epoch;
 use bytes::Bytes;
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use crate::histories::{
     bug::RegisterBug,

@@ -6,7 +6,7 @@ use atoll_paxos::{
     RegisterRecord,
 };
 use atoll_ring::{Epoch, NodeId};
-use rand::{Rng as _, rngs::SmallRng};
+use rand::{RngExt as _, rngs::SmallRng};
 
 #[derive(Default)]
 pub struct ModelKey {

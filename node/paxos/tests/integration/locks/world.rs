@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use atoll_paxos::{
     ChangeCondition, ChangeOutcome, ChangeRequest, LockNumber, RegisterRecord, ValueChange,
 };
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 use crate::locks::key::ModelKey;
 

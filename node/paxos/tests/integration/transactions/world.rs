@@ -12,7 +12,7 @@ use atoll_paxos::{
 };
 use atoll_ring::{Epoch, NodeId};
 use bytes::Bytes;
-use rand::{Rng as _, SeedableRng as _, rngs::SmallRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 

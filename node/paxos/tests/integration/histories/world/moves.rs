@@ -2,7 +2,7 @@
 
 use atoll_paxos::{Acceptor, AcceptorRecovery, Majority, RegisterRecord};
 use atoll_ring::{Epoch, PartitionOwners};
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::{MessageBody, RegisterBug, RegisterModel, RegisterNode};
 use crate::histories::ring::{ModelView, NODES};
