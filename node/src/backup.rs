@@ -260,7 +260,7 @@ impl Backups {
             pieces: Vec::new(),
         };
         let files: Vec<BackupFile> = snapshot.files.iter().map(describe).collect();
-        let data = postcard::to_stdvec(&files).expect("plain data").into();
+        let data = postcard::to_vec(&files).expect("plain data").into();
         let min_protocol = self.replica.buckets.min_protocol();
         Ok(BackupPage { status, data, min_protocol, ..BackupPage::default() })
     }
@@ -392,7 +392,7 @@ impl Backups {
 
 /// Decodes the view from a stored value. Returns `None` if it is invalid.
 fn decode_view(sealed: &Bytes) -> Option<View> {
-    postcard::from_bytes(&meta::open(rows::VIEW, sealed).ok()?).ok()
+    meta::open_value(rows::VIEW, sealed).ok()
 }
 
 /// Converts an error of the snapshot, which fails the backup but does not stop the node.

@@ -412,7 +412,7 @@ impl Node {
     pub async fn stop(&self) -> Result<(), StoreError> {
         self.halt();
         let witnesses = self.witnesses.get_or_init(|| self.replica.trust.next_witnesses());
-        let witnesses = postcard::to_stdvec(witnesses).expect("serializing node IDs cannot fail");
+        let witnesses = postcard::to_vec(witnesses).expect("serializing node IDs cannot fail");
         let write = meta::write(Bytes::from_static(rows::CLEAN), &witnesses);
         let commit = Scope::Node.run(|| {
             let writes = [write].into_iter().chain(gc::absent::save_reports(&self.collector));

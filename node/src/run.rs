@@ -412,10 +412,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) fn stored_view(store: &dyn Store) -> Result<Option<View>, StoreError> {
     let Some(sealed) = store.read(Keyspace::Meta, rows::VIEW)? else { return Ok(None) };
-    let bytes = meta::open(rows::VIEW, &sealed)?;
-    postcard::from_bytes(&bytes)
-        .map(Some)
-        .map_err(|error| StoreError(format!("the stored view is corrupt: {error}")))
+    meta::open_value(rows::VIEW, &sealed).map(Some)
 }
 
 fn check_removed(view: &View, node: NodeId) -> Result<(), NodeRunError> {

@@ -25,7 +25,7 @@ impl View {
     pub fn encode(&self) -> Vec<u8> {
         let mut document = self.document();
         swap_epochs_and_ages(&mut document);
-        postcard::to_extend(&document, vec![FORMAT]).expect("a document is plain data")
+        postcard::serialize_with_flavor(&document, vec![FORMAT]).expect("a document is plain data")
     }
 
     /// Decodes and validates the output of [`View::encode`].
@@ -37,7 +37,7 @@ impl View {
         let mut document: ViewDocument =
             postcard::from_bytes(body).map_err(|_| RingDecodeError::Damaged)?;
         // Postcard accepts padded integers, unsorted maps and trailing bytes.
-        let canonical = postcard::to_extend(&document, Vec::with_capacity(body.len()));
+        let canonical = postcard::serialize_with_flavor(&document, Vec::with_capacity(body.len()));
         if !canonical.is_ok_and(|canonical| canonical == body) {
             return Err(RingDecodeError::Damaged);
         }

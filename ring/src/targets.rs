@@ -151,7 +151,7 @@ fn decode(bytes: &[u8]) -> Result<Targets, RingDecodeError> {
 
 /// Appends a varint.
 fn write_varint(out: &mut Vec<u8>, number: u64) {
-    postcard::to_io(&number, out).expect("writing to memory does not fail");
+    postcard::to_extend(&number, out).expect("writing to memory does not fail");
 }
 
 /// Removes a varint from the front of `rest`.

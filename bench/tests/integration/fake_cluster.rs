@@ -220,7 +220,7 @@ impl Handler for FakeClusterNode {
             }
             Request::View(_) => {
                 let update = ViewUpdate::View(Box::new((*self.view).clone()));
-                Reply::View(ViewReply { view: postcard::to_stdvec(&update).unwrap().into() })
+                Reply::View(ViewReply { view: postcard::to_vec(&update).unwrap().into() })
             }
             Request::Buckets(_) => {
                 let buckets = self.buckets.lock().unwrap();

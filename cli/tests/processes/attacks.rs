@@ -102,7 +102,7 @@ fn malicious_requests(node: u16) -> Vec<Request> {
         properties,
     };
     let command =
-        postcard::to_stdvec(&MembershipCommand::Retire { node: NodeId(1) }).expect("plain data");
+        postcard::to_vec(&MembershipCommand::Retire { node: NodeId(1) }).expect("plain data");
     vec![
         Request::Write(WriteRequest::new(key.clone(), quorum, &Operation::Clear)),
         Request::Get(GetRequest {

@@ -46,7 +46,7 @@ impl Client {
         let query = Request::Activity(ActivityQuery { slow_threshold_ms, buckets });
         match self.send(&Bytes::new(), &query, &options).await? {
             (node, Reply::Activity(reply)) => postcard::from_bytes(&reply.report)
-                .map_err(|error| invalid_reply(node, &format!("malformed report: {error}"))),
+                .map_err(|_| invalid_reply(node, "malformed report of activity")),
             (node, _) => Err(invalid_reply(node, "expected a report of activity")),
         }
     }

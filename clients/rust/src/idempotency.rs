@@ -201,7 +201,7 @@ impl<'a> OperationShard<'a> {
             |bucket, key: &Bytes, condition: ChangeCondition, ttl_ms, operation: &Bytes| {
                 let header =
                     (bucket, key, condition, change.options.token, ttl_ms, operation.len());
-                fingerprint.update(&postcard::to_stdvec(&header).expect("plain data"));
+                fingerprint.update(&postcard::to_vec(&header).expect("plain data"));
                 fingerprint.update(operation);
             };
         let key = match change.target {
@@ -291,7 +291,7 @@ impl<'a> OperationShard<'a> {
         let age = |entry: &OperationEntry| written_ms.saturating_sub(entry.written_ms);
         entries.retain(|entry| entry.id != id && Duration::from_millis(age(entry)) < RETENTION);
         entries.extend(state.map(|state| OperationEntry { id, fingerprint, written_ms, state }));
-        let value = postcard::to_stdvec(&entries).expect("plain data");
+        let value = postcard::to_vec(&entries).expect("plain data");
         if is_new && value.len() > SHARD_BYTES_MAX {
             let detail = "the bucket has received too many operation IDs in the last 15 minutes; \
                           nothing was changed. Retry later";

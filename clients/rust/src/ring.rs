@@ -149,7 +149,7 @@ impl Client {
         command: &MembershipCommand,
         timeout: Duration,
     ) -> Result<Epoch, ProposeError> {
-        let command = postcard::to_stdvec(command).expect("a command is plain data").into();
+        let command = postcard::to_vec(command).expect("a command is plain data").into();
         let request = Request::Propose(ProposeRequest { command });
         let options = Options { timeout: Some(timeout), via: Some(node), ..Options::default() };
         match self.send(&Bytes::new(), &request, &options).await {

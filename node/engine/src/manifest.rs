@@ -95,7 +95,7 @@ impl EngineManifest {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = postcard::to_extend(self, FORMAT.to_vec()).expect("plain data");
+        let mut bytes = postcard::serialize_with_flavor(self, FORMAT.to_vec()).expect("plain data");
         bytes.extend_from_slice(&xxh3_64(&bytes).to_le_bytes());
         bytes
     }

@@ -109,11 +109,11 @@ impl RegisterRecord {
         let history = (self.max_evicted_step, entries.collect::<Vec<_>>(), self.before);
         let out = Vec::with_capacity(64 + 24 * self.recent_operations.len());
         let bytes = if self.token == 0 && self.transactions == Transactions::default() {
-            postcard::to_extend(&history, out)
+            postcard::serialize_with_flavor(&history, out)
         } else if self.may_change_lock {
-            postcard::to_extend(&(history, self.token, &self.transactions, true), out)
+            postcard::serialize_with_flavor(&(history, self.token, &self.transactions, true), out)
         } else {
-            postcard::to_extend(&(history, self.token, &self.transactions), out)
+            postcard::serialize_with_flavor(&(history, self.token, &self.transactions), out)
         };
         bytes.expect("plain data")
     }

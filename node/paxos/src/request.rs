@@ -80,7 +80,7 @@ impl ChangeRequest {
             u128::from_be_bytes(*hash.as_bytes().first_chunk().expect("32 bytes"))
         };
         let mut hasher = blake3::Hasher::new();
-        hasher.update(&postcard::to_stdvec(&condition).expect("plain data"));
+        hasher.update(&postcard::to_vec(&condition).expect("plain data"));
         match change {
             ValueChange::Put(value) => hasher.update(b"put").update(value),
             ValueChange::Delete => hasher.update(b"delete"),

@@ -343,15 +343,9 @@ async fn store_view(
     view: &View,
     history: &[atoll_ring::MembershipEntry],
 ) -> Result<Epoch, RestoreError> {
-    let bytes =
-        |value: Result<Vec<u8>, postcard::Error>| value.expect("serializing to memory cannot fail");
-    let mut writes =
-        vec![meta::write(Bytes::from_static(rows::VIEW), &bytes(postcard::to_stdvec(view)))];
+    let mut writes = vec![meta::write_value(Bytes::from_static(rows::VIEW), view)];
     for entry in history {
-        writes.push(meta::write(
-            rows::history_entry(entry.epoch),
-            &bytes(postcard::to_stdvec(entry)),
-        ));
+        writes.push(meta::write_value(rows::history_entry(entry.epoch), entry));
     }
     disk.write(writes, AckLevel::Durable).done().await?;
     Ok(view.epoch())

@@ -76,7 +76,7 @@ pub(crate) fn update(cluster: &Cluster, known_epoch: Epoch) -> ViewUpdate {
     let entry_at = |epoch| {
         let row = rows::history_entry(epoch);
         let value = cluster.disk.get(Keyspace::Meta, &row).ok().flatten()?;
-        postcard::from_bytes(&meta::open(&row, &value).ok()?).ok()
+        meta::open_value(&row, &value).ok()
     };
     ViewUpdate::since(&cluster.view(), entry_at, known_epoch)
 }

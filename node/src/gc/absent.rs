@@ -128,7 +128,7 @@ pub(crate) fn save_reports(collector: &GarbageCollector) -> Option<RowWrite> {
     let (lifecycle, guard) = (&collector.replica.lifecycle, collector.replica.disk.guard());
     let process = (lifecycle.start_id(), lifecycle.incarnation(), guard.damage_count());
     let saved = SavedReports { process, by_member: reports(collector).by_member.clone() };
-    let value = postcard::to_stdvec(&saved).expect("serializing to memory cannot fail");
+    let value = postcard::to_vec(&saved).expect("serializing to memory cannot fail");
     let row = Bytes::from_static(rows::HANDOFF_REPORTS);
     (!saved.by_member.is_empty()).then(|| meta::write(row, &value))
 }

@@ -162,7 +162,7 @@ pub(crate) enum Response {
 impl Inquiry {
     pub(crate) fn encode(&self) -> InquiryMessage {
         InquiryMessage {
-            message: postcard::to_stdvec(self).expect("serialization cannot fail").into(),
+            message: postcard::to_vec(self).expect("serialization cannot fail").into(),
         }
     }
 
@@ -174,7 +174,7 @@ impl Inquiry {
 
 impl Response {
     pub(crate) fn to_reply(&self) -> Reply {
-        let message = postcard::to_stdvec(self).expect("serialization cannot fail");
+        let message = postcard::to_vec(self).expect("serialization cannot fail");
         Reply::Inquired(InquiryMessage { message: message.into() })
     }
 }

@@ -75,7 +75,7 @@ pub(crate) async fn propose(
         address: None,
         protocol: atoll_wire::PROTOCOL,
     };
-    let command = postcard::to_stdvec(&command).expect("serialization cannot fail").into();
+    let command = postcard::to_vec(&command).expect("serialization cannot fail").into();
     match membership::propose(membership.clone(), caller, ProposeRequest { command }).await {
         Reply::Proposed(proposed) => Ok(Epoch(proposed.epoch)),
         Reply::Failed(failure) => Err(failure.detail),

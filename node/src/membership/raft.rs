@@ -416,27 +416,27 @@ impl RaftShared {
         let response = match request {
             RaftRpc::Append(rpc) => {
                 let response = running.raft.append_entries(rpc).await.map_err(|e| e.to_string())?;
-                postcard::to_stdvec(&response)
+                postcard::to_vec(&response)
             }
             RaftRpc::Vote(rpc) if rpc.last_log_id < running.min_log_id => {
                 let (vote, last_log_id) =
                     (running.raft.metrics().borrow().vote, running.min_log_id);
                 let refusal =
                     openraft::raft::VoteResponse { vote, vote_granted: false, last_log_id };
-                postcard::to_stdvec(&refusal)
+                postcard::to_vec(&refusal)
             }
             RaftRpc::Vote(rpc) => {
                 let response = running.raft.vote(rpc).await.map_err(|e| e.to_string())?;
-                postcard::to_stdvec(&response)
+                postcard::to_vec(&response)
             }
             RaftRpc::TimeoutNow(vote) => {
                 let is_leaving = self.state.lock().is_leaving;
-                postcard::to_stdvec(&(!is_leaving && handover::campaign(&running, vote).await))
+                postcard::to_vec(&(!is_leaving && handover::campaign(&running, vote).await))
             }
             RaftRpc::Snapshot(vote, meta, bytes) => {
                 let snapshot = openraft::Snapshot { meta, snapshot: Box::new(bytes) };
                 let response = running.raft.install_full_snapshot(vote, snapshot).await;
-                postcard::to_stdvec(&response.map_err(|e| e.to_string())?.vote)
+                postcard::to_vec(&response.map_err(|e| e.to_string())?.vote)
             }
         };
         Ok(response.expect("serialization cannot fail").into())

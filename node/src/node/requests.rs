@@ -592,7 +592,7 @@ impl Node {
         let update = move || catch_up::update(&cluster, known_epoch);
         let reply = self.replica.disk.start_step(ctx.deadline, update).map(|update| match update {
             Ok(update) => {
-                let view = postcard::to_stdvec(&update).expect("serializing a view cannot fail");
+                let view = postcard::to_vec(&update).expect("serializing a view cannot fail");
                 Reply::View(ViewReply { view: view.into() })
             }
             Err(timeout) => failed(timeout.into()),

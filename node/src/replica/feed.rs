@@ -109,11 +109,7 @@ impl FeedIndex {
     ) -> Result<Self, StoreError> {
         let mut stored = match disk.get(Keyspace::Meta, &Bytes::from_static(feed_rows::STATE))? {
             None => StoredState::default(),
-            Some(sealed) => {
-                postcard::from_bytes(&meta::open(feed_rows::STATE, &sealed)?).map_err(|error| {
-                    StoreError(format!("malformed state of the feed index: {error}"))
-                })?
-            }
+            Some(sealed) => meta::open_value(feed_rows::STATE, &sealed)?,
         };
         stored.generation += 1;
         stored.names.push(random_name(start_id));
@@ -131,7 +127,7 @@ impl FeedIndex {
 
     /// Queues the state. Writes that are queued later become durable no earlier.
     fn save(&self, state: &mut IndexState) {
-        let value = postcard::to_stdvec(&state.stored).expect("serializing to memory cannot fail");
+        let value = postcard::to_vec(&state.stored).expect("serializing to memory cannot fail");
         let write = meta::write(Bytes::from_static(feed_rows::STATE), &value);
         drop(self.disk.write(vec![write], AckLevel::Written));
         state.is_saved = true;

@@ -196,7 +196,7 @@ impl GuardedStore {
             tracing::warn!(cause = damage.cause, "stored data is corrupt; starting recovery");
             for space in Keyspace::ALL {
                 let Some((first, last)) = damage.range_in(space) else { continue };
-                let range = postcard::to_stdvec(&RowRange::spanning(&first, last));
+                let range = postcard::to_vec(&RowRange::spanning(&first, last));
                 let row = [rows::DAMAGE, &damage.id.to_be_bytes(), &[space as u8]].concat();
                 writes.push(meta::write(row.into(), &range.expect("serialization cannot fail")));
             }
@@ -490,12 +490,11 @@ pub(crate) fn decode_range(
     row: &[u8],
     sealed: &Bytes,
 ) -> Result<(RowRange, RangeLoss), StoreError> {
-    postcard::from_bytes(&meta::open(row, sealed)?)
-        .map_err(|error| StoreError(format!("malformed quarantine record: {error}")))
+    meta::open_value(row, sealed)
 }
 
 fn encode_range(row: Bytes, rows: &RowRange, loss: RangeLoss) -> RowWrite {
-    meta::write(row, &postcard::to_stdvec(&(rows, loss)).expect("serialization cannot fail"))
+    meta::write(row, &postcard::to_vec(&(rows, loss)).expect("serialization cannot fail"))
 }
 
 /// Removes the `damage/` rows from one copy of the metadata and returns their ranges.
@@ -503,7 +502,7 @@ fn take_reports(copy: &mut MetadataCopy) -> BTreeMap<Bytes, Option<RowRange>> {
     let is_report = |(row, _): &(Bytes, _)| row.starts_with(rows::DAMAGE);
     let (reports, others) = std::mem::take(&mut copy.rows).into_iter().partition(is_report);
     copy.rows = others;
-    let range = |row: &Bytes, sealed| postcard::from_bytes(&meta::open(row, &sealed).ok()?).ok();
+    let range = |row: &Bytes, sealed| meta::open_value(row, &sealed).ok();
     reports.into_iter().map(|(row, sealed)| (row.clone(), range(&row, sealed))).collect()
 }
 

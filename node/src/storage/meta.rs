@@ -13,6 +13,7 @@
 //! keeps a second copy of each and repairs a corrupt row before the node reads it.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::{Keyspace, RowWrite, StoreError};
 
@@ -40,6 +41,24 @@ pub fn open(row: &[u8], sealed: &Bytes) -> Result<Bytes, StoreError> {
     let value_bytes = sealed.len().checked_sub(CHECKSUM_BYTES).ok_or_else(damaged)?;
     let value = sealed.slice(..value_bytes);
     if sealed[value_bytes..] == checksum(row, &value) { Ok(value) } else { Err(damaged()) }
+}
+
+/// Builds the write of a row that holds a value in postcard's encoding.
+pub fn write_value(row: Bytes, value: &impl Serialize) -> RowWrite {
+    write(row, &postcard::to_vec(value).expect("serializing to memory cannot fail"))
+}
+
+/// Decodes a row that holds a value in postcard's encoding.
+///
+/// # Errors
+/// The checksum is invalid, or the value does not have the expected type.
+pub fn open_value<T: DeserializeOwned>(row: &[u8], sealed: &Bytes) -> Result<T, StoreError> {
+    postcard::from_bytes(&open(row, sealed)?).map_err(|_| {
+        StoreError(format!(
+            "cannot decode the metadata row {}: it is malformed",
+            row.escape_ascii()
+        ))
+    })
 }
 
 /// Builds the write of a row that holds a number.

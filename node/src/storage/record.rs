@@ -70,17 +70,18 @@ impl LocalNote {
     }
 
     pub(super) fn encode_into(&self, out: &mut Vec<u8>) {
+        let buffer = std::mem::take(out);
         let written = match self {
             LocalNote::Dot(DotNote { actor, last, unclean_starts, role_changes }) => {
                 let fields = (actor.node, actor.incarnation, last, unclean_starts, role_changes);
-                postcard::to_io(&fields, out)
+                postcard::serialize_with_flavor(&fields, buffer)
             }
             LocalNote::Promise(ballot) | LocalNote::Copied(ballot) => {
                 let Ballot { partition_epoch, round, node, start } = ballot;
-                postcard::to_io(&(partition_epoch.0, round, node.0, start), out)
+                postcard::serialize_with_flavor(&(partition_epoch.0, round, node.0, start), buffer)
             }
         };
-        written.expect("serializing to memory cannot fail");
+        *out = written.expect("serializing to memory cannot fail");
     }
 
     /// Decodes a note of the type `flag` from the start of `bytes`, and returns the rest too.

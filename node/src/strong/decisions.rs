@@ -197,7 +197,7 @@ pub(super) fn add_key_lists(
     for (bucket, keys) in listed {
         let key = [RESERVED_KEY_PREFIX, format!("{KEY_LIST_PREFIX}{id:032x}").as_bytes()].concat();
         let address = KeyAddress { bucket, key: key.into() };
-        let value = postcard::to_stdvec(&keys).expect("plain data").into();
+        let value = postcard::to_vec(&keys).expect("plain data").into();
         let put = Operation::Put { value, expires_ms: Some(1) };
         named.push(address.encode());
         others.push(Participant::internal(address, put.encode().into()));

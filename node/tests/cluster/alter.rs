@@ -540,7 +540,7 @@ async fn leader_refuses_invalid_alterations() {
         (TopologyChange::ResumeAlteration { reverse: true }, "no cancelled alteration"),
     ] {
         let command = MembershipCommand::Change { base, change, moves: Default::default() };
-        let command = postcard::to_stdvec(&command).expect("plain data").into();
+        let command = postcard::to_vec(&command).expect("plain data").into();
         let request = Request::Propose(ProposeRequest { command });
         let reply = send(&cluster, (CLIENT, Role::Operator), leader, base, request).await;
         let Reply::Failed(refusal) = reply else { panic!("{expected}: {reply:?}") };
@@ -566,7 +566,7 @@ async fn leader_with_an_outdated_view_does_not_remove_the_only_datacenter_of_a_b
 
     let (head, replicas) = (cluster.log.head(), "eu=0".parse().expect("valid counts"));
     let plan = RebalancePlan::new(&head, &TopologyChange::Replicas { replicas }).expect("valid");
-    let command = postcard::to_stdvec(&plan.command()).expect("plain data").into();
+    let command = postcard::to_vec(&plan.command()).expect("plain data").into();
     let request = Request::Propose(ProposeRequest { command });
     let reply = send(&cluster, (CLIENT, Role::Operator), outdated, Epoch(0), request).await;
     assert!(

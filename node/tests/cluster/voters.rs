@@ -185,7 +185,7 @@ async fn member_cannot_propose_on_behalf_of_others() {
 fn vote(to: NodeId, candidate: NodeId, term: u64) -> Bytes {
     let (version, vote_request_tag, is_committed, last_entry) = (1u8, 1u8, false, None::<()>);
     let request = (vote_request_tag, term, u64::from(candidate.0), is_committed, last_entry);
-    let request = postcard::to_stdvec(&request).expect("plain data");
+    let request = postcard::to_vec(&request).expect("plain data");
     [&[version][..], &u64::from(to.0).to_be_bytes(), &request].concat().into()
 }
 

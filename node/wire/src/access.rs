@@ -453,7 +453,7 @@ impl AccessControl {
 
     /// Returns the canonical encoding.
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_stdvec(self).expect("serializing to memory cannot fail")
+        postcard::to_vec(self).expect("serializing to memory cannot fail")
     }
 
     /// Decodes the output of [`encode`](AccessControl::encode).

@@ -296,7 +296,7 @@ impl FeedCursor {
     /// Encodes the cursor for the bucket called `name`. `scope` is the result of
     /// [`PageToken::scope`](crate::PageToken::scope).
     pub fn encode(&self, name: &str, scope: BucketId, request: &FeedRequest) -> Bytes {
-        let body = postcard::to_stdvec(&(scope, self)).expect("serializing to memory cannot fail");
+        let body = postcard::to_vec(&(scope, self)).expect("serializing to memory cannot fail");
         [&checksum(name, request, &body)[..], &body].concat().into()
     }
 
@@ -333,7 +333,7 @@ impl FeedCursor {
 
 fn checksum(name: &str, request: &FeedRequest, body: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let part = request.part.unwrap_or((1, 1));
-    let input = postcard::to_stdvec(&(name, &request.key, &request.prefix, part, body));
+    let input = postcard::to_vec(&(name, &request.key, &request.prefix, part, body));
     let hash = blake3::hash(&input.expect("serializing to memory cannot fail"));
     *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
 }

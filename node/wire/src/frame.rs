@@ -193,8 +193,8 @@ impl Frame {
         &self,
     ) -> Result<(F, B), FrameError> {
         let (first, body) = parts::split(&self.header).ok_or(FrameError::Header)?;
-        let first = parts::read(first).map_err(|_| FrameError::Header)?;
-        Ok((first, parts::read(body).map_err(|_| FrameError::Header)?))
+        let first = parts::read(first).ok_or(FrameError::Header)?;
+        Ok((first, parts::read(body).ok_or(FrameError::Header)?))
     }
 }
 
@@ -210,10 +210,11 @@ pub(crate) fn encode(
 ) -> Result<EncodedFrame, FrameError> {
     let mut out = atoll_antientropy::with_buffer(|buffer| {
         buffer.resize(FIXED_BYTES, 0);
-        *buffer = postcard::to_extend(body, parts::write(first, std::mem::take(buffer))?)?;
+        *buffer =
+            postcard::serialize_with_flavor(body, parts::write(first, std::mem::take(buffer))?)?;
         Ok(buffer.clone()) // Without spare capacity, it becomes `Bytes` without an allocation.
     })
-    .map_err(|_: postcard::Error| FrameError::Header)?;
+    .map_err(|_: parts::EncodeError| FrameError::Header)?;
     let header_length = out.len() - FIXED_BYTES;
     if header_length > HEADER_BYTES_MAX {
         return Err(FrameError::TooLong { length: header_length, cap: HEADER_BYTES_MAX });

@@ -74,7 +74,7 @@ impl Reader {
     /// Reads a part.
     pub(crate) fn part<T: DeserializeOwned>(&mut self) -> Option<T> {
         let (part, rest) = parts::split(&self.0)?;
-        let (value, consumed) = (parts::read(part).ok()?, self.0.len() - rest.len());
+        let (value, consumed) = (parts::read(part)?, self.0.len() - rest.len());
         self.0.advance(consumed);
         Some(value)
     }

@@ -16,8 +16,7 @@
 //! Zero padding does not admit any new input, because a sender could also write the zeros
 //! explicitly.
 
-use std::ops::DerefMut;
-
+use postcard::{DecodeError, DeserializerError, SerializerError};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// The size of the length prefix.
@@ -27,27 +26,30 @@ const LENGTH_BYTES: usize = 4;
 /// appends.
 const PADDING_BYTES: usize = 256;
 
+/// The error of a `Serialize` implementation. Writing to memory does not fail otherwise.
+pub(crate) type EncodeError = SerializerError<!, !>;
+
 /// Appends a part.
-pub(crate) fn write<T, W>(part: &T, mut out: W) -> Result<W, postcard::Error>
-where
-    T: Serialize + ?Sized,
-    W: Extend<u8> + DerefMut<Target = [u8]>,
-{
+pub(crate) fn write<T: Serialize + ?Sized>(
+    part: &T,
+    mut out: Vec<u8>,
+) -> Result<Vec<u8>, EncodeError> {
     let start = out.len();
     out.extend([0; LENGTH_BYTES]);
-    let mut out = postcard::to_extend(part, out)?;
+    let mut out = postcard::serialize_with_flavor(part, out)?;
     let length = u32::try_from(out.len() - start - LENGTH_BYTES).expect("a part is below 4 GiB");
     out[start..start + LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     Ok(out)
 }
 
 /// Decodes a part, without its length prefix, that was written by this or another version.
-pub(crate) fn read<T: DeserializeOwned>(part: &[u8]) -> Result<T, postcard::Error> {
+/// Returns `None` if it is malformed.
+pub(crate) fn read<T: DeserializeOwned>(part: &[u8]) -> Option<T> {
     match postcard::from_bytes(part) {
-        Err(postcard::Error::DeserializeUnexpectedEnd) => {
-            postcard::from_bytes(&[part, &[0; PADDING_BYTES]].concat())
+        Err(DeserializerError::Decode(DecodeError::Pop(_))) => {
+            postcard::from_bytes(&[part, &[0; PADDING_BYTES]].concat()).ok()
         }
-        result => result,
+        result => result.ok(),
     }
 }
 

@@ -43,7 +43,7 @@ fn only_the_altered_bucket_in_a_moving_partition_has_two_owner_lists() {
     }
     assert_eq!(owner_counts(&mixed, bucket(1)), [[3]; 8]);
 
-    let decoded: View = postcard::from_bytes(&postcard::to_stdvec(&mixed).unwrap()).unwrap();
+    let decoded: View = postcard::from_bytes(&postcard::to_vec(&mixed).unwrap()).unwrap();
     assert_eq!(decoded, mixed);
     let done = complete(&decoded);
     assert_eq!(owner_counts(&done, bucket(0)), [[1]; 8]);

@@ -25,7 +25,7 @@ fn cluster_id_round_trips_and_rejects_malformed_input() {
     assert_eq!(text.to_uppercase().parse(), Ok(id));
     assert_eq!(serde_json::to_string(&id).unwrap(), format!("{text:?}"));
     assert_eq!(serde_json::from_str::<ClusterId>(&format!("{text:?}")).unwrap(), id);
-    assert_eq!(postcard::to_stdvec(&id).unwrap(), id.0);
+    assert_eq!(postcard::to_vec(&id).unwrap(), id.0);
     assert_eq!(postcard::from_bytes::<ClusterId>(&id.0).unwrap(), id);
     let signed = format!("+{}", &text[1..]);
     for bad in [

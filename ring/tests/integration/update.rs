@@ -120,7 +120,7 @@ fn every_view_round_trips_in_all_formats() {
     history.finish(3);
     for view in &history.views {
         assert_eq!(View::decode(&view.encode()).as_ref(), Ok(view));
-        let bytes = postcard::to_stdvec(view).unwrap();
+        let bytes = postcard::to_vec(view).unwrap();
         assert_eq!(&postcard::from_bytes::<View>(&bytes).unwrap(), view);
         let text = serde_json::to_string(view).unwrap();
         assert_eq!(&serde_json::from_str::<View>(&text).unwrap(), view);
@@ -205,7 +205,7 @@ fn outdated_view_catches_up_from_any_epoch() {
             Ok(&updated),
             "a duplicate update changes nothing"
         );
-        let bytes = postcard::to_stdvec(&update).unwrap();
+        let bytes = postcard::to_vec(&update).unwrap();
         let read: ViewUpdate = postcard::from_bytes(&bytes).unwrap();
         assert_eq!(view.apply_update(&read).as_ref(), Ok(&history.view));
     }
@@ -288,14 +288,14 @@ fn thousand_node_view_and_updates_stay_within_size_limits() {
     let at_rest = history.view.encode().len();
     history.register(1001);
     history.apply_change(&TopologyChange::Join { node: NodeId(1001) });
-    let change = postcard::to_stdvec(&history.since(history.view.epoch().0 - 1)).unwrap().len();
+    let change = postcard::to_vec(&history.since(history.view.epoch().0 - 1)).unwrap().len();
     let mut steps = Vec::new();
     while !history.view.scheduled_moves().is_empty() {
         for step in [MembershipHistory::begin, MembershipHistory::finish] {
             step(&mut history, 64);
             let update = history.since(history.view.epoch().0 - 1);
             assert!(matches!(update, ViewUpdate::Entries(_)));
-            steps.push(postcard::to_stdvec(&update).unwrap().len());
+            steps.push(postcard::to_vec(&update).unwrap().len());
         }
     }
     let after_join = history.view.encode().len();

@@ -69,7 +69,7 @@ fn view_round_trips_through_json_and_postcard() {
     for view in [view(), moving] {
         let text = serde_json::to_string(&view).unwrap();
         assert_eq!(serde_json::from_str::<View>(&text).unwrap(), view);
-        let bytes = postcard::to_stdvec(&view).unwrap();
+        let bytes = postcard::to_vec(&view).unwrap();
         assert_eq!(postcard::from_bytes::<View>(&bytes).unwrap(), view);
     }
 }
@@ -158,7 +158,7 @@ fn invalid_views_are_rejected_with_specific_errors() {
 /// Truncated or bit-flipped input is rejected or decodes to another valid view.
 #[test]
 fn corrupt_bytes_never_panic() {
-    let bytes = postcard::to_stdvec(&serde_json::from_value::<View>(moving()).unwrap()).unwrap();
+    let bytes = postcard::to_vec(&serde_json::from_value::<View>(moving()).unwrap()).unwrap();
     for length in 0..bytes.len() {
         assert!(postcard::from_bytes::<View>(&bytes[..length]).is_err());
     }

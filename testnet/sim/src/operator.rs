@@ -499,7 +499,7 @@ impl Operator {
         let mut nodes = world.borrow().cluster.nodes();
         let first = self.rng.choose(&nodes);
         nodes.sort_by_key(|node| (*node < first, *node));
-        let command = postcard::to_stdvec(command).expect("a command is serializable").into();
+        let command = postcard::to_vec(command).expect("a command is serializable").into();
         let request = Request::Propose(ProposeRequest { command });
         let mut response = None;
         for via in nodes {

@@ -122,7 +122,7 @@ impl SessionFile {
 }
 
 fn encode(state: &SessionState) -> Vec<u8> {
-    let state = postcard::to_stdvec(state).expect("plain data");
+    let state = postcard::to_vec(state).expect("plain data");
     [HEADER, blake3::hash(&state).as_bytes(), &state].concat()
 }
 

@@ -118,7 +118,7 @@ impl TableIndex {
 
     /// Returns the part of the trailer that follows the pages.
     pub fn encode(&self, table: u32) -> Vec<u8> {
-        let mut bytes = postcard::to_stdvec(self).expect("plain data");
+        let mut bytes = postcard::to_vec(self).expect("plain data");
         bytes.extend_from_slice(&(bytes.len() as u64).to_le_bytes());
         bytes.extend_from_slice(&checksum(table, u64::MAX, &bytes));
         bytes

@@ -40,7 +40,7 @@ pub(in crate::coordinate) fn seal(
     returned: &ReturnedValue,
 ) -> Bytes {
     let header = (request, event.after, request.state.len(), returned);
-    let header = postcard::to_stdvec(&header).expect("serializing to memory cannot fail");
+    let header = postcard::to_vec(&header).expect("serializing to memory cannot fail");
     let body = [&header[..], &request.state, &returned.reading].concat();
     [tag(cluster, route, &body).as_bytes(), &body[..]].concat().into()
 }

@@ -110,14 +110,14 @@ pub(super) fn split_recipient(message: &[u8]) -> Result<(RaftMember, &[u8]), Str
 
 /// Decodes the body of a message.
 pub(super) fn decode_request(rest: &[u8]) -> Result<RaftRpc, String> {
-    postcard::from_bytes(rest).map_err(|error| format!("malformed Raft message: {error}"))
+    postcard::from_bytes(rest).map_err(|_| "malformed Raft message".to_owned())
 }
 
 fn encode_request(to: RaftMember, request: &RaftRpc) -> Bytes {
     let mut message = BytesMut::new();
     message.put_u8(VERSION);
     message.put_u64(to.0);
-    message.put_slice(&postcard::to_stdvec(request).expect("serialization cannot fail"));
+    message.put_slice(&postcard::to_vec(request).expect("serialization cannot fail"));
     message.freeze()
 }
 
@@ -187,7 +187,7 @@ impl VoterClient {
             .await
         {
             Ok(response) => postcard::from_bytes(&response.message)
-                .or_else(|error| unreachable(format!("malformed Raft response: {error}"))),
+                .or_else(|_| unreachable("malformed Raft response".into())),
             Err(CallFailure::Refused(failure)) => unreachable(failure.detail),
             Err(
                 error @ (CallFailure::Unreachable(CallError::Overloaded) | CallFailure::TimedOut),

@@ -102,19 +102,14 @@ pub async fn recover(
 ) -> Result<Epoch, RecoverError> {
     let row = Bytes::from_static(rows::VIEW);
     let sealed = disk.get(Keyspace::Meta, &row)?.ok_or(RecoverError::NoView)?;
-    let view: View = postcard::from_bytes(&meta::open(&row, &sealed)?)
-        .map_err(|error| StoreError(format!("the stored view is corrupt: {error}")))?;
+    let view: View = meta::open_value(&row, &sealed)?;
     if view.cluster() != cluster {
         return Err(RecoverError::OtherCluster { found: view.cluster(), wanted: cluster });
     }
     let SingleVoterLog { view, history, mut writes } = single_voter_log(disk, &view, me, at_ms)?;
-    writes.push(meta::write(
-        row,
-        &postcard::to_stdvec(&view).expect("serializing a view cannot fail"),
-    ));
+    writes.push(meta::write_value(row, &view));
     for entry in &history {
-        let bytes = postcard::to_stdvec(entry).expect("serializing an entry cannot fail");
-        writes.push(meta::write(rows::history_entry(entry.epoch), &bytes));
+        writes.push(meta::write_value(rows::history_entry(entry.epoch), entry));
     }
     disk.write(writes, AckLevel::Durable).done().await?;
     Ok(view.epoch())

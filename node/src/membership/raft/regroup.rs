@@ -111,8 +111,7 @@ pub(super) async fn handle_message(
     message: &[u8],
 ) -> Result<Bytes, String> {
     let membership = shared.membership().ok_or("the node has stopped")?;
-    let request = postcard::from_bytes(message)
-        .map_err(|error| format!("malformed Raft message: {error}"))?;
+    let request = postcard::from_bytes(message).map_err(|_| "malformed Raft message".to_owned())?;
     // A member that is about to become a voter must be able to verify its log first.
     let view = membership.cluster.view();
     if !matches!(request, RegroupRequest::LogPosition) && !shared.is_voter(&view, from) {
@@ -126,14 +125,14 @@ pub(super) async fn handle_message(
                 None => Ok(LogPosition::default()),
             });
             let position = position.map_err(|error| error.to_string())?;
-            postcard::to_stdvec(&LogPosition { epoch: view.epoch().0, ..position })
+            postcard::to_vec(&LogPosition { epoch: view.epoch().0, ..position })
         }
         RegroupRequest::Status => {
             let status = VoterStatus {
                 has_vote: has_vote(shared, &membership.cluster)?,
                 epoch: membership.cluster.view().epoch(),
             };
-            postcard::to_stdvec(&status)
+            postcard::to_vec(&status)
         }
         RegroupRequest::DiscardVote(epoch) => {
             if !view.voters().contains(&from)
@@ -148,7 +147,7 @@ pub(super) async fn handle_message(
                 return Err("the Raft group still has a leader".into());
             }
             discard_vote(shared, &membership).await?;
-            postcard::to_stdvec(&())
+            postcard::to_vec(&())
         }
     };
     Ok(response.expect("serialization cannot fail").into())
@@ -178,11 +177,11 @@ pub(super) async fn call_voter<T: DeserializeOwned>(
     voter: NodeId,
     request: RegroupRequest,
 ) -> Result<T, String> {
-    let body = postcard::to_stdvec(&request).expect("serialization cannot fail");
+    let body = postcard::to_vec(&request).expect("serialization cannot fail");
     let message = [&[VERSION][..], &body].concat().into();
     match cluster.call(voter, Message { message }, Policy::CONTROL.within(RESPONSE_TIMEOUT)).await {
         Ok(response) => postcard::from_bytes(&response.message)
-            .map_err(|error| format!("malformed Raft response: {error}")),
+            .map_err(|_| "malformed Raft response".to_owned()),
         Err(CallFailure::Refused(failure)) => Err(format!("{voter}: {}", failure.detail)),
         Err(CallFailure::TimedOut) => Err(format!("{voter} did not respond in time")),
         Err(error) => Err(format!("{voter}: {error}")),

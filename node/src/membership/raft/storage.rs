@@ -34,7 +34,7 @@ use openraft::{
     storage::{LogFlushed, RaftLogStorage, RaftStateMachine},
 };
 use parking_lot::Mutex;
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{Deserialize, Serialize};
 
 use super::{
     Group, LogId, LogPayload, RaftEntry, RaftMember, RaftVote, StoredMembership,
@@ -124,14 +124,13 @@ impl DurableLog {
         let mut applied = AppliedState::default();
         if stored_member == Some(me.0) {
             for (row, sealed) in rows {
-                let value = meta::open(&row, &sealed)?;
                 match &row[..] {
                     ID => {}
-                    VOTE => state.vote = Some(read(&row, &value)?),
-                    PURGED => state.purged = Some(read(&row, &value)?),
-                    APPLIED => applied = read(&row, &value)?,
+                    VOTE => state.vote = Some(meta::open_value(&row, &sealed)?),
+                    PURGED => state.purged = Some(meta::open_value(&row, &sealed)?),
+                    APPLIED => applied = meta::open_value(&row, &sealed)?,
                     _ => {
-                        let entry: RaftEntry = read(&row, &value)?;
+                        let entry: RaftEntry = meta::open_value(&row, &sealed)?;
                         state.entries.insert(entry.log_id.index, entry);
                     }
                 }
@@ -190,14 +189,13 @@ pub(super) fn single_voter_writes(
 pub(super) fn position(disk: &CommitQueue, me: RaftMember) -> Result<LogPosition, StoreError> {
     let mut position = LogPosition::default();
     for (row, sealed) in disk.scan(Keyspace::Meta, RAFT, None, usize::MAX)? {
-        let value = meta::open(&row, &sealed)?;
         let mut last = None;
         match &row[..] {
             ID if meta::open_number(&row, &sealed)? != me.0 => return Ok(LogPosition::default()),
             ID | APPLIED => {}
-            VOTE => position.vote = Some(read(&row, &value)?),
-            PURGED => last = Some(read(&row, &value)?),
-            _ => last = Some(read::<RaftEntry>(&row, &value)?.log_id),
+            VOTE => position.vote = Some(meta::open_value(&row, &sealed)?),
+            PURGED => last = Some(meta::open_value(&row, &sealed)?),
+            _ => last = Some(meta::open_value::<RaftEntry>(&row, &sealed)?.log_id),
         }
         position.last_log_id = position.last_log_id.max(last);
     }
@@ -208,16 +206,15 @@ pub(super) fn position(disk: &CommitQueue, me: RaftMember) -> Result<LogPosition
 pub(super) fn highest_term_and_index(disk: &CommitQueue) -> Result<(u64, u64), StoreError> {
     let (mut term, mut index) = (0, 0);
     for (row, sealed) in disk.scan(Keyspace::Meta, RAFT, None, usize::MAX)? {
-        let value = meta::open(&row, &sealed)?;
         let log_id = match &row[..] {
             ID => None,
             VOTE => {
-                term = term.max(read::<RaftVote>(&row, &value)?.leader_id().term);
+                term = term.max(meta::open_value::<RaftVote>(&row, &sealed)?.leader_id().term);
                 None
             }
-            PURGED => Some(read::<LogId>(&row, &value)?),
-            APPLIED => read::<AppliedState>(&row, &value)?.last,
-            _ => Some(read::<RaftEntry>(&row, &value)?.log_id),
+            PURGED => Some(meta::open_value::<LogId>(&row, &sealed)?),
+            APPLIED => meta::open_value::<AppliedState>(&row, &sealed)?.last,
+            _ => Some(meta::open_value::<RaftEntry>(&row, &sealed)?.log_id),
         };
         if let Some(log_id) = log_id {
             term = term.max(log_id.leader_id.term);
@@ -228,8 +225,7 @@ pub(super) fn highest_term_and_index(disk: &CommitQueue) -> Result<(u64, u64), S
 }
 
 fn encode_row<T: Serialize>(row: &'static [u8], value: &T) -> RowWrite {
-    let bytes = postcard::to_stdvec(value).expect("serialization cannot fail");
-    meta::write(Bytes::from_static(row), &bytes)
+    meta::write_value(Bytes::from_static(row), value)
 }
 
 fn row_of(index: u64) -> Bytes {
@@ -240,11 +236,6 @@ fn row_of(index: u64) -> Bytes {
 
 fn delete_row(row: Bytes) -> RowWrite {
     RowWrite { space: Keyspace::Meta, row, value: None }
-}
-
-fn read<T: DeserializeOwned>(row: &[u8], value: &[u8]) -> Result<T, StoreError> {
-    postcard::from_bytes(value)
-        .map_err(|error| StoreError(format!("cannot decode row {}: {error}", row.escape_ascii())))
 }
 
 fn failed(subject: ErrorSubject<u64>, verb: ErrorVerb, error: &StoreError) -> StorageError<u64> {
@@ -306,8 +297,7 @@ impl RaftLogStorage<Group> for LogStore {
             let mut state = self.0.state.lock();
             for entry in entries {
                 let index = entry.log_id.index;
-                let bytes = postcard::to_stdvec(&entry).expect("serialization cannot fail");
-                writes.push(meta::write(row_of(index), &bytes));
+                writes.push(meta::write_value(row_of(index), &entry));
                 state.entries.insert(index, entry);
             }
         }

@@ -83,7 +83,7 @@ impl History {
         let samples = self.series.get(usize::from(query.resolution)).into_iter().flatten();
         let mut bytes = 0;
         for sample in samples.filter(|sample| sample.start_ms >= query.samples_from_ms) {
-            bytes += postcard::to_stdvec(sample).map_or(0, |encoded| encoded.len());
+            bytes += postcard::to_vec(sample).map_or(0, |encoded| encoded.len());
             if bytes > REPLY_SAMPLE_BYTES {
                 report.has_more = true;
                 break;
@@ -147,7 +147,7 @@ mod tests {
         let (mut query, mut count) = (HistoryQuery::default(), 0);
         loop {
             let report = history.report(&query, u64::MAX);
-            assert!(postcard::to_stdvec(&report).unwrap().len() < HEADER_BYTES_MAX - 256);
+            assert!(postcard::to_vec(&report).unwrap().len() < HEADER_BYTES_MAX - 256);
             count += report.samples.len();
             query.samples_from_ms = report.samples.last().unwrap().start_ms + 1;
             if !report.has_more {

@@ -75,8 +75,7 @@ impl IndexBuilds {
     pub(super) fn open(disk: Arc<CommitQueue>, registry: &Registry) -> Result<Self, StoreError> {
         let mut builds = BTreeMap::<IndexId, Build>::new();
         for (row, sealed) in disk.scan(Keyspace::Meta, rows::INDEX, None, usize::MAX)? {
-            let (id, build) = postcard::from_bytes(&meta::open(&row, &sealed)?)
-                .map_err(|error| StoreError(format!("malformed state of an index: {error}")))?;
+            let (id, build) = meta::open_value(&row, &sealed)?;
             builds.insert(id, build);
         }
         let mut known = BTreeSet::from_iter(registry.entries().map(|(bucket, _)| bucket));
@@ -162,10 +161,11 @@ impl IndexBuilds {
     }
 
     fn set(&self, builds: &mut BTreeMap<IndexId, Build>, id: IndexId, build: Build) -> RowWrite {
-        let value = postcard::to_stdvec(&(id, &build)).expect("serializing to memory cannot fail");
+        let value = postcard::to_vec(&(id, &build)).expect("serializing to memory cannot fail");
         builds.insert(id, build);
         self.started.notify_one();
-        let row = postcard::to_extend(&id, rows::INDEX.to_vec()).expect("serializing cannot fail");
+        let row = postcard::serialize_with_flavor(&id, rows::INDEX.to_vec())
+            .expect("serializing cannot fail");
         meta::write(row.into(), &value)
     }
 

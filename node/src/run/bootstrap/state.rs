@@ -94,7 +94,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, DirectoryError> {
 }
 
 fn write(data: &Path, name: &str, value: &impl Serialize) -> Result<(), DirectoryError> {
-    let bytes = postcard::to_stdvec(value).expect("serialization cannot fail");
+    let bytes = postcard::to_vec(value).expect("serialization cannot fail");
     let (path, temporary) = (data.join(name), data.join(BOOTSTRAP_STATE).with_extension("new"));
     let write = || {
         let mut file = File::create(&temporary)?;

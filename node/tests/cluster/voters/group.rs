@@ -273,7 +273,7 @@ impl RaftGroup {
     /// Proposes a command as an operator would: first to this node, then to the others until one is
     /// the leader.
     pub async fn propose(&self, id: NodeId, command: &MembershipCommand) -> Result<Epoch, Failure> {
-        let command: Bytes = postcard::to_stdvec(command).expect("plain data").into();
+        let command: Bytes = postcard::to_vec(command).expect("plain data").into();
         let others = self.up().into_iter().filter(|other| *other != id);
         let mut last_failure = None;
         for target in [id].into_iter().chain(others) {
@@ -327,7 +327,7 @@ impl RaftGroup {
         id: NodeId,
         command: &MembershipCommand,
     ) -> Reply {
-        let command = postcard::to_stdvec(command).expect("plain data").into();
+        let command = postcard::to_vec(command).expect("plain data").into();
         self.call_from(from, id, Role::Node, Request::Propose(ProposeRequest { command })).await
     }
 

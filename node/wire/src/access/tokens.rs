@@ -99,7 +99,7 @@ impl ApiToken {
     }
 
     fn is_within_size_limit(&self) -> bool {
-        postcard::to_stdvec(self).is_ok_and(|encoded| encoded.len() <= TOKEN_BYTES_MAX)
+        postcard::to_vec(self).is_ok_and(|encoded| encoded.len() <= TOKEN_BYTES_MAX)
     }
 }
 

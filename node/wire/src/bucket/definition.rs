@@ -526,7 +526,7 @@ mod tests {
     /// Decoding applies the same validation as parsing.
     #[test]
     fn bad_names_are_not_decoded() {
-        let bytes = postcard::to_stdvec("a@b").expect("in memory");
+        let bytes = postcard::to_vec("a@b").expect("in memory");
         assert!(postcard::from_bytes::<BucketName>(&bytes).is_err());
     }
 

@@ -99,8 +99,9 @@ impl RegistryEntry {
     /// version does not change the encoding of buckets that leave it unset.
     pub fn encode(&self) -> Vec<u8> {
         let first = if self.is_staged { FORMAT | STAGED } else { FORMAT };
-        let mut bytes = postcard::to_extend(&(self, &self.definition.layout.indexes), vec![first])
-            .expect("serializing to memory cannot fail");
+        let mut bytes =
+            postcard::serialize_with_flavor(&(self, &self.definition.layout.indexes), vec![first])
+                .expect("serializing to memory cannot fail");
         let end = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
         bytes.truncate(end);
         bytes
@@ -114,7 +115,7 @@ impl RegistryEntry {
         let split = bytes.split_first().filter(|(first, _)| *first & !STAGED == FORMAT);
         let (first, entry) = split.ok_or(RegistryError::Malformed)?;
         let (mut entry, indexes): (RegistryEntry, _) =
-            parts::read(entry).map_err(|_| RegistryError::Malformed)?;
+            parts::read(entry).ok_or(RegistryError::Malformed)?;
         entry.definition.layout.indexes = indexes;
         Ok(RegistryEntry { is_staged: first & STAGED != 0, ..entry })
     }

@@ -184,6 +184,6 @@ fn largest_list_fits_in_frame_header() {
         clock: Some(ClockFault { ahead_ms: -(FAULT_CLOCK_MS_MAX as i64), when }),
     };
     list.check().expect("the list is valid");
-    let bytes = postcard::to_stdvec(&(list, u64::MAX)).expect("in memory");
+    let bytes = postcard::to_vec(&(list, u64::MAX)).expect("in memory");
     assert!(bytes.len() < crate::limits::HEADER_BYTES_MAX - 100, "{} bytes", bytes.len());
 }

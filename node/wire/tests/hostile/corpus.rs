@@ -58,7 +58,7 @@ pub fn valid_inputs() -> Vec<(String, Bytes)> {
         small("covered", coverage_rows()),
         small("batch", batch(2)),
         small("watermarks", watermarks(&[3, 1023])),
-        small("view", postcard::to_stdvec(&view(4)).expect("in memory")),
+        small("view", postcard::to_vec(&view(4)).expect("in memory")),
         small("view.json", serde_json::to_vec(&view(4)).expect("in memory")),
     ]);
     inputs
@@ -449,7 +449,7 @@ pub fn longest_lists() -> [(&'static str, Bytes, &'static str); 8] {
 pub fn largest() -> Vec<(&'static str, Bytes)> {
     let binary = view(4).encode();
     let head = &binary[..MEMBERS_OFFSET];
-    let count = |number: usize| postcard::to_stdvec(&number).expect("in memory");
+    let count = |number: usize| postcard::to_vec(&number).expect("in memory");
     let capacity = VIEW_TAIL_BYTES_MAX - 100;
     let pairs = capacity / 8;
     let json = |list: &str, entry: &str| {
@@ -490,7 +490,7 @@ pub fn largest_view() -> Vec<u8> {
         (0..1 << 16).map(|partition: u32| (partition.to_string(), json!({ "target": [1, 2, 4] })));
     document["moves"] = Value::Object(moves.collect());
     let view: View = serde_json::from_value(document).expect("a view");
-    postcard::to_stdvec(&view).expect("in memory")
+    postcard::to_vec(&view).expect("in memory")
 }
 
 /// Returns a view with the given number of members that is otherwise valid.
@@ -498,9 +498,9 @@ pub fn view_of_members(members: usize) -> Vec<u8> {
     let binary = view(4).encode();
     let rest_at = MEMBERS_OFFSET + 1 + 4 * MEMBER_BYTES;
     let mut bytes = binary[..MEMBERS_OFFSET].to_vec();
-    bytes.extend(postcard::to_stdvec(&members).expect("in memory"));
+    bytes.extend(postcard::to_vec(&members).expect("in memory"));
     for id in 1..=members {
-        bytes.extend(postcard::to_stdvec(&id).expect("in memory"));
+        bytes.extend(postcard::to_vec(&id).expect("in memory"));
         bytes.extend(&binary[MEMBERS_OFFSET + 2..][..MEMBER_BYTES - 1]);
     }
     bytes.extend(&binary[rest_at..]);
@@ -509,7 +509,7 @@ pub fn view_of_members(members: usize) -> Vec<u8> {
 
 /// Prefixes an encoded view with its length, as in messages.
 fn framed(view: &[u8]) -> Vec<u8> {
-    [&postcard::to_stdvec(&view.len()).expect("in memory")[..], view].concat()
+    [&postcard::to_vec(&view.len()).expect("in memory")[..], view].concat()
 }
 
 /// The offset of the members, after the format, cluster, epoch, partitions, datacenter and N.
@@ -542,11 +542,11 @@ fn header_of(frame: &[u8]) -> Vec<u8> {
 
 /// Returns the header with the worst-case memory expansion: peers of five bytes each.
 fn peers_of_zeros() -> Vec<u8> {
-    let status = postcard::to_stdvec(&NodeStatus::default()).expect("in memory");
+    let status = postcard::to_vec(&NodeStatus::default()).expect("in memory");
     let head = [&EPOCH[..], &status].concat();
     let head = &head[..head.len() - 11]; // Omit the peer count and the fields after it.
     let peers = (HEADER_BYTES_MAX - head.len() - 3 - 10) / 5;
-    let count = postcard::to_stdvec(&peers).expect("in memory");
+    let count = postcard::to_vec(&peers).expect("in memory");
     frame(MessageKind::Status.number(), 1, &[head, &count, &vec![0; peers * 5 + 10]].concat(), &[])
 }
 
@@ -568,18 +568,18 @@ fn replicas_of_zeros() -> Vec<u8> {
         fallbacks: Vec::new(),
         replicas: Vec::new(),
     };
-    let explained = postcard::to_stdvec(&explained).expect("in memory");
+    let explained = postcard::to_vec(&explained).expect("in memory");
     let head = [&EPOCH[..], &explained].concat();
     let head = &head[..head.len() - 2]; // Omit the replica count and the repair mode.
     let replicas = (HEADER_BYTES_MAX - head.len() - 3) / 13;
-    let count = postcard::to_stdvec(&replicas).expect("in memory");
+    let count = postcard::to_vec(&replicas).expect("in memory");
     frame(MessageKind::Explain.number(), 1, &[head, &count, &vec![0; replicas * 13]].concat(), &[])
 }
 
 /// Returns a report with one 11-byte node entry more than the limit.
 fn nodes_of_zeros() -> Vec<u8> {
     let nodes = HOP_REPORT_NODES_MAX + 1;
-    let count = postcard::to_stdvec(&nodes).expect("in memory");
+    let count = postcard::to_vec(&nodes).expect("in memory");
     frame(
         MessageKind::HopLatencies.number(),
         1,
@@ -591,7 +591,7 @@ fn nodes_of_zeros() -> Vec<u8> {
 /// Returns a fault list with one 10-byte link more than the limit.
 fn links_of_zeros() -> Vec<u8> {
     let links = FAULT_LINKS_MAX + 1;
-    let count = postcard::to_stdvec(&links).expect("in memory");
+    let count = postcard::to_vec(&links).expect("in memory");
     let rest = vec![0; links * LINK_BYTES + 4];
     frame(
         MessageKind::Faults.number(),

@@ -254,7 +254,7 @@ const DECODERS: &[Decoder] = &[
         memory_max: view_memory_max,
         round_trip: |bytes| match postcard::from_bytes::<View>(bytes) {
             Ok(view) => {
-                let written = postcard::to_stdvec(&view).expect("in memory");
+                let written = postcard::to_vec(&view).expect("in memory");
                 assert_eq!(postcard::from_bytes::<View>(&written), Ok(view));
                 true
             }

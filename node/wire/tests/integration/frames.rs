@@ -266,7 +266,7 @@ fn malicious_header_uses_bounded_memory() {
 
     // A status reply filled with peers of five bytes each.
     let empty = NodeStatus::default();
-    let head = [part(&[0]), postcard::to_stdvec(&empty).expect("in memory")].concat();
+    let head = [part(&[0]), postcard::to_vec(&empty).expect("in memory")].concat();
     let head = &head[..head.len() - 12]; // Omit the peer count and the fields after it.
     let peers = (HEADER_BYTES_MAX - head.len() - 3) / 5;
     let header = [head, &varint(peers as u64), &vec![0; peers * 5]].concat();
@@ -382,7 +382,7 @@ fn plain_write() -> WriteRequest {
 }
 
 fn varint(number: u64) -> Vec<u8> {
-    postcard::to_stdvec(&number).expect("in memory")
+    postcard::to_vec(&number).expect("in memory")
 }
 
 fn tail_cap(kind: MessageKind, flags: u16) -> usize {

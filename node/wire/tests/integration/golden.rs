@@ -92,7 +92,7 @@ fn every_kind_has_golden_files() {
 fn enum_variant_indexes_are_stable() {
     fn check<T: serde::Serialize>(variants: &[T]) {
         for (number, variant) in (0u8..).zip(variants) {
-            assert_eq!(postcard::to_stdvec(variant).expect("in memory")[0], number);
+            assert_eq!(postcard::to_vec(variant).expect("in memory")[0], number);
         }
     }
     check(&Role::ALL);

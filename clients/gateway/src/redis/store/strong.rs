@@ -173,7 +173,7 @@ pub(crate) fn check_key_count(keys: usize) -> RedisResult<()> {
 fn encode(value: &RedisValue) -> Bytes {
     match value {
         RedisValue::String(string) if !string.starts_with(MAGIC) => string.clone(),
-        _ => postcard::to_extend(value, MAGIC.to_vec())
+        _ => postcard::serialize_with_flavor(value, MAGIC.to_vec())
             .expect("values are always serializable")
             .into(),
     }

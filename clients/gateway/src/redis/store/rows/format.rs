@@ -195,7 +195,7 @@ impl Head {
         let generation = self.generation;
         let changes = if let Some(unix_ms) = unix_ms {
             let deadline = LargeDeadline { generation, unix_ms, rows_expire };
-            let encoded = postcard::to_extend(&deadline, Vec::new()).expect("plain data");
+            let encoded = postcard::to_vec(&deadline).expect("plain data");
             let put = (fields[0].clone(), FieldChange::Change(layout::put(encoded.into())));
             let raise = (generation > Generation::FIRST).then(|| generation.raise_field());
             [put].into_iter().chain(raise).collect()
