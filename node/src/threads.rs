@@ -58,6 +58,10 @@ pub(crate) use locks::{ReadMostly, Striped};
 /// The blocking threads beyond [`io_threads`], for the pool's minimum sizes and for small files.
 const SPARE_BLOCKING_THREADS: usize = 8;
 
+/// One in this many releases of a partition's lock hands it to a waiting thread, which a hot key
+/// could otherwise keep waiting. Doing so every time would cost a context switch per request.
+const FAIR_RELEASE_INTERVAL: u32 = 64;
+
 /// Returns the number of threads that the memory limit grants to the I/O pool.
 pub(crate) fn io_threads() -> usize {
     MemoryShare::IO_THREADS.bytes() >> 20
@@ -237,6 +241,7 @@ struct ThreadScope {
     exclusive: Option<Vec<RwLockWriteGuard<'static, ()>>>,
     shared: Option<RwLockReadGuard<'static, ()>>,
     stripe: Option<MutexGuard<'static, ()>>,
+    stripe_releases: u32,
 }
 
 impl ThreadScope {
@@ -246,9 +251,11 @@ impl ThreadScope {
         if !self.is_parallel {
             return;
         }
-        (self.stripe, self.exclusive) = (None, None);
+        self.release_stripe();
+        self.exclusive.take().into_iter().flatten().for_each(RwLockWriteGuard::unlock_fair);
         let Some(HeldScopes { scope, has_background }) = held else {
-            (self.shared, self.background) = (None, None);
+            self.shared = None;
+            self.release_background();
             return;
         };
         if has_background {
@@ -257,7 +264,7 @@ impl ThreadScope {
             self.background.get_or_insert_with(|| BACKGROUND.lock());
         } else {
             self.shared.get_or_insert_with(|| NODE[index() % NODE.len()].0.read());
-            self.background = None;
+            self.release_background();
         }
         match scope {
             Scope::Node => self.exclusive = Some(NODE.iter().map(|part| part.0.write()).collect()),
@@ -265,6 +272,22 @@ impl ThreadScope {
                 self.stripe = Some(STRIPES[partition.index() % STRIPES.len()].0.lock());
             }
             Scope::Shared | Scope::Background => {}
+        }
+    }
+
+    /// Hands the background lock to a waiting thread. The main thread would otherwise take it again
+    /// at once, and a request thread could wait for as long as there is background work.
+    fn release_background(&mut self) {
+        if let Some(guard) = self.background.take() {
+            MutexGuard::unlock_fair(guard);
+        }
+    }
+
+    fn release_stripe(&mut self) {
+        let Some(guard) = self.stripe.take() else { return };
+        self.stripe_releases = self.stripe_releases.wrapping_add(1);
+        if self.stripe_releases.is_multiple_of(FAIR_RELEASE_INTERVAL) {
+            MutexGuard::unlock_fair(guard);
         }
     }
 }
@@ -276,9 +299,9 @@ thread_local! {
 /// Serializes the `Background` and `Node` steps.
 static BACKGROUND: Mutex<()> = Mutex::new(());
 
-/// The node-wide lock; a process runs only one node. The lock is eventually fair, so requests and
-/// view changes cannot starve each other. A reader locks only the part of its thread, and a writer
-/// locks all parts.
+/// The node-wide lock; a process runs only one node. A waiting writer stops new readers and hands
+/// the lock back to them, so requests and view changes cannot starve each other. A reader locks
+/// only the part of its thread, and a writer locks all parts.
 static NODE: [Padded<RwLock<()>>; 64] = [const { Padded(RwLock::new(())) }; _];
 
 /// One lock per partition of the default ring. In a larger ring, partitions share locks.
@@ -340,13 +363,47 @@ mod tests {
         assert_eq!([numbers[0].load(Relaxed), numbers[1].load(Relaxed)], [2000, 2000]);
     }
 
+    /// The busy thread takes its lock again sooner than a waiting thread can wake up.
+    #[test]
+    fn thread_that_repeats_steps_does_not_starve_another() {
+        const TURNS: u64 = 3;
+        let _alone = ALONE.lock();
+        let enable_locks = || THREAD.with_borrow_mut(|thread| thread.is_parallel = true);
+        enable_locks();
+        for (busy, waiting) in [(A, A), (Scope::Background, Scope::Background), (Scope::Node, B)] {
+            let (steps, turns) = (AtomicU64::new(0), AtomicU64::new(0));
+            std::thread::scope(|threads| {
+                threads.spawn(|| {
+                    enable_locks();
+                    while turns.load(Relaxed) < TURNS && steps.load(Relaxed) < 2000 {
+                        busy.run(|| {
+                            steps.fetch_add(1, Relaxed);
+                            std::thread::sleep(std::time::Duration::from_micros(200));
+                        });
+                    }
+                });
+                let mut seen = 0;
+                while turns.load(Relaxed) < TURNS && seen < 2000 {
+                    while steps.load(Relaxed) == seen {
+                        std::thread::yield_now();
+                    }
+                    waiting.run(|| {
+                        seen = steps.load(Relaxed);
+                        turns.fetch_add(1, Relaxed);
+                    });
+                }
+                assert!(seen < 2000, "{waiting:?} has waited for all steps of {busy:?}");
+            });
+        }
+    }
+
     #[test]
     fn partition_scope_does_not_lock_other_partitions() {
         let _alone = ALONE.lock();
         THREAD.with_borrow_mut(|thread| thread.is_parallel = true);
         Scope::Partition(Partition(7)).run(|| {
             assert!(STRIPES[7].0.is_locked() && !STRIPES[8].0.is_locked());
-            assert!(NODE[0].0.try_read_recursive().is_some() && NODE[0].0.try_write().is_none());
+            assert!(NODE[0].0.try_read().is_some() && NODE[0].0.try_write().is_none());
         });
     }
 
