@@ -182,7 +182,7 @@ pub(crate) fn serial_from(bytes: &[u8]) -> Serial {
 /// Draws a random serial number that is positive and has no leading zero byte.
 pub(crate) fn new_serial() -> Result<[u8; SERIAL_BYTES], GetRandomFailed> {
     let mut serial = [0; SERIAL_BYTES];
-    rustls::crypto::ring::default_provider().secure_random.fill(&mut serial)?;
+    crate::tls::crypto_provider().secure_random.fill(&mut serial)?;
     serial[0] = serial[0] & 0x3f | 0x40;
     Ok(serial)
 }

@@ -59,7 +59,7 @@ impl Https {
             pair,
             last_problem: Mutex::default(),
         });
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(crate::tls::crypto_provider());
         let mut config = rustls::ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .expect("the provider has TLS 1.3")
@@ -141,7 +141,7 @@ impl ResolvesServerCert for CertificateResolver {
 fn load_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, IdentityError> {
     check_private(key)?;
     let (chain, secret) = (read_certificates(certificate)?, read_key(key)?);
-    let provider = rustls::crypto::ring::default_provider();
+    let provider = crate::tls::crypto_provider();
     CertifiedKey::from_der(chain, secret, &provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {
             IdentityError::OtherKey { certificate: certificate.into(), key: key.into() }
@@ -156,7 +156,7 @@ fn load_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, IdentityErr
 
 /// Selects the cryptography for libraries that configure TLS themselves, such as the S3 client.
 pub fn install_default_provider() {
-    drop(rustls::crypto::ring::default_provider().install_default()); // fails only if repeated
+    drop(crate::tls::crypto_provider().install_default()); // fails only if repeated
 }
 
 #[cfg(test)]

@@ -315,7 +315,7 @@ impl Identity {
         if self.node().is_some() && !can_listen() {
             return Err(lacks("accepting connections (extended key usage serverAuth)"));
         }
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = crate::tls::crypto_provider();
         match CertifiedKey::from_der(chain.clone(), key.clone_key(), &provider) {
             Ok(_) => {}
             Err(rustls::Error::InconsistentKeys(_)) => {

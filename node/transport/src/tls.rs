@@ -577,7 +577,7 @@ fn configs(
 {
     let key = || -> PrivateKeyDer<'static> { identity.contents.key.clone_key() };
     let chain = || identity.contents.chain.clone();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(crypto_provider());
     let roots = Arc::new(identity.contents.trust.root_store());
 
     let verifier = rustls::server::WebPkiClientVerifier::builder_with_provider(
@@ -655,6 +655,12 @@ fn quiet_transport_config(controllers: &Arc<Controllers>) -> quinn::TransportCon
     let idle_timeout = QUIET_IDLE_TIMEOUT.try_into().expect("10 min fits");
     config.keep_alive_interval(None).max_idle_timeout(Some(idle_timeout));
     config
+}
+
+/// Returns the cryptography of all connections and certificates.
+#[expect(deprecated, reason = "the post-quantum provider needs AWS-LC, a large build of C code")]
+pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
+    rustls::crypto::ring::default_provider()
 }
 
 #[cfg(test)]

@@ -133,7 +133,7 @@ impl Trust {
             Side::Dialing => KeyUsage::client_auth(),
             Side::Listening => KeyUsage::server_auth(),
         };
-        let algorithms = rustls::crypto::ring::default_provider().signature_verification_algorithms;
+        let algorithms = crate::tls::crypto_provider().signature_verification_algorithms;
         let parsed = EndEntityCert::try_from(leaf)?;
         let (anchors, time) = (&self.anchors, unix_time(time));
         let path = parsed.verify_for_usage(

@@ -388,5 +388,5 @@ impl Forger {
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(atoll_transport::tls::crypto_provider())
 }

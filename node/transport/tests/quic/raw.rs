@@ -190,7 +190,7 @@ pub fn noise(seed: &str, length: usize) -> Bytes {
 }
 
 fn provider() -> Arc<rustls::crypto::CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+    Arc::new(atoll_transport::tls::crypto_provider())
 }
 
 fn roots(pki: &TestPki) -> rustls::RootCertStore {
