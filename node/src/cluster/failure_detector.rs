@@ -46,6 +46,8 @@ struct PeerLiveness {
     last_sample_micros: u32,
     /// True if the round trip included connection setup, so the next sample replaces it.
     was_connecting: bool,
+    /// The protocol version in the latest pong.
+    protocol: Option<u16>,
     /// The latest observation, and the number of messages that have yet to carry it.
     news: Option<(Observation, u8)>,
     /// Notified when `state` may be out of date.
@@ -79,6 +81,7 @@ impl PeerLiveness {
             round_trip_micros: 0,
             last_sample_micros: u32::MAX,
             was_connecting: true,
+            protocol: None,
             news: None,
             probe_requested: Arc::default(),
         }
@@ -275,6 +278,20 @@ impl FailureDetector {
             tracing::info!(peer = %node, "peer is up");
             self.peer_up.notify_waiters();
         }
+    }
+
+    /// Records the protocol version that the node has reported.
+    pub(crate) fn record_protocol(&self, node: NodeId, protocol: u16) {
+        if self.protocol(node) != Some(protocol)
+            && let Some(peer) = self.peers.write().get_mut(&node)
+        {
+            peer.protocol = Some(protocol);
+        }
+    }
+
+    /// Returns the protocol version that the node has last reported, even if it is down.
+    pub(crate) fn protocol(&self, node: NodeId) -> Option<u16> {
+        self.peers.read().get(&node)?.protocol
     }
 
     /// Records a failed call to the node.

@@ -104,6 +104,7 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
                 let round_trip = node.clock.now() - sent_at;
                 detector.record_response(peer, Some(round_trip));
                 if let Ok((epoch, Reply::Pong(pong))) = reply {
+                    detector.record_protocol(peer, pong.protocol);
                     node.cluster.time.record_sample(peer, pong.wall_ms, pong.time_ms, round_trip);
                     node.replica.paxos.observe_peer_min_round(pong.min_round);
                     node.repair.on_peer_roots(peer, pong.roots, epoch);

@@ -4,6 +4,7 @@
 //! The tests use the real node and the real Raft group, in virtual time over an in-memory network.
 
 mod group;
+mod leadership;
 
 use std::time::Duration;
 

@@ -1,6 +1,6 @@
 //! Features that need support from every member of a cluster, such as a new stored format.
 //!
-//! A feature declares the [`PROTOCOL`] version of the release that adds it, and
+//! A feature declares the [protocol](crate::PROTOCOL) version of the release that adds it, and
 //! [`RegistryChange::feature`] names it for the changes that use it. The rest is common to all
 //! features:
 //!
@@ -17,7 +17,7 @@ use std::fmt;
 
 use atoll_ring::NodeId;
 
-use crate::{ErrorCode, Failure, NodeStatus, PROTOCOL};
+use crate::{ErrorCode, Failure, NodeStatus};
 
 /// The protocol version of Atoll 0.1.0, which is the oldest supported one.
 pub const FIRST_PROTOCOL: u16 = 5;
@@ -41,6 +41,9 @@ impl Feature {
     /// [Secondary indexes](crate::bucket::SecondaryIndex).
     pub const SECONDARY_INDEXES: Feature =
         Feature { name: "secondary indexes", release: "0.2.0", protocol: 6 };
+
+    /// The feature with the highest protocol version, which no minimum protocol can exceed.
+    pub const NEWEST: Feature = Feature::SECONDARY_INDEXES;
 
     /// Checks that all members support the feature, given the status of each one that responded.
     ///
@@ -77,13 +80,13 @@ impl StoredFormat {
 
     /// Returns true if this release can read the format with this number.
     pub fn is_supported(self, number: i64) -> bool {
-        (self.0.into()..=self.number(PROTOCOL).into()).contains(&number)
+        (self.0.into()..=self.number(Feature::NEWEST.protocol).into()).contains(&number)
     }
 }
 
 /// Formats the numbers that this release can read.
 impl fmt::Display for StoredFormat {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} to {}", self.0, self.number(PROTOCOL))
+        write!(f, "{} to {}", self.0, self.number(Feature::NEWEST.protocol))
     }
 }

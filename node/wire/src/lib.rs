@@ -122,7 +122,7 @@ pub use trust::{CaId, ConnectionTrust, TrustStatus};
 
 /// The protocol version. It is incremented by each release that adds a message kind, an enum
 /// variant to an existing message, or a [`Feature`]. Both sides send it in the handshake.
-pub const PROTOCOL: u16 = 6;
+pub const PROTOCOL: u16 = 7;
 
 /// The ALPN protocol name. It changes only when adjacent versions become incompatible. The TLS
 /// handshake rejects a peer that offers no common name.

@@ -13,17 +13,12 @@
 //! last entry. Its vote and its unapplied entries are discarded. Other nodes may have longer logs,
 //! so the recovery invalidates their voter IDs, and they rejoin with empty logs.
 
-use std::sync::Arc;
-
+use atoll_raft::RaftMember;
 use atoll_ring::{ClusterId, Epoch, MembershipCommand, MembershipEntry, NodeId, View};
 use atoll_wire::AckLevel;
 use bytes::Bytes;
-use openraft::{CommittedLeaderId, EmptyNode, Membership};
 
-use super::{
-    LogId, RaftMember, StoredMembership, identity,
-    storage::{AppliedState, highest_term_and_index, single_voter_writes},
-};
+use super::{host, identity};
 use crate::storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows};
 
 /// The reason that recovery failed. Nothing was changed.
@@ -73,18 +68,8 @@ pub(crate) fn single_voter_log(
         next = next.apply(&entry).map_err(|_| RecoverError::NotMember(me))?;
         history.push(entry);
     }
-    let (term, index) = highest_term_and_index(disk)?;
-    let last = LogId::new(CommittedLeaderId::new(term + 1, member.0), index + 1);
-    let voters = Membership::new(
-        vec![[member.0].into()],
-        [(member.0, EmptyNode {})].into_iter().collect::<std::collections::BTreeMap<_, _>>(),
-    );
-    let applied = AppliedState {
-        last: Some(last),
-        voters: StoredMembership::new(Some(last), voters),
-        view: Some(Arc::new(next.clone())),
-    };
-    let mut writes = single_voter_writes(disk, member, &applied)?;
+    let mut writes =
+        host::row_writes(host::read_log(disk)?.restart_with_single_voter(member, &next));
     writes.push(identity::write(member.voter_id()));
     Ok(SingleVoterLog { view: next, history, writes })
 }

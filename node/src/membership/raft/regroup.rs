@@ -23,7 +23,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use super::{RaftShared, identity, recover, rejoin::LogPosition, storage};
+use super::{RaftShared, identity, recover, rejoin::PositionReport};
 use crate::{
     cluster::{
         Cluster,
@@ -119,13 +119,10 @@ pub(super) async fn handle_message(
     }
     let response = match request {
         RegroupRequest::LogPosition => {
-            shared.disk.synced().done().await.map_err(|error| error.to_string())?;
-            let position = shared.member(&membership.cluster).and_then(|member| match member {
-                Some(member) => storage::position(&shared.disk, member),
-                None => Ok(LogPosition::default()),
-            });
-            let position = position.map_err(|error| error.to_string())?;
-            postcard::to_vec(&LogPosition { epoch: view.epoch().0, ..position })
+            let stored = shared.read_log().await?;
+            let member = shared.member(&membership.cluster).map_err(|error| error.to_string())?;
+            let position = member.map(|member| stored.position(member)).unwrap_or_default();
+            postcard::to_vec(&PositionReport { epoch: view.epoch(), position })
         }
         RegroupRequest::Status => {
             let status = VoterStatus {

@@ -9,23 +9,20 @@
 //! acknowledgement. With `unverified_start = "serve"` the reachable ones are enough if they form a
 //! majority with it.
 
-use atoll_ring::{MemberState, NodeId};
+use atoll_raft::LogPosition;
+use atoll_ring::{Epoch, MemberState, NodeId};
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    LogId, RaftVote,
-    regroup::{RegroupRequest, call_voter},
-};
+use super::regroup::{RegroupRequest, call_voter};
 use crate::membership::Membership;
 
-/// The position of a voter's stored Raft state.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct LogPosition {
+/// A voter's response to [`RegroupRequest::LogPosition`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) struct PositionReport {
     /// The epoch of its view.
-    pub(super) epoch: u64,
-    pub(super) vote: Option<RaftVote>,
-    pub(super) last_log_id: Option<LogId>,
+    pub(super) epoch: Epoch,
+    pub(super) position: LogPosition,
 }
 
 /// Returns the highest vote and the highest log ID of the other voters.
@@ -42,19 +39,19 @@ pub(super) async fn highest_position(membership: &Membership) -> Result<LogPosit
     let position_of = |voter: NodeId| async move {
         // The reply to the start announcement may show that this node needs a new voter ID.
         match cluster.starts.is_acknowledged_by(voter) && !cluster.failure_detector.is_down(voter) {
-            true => call_voter::<LogPosition>(cluster, voter, RegroupRequest::LogPosition)
+            true => call_voter::<PositionReport>(cluster, voter, RegroupRequest::LogPosition)
                 .await
                 .map_err(|_| voter),
             false => Err(voter),
         }
     };
     let (mut highest, mut missing) = (LogPosition::default(), Vec::new());
+    let mut newest_epoch = view.epoch();
     for response in join_all(others.iter().copied().map(position_of)).await {
         match response {
-            Ok(position) => {
-                highest.epoch = highest.epoch.max(position.epoch);
-                highest.vote =
-                    if position.vote > highest.vote { position.vote } else { highest.vote };
+            Ok(PositionReport { epoch, position }) => {
+                newest_epoch = newest_epoch.max(epoch);
+                highest.vote = highest.vote.max(position.vote);
                 highest.last_log_id = highest.last_log_id.max(position.last_log_id);
             }
             Err(voter) => missing.push(voter),
@@ -70,7 +67,7 @@ pub(super) async fn highest_position(membership: &Membership) -> Result<LogPosit
             missing.join(", ")
         ));
     }
-    match highest.epoch <= view.epoch().0 {
+    match newest_epoch == view.epoch() {
         true => Ok(highest),
         false => Err("this node's view is outdated, so the voters may have changed".into()),
     }

@@ -82,9 +82,7 @@ impl RowCache {
 
     fn set(&self, row: &[u8], damage_count: u64, value: Option<&Bytes>) {
         match value.filter(|value| value.len() <= VALUE_BYTES_MAX) {
-            Some(value) => {
-                self.rows.insert(CachedRowKey::from(row), (damage_count, value.clone()))
-            }
+            Some(value) => self.rows.insert(CachedRowKey::from(row), (damage_count, value.clone())),
             None => drop(self.rows.remove(row)),
         }
     }

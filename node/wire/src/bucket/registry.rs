@@ -634,7 +634,8 @@ impl Registry {
     /// registry of which it understands only a part.
     pub fn decode(bytes: &[u8], replicas: u8) -> Result<Registry, RegistryError> {
         let registry = Registry::decode_for_client(bytes, replicas)?;
-        let is_understood = registry.encode() == bytes && registry.min_protocol <= crate::PROTOCOL;
+        let is_understood =
+            registry.encode() == bytes && registry.min_protocol <= crate::Feature::NEWEST.protocol;
         if is_understood { Ok(registry) } else { Err(RegistryError::Malformed) }
     }
 

@@ -140,7 +140,7 @@ fn registry_differs_from_that_of_the_first_release_only_once_it_has_an_index() {
     assert_eq!(registry.encode(), b"\x01\0\0\0\x0e\0\0\0\0\0\0\0\x07default\0\x03");
     let (id, _) = registry.resolve("default").expect("the bucket exists");
     registry.alter(id, &add("i", "/a"), 1).expect("a valid index");
-    registry.raise_min_protocol(PROTOCOL);
+    registry.raise_min_protocol(Feature::NEWEST.protocol);
     assert_eq!(Registry::decode(&registry.encode(), 3).as_ref(), Ok(&registry));
 
     let mut other = Registry::new(3);
@@ -148,7 +148,7 @@ fn registry_differs_from_that_of_the_first_release_only_once_it_has_an_index() {
     other.join(&Registry::new(3));
     assert_eq!(other, registry);
 
-    registry.raise_min_protocol(PROTOCOL + 1);
+    registry.raise_min_protocol(Feature::NEWEST.protocol + 1);
     assert!(Registry::decode(&registry.encode(), 3).is_err(), "a node cannot serve it");
     assert!(Registry::decode_for_client(&registry.encode(), 3).is_ok());
 }
@@ -184,7 +184,7 @@ fn stored_format_rises_only_with_the_minimum_protocol() {
     let format = StoredFormat(15);
     assert_eq!([0, FIRST_PROTOCOL, 6].map(|protocol| format.number(protocol)), [15, 15, 16]);
     assert!(!format.is_supported(14) && format.is_supported(15) && format.is_supported(16));
-    assert!(!format.is_supported(format.number(PROTOCOL + 1).into()));
+    assert!(!format.is_supported(format.number(Feature::NEWEST.protocol + 1).into()));
 }
 
 #[test]
