@@ -83,7 +83,8 @@ fn launch(
         return ExitCode::FAILURE;
     }
     let error = Command::new(&program).args(arguments).exec();
-    CliError::refused(format!("cannot run `{}`: {error}", program.display())).report();
+    // The exit codes are those of a shell, not that of the error.
+    let _ = CliError::refused(format!("cannot run `{}`: {error}", program.display())).report();
     ExitCode::from(if error.kind() == io::ErrorKind::NotFound { 127 } else { 126 })
 }
 

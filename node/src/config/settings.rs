@@ -109,7 +109,6 @@ from_str_values! {
     u32 => "N",
     u64 => "N",
     usize => "N",
-    String => "TEXT",
     Address => "HOST:PORT",
     Datacenter => "NAME",
     ReplicaCounts => "N|NAME=N,...",
@@ -119,6 +118,14 @@ from_str_values! {
     NodeId => "NODE",
     SocketAddr => "IP:PORT",
     UnverifiedStart => "serve|wait",
+}
+
+impl Value for String {
+    const NAME: &'static str = "TEXT";
+
+    fn parse(text: &str, _: &Path) -> Result<Self, String> {
+        Ok(text.to_owned())
+    }
 }
 
 impl Value for bool {

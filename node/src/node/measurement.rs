@@ -98,7 +98,7 @@ impl Measurement {
         if outcome == Outcome::Denied {
             return; // The caller must not appear in the statistics of another user's bucket.
         }
-        let latency = Some(latency).filter(|_| self.operation != ClientOperation::Watch);
+        let latency = (self.operation != ClientOperation::Watch).then_some(latency);
         if self.bucket.holds_decisions() {
             let buckets: BTreeSet<BucketId> = self.keys().iter().map(|(id, ..)| *id).collect();
             buckets.into_iter().for_each(|bucket| self.count((bucket, now), latency, outcome));
@@ -112,7 +112,7 @@ impl Measurement {
             && let Some(omitted) = node.slow_log.admit(now)
         {
             let entry = self.entry(reply, dequeued, now);
-            self.log(&entry, Some(reply).filter(|_| has_failed), omitted);
+            self.log(&entry, has_failed.then_some(reply), omitted);
             node.slow_log.push(now, entry);
         }
     }

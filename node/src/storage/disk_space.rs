@@ -172,7 +172,7 @@ impl DiskSpace {
 
 /// Checks free space periodically. Never returns.
 pub(crate) async fn monitor(space: Arc<DiskSpace>) {
-    for tick in 1u64.. {
+    for tick in 1..=u64::MAX {
         tokio::time::sleep(POLL_INTERVAL).await;
         space.refresh();
         if tick.is_multiple_of(RECLAIM_EVERY) {

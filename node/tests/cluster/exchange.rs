@@ -270,7 +270,7 @@ async fn merkle_trees_match_records_after_a_crash_at_any_point() {
         }
         let client = cluster.client();
         let writing = tokio::spawn(async move {
-            for number in 0.. {
+            for number in 0..=u64::MAX {
                 let key = format!("k{}", number % 300);
                 drop(client.put(NodeId(1), &key, "again", &blind(), &w(1)).await);
             }

@@ -199,7 +199,7 @@ async fn recovery_ends_under_continuous_writes() {
     for writer in 0..4 {
         let (client, strong) = (cluster.client(), StrongBucket(strong.0.clone()));
         tokio::spawn(async move {
-            for number in 0.. {
+            for number in 0..=u64::MAX {
                 let key = format!("{writer}-{number}");
                 client.put(N2, &key, "v", &blind(), &w(2)).await.expect("two are up");
                 strong.apply(N2, &format!("hot{writer}"), put(&key)).await;

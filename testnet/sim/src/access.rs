@@ -210,7 +210,7 @@ impl AccessRound<'_> {
                     self.number
                 );
                 self.world.borrow_mut().report_violation(message);
-                return std::future::pending().await;
+                std::future::pending::<()>().await;
             }
             sleep(POLL_PAUSE).await;
         }

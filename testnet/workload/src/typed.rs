@@ -63,7 +63,7 @@ pub(crate) async fn run(worker: Worker<'_>, in_session: bool) {
         } else if is_write {
             this.change(request).await;
         } else {
-            read(worker, Some(&mut this.session).filter(|_| in_session), &request).await;
+            read(worker, in_session.then_some(&mut this.session), &request).await;
         }
     }
 }

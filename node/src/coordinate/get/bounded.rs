@@ -49,7 +49,7 @@ pub(super) async fn get(
         let (read, joined) = read(coordinator, route.clone(), options.clone(), ctx).await?;
         let staleness = bounded.staleness(None, read.responses.len());
         let mut response = read.into_reply(joined)?;
-        response.receipt.staleness = Some(staleness).filter(|_| !response.receipt.downgraded);
+        response.receipt.staleness = (!response.receipt.downgraded).then_some(staleness);
         Ok(response)
     };
     let result: Result<ReadResponse, Failure> = attempts.await;

@@ -380,8 +380,8 @@ fn partition_write(partition: Partition, pending: &BTreeSet<NodeId>) -> RowWrite
 }
 
 fn decode_ids(value: &Bytes) -> BTreeSet<NodeId> {
-    let ids = value.chunks_exact(4);
-    ids.map(|id| NodeId(u32::from_be_bytes(id.try_into().expect("four bytes")))).collect()
+    let (ids, _) = value.as_chunks();
+    ids.iter().map(|id| NodeId(u32::from_be_bytes(*id))).collect()
 }
 
 /// Returns the write that stores these node IDs, or deletes the row if there are none.

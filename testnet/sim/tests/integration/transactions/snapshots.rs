@@ -25,7 +25,7 @@ async fn start() -> Shop {
 /// Increments the first key forever, and the other keys with it in every `period`-th transaction.
 async fn increment(shop: &Shop, keys: &[Bytes], period: u64) {
     let writer = shop.connect(2).await;
-    for number in 1.. {
+    for number in 1..=u64::MAX {
         let changed = if number % period == 0 { keys } else { &keys[..1] };
         let transaction = changed.iter().fold(writer.transaction(), |all, key| all.add(key, 1));
         transaction.commit(&in_bucket("bank")).await.expect("all nodes are up");
