@@ -1,5 +1,6 @@
 //! Replies and their RESP2 and RESP3 encodings.
 
+use core::fmt::NumBuffer;
 use std::fmt::{Display, Write as _};
 
 use bytes::{Bytes, BytesMut};
@@ -82,7 +83,7 @@ impl RespReply {
     pub(crate) fn encode(&self, protocol: RespVersion, out: &mut BytesMut) {
         let is_resp3 = protocol == RespVersion::Resp3;
         let aggregate = |out: &mut BytesMut, tag, length: usize, items: &[RespReply]| {
-            line(out, tag, length);
+            length_line(out, tag, length);
             items.iter().for_each(|item| item.encode(protocol, out));
         };
         match self {
@@ -90,13 +91,15 @@ impl RespReply {
             RespReply::StatusText(text) => line(out, '+', text),
             // errors quote arguments, which must not end the line and forge a reply
             RespReply::Error(error) => line(out, '-', error.0.replace(char::is_control, " ")),
-            RespReply::Integer(number) => line(out, ':', number),
+            RespReply::Integer(number) => {
+                digit_line(out, b':', number.format_into(&mut NumBuffer::new()))
+            }
             RespReply::Double(text) if is_resp3 => line(out, ',', text.escape_ascii()),
             RespReply::Boolean(flag) if is_resp3 => line(out, '#', if *flag { 't' } else { 'f' }),
             RespReply::Boolean(flag) => line(out, ':', u8::from(*flag)),
             RespReply::BigNumber(text) if is_resp3 => line(out, '(', String::from_utf8_lossy(text)),
             RespReply::Verbatim(format, text) if is_resp3 => {
-                line(out, '=', format.len() + 1 + text.len());
+                length_line(out, b'=', format.len() + 1 + text.len());
                 for part in [&format[..], b":", text, b"\r\n"] {
                     out.extend_from_slice(part);
                 }
@@ -105,27 +108,38 @@ impl RespReply {
             | RespReply::Double(bytes)
             | RespReply::BigNumber(bytes)
             | RespReply::Verbatim(_, bytes) => {
-                line(out, '$', bytes.len());
+                length_line(out, b'$', bytes.len());
                 out.extend_from_slice(bytes);
                 out.extend_from_slice(b"\r\n");
             }
             RespReply::Null | RespReply::NullArray if is_resp3 => line(out, '_', ""),
             RespReply::Null => line(out, '$', -1),
             RespReply::NullArray => line(out, '*', -1),
-            RespReply::Set(items) if is_resp3 => aggregate(out, '~', items.len(), items),
-            RespReply::Map(items) if is_resp3 => aggregate(out, '%', items.len() / 2, items),
+            RespReply::Set(items) if is_resp3 => aggregate(out, b'~', items.len(), items),
+            RespReply::Map(items) if is_resp3 => aggregate(out, b'%', items.len() / 2, items),
             RespReply::Pairs(items) if is_resp3 => {
-                line(out, '*', items.len() / 2);
-                items.chunks(2).for_each(|pair| aggregate(out, '*', 2, pair));
+                length_line(out, b'*', items.len() / 2);
+                items.chunks(2).for_each(|pair| aggregate(out, b'*', 2, pair));
             }
             RespReply::Array(items)
             | RespReply::Set(items)
             | RespReply::Map(items)
             | RespReply::Pairs(items) => {
-                aggregate(out, '*', items.len(), items);
+                aggregate(out, b'*', items.len(), items);
             }
         }
     }
+}
+
+/// Writes the length that precedes a value, without the cost of `write!`.
+fn length_line(out: &mut BytesMut, tag: u8, length: usize) {
+    digit_line(out, tag, length.format_into(&mut NumBuffer::new()));
+}
+
+fn digit_line(out: &mut BytesMut, tag: u8, digits: &str) {
+    out.extend_from_slice(&[tag]);
+    out.extend_from_slice(digits.as_bytes());
+    out.extend_from_slice(b"\r\n");
 }
 
 fn line(out: &mut BytesMut, tag: char, text: impl Display) {

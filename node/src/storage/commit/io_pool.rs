@@ -20,7 +20,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::{sync::Semaphore, task::AbortHandle, time::Instant};
+use tokio::{sync::Semaphore, time::Instant};
 
 use super::{CommitQueue, CommitState};
 use crate::storage::{Keyspace, Store as _, StoreError};
@@ -191,14 +191,6 @@ fn lower_thread_priority() {
 
 type BoxedWork = Box<dyn FnOnce(&CommitState) -> Box<dyn Any + Send> + Send>;
 
-struct AbortOnDrop(AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 impl CommitQueue {
     /// Runs a job on the pool. Dropping the future cancels the job unless it has started.
     pub(super) async fn run_on_pool<T: Send + 'static>(
@@ -235,7 +227,7 @@ impl CommitQueue {
                 })
                 .await
         });
-        let _cancel = AbortOnDrop(task.abort_handle());
+        let _cancel = std::mem::DropGuard::new(task.abort_handle(), |task| task.abort());
         match task.await.flatten() {
             Ok(result) => result,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),

@@ -80,22 +80,15 @@ pub(super) fn abandon(space: Keyspace, row: &Bytes) -> Result<(), StoreError> {
     check_not_abandoned()
 }
 
-/// Restores the default mode, also after a panic.
-struct ModeReset;
-
-impl Drop for ModeReset {
-    fn drop(&mut self) {
-        MODE.set(StepMode::Blocking);
-    }
-}
-
 impl CommitQueue {
     /// Runs a repeatable step once, in the caller's scope. Repeatable steps do not nest.
     ///
     /// # Errors
     /// The step was abandoned at this row.
     pub(crate) fn try_step<T>(&self, step: impl FnOnce() -> T) -> Result<T, ColdRow> {
-        let (outer, _reset) = (MODE.replace(StepMode::Repeatable), ModeReset);
+        let outer = MODE.replace(StepMode::Repeatable);
+        // The default mode is restored after a panic too.
+        let _reset = std::mem::DropGuard::new(StepMode::Blocking, |mode| MODE.set(mode));
         debug_assert!(outer == StepMode::Blocking, "repeatable steps do not nest");
         let result = step();
         match MODE.get() {
