@@ -4,6 +4,8 @@ durations=()
 selected=("$@")
 background_steps=()
 background_logs=target/background-steps
+python_version=$(<.python-version)
+node_version=26
 
 # step NAME DESCRIPTION: runs the function NAME and prints how long it took. A failure ends the
 # script. If the script has arguments, only the steps that they name are run.
@@ -76,6 +78,54 @@ install_packages() {
     flock /etc/apt $sudo apt-get install -qqy --no-install-recommends "$@" >/dev/null
 }
 
+# require TOOLCHAIN...: makes the required version of each toolchain, or a newer one, the default.
+# If the one in PATH is missing or too old, it is installed in target/toolchains.
+require() {
+    local name
+    for name; do
+        case $name in
+            python) require_version Python "$python_version" python python3 --version ;;
+            node) require_version Node.js "$node_version" nodejs node --version ;;
+            go) require_version Go 1.27 go-nocgo go version ;;
+            java) require_version Java 25 openjdk javac --version ;;
+            maven) require_version Maven 3.10 maven mvn --batch-mode --version ;;
+            gcc) require_version GCC 16 gxx cc -dumpversion ;;
+            *) echo "unknown toolchain $name" >&2 && return 2 ;;
+        esac
+    done
+}
+
+# require_version TITLE VERSION CONDA-PACKAGE COMMAND...: the command prints the version in use.
+require_version() {
+    local title=$1 version=$2 package=$3
+    shift 3
+    has_version "$version" "$@" && return
+    local prefix=$PWD/target/toolchains/$package-$version
+    mkdir -p target/toolchains
+    # A step in the background may need the same toolchain.
+    if command -v micromamba >/dev/null; then
+        flock target/toolchains bash -c '[ -x "$1/bin/$3" ] ||
+            micromamba create -qy -p "$1" -c conda-forge "$2" >/dev/null' \
+            install "$prefix" "$package=$version" "$1" || true
+    fi
+    PATH=$prefix/bin:$PATH
+    has_version "$version" "$@" && return
+    local found="no $1"
+    if command -v "$1" >/dev/null; then found=$("$@" 2>&1 | sed -n 1p) || true; fi
+    echo "error: $title $version or newer is required, but found: $found" >&2
+    echo "  hint: add it to PATH, or install micromamba, which downloads it if conda-forge has it" >&2
+    return 1
+}
+
+# has_version MINIMUM COMMAND...: succeeds if the first version that the command prints is at least
+# MINIMUM.
+has_version() {
+    local output
+    output=$("${@:2}" 2>/dev/null) || return 1
+    [[ $output =~ (^|[ a-z])([0-9]+(\.[0-9]+)*) ]] || return 1
+    printf '%s\n' "$1" "${BASH_REMATCH[2]}" | sort --version-sort --check=quiet
+}
+
 # Installs the programs that the examples in the documentation use.
 install_example_tools() {
     type curl jq redis-cli >/dev/null 2>&1 || install_packages curl jq redis-tools
@@ -84,11 +134,12 @@ install_example_tools() {
 
 # Makes the dependency of the Python client available to python3.
 install_httpx() {
+    require python
     python3 -c 'import httpx' 2>/dev/null && return
-    python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
-    python3 -m venv --system-site-packages target/python
-    target/python/bin/pip install -q httpx
-    PATH="$PWD/target/python/bin:$PATH"
+    local environment=$PWD/target/python-$python_version
+    python3 -m venv --system-site-packages "$environment"
+    "$environment/bin/pip" install -q httpx
+    PATH=$environment/bin:$PATH
 }
 
 # isolate_podman DIRECTORY: makes Podman keep its images and containers in a directory, with
