@@ -8,7 +8,7 @@
 #include <sys/syscall.h>
 #include <time.h>
 
-static const long SECOND = 1000000000;
+static constexpr long SECOND = 1'000'000'000;
 
 static long to_nanoseconds(const struct timespec *time) {
     return time->tv_sec * SECOND + time->tv_nsec;

@@ -38,7 +38,7 @@ fn write_is_not_acknowledged_if_fsync_fails() {
         (dir.path().join("shim.c"), dir.path().join("shim.so"), dir.path().join("fail"));
     std::fs::write(&source, SHIM).expect("writable");
     let compiled = Command::new("cc")
-        .args(["-shared", "-fPIC", "-O1", "-o"])
+        .args(["-std=c23", "-shared", "-fPIC", "-O1", "-o"])
         .args([&library, &source])
         .arg("-ldl")
         .status()
