@@ -54,7 +54,7 @@ class Api:
         read = self.get(key)
         [version] = read.get("values", [read])
         text = version.get("expires")
-        return text and datetime.fromisoformat(text.replace("Z", "+00:00")).timestamp()
+        return text and datetime.fromisoformat(text).timestamp()
 
 
 def open_key(browser: Browser, bucket: str, name: str) -> None:

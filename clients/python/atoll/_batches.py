@@ -1,7 +1,5 @@
 """The execution of batches: splitting them into requests, and retrying single keys."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Iterator

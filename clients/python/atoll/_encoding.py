@@ -1,7 +1,5 @@
 """Conversions between Python values and the gateway's URLs and JSON documents."""
 
-from __future__ import annotations
-
 import base64
 import math
 import operator
@@ -90,6 +88,6 @@ def with_query(path: str, parameters: Mapping[str, object]) -> str:
 def key_url(bucket: str, resource: str, key: Key, parameters: Mapping[str, object]) -> str:
     """Passes the key as base64url, because proxies normalize or reject many paths."""
     name, sort = split_key(key)
-    key64 = base64.urlsafe_b64encode(name).rstrip(b"=")
+    key64 = base64.urlsafe_b64encode(name, padded=False)
     query = {**parameters, "sort": sort, "key64": key64}
     return with_query(f"{bucket_path(bucket)}/{resource}/", query)

@@ -1,7 +1,5 @@
 """The choice of a gateway. `docs/develop/libraries.md` describes the rules."""
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Sequence

@@ -5,8 +5,6 @@ All other code is written once, as coroutines that wait only through a `Runtime`
 loop.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -288,6 +286,6 @@ class AsyncioRuntime(Runtime):
 async def _completes(awaitable: Awaitable[object], timeout: float | None) -> bool:
     try:
         await asyncio.wait_for(awaitable, timeout)
-    except asyncio.TimeoutError:
+    except TimeoutError:
         return False
     return True

@@ -1,7 +1,5 @@
 """Requests to the gateways: failover, retries, the effect of failed writes, and response checks."""
 
-from __future__ import annotations
-
 import json
 import math
 import random

@@ -1,10 +1,8 @@
 """The blocking API. Each method completes the asyncio method of the same name; see `_runtime`."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from ._encoding import Data, Duration, Key
 from ._runtime import BlockingRuntime, iterate, run
@@ -18,9 +16,6 @@ from .options import Options
 from .rows import AsyncRowRange
 from .streams import AsyncEventStream
 from .values import BucketKey, GetResult, Reading, Receipt, Row, WatchEvent, WriteResult
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
 
 _Inner = TypeVar("_Inner")
 _P = ParamSpec("_P")

@@ -1,14 +1,12 @@
 """The keys of a bucket: values of all kinds, batches, transactions, watches, locks and logs."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import urllib.parse
 import uuid
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar, Unpack
 
 from . import _batches, rows
 from ._encoding import (
@@ -59,9 +57,6 @@ from .values import (
     receipt_of,
     write_result,
 )
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 _Key = TypeVar("_Key", bound=Key)
 _Entry = TypeVar("_Entry", bound="Key | BucketKey")

@@ -1,19 +1,14 @@
 """Builders for several changes: map updates, batches and transactions."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypedDict
+from typing import Self, TypedDict, Unpack
 
 from ._encoding import Data, Document, Duration, Key, duration_text, integer, key_fields, to_json
 from ._runtime import run
 from ._transport import Request, Transport
 from .errors import WrongKindError
 from .values import BucketKey, Previous, WriteResult, context_of, entry_fields, write_result
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
 
 Writes = list[tuple[Key, Document]]
 Outcomes = dict[Key | BucketKey, WriteResult]

@@ -1,14 +1,12 @@
 """The client, and bucket management."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import re
 import ssl
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, TypedDict
+from typing import Literal, Self, TypedDict, Unpack
 
 from ._encoding import Document, Duration, bucket_path, duration_text, seconds
 from ._runtime import AsyncioRuntime, Runtime
@@ -16,9 +14,6 @@ from ._transport import Request, Settings, Transport
 from .bucket import AsyncBucket
 from .errors import BucketNotFoundError, ConfigurationError
 from .options import Options
-
-if TYPE_CHECKING:
-    from typing_extensions import Self, Unpack
 
 Kind = Literal["register", "lww", "counter", "set", "flag", "max", "map", "strong"]
 

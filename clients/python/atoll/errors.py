@@ -1,7 +1,5 @@
 """The exceptions of the client, and the classification of the gateway's problem documents."""
 
-from __future__ import annotations
-
 import warnings
 from dataclasses import dataclass
 from typing import Any, Final, Literal

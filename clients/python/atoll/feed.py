@@ -1,7 +1,5 @@
 """The change feed of a bucket."""
 
-from __future__ import annotations
-
 import base64
 import logging
 from collections.abc import AsyncIterator

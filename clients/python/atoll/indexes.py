@@ -1,7 +1,5 @@
 """Queries of the secondary indexes of a bucket."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import AsyncIterator

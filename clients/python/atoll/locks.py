@@ -1,7 +1,5 @@
 """Distributed locks with leases, background renewal and fencing tokens."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

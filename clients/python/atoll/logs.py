@@ -1,7 +1,5 @@
 """Ordered logs in sorted strong buckets."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field

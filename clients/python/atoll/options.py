@@ -1,7 +1,5 @@
 """Request options, and the resources of the gateway that accept them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal, TypedDict
 

@@ -1,7 +1,5 @@
 """The rows of one key in a sorted bucket: range reads, range deletes and batches."""
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Watches and log followers: server-sent events that resume after a disconnection."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

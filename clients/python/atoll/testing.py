@@ -1,18 +1,13 @@
 """A private one-node cluster for the tests of an application."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess
-from typing import TYPE_CHECKING
+from typing import Self
 
 from .blocking import Atoll
 from .client import AsyncAtoll
 from .errors import ConfigurationError
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 
 class Cluster:

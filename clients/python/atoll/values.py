@@ -1,7 +1,5 @@
 """The results of reads and writes."""
 
-from __future__ import annotations
-
 import base64
 import re
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A scriptable HTTP server that stands for a proxy, and other helpers of the tests."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import os

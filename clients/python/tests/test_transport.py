@@ -1,7 +1,5 @@
 """Tests of errors, retries and connections against scripted servers, without a cluster."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import copy
