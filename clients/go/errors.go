@@ -106,8 +106,8 @@ func (e *Error) Unwrap() []error {
 
 // MaybeApplied reports whether a write has taken effect, or may still do so, despite err.
 func MaybeApplied(err error) bool {
-	var failure *Error
-	return errors.As(err, &failure) && failure.Effect != NotApplied
+	failure, ok := errors.AsType[*Error](err)
+	return ok && failure.Effect != NotApplied
 }
 
 func refused(class error, format string, arguments ...any) *Error {
@@ -116,8 +116,7 @@ func refused(class error, format string, arguments ...any) *Error {
 
 // asError returns the [*Error] that every failed request returns.
 func asError(err error) *Error {
-	var failure *Error
-	errors.As(err, &failure)
+	failure, _ := errors.AsType[*Error](err)
 	return failure
 }
 

@@ -3,9 +3,7 @@ package atoll
 import (
 	"bytes"
 	"context"
-	cryptorand "crypto/rand"
 	"crypto/tls"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -18,6 +16,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+	"uuid"
 )
 
 // request is a request to a gateway, and what the client must know in order to repeat it.
@@ -344,9 +343,5 @@ func parseProblem(document []byte) *Error {
 }
 
 func newOperationID() Option {
-	var id [16]byte
-	if _, err := cryptorand.Read(id[:]); err != nil {
-		panic(err)
-	}
-	return IdempotencyKey(hex.EncodeToString(id[:]))
+	return IdempotencyKey(uuid.NewV4().String())
 }

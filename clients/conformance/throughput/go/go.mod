@@ -1,6 +1,6 @@
 module reads
 
-go 1.23
+go 1.27
 
 require atoll v0.0.0
 

@@ -117,8 +117,8 @@ func itemsOf(cart atoll.Value) map[string]int64 {
 }
 
 func unmetCondition(err error) *atoll.FailedEntry {
-	var failure *atoll.Error
-	if errors.As(err, &failure) && failure.Class == atoll.ErrConditionFailed {
+	failure, ok := errors.AsType[*atoll.Error](err)
+	if ok && failure.Class == atoll.ErrConditionFailed {
 		return failure.Entry
 	}
 	return nil
