@@ -14,12 +14,6 @@ const shown = (bytes: Uint8Array) => Buffer.from(bytes).toString("latin1");
 
 const indexValue = (value: any) => (typeof value === "string" ? raw(value) : value);
 
-async function listed<T>(items: AsyncIterable<T>): Promise<T[]> {
-  const all = [];
-  for await (const item of items) all.push(item);
-  return all;
-}
-
 function optionsOf(fields: Json = {}): any {
   const renamed: Json = { start: "from", stop: "to" };
   const entries = Object.entries(fields).map(([name, value]) => {
@@ -165,19 +159,19 @@ async function execute(request: Json): Promise<unknown> {
     case "update":
       return bucket.update(key, changes("field"), options);
     case "keys":
-      return (await listed(bucket.keys(options))).map(shown).sort();
+      return (await Array.fromAsync(bucket.keys(options))).map(shown).sort();
     case "key_page":
       return bucket.keyPage(options);
     case "range":
-      return listed(bucket.range(key, options));
+      return Array.fromAsync(bucket.range(key, options));
     case "count_rows":
       return bucket.range(key, options).count();
     case "delete_range":
       return bucket.deleteRange(key, options);
     case "find":
-      return listed(query());
+      return Array.fromAsync(query());
     case "find_first":
-      return (await listed(query()))[0];
+      return (await Array.fromAsync(query()))[0];
     case "find_page":
       return query().page(request.cursor);
     case "get_many":
@@ -197,7 +191,7 @@ async function execute(request: Json): Promise<unknown> {
     case "follow_changes":
       return bucket.changes({ ...options, cursor: request.cursor, follow: true });
     case "changes": {
-      const pages = await listed(bucket.changes({ ...options, cursor: request.cursor }));
+      const pages = await Array.fromAsync(bucket.changes({ ...options, cursor: request.cursor }));
       const { cursor, receipt } = pages.at(-1)!;
       return { changes: pages.flatMap((it) => it.changes), cursor, guarantee: receipt.guarantee };
     }
@@ -214,7 +208,7 @@ async function execute(request: Json): Promise<unknown> {
     case "append":
       return bucket.log(key).append(value, options);
     case "read_log":
-      return listed(bucket.log(key).read(options));
+      return Array.fromAsync(bucket.log(key).read(options));
     case "trim":
       return bucket.log(key).trim(BigInt(request.number));
     default:

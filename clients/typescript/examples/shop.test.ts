@@ -6,7 +6,7 @@ import { isDeepStrictEqual } from "node:util";
 
 import { startCluster } from "atoll/testing";
 
-import { Shop } from "./shop.js";
+import { Shop } from "./shop.ts";
 
 async function start(t: TestContext, ...args: string[]) {
   const cluster = await startCluster(...args);

@@ -9,12 +9,17 @@ import { type Atoll, type Bucket, ConditionFailedError, type Reading, text } fro
 export class Refused extends Error {}
 
 export class Shop {
-  constructor(
-    readonly users: Bucket,
-    readonly stock: Bucket,
-    readonly orders: Bucket,
-    public carts: Bucket,
-  ) {}
+  readonly users: Bucket;
+  readonly stock: Bucket;
+  readonly orders: Bucket;
+  carts: Bucket;
+
+  constructor(users: Bucket, stock: Bucket, orders: Bucket, carts: Bucket) {
+    this.users = users;
+    this.stock = stock;
+    this.orders = orders;
+    this.carts = carts;
+  }
 
   static async open(atoll: Atoll): Promise<Shop> {
     await atoll.createBucket("emails", { kind: "strong" });

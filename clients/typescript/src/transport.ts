@@ -1,6 +1,5 @@
 /** Requests to the gateways: failover, retries, the effect of failed writes, and response checks. */
 
-import { setMaxListeners } from "node:events";
 import http from "node:http";
 import https from "node:https";
 import type { Socket } from "node:net";
@@ -258,25 +257,21 @@ export class Transport {
       const message = `no complete response from ${gateway}: ${cause}`;
       return new errors.ConnectionError(message, { effect: effect(), transient: true, cause });
     };
-    let cancel!: (error: AtollError) => void;
-    const result = new Promise<T>((resolve, reject) => {
-      cancel = (error) => {
-        reject((reason ??= error));
-        outgoing.destroy(error);
-      };
-      outgoing.on("error", (error) => reject(failure(error)));
-      outgoing.once("response", (response) => {
-        response.on("error", (error) => reject(failure(error)));
-        handle(response, resolve);
-      });
+    const { promise: result, resolve, reject } = Promise.withResolvers<T>();
+    const cancel = (error: AtollError) => {
+      reject((reason ??= error));
+      outgoing.destroy(error);
+    };
+    outgoing.on("error", (error) => reject(failure(error)));
+    outgoing.once("response", (response) => {
+      response.on("error", (error) => reject(failure(error)));
+      handle(response, resolve);
     });
     const onAbort = () => cancel(aborted(signal, effect()));
     const onTimeout = () => {
       const message = `no complete response from ${gateway} in time`;
       cancel(new errors.TimeoutError(message, { effect: effect(), transient: true }));
     };
-    // Any number of requests can share a signal; Node.js would report more than ten as a leak.
-    if (signal) setMaxListeners(0, signal);
     signal?.addEventListener("abort", onAbort);
     outgoing.end(body);
     let timer: NodeJS.Timeout | undefined;
