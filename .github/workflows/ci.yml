@@ -14,13 +14,15 @@ jobs:
   run:
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # The scripts install Debian packages.
+    # The scripts install packages of Debian 12.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
+      # .ci/lib.sh uses it to install the required versions of GCC and Python.
+      - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run

@@ -14,34 +14,41 @@ jobs:
   full:
     runs-on: ubuntu-24.04
     timeout-minutes: 360
-    # The scripts install Debian packages and create network namespaces.
+    # The scripts install packages of Debian 12 and create network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/setup-node@v4
+      # .ci/lib.sh uses it to install the required versions of GCC, Python and Node.js.
+      - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-go@v7
         with:
-          node-version: 22
-      - uses: actions/setup-go@v5
-        with:
-          go-version: stable
+          go-version-file: clients/go/go.mod
           cache: false
+      - uses: actions/setup-java@v6
+        with:
+          distribution: temurin
+          java-version: 25
+      - uses: stCarolas/setup-maven@v5
+        with:
+          maven-version: 3.10.3
       - run: .ci/full
   soak:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
-    # The scripts install Debian packages.
+    # The scripts install packages of Debian 12.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
+      # .ci/lib.sh uses it to install the required version of GCC.
+      - uses: mamba-org/setup-micromamba@v3
       - run: .ci/soak

@@ -14,18 +14,16 @@ jobs:
   artifacts:
     runs-on: ubuntu-24.04
     timeout-minutes: 180
-    # The scripts install Debian packages and start containers.
+    # The scripts install packages of Debian 12 and start containers.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --init --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/setup-node@v4
-        with:
-          node-version: 22
+      # .ci/lib.sh uses it to install the required versions of GCC, Python and Node.js.
+      - uses: mamba-org/setup-micromamba@v3
       - run: .ci/release
       - run: .ci/install
