@@ -9,8 +9,8 @@
 # With TRANSACTIONS=1, a write is a transaction of three keys, and only etcd is compared.
 # With INDEXES=1, KEYS documents are found by a secondary index, and only Cassandra is compared.
 #
-# Cassandra needs Java 17, as `java` or in JAVA_HOME. Maven downloads it, unless CASSANDRA_LIB is the
-# directory with its JAR files.
+# Cassandra 5 needs Java 17, which is looked for in JAVA_HOME, PATH and /usr/lib/jvm. Maven 3.10
+# downloads Cassandra, unless CASSANDRA_LIB is the directory with its JAR files.
 #
 # Builds bench/peers first, which requires protoc, unless ATOLL_PEERS is the path of atoll-peers.
 set -euo pipefail
@@ -18,7 +18,20 @@ set -euo pipefail
 atoll=$(realpath "${1:?usage: bench/peers.sh PATH-TO-ATOLL}")
 shift
 here=$(cd "$(dirname "$0")" && pwd)
-PATH=${JAVA_HOME:+$JAVA_HOME/bin:}$PATH
+
+# Prints the path of the first `java` of version 17.
+find_java_17() {
+    local java
+    for java in ${JAVA_HOME:+"$JAVA_HOME/bin/java"} java /usr/lib/jvm/*/bin/java; do
+        if [[ $("$java" -version 2>&1) = *' version "17'[.\"]* ]]; then
+            command -v "$java"
+            return
+        fi
+    done
+    echo "Cassandra 5 needs Java 17, which was not found; install it, or set JAVA_HOME" >&2
+    return 2
+}
+
 if [ -n "${YCSB:-}" ]; then
     programs=(java) config=ycsb.toml
 elif [ -n "${PAGES:-}" ]; then
@@ -31,8 +44,12 @@ else
     programs=(java redis-server redis-cli etcd) config=peers.toml
 fi
 for program in "${programs[@]}"; do
-    command -v "$program" >/dev/null ||
-        { echo "$program not found; see bench/README.md" >&2; exit 2; }
+    if [ "$program" = java ]; then
+        cassandra_java=$(find_java_17)
+    elif ! command -v "$program" >/dev/null; then
+        echo "$program not found; see bench/README.md" >&2
+        exit 2
+    fi
 done
 if [ -z "${ATOLL_PEERS:-}" ]; then
     target=${CARGO_TARGET_DIR:-$here/../target}
@@ -106,7 +123,7 @@ start_cassandra() {
     if [ -n "${CASSANDRA_LIB:-}" ]; then
         cassandra_lib=$(realpath -e "$CASSANDRA_LIB")
     else
-        mvn -q -B -f "$here/cassandra/pom.xml" dependency:copy-dependencies \
+        mvn -q -B -f "$here/cassandra/pom.xml" enforcer:enforce dependency:copy-dependencies \
             -DoutputDirectory="$cassandra_lib" >&2
     fi
     local options=(-Xms2g -Xmx2g -Dcassandra-foreground=yes -Dcassandra.storagedir=.
@@ -139,7 +156,7 @@ seed_provider:
   - class_name: org.apache.cassandra.locator.SimpleSeedProvider
     parameters: [{seeds: "127.0.0.1,127.0.0.2,127.0.0.3"}]
 END
-        start "cassandra$number" java "${options[@]}" \
+        start "cassandra$number" "$cassandra_java" "${options[@]}" \
             "-Dcassandra.config=file://$work/cassandra$number.yaml" \
             org.apache.cassandra.service.CassandraDaemon
     done

@@ -4,7 +4,7 @@
 #
 # Usage: [RECORDS=1000000] [SECONDS_EACH=20] [THREADS=32] bench/ycsb.sh PATH-TO-ATOLL
 #
-# Needs a JDK and Maven, which downloads YCSB and Jedis.
+# Needs JDK 25 and Maven 3.10, which downloads YCSB and Jedis.
 set -euo pipefail
 
 atoll=$(realpath "${1:?usage: bench/ycsb.sh PATH-TO-ATOLL}")
@@ -22,8 +22,9 @@ cleanup() {
 trap cleanup EXIT
 trap 'exit 130' INT TERM
 
-mvn -q -B -f "$here/ycsb/pom.xml" dependency:copy-dependencies -DoutputDirectory="$work/lib" >&2
-javac -cp "$work/lib/*" -d "$work/lib" "$here/ycsb/RedisBinding.java"
+mvn -q -B -f "$here/ycsb/pom.xml" enforcer:enforce dependency:copy-dependencies \
+    -DoutputDirectory="$work/lib" >&2
+javac --release 25 -cp "$work/lib/*" -d "$work/lib" "$here/ycsb/RedisBinding.java"
 
 "$atoll" testnet up --nodes 3 --base-port "${BASE_PORT:-7691}" >/dev/null
 token=$("$atoll" serve token create ycsb --use 'timeout 30s')

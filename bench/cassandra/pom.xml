@@ -1,4 +1,4 @@
-<!-- The Cassandra server that bench/peers.sh downloads. -->
+<!-- The Cassandra server that bench/peers.sh downloads. It runs on Java 17, and on no newer one. -->
 <project>
   <modelVersion>4.0.0</modelVersion>
   <groupId>atoll</groupId>
@@ -11,4 +11,23 @@
       <version>5.0.9</version>
     </dependency>
   </dependencies>
+  <build>
+    <plugins>
+      <plugin>
+        <artifactId>maven-enforcer-plugin</artifactId>
+        <version>3.8.0</version>
+        <configuration>
+          <rules>
+            <requireMavenVersion>
+              <version>3.10</version>
+            </requireMavenVersion>
+          </rules>
+        </configuration>
+      </plugin>
+      <plugin>
+        <artifactId>maven-dependency-plugin</artifactId>
+        <version>3.11.0</version>
+      </plugin>
+    </plugins>
+  </build>
 </project>
