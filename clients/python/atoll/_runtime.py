@@ -5,7 +5,6 @@ All other code is written once, as coroutines that wait only through a `Runtime`
 loop.
 """
 
-import asyncio
 import contextlib
 import os
 import socket
@@ -17,6 +16,9 @@ from collections.abc import AsyncIterator, Awaitable, Coroutine, Iterator
 from typing import Any, TypeVar, cast
 
 import httpx
+
+# The blocking client does not need asyncio, which is slow to import.
+lazy import asyncio
 
 _T = TypeVar("_T")
 
