@@ -159,6 +159,10 @@ fn operation(resource: &Resource, key: KeyLocation) -> Value {
 
 fn parameter(param: &QueryParameter) -> Value {
     let schema = match param.format {
+        // Generated clients compare an int64 with the maximum, so a greater one would not compile.
+        ParameterFormat::Number(min, max) if max > i64::MAX as u64 => {
+            json!({"type": "integer", "format": "int64", "minimum": min})
+        }
         ParameterFormat::Number(min, max) => {
             let bits = if max > i32::MAX as u64 { "int64" } else { "int32" };
             json!({"type": "integer", "format": bits, "minimum": min, "maximum": max})
@@ -223,7 +227,7 @@ fn schemas() -> Value {
             "additionalProperties": false,
             "properties": {
                 "session": {"type": "string", "pattern": "^0*[1-9a-fA-F][0-9a-fA-F]{0,31}$"},
-                "sequence": {"type": "integer", "format": "int64", "minimum": 1, "maximum": u64::MAX},
+                "sequence": {"type": "integer", "format": "int64", "minimum": 1},
                 "total": {"$ref": "#/components/schemas/WholeNumber"},
                 "resumes": {"type": "boolean"},
             },
