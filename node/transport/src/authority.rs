@@ -15,8 +15,8 @@ use atoll_ring::NodeId;
 use atoll_wire::{CaId, Role};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose,
-    GeneralSubtree, IsCa, Issuer, KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData,
-    SerialNumber, SubjectPublicKeyInfo,
+    GeneralSubtree, IsCa, Issuer, KeyUsagePurpose, NameConstraints, PublicKeyData, SerialNumber,
+    SubjectPublicKeyInfo,
 };
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer as _};
@@ -101,7 +101,7 @@ impl Authority {
         // By default, rcgen uses one fixed name and a validity of two thousand years.
         params.distinguished_name = distinguished_name(&format!("atoll authority of {cluster}"));
         set_validity(&mut params, Duration::from_secs(10 * 365 * 86_400));
-        let key = KeyPair::generate()?;
+        let key = signing_key::generate()?;
         let certificate = params.self_signed(&key)?;
         let der = certificate.der().clone();
         let issuer = signing_key::issuer(&der, &PrivateKeyDer::Pkcs8(key.serialize_der().into()));
@@ -222,7 +222,7 @@ impl Authority {
             permitted_subtrees: vec![GeneralSubtree::DnsName(role_name(Role::Node))],
             excluded_subtrees: Vec::new(),
         });
-        let pair = KeyPair::generate()?;
+        let pair = signing_key::generate()?;
         let (signed, expires) = self.sign(params, &pair, validity_period)?;
         write(key, &pair.serialize_pem(), 0o600)?;
         write(certificate, &signed, 0o644)?;
@@ -307,7 +307,7 @@ impl Authority {
                 self.sign(params, &public, validity_period)?
             }
             Some(path) => {
-                let pair = KeyPair::generate()?;
+                let pair = signing_key::generate()?;
                 let signed = self.sign(params, &pair, validity_period)?;
                 // Write the key first, so that a reader of the new certificate finds the matching
                 // key.
@@ -345,7 +345,7 @@ impl Authority {
         let mut params = CertificateParams::new(names)?;
         params.distinguished_name = distinguished_name(&format!("{SUBJECT}{name}"));
         params.extended_key_usages = usages;
-        let pair = KeyPair::generate()?;
+        let pair = signing_key::generate()?;
         let (signed, _) = self.sign(params, &pair, validity_period)?;
         write(key, &pair.serialize_pem(), 0o600)?;
         write(certificate, &signed, 0o644)
@@ -438,4 +438,15 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), AuthorityError> {
         fs::rename(&next, path)
     };
     write().map_err(|source| AuthorityError::Write { path: path.into(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_authority_has_a_p256_key() {
+        let key = rcgen::KeyPair::from_pem(&Authority::create("test").unwrap().key_pem).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
+    }
 }

@@ -9,7 +9,7 @@ use std::{path::Path, time::Duration};
 
 use atoll_ring::NodeId;
 use atoll_wire::Role;
-use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose};
+use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, Issuer, KeyUsagePurpose};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::{
@@ -114,7 +114,7 @@ impl NodeIssuer {
         let signed = params.and_then(|mut params| {
             let serial = new_serial().map_err(|_| rcgen::Error::RingUnspecified)?;
             params.serial_number = Some(serial.to_vec().into());
-            let key = KeyPair::generate()?;
+            let key = signing_key::generate()?;
             Ok((params.signed_by(&key, &self.issuer)?, key))
         });
         let (leaf, key) = signed.map_err(|error| unusable(&self.contents, error.to_string()))?;

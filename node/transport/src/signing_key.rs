@@ -1,8 +1,8 @@
-//! The private key of a CA, in any format that TLS supports.
+//! New private keys, and the private key of a CA in any format that TLS supports.
 //!
 //! rcgen reads only PKCS#8, but cert-manager and Vault deliver PKCS#1 and SEC1 by default.
 
-use rcgen::{Issuer, SignatureAlgorithm};
+use rcgen::{Issuer, KeyPair, SignatureAlgorithm};
 use rustls::{
     SignatureScheme,
     pki_types::{CertificateDer, PrivateKeyDer},
@@ -15,6 +15,12 @@ pub(crate) struct SigningKey {
     signer: Box<dyn Signer>,
     algorithm: &'static SignatureAlgorithm,
     public_key: Vec<u8>,
+}
+
+/// Generates a key on the curve P-256. With P-384, the default of rcgen, a handshake would cost
+/// more than ten times as much CPU time.
+pub(crate) fn generate() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
 
 /// Returns an issuer for this key and its certificate, or `None` if the key belongs to another
