@@ -660,7 +660,11 @@ fn quiet_transport_config(controllers: &Arc<Controllers>) -> quinn::TransportCon
 /// Returns the cryptography of all connections and certificates.
 #[expect(deprecated, reason = "the post-quantum provider needs AWS-LC, a large build of C code")]
 pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    use rustls::crypto::ring::{default_provider, kx_group};
+
+    // rustls prefers P-384, which multiplies the CPU time of a handshake.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    rustls::crypto::CryptoProvider { kx_groups, ..default_provider() }
 }
 
 #[cfg(test)]
@@ -678,5 +682,10 @@ mod tests {
         };
         assert!(matches!(closed_with(120), DialError::Version));
         assert!(matches!(closed_with(42), DialError::Handshake(_))); // bad_certificate
+    }
+
+    #[test]
+    fn key_exchange_prefers_x25519() {
+        assert_eq!(super::crypto_provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
     }
 }
