@@ -156,7 +156,9 @@ fn load_pair(certificate: &Path, key: &Path) -> Result<CertifiedKey, IdentityErr
 
 /// Selects the cryptography for libraries that configure TLS themselves, such as the S3 client.
 pub fn install_default_provider() {
-    drop(crate::tls::crypto_provider().install_default()); // fails only if repeated
+    let mut provider = crate::tls::crypto_provider();
+    provider.kx_groups.push(rustls::crypto::ring::kx_group::SECP384R1); // for servers that need it
+    drop(provider.install_default()); // fails only if repeated
 }
 
 #[cfg(test)]

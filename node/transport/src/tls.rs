@@ -662,8 +662,9 @@ fn quiet_transport_config(controllers: &Arc<Controllers>) -> quinn::TransportCon
 pub fn crypto_provider() -> rustls::crypto::CryptoProvider {
     use rustls::crypto::ring::{default_provider, kx_group};
 
-    // rustls prefers P-384, which multiplies the CPU time of a handshake.
-    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    // A rustls server that supports P-384 insists on it, which costs a round trip and multiplies
+    // the CPU time of a handshake. Every client of TLS 1.3 must support P-256.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1];
     rustls::crypto::CryptoProvider { kx_groups, ..default_provider() }
 }
 
@@ -684,8 +685,33 @@ mod tests {
         assert!(matches!(closed_with(42), DialError::Handshake(_))); // bad_certificate
     }
 
+    /// The client offers the groups of Atoll 0.2.0 and of browsers, with a key share for the first.
     #[test]
-    fn key_exchange_prefers_x25519() {
-        assert_eq!(super::crypto_provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    fn server_accepts_the_x25519_key_share_of_a_client_that_also_supports_p384() {
+        let mut offered = crypto_provider();
+        offered.kx_groups.push(rustls::crypto::ring::kx_group::SECP384R1);
+        let client = rustls::ClientConfig::builder_with_provider(offered.into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(rustls::RootCertStore::empty())
+            .with_no_client_auth();
+        let mut client =
+            rustls::ClientConnection::new(client.into(), "a".try_into().unwrap()).unwrap();
+        let generated = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into());
+        let server = rustls::ServerConfig::builder_with_provider(crypto_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![generated.cert.der().clone()], key)
+            .unwrap();
+        let mut server = rustls::ServerConnection::new(server.into()).unwrap();
+
+        let mut hello = Vec::new();
+        client.write_tls(&mut hello).unwrap();
+        server.read_tls(&mut &hello[..]).unwrap();
+        server.process_new_packets().unwrap();
+        let group = server.negotiated_key_exchange_group().map(|group| group.name());
+        assert_eq!(group, Some(rustls::NamedGroup::X25519));
     }
 }
