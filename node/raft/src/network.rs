@@ -1,6 +1,6 @@
 //! The calls that openraft makes to other voters, translated to [`crate::messages`].
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use openraft::{
     EmptyNode, OptionalSend, RaftNetworkFactory,
@@ -19,6 +19,10 @@ use crate::{
         VoteRequest, VoteResponse, check_term,
     },
 };
+
+/// The timeout of entries and heartbeats, which is as long as that of a ping. openraft suggests its
+/// heartbeat interval, with which no entry would commit over a link with a longer round trip.
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The factory of the clients for the other members of the group.
 #[derive(Clone)]
@@ -84,7 +88,7 @@ impl RaftNetworkV2<Group> for Peer {
     async fn append_entries(
         &mut self,
         rpc: raft::AppendEntriesRequest<Group>,
-        option: RPCOption,
+        _: RPCOption,
     ) -> Result<AppendResult<Group>, RPCError<Group>> {
         let vote = Vote::from(rpc.vote);
         let previous = rpc.prev_log_id;
@@ -95,7 +99,7 @@ impl RaftNetworkV2<Group> for Peer {
             entries: rpc.entries.into_iter().map(Entry::from).collect(),
             committed: rpc.leader_commit.map(LogId::from),
         };
-        Ok(match self.call(Request::Append(request), option).await? {
+        Ok(match self.call(Request::Append(request), RPCOption::new(APPEND_TIMEOUT)).await? {
             AppendResponse::Accepted => Ok(last),
             AppendResponse::AcceptedUpTo(accepted) => {
                 let accepted = accepted.map(LogId::into);

@@ -28,14 +28,12 @@ mod requests;
 
 pub use configuration::ChangeError;
 
-/// The leader's heartbeat interval, which is also the timeout for a response. A voter does not
-/// respond while it syncs a vote or an entry, which can be slow on a busy machine. With 250 ms and
-/// an election timeout of 1.5 to 3 s, no leader is ever elected if a sync takes 1.2 s. These values
-/// tolerate syncs of up to 2 s.
+/// The leader's heartbeat interval.
 const HEARTBEAT_MS: u64 = 600;
 
 /// The minimum election timeout. It is well above the time that QUIC needs to detect a lost packet
-/// or a path change, so brief network problems do not trigger an election.
+/// or a path change, so brief network problems do not trigger an election. It also bounds a vote,
+/// to which a voter responds only after a sync; that can take 2 s on a busy machine.
 const ELECTION_MS_MIN: u64 = 2000;
 
 /// The maximum election timeout, which is also the duration of the leader's lease.

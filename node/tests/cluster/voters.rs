@@ -537,19 +537,22 @@ async fn draining_leader_has_a_successor_before_it_stops() {
     }
 }
 
-/// Every link has the round-trip time of distant datacenters.
+/// Every link has the round-trip time of distant datacenters, or one above the heartbeat interval.
 #[tokio::test(start_paused = true)]
-async fn voters_300_ms_apart_elect_a_leader_and_keep_it() {
-    let mut group = RaftGroup::start(5).await;
-    for (from, to) in group.up().into_iter().flat_map(|a| (1..=5).map(move |b| (a, NodeId(b)))) {
-        if from != to {
-            group.network.set_delay(from, to, Duration::from_millis(150));
+async fn distant_voters_elect_a_leader_and_keep_it() {
+    for round_trip in [300, 1000].map(Duration::from_millis) {
+        let mut group = RaftGroup::start(5).await;
+        for (from, to) in group.up().into_iter().flat_map(|a| (1..=5).map(move |b| (a, NodeId(b))))
+        {
+            if from != to {
+                group.network.set_delay(from, to, round_trip / 2);
+            }
         }
+        group.crash(group.leader().await).await;
+        let leader = group.leader().await;
+        for number in 1..=8 {
+            group.propose_at(leader, register(number)).await.expect("a majority is up");
+        }
+        assert_eq!(group.leader().await, leader, "no new election was needed");
     }
-    group.crash(group.leader().await).await;
-    let leader = group.leader().await;
-    for number in 1..=8 {
-        group.propose_at(leader, register(number)).await.expect("a majority is up");
-    }
-    assert_eq!(group.leader().await, leader, "no new election was needed");
 }
