@@ -31,7 +31,7 @@ pub use encoding::{LogId, Vote};
 use group::Group;
 pub use messages::Message;
 pub use rows::{LogPosition, MalformedRow, ROW_PREFIX, RowChange, StoredLog};
-pub use voter::{ChangeError, NotConfirmed, Voter, VoterStatus};
+pub use voter::{ChangeError, Handover, NotConfirmed, Voter, VoterStatus};
 
 /// A future that owns its arguments.
 pub type BoxFuture<T> = futures_util::future::BoxFuture<'static, T>;

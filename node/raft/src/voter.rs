@@ -27,6 +27,7 @@ mod handover;
 mod requests;
 
 pub use configuration::ChangeError;
+pub use handover::Handover;
 
 /// The leader's heartbeat interval.
 const HEARTBEAT_MS: u64 = 600;

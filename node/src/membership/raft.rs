@@ -28,7 +28,9 @@ use std::{
     time::Duration,
 };
 
-use atoll_raft::{LogPayload, LogPosition, Message, NotConfirmed, RaftMember, StoredLog, Voter};
+use atoll_raft::{
+    Handover, LogPayload, LogPosition, Message, NotConfirmed, RaftMember, StoredLog, Voter,
+};
 use atoll_ring::{Epoch, MembershipCommand, NodeId, View};
 use atoll_transport::BoxFuture;
 use bytes::Bytes;
@@ -155,8 +157,14 @@ impl MembershipLog for RaftLog {
             let is_up =
                 |voter: &RaftMember| membership.cluster.failure_detector.is_up(voter.node());
             let reachable = running.status().voters.into_iter().filter(is_up).collect();
-            if running.hand_over(reachable).await {
-                tracing::info!("handed over the leadership of the membership log");
+            match running.hand_over(reachable).await {
+                Handover::NotLeader => {}
+                Handover::Done => {
+                    tracing::info!("handed over the leadership of the membership log")
+                }
+                Handover::Failed(reason) => {
+                    tracing::info!(reason, "cannot hand over the leadership of the membership log");
+                }
             }
         })
     }
@@ -474,6 +482,9 @@ async fn supervise(membership: Arc<Membership>, shared: Arc<RaftShared>) {
     let mut leader_seen_at = membership.clock.now();
     loop {
         tokio::time::sleep(SUPERVISOR_INTERVAL).await;
+        if shared.state.lock().closed {
+            return;
+        }
         let should_vote = membership.cluster.view().voters().contains(&membership.cluster.id);
         let now = membership.clock.now();
         // A voter that does not campaign never notices that its leader is gone.

@@ -18,31 +18,45 @@ const TRANSFER_TIME: Duration = Duration::from_millis(700);
 /// The time for which a voter waits for the result of the election that `TimeoutNow` has started.
 const ELECTION_TIME: Duration = Duration::from_millis(200);
 
+/// The outcome of [`Voter::hand_over`].
+#[derive(Clone, Copy, Debug)]
+pub enum Handover {
+    /// This voter was not the leader.
+    NotLeader,
+    /// The group has another leader.
+    Done,
+    /// The group will have to elect a leader after a timeout, for this reason.
+    Failed(&'static str),
+}
+
 impl Voter {
     /// Makes one of the `reachable` voters the leader, if this voter leads and they are a majority
-    /// without it. Returns true if the group then has another leader.
-    pub fn hand_over(&self, mut reachable: Vec<RaftMember>) -> BoxFuture<bool> {
+    /// without it.
+    pub fn hand_over(&self, mut reachable: Vec<RaftMember>) -> BoxFuture<Handover> {
         let voter = self.clone();
         Box::pin(async move {
             let metrics = voter.metrics();
             reachable.retain(|member| *member != voter.me);
-            if metrics.state != ServerState::Leader
-                || 2 * reachable.len() <= metrics.membership_config.voter_ids().count()
-                || !voter.host.members_support_transfers()
-            {
-                return false;
+            if metrics.state != ServerState::Leader {
+                return Handover::NotLeader;
+            }
+            if 2 * reachable.len() <= metrics.membership_config.voter_ids().count() {
+                return Handover::Failed("the other reachable voters are not a majority");
+            }
+            if !voter.host.members_support_transfers() {
+                return Handover::Failed("a member has not been upgraded yet");
             }
             let progress = metrics.replication.unwrap_or_default();
             reachable.sort_by_key(|member| Reverse(progress.get(&member.0).copied().flatten()));
             for successor in reachable {
                 if voter.raft.trigger().transfer_leader(successor.0).await.is_err() {
-                    return false;
+                    return Handover::NotLeader; // Raft has stopped.
                 }
                 if voter.wait_for_successor(metrics.vote.into(), TRANSFER_TIME).await {
-                    return true;
+                    return Handover::Done;
                 }
             }
-            false
+            Handover::Failed("no voter has won the election in time")
         })
     }
 
