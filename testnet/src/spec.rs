@@ -59,8 +59,8 @@ pub struct SpecOverrides {
     #[arg(long, value_name = "N")]
     pub zones: Option<u32>,
 
-    /// Replication factor per datacenter; a smaller datacenter has a replica on each node [default:
-    /// 3]
+    /// Replication factor per datacenter; of several datacenters, a smaller one has a replica on
+    /// each node [default: 3]
     #[arg(long, value_name = "N")]
     pub replicas: Option<u8>,
 
