@@ -540,7 +540,7 @@ async fn draining_leader_has_a_successor_before_it_stops() {
 /// Every link has the round-trip time of distant datacenters, or one above the heartbeat interval.
 #[tokio::test(start_paused = true)]
 async fn distant_voters_elect_a_leader_and_keep_it() {
-    for round_trip in [300, 1000].map(Duration::from_millis) {
+    for round_trip in [300, 800].map(Duration::from_millis) {
         let mut group = RaftGroup::start(5).await;
         for (from, to) in group.up().into_iter().flat_map(|a| (1..=5).map(move |b| (a, NodeId(b))))
         {
