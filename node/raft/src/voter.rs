@@ -107,8 +107,8 @@ impl Voter {
     /// Starts the voter `me` from the stored rows, or from an empty log if they belong to another
     /// member.
     ///
-    /// `others` has the highest vote and the highest log ID of the other voters, which stand in for
-    /// whatever the disk may have lost. A voter that neither has nor learns any state founds the
+    /// `others` has the highest vote and the highest log ID of the other voters, which substitute
+    /// for any that the disk has lost. A voter that neither has nor learns any state founds the
     /// group if it is one of the `founders`.
     pub fn start(
         host: Arc<dyn Host>,
