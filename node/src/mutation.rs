@@ -192,6 +192,30 @@ pub enum Mutation {
     MovedRecordIsVote,
     /// A node that stopped cleanly votes without having contacted its witnesses.
     SkipWitnesses,
+    /// A restarted node counts without a proof once it has reached a majority of the members.
+    TrustDiskByDefault,
+    /// A start on the same boot of a host counts as a proof, whatever the store's last commit.
+    TrustSameBoot,
+    /// A node counts without a proof once a majority of the owners knows of nothing later.
+    TrustSilentPeer,
+    /// One witness is enough to prove a clean stop.
+    TrustAnyWitness,
+    /// After a clean stop, the volatile mark is a proof in addition to the witnesses.
+    UseBothProofs,
+    /// A node with a volatile mark counts without a majority of the owners.
+    MarkWithoutOwner,
+    /// A node with enough witnesses counts without a majority of the owners.
+    WitnessesWithoutOwner,
+    /// A process leaves a proof in its volatile mark before it counts itself.
+    MarkWhileUnverified,
+    /// A peer acknowledges a start before it has synced it.
+    AcknowledgeStartUnsynced,
+    /// A node without a proof acknowledges writes as an owner before the others know of its start.
+    OwnerBeforeAnnouncement,
+    /// Owners that have all lost their data serve its keys as absent.
+    LostReadsAsAbsent,
+    /// The remaining owners of a strong key vote after a majority was declared dead.
+    VoteAfterDeadMajority,
     /// A transaction writes its intents although its anchor is corrupt on a majority.
     AnchorAtDamagedKey,
     /// A transaction across buckets is decided at its first key, whose bucket can be dropped.
@@ -397,7 +421,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 190] = [
+    pub const ALL: [Mutation; 202] = [
         Mutation::SwitchAtOnce,
         Mutation::NoCopyOnShrink,
         Mutation::OneSource,
@@ -488,6 +512,18 @@ impl Mutation {
         Mutation::CopyIsVote,
         Mutation::MovedRecordIsVote,
         Mutation::SkipWitnesses,
+        Mutation::TrustDiskByDefault,
+        Mutation::TrustSameBoot,
+        Mutation::TrustSilentPeer,
+        Mutation::TrustAnyWitness,
+        Mutation::UseBothProofs,
+        Mutation::MarkWithoutOwner,
+        Mutation::WitnessesWithoutOwner,
+        Mutation::MarkWhileUnverified,
+        Mutation::AcknowledgeStartUnsynced,
+        Mutation::OwnerBeforeAnnouncement,
+        Mutation::LostReadsAsAbsent,
+        Mutation::VoteAfterDeadMajority,
         Mutation::AnchorAtDamagedKey,
         Mutation::AnchorInUserBucket,
         Mutation::DecideInNarrowestPin,

@@ -181,8 +181,9 @@ impl AcceptedWrite {
             Ok(()) => {
                 let durable = ack == AckLevel::Durable && outbid.is_none();
                 let purpose = if may_vote.is_some() { Purpose::Accept } else { Purpose::Write };
+                let rows = Rows::Bucket(partition, ctx.bucket);
                 let may_be_outdated =
-                    may_vote == Some(false) || !replica.trust.counts(Rows::All, purpose);
+                    may_vote == Some(false) || !replica.trust.counts(rows, purpose);
                 Reply::Replicated(ReplicateReply {
                     durable,
                     trace: None,

@@ -101,7 +101,7 @@ pub fn affects_strong_keys(mutation: Mutation) -> bool {
         || affects_recovery(mutation)
 }
 
-/// Returns true for a bug in recovery after a start. Its search uses `unverified_start = "wait"`.
+/// Returns true for a bug in recovery after a start.
 pub fn affects_recovery(mutation: Mutation) -> bool {
     use Mutation::{
         CopyIsVote, RecoverFromOne, SkipPromiseTransfer, SkipRecovery, SkipRestartFence,
@@ -178,6 +178,18 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::SkipRestartFence
         | Mutation::CopyIsVote
         | Mutation::SkipWitnesses
+        | Mutation::TrustDiskByDefault
+        | Mutation::TrustSameBoot
+        | Mutation::TrustSilentPeer
+        | Mutation::TrustAnyWitness
+        | Mutation::UseBothProofs
+        | Mutation::MarkWithoutOwner
+        | Mutation::WitnessesWithoutOwner
+        | Mutation::MarkWhileUnverified
+        | Mutation::AcknowledgeStartUnsynced
+        | Mutation::OwnerBeforeAnnouncement
+        | Mutation::LostReadsAsAbsent
+        | Mutation::VoteAfterDeadMajority
         | Mutation::StrandPinnedBucket
         | Mutation::TrustCopy
         | Mutation::IgnoreLaterStart
