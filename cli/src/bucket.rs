@@ -439,6 +439,7 @@ async fn drop_bucket(client: &Client, name: &str, yes: bool, cx: &Context) -> Cl
 
 /// Resolves a bucket name using the registry of any node.
 async fn resolve_bucket(client: &Client, name: &str) -> CliResult<(BucketId, Arc<RegistryEntry>)> {
+    client.check_name(name).await.map_err(read_error)?;
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
     let (id, entry) = registry.resolve(name).map_err(CliError::refused)?;
     Ok((id, entry.clone()))
@@ -485,7 +486,9 @@ fn format_kind(bucket: &BucketDocument) -> String {
 
 async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Report> {
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
-    let mut buckets = buckets::documents(&client.view(), &registry, |entry| all || !entry.dropped);
+    let mut buckets = buckets::documents(&client.view(), &registry, |entry| {
+        (all || !entry.dropped) && client.is_listed(&entry.definition)
+    });
     let all_builds = client.index_builds(REQUEST_TIMEOUT / 5).await;
     buckets.iter_mut().for_each(|bucket| bucket.set_builds(&all_builds));
     let state = |bucket: &BucketDocument| match (bucket.dropped, bucket.conflict) {
@@ -525,6 +528,7 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Rep
 }
 
 async fn show(client: &Client, name: &str) -> CliResult<Report> {
+    client.check_name(name).await.map_err(read_error)?;
     let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
     let (id, entry) = registry.resolve(name).map_err(CliError::refused)?;
     let bucket = &mut document(&client.view(), &registry, id, entry);

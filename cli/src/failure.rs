@@ -366,6 +366,9 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         E::StaleView => {
             (Exit::Other, "retry; `atoll ring moves` shows the topology change in progress")
         }
+        E::StaleDefinition => (Exit::Other, RETRY_SHORTLY),
+        E::ChangeIncomplete => (Exit::Degraded, ""),
+        E::BucketsFrozen => (Exit::QuorumNotMet, ""),
         E::HintsFull => (Exit::Other, &*more_hints),
         E::Starting => (
             Exit::Other,
@@ -473,6 +476,9 @@ mod tests {
             (E::OutcomeForgotten, 1, no_hint),
             (E::StalenessBoundNotMet, 6, no_hint),
             (E::IndexBuilding, 6, no_hint),
+            (E::StaleDefinition, 1, with_hint),
+            (E::ChangeIncomplete, 5, no_hint),
+            (E::BucketsFrozen, 6, no_hint),
             (E::Corrupt, 1, with_hint),
             (E::ReadOnly, 1, with_hint),
             (E::Stopping, 1, with_hint),

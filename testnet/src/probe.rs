@@ -197,6 +197,7 @@ async fn call(link: &Link, request: &Request) -> Result<Reply, String> {
         role: Role::Operator,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     match link.call(Channel::Control, &envelope, request).await {
         Ok((_, reply)) => Ok(reply),

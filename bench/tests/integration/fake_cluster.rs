@@ -225,7 +225,13 @@ impl Handler for FakeClusterNode {
             Request::Buckets(_) => {
                 let buckets = self.buckets.lock().unwrap();
                 let (digest, registry) = (buckets.digest(), buckets.encode().into());
-                Reply::Buckets(BucketsReply { digest, time_ms: None, builds: Vec::new(), registry })
+                Reply::Buckets(BucketsReply {
+                    digest,
+                    time_ms: None,
+                    builds: Vec::new(),
+                    hides_default: false,
+                    registry,
+                })
             }
             Request::BucketChange(request) => self.change_buckets(request.change),
             Request::Write(write) if envelope.bucket == self.strong => self.write_strong(write),

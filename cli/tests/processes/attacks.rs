@@ -70,6 +70,7 @@ impl Attacker {
             role,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let call = link.call(Channel::Request, &envelope, request);
         let response = tokio::time::timeout(Duration::from_secs(5), call).await;

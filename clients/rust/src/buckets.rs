@@ -5,7 +5,14 @@
 //! minute. A node that is cut off misses changes, so the client asks a majority of the members
 //! before it reports that a bucket does not exist.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use atoll_ring::{MemberState, NodeId, Quorum, View};
 use atoll_wire::{
@@ -15,6 +22,7 @@ use atoll_wire::{
         BucketSpec, BuildState, DEFAULT_BUCKET, Definition, IndexBuild, PropertyUpdate,
         REPORTED_BUILDS_MAX, Registry, RegistryEntry,
     },
+    limits::NAME_BYTES_MAX,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
@@ -43,6 +51,8 @@ pub(crate) struct BucketCache {
     /// The latest known certificate revocations. A node that presents a revoked certificate is
     /// rejected.
     access: watch::Sender<Arc<AccessControl>>,
+    /// See [`atoll_wire::BucketsReply::hides_default`].
+    hides_default: AtomicBool,
     /// A random key, whose owners receive this client's token lookups.
     pub(crate) routing_key: [u8; 8],
 }
@@ -85,6 +95,7 @@ impl BucketCache {
         BucketCache {
             cached: Mutex::new((Arc::new(registry), Instant::now())),
             access,
+            hides_default: AtomicBool::new(false),
             routing_key,
         }
     }
@@ -195,12 +206,37 @@ impl Client {
         };
         let fetched = self.fetch_from_majority(REFRESH_TIMEOUT, is_found).await;
         let (registry, _) = self.buckets.cached();
-        match (registry.resolve(name), fetched) {
+        let resolved = registry.resolve(name);
+        if resolved.is_err() && fetched.is_ok() {
+            self.check_name(name).await?;
+        }
+        match (resolved, fetched) {
             // If the refresh failed, keep using the cached definition.
             (Ok((id, entry)), _) => Ok(ResolvedBucket { id, entry: entry.clone() }),
             (Err(_), Err(error)) => Err(error),
             (Err(unresolved), Ok(())) => Err(unresolved.into()),
         }
+    }
+
+    /// Checks that the user has a right on a bucket name or `NAME@ID`. The nodes list only such
+    /// buckets, so this tells why a name does not resolve.
+    ///
+    /// # Errors
+    /// `not permitted`, whether or not the bucket exists.
+    pub async fn check_name(&self, name: &str) -> Result<(), RequestError> {
+        let name = name.rsplit_once('@').map_or(name, |(name, _)| name);
+        if name.len() > NAME_BYTES_MAX {
+            return Ok(());
+        }
+        let query = BucketsQuery { name: Some(name.to_owned()), ..BucketsQuery::default() };
+        let options = Options { timeout: Some(REFRESH_TIMEOUT), ..Options::default() };
+        self.send(&Bytes::new(), &Request::Buckets(query), &options).await.map(drop)
+    }
+
+    /// Returns false for the default bucket if the user had no right on it when the definitions
+    /// were last fetched. Every registry contains that bucket, but a list must then omit it.
+    pub fn is_listed(&self, bucket: &Definition) -> bool {
+        !bucket.is_default() || !self.buckets.hides_default.load(Ordering::Relaxed)
     }
 
     /// Fetches definitions from any node, and then from a majority of the members unless the cached
@@ -308,7 +344,7 @@ impl Client {
         timeout: Duration,
     ) -> Result<(Registry, Vec<IndexBuild>), RequestError> {
         let options = Options { timeout: Some(timeout), via, ..Options::default() };
-        let query = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+        let query = Request::Buckets(BucketsQuery::default());
         let sent_at = Instant::now();
         match self.send(&Bytes::new(), &query, &options).await? {
             (node, Reply::Buckets(reply)) => {
@@ -316,6 +352,7 @@ impl Client {
                 let registry = Registry::decode_for_client(&reply.registry, self.view().bucket_n())
                     .map_err(|error| invalid_reply(node, &error.to_string()))?;
                 self.buckets.merge(&registry);
+                self.buckets.hides_default.store(reply.hides_default, Ordering::Relaxed);
                 Ok((registry, reply.builds))
             }
             (node, _) => Err(invalid_reply(node, "expected bucket definitions")),

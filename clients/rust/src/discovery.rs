@@ -256,6 +256,7 @@ fn bootstrap_envelope(role: Role) -> Envelope {
         role,
         may_release: false,
         traceparent: None,
+        definition: None,
     }
 }
 
@@ -276,7 +277,7 @@ async fn fetch_buckets(
     replicas: u8,
     time: &ClusterTime,
 ) -> Result<Registry, Option<ErrorCode>> {
-    let request = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+    let request = Request::Buckets(BucketsQuery::default());
     let sent_at = Instant::now();
     let call = link.call(Channel::Control, &envelope, &request);
     let limit = Duration::from_millis(u64::from(VIEW_TIMEOUT_MS));

@@ -265,6 +265,7 @@ impl Client {
                 role,
                 may_release: is_movable && !must_wait,
                 traceparent: options.traceparent,
+                definition: None,
             };
             let link = match self.link_for(node, options) {
                 Ok(link) => link,
@@ -509,6 +510,7 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::WriteQuorumNotMet
         | ErrorCode::Stopping
         | ErrorCode::Isolated
+        | ErrorCode::BucketsFrozen
         | ErrorCode::Draining => true,
         ErrorCode::BadQuorum
         | ErrorCode::KeyLength
@@ -544,6 +546,8 @@ pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
         | ErrorCode::NotANumber
         | ErrorCode::TokenTooOld
         | ErrorCode::IndexBuilding
+        | ErrorCode::StaleDefinition
+        | ErrorCode::ChangeIncomplete
         | ErrorCode::PositionLost
         | ErrorCode::PositionTrimmed
         | ErrorCode::BadDatacenter

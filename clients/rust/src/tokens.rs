@@ -49,7 +49,11 @@ impl Client {
         timeout: Duration,
     ) -> Result<TokenLookup, RequestError> {
         let options = Options { timeout: Some(timeout), via, ..Options::default() };
-        let query = Request::Buckets(BucketsQuery { known_digest, tokens: Some(hashes.into()) });
+        let query = Request::Buckets(BucketsQuery {
+            known_digest,
+            tokens: Some(hashes.into()),
+            name: None,
+        });
         // The key only selects the node. It spreads the gateways, which all poll, over the cluster.
         let key = Bytes::copy_from_slice(&self.buckets.routing_key);
         let sent_at = Instant::now();

@@ -325,6 +325,7 @@ async fn exchange(link: &Arc<Link>, value: &Bytes, concurrency: u32) {
                 role: Role::Node,
                 may_release: false,
                 traceparent: None,
+                definition: None,
             };
             link.call(Channel::Request, &envelope, &request).await.expect("the loopback works");
         });

@@ -115,6 +115,7 @@ fn request(value: &Bytes) -> (Envelope, Request) {
         role: Role::Client,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let key = Bytes::from_static(b"user:0000000001");
     (envelope, Request::Write(WriteRequest::put(key, QuorumRequest::default(), value.clone())))

@@ -383,5 +383,6 @@ pub(super) fn node_envelope(epoch: Epoch, bucket: BucketId, remaining: Duration)
         role,
         may_release: false,
         traceparent: None,
+        definition: None,
     }
 }

@@ -288,7 +288,7 @@ fn duplicate_process_error(node: NodeId, peer: NodeId) -> StoreError {
 /// Fetches the bucket definitions from the peers, so that an empty node does not serve without
 /// them. Unreachable peers are synchronized later, and an unknown bucket is looked up on demand.
 async fn learn_buckets(replica: &LocalReplica, others: &[NodeId]) {
-    let query = BucketsQuery { known_digest: replica.buckets.digest(), tokens: None };
+    let query = BucketsQuery { known_digest: replica.buckets.digest(), tokens: None, name: None };
     for (peer, reply) in call_all(&replica.cluster, others, query).await {
         gossip::merge_registry(replica, peer, &reply).await;
     }
@@ -296,7 +296,7 @@ async fn learn_buckets(replica: &LocalReplica, others: &[NodeId]) {
 
 /// Returns the peers that currently respond to a request.
 pub(crate) async fn responsive_peers(replica: &LocalReplica, peers: &[NodeId]) -> Vec<NodeId> {
-    let query = BucketsQuery { known_digest: replica.buckets.digest(), tokens: None };
+    let query = BucketsQuery { known_digest: replica.buckets.digest(), tokens: None, name: None };
     call_all(&replica.cluster, peers, query).await.into_iter().map(|(peer, _)| peer).collect()
 }
 

@@ -388,7 +388,9 @@ impl Node {
                 return Err(self.cluster.isolation_failure());
             }
             Request::Buckets(query) => {
-                buckets::handlers::list(&self.replica, &query, &caller).into()
+                let listed =
+                    buckets::handlers::list(&self.replica, &self.permissions, &query, &caller);
+                Reply::Buckets(listed?).into()
             }
             Request::BucketChange(args) => {
                 let (replica, permissions) = (self.replica.clone(), self.permissions.clone());

@@ -3,7 +3,8 @@
 //! Every user request passes through here, so results are cached until the grants change. Operators
 //! may do everything, and the holder of the CA key can always issue an operator certificate, so a
 //! permanent lockout is impossible. A denial names the missing grant and precedes any lookup, so it
-//! never reveals whether a key exists.
+//! never reveals whether a key exists. To a user without any right on a bucket, it does not reveal
+//! the bucket's name or existence either.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,7 +16,7 @@ use atoll_transport::{Caller, CertificateHolder, holder::EMBEDDED_GATEWAY};
 use atoll_wire::{
     AccessChange, AccessControl, BucketId, CertificateSelector, ErrorCode, Failure, Grant,
     NodeStatus, Privilege, RegistryChange, Revocation, Right, Role, TokenChange, TransactionPart,
-    WriteRequest, limits::RETIRED_BUCKETS_MAX,
+    WriteRequest, bucket::DEFAULT_BUCKET, limits::RETIRED_BUCKETS_MAX,
 };
 use parking_lot::Mutex;
 
@@ -131,10 +132,10 @@ pub(crate) fn check_right(
     right: Right,
     bucket: BucketId,
 ) -> Result<(), Failure> {
-    let holder = &caller.holder;
-    if holder.roles.contains(Role::Operator) || holder.roles.contains(Role::Node) {
+    if has_all_rights(caller) {
         return Ok(());
     }
+    let holder = &caller.holder;
     let access = permissions.buckets.access().borrow().clone();
     permissions.check_current(&access)?;
     let mut cache = permissions.cache.local().lock();
@@ -145,6 +146,9 @@ pub(crate) fn check_right(
         return Ok(()); // The common case.
     }
     let Some(entry) = permissions.buckets.entry(bucket) else {
+        if access.right(&holder.name, "*").is_none() {
+            return Err(hidden_bucket(permissions, caller, right, bucket));
+        }
         // Refused here, because the bucket may become known before the request runs.
         permissions.buckets.active(bucket)?;
         drop(cache);
@@ -155,8 +159,41 @@ pub(crate) fn check_right(
     cache.rights.insert((holder.id, bucket), granted);
     if granted >= Some(right) {
         Ok(())
-    } else {
+    } else if granted.is_some() || name == DEFAULT_BUCKET {
         Err(missing_grant(permissions, caller, right, name))
+    } else {
+        Err(hidden_bucket(permissions, caller, right, bucket))
+    }
+}
+
+/// Returns true if the caller is an operator or a node, which need no grants.
+pub(crate) fn has_all_rights(caller: &Caller) -> bool {
+    caller.holder.roles.contains(Role::Operator) || caller.holder.roles.contains(Role::Node)
+}
+
+/// Checks that the caller has some right on a bucket name, which need not be in use.
+pub(crate) fn check_name(
+    permissions: &Permissions,
+    caller: &Caller,
+    name: &str,
+) -> Result<(), Failure> {
+    if has_all_rights(caller) {
+        return Ok(());
+    }
+    let access = permissions.buckets.access().borrow().clone();
+    permissions.check_current(&access)?;
+    match access.right(&caller.holder.name, name) {
+        Some(_) => Ok(()),
+        None => Err(missing_grant(permissions, caller, Right::Read, name)),
+    }
+}
+
+/// Returns a function that tells whether the caller may learn of the buckets with a name.
+pub(crate) fn visible_names(permissions: &Permissions, caller: &Caller) -> impl Fn(&str) -> bool {
+    let access = permissions.buckets.access().borrow().clone();
+    let is_current = permissions.check_current(&access).is_ok();
+    move |name| {
+        has_all_rights(caller) || (is_current && access.right(&caller.holder.name, name).is_some())
     }
 }
 
@@ -345,5 +382,29 @@ fn missing_grant(
     );
     let refusal = Failure::refused(ErrorCode::NotPermitted, detail);
     permissions.audit_denial(caller, right.as_str(), &refusal);
+    refusal
+}
+
+/// Returns the refusal for a bucket on which the caller has no right. Anyone can compute the ID of
+/// a name, so the refusal is the same if the bucket does not exist.
+fn hidden_bucket(
+    permissions: &Permissions,
+    caller: &Caller,
+    right: Right,
+    bucket: BucketId,
+) -> Failure {
+    let user = &caller.holder.name;
+    let detail = format!(
+        "{user} may not {right} the bucket {bucket}, or it does not exist; an operator can allow \
+         it: atoll cluster grant {user} {right} BUCKET"
+    );
+    let refusal = Failure::refused(ErrorCode::NotPermitted, detail);
+    match permissions.buckets.entry(bucket) {
+        // The audit log names the bucket.
+        Some(entry) => {
+            drop(missing_grant(permissions, caller, right, entry.definition.name.as_str()))
+        }
+        None => permissions.audit_denial(caller, right.as_str(), &refusal),
+    }
     refusal
 }

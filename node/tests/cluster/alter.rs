@@ -179,6 +179,7 @@ async fn send(
         role,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let channel = if role == Role::Node { Channel::Bulk } else { Channel::Control };
     cluster.network.port(from).call(to, channel, envelope, request).await.expect("it is up").1

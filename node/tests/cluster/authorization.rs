@@ -43,6 +43,7 @@ fn envelope(cluster: &TestCluster, epoch: Epoch) -> Envelope {
         role: Role::Node,
         may_release: false,
         traceparent: None,
+        definition: None,
     }
 }
 
@@ -104,7 +105,7 @@ async fn node_certificate_without_membership_grants_no_access() {
                 ballot: None,
             }),
             Request::Raft(RaftRequest { message: Bytes::from_static(&[1, 0, 0]) }),
-            Request::Buckets(BucketsQuery { known_digest: 0, tokens: None }),
+            Request::Buckets(BucketsQuery::default()),
         ]
     };
     for from in [None, Some(REMOVED), Some(UNKNOWN_NODE)] {
@@ -192,7 +193,7 @@ async fn only_an_isolated_node_fetches_views_from_unknown_peers() {
     let advertise_epoch = async || {
         for _ in 0..20 {
             let envelope = envelope(&cluster, Epoch(1000));
-            let request = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+            let request = Request::Buckets(BucketsQuery::default());
             let answer = port.call(node, Channel::Control, envelope, request).await;
             assert!(matches!(answer, Ok((_, Reply::Failed(_)))), "{answer:?}");
         }

@@ -109,6 +109,7 @@ async fn invalid_request_in_a_batch_does_not_affect_the_others() {
         role: Role::Node,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let frames = (0..).zip(&requests).map(|(id, request)| encode_request(id, &envelope, request));
     let frames: Vec<_> = frames.collect::<Result<_, _>>().expect("short");

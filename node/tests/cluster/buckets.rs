@@ -71,7 +71,7 @@ fn client(cluster: &TestCluster, bucket: BucketId) -> TestClient {
 
 /// Returns a node's bucket registry.
 async fn registry_of(cluster: &TestCluster, node: NodeId) -> Registry {
-    let request = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+    let request = Request::Buckets(BucketsQuery::default());
     match cluster.client().call(node, request, 1000).await {
         Ok(Reply::Buckets(BucketsReply { registry, .. })) => {
             Registry::decode(&registry, cluster.view.bucket_n()).expect("a registry")

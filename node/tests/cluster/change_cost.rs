@@ -160,6 +160,7 @@ impl MeasuredCluster {
             role: Role::Client,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let call = self.network.port(CLIENT).call(NodeId(1), Channel::Request, envelope, request);
         call.await.expect("the node is up").1

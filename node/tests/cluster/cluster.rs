@@ -798,6 +798,7 @@ impl TestClient {
             role: Role::Client,
             may_release: self.may_release,
             traceparent: None,
+            definition: None,
         };
         let call = self.network.port(CLIENT).call(via, Channel::Request, envelope, request);
         let timeout = Duration::from_millis(timeout_ms.into());

@@ -214,6 +214,7 @@ async fn cached_key_in_a_batch_does_not_wait_for_an_uncached_one() {
         role: Role::Node,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let frames = [(0, "cold"), (1, "hot")].map(|(id, key)| {
         let fetch = FetchRequest {

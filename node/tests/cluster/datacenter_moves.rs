@@ -58,6 +58,7 @@ async fn store_on(cluster: &TestCluster, nodes: &[NodeId], key: &str, value: &[u
             role: Role::Node,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let port = cluster.network.port(*node);
         let reply = port.call(*node, Channel::Bulk, envelope, request.clone()).await;

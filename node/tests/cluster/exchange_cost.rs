@@ -101,6 +101,7 @@ async fn create_sorted_bucket(view: &Arc<View>, stores: &[Arc<MemoryStore>]) {
         role: Role::Operator,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let reply =
         network.port(NodeId(1000)).call(NodeId(1), Channel::Request, envelope, request).await;

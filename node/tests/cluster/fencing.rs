@@ -124,6 +124,7 @@ impl FencingFixture {
             role,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let call = self.cluster.network.port(from).call(to, Channel::Request, envelope, request);
         match call.await.expect("the node is up") {
@@ -706,6 +707,7 @@ async fn clients_with_an_old_view_are_served() {
                     role,
                     may_release: false,
                     traceparent: None,
+                    definition: None,
                 };
                 let (key, quorum) = (Bytes::from_static(b"k"), Default::default());
                 let get = Request::Get(GetRequest {

@@ -134,6 +134,7 @@ async fn send_as_peer(cluster: &TestCluster, to: NodeId, request: Request) -> Re
         role: Role::Node,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     cluster
         .network

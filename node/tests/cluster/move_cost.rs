@@ -205,6 +205,7 @@ fn move_reports(node: &Arc<Node>) -> Vec<MoveReport> {
         role: Role::Operator,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let caller = Caller {
         holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),

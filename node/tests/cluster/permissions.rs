@@ -63,6 +63,7 @@ pub async fn send_as_in(
         role,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let member = holder.name.parse().ok().filter(|_| role == Role::Node);
     let caller = Caller {
@@ -299,7 +300,7 @@ async fn dangerous_revocations_are_rejected_with_advice() {
     send_as(&cluster, N1, &operator(), revoke("eve")).await.expect("no clock is involved");
 
     for (holder, visible) in [(ann(), 0), (operator(), 1)] {
-        let query = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+        let query = Request::Buckets(BucketsQuery::default());
         let Ok(Reply::Buckets(reply)) = send_as(&cluster, N3, &holder, query).await else {
             panic!("all users can list buckets")
         };
@@ -316,5 +317,50 @@ async fn embedded_gateway_may_create_only_the_default_redis_buckets() {
     for (name, is_permitted) in [("redis", true), ("redis-large", true), ("redis-other", false)] {
         let reply = send_as(&cluster, N1, &gateway, create(name.into())).await;
         assert_eq!(reply.is_ok(), is_permitted, "{name}: {reply:?}");
+    }
+}
+
+/// Regression test: every user received the names and definitions of all buckets.
+#[tokio::test(start_paused = true)]
+async fn user_without_a_right_cannot_tell_whether_a_bucket_exists() {
+    let cluster = cluster_without_grants().await;
+    change_access(&cluster, N1, AccessChange::Grant(grant("ann read menu"))).await;
+    let salaries = BucketId::new("salaries", "register", 3, 0);
+    let by_name = BucketsQuery { name: Some("salaries".into()), ..BucketsQuery::default() };
+    let refusals = async || {
+        let mut refusals = Vec::new();
+        for request in [
+            get("k"),
+            Request::Buckets(by_name.clone()),
+            change_request(RegistryChange::Drop(salaries)),
+            create("salaries".into()),
+        ] {
+            let reply = send_as_in(&cluster, salaries, N3, &ann(), request).await;
+            refusals.push(reply.expect_err("ann has no right"));
+        }
+        refusals
+    };
+    let before = refusals().await;
+    assert!(before.iter().all(|refusal| refusal.code == ErrorCode::NotPermitted), "{before:?}");
+    for name in ["salaries", "menu"] {
+        send_as(&cluster, N1, &operator(), create(name.into())).await.expect("a new bucket");
+    }
+    assert_eq!(refusals().await, before);
+
+    let set = Properties { ttl_ms: Some(1000), ..Properties::default() };
+    let update = atoll_wire::bucket::PropertyUpdate { set, ..Default::default() };
+    let alteration = change_request(RegistryChange::Alter(cluster.bucket(), update));
+    send_as(&cluster, N1, &operator(), alteration).await.expect("a valid alteration");
+    for (holder, sees_all) in [(ann(), false), (operator(), true)] {
+        let query = Request::Buckets(BucketsQuery::default());
+        let Ok(Reply::Buckets(reply)) = send_as(&cluster, N3, &holder, query).await else {
+            panic!("all users can list buckets")
+        };
+        let registry = Registry::decode(&reply.registry, 3).expect("a registry");
+        let (_, default) = registry.resolve("default").expect("every registry has it");
+        assert!(registry.resolve("menu").is_ok());
+        assert_eq!(registry.entry(salaries).is_some(), sees_all);
+        assert_eq!(default.definition.properties.ttl_ms.is_some(), sees_all);
+        assert_eq!(reply.hides_default, !sees_all);
     }
 }

@@ -193,6 +193,7 @@ impl RebalanceFixture {
             role: Role::Node,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let (partition, after) = (self.partition.0, Bytes::new());
         let (rows, bytes_max) = (atoll_wire::CopyRows::AllRecords, CopyRequest::PAGE_BYTES_MAX);

@@ -676,6 +676,7 @@ async fn freeze_during_prepare(
         role: Role::Node,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let call = cluster.network.port(proposer).call(owner, Channel::Request, envelope, prepare);
     assert!(matches!(call.await, Ok((_, Reply::Fetched(fetched))) if fetched.promised.is_none()));

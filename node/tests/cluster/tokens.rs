@@ -46,7 +46,8 @@ async fn change(
 
 /// Looks the token up as a gateway with another user's certificate does.
 async fn is_valid(cluster: &TestCluster, via: NodeId) -> Result<bool, ErrorCode> {
-    let query = BucketsQuery { known_digest: 0, tokens: Some(vec![TokenHash::of("secret")]) };
+    let query =
+        BucketsQuery { known_digest: 0, tokens: Some(vec![TokenHash::of("secret")]), name: None };
     let reply = send_as(cluster, via, &bob(), Request::Buckets(query)).await;
     let Reply::Buckets(reply) = reply.map_err(|failure| failure.code)? else {
         panic!("no registry")

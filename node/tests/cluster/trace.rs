@@ -258,6 +258,7 @@ async fn cancelled_requests_release_their_trace_capacity() {
             role: Role::Client,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let caller = Caller {
             holder: CertificateHolder::named("client", Roles::new(&[Role::Client])),

@@ -58,6 +58,7 @@ async fn store_state(
         role,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let request = Request::Replicate(ReplicateRequest::durable(key.into(), state.into()));
     let reply = cluster.network.port(node).call(node, Channel::Bulk, envelope, request).await;

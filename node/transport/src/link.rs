@@ -204,6 +204,7 @@ impl Link {
                 role,
                 may_release: false,
                 traceparent: None,
+                definition: None,
             };
             let id = next_id.fetch_add(1, Ordering::Relaxed);
             let frame = encode_request(id, &envelope, &Request::Hello(hello))

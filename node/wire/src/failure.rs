@@ -168,6 +168,15 @@ codes! {
     StalenessBoundNotMet = 111, "staleness bound not met";
     /// Too few owners have finished building the change feed or the index. Retry later.
     IndexBuilding = 112, "index building";
+    /// The bucket was altered after the client fetched its definition. The client library fetches
+    /// the definition and repeats the request.
+    StaleDefinition = 113, "stale definition";
+    /// A change of a bucket is or may be stored, but members that lack it could still acknowledge
+    /// writes. Repeat it when they are reachable or declared dead.
+    ChangeIncomplete = 114, "change incomplete";
+    /// The bucket cannot be created or altered, because too few members can agree on the change.
+    /// This alone does not affect reads, writes and drops.
+    BucketsFrozen = 115, "buckets frozen";
     /// The node's copy of this key is corrupt.
     Corrupt = 200, "corrupt";
     /// The node accepts no writes.

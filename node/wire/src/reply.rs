@@ -84,6 +84,9 @@ pub struct BucketsReply {
     /// The node's unfinished index builds, at most [`crate::bucket::REPORTED_BUILDS_MAX`]. They are
     /// reported only to a caller that names no digest.
     pub builds: Vec<crate::bucket::IndexBuild>,
+    /// True if the caller has no right on the default bucket. Every registry has that bucket, so
+    /// this one has its initial definition.
+    pub hides_default: bool,
     /// Tail: the [`crate::bucket::Registry`]; empty if the caller's digest matches.
     #[serde(skip)]
     pub registry: Bytes,

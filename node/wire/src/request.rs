@@ -37,6 +37,9 @@ pub struct Envelope {
     pub may_release: bool,
     /// The client's trace context, for the slow-request log.
     pub traceparent: Option<crate::activity::TraceParent>,
+    /// The [version number](crate::bucket::PropertiesVersion::number) of the bucket's definition
+    /// that the sender has used. `None` if the request does not depend on one.
+    pub definition: Option<u64>,
 }
 
 /// A traffic class with its own stream to each peer, so that one class does not block another.
@@ -232,12 +235,15 @@ pub enum RegistryChange {
 }
 
 /// Requests the receiver's bucket registry.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BucketsQuery {
     /// The digest of the caller's registry; 0 = none. If it matches, the reply omits the registry.
     pub known_digest: u64,
     /// If set, the registry in the reply holds only what a gateway needs to check these tokens.
     pub tokens: Option<Vec<crate::TokenHash>>,
+    /// The name of a bucket that the caller wants to use. The query is refused if the caller has no
+    /// right on that name, whether or not the bucket exists.
+    pub name: Option<String>,
 }
 
 /// Writes a key: a put, a delete or any other operation that its kind supports.

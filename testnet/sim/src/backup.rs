@@ -205,6 +205,7 @@ impl BackupTransport for SimBackupConnection<'_> {
             role: Role::Operator,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let port = self.world.borrow().cluster.network.port(self.client.address);
         let call = port.call(node, Channel::Request, envelope, Request::Backup(request));

@@ -445,6 +445,7 @@ impl BitRotScenario {
                 role: Role::Client,
                 may_release: false,
                 traceparent: None,
+                definition: None,
             };
             cluster.network.port(CLIENT).call(via, Channel::Request, envelope, request)
         };

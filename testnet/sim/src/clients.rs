@@ -137,6 +137,7 @@ pub async fn send_raw(
             role: Role::Client,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         world.cluster.network.port(from).call(via, Channel::Request, envelope, request(key))
     };

@@ -481,6 +481,7 @@ impl SimCluster {
             role: Role::Operator,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let caller = Caller {
             holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),

@@ -557,6 +557,7 @@ async fn send(
         role,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let port = world.borrow().cluster.network.port(from);
     let call = port.call(to, Channel::Control, envelope, request);

@@ -82,7 +82,7 @@ pub(crate) async fn buckets(request: &GatewayRequest) -> Result<Response, HttpPr
     let all = documents::documents(&request.gateway.client.view(), &registry, |entry| {
         let name = entry.definition.name.as_str();
         let may_read = request.grant.as_ref().is_some_and(|grant| grant.allows(Right::Read, name));
-        may_read && !entry.dropped
+        may_read && !entry.dropped && request.gateway.client.is_listed(&entry.definition)
     });
     Ok(document(&documents::list(&all)))
 }

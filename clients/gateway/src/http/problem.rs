@@ -292,6 +292,9 @@ pub fn status_for_code(code: ErrorCode) -> StatusCode {
         | E::SessionNotSatisfied
         | E::StalenessBoundNotMet
         | E::IndexBuilding
+        | E::StaleDefinition
+        | E::ChangeIncomplete
+        | E::BucketsFrozen
         | E::Corrupt
         | E::ReadOnly
         | E::Stopping

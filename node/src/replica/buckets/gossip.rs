@@ -139,7 +139,7 @@ pub(crate) fn on_peer_digest(replica: &Arc<LocalReplica>, peer: NodeId, digest: 
 /// Fetches and merges a peer's registry. Returns true once the result is durable, or false on
 /// failure.
 pub(crate) async fn pull(replica: &LocalReplica, peer: NodeId, until: Instant) -> bool {
-    let query = BucketsQuery { known_digest: replica.buckets.digest(), tokens: None };
+    let query = BucketsQuery { known_digest: replica.buckets.digest(), tokens: None, name: None };
     match replica.cluster.call(peer, query, Policy::GOSSIP.until(until)).await {
         Ok(reply) => merge_registry(replica, peer, &reply).await,
         Err(_) => false,

@@ -12,7 +12,9 @@ use atoll_wire::{
     AccessChange, BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, ErrorCode,
     Failure, Feature, GrantError, RegistryChange, Reply, Role, StatusQuery, TokenChange,
     TokenCreator, TokenError, WriteEffect,
-    bucket::{BucketChangeError, DefinitionError, IndexKind, PropertyUpdate, Registry},
+    bucket::{
+        BucketChangeError, DEFAULT_BUCKET, DefinitionError, IndexKind, PropertyUpdate, Registry,
+    },
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -34,41 +36,52 @@ use crate::{
 /// The number of times that an alteration may be replaced by a concurrent one before it fails.
 const ALTERATION_ATTEMPTS_MAX: usize = 8;
 
-/// Returns the registry. Users receive only their own grants, and no decision buckets.
-pub(crate) fn list(replica: &LocalReplica, query: &BucketsQuery, caller: &Caller) -> Reply {
-    if query.tokens.is_some()
-        && let Err(refusal) = check_tokens_are_current(replica)
-    {
-        return failed(refusal);
+/// Returns the registry. Users receive only their own grants, and the buckets on which they have a
+/// right.
+pub(crate) fn list(
+    replica: &LocalReplica,
+    permissions: &Permissions,
+    query: &BucketsQuery,
+    caller: &Caller,
+) -> Result<BucketsReply, Failure> {
+    if query.tokens.is_some() {
+        check_tokens_are_current(replica)?;
     }
-    let digest = replica.buckets.digest();
-    let time_ms = replica.cluster.time.now_ms().ok();
-    let mut builds =
-        if query.known_digest == 0 { index_builder::report(replica) } else { Vec::new() };
-    if caller.protocol < Feature::SECONDARY_INDEXES.protocol {
-        builds.retain(|build| !matches!(build.index, IndexKind::Secondary(_)));
+    if let Some(name) = &query.name {
+        permissions::check_name(permissions, caller, name)?;
     }
-    if query.known_digest == digest {
-        return Reply::Buckets(BucketsReply { digest, time_ms, builds, registry: Bytes::new() });
+    let is_visible = permissions::visible_names(permissions, caller);
+    let mut reply = BucketsReply {
+        digest: replica.buckets.digest(),
+        time_ms: replica.cluster.time.now_ms().ok(),
+        builds: Vec::new(),
+        hides_default: !is_visible(DEFAULT_BUCKET),
+        registry: Bytes::new(),
+    };
+    if query.known_digest == reply.digest {
+        return Ok(reply);
     }
     if let Some(hashes) = &query.tokens {
         let access = replica.buckets.access().borrow().clone();
         let mut registry = Registry::new(replica.cluster.view().bucket_n());
         registry.set_access(access.for_tokens(hashes));
-        return Reply::Buckets(BucketsReply {
-            digest,
-            time_ms,
-            builds: Vec::new(),
-            registry: registry.encode().into(),
-        });
+        return Ok(BucketsReply { registry: registry.encode().into(), ..reply });
     }
     let mut registry = replica.buckets.registry();
-    if !caller.holder.roles.contains(Role::Node) && !caller.holder.roles.contains(Role::Operator) {
-        registry.hide_decision_buckets();
-        let visible = registry.access().visible_to(&caller.holder.name);
-        registry.set_access(visible);
+    if query.known_digest == 0 {
+        reply.builds = index_builder::report(replica);
     }
-    Reply::Buckets(BucketsReply { digest, time_ms, builds, registry: registry.encode().into() })
+    if caller.protocol < Feature::SECONDARY_INDEXES.protocol {
+        reply.builds.retain(|build| !matches!(build.index, IndexKind::Secondary(_)));
+    }
+    if !permissions::has_all_rights(caller) {
+        reply.builds.retain(|build| {
+            registry.entry(build.bucket).is_some_and(|it| is_visible(it.definition.name.as_str()))
+        });
+        registry = registry.with_names(is_visible);
+        registry.set_access(registry.access().visible_to(&caller.holder.name));
+    }
+    Ok(BucketsReply { registry: registry.encode().into(), ..reply })
 }
 
 /// Fails while the node is starting, because it may not have the revocations that it missed yet.

@@ -99,7 +99,7 @@ impl FeedCluster {
     }
 
     pub async fn builds(&self, node: NodeId) -> Vec<IndexBuild> {
-        let query = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+        let query = Request::Buckets(BucketsQuery::default());
         match self.cluster.client().call(node, query, 1000).await {
             Ok(Reply::Buckets(reply)) => reply.builds,
             other => panic!("unexpected reply to a query of the buckets: {other:?}"),
@@ -155,6 +155,7 @@ impl FeedCluster {
             role: Role::Node,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let port = self.cluster.network.port(N1);
         port.call(N2, Channel::Request, envelope, request).await.expect("n2 is up").1

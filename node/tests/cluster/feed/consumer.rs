@@ -109,6 +109,7 @@ impl FeedCluster {
             role: Role::Node,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let port = self.cluster.network.port(NodeId(2));
         let reply = port.call(NodeId(1), Channel::Request, envelope, request).await;

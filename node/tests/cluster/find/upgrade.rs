@@ -32,11 +32,12 @@ async fn buckets(
         role,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let holder = CertificateHolder::named("caller", Roles::new(&[role]));
     let caller =
         Caller { holder, node: (role == Role::Node).then_some(N1), address: None, protocol };
-    let request = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+    let request = Request::Buckets(BucketsQuery::default());
     let reply = match test.cluster.node(via).clone().handle(caller, envelope, request) {
         HandlerReply::Ready(reply) => reply,
         HandlerReply::Deferred(reply) => reply.await,

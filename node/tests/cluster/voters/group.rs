@@ -345,6 +345,7 @@ impl RaftGroup {
             role,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let call = self.network.port(from).call(id, Channel::Control, envelope, request);
         let answered = tokio::time::timeout(Duration::from_secs(30), call).await;

@@ -136,6 +136,7 @@ async fn send(network: &Arc<Network>, request: Request) -> Result<(Epoch, Reply)
         role: Role::Node,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     network.port(ONE).call(TWO, Channel::Request, envelope, request).await
 }

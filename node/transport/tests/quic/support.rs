@@ -288,6 +288,7 @@ impl StubNode {
                 digest: 0,
                 time_ms: None,
                 builds: Vec::new(),
+                hides_default: false,
                 registry: Bytes::new(),
             }),
             Request::Raft(raft) => Reply::Raft(RaftReply { message: raft.message }),
@@ -461,6 +462,7 @@ pub fn envelope(role: Role) -> Envelope {
         role,
         may_release: false,
         traceparent: None,
+        definition: None,
     }
 }
 
@@ -610,7 +612,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
             let change = RegistryChange::Create(creation);
             Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() })
         }
-        MessageKind::Buckets => Request::Buckets(BucketsQuery { known_digest: 0, tokens: None }),
+        MessageKind::Buckets => Request::Buckets(BucketsQuery::default()),
         MessageKind::Raft => Request::Raft(RaftRequest { message: Bytes::from_static(b"message") }),
         MessageKind::Copy => {
             let (rows, bytes_max, after) = (CopyRows::AllRecords, 1 << 20, Bytes::new());

@@ -271,9 +271,15 @@ impl Registry {
             .filter(move |(id, entry)| !entry.dropped && (!id.holds_decisions() || may_serve(*id)))
     }
 
-    /// Removes the decision buckets from a copy that is sent to a user who is not an operator.
-    pub fn hide_decision_buckets(&mut self) {
-        self.entries.retain(|id, _| !id.holds_decisions());
+    /// Returns a copy with only the buckets of the selected names, and without decision buckets.
+    /// Unless its name is selected, the default bucket has its initial definition.
+    #[must_use]
+    pub fn with_names(&self, is_selected: impl Fn(&str) -> bool) -> Registry {
+        let mut entries = Registry::new(self.entries[&self.default].definition.initial_n).entries;
+        let selected =
+            self.user_entries().filter(|(_, entry)| is_selected(entry.definition.name.as_str()));
+        entries.extend(selected.map(|(id, entry)| (id, entry.clone())));
+        Registry { entries, retired: self.retired.clone(), access: self.access.clone(), ..*self }
     }
 
     /// Adds the decision bucket with this ID, unless there are too many or the view lacks one of

@@ -608,6 +608,7 @@ fn write_with_tail(
             digest: 1,
             time_ms: None,
             builds: Vec::new(),
+            hides_default: false,
             registry: tail,
         })),
         (MessageKind::Covered, FLAG_REPLY) => reply(Reply::Covering(CoverageReply { flags: tail })),
@@ -654,6 +655,7 @@ fn plain_envelope() -> Envelope {
         role,
         may_release: false,
         traceparent: None,
+        definition: None,
     }
 }
 

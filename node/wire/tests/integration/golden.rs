@@ -171,6 +171,7 @@ fn envelope() -> Envelope {
         role: Role::Operator,
         may_release: false,
         traceparent: None,
+        definition: Some(526),
     }
 }
 

@@ -65,6 +65,7 @@ async fn store_on(cluster: &TestCluster, nodes: &[u32], key: &str) {
             role: Role::Node,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let port = cluster.network.port(node);
         let reply = port.call(node, Channel::Bulk, envelope, request.clone()).await;

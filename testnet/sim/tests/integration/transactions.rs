@@ -325,6 +325,7 @@ async fn send_as_ann(shop: &Shop, via: NodeId, attempt: &Attempt, request: Reque
         role: Role::Client,
         may_release: false,
         traceparent: None,
+        definition: None,
     };
     let caller = Caller { holder, node: None, address: None, protocol: atoll_wire::PROTOCOL };
     match shop.cluster.node(via).clone().handle(caller, envelope, request) {
@@ -373,7 +374,7 @@ async fn decision_bucket_is_hidden_and_serves_no_other_request() {
     shop.send(N1, &attempt, false).await.expect("all nodes are up");
     let registry = shop.client.buckets(None, Duration::from_secs(1)).await.expect("up");
     assert_eq!((registry.user_entries().count(), registry.entries().count()), (3, 4));
-    let list = Request::Buckets(BucketsQuery { known_digest: 0, tokens: None });
+    let list = Request::Buckets(BucketsQuery::default());
     let in_default = Attempt { decisions: shop.id("default").await, ..attempt.clone() };
     let Reply::Buckets(listed) = send_as_ann(&shop, N1, &in_default, list).await else {
         panic!("every user may list the buckets")

@@ -54,6 +54,7 @@ pub(super) fn envelope() -> impl Strategy<Value = Envelope> {
             role,
             may_release: false,
             traceparent: None,
+            definition: epoch.checked_mul(2),
         },
     )
 }
@@ -277,7 +278,7 @@ fn bucket_requests() -> BoxedStrategy<Request> {
         })),
         (any::<u64>(), option::of(any::<[u8; 32]>())).prop_map(|(known_digest, hash)| {
             let tokens = hash.map(|hash| vec![atoll_wire::TokenHash(hash)]);
-            Request::Buckets(BucketsQuery { known_digest, tokens })
+            Request::Buckets(BucketsQuery { known_digest, tokens, name: None })
         }),
     ]
     .boxed()
@@ -794,6 +795,7 @@ fn bucket_replies() -> BoxedStrategy<(MessageKind, Reply)> {
             digest,
             time_ms: digest.checked_mul(2),
             builds: Vec::new(),
+            hides_default: false,
             registry,
         })
     });

@@ -255,6 +255,7 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
                     percent: 40,
                     rows: 81_920,
                 }],
+                hides_default: true,
                 registry: Bytes::from_static(b"a registry, as it is"),
             }),
         ),

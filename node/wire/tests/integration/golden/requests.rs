@@ -208,6 +208,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::Buckets(BucketsQuery {
             known_digest: 0x6162_6364_6566_6768,
             tokens: Some(vec![atoll_wire::TokenHash([0x74; 32])]),
+            name: Some("carts".into()),
         }),
         Request::Explain(ExplainRequest { key: key.clone(), quorum, max_staleness_ms: None }),
         Request::Faults(FaultsRequest { list: Some(Box::new(faults())) }),

@@ -88,6 +88,7 @@ impl StrongFixture {
             role: Role::Node,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let call = self.cluster.network.port(from).call(to, Channel::Request, envelope, request);
         call.await.expect("the peer is up").1
