@@ -118,13 +118,23 @@ impl RegisterRecord {
         bytes.expect("plain data")
     }
 
-    /// Extracts the header from an encoded operation history.
+    /// Extracts the header from an encoded operation history. Every read and write of a key calls
+    /// this, so it skips the operations and the transactions instead of decoding them.
     #[must_use]
     pub fn header(operations: &[u8]) -> RecordHeader {
-        let Some(DecodedHistory { before, transactions, .. }) = decode_history(operations) else {
-            return RecordHeader::default();
+        let decode = || {
+            let ((_max_evicted_step, count), mut rest) =
+                postcard::take_from_bytes::<(u64, usize)>(operations).ok()?;
+            for _ in 0..count {
+                let after_id = rest.get(size_of::<u128>()..)?;
+                rest = postcard::take_from_bytes::<(u64, StoredOutcome)>(after_id).ok()?.1;
+            }
+            let (before, rest) = postcard::take_from_bytes(rest).ok()?;
+            // The token follows, and then the tag of the optional intent.
+            let has_intent = matches!(postcard::take_from_bytes(rest), Ok(((0_u64.., true), _)));
+            Some(RecordHeader { before, has_intent })
         };
-        RecordHeader { before, has_intent: transactions.intent.is_some() }
+        decode().unwrap_or_default()
     }
 
     /// Rebuilds a record from its stored parts, except for the expiry time. Returns `None` if the

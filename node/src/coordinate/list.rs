@@ -7,6 +7,9 @@
 //! scanned. A listing is not a snapshot: it misses keys written to positions that it has already
 //! passed.
 //!
+//! In a strong bucket, a key that a transaction has locked is also resolved with a read, which
+//! consults the transaction's anchor.
+//!
 //! If the level needs owners in another datacenter, several partitions are scanned at once, because
 //! a round trip for each would take most of the time.
 
@@ -15,7 +18,8 @@ use std::{
     sync::Arc,
 };
 
-use atoll_ring::{NodeId, Partition, Quorum};
+use atoll_antientropy::Kind;
+use atoll_ring::{ConsistencyLevel, NodeId, Partition, Quorum, QuorumRequest};
 use atoll_wire::{
     ErrorCode, Failure, ListReply, ListRequest, PageToken, ReadRepairMode, Receipt, RecoveryStatus,
     Reply, ScanReply, ScanRequest, ScannedRow, limits::LIST_KEYS_MAX, row_key,
@@ -35,6 +39,7 @@ use crate::{
     replica::{LocalReplica, freshness::Rows, listing::scan, route::KeyRoute},
     request::{RequestContext, failed},
     storage::rows,
+    strong,
 };
 
 /// Maximum number of rows scanned for one page. Most of them may be tombstones.
@@ -43,8 +48,8 @@ const PAGE_ROWS_MAX: u32 = 20_000;
 /// Minimum number of rows requested from an owner, so that tombstones cost few round trips.
 const SCAN_ROWS_MIN: u16 = 64;
 
-/// Maximum number of concurrent scans or reads that cross the WAN.
-const DISTANT_CONCURRENCY: usize = 32;
+/// Maximum number of concurrent scans or reads that cross the WAN, and of reads of strong keys.
+const CONCURRENCY: usize = 32;
 
 /// Returns one page of keys.
 pub(crate) async fn list(
@@ -98,7 +103,7 @@ async fn try_list(
             // Scan about as many partitions as it takes to fill the page. Keys are hashed, so one
             // partition is a fair sample, and a page lasts too few round trips for gradual growth.
             let rows = partition_page.rows_scanned as usize + 1;
-            window = (2 * limit / rows).clamp(1, DISTANT_CONCURRENCY);
+            window = (2 * limit / rows).clamp(1, CONCURRENCY);
         }
         scanned += partition_page.rows_scanned;
         receipts.push(partition_page.receipt);
@@ -174,7 +179,7 @@ async fn list_partition(
         KeyRoute::for_partition(&coordinator.replica, ctx.bucket, Partition(cursor.partition))?;
     let bound = route.definition().properties.staleness_bound(list.max_staleness_ms, &list.quorum);
     let Some(bound_ms) = bound else {
-        let quorum = super::quorum(&list.quorum, &route)?;
+        let quorum = super::quorum(&level(list.quorum, &route), &route)?;
         return scan_partition(coordinator, list, cursor, route, quorum, None, ctx).await;
     };
     let (replica, keys) = (&coordinator.replica, route.for_row(list.prefix.clone()));
@@ -184,6 +189,16 @@ async fn list_partition(
     let mut page = page.await.map_err(|failure| bounded.explain(failure))?;
     page.receipt.staleness = Some(bounded.staleness(proof, page.responses));
     Ok(page)
+}
+
+/// Returns the level of a listing. By default, that of a strong bucket needs a majority of owners
+/// that may vote, like its reads.
+fn level(requested: QuorumRequest, route: &KeyRoute) -> QuorumRequest {
+    if route.kind != Kind::Strong || strong::reject_quorum_options(&requested).is_err() {
+        return requested;
+    }
+    let majority = Some(ConsistencyLevel::Quorum);
+    QuorumRequest { r: majority, pr: majority, sloppy: Some(false), ..requested }
 }
 
 async fn scan_partition(
@@ -240,7 +255,9 @@ async fn scan_partition(
         }
         all.push((row, first.alive));
     }
-    for batch in disputed.chunks(if is_distant { DISTANT_CONCURRENCY } else { 1 }) {
+    // One transaction can have locked thousands of keys.
+    let is_concurrent = is_distant || route.kind == Kind::Strong;
+    for batch in disputed.chunks(if is_concurrent { CONCURRENCY } else { 1 }) {
         let reads: Vec<_> =
             batch.iter().map(|(_, row)| has_value(coordinator, &route, quorum, row, ctx)).collect();
         for ((index, _), alive) in batch.iter().zip(join_all(reads).await) {
@@ -257,7 +274,7 @@ fn data_row(scanned: &Bytes, cursor: &PageToken) -> Bytes {
     if cursor.by_token { rows::data_of_digest(scanned) } else { scanned.clone() }
 }
 
-/// Resolves a key on which the owners disagree by reading it. Returns true if it has a value.
+/// Reads a key for which the scans do not suffice. Returns true if it has a value.
 async fn has_value(
     coordinator: &Arc<Coordinator>,
     route: &KeyRoute,
@@ -266,6 +283,11 @@ async fn has_value(
     ctx: RequestContext,
 ) -> Result<bool, Failure> {
     let (_, key) = rows::bucket_and_key(row).expect("the row key was validated");
+    if route.kind == Kind::Strong {
+        let record = route.scope().wrap(strong::get(&coordinator.strong, key, ctx)).await?;
+        // Only a Paxos round expires a strong value.
+        return Ok(record.0.has_value(0));
+    }
     let route = KeyRoute { key, row: row.clone(), ..route.clone() };
     let options = ReadOptions::new(quorum, ReadRepairMode::Async);
     let state = route.scope().wrap(read_state(coordinator, &route, options, ctx)).await?.state;

@@ -19,7 +19,7 @@
 //! can compute a valid one. A cryptographic hash would add a tenth to the cost of a read.
 
 use atoll_antientropy::{Actor, CrdtState, Digest, DotNote, Lifetime};
-use atoll_paxos::Ballot;
+use atoll_paxos::{Ballot, RegisterRecord};
 use atoll_ring::{Epoch, NodeId};
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -112,7 +112,7 @@ enum Visibility {
     Always,
     /// The key has a value until this time, in milliseconds since the Unix epoch.
     Until(u64),
-    /// The key has a value until this time, and values that expire later.
+    /// The key has a value until this time. After it, only a read shows whether it has one.
     AtLeastUntil(u64),
 }
 
@@ -126,7 +126,11 @@ pub struct RecordHead {
 
 impl RecordHead {
     fn new(state: &CrdtState, summary: RecordSummary) -> RecordHead {
+        let paxos = state.paxos_record();
+        let has_intent = paxos.is_some_and(|it| RegisterRecord::header(&it.operations).has_intent);
         let visibility = match summary.lifetime {
+            // The transaction can commit, and be acknowledged, without a change to this record.
+            _ if has_intent => Visibility::AtLeastUntil(0),
             _ if state.has_value(u64::MAX) => Visibility::Always,
             _ if !state.has_value(0) => Visibility::Never,
             Lifetime::Expires(end) if state.has_value(end.saturating_sub(1)) => {
@@ -153,8 +157,8 @@ impl RecordHead {
         Ok(head)
     }
 
-    /// Returns whether a read at this time finds a value, or `None` if a value has expired and only
-    /// the complete state shows whether another remains.
+    /// Returns whether a read at this time finds a value, or `None` if the head does not show it:
+    /// one of several values has expired, or a transaction has locked the key.
     pub fn has_value(&self, now_ms: u64) -> Option<bool> {
         match self.visibility {
             Visibility::Never => Some(false),

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use atoll_antientropy::Kind;
 use atoll_node::testing::faulty_store::MoveStep;
+use atoll_paxos::TransactionPhase;
 use atoll_ring::{NodeId, Token};
 use atoll_wire::{
-    ErrorCode, Failure, ListReply, ListRequest, PageToken, Reply, Request, WriteEffect,
+    ErrorCode, Failure, KeyAddress, ListReply, ListRequest, PageToken, Reply, Request, WriteEffect,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -14,6 +15,7 @@ use futures_util::future::join_all;
 use crate::{
     bucket::{TestBucket, WriteParams, add, once, put, remove},
     cluster::{DEFAULT, RequestOptions, TestCluster, r, w},
+    feed::consumer::FeedCluster,
     rebalance::RebalanceFixture,
 };
 use atoll_antientropy::Operation;
@@ -351,5 +353,37 @@ async fn page_token_of_another_listing_is_rejected() {
         let failure = refused.expect_err("the token is for another listing");
         assert_eq!((failure.code, failure.effect), (ErrorCode::BadPage, WriteEffect::NotApplied));
         assert!(failure.detail.contains(expected_detail), "{}", failure.detail);
+    }
+}
+
+/// Regression test: a listing showed the state from before a transaction until its intents were
+/// resolved. The commit does not name `new`, which keeps its intent as if it were notified late.
+#[tokio::test(start_paused = true)]
+async fn key_in_an_intent_is_listed_once_its_transaction_has_committed() {
+    let test = FeedCluster::with(3, 3, Kind::Strong, false).await;
+    let keys = async |via| {
+        let list = ListRequest {
+            prefix: Bytes::new(),
+            page: Bytes::new(),
+            limit: 100,
+            quorum: DEFAULT.quorum(),
+            rows: false,
+            max_staleness_ms: None,
+        };
+        let reply = test.client().call(via, Request::List(list), 2000).await;
+        let Ok(Reply::Listed(listed)) = reply else { panic!("{reply:?}") };
+        assert!(listed.page.is_empty(), "one page has all keys");
+        let mut keys = listed.decode_keys().expect("keys");
+        keys.sort();
+        keys
+    };
+    let operation = test.client().next_operation();
+    let anchor = KeyAddress { bucket: test.bucket, key: "anchor".into() }.encode();
+    test.transaction_step(operation, "new", TransactionPhase::Prepare { anchor }).await;
+    assert_eq!(keys(NodeId(1)).await, Vec::<Bytes>::new(), "the transaction is undecided");
+    let commit = TransactionPhase::Commit { others: Vec::new() };
+    test.transaction_step(operation, "anchor", commit).await;
+    for via in test.cluster.up() {
+        assert_eq!(keys(via).await, ["anchor", "new"]);
     }
 }
