@@ -5,6 +5,7 @@ use std::{
     fs,
     hash::{BuildHasher as _, Hasher as _, RandomState},
     io,
+    ops::Range,
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
     path::PathBuf,
     sync::Arc,
@@ -86,7 +87,26 @@ pub trait EngineFile: Send + Sync {
     /// # Errors
     /// The sync failed, and the durability of the writes is unknown.
     fn sync(&self) -> io::Result<()>;
+
+    /// Writes a range again with its present content, so that the next sync includes it. Skips
+    /// the parts that cannot be read.
+    ///
+    /// # Errors
+    /// A write failed.
+    fn rewrite(&self, range: Range<u64>) -> io::Result<()> {
+        let mut buffer = Vec::new();
+        for start in range.clone().step_by(REWRITE_CHUNK_BYTES) {
+            buffer.resize(REWRITE_CHUNK_BYTES.min((range.end - start) as usize), 0);
+            if self.read_at(&mut buffer, start).is_ok() {
+                self.write_at(&buffer, start)?;
+            }
+        }
+        Ok(())
+    }
 }
+
+/// The buffer size of [`EngineFile::rewrite`].
+const REWRITE_CHUNK_BYTES: usize = 1 << 20;
 
 /// A placeholder for a file that is missing or cannot be opened. All reads and writes fail.
 struct MissingFile;
@@ -227,13 +247,16 @@ impl BufferedReader<'_> {
 pub struct OsDirectory(PathBuf);
 
 impl OsDirectory {
-    /// Opens the directory at `path`, creating it if necessary.
+    /// Opens the directory at `path`, creating it durably if necessary. Its parent must exist.
     ///
     /// # Errors
     /// The directory cannot be created.
     pub fn create_at(path: impl Into<PathBuf>) -> io::Result<Arc<dyn EngineDir>> {
         let path = path.into();
-        fs::create_dir_all(&path)?;
+        match fs::create_dir(&path) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+            created => created.and_then(|()| fs::File::open(path.join(".."))?.sync_all())?,
+        }
         Ok(Arc::new(OsDirectory(path)))
     }
 }

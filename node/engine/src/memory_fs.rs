@@ -3,6 +3,9 @@
 //! After a crash, a file keeps its synced bytes and an arbitrary subset of the sectors written
 //! since. The directory keeps its synced entries and an arbitrary subset of the later changes. Real
 //! file systems give stronger guarantees.
+//!
+//! A failed sync behaves as on Linux: reads still return the writes that it has not stored, but no
+//! later sync stores them, and they disappear with the page cache.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -58,6 +61,8 @@ struct FileContent {
     bad_sectors: Vec<usize>,
     /// Sectors that are not in the simulated page cache.
     cold_sectors: BTreeSet<usize>,
+    /// Sectors that a failed sync has left only in the page cache.
+    unstored_sectors: BTreeSet<usize>,
 }
 
 struct OpenFile {
@@ -132,6 +137,7 @@ impl MemoryFs {
     pub fn evict(&self) {
         for inode in self.0.directory.lock().current.values() {
             let mut content = inode.lock();
+            content.discard_unstored();
             content.cold_sectors = sectors(0, content.current.len()).collect();
         }
     }
@@ -219,6 +225,7 @@ impl MemoryFs {
                 unsynced: Vec::new(),
                 bad_sectors,
                 cold_sectors: BTreeSet::new(),
+                unstored_sectors: BTreeSet::new(),
             };
             *inode = Arc::new(Mutex::new(new));
         }
@@ -256,6 +263,23 @@ impl FileContent {
     fn warm(&mut self, sectors: Range<usize>) {
         while let Some(&sector) = self.cold_sectors.range(sectors.clone()).next() {
             self.cold_sectors.remove(&sector);
+        }
+    }
+
+    /// Gives up all unsynced writes but the first `stored`.
+    fn abandon_writes(&mut self, stored: usize) {
+        for (offset, bytes) in self.unsynced.split_off(stored) {
+            self.unstored_sectors.extend(sectors(offset, bytes.len()));
+        }
+    }
+
+    /// Replaces the sectors that are only in the page cache with their content on the medium.
+    fn discard_unstored(&mut self) {
+        for sector in std::mem::take(&mut self.unstored_sectors) {
+            let cached = self.current.iter_mut().enumerate();
+            for (at, byte) in cached.skip(sector * SECTOR_BYTES).take(SECTOR_BYTES) {
+                *byte = self.synced.get(at).copied().unwrap_or(0);
+            }
         }
     }
 
@@ -377,6 +401,7 @@ impl EngineFile for OpenFile {
         content.unsynced.push((offset, bytes.to_vec()));
         let touched = sectors(offset, bytes.len());
         content.bad_sectors.retain(|sector| !touched.contains(sector));
+        content.unstored_sectors.retain(|sector| !touched.contains(sector));
         content.warm(touched);
         Ok(())
     }
@@ -386,9 +411,15 @@ impl EngineFile for OpenFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.fs.begin_operation()?;
-        let FileContent { synced, unsynced, .. } = &mut *self.inode.lock();
+        let outcome = self.fs.begin_operation();
+        let mut content = self.inode.lock();
+        if outcome.is_err() {
+            let mut rng = FaultRng::new(self.fs.0.operations.load(Ordering::Relaxed));
+            let stored = rng.below(content.unsynced.len() + 1);
+            content.abandon_writes(stored);
+        }
+        let FileContent { synced, unsynced, .. } = &mut *content;
         unsynced.drain(..).for_each(|(offset, bytes)| write(synced, offset, &bytes));
-        Ok(())
+        outcome
     }
 }

@@ -9,6 +9,10 @@
 //! synced just before the crash. The engine cannot distinguish larger faults in such a batch from a
 //! torn write; the caller can, if it records its commits elsewhere.
 //!
+//! After a failed sync, Linux keeps the unwritten pages in its cache and marks them as clean, so
+//! that reads return them and later syncs skip them. Replay therefore writes every batch again that
+//! is not known to be synced, before it adopts any.
+//!
 //! Each opening flushes what it has replayed, so replay never has to step over an earlier torn
 //! tail.
 
@@ -69,7 +73,7 @@ pub(crate) fn replay(
     // A segment that may have lost batches at its end, unless a later batch proves otherwise.
     let mut incomplete = None;
     for ScannedSegment { segment, keys, headers, unreadable_until } in &scanned {
-        segment.sync()?; // tables will refer to its values
+        make_durable(segment, headers, synced)?; // tables will refer to its values
         let (mut log, mut keys) =
             (BufferedReader::new(&*segment.file), BufferedReader::new(&**keys));
         let mut end = start(segment);
@@ -161,6 +165,21 @@ pub(crate) fn replay(
     replayed.close_memtable();
     replayed.position.batch = replayed.position.batch.max(synced);
     Ok(replayed)
+}
+
+/// Rewrites the batches of a segment that follow batch `synced`, and syncs the segment.
+fn make_durable(
+    segment: &Segment,
+    headers: &[(WalHeader, SegmentFile, u64)],
+    synced: u64,
+) -> EngineResult<()> {
+    for (header, source, at) in headers {
+        if *source == SegmentFile::Log && header.number > synced {
+            let rewritten = segment.file.rewrite(*at..header.end());
+            rewritten.map_err(io_error("write to the write-ahead log"))?;
+        }
+    }
+    segment.sync()
 }
 
 fn lost_batches(first: u64, last: u64) -> String {

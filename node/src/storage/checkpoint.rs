@@ -162,6 +162,10 @@ impl EngineFile for ReadOnlyFile {
     fn sync(&self) -> io::Result<()> {
         Ok(())
     }
+
+    fn rewrite(&self, _: Range<u64>) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// A directory whose entries and new files are in memory.

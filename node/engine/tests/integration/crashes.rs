@@ -197,26 +197,47 @@ fn synced_batches_survive_every_crash() {
     }
 }
 
-/// I/O starts failing at a random point. The engine reports the error, stops writing, and has all
-/// synced batches after reopening.
+/// Returns a history whose I/O has started to fail at a random point, and has been repaired since.
+fn history_after_io_error(seed: u64) -> CrashHistory {
+    let mut history = CrashHistory::new(seed);
+    (0..history.rng.random_range(0..200)).for_each(|_| history.step());
+    history.engine.sync().expect("no I/O error");
+    history.states.drain(..history.states.len() - 1);
+    history.disk.fail_after(history.rng.random_range(0..60));
+    for _ in 0..200 {
+        let (changes, after) = history.batch();
+        history.states.push(after); // it may be applied despite an error
+        let done = history.engine.apply(changes).and_then(|()| history.engine.sync());
+        let Ok(()) = done.and_then(|()| history.engine.maintain().map(drop)) else { break };
+        history.states.drain(..history.states.len() - 1);
+    }
+    history.disk.heal();
+    history
+}
+
+/// The engine reports the error, stops writing, and has all synced batches after reopening.
 #[test]
 fn io_error_stops_writes_and_loses_no_synced_batch() {
     for seed in 0..600 {
-        let mut history = CrashHistory::new(seed);
-        (0..history.rng.random_range(0..200)).for_each(|_| history.step());
-        history.engine.sync().expect("no I/O error");
-        history.states.drain(..history.states.len() - 1);
-        history.disk.fail_after(history.rng.random_range(0..60));
-        for _ in 0..200 {
-            let (changes, after) = history.batch();
-            history.states.push(after); // it may be applied despite an error
-            let done = history.engine.apply(changes).and_then(|()| history.engine.sync());
-            let Ok(()) = done.and_then(|()| history.engine.maintain().map(drop)) else { break };
-            history.states.drain(..history.states.len() - 1);
-        }
-        history.disk.heal(); // the engine must stay failed
+        let mut history = history_after_io_error(seed);
         assert!(history.engine.apply(vec![RowChange::put("x", "y")]).is_err(), "seed {seed}");
         assert!(history.engine.sync().is_err(), "seed {seed}");
+        history.crash();
+    }
+}
+
+/// Regression test: the restart adopted values that a failed sync had left only in the page cache.
+#[test]
+fn rows_found_by_a_restart_after_a_failed_sync_outlast_the_page_cache() {
+    for seed in 0..300 {
+        let mut history = history_after_io_error(seed);
+        history.snapshot = None;
+        history.reopen();
+        let found = collect_rows(history.engine.rows(b"", Bound::Unbounded));
+        assert!(history.states.contains(&found), "seed {seed}");
+        history.states = vec![found];
+        history.disk.evict();
+        history.check();
         history.crash();
     }
 }
