@@ -3,6 +3,7 @@
 
 use std::{env, ffi::OsString, path::PathBuf};
 
+use atoll_transport::volume;
 use clap::{Args, Command, CommandFactory as _, ValueHint};
 use clap_complete::Shell;
 
@@ -66,7 +67,7 @@ pub fn man(args: ManArgs, program: Command) -> CliResult<()> {
         stdio::raw(&page);
         return Ok(());
     };
-    let written = std::fs::create_dir_all(&dir)
+    let written = volume::create_dir(&dir, volume::DEFAULT_MODE)
         .and_then(|()| clap_mangen::generate_to(program, &dir))
         .and_then(|()| clap_mangen::generate_to(atolld::Arguments::command(), &dir));
     written.map_err(|error| {

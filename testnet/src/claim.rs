@@ -58,7 +58,8 @@ pub(crate) fn claim(
         files::create_private_dir(requested)?;
         let target = canonical(requested)?;
         let parent = entry.parent().expect("an entry is inside the state directory");
-        fs::create_dir_all(parent).map_err(FileError::context("create the directory", parent))?;
+        volume::create_dir(parent, volume::DEFAULT_MODE)
+            .map_err(FileError::context("create the directory", parent))?;
         symlink(&target, &entry).map_err(FileError::context("link", &entry))?;
     }
     let actual = canonical(&entry)?;

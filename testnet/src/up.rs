@@ -5,7 +5,7 @@
 //! and directories, a [`PortReservation`] protects each port until its node has bound it, and a
 //! second command for the same testnet waits for the testnet's lock.
 
-use std::{fs, ops::Range, path::Path};
+use std::{ops::Range, path::Path};
 
 use atoll_cli::{
     exit::{CliError, CliResult, Exit},
@@ -149,7 +149,7 @@ async fn open_or_create(
         overrides.resolve(cluster)?;
     }
     let state_path = state_dir.path();
-    fs::create_dir_all(state_path)
+    volume::create_dir(state_path, volume::DEFAULT_MODE)
         .map_err(FileError::context("create the directory", state_path))?;
     let _registration = TestnetLock::acquire(state_path, launcher.lock_timeout()).await?;
     let dir = claim(state_dir, name, overrides.dir.as_deref())?;

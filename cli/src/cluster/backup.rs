@@ -158,7 +158,12 @@ pub async fn run(args: BackupArgs, cx: &Context) -> CliResult<Report> {
     };
     let backup = rand::random();
     check_excluded(&client.view(), &args.without)?;
-    let set = BackupSetWriter::create(dir.clone(), backup, previous)?;
+    let set = BackupSetWriter::create(dir.clone(), backup, previous.clone())?;
+    if let Some(Err(error @ (BackupSetError::Format { .. } | BackupSetError::Corrupt { .. }))) =
+        previous.map(BackupSet::open)
+    {
+        output::warn(format!("this backup may have to copy all data: {error}"));
+    }
     let manifest = back_up(&client, (set, &dir), &args, metadata).await?;
     let verification = match args.verify {
         true => Some(
@@ -179,7 +184,8 @@ pub async fn run(args: BackupArgs, cx: &Context) -> CliResult<Report> {
             Ok(expired) => deleted = expired.unwrap_or_default(),
             Err(error) => {
                 let message = format!("cannot delete the older backups: {}", error.message);
-                let hint = "correct the cause; the next backup deletes them";
+                let hint = "correct the cause, or move that backup out of the series; the next \
+                            backup then deletes the older ones";
                 failure = Some(CliError::new(Exit::Other, message).hint(hint));
             }
         }

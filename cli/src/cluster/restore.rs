@@ -284,7 +284,11 @@ pub fn check_data(config: &NodeConfig, may_set_aside: bool) -> CliResult<()> {
     if may_set_aside || !contains_data(&config.data) {
         return Ok(());
     }
-    Err(restore_error(config.node, &RestoreError::DataExists { data: config.data.clone() }))
+    let error = match DataDirectory::check_format(&config.data) {
+        Ok(()) => RestoreError::DataExists { data: config.data.clone() },
+        Err(unsupported) => unsupported.into(),
+    };
+    Err(restore_error(config.node, &error))
 }
 
 /// Moves existing data aside, if permitted. Repeats the check, because the node may have been
@@ -402,7 +406,8 @@ fn restore_error(node: NodeId, error: &RestoreError) -> CliError {
             "correct `advertise`; to move the cluster to new addresses, see `atoll cluster \
              credentials --help`",
         ),
-        RestoreError::DataExists { .. } => {
+        RestoreError::DataExists { .. }
+        | RestoreError::Directory(DirectoryError::Format { .. }) => {
             failed.hint("rerun with --set-aside to move the existing data to another directory")
         }
         RestoreError::File(_) => {
@@ -415,7 +420,6 @@ fn restore_error(node: NodeId, error: &RestoreError) -> CliError {
         RestoreError::Write { .. } => {
             failed.hint("check the free space and permissions of the data directory, then retry")
         }
-        RestoreError::Directory(DirectoryError::Format { .. }) => failed,
         RestoreError::Directory(_) => failed.hint(format!("stop {node} and retry")),
         RestoreError::View { .. }
         | RestoreError::Config(_)

@@ -46,12 +46,58 @@ pub(super) fn newest_complete(dir: &BackupLocation) -> Option<BackupSet> {
     numbers.into_iter().find_map(|number| BackupSet::open(dir.join(name_of(number))).ok())
 }
 
-fn check_cluster(set: &BackupSet, cluster: ClusterId) -> CliResult<()> {
-    if set.manifest().cluster == cluster {
+fn check_cluster(backup: &BackupLocation, found: ClusterId, expected: ClusterId) -> CliResult<()> {
+    if found == expected {
         return Ok(());
     }
-    let message = format!("{} is a backup of another cluster", set.dir());
+    let message = format!("{backup} is a backup of another cluster");
     Err(CliError::refused(message).hint("use one directory for each cluster"))
+}
+
+/// The state of an earlier backup that is known to belong to the series.
+enum BackupState {
+    Complete,
+    /// Only the manifest is missing, because it was lost or a deletion was interrupted.
+    WithoutManifest,
+    /// An interrupted backup, or the pieces that a deletion has left.
+    Remains,
+}
+
+/// Determines the state of an earlier backup. Fails if it may belong to another cluster or version.
+fn identify(backup: &BackupLocation, cluster: ClusterId) -> CliResult<BackupState> {
+    match BackupSet::open(backup.clone()) {
+        Ok(set) => {
+            check_cluster(backup, set.manifest().cluster, cluster)?;
+            return Ok(BackupState::Complete);
+        }
+        Err(BackupSetError::Incomplete { .. }) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let names = backup.list().map_err(io_error(backup))?;
+    let is_interrupted = names.iter().any(|name| name == INCOMPLETE);
+    match BackupSet::cluster_of_incomplete(backup) {
+        Ok(Some(found)) => {
+            check_cluster(backup, found, cluster)?;
+            return Ok(if is_interrupted {
+                BackupState::Remains
+            } else {
+                BackupState::WithoutManifest
+            });
+        }
+        Ok(None) | Err(BackupSetError::Corrupt { .. }) if is_interrupted => {
+            return Ok(BackupState::Remains);
+        }
+        Ok(None) => {}
+        Err(error) => return Err(error.into()),
+    }
+    // A deletion removes the view after the lists of files.
+    for (node, _) in node_dirs(backup).map_err(io_error(backup))? {
+        let names = backup.join(node).list().map_err(io_error(backup))?;
+        if names.iter().any(|name| name == FILE_LIST) {
+            return Err(CliError::refused(format!("{backup} has neither {MANIFEST} nor {VIEW}")));
+        }
+    }
+    Ok(BackupState::Remains)
 }
 
 impl BackupSeries {
@@ -63,13 +109,16 @@ impl BackupSeries {
                 .hint("with --keep, name the directory that is to contain the backups"));
         }
         let previous = newest_complete(&dir);
-        previous.iter().try_for_each(|set| check_cluster(set, cluster))?;
+        if let Some(set) = &previous {
+            check_cluster(set.dir(), set.manifest().cluster, cluster)?;
+        }
         let mut numbers = numbers(&names);
         let mut next = numbers.first().map_or(1, |newest| newest.saturating_add(1));
         if let Some(newest) = numbers.first().map(|newest| dir.join(name_of(*newest))) {
             let names = newest.list().map_err(io_error(&newest))?;
             let has = |wanted| names.iter().any(|name| name == wanted);
             if has(INCOMPLETE) && !has(MANIFEST) {
+                identify(&newest, cluster)?;
                 next = numbers.remove(0);
             }
         }
@@ -83,26 +132,23 @@ impl BackupSeries {
     }
 
     /// Deletes all but the newest `keep` backups, of which the first is the one just completed.
-    /// Pieces to which another backup refers remain. Returns the deleted backups.
+    /// Pieces to which another backup refers remain. Returns the deleted backups. Deletes
+    /// nothing if any backup cannot be identified, because that one may refer to the others.
     ///
     /// Each manifest is deleted first, so a partly deleted backup does not appear complete. The
     /// next call continues an interrupted one.
     pub(super) fn prune(&self, keep: u32) -> CliResult<Vec<String>> {
         let (mut kept, mut expired, mut deleted) = (1, Vec::new(), Vec::new());
         for backup in &self.earlier {
-            let set = BackupSet::open(backup.clone());
-            set.iter().try_for_each(|set| check_cluster(set, self.cluster))?;
-            match set {
-                Err(BackupSetError::Incomplete { .. }) => expired.push(backup),
-                // After a rollback, the series may hold backups of the later version.
-                Err(error @ BackupSetError::Format { .. }) => return Err(error.into()),
-                Ok(_) if kept < keep => kept += 1,
-                // A backup whose state is unknown must not displace a good one.
-                Err(error) if kept < keep => return Err(error.into()),
-                Ok(_) | Err(_) => {
+            match identify(backup, self.cluster)? {
+                BackupState::Complete if kept < keep => kept += 1,
+                BackupState::Complete => {
                     deleted.push(backup.to_string());
                     expired.push(backup);
                 }
+                // It would not have expired yet, so its manifest was lost and may be put back.
+                BackupState::WithoutManifest if kept < keep => {}
+                BackupState::WithoutManifest | BackupState::Remains => expired.push(backup),
             }
         }
         // Backups that were taken without --keep may refer to those of the series too.

@@ -3,11 +3,14 @@
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
-use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
+use atoll_transport::{
+    small_file::{self, VIEW_BYTES_MAX},
+    volume,
+};
 
 /// A failed file or directory operation.
 #[derive(Debug, thiserror::Error)]
@@ -76,12 +79,9 @@ pub fn read(path: &Path) -> Result<Option<String>, FileError> {
 pub fn create_private_dir(path: &Path) -> Result<(), FileError> {
     let create = || {
         if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent)?;
+            volume::create_dir(parent, volume::DEFAULT_MODE)?;
         }
-        match fs::DirBuilder::new().mode(0o700).create(path) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
-            result => result,
-        }
+        volume::create_dir(path, volume::PRIVATE)
     };
     create().map_err(FileError::context("create the directory", path))
 }

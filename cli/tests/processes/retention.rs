@@ -1,6 +1,6 @@
 //! A series of backups in a directory. `.ci/s3` tests the same in an object store.
 
-use std::{fs, io::Read as _, io::Write as _, net::TcpStream};
+use std::{fs, io::Read as _, io::Write as _, net::TcpStream, path::Path, process::Command};
 
 use serde_json::Value;
 
@@ -51,11 +51,73 @@ fn series_keeps_the_newest_backups_and_nodes_record_the_time() {
     assert!(refused.code != 0 && refused.stderr.contains("format 99"), "{refused:?}");
     assert!(manifest.exists());
 
+    // Neither is one that cannot be identified, however old it is.
+    fs::remove_dir_all(series.join("backup-000003")).expect("writable");
+    let manifest = series.join("backup-000002/backup.toml");
+    let intact = fs::read_to_string(&manifest).expect("readable");
+    let assert_kept = |reason: &str| {
+        let refused = testnet.run(&["cluster", "backup", dir, "--keep", "1"]);
+        assert!(refused.code == 1 && refused.stderr.contains(reason), "{refused:?}");
+        assert!(series.join("backup-000002/n1/files.json").exists());
+    };
+    fs::write(&manifest, intact.replace("\nformat = ", "\nformat = 9")).expect("writable");
+    assert_kept("has backup format 9");
+    let next = testnet.dir().join("next");
+    let incremental =
+        ["cluster", "backup", next.to_str().expect("UTF-8"), "--incremental", &second];
+    let warned = testnet.run(&incremental);
+    assert!(warned.code == 0 && warned.stderr.contains("has backup format 9"), "{warned:?}");
+    fs::write(&manifest, intact.replace("\nepoch = ", "\nepoch = 9")).expect("writable");
+    assert_kept("is corrupt");
+    fs::remove_file(&manifest).expect("writable");
+    let view_file = series.join("backup-000002/view.json");
+    let view = fs::read_to_string(&view_file).expect("readable");
+    let cluster = serde_json::from_str::<Value>(&view).expect("JSON")["cluster"].to_string();
+    let other = format!("{:?}", "07".repeat(16));
+    fs::write(&view_file, view.replace(&cluster, &other)).expect("writable");
+    assert_kept("another cluster");
+    fs::remove_file(&view_file).expect("writable");
+    assert_kept("neither backup.toml nor view.json");
+
+    // An interrupted deletion is continued.
+    fs::write(&view_file, view).expect("writable");
+    testnet.ok(&["cluster", "backup", dir, "--keep", "1"]);
+    assert_eq!(names().len(), 2, "{:?}", names());
+
     let recorded = last_backup();
     assert!(recorded > 0);
     testnet.ok(&["testnet", "restart", "n1"]);
     testnet.until_healthy();
     assert_eq!(last_backup(), recorded);
+}
+
+/// The name of a directory is durable only after its parent has been synced.
+#[test]
+fn every_new_directory_is_synced_in_its_parent() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 32_660, 16);
+    let root = testnet.dir().canonicalize().expect("it exists");
+    let path = |name: &str| root.join(name).display().to_string();
+    let assert_synced = |arguments: &[&str]| {
+        let atoll = testnet.command(arguments);
+        let mut strace = Command::new("strace");
+        strace.args(["-fyz", "-e", "trace=/mkdir|fsync", "-o", &path("trace")]);
+        strace.arg(atoll.get_program()).args(arguments);
+        strace.envs(atoll.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        let output = strace.output().expect("strace is installed");
+        assert!(output.status.success(), "{output:?}");
+        let trace = fs::read_to_string(path("trace")).expect("readable");
+        assert!(trace.contains("mkdir"), "{trace}");
+        for (at, _) in trace.match_indices("mkdir") {
+            let created = Path::new(trace[at..].split('"').nth(1).expect("a path"));
+            let parent = created.parent().expect("an absolute path").canonicalize();
+            let sync = format!("<{}>)", parent.expect("it exists").display());
+            assert!(trace[at..].contains(&sync), "{created:?} in {trace}");
+        }
+    };
+    assert_synced(&["cluster", "init", &path("clusters/prod")]);
+    assert_synced(&["cluster", "backup", &path("backups/series"), "--keep", "1"]);
+    testnet.ok(&["testnet", "down"]);
+    assert_synced(&["cluster", "restore", &path("backups/series/backup-000001"), "--set-aside"]);
 }
 
 /// Regression test: the backup was written to a local directory named after the scheme.

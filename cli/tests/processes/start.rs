@@ -106,7 +106,7 @@ fn data_directory_of_another_format_is_refused_and_left_untouched() {
     let identity = data.join("identity");
     fs::remove_file(identity.with_extension("copy")).expect("writable");
     edit(&identity, "format = 15", "format = 4");
-    assert_refused(&[&run, &restore, &set_aside, &recover], "data format 4");
+    assert_refused(&[&run, &restore, &recover], "data format 4");
     for format in 1..=3 {
         fs::write(&identity, format!("format = {format}")).expect("writable");
         assert_refused(&[&run], &format!("data format {format}"));
@@ -116,9 +116,16 @@ fn data_directory_of_another_format_is_refused_and_left_untouched() {
     let later = "format = 99\nfeatures = 1\n";
     let checksum = xxhash_rust::xxh3::xxh3_64(later.as_bytes());
     fs::write(&identity, format!("# checksum {checksum:016x}\n{later}")).expect("writable");
-    assert_refused(&[&run, &restore, &set_aside, &recover], "data format 99");
+    assert_refused(&[&run, &restore, &recover], "data format 99");
     fs::rename(&identity, identity.with_extension("copy")).expect("writable");
-    assert_refused(&[&run, &restore, &set_aside], "data format 99");
+    assert_refused(&[&run, &restore], "data format 99");
+
+    // A restore moves the directory away only on request.
+    let store = snapshot(&data.join("store"));
+    testnet.ok(&set_aside);
+    fs::remove_dir_all(&data).expect("the node was restored");
+    fs::rename(data.with_extension("aside-1"), &data).expect("the directory was set aside");
+    assert!(snapshot(&data.join("store")) == store);
 }
 
 /// Regression test: the node exited with code 10 and named neither version.

@@ -182,7 +182,6 @@ impl<'a> RestorePlan<'a> {
         config: &'a NodeConfig,
         scope: RestoreScope,
     ) -> Result<RestorePlan<'a>, RestoreError> {
-        DataDirectory::check_format(&config.data)?;
         let (node, listen) = (config.node, config.advertise.clone());
         let read = |path: &PathBuf| {
             read_view(path).map_err(|reason| RestoreError::View { path: path.clone(), reason })
@@ -254,6 +253,7 @@ impl<'a> RestorePlan<'a> {
     pub async fn run(self, on_progress: impl FnMut(u64)) -> Result<RestoreResult, RestoreError> {
         let RestorePlan { set, config, .. } = &self;
         let cluster = set.manifest().cluster;
+        DataDirectory::check_format(&config.data)?;
         if contains_data(&config.data) {
             return Err(RestoreError::DataExists { data: config.data.clone() });
         }
@@ -360,7 +360,7 @@ fn copy_files(
     mut on_progress: impl FnMut(u64),
 ) -> Result<u64, RestoreError> {
     let write_error = |source| RestoreError::Write { path: store.into(), source };
-    fs::create_dir_all(store).map_err(write_error)?;
+    volume::create_dir(store, volume::PRIVATE).map_err(write_error)?;
     let mut copied = 0;
     for file in set.files(node)? {
         let copy =
@@ -373,7 +373,7 @@ fn copy_files(
         }
         copy.sync_all().map_err(write_error)?;
     }
-    File::open(store).and_then(|store| store.sync_all()).map_err(write_error)?;
+    volume::sync_dir(store).map_err(write_error)?;
     Ok(copied)
 }
 
@@ -396,12 +396,11 @@ fn removals(store: &EngineStore) -> Result<Vec<RowWrite>, StoreError> {
 /// instead.
 ///
 /// # Errors
-/// Fails if a node is using it, its format is unsupported, or its contents cannot be moved.
+/// Fails if a node is using it, or if its contents cannot be moved.
 pub fn set_aside(data: &Path) -> Result<Option<PathBuf>, RestoreError> {
     if volume::entries(data).unwrap_or_default().is_empty() {
         return Ok(None);
     }
-    DataDirectory::check_format(data)?;
     let in_use = || DirectoryError::InUse { path: data.into() };
     let _lock = lock(data)?.ok_or_else(in_use)?;
     let name = |number: u32| {
@@ -415,10 +414,10 @@ pub fn set_aside(data: &Path) -> Result<Option<PathBuf>, RestoreError> {
     Ok(Some(if is_renamed { free } else { set_aside_within(data)? }))
 }
 
-/// Returns true if a node has, or may have, served from this directory.
+/// Returns true if a node of any version has, or may have, served from this directory.
 #[must_use]
 pub fn contains_data(data: &Path) -> bool {
-    DataDirectory::has_served(data)
+    DataDirectory::has_served(data) || DataDirectory::check_format(data).is_err()
 }
 
 fn read_view(path: &Path) -> Result<View, String> {

@@ -147,12 +147,15 @@ pub enum BackupSetError {
     },
     /// Written by another version.
     #[error("{} has backup format {format}, but this version of Atoll supports only format \
-             {FORMAT}; restore it with the version that wrote it", path.display())]
+             {FORMAT}{}; restore it with the version that wrote it", path.display(),
+            if *is_verified { "" } else { " and cannot tell whether the file is intact" })]
     Format {
         /// The file.
         path: PathBuf,
         /// The file's format version.
         format: u32,
+        /// True if the file has a checksum of the kind that this version writes, and it matches.
+        is_verified: bool,
     },
 }
 
@@ -189,17 +192,16 @@ impl BackupSet {
             path: path.clone(),
             reason: small_file::truncate_message(reason),
         };
-        // Trust the format version unless the checksum contradicts it, or the file ends within the
-        // first line and may have lost a digit.
-        let is_intact = text.rfind(CHECKSUM).map(|at| with_checksum(&text[..at]) == text);
+        // Another format may have another checksum. A file that ends within its first line may have
+        // lost a digit of the version.
+        let is_verified = text.rfind(CHECKSUM).is_some_and(|at| with_checksum(&text[..at]) == text);
         if let Ok(ManifestVersion { format }) = toml::from_str(&text)
             && !FORMAT.is_supported(format.into())
-            && is_intact != Some(false)
             && text.contains('\n')
         {
-            return Err(BackupSetError::Format { path, format });
+            return Err(BackupSetError::Format { path, format, is_verified });
         }
-        if is_intact != Some(true) {
+        if !is_verified {
             return Err(corrupt("its checksum is missing or does not match".into()));
         }
         let manifest: BackupManifest =
@@ -207,14 +209,29 @@ impl BackupSet {
 
         let path = dir.path.join(VIEW);
         let text = dir.join(VIEW).read_text(VIEW_BYTES_MAX).map_err(|error| io(&path, error))?;
-        let corrupt =
-            |reason: &str| BackupSetError::Corrupt { path: path.clone(), reason: reason.into() };
         if checksum_of(&text) != manifest.view {
-            return Err(corrupt("its checksum does not match the one in backup.toml"));
+            let reason = "its checksum does not match the one in backup.toml".into();
+            return Err(BackupSetError::Corrupt { path, reason });
         }
-        let view =
-            serde_json::from_str(&text).map_err(|_| corrupt("it does not contain a valid view"))?;
+        let view = parse_view(&text, path)?;
         Ok(BackupSet { dir, manifest, view })
+    }
+
+    /// Returns the cluster in the view of a directory without a manifest, or `None` if there is no
+    /// view.
+    ///
+    /// # Errors
+    /// The view is unreadable or invalid.
+    pub fn cluster_of_incomplete(
+        dir: &BackupLocation,
+    ) -> Result<Option<ClusterId>, BackupSetError> {
+        let path = dir.path.join(VIEW);
+        let text = match dir.join(VIEW).read_text(VIEW_BYTES_MAX) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(source) => return Err(BackupSetError::Io { path, source }),
+            Ok(text) => text,
+        };
+        Ok(Some(parse_view(&text, path)?.cluster()))
     }
 
     /// Returns the manifest.
@@ -293,6 +310,11 @@ impl BackupSet {
     }
 }
 
+fn parse_view(text: &str, path: PathBuf) -> Result<View, BackupSetError> {
+    let reason = "it does not contain a valid view".into();
+    serde_json::from_str(text).map_err(|_| BackupSetError::Corrupt { path, reason })
+}
+
 pub(super) fn with_checksum(document: &str) -> String {
     format!("{document}{CHECKSUM}{}\n", checksum_of(document))
 }
@@ -329,6 +351,9 @@ mod tests {
             );
         }
         assert!(matches!(open(&manifest(1)), BackupSetError::Format { format: 1, .. }));
+        let later = intact.replacen(&FORMAT.number(0).to_string(), "99", 1);
+        let error = open(&later);
+        assert!(matches!(error, BackupSetError::Format { format: 99, is_verified: false, .. }));
         // The manifest is accepted, and the next file is missing.
         assert!(matches!(open(&intact), BackupSetError::Io { path, .. } if path.ends_with(VIEW)));
     }

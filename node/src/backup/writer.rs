@@ -14,7 +14,6 @@ use std::{
     fs::{self, File, OpenOptions, TryLockError},
     io,
     os::unix::fs::{FileExt as _, OpenOptionsExt as _},
-    path::Path,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -22,6 +21,7 @@ use std::{
 };
 
 use atoll_ring::{NodeId, View};
+use atoll_transport::volume;
 use tokio::task::spawn_blocking;
 
 use super::{
@@ -270,7 +270,11 @@ impl BackupSink for BackupSetWriter {
                 return Ok(is_intact);
             }
             // An interrupted backup may have written the piece without syncing it.
-            let sync = || File::open(&own.path).and_then(|file| file.sync_all());
+            // After a failed sync, the next attempt would verify only the page cache.
+            let sync = || {
+                let synced = File::open(&own.path).and_then(|file| file.sync_all());
+                synced.inspect_err(|_| drop(own.remove()))
+            };
             if is_intact {
                 return sync().map(|()| true).map_err(write_error(&own));
             }
@@ -376,8 +380,10 @@ fn write(file: &BackupLocation, bytes: impl Into<Vec<u8>>) -> Result<(), BackupS
 }
 
 fn sync_dir(dir: &BackupLocation) -> Result<(), BackupSetError> {
-    let sync = |path: &Path| File::open(path)?.sync_all();
-    if dir.storage.is_remote() { Ok(()) } else { sync(&dir.path).map_err(write_error(dir)) }
+    if dir.storage.is_remote() {
+        return Ok(());
+    }
+    volume::sync_dir(&dir.path).map_err(write_error(dir))
 }
 
 fn write_error(file: &BackupLocation) -> impl FnOnce(io::Error) -> BackupSetError + use<> {

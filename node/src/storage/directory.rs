@@ -19,9 +19,9 @@
 
 use std::{
     ffi::OsString,
-    fs::{self, DirBuilder, File, Permissions, TryLockError},
+    fs::{self, File, Permissions, TryLockError},
     io::{self, Write as _},
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
     thread,
     time::Duration,
@@ -214,12 +214,9 @@ fn file_error(directory: &Path, name: &str) -> impl FnOnce(io::Error) -> Directo
 /// permissions of other users if possible, and leaves the group's permissions to the operator.
 fn make_private(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent)?;
+        volume::create_dir(parent, volume::DEFAULT_MODE)?;
     }
-    match DirBuilder::new().mode(0o700).create(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-        result => return result,
-    }
+    volume::create_dir(path, volume::PRIVATE)?;
     let mode = fs::metadata(path)?.permissions().mode();
     if mode & 0o007 != 0 {
         drop(fs::set_permissions(path, Permissions::from_mode(mode & !0o007)));
@@ -528,12 +525,14 @@ fn free_aside_path(path: &Path) -> PathBuf {
 /// that.
 pub(crate) fn set_aside_within(path: &Path) -> io::Result<PathBuf> {
     let (names, aside) = (volume::entries(path)?, free_aside_path(path));
-    fs::create_dir(&aside)?;
+    volume::create_dir(&aside, volume::PRIVATE)?;
     for name in names {
         if name != "lock" && !name.to_string_lossy().starts_with(ASIDE_PREFIX) {
             fs::rename(path.join(&name), aside.join(&name))?;
         }
     }
+    volume::sync_dir(&aside)?;
+    volume::sync_dir(path)?;
     Ok(aside)
 }
 

@@ -1,11 +1,11 @@
-//! Lists a directory that may be the root of a volume.
+//! Creates directories durably, and lists a directory that may be the root of a volume.
 //!
 //! A new volume is not empty: its file system, its file server or Kubernetes creates entries in it,
 //! which Atoll may not even be able to read. Code that examines a directory that the user has named
 //! must list it with [`entries`], so that it neither refuses nor removes them. The module is in
 //! this crate for the same reason as [`small_file`](crate::small_file).
 
-use std::{ffi::OsString, fs, io, path::Path};
+use std::{ffi::OsString, fs, io, os::unix::fs::DirBuilderExt as _, path::Path};
 
 /// The entries that file systems and file servers create in the root of a volume.
 const SYSTEM_NAMES: &str = "lost+found|.snapshot|.snapshots|.zfs|.ckpt|.etc|aquota.user|\
@@ -32,6 +32,36 @@ pub fn entries(dir: &Path) -> io::Result<Vec<OsString>> {
     };
     names.retain(|name| !name.to_str().is_some_and(is_system));
     Ok(names)
+}
+
+/// The mode of a directory that only its owner can access.
+pub const PRIVATE: u32 = 0o700;
+
+/// The mode of a directory whose permissions the umask determines.
+pub const DEFAULT_MODE: u32 = 0o777;
+
+/// Creates a directory and its missing ancestors with a mode, and syncs each in its parent, without
+/// which its name would not be durable. The directory may exist already.
+///
+/// # Errors
+/// A directory cannot be created or synced.
+pub fn create_dir(dir: &Path, mode: u32) -> io::Result<()> {
+    let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
+    let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
+    if missing.is_empty() {
+        // Its creator may have been killed before the sync. The parent may belong to another user.
+        drop(sync_dir(&dir.join("..")));
+    }
+    fs::DirBuilder::new().recursive(true).mode(mode).create(dir)?;
+    missing.into_iter().try_for_each(|created| sync_dir(&created.join("..")))
+}
+
+/// Makes the entries of a directory durable.
+///
+/// # Errors
+/// The directory cannot be opened or synced.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    fs::File::open(dir)?.sync_all()
 }
 
 #[cfg(test)]

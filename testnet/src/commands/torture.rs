@@ -21,6 +21,7 @@ use atoll_cli::{
     request::cannot_connect,
 };
 use atoll_client::{Client, NodeId, Profile};
+use atoll_transport::volume;
 use atoll_workload::{FaultNote, TortureLoad, TortureReport, TortureSettings, WorkloadError};
 use clap::Args;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -501,7 +502,7 @@ fn history_path(state_dir: &StateDir, name: &str) -> PathBuf {
 fn default_history(state_dir: &StateDir, name: &str) -> CliResult<PathBuf> {
     let file = history_path(state_dir, name);
     let dir: &Path = file.parent().expect("the history path has a parent directory");
-    fs::create_dir_all(dir).map_err(|error| {
+    volume::create_dir(dir, volume::DEFAULT_MODE).map_err(|error| {
         CliError::new(Exit::Other, format!("cannot create {}: {error}", dir.display()))
     })?;
     Ok(file)
