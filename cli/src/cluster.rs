@@ -102,10 +102,10 @@ Examples:
   atoll cluster grant ann read 'shop-*'           all current and future buckets with this prefix
   atoll cluster grant @shop manage 'shop-*'       let the role create, alter and drop these buckets
   atoll cluster grant ann @shop                   add ann to the role
-  atoll cluster ungrant @everybody write '*'      remove the default grant
+  atoll cluster grant @everybody read menu        every user has the role @everybody
 
-write includes read, and manage includes both. In a new cluster, every user can write to every
-bucket. Operators have all permissions. A grant takes effect immediately on all reachable nodes.")]
+write includes read, and manage includes both. A user without a grant has no rights. Operators have
+all permissions. A grant takes effect immediately on all reachable nodes.")]
     Grant(access::GrantArgs),
     /// Remove bucket permissions or roles from a user or role
     #[command(after_help = "\
@@ -490,7 +490,7 @@ Next steps:
        export ATOLL_CLUSTER={operator}
        atoll status
      Applications that only read and write should use {client}
-     By default, every user can write to every bucket; see `atoll cluster grant --help`.
+     Further users have no rights until they are granted; see `atoll cluster grant --help`.
 
 Move \x1b[1m{key}\x1b[0m to secure offline storage: it can issue node and operator certificates
 for this cluster. It is needed only to issue and renew certificates. They expire on {expires};
@@ -515,15 +515,18 @@ async fn client_cert(args: ClientCertArgs, cx: &Context) -> CliResult<Report> {
     let (profile, expires) = (user_dir.join(PROFILE), expires_in(days));
     let document = object! {
         schema: "atoll.cluster-client-cert/v1",
-        name,
+        name: &name,
         profile: &profile,
         expires: &expires,
     };
-    let summary = format!(
+    let mut summary = format!(
         "created {}, valid until {expires}\n  export ATOLL_CLUSTER={}",
         user_dir.display(),
         absolute(&profile).display()
     );
+    if matches!(role, UserRole::Client) {
+        summary += &format!("\nTo give access, run: atoll cluster grant {name} read|write BUCKET");
+    }
     Ok(Report::new(&document, format!("{}\t{expires}", profile.display()), summary))
 }
 

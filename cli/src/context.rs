@@ -3,11 +3,14 @@
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use atoll_client::{Client, Datacenter, Options, Profile};
+use atoll_node::run::founding;
 
 use crate::{
     CliError, CliResult, Report,
     change::NODE_TIMEOUT,
+    cluster::removals::cluster_dir,
     output::OutputFormat,
+    pki::credentials::SHARED_NODE_DIR,
     receipt::{self, RequestClass},
     request,
 };
@@ -52,12 +55,15 @@ impl Context {
         let profile = self.profile()?;
         let profile = Profile { datacenter: datacenter.or(profile.datacenter), ..profile };
         let client = request::connect_within(&profile, timeout.unwrap_or_default()).await?;
+        record_founding(&profile, &client);
         Ok(self.adopt(client))
     }
 
     /// Connects with the given profile instead of the selected one.
     pub async fn connect_as(&self, profile: &Profile) -> CliResult<Arc<Client>> {
-        request::connect_as(profile).await.map(|client| self.adopt(client))
+        let client = request::connect_as(profile).await?;
+        record_founding(profile, &client);
+        Ok(self.adopt(client))
     }
 
     /// Connects and fetches the newest view that any member has.
@@ -106,5 +112,17 @@ impl Context {
     pub async fn finish(&self, result: CliResult<Report>) -> CliResult<()> {
         self.close().await;
         result?.finish(self.format)
+    }
+}
+
+/// On the first connection with a profile in a cluster directory, records there that the cluster
+/// exists. The hosts cannot do that if they mount those credentials read-only, or get a new copy.
+fn record_founding(profile: &Profile, client: &Client) {
+    let cluster = client.view().cluster();
+    if profile.cluster != cluster
+        && let Some(dir) = cluster_dir(&profile.certificate)
+    {
+        // The directory may be read-only, or have no shared credentials.
+        drop(founding::record(&dir.join(SHARED_NODE_DIR), cluster));
     }
 }

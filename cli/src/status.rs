@@ -113,6 +113,7 @@ fn summary(status: &ClusterStatus) -> String {
     lines.extend(status.trust_lines());
     lines.extend(cancelled_change_warning(view));
     lines.extend(status.bucket_warnings.iter().map(ToString::to_string));
+    lines.extend(status.access_warning.clone());
     lines.join("\n")
 }
 

@@ -30,7 +30,7 @@ mod settings;
 mod source_tests;
 
 pub use bootstrap::BootstrapSettings;
-pub use server::{MonitoringAddress, MonitoringListen, ServerSettings};
+pub use server::{BucketSeries, MonitoringAddress, MonitoringListen, ServerSettings};
 pub use settings::{Setting, Sources};
 use settings::{missing, settings};
 
@@ -250,7 +250,8 @@ struct NodeConfigFile {
     /// a member uses them to find nodes whose addresses have changed.
     join: Option<Vec<Address>>,
     /// Permits the host to found a cluster when all hosts in `join` respond, are empty and number
-    /// at least this many. It may stay set afterwards. Use 1 without `join` for a single node.
+    /// at least this many. It may stay set afterwards, because credentials found only one cluster.
+    /// Use 1 without `join` for a single node.
     /// Default: the host never founds a cluster.
     bootstrap_expect: Option<u32>,
     /// The datacenter with which the node joins, such as `eu`. It can never be changed. It is
@@ -338,6 +339,10 @@ struct NodeConfigFile {
     /// The TCP address for /livez, /readyz and /metrics (plain HTTP, no token), or `off`.
     /// Default: the first `listen` address, with the same port number.
     monitoring_listen: Option<MonitoringListen>,
+    /// Whether /metrics on the monitoring port shows the series of all buckets, and thus their
+    /// names, to every caller. Otherwise it shows those that the caller's API token may read.
+    /// Default: `false`.
+    public_bucket_metrics: Option<bool>,
     /// The time for which a stopping node reports that it is not ready but still serves, so that
     /// load balancers can remove it. Default: `0s`.
     drain_delay: Option<Duration>,

@@ -47,6 +47,7 @@ use crate::{
 mod addresses;
 pub(crate) mod bootstrap;
 mod dry_run;
+pub mod founding;
 mod history_file;
 mod memory;
 pub(crate) mod recovery;
@@ -280,7 +281,10 @@ async fn serve(
     })
     .await
     .map_err(|error| storage_failed(store.clone(), error))?;
+    let applied = start.grants.apply(&node).await;
+    applied.map_err(|error| storage_failed(store.clone(), error))?;
     directory.commit_identity()?;
+    bootstrap::record_founding(&config, start.cluster);
     node.set_slow_threshold(config.slow_request_threshold);
     node.attach_monitor(monitor.clone());
     let applied = apply_and_follow(&node, &config).await;

@@ -32,5 +32,6 @@ logs e 'registered as a new member.*node=n6'
 settles 5
 
 admin cluster client-cert prod --name ann >out 2>&1 || fail "client-cert: $(cat out)"
+admin cluster grant ann read default >out 2>&1 || fail "grant: $(cat out)"
 holds kept k --cluster prod/users/ann/profile.toml && holds strong --bucket bank k || fail "data is lost"
 pass "three hosts founded a cluster, two joined at once, and a removed host rejoined"

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # All listed hosts are wiped while an unlisted member, d, holds the data. They must not found a
-# cluster while d runs. If they do so while it is down, its return must end the second cluster.
+# cluster while d runs. If they do so while it is down, because their credentials are new and
+# read-only, clients must refuse the second cluster, and the return of d must end it.
 . "$(dirname "$0")/unattended.sh"
 
 start a b c d
@@ -31,6 +32,8 @@ has_survived() { admin keys | grep -q k; }
 within 90 has_survived || fail "the data of d was lost: $(cat out)"
 
 found_second
+admin get k1 >out 2>&1
+grep -q 'belongs to cluster' out || fail "a profile accepts the second cluster: $(cat out)"
 within 30 admin put other new -w 3 --cluster prod/users/client/profile.toml || fail "put"
 start d
 for name in a b c; do

@@ -72,7 +72,7 @@ kill "$load"
 wait "$load" || fail "$(tail -n 3 load.log)"
 
 # The gateways are subject to the grants, and a revoked node's gateway cannot reach other nodes.
-on app atoll cluster ungrant @everybody write '*' >/dev/null 2>&1 || fail "ungrant"
+on app atoll cluster ungrant embedded-gateway write '*' >/dev/null 2>&1 || fail "ungrant"
 within 20 answers 403 1 "$KEY" && grep -q embedded-gateway body || fail "no grant: $(cat body)"
 answers 403 1 "$KEY?r=1" || fail "direct read without a grant: $(cat body)"
 on app atoll cluster grant embedded-gateway read '*' >/dev/null 2>&1 || fail "grant"

@@ -25,8 +25,9 @@ operator() { on monitor atoll --cluster prod/users/operator/profile.toml "$@"; }
 within 60 operator status || fail "no cluster"
 within 30 operator put greeting hello || fail "$(cat out)"
 
+operator serve token create prometheus --allow read >atoll-token || fail "no token"
 cp "$files/alerts.yml" .
-sed 's/15s/1s/' "$files/prometheus.yml" >prometheus.yml
+sed 's/15s/1s/; s/# authorization/authorization/' "$files/prometheus.yml" >prometheus.yml
 spawn monitor prometheus.log prometheus --config.file prometheus.yml --storage.tsdb.path tsdb \
     --web.listen-address 127.0.0.1:9090
 prometheus=$last

@@ -9,6 +9,7 @@ atoll cluster init c --node 10.0.0.1:7400 --replicas 1 --partitions 8 >init.log 
 export ATOLL_CLUSTER=$T/c/users/operator/profile.toml
 cat root.pem >>c/n1/ca.pem
 node h c/n1 --first-start
+within 30 on h atoll cluster grant @everybody write '*' || fail "grant: $(cat out)"
 
 can_write() { on h atoll put "$1" value --cluster "$T/$1/profile.toml" >>put.log 2>&1; }
 serial_of() { openssl x509 -in "$1" -noout -serial | cut -d = -f 2; }

@@ -32,7 +32,7 @@ expect() {
 
 token=$(as client serve token create shop --allow manage) || fail "cannot create a token"
 result=$(expect 200 "a new token") || fail "$result"
-as operator cluster ungrant @everybody write '*' >/dev/null
+as operator cluster ungrant client write '*' >/dev/null
 within 10 expect 403 "a token whose creator has no grant" || fail "$(cat out)"
 as operator cluster grant client write rooms >/dev/null
 within 10 expect 200 "a token whose creator has a grant again" || fail "$(cat out)"

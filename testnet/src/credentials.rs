@@ -15,13 +15,13 @@ use atoll_cli::{
         files,
     },
 };
-use atoll_transport::{Authority, IssuedCertificate, issued::REGISTER};
+use atoll_transport::{Authority, IssuedCertificate, holder::EMBEDDED_GATEWAY, issued::REGISTER};
 use atoll_wire::Role;
 
 use crate::{failed, node::TestnetNode, testnet::Testnet, wan};
 
 /// The name in the testnet's client certificate.
-const USER: &str = "user";
+pub(crate) const USER: &str = "user";
 
 /// Creates the cluster secret and the initial view if they do not exist.
 pub(crate) fn create_cluster_files(testnet: &Testnet) -> CliResult<()> {
@@ -31,7 +31,7 @@ pub(crate) fn create_cluster_files(testnet: &Testnet) -> CliResult<()> {
     }
     if files::read(&dir.join(VIEW))?.is_none() {
         let (initial_view, _) = testnet.spec().view().map_err(failed)?;
-        credentials::write_view(dir, &initial_view)?;
+        credentials::write_initial_view(dir, &initial_view, &[EMBEDDED_GATEWAY])?;
     }
     Ok(())
 }

@@ -92,14 +92,15 @@ Examples:
   atolld run --config /etc/atoll/n1/node.toml                a node from `cluster init --node`
 
 A host with data restarts. An empty host joins the cluster that --join leads to, or recovers if it
-was a member. Hosts found a cluster only if all that --join lists are running and empty.")]
+was a member. Hosts found a cluster only if all that --join lists are running and empty, and only
+once: within 24 hours of `atoll cluster init`, or else with --first-start.")]
     Run {
         /// The settings
         #[command(flatten)]
         settings: SettingArgs,
 
-        /// Start a node that has a `view` for the first time: accept an empty data directory
-        /// without treating it as data loss
+        /// Declare that an empty data directory is not a data loss: start a node that has a `view`
+        /// for the first time, or found a cluster with credentials that are old or were used before
         #[arg(long)]
         first_start: bool,
 

@@ -1,8 +1,8 @@
 //! The monitoring port: `/livez`, `/readyz` and `/metrics` over plain HTTP.
 //!
-//! It requires no token and accepts any `Host`, so it reveals no keys, values or user
-//! names. A connection carries one request. At the connection limit the oldest one is closed, so
-//! idle connections cannot keep a probe out.
+//! It requires no token and accepts any `Host`, so it reveals no keys, values or user names, and
+//! the name of a bucket only to an API token that may read it. A connection carries one request. At
+//! the connection limit the oldest one is closed, so idle connections cannot keep a probe out.
 
 use std::{collections::VecDeque, convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
 
@@ -99,7 +99,7 @@ async fn respond(
         "/readyz" => probe(process.readiness()),
         "/metrics" => {
             content_type = atoll_metrics::CONTENT_TYPE;
-            (StatusCode::OK, process.metrics().await)
+            (StatusCode::OK, process.metrics(bearer_token(&request)).await)
         }
         _ => (StatusCode::NOT_FOUND, "this port serves /livez, /readyz and /metrics\n".into()),
     };
@@ -110,4 +110,10 @@ async fn respond(
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
     Ok(response)
+}
+
+fn bearer_token(request: &Request<Incoming>) -> Option<&str> {
+    let (scheme, token) =
+        request.headers().get(header::AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }

@@ -70,7 +70,7 @@ pub enum ProcessError {
 }
 
 /// Returns metrics in the Prometheus text format.
-type MetricSource = Box<dyn Fn() -> BoxFuture<'static, String> + Send>;
+type MetricSource = Box<dyn Fn(Option<&str>) -> BoxFuture<'static, String> + Send>;
 
 /// The state of the process, as probes and systemd see it.
 pub struct Process {
@@ -155,8 +155,12 @@ impl Process {
         self.shutdown.subscribe()
     }
 
-    /// Adds metrics to the monitoring port. `read` returns them in the Prometheus text format.
-    pub fn add_metrics(&self, read: impl Fn() -> BoxFuture<'static, String> + Send + 'static) {
+    /// Adds metrics to the monitoring port. `read` receives the caller's API token, if any, and
+    /// returns them in the Prometheus text format.
+    pub fn add_metrics(
+        &self,
+        read: impl Fn(Option<&str>) -> BoxFuture<'static, String> + Send + 'static,
+    ) {
         self.sources.lock().push(Box::new(read));
     }
 
@@ -221,8 +225,8 @@ impl Process {
     }
 
     /// Returns all metrics in the Prometheus text format.
-    pub(crate) async fn metrics(&self) -> String {
-        let reads: Vec<_> = self.sources.lock().iter().map(|read| read()).collect();
+    pub(crate) async fn metrics(&self, token: Option<&str>) -> String {
+        let reads: Vec<_> = self.sources.lock().iter().map(|read| read(token)).collect();
         let texts = join_all(reads.into_iter().map(|read| timeout(SOURCE_TIMEOUT, read))).await;
         texts.into_iter().flatten().fold(metrics::text(self), |all, text| all + &text)
     }
@@ -339,9 +343,9 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn scrape_omits_a_source_that_does_not_answer() {
         let process = process();
-        process.add_metrics(|| Box::pin(std::future::pending()));
-        process.add_metrics(|| Box::pin(async { "answered 1\n".into() }));
-        let text = process.metrics().await;
+        process.add_metrics(|_| Box::pin(std::future::pending()));
+        process.add_metrics(|_| Box::pin(async { "answered 1\n".into() }));
+        let text = process.metrics(None).await;
         assert!(text.contains("\natoll_ready 0\n") && text.ends_with("\nanswered 1\n"), "{text}");
     }
 }

@@ -6,7 +6,9 @@
 use std::{cell::Cell, io, num::NonZeroUsize, rc::Rc, sync::Arc};
 
 use atoll_gateway::service::{GatewayService, GatewayStartError, ShutdownStage};
-use atoll_node::{NodeConfig, NodeMonitor, NodeRunError, NodeState, StoreFaults};
+use atoll_node::{
+    NodeConfig, NodeMonitor, NodeRunError, NodeState, StoreFaults, config::ServerSettings,
+};
 use futures_util::FutureExt as _;
 
 use crate::{EXIT_OTHER, EXIT_REFUSED, Process, ProcessError, embedded};
@@ -77,6 +79,7 @@ pub(crate) fn run(
     let process = Process::start(config.server.monitoring(), config.server.drain_delay)?;
     let monitor = Arc::new(NodeMonitor::default());
     observe_node(&process, &monitor, has_gateways);
+    export_metrics(&process, monitor.clone(), config.server.clone());
     let cores = || std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let threads = config.threads.unwrap_or_else(cores);
     let gateways = service.map(|service| embedded::start(service, threads, &process, &monitor));
@@ -99,17 +102,21 @@ pub(crate) fn run(
     failure.take().map_or(Ok(()), Err)
 }
 
-/// Connects the node's state to the probes and the metrics. With gateways, it is they that make the
-/// process ready.
+/// Adds the node's metrics to the monitoring port.
+fn export_metrics(process: &Process, monitor: Arc<NodeMonitor>, settings: ServerSettings) {
+    process.add_metrics(move |token| {
+        let series = settings.bucket_series(token);
+        let monitor = monitor.clone();
+        Box::pin(async move { monitor.metrics(series).await })
+    });
+}
+
+/// Connects the node's state to the probes. With gateways, it is they that make the process ready.
 fn observe_node(process: &Arc<Process>, monitor: &Arc<NodeMonitor>, has_gateways: bool) {
-    let (pinged, scraped) = (monitor.clone(), monitor.clone());
+    let pinged = monitor.clone();
     process.watch("node", move || {
         let monitor = pinged.clone();
         async move { monitor.ping().await }
-    });
-    process.add_metrics(move || {
-        let monitor = scraped.clone();
-        Box::pin(async move { monitor.metrics().await })
     });
     let (draining, drained) =
         (ShutdownStage::Draining.reached(&process.shutdown()), monitor.clone());

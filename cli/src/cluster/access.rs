@@ -435,7 +435,7 @@ pub async fn show(principal: Option<Principal>, cx: &Context) -> CliResult<Repor
         }
     }
     if access.is_suspended() {
-        footer += "\nSuspended after a restore: only operators are served. If the above is \
+        footer += "\nSuspended after a restore: only its operator is served. If the above is \
                    correct, run: atoll cluster grants --confirm";
     }
     let rows = grants.map(|(principal, permission, target)| cells![principal, permission, target]);

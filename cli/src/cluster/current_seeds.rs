@@ -73,7 +73,7 @@ async fn write_seeds(
 ) -> CliResult<CertificateTestResult> {
     let new_profile =
         Profile::load(&user_dir.join(credentials::PROFILE)).map_err(CliError::refused)?;
-    let id = new_profile.cluster;
+    let mut id = new_profile.cluster;
     let mut known_seeds = cluster.seeds()?;
     let other_profile = cx.cluster().and_then(|_| cx.profile().ok());
     known_seeds.extend(
@@ -86,6 +86,7 @@ async fn write_seeds(
         match Client::connect(&profile).await {
             Ok(client) => {
                 let view = cx.adopt(client).refresh(NODE_TIMEOUT).await;
+                id = view.cluster();
                 let active =
                     view.members().iter().filter(|member| member.state != MemberState::Dead);
                 (

@@ -61,7 +61,7 @@ pub(super) fn run(args: InitArgs) -> CliResult<Report> {
 Next steps:
   1. Copy atolld, atoll and {credentials} to each host. Only the node's user may read the directory:
        scp -rp {credentials} HOST:/etc/atoll/
-  2. Run the same command on every host, at every start:
+  2. Run the same command on every host, at every start. Start them within 24 hours:
        atolld run --credentials /etc/atoll/node --data /var/lib/atoll \\
            --join {join} --bootstrap-expect {expect}{datacenter}
      For systemd, use {dir}/systemd/atolld.service; see docs/operate/deploy.md.
@@ -69,7 +69,7 @@ Next steps:
        export ATOLL_CLUSTER={operator}{seeds}
        atoll status
      Applications that only read and write should use {client}
-     By default, every user can write to every bucket; see `atoll cluster grant --help`.
+     Further users have no rights until they are granted; see `atoll cluster grant --help`.
 
 Move \x1b[1m{key}\x1b[0m to secure offline storage. It is needed only to issue and renew
 certificates. They expire on {expires}; `atoll status` warns 30 days in advance. To renew them:

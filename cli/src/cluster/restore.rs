@@ -68,8 +68,8 @@ Restore a testnet (if it no longer exists, it is recreated on free ports):
   atoll cluster restore atoll-2026-12-20-100509 && atoll testnet up
 
 Revocations and ungrants made since the backup are kept if the old data or a removed-access-* file
-has them. If a whole cluster is restored without its old data, only operators are served until
-`atoll cluster grants --confirm`.
+has them. If a whole cluster is restored without its old data, only one operator (see --operator) is
+served until `atoll cluster grants --confirm`.
 
 Before a node is restored, the backup is verified. Existing data is never overwritten:
 the command fails unless --set-aside is given, which moves it to another directory.
@@ -171,7 +171,7 @@ async fn restore_one_node(args: &RestoreArgs, set: &BackupSet, path: &Path) -> C
     let recent = AccessSinceBackup::collect(set, std::slice::from_ref(&config), &args.access)?;
     let mut access = match scope {
         RestoreScope::OneNode => recent.access,
-        RestoreScope::Cluster => recent.for_entire_cluster(set, &args.access),
+        RestoreScope::Cluster => recent.for_entire_cluster(set, &args.access, None)?,
     };
     access.join(&peer_access);
     let warning = ownership_warning(&config.data);

@@ -5,10 +5,13 @@ use std::{collections::BTreeSet, path::PathBuf, time::SystemTime};
 
 use atoll_node::{
     NodeConfig,
-    backup::{restore_access::read_replaced, set::BackupSet},
+    backup::{
+        restore_access::{in_backup, read_replaced},
+        set::BackupSet,
+    },
 };
 use atoll_transport::{IssuedCertificate, issued::REGISTER, removal_record};
-use atoll_wire::{AccessChange, AccessControl, Role};
+use atoll_wire::{AccessChange, AccessControl, CertificateSelector, Role};
 use clap::{Args, ValueHint};
 use serde::Serialize;
 
@@ -25,6 +28,41 @@ pub struct AccessArgs {
     /// Serve users immediately, even if access removed since the backup may be restored
     #[arg(long)]
     confirm_grants: bool,
+
+    /// Certificate of the only operator who is served until the grants are confirmed [default: that
+    /// of the profile in ATOLL_CLUSTER]
+    #[arg(long, value_name = "CERT", value_hint = ValueHint::FilePath,
+          conflicts_with = "confirm_grants")]
+    operator: Option<PathBuf>,
+}
+
+impl AccessArgs {
+    /// Returns the certificate of the operator who is to confirm the grants, after checking that
+    /// the restored cluster will accept it.
+    fn operator(&self, set: &BackupSet, access: &AccessControl) -> CliResult<CertificateSelector> {
+        let unusable = |reason: String| {
+            refused(format!(
+                "revocations made after the backup may be missing, so the restored cluster will \
+                 serve only one operator until the grants are confirmed, but {reason}"
+            ))
+            .hint(
+                "pass that operator's user.pem with --operator, or set ATOLL_CLUSTER to the \
+                 operator's profile",
+            )
+        };
+        let profile = profile(None).ok().filter(|it| it.cluster.matches(set.manifest().cluster));
+        let path = self.operator.clone().or(profile.map(|profile| profile.certificate));
+        let path = path.ok_or_else(|| unusable("no operator is named".into()))?;
+        let certificate =
+            IssuedCertificate::read(&path).map_err(|error| unusable(error.to_string()))?;
+        let problem = match () {
+            () if !certificate.roles.contains(Role::Operator) => "is not that of an operator",
+            () if certificate.until <= SystemTime::now() => "has expired",
+            () if certificate.is_revoked(access) => "is revoked",
+            () => return Ok(CertificateSelector::BySerial(certificate.serial)),
+        };
+        Err(unusable(format!("the certificate {} {problem}", path.display())))
+    }
 }
 
 /// The access control changes made since a backup, as far as they are recorded on this host.
@@ -64,24 +102,41 @@ impl AccessSinceBackup {
     }
 
     /// Returns the state for a restore of all nodes, which is suspended if removals may be missing.
-    pub fn for_entire_cluster(mut self, set: &BackupSet, args: &AccessArgs) -> AccessControl {
+    /// `default_operator` is then served, unless it is `None` or the options name another.
+    pub fn for_entire_cluster(
+        mut self,
+        set: &BackupSet,
+        args: &AccessArgs,
+        default_operator: Option<CertificateSelector>,
+    ) -> CliResult<AccessControl> {
+        // The backup or the replaced data may stem from an earlier restore that is unconfirmed.
+        let mut restored = in_backup(set);
+        restored.forget_confirmations();
         self.access.forget_confirmations();
-        if !self.is_complete {
-            let backup = u128::from_str_radix(&set.manifest().backup, 16).unwrap_or_default();
-            self.access.suspend(backup);
+        restored.join(&self.access);
+        if self.is_complete && !restored.is_suspended() {
+            return Ok(self.access);
         }
+        let backup = u128::from_str_radix(&set.manifest().backup, 16).unwrap_or_default();
+        restored.suspend(backup);
         if args.confirm_grants {
-            let confirmed = self.access.apply_change(&AccessChange::ConfirmRestore, 0, 0);
+            let confirmed = restored.apply_change(&AccessChange::ConfirmRestore, 0, 0);
             confirmed.expect("a confirmation is never refused");
+            return Ok(restored);
         }
-        self.access
+        let operator = match default_operator.filter(|_| args.operator.is_none()) {
+            Some(operator) => operator,
+            None => args.operator(set, &restored)?,
+        };
+        restored.set_restoring_operator(backup, &operator);
+        Ok(restored)
     }
 }
 
 /// A summary of the access to a restored or recovered cluster.
 #[derive(Serialize)]
 pub struct AccessReport {
-    /// True if only operators are served until the grants are confirmed.
+    /// True if only the restoring operator is served until the grants are confirmed.
     suspended: bool,
     grants: Vec<String>,
     /// Revoked names and serial numbers.
@@ -128,9 +183,9 @@ impl AccessReport {
     /// Returns a warning if the operator has to confirm the grants.
     pub fn warning(&self) -> Option<&'static str> {
         self.suspended.then_some(
-            "access removed after the backup may have been restored, so only operators are served. \
-             After starting the cluster, repeat any missing `revoke` and `ungrant` (those of \
-             operators first), then run: atoll cluster grants --confirm",
+            "access removed after the backup may have been restored, so only the operator of this \
+             restore is served. After starting the cluster, repeat any missing `revoke` and \
+             `ungrant`, then run: atoll cluster grants --confirm",
         )
     }
 }

@@ -32,6 +32,7 @@ use std::{
 };
 
 use atoll_client::Profile;
+use atoll_node::run::founding::INITIAL_WRITERS;
 use atoll_ring::{
     Address, ClusterId, Member, NodeId, Partitions, PlacementWarning, ReplicaCounts, View,
 };
@@ -123,6 +124,17 @@ pub const CLIENT: &str = "client";
 const USERS: &str = "users";
 const NODE_DEFAULTS: &str = "node-defaults.toml";
 
+/// The way in which the nodes of a new directory obtain their cluster.
+#[derive(Clone, Copy)]
+enum Origin<'a> {
+    /// They start a new cluster from the view.
+    InitialView,
+    /// They found a new cluster themselves.
+    Founders(&'a SharedSpec),
+    /// They are restored from a backup, which has the grants.
+    Backup,
+}
+
 impl ClusterDir {
     /// Creates a cluster in an empty or nonexistent directory, and returns it with any placement
     /// warnings. On failure, the files written so far are removed.
@@ -151,7 +163,7 @@ impl ClusterDir {
         ensure_empty_dir(dir)?;
         let cluster = ClusterDir::with_view(dir, view);
         let authority = Authority::create(&id.to_string())?;
-        cluster.write_all(&authority, &secret, spec.validity, None)?;
+        cluster.write_all(&authority, &secret, spec.validity, Origin::InitialView)?;
         Ok((cluster, warnings))
     }
 
@@ -165,7 +177,7 @@ impl ClusterDir {
         let id = wildcard(&secret).expect("a new secret is valid");
         let cluster = ClusterDir { dir: dir.to_owned(), id, view: None };
         let authority = Authority::create(&id.to_string())?;
-        cluster.write_all(&authority, &secret, spec.validity, Some(spec))?;
+        cluster.write_all(&authority, &secret, spec.validity, Origin::Founders(spec))?;
         Ok(cluster)
     }
 
@@ -191,7 +203,7 @@ impl ClusterDir {
         let authority = self.authority()?;
         ensure_empty_dir(dir)?;
         let cluster = ClusterDir::with_view(dir, view);
-        cluster.write_all(&authority, &secret, validity, None)?;
+        cluster.write_all(&authority, &secret, validity, Origin::Backup)?;
         cluster.append_node_settings(&self.node_defaults()?)?;
         Ok(cluster)
     }
@@ -490,9 +502,9 @@ impl ClusterDir {
         authority: &Authority,
         secret: &str,
         validity: ValidityDays,
-        shared: Option<&SharedSpec>,
+        origin: Origin,
     ) -> Result<(), ClusterError> {
-        self.try_write_all(authority, secret, validity, shared).inspect_err(|_| self.remove_all())
+        self.try_write_all(authority, secret, validity, origin).inspect_err(|_| self.remove_all())
     }
 
     fn try_write_all(
@@ -500,7 +512,7 @@ impl ClusterDir {
         authority: &Authority,
         secret: &str,
         validity: ValidityDays,
-        shared: Option<&SharedSpec>,
+        origin: Origin,
     ) -> Result<(), ClusterError> {
         let dir = &self.dir;
         authority.write_key(&dir.join(CA_KEY))?;
@@ -509,10 +521,13 @@ impl ClusterDir {
         for member in self.members() {
             let membership = credentials::view_setting("");
             let dir = self.write_node(member, &membership, authority, secret, validity)?;
-            self.view.iter().try_for_each(|view| credentials::write_view(&dir, view))?;
+            self.write_view(&dir, origin)?;
         }
         files::create_private_dir(&dir.join(USERS))?;
-        let seeds = shared.map_or_else(|| self.initial_seeds(), |spec| spec.join.clone());
+        let seeds = match origin {
+            Origin::Founders(spec) => spec.join.clone(),
+            Origin::InitialView | Origin::Backup => self.initial_seeds(),
+        };
         for (name, roles) in
             [(OPERATOR, &[Role::Client, Role::Operator][..]), (CLIENT, &[Role::Client])]
         {
@@ -522,11 +537,21 @@ impl ClusterDir {
         }
         systemd::write_units(dir)?;
         // Write these last, because they mark the directory as complete.
-        if let Some(spec) = shared {
+        if let Origin::Founders(spec) = origin {
             let dir = dir.join(credentials::SHARED_NODE_DIR);
             spec.write_node_dir(&dir, authority, secret, validity.duration())?;
         }
-        Ok(self.view.iter().try_for_each(|view| credentials::write_view(dir, view))?)
+        Ok(self.write_view(dir, origin)?)
+    }
+
+    fn write_view(&self, dir: &Path, origin: Origin) -> Result<(), FileError> {
+        let Some(view) = &self.view else { return Ok(()) };
+        match origin {
+            Origin::Backup => credentials::write_view(dir, view),
+            Origin::InitialView | Origin::Founders(_) => {
+                credentials::write_initial_view(dir, view, &INITIAL_WRITERS)
+            }
+        }
     }
 
     /// Writes the directory of a node, and returns its path.

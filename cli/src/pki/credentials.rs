@@ -3,6 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use atoll_client::Profile;
+use atoll_node::run::founding::INITIAL_WRITERS_FIELD;
 use atoll_ring::{Address, ClusterId, Member, NodeId, View};
 use atoll_transport::{Authority, AuthorityError};
 use atoll_wire::Role;
@@ -61,7 +62,18 @@ pub fn write_secret(dir: &Path, secret: &str) -> Result<(), FileError> {
     files::write(&dir.join(CLUSTER_SECRET), secret, SECRET)
 }
 
-/// Writes a view.
+/// Writes the view of a new cluster, in which `writers` may write every bucket and other users have
+/// no rights.
+///
+/// # Errors
+/// The file cannot be written.
+pub fn write_initial_view(dir: &Path, view: &View, writers: &[&str]) -> Result<(), FileError> {
+    let mut document = serde_json::to_value(view).expect("a view is always serializable");
+    document[INITIAL_WRITERS_FIELD] = writers.into();
+    files::write(&dir.join(VIEW), &document.to_string(), PUBLIC)
+}
+
+/// Writes the view of an existing cluster.
 ///
 /// # Errors
 /// The file cannot be written.

@@ -47,7 +47,7 @@ pub async fn serve(args: ServeArgs, cx: &Context) -> CliResult<Report> {
     let service = GatewayService::bind(gateways)?;
     process.set_starting("waiting for the cluster");
     process.watch_runtime("gateway", tokio::runtime::Handle::current());
-    process.add_metrics(|| Box::pin(async { atoll_gateway::metrics::text() }));
+    process.add_metrics(|_| Box::pin(async { atoll_gateway::metrics::text() }));
     let mut owner = ServeOwner {
         process: process.clone(),
         cx,

@@ -1,6 +1,8 @@
 //! Tests of a multi-host cluster, simulated on one machine: each node runs from a copy of the
 //! directory that was generated for it.
 
+mod shared_credentials;
+
 use std::{
     fs::{self, File},
     net::UdpSocket,
@@ -85,6 +87,10 @@ fn only_certificates_of_this_cluster_are_accepted() {
 
     let created = site.ok(&["cluster", "client-cert", &site.path_text("prod"), "--name", "alice"]);
     assert!(created.contains("users/alice/profile.toml"), "{created}");
+    let refused = site.run(&["get", "k", "--cluster", &site.profile("prod", "alice")]);
+    assert!(refused.code == 1 && refused.stderr.contains("grant alice read"), "{refused:?}");
+    let operator = site.profile("prod", "operator");
+    site.ok(&["cluster", "grant", "alice", "write", "default", "--cluster", &operator]);
     let bob = site.path_text("elsewhere/bob");
     let prod = site.path_text("prod");
     let days = ["--role", "operator", "--days", "9"];
@@ -156,6 +162,7 @@ fn profiles_keep_working_after_all_initial_nodes_are_replaced() {
 
     assert_eq!(site.ok(&["get", "k", "--raw", "--cluster", &operator]), "kept");
     site.ok(&["cluster", "client-cert", &prod, "--name", "ann"]);
+    site.ok(&["cluster", "grant", "ann", "write", "default", "--cluster", &operator]);
     let ann = site.profile("prod", "ann");
     let text = fs::read_to_string(&ann).expect("the file exists");
     let first = format!("127.0.0.1:{}", site.ports[0]);

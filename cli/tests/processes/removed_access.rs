@@ -20,6 +20,7 @@ fn text(path: &Path) -> &str {
 fn issue(testnet: &ProcessTestnet, dir: &str) -> PathBuf {
     let (cluster, out) = (testnet.dir(), testnet.dir().join(dir));
     testnet.ok(&["cluster", "client-cert", text(&cluster), "--name", "ann", "--out", text(&out)]);
+    testnet.ok(&["cluster", "grant", "ann", "write", "*"]);
     out.join("profile.toml")
 }
 
@@ -129,7 +130,7 @@ fn followers_exit_when_their_access_is_removed() {
     };
 
     let followers = follow();
-    testnet.ok(&["cluster", "ungrant", "@everybody", "write", "*"]);
+    testnet.ok(&["cluster", "ungrant", "ann", "write", "*"]);
     assert_eq!(followers.map(Follower::exit_code), [Some(1); 2]);
 
     testnet.ok(&["cluster", "grant", "ann", "write", "logs"]);

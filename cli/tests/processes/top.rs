@@ -58,7 +58,6 @@ fn top_names_the_extreme_keys_in_the_buckets_that_the_user_may_read() {
     let dir = testnet.dir().display().to_string();
     ok(&format!("cluster client-cert {dir} --name ann --out {dir}/ann"));
     ok("cluster grant ann read jobs");
-    ok("cluster ungrant @everybody write *");
     ok("top --slow-threshold 0ms");
     ok("get huge --bucket secrets");
     assert!(top(&testnet, "")["slow_requests"].to_string().contains("secrets"));

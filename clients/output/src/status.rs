@@ -17,7 +17,8 @@ use atoll_client::{Client, NodeId, NodeStatus, View};
 use atoll_ring::{DatacenterId, Member, PartitionOwners, Quorum, Replication};
 use atoll_transport::drain::DRAINING;
 use atoll_wire::{
-    CaId, MovesReport, Serial, SparseHistogram, TrustStatus, bucket::Registry, feature::TOO_OLD,
+    CaId, Grant, MovesReport, Serial, SparseHistogram, TrustStatus, bucket::Registry,
+    feature::TOO_OLD,
 };
 use futures_util::future::{join, join_all};
 use serde::Serialize;
@@ -59,6 +60,8 @@ pub struct ClusterStatus {
     pub removal_wait: Option<String>,
     /// The buckets whose durability or availability differs from what the ring suggests.
     pub bucket_warnings: Vec<BucketWarning>,
+    /// A warning if every user may write every bucket.
+    pub access_warning: Option<String>,
 }
 
 /// The part of the ring that a member owns, and how a pending change alters it.
@@ -106,6 +109,8 @@ impl ClusterStatus {
         let transitions = live.map(|(id, entry)| view.replication(id.on_ring(&entry.definition)));
         let replications = transitions.flat_map(|it| [it.from, it.to]).collect();
         let bucket_warnings = registry.iter().flat_map(|it| buckets::warnings(&view, it)).collect();
+        let open_grant = registry.as_ref().and_then(|it| it.access().open_grant());
+        let access_warning = open_grant.map(describe_open_grant);
         let (nodes, availability) = diagnose(&view, responses, &replications);
         let remaining = view.target_datacenters();
         let removal_wait =
@@ -130,6 +135,7 @@ impl ClusterStatus {
             voters_wait,
             removal_wait,
             bucket_warnings,
+            access_warning,
         }
     }
 
@@ -161,6 +167,7 @@ impl ClusterStatus {
             voters_wait: None,
             removal_wait: None,
             bucket_warnings: Vec::new(),
+            access_warning: None,
         }
     }
 
@@ -203,6 +210,7 @@ impl ClusterStatus {
             datacenters: ring::datacenters(&self.view),
             ?removal_wait: self.removal_wait.as_ref(),
             bucket_warnings: &self.bucket_warnings,
+            ?access_warning: self.access_warning.as_ref(),
             ?leader: self.leader.map(|node| node.to_string()),
             // present if the leader has failed and no successor is known yet
             ?leader_problem: self.leader_problem,
@@ -287,6 +295,15 @@ impl MemberReport {
             ?status: self.status.as_ref().map(status_document),
         }
     }
+}
+
+/// Describes a grant of all buckets to all users, and the command that removes it.
+fn describe_open_grant(grant: &Grant) -> String {
+    format!(
+        "every user may write every bucket; grant the users their rights, then run: atoll cluster \
+         ungrant {}",
+        grant.to_string().replace('*', "'*'")
+    )
 }
 
 /// Fetches the bucket definitions from a serving node. If that fails, the availability covers only

@@ -141,7 +141,8 @@ impl Client {
         };
         let dialer = Dialer { quic, cluster: profile.cluster, node_identity };
         let discovered = dialer.discover(&profile.seeds, false).await.map_err(unreachable)?;
-        let seeds = SeedUpdater::for_profile(profile);
+        let mut seeds = SeedUpdater::for_profile(profile);
+        seeds.pin(discovered.view.cluster()).await;
         let renewal = Renewal::for_client(dialer.quic.clone(), &identity);
         let network = Network::quic(dialer, discovered.view.cluster());
         let (addresses, isolated) = (profile.seeds.clone(), discovered.isolated);

@@ -1,9 +1,13 @@
-//! Keeps the seeds in a profile up to date with the cluster's membership.
+//! Keeps the seeds and the cluster ID in a profile up to date.
 //!
 //! A profile that listed only the original nodes would stop working once they were all replaced,
 //! even though the cluster is healthy. Whenever the client installs a view, it therefore dials the
 //! members that the profile's file does not list, and adds those that respond. The rest of the file
 //! is preserved. A client that has connected through a load balancer leaves the file unchanged.
+//!
+//! A profile from before the founding of its cluster has a wildcard ID. The first connection
+//! replaces it with the full ID, so that the profile never accepts a second cluster with the same
+//! credentials.
 //!
 //! All names and a few IP addresses that are not members are retained at the end of the list,
 //! because one may be a load balancer and the view may come from an outdated node. A file that is
@@ -13,6 +17,7 @@ use std::{
     collections::BTreeSet,
     fs::{self, OpenOptions},
     io::{self, Write as _},
+    ops::Range,
     os::unix::fs::MetadataExt as _,
     path::{Path, PathBuf},
     sync::Arc,
@@ -40,10 +45,10 @@ struct SeedFile {
     view: Option<Arc<View>>,
 }
 
-/// The profile fields that are needed here, with the position of the seeds in the text.
+/// The profile fields that are needed here, with their positions in the text.
 #[derive(Deserialize)]
 struct ProfileSeeds {
-    cluster: ClusterId,
+    cluster: toml::Spanned<ClusterId>,
     seeds: toml::Spanned<Vec<Address>>,
 }
 
@@ -62,6 +67,20 @@ impl SeedUpdater {
         let file = |ProfileFile { path, seeds }| SeedFile { path, seeds, view: None };
         let file = profile.file.clone().map(|loaded| Arc::new(Mutex::new(file(loaded))));
         SeedUpdater { cluster: profile.cluster, file }
+    }
+
+    /// Replaces a wildcard in the file with the ID of the cluster that the client has reached.
+    pub(crate) async fn pin(&mut self, cluster: ClusterId) {
+        let wildcard = std::mem::replace(&mut self.cluster, cluster);
+        let Some(file) = self.file.as_ref().filter(|_| wildcard != cluster) else { return };
+        let path = file.lock().path.clone();
+        let pinning = move || {
+            let stored = StoredProfile::read(&path, cluster)?;
+            stored.replace(stored.fields.cluster.span(), &format!("\"{cluster}\""))
+        };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(pinning).await {
+            tracing::debug!(%error, "cannot write the cluster ID into the profile");
+        }
     }
 
     /// Brings the file up to date with a view, waiting up to `limit` for unlisted members to
@@ -170,47 +189,62 @@ fn rewrite(
     view: &View,
     reachable: &BTreeSet<Address>,
 ) -> io::Result<Vec<Address>> {
-    let path = fs::canonicalize(path)?; // Preserve a symbolic link to the profile.
-    let metadata = fs::metadata(&path)?;
-    if metadata.permissions().readonly() {
-        return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the file is read-only"));
-    }
-    let text = small_file::read_text(&path, SETTINGS_BYTES_MAX)?;
-    let stored: ProfileSeeds = toml::from_str(&text).map_err(|error| {
-        io::Error::new(io::ErrorKind::InvalidData, small_file::truncate_message(error))
-    })?;
-    if stored.cluster != cluster {
-        return Err(io::Error::new(
-            io::ErrorKind::InvalidData,
-            "the file now refers to another cluster",
-        ));
-    }
-    let span = stored.seeds.span();
-    let stored = stored.seeds.into_inner();
-    let Some(seeds) = updated_seeds(&stored, view, reachable) else {
-        return Ok(stored); // Another process has already updated the file.
+    let stored = StoredProfile::read(path, cluster)?;
+    let Some(seeds) = updated_seeds(stored.fields.seeds.get_ref(), view, reachable) else {
+        return Ok(stored.fields.seeds.into_inner()); // Another process has updated the file.
     };
     let list: Vec<String> = seeds.iter().map(|seed| format!("\"{seed}\"")).collect();
-    let text = format!("{}[{}]{}", &text[..span.start], list.join(", "), &text[span.end..]);
-
-    let mut temp_path = path.clone().into_os_string();
-    // Many processes may update the file concurrently.
-    temp_path.push(format!(".{}.new", std::process::id()));
-    let mut file = OpenOptions::new().write(true).create_new(true).open(&temp_path)?;
-    let mut replace = || {
-        if file.metadata()?.uid() != metadata.uid() {
-            return Err(io::Error::new(
-                io::ErrorKind::PermissionDenied,
-                "the file is owned by another user",
-            ));
-        }
-        file.set_permissions(metadata.permissions())?;
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&temp_path, &path)
-    };
-    replace().inspect_err(|_| drop(fs::remove_file(&temp_path)))?;
+    stored.replace(stored.fields.seeds.span(), &format!("[{}]", list.join(", ")))?;
     Ok(seeds)
+}
+
+/// The file of a profile that is about to be changed.
+struct StoredProfile {
+    path: PathBuf,
+    metadata: fs::Metadata,
+    text: String,
+    fields: ProfileSeeds,
+}
+
+impl StoredProfile {
+    /// Reads a profile. Fails if it is read-only or now refers to another cluster.
+    fn read(path: &Path, cluster: ClusterId) -> io::Result<StoredProfile> {
+        let path = fs::canonicalize(path)?; // Preserve a symbolic link to the profile.
+        let metadata = fs::metadata(&path)?;
+        if metadata.permissions().readonly() {
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the file is read-only"));
+        }
+        let text = small_file::read_text(&path, SETTINGS_BYTES_MAX)?;
+        let fields: ProfileSeeds = toml::from_str(&text).map_err(|error| {
+            io::Error::new(io::ErrorKind::InvalidData, small_file::truncate_message(error))
+        })?;
+        if !fields.cluster.get_ref().matches(cluster) {
+            let reason = "the file now refers to another cluster";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+        }
+        Ok(StoredProfile { path, metadata, text, fields })
+    }
+
+    /// Atomically replaces the file with one in which a part of the text is `value`.
+    fn replace(&self, span: Range<usize>, value: &str) -> io::Result<()> {
+        let mut text = self.text.clone();
+        text.replace_range(span, value);
+        let mut temp_path = self.path.clone().into_os_string();
+        // Many processes may update the file concurrently.
+        temp_path.push(format!(".{}.new", std::process::id()));
+        let mut file = OpenOptions::new().write(true).create_new(true).open(&temp_path)?;
+        let mut replace = || {
+            if file.metadata()?.uid() != self.metadata.uid() {
+                let reason = "the file is owned by another user";
+                return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
+            }
+            file.set_permissions(self.metadata.permissions())?;
+            file.write_all(text.as_bytes())?;
+            file.sync_all()?;
+            fs::rename(&temp_path, &self.path)
+        };
+        replace().inspect_err(|_| drop(fs::remove_file(&temp_path)))
+    }
 }
 
 #[cfg(test)]
@@ -255,6 +289,20 @@ mod tests {
         fs::write(&path, text).unwrap();
         let seeds = SeedUpdater::for_profile(&Profile::load(&path).unwrap());
         (path, seeds)
+    }
+
+    #[tokio::test]
+    async fn wildcard_is_replaced_by_the_first_cluster_only() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, _) = write_profile(dir.path(), "[\"127.0.0.1:1\"]");
+        let pinned = fs::read_to_string(&path).unwrap();
+        let wildcard = CLUSTER.wildcard();
+        fs::write(&path, pinned.replace(&CLUSTER.to_string(), &wildcard.to_string())).unwrap();
+        let profile = Profile::load(&path).unwrap();
+        for cluster in [CLUSTER, wildcard.instance(1, [1; 5])] {
+            SeedUpdater::for_profile(&profile).pin(cluster).await;
+            assert_eq!(fs::read_to_string(&path).unwrap(), pinned);
+        }
     }
 
     /// Each view updates the seeds. Comments, other fields and permissions are preserved, and no

@@ -6,7 +6,7 @@
 //! the same, so a value written through a node that has applied a removal reaches only nodes that
 //! have applied it.
 //!
-//! A cluster whose access state was never changed pays one atomic load per message.
+//! A message pays for one uncontended read lock.
 
 use std::{
     collections::BTreeMap,
@@ -24,12 +24,12 @@ use atoll_wire::{
     RegistryChange, Reply, WriteEffect, bucket::Registry,
 };
 use bytes::Bytes;
-use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use crate::{
     cluster::call::node_envelope,
     mutation::{self, Mutation},
+    threads::ReadMostly,
 };
 
 /// Time limit of one attempt to push the access state.
@@ -46,9 +46,9 @@ struct BarrierInner {
     transport: Arc<dyn Transport>,
     /// The cluster's default replica count, which an encoded registry needs.
     replicas: u8,
-    /// False while the access state is that of a new cluster, which every peer has.
+    /// False while the access state is the default, which every peer has.
     is_active: AtomicBool,
-    state: Mutex<BarrierState>,
+    state: ReadMostly<BarrierState>,
 }
 
 #[derive(Default)]
@@ -68,6 +68,10 @@ struct BarrierPeer {
 }
 
 impl BarrierState {
+    fn is_current(&self, peer: NodeId) -> bool {
+        self.peers.get(&peer).map_or(0, |peer| peer.version) == self.version
+    }
+
     fn peer(&mut self, peer: NodeId) -> &mut BarrierPeer {
         let new_peer = || BarrierPeer { version: 0, pushing: Arc::new(Semaphore::new(1)) };
         self.peers.entry(peer).or_insert_with(new_peer)
@@ -76,19 +80,19 @@ impl BarrierState {
 
 impl AccessBarrier {
     pub(crate) fn new(transport: Arc<dyn Transport>, replicas: u8) -> Self {
-        let (is_active, state) = (AtomicBool::new(false), Mutex::default());
+        let (is_active, state) = (AtomicBool::new(false), ReadMostly::default());
         AccessBarrier(Arc::new(BarrierInner { transport, replicas, is_active, state }))
     }
 
     /// Sets the access state that peers must have from now on.
     pub(crate) fn require(&self, access: &AccessControl) {
         // Gateways enforce the API tokens, so those alone need no barrier.
-        if access.has_initial_grants() || mutation::is_on(Mutation::SkipAccessBarrier) {
+        if access.has_default_grants() || mutation::is_on(Mutation::SkipAccessBarrier) {
             return;
         }
         let mut registry = Registry::new(self.0.replicas);
         registry.set_access(access.clone());
-        let mut state = self.0.state.lock();
+        let mut state = self.0.state.write();
         state.version += 1;
         state.registry = registry.encode().into();
         self.0.is_active.store(true, Ordering::Release);
@@ -96,21 +100,20 @@ impl AccessBarrier {
 
     /// Records that a peer has the current access state.
     pub(crate) fn confirm(&self, peer: NodeId) {
-        let mut state = self.0.state.lock();
-        state.peer(peer).version = state.version;
+        if self.blocks(peer) {
+            let mut state = self.0.state.write();
+            state.peer(peer).version = state.version;
+        }
     }
 
     /// Forgets a peer's access state version, because the peer may restart with an older disk.
     pub(crate) fn forget(&self, peer: NodeId) {
-        self.0.state.lock().peer(peer).version = 0;
+        self.0.state.write().peer(peer).version = 0;
     }
 
     /// Returns true if data must not be sent to this peer yet.
     pub(crate) fn blocks(&self, peer: NodeId) -> bool {
-        self.0.is_active.load(Ordering::Acquire) && {
-            let mut state = self.0.state.lock();
-            state.peer(peer).version != state.version
-        }
+        self.0.is_active.load(Ordering::Acquire) && !self.0.state.read().is_current(peer)
     }
 
     /// Returns `reply` once the requesting peer has the access state, or a failure if that takes
@@ -140,19 +143,19 @@ impl AccessBarrier {
 
     /// Sends the access state until the peer has the current one.
     pub(super) async fn push(&self, peer: NodeId, template: &Envelope) -> Result<(), CallError> {
-        let pushing = self.0.state.lock().peer(peer).pushing.clone();
+        let pushing = self.0.state.write().peer(peer).pushing.clone();
         let _permit = pushing.acquire().await.expect("the semaphore is never closed");
         let envelope = node_envelope(template.epoch, template.bucket, PUSH_TIMEOUT);
         while self.blocks(peer) {
             let (version, registry) = {
-                let state = self.0.state.lock();
+                let state = self.0.state.read();
                 (state.version, state.registry.clone())
             };
             let join = BucketChange { change: RegistryChange::Join, requested_ms: 0, registry };
             let call = self.0.transport.call(peer, Channel::Control, envelope.clone(), join.wrap());
             match tokio::time::timeout(PUSH_TIMEOUT, call).await {
                 Ok(Ok((_, Reply::BucketChanged(_)))) => {
-                    self.0.state.lock().peer(peer).version = version;
+                    self.0.state.write().peer(peer).version = version;
                 }
                 Ok(Err(error)) if error.not_sent() => return Err(error),
                 // The request that waits for the push has not been sent.

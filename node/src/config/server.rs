@@ -3,6 +3,8 @@
 
 use std::{net::SocketAddr, path::PathBuf, str::FromStr, time::Duration};
 
+use atoll_wire::TokenHash;
+
 use super::{ConfigError, NodeConfigFile, Sources, addresses};
 
 /// The value of the setting `monitoring_listen`.
@@ -37,11 +39,24 @@ pub struct MonitoringAddress {
     pub is_default: bool,
 }
 
+/// The buckets whose series a scrape includes. Their labels reveal the names of the buckets.
+#[derive(Clone, Copy, Debug)]
+pub enum BucketSeries {
+    /// No bucket.
+    None,
+    /// The buckets that this API token may read.
+    ReadableBy(TokenHash),
+    /// All buckets.
+    All,
+}
+
 /// The settings of the monitoring port, the gateways and the shutdown.
 #[derive(Clone, Debug)]
 pub struct ServerSettings {
     /// The monitoring port, if the user has set it.
     pub monitoring_listen: Option<MonitoringListen>,
+    /// Whether the monitoring port shows the series of all buckets without a token.
+    public_bucket_metrics: bool,
     /// The node's first `listen` address.
     node_listen: SocketAddr,
     /// The time between becoming unready and closing the gateways.
@@ -79,6 +94,7 @@ impl ServerSettings {
     pub(super) fn from_settings(file: &NodeConfigFile) -> Result<Self, String> {
         Ok(ServerSettings {
             monitoring_listen: file.monitoring_listen,
+            public_bucket_metrics: file.public_bucket_metrics.unwrap_or_default(),
             node_listen: addresses::listen(file.listen.clone())?[0],
             drain_delay: file.drain_delay.unwrap_or_default(),
             drain_timeout: file.drain_timeout.unwrap_or(super::DRAIN_TIMEOUT),
@@ -91,6 +107,15 @@ impl ServerSettings {
             gateway_advertise: file.gateway_advertise.clone(),
             gateway_plaintext: file.gateway_plaintext.unwrap_or_default(),
         })
+    }
+
+    /// Returns the series that the monitoring port shows to a caller with this API token.
+    pub fn bucket_series(&self, token: Option<&str>) -> BucketSeries {
+        match token {
+            _ if self.public_bucket_metrics => BucketSeries::All,
+            Some(token) => BucketSeries::ReadableBy(TokenHash::of(token)),
+            None => BucketSeries::None,
+        }
     }
 
     /// Returns the address of a node's monitoring port, or `None` if it is off.

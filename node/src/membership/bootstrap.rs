@@ -398,10 +398,7 @@ fn founders<'a>(me: &'a Candidate, survey: &'a Survey) -> Result<Vec<&'a Candida
     let Some(parameters) = &me.parameters else {
         let detail =
             if silent.is_empty() { "no listed host is one".into() } else { silent.join(", ") };
-        return Err(format!(
-            "waiting for a member of the cluster: {detail}. This host founds no cluster, because \
-             `bootstrap_expect` is not set or its data directory has belonged to one"
-        ));
+        return Err(format!("waiting for a member of the cluster: {detail}"));
     };
     if !silent.is_empty() {
         return Err(format!("waiting for {}", silent.join(", ")));
@@ -414,8 +411,7 @@ fn founders<'a>(me: &'a Candidate, survey: &'a Survey) -> Result<Vec<&'a Candida
         let earlier = || all[..index].iter().map(|candidate| &candidate.host);
         if other.known.is_some() || other.parameters.is_none() {
             return Err(format!(
-                "waiting for {address}, which waits for an existing cluster or has no \
-                 `bootstrap_expect`"
+                "waiting for {address}, which waits for an existing cluster; its log says why"
             ));
         } else if other.parameters.as_ref() != Some(parameters) {
             return Err(format!(

@@ -48,6 +48,16 @@ impl Node {
         self.replica.buckets.join_access(&recorded.removals()).done().await
     }
 
+    /// Applies the grants with which the cluster was founded. Later changes take precedence.
+    pub async fn apply_founding_grants(&self, grants: &AccessControl) -> Result<(), StoreError> {
+        self.replica.buckets.join_access(grants).done().await
+    }
+
+    /// Refuses users until a peer has sent its grants and revocations.
+    pub fn await_grants(&self) {
+        self.replica.buckets.distrust_access();
+    }
+
     /// Serves a request, and withholds the reply if the caller loses access first or, being a node,
     /// lacks the current grants. Must be called in `scope`, in which a deferred reply is polled.
     pub(super) fn serve_while_permitted(

@@ -10,6 +10,7 @@ use atoll_wire::{BucketId, NodeStatus, activity::ResourceCounts, traffic::Traffi
 
 use super::Node;
 use crate::{
+    config::BucketSeries,
     coordinate::traffic::BucketTraffic,
     membership::LogStatus,
     request::bucket_activity::BucketTotals,
@@ -26,6 +27,7 @@ struct NodeSnapshot {
     resources: ResourceCounts,
     /// The totals of the requests, by the value of the label `bucket`.
     buckets: Vec<(String, Arc<BucketTotals>)>,
+    series: BucketSeries,
 }
 
 const METRICS: &[Metric<NodeSnapshot>] = &[
@@ -460,7 +462,9 @@ impl NodeSnapshot {
             };
             let name = entry.definition.name.as_str();
             // A bucket that only `name@id` selects would duplicate the series of another.
-            if registry.resolve(name).is_ok_and(|(selected, _)| selected == id) {
+            if registry.resolve(name).is_ok_and(|(selected, _)| selected == id)
+                && self.node.shows(self.series, name)
+            {
                 visit(name, bucket);
             }
         });
@@ -500,7 +504,7 @@ pub fn metric_descriptions() -> Vec<MetricDescription> {
 
 impl Node {
     /// Returns the metrics in the Prometheus text format.
-    pub(super) fn metrics(self: &Arc<Self>) -> String {
+    pub(super) fn metrics(self: &Arc<Self>, series: BucketSeries) -> String {
         let (view, status, raft) = (self.view(), self.status(), self.membership.log.status());
         let (engine, resources) = (self.disk().guard().engine_stats(), self.resource_counts());
         let registry = self.replica.buckets.registry();
@@ -515,9 +519,25 @@ impl Node {
             },
         };
         let buckets = self.bucket_activity.labeled_totals(exists).into_iter();
-        let buckets = buckets.map(|(bucket, totals)| (label(bucket), totals)).collect();
+        let buckets = buckets.map(|(bucket, totals)| (label(bucket), totals));
+        let buckets = buckets.filter(|(label, _)| self.shows(series, label)).collect();
         let node = self.clone();
-        let snapshot = NodeSnapshot { node, view, status, raft, engine, resources, buckets };
+        let snapshot =
+            NodeSnapshot { node, view, status, raft, engine, resources, buckets, series };
         atoll_metrics::render(METRICS, &snapshot)
+    }
+
+    /// Returns true if a scrape includes the series with this value of the label `bucket`.
+    fn shows(&self, series: BucketSeries, label: &str) -> bool {
+        match series {
+            BucketSeries::None => false,
+            BucketSeries::ReadableBy(token) => {
+                let name = label.split_once('@').map_or(label, |(name, _)| name);
+                let now_ms = self.cluster.time.estimate_ms();
+                !self.replica.buckets.is_access_stale()
+                    && self.replica.buckets.access().borrow().may_token_read(&token, name, now_ms)
+            }
+            BucketSeries::All => true,
+        }
     }
 }

@@ -10,6 +10,7 @@ use atoll_transport::Quic;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Node;
+use crate::config::BucketSeries;
 
 /// The number of queries that may be queued for the node.
 const QUERIES_MAX: usize = 4;
@@ -54,7 +55,7 @@ impl LocalNode {
 
 enum MonitorQuery {
     Ping(oneshot::Sender<()>),
-    Metrics(oneshot::Sender<String>),
+    Metrics(BucketSeries, oneshot::Sender<String>),
     AnnounceDrain(oneshot::Sender<()>),
 }
 
@@ -96,8 +97,8 @@ impl NodeMonitor {
 
     /// Returns the node's metrics in the Prometheus text format, or an empty string if the node is
     /// not running.
-    pub async fn metrics(&self) -> String {
-        self.ask(MonitorQuery::Metrics).await.unwrap_or_default()
+    pub async fn metrics(&self, series: BucketSeries) -> String {
+        self.ask(|reply| MonitorQuery::Metrics(series, reply)).await.unwrap_or_default()
     }
 
     /// Calls [`Node::announce_drain`] if the node is running.
@@ -105,7 +106,7 @@ impl NodeMonitor {
         self.ask(MonitorQuery::AnnounceDrain).await;
     }
 
-    async fn ask<T>(&self, query: fn(oneshot::Sender<T>) -> MonitorQuery) -> Option<T> {
+    async fn ask<T>(&self, query: impl FnOnce(oneshot::Sender<T>) -> MonitorQuery) -> Option<T> {
         let (sender, reply) = oneshot::channel();
         self.queries.get()?.send(query(sender)).await.ok()?;
         reply.await.ok()
@@ -130,7 +131,7 @@ impl Node {
                         crate::threads::ping_request_threads().await;
                         let _ = reply.send(());
                     }
-                    MonitorQuery::Metrics(reply) => drop(reply.send(node.metrics())),
+                    MonitorQuery::Metrics(series, reply) => drop(reply.send(node.metrics(series))),
                     MonitorQuery::AnnounceDrain(reply) => {
                         node.announce_drain();
                         let _ = reply.send(());

@@ -10,13 +10,17 @@ use atoll_antientropy::ClusterSecret;
 use atoll_ring::{Address, ClusterId, NodeId, View};
 use atoll_transport::{
     Identity,
+    removal_record::parent_dir,
     small_file::{self, VIEW_BYTES_MAX},
 };
+use atoll_wire::{AccessControl, Principal};
+use serde::Deserialize as _;
 
-use super::NodeRunError;
+use super::{NodeRunError, founding};
 use crate::{
     config::{ConfigError, NodeConfig},
-    storage::directory::DataDirectory,
+    node::Node,
+    storage::{StoreError, directory::DataDirectory},
 };
 
 mod candidate;
@@ -47,11 +51,36 @@ pub(super) struct Start {
     pub(super) view: Option<View>,
     /// True if the node has certainly never served, so that an empty directory is not a data loss.
     pub(super) is_first: bool,
+    pub(super) grants: InitialGrants,
+}
+
+/// The source of the grants with which a node starts.
+pub(super) enum InitialGrants {
+    /// Its store has them, or knows that it has lost them.
+    Stored,
+    /// It is a founder of a cluster in which only these users have rights.
+    Founding(Vec<Principal>),
+    /// It is a new member, whose empty store would admit every user.
+    FromPeers,
+}
+
+impl InitialGrants {
+    /// Applies the grants to a node that does not serve yet.
+    pub(super) async fn apply(self, node: &Node) -> Result<(), StoreError> {
+        match self {
+            InitialGrants::Stored => {}
+            InitialGrants::Founding(writers) => {
+                node.apply_founding_grants(&AccessControl::for_new_cluster(writers)).await?;
+            }
+            InitialGrants::FromPeers => node.await_grants(),
+        }
+        Ok(())
+    }
 }
 
 impl Start {
-    fn new(node: NodeId, view: View, is_first: bool) -> Start {
-        Start { node, cluster: view.cluster(), view: Some(view), is_first }
+    fn new(node: NodeId, view: View, is_first: bool, grants: InitialGrants) -> Start {
+        Start { node, cluster: view.cluster(), view: Some(view), is_first, grants }
     }
 }
 
@@ -68,18 +97,37 @@ pub(super) async fn resolve(
     if let Some(path) = &config.view {
         let reason = "the setting `view` requires `node` or the certificate of one node";
         let node = configured.ok_or_else(|| ConfigError::Setting(reason.into()))?;
-        return Ok(Start::new(node, read_view(path)?, first_start));
+        let (view, grants) = read_view(path)?;
+        return Ok(Start::new(node, view, first_start, grants));
     }
+    let wildcard = ClusterId::for_secret(&secret.0);
     let _lock = DataDirectory::lock_for_bootstrap(&config.data)?;
     state::leave_if_superseded(&config.data)?;
     let owner = DataDirectory::owner(&config.data)?;
     let node = configured.or(owner.map(|(_, node)| node));
+    // The ID of a cluster that its hosts can found is derived from its secret.
+    if let Some((cluster, _)) = owner
+        && (identity.is_candidate() || config.bootstrap.expect.is_some())
+        && !wildcard.matches(cluster)
+    {
+        let reason = format!(
+            "{} belongs to cluster {cluster}, but {} is the secret of another cluster; correct \
+             `credentials` or `data`",
+            config.data.display(),
+            config.secret.display()
+        );
+        return Err(ConfigError::Setting(reason).into());
+    }
     if let (Some((cluster, _)), Some(node)) = (owner, node)
         && DataDirectory::is_in_use(&config.data)
     {
-        return Ok(Start { node, cluster, view: None, is_first: false });
+        let grants = InitialGrants::Stored;
+        return Ok(Start { node, cluster, view: None, is_first: false, grants });
     }
     if config.join.is_empty() && config.bootstrap.expect != Some(1) {
+        if owner.is_some() {
+            return Err(FoundingObstacle::LostStore.to_error(&config.data));
+        }
         let reason = format!(
             "{} holds no data, and the settings name no cluster: set `join` to the addresses of \
              the hosts, or pass --bootstrap-expect 1 for a single node",
@@ -92,8 +140,76 @@ pub(super) async fn resolve(
         Some(node) => load_identity(config, node)?,
         None => identity,
     };
-    let wildcard = ClusterId::for_secret(&secret.0);
-    candidate::run(config, &identity, node, wildcard, on_wait).await
+    let obstacle = FoundingObstacle::find(config, &identity, wildcard, first_start);
+    candidate::run(config, &identity, node, wildcard, obstacle, on_wait).await
+}
+
+/// The reason why a host must not found a cluster.
+enum FoundingObstacle {
+    /// The setting `bootstrap_expect` is absent.
+    NotAFounder,
+    /// The data directory has belonged to a cluster, and has lost its store.
+    LostStore,
+    /// The credentials may belong to an existing cluster, for this reason.
+    UsedCredentials(String),
+}
+
+impl FoundingObstacle {
+    fn find(
+        config: &NodeConfig,
+        identity: &Identity,
+        wildcard: ClusterId,
+        first_start: bool,
+    ) -> Option<Self> {
+        if DataDirectory::has_served(&config.data) {
+            return Some(FoundingObstacle::LostStore);
+        }
+        if config.bootstrap.expect.is_none() {
+            return Some(FoundingObstacle::NotAFounder);
+        }
+        let checked =
+            founding::check(parent_dir(&config.key), identity.oldest_ca_since(), wildcard);
+        let reason = checked.err().filter(|_| !first_start)?;
+        Some(FoundingObstacle::UsedCredentials(reason))
+    }
+
+    fn describe(&self, data: &Path) -> String {
+        let data = data.display();
+        match self {
+            FoundingObstacle::NotAFounder => {
+                "This host founds no cluster, because `bootstrap_expect` is not set".into()
+            }
+            FoundingObstacle::LostStore => format!(
+                "{data} has no data in `store`. Put back the missing files, restore a backup, or \
+                 start another member that `join` lists. To accept the loss of the cluster, empty \
+                 the data directory and start once with --first-start"
+            ),
+            FoundingObstacle::UsedCredentials(reason) => format!(
+                "{data} is empty, and this host founds no cluster, because {reason}. Mount its \
+                 data, restore a backup, or start a member that `join` lists. To found a new, \
+                 empty cluster, start each founder once with --first-start"
+            ),
+        }
+    }
+
+    /// Returns the error for a host that has no other host to wait for.
+    fn to_error(&self, data: &Path) -> NodeRunError {
+        match self {
+            FoundingObstacle::LostStore => NodeRunError::Isolated(self.describe(data)),
+            FoundingObstacle::NotAFounder | FoundingObstacle::UsedCredentials(_) => {
+                ConfigError::Setting(self.describe(data)).into()
+            }
+        }
+    }
+}
+
+/// Records beside the credentials of a member that their cluster exists.
+pub(super) fn record_founding(config: &NodeConfig, cluster: ClusterId) {
+    if config.view.is_none()
+        && let Err(error) = founding::record(parent_dir(&config.key), cluster)
+    {
+        tracing::debug!(%error, "cannot record the cluster beside the credentials");
+    }
 }
 
 /// Returns the ID in the settings, the data directory or the certificate, if any of them has one.
@@ -137,11 +253,18 @@ fn initial_identity(config: &NodeConfig) -> Result<Identity, ConfigError> {
     Ok(identity)
 }
 
-fn read_view(path: &Path) -> Result<View, ConfigError> {
+fn read_view(path: &Path) -> Result<(View, InitialGrants), ConfigError> {
     let text = small_file::read_text(path, VIEW_BYTES_MAX)
         .map_err(|source| ConfigError::Read { path: path.into(), source })?;
-    serde_json::from_str(&text).map_err(|error| ConfigError::View {
+    let invalid = |error: serde_json::Error| ConfigError::View {
         path: path.into(),
         reason: small_file::truncate_message(error),
-    })
+    };
+    let view = serde_json::from_str(&text).map_err(invalid)?;
+    let document: serde_json::Value = serde_json::from_str(&text).map_err(invalid)?;
+    let grants = match document.get(founding::INITIAL_WRITERS_FIELD) {
+        Some(writers) => InitialGrants::Founding(Vec::deserialize(writers).map_err(invalid)?),
+        None => InitialGrants::Stored,
+    };
+    Ok((view, grants))
 }

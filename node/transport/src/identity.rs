@@ -339,6 +339,12 @@ impl Identity {
         }
     }
 
+    /// Returns the time from which the oldest trusted CA is valid.
+    pub fn oldest_ca_since(&self) -> Option<SystemTime> {
+        let periods = self.contents.trust.certificates().filter_map(Validity::from_certificate);
+        periods.map(|validity| validity.from).min()
+    }
+
     /// Returns the roles in the certificate.
     pub fn roles(&self) -> Roles {
         self.roles

@@ -11,7 +11,7 @@
 //!   a user or a node     ──▶ its revocations, a set that only grows (see [`Revocation`])
 //!   a serial number      ──▶ this certificate is revoked
 //!   an API token's hash  ──▶ its rights and creator; revoked wins (see [`ApiToken`])
-//!   a restored backup    ──▶ whether an operator has confirmed its grants; confirmed wins
+//!   a restored backup    ──▶ whether its operator has confirmed its grants; confirmed wins
 //! ```
 
 use std::{borrow::Borrow, collections::BTreeMap, fmt, str::FromStr};
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{GRANTS_MAX, NAME_BYTES_MAX, PRINCIPAL_BYTES_MAX, REGISTRY_ENTRIES_MAX};
 
+mod restores;
 mod revocation;
 mod tokens;
 
@@ -195,6 +196,11 @@ pub enum Privilege {
 }
 
 impl Grant {
+    /// Returns the grant that lets a user or role write every bucket.
+    fn write_all(grantee: Principal) -> Grant {
+        Grant { grantee, privilege: Privilege::Right(Right::Write, BucketPattern::all()) }
+    }
+
     /// Validates the grant. Roles can be assigned only to users, not to other roles.
     ///
     /// # Errors
@@ -256,6 +262,7 @@ pub struct AccessControl {
     grants: BTreeMap<Grant, GrantState>,
     revoked: RevocationSet,
     /// By backup ID: whether an operator has confirmed the grants that its restore brought back.
+    /// It also records who may confirm them; see [`restores`].
     restores: BTreeMap<u128, bool>,
     tokens: TokenSet,
 }
@@ -263,18 +270,21 @@ pub struct AccessControl {
 /// The version and status of a grant. The greater value wins in a join.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct GrantState {
-    /// Change counter; 0 is the initial state of a new cluster.
+    /// Change counter; 0 only in the default state.
     number: u64,
     is_removed: bool,
     /// The node that made the change.
     node: u32,
 }
 
+/// The value of [`GrantState::node`] in the changes with which a cluster is founded.
+const FOUNDERS: u32 = u32::MAX;
+
 impl Default for AccessControl {
-    /// Returns the state of a new cluster: every user may read and write every bucket.
+    /// Returns the state that a store or a registry without one stands for: every user may read and
+    /// write every bucket. A new cluster starts from [`AccessControl::for_new_cluster`] instead.
     fn default() -> Self {
-        let privilege = Privilege::Right(Right::Write, BucketPattern::all());
-        let all = Grant { grantee: Principal::all_users(), privilege };
+        let all = Grant::write_all(Principal::all_users());
         let grants = BTreeMap::from([(all, GrantState::default())]);
         let (revoked, restores, tokens) = Default::default();
         AccessControl { grants, revoked, restores, tokens }
@@ -282,6 +292,28 @@ impl Default for AccessControl {
 }
 
 impl AccessControl {
+    /// Returns the state of a new cluster, in which `writers` may write every bucket and other
+    /// users have no rights. Every later change of these grants wins over it in a join.
+    pub fn for_new_cluster(writers: impl IntoIterator<Item = Principal>) -> AccessControl {
+        let granted = GrantState { number: 1, is_removed: false, node: FOUNDERS };
+        let removed = GrantState { is_removed: true, ..granted };
+        let mut grants = BTreeMap::from([(Grant::write_all(Principal::all_users()), removed)]);
+        grants.extend(writers.into_iter().map(|writer| (Grant::write_all(writer), granted)));
+        AccessControl { grants, ..AccessControl::default() }
+    }
+
+    /// Returns a grant that lets every user write every bucket, if there is one.
+    pub fn open_grant(&self) -> Option<&Grant> {
+        self.grants().find(|grant| match &grant.privilege {
+            Privilege::Right(right, buckets) => {
+                grant.grantee.as_str() == ALL_USERS_ROLE
+                    && *right >= Right::Write
+                    && *buckets == BucketPattern::all()
+            }
+            Privilege::Role(_) => false,
+        })
+    }
+
     /// Returns the active grants.
     pub fn grants(&self) -> impl Iterator<Item = &Grant> {
         self.grants.iter().filter(|(_, state)| !state.is_removed).map(|(grant, _)| grant)
@@ -292,36 +324,20 @@ impl AccessControl {
         self.grants.iter().filter(|(_, state)| state.is_removed).map(|(grant, _)| grant)
     }
 
-    /// Returns only the revocations, revoked tokens and removed grants. Joining the result into
-    /// another state never gives a user a right.
+    /// Returns only the revocations, the revoked tokens and the grants that operators have removed.
+    /// Joining the result into another state never gives a user a right.
     #[must_use]
     pub fn removals(&self) -> AccessControl {
         let mut grants = self.grants.clone();
-        grants.retain(|_, state| state.is_removed);
+        grants.retain(|_, state| state.is_removed && state.node != FOUNDERS);
         let tokens = self.tokens.filtered(|_, token| token.is_revoked);
         AccessControl { grants, revoked: self.revoked.clone(), restores: BTreeMap::new(), tokens }
     }
 
-    /// Returns true if nothing but the API tokens has changed since the cluster was created.
-    pub fn has_initial_grants(&self) -> bool {
+    /// Returns true if this differs from the default state only in its API tokens.
+    pub fn has_default_grants(&self) -> bool {
         let AccessControl { grants, revoked, restores, tokens: _ } = AccessControl::default();
         self.grants == grants && self.revoked == revoked && self.restores == restores
-    }
-
-    /// Returns true if the cluster was restored from a backup without knowledge of later removals,
-    /// and no operator has confirmed the grants yet. Only operators and nodes are served meanwhile.
-    pub fn is_suspended(&self) -> bool {
-        self.restores.values().any(|is_confirmed| !is_confirmed)
-    }
-
-    /// Suspends the grants until they are confirmed after this restore of the given backup.
-    pub fn suspend(&mut self, backup: u128) {
-        self.restores.insert(backup, false);
-    }
-
-    /// Forgets past confirmations, which must not count for another restore of the same backup.
-    pub fn forget_confirmations(&mut self) {
-        self.restores.retain(|_, is_confirmed| !*is_confirmed);
     }
 
     /// Returns the highest right that the user has on the bucket.

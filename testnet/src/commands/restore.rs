@@ -16,8 +16,9 @@ use atoll_node::{
     NodeConfig,
     backup::{restore::RestoreScope, set::BackupSet, verify::FileSelection},
 };
+use atoll_wire::CertificateSelector;
 
-use crate::{Launcher, StateDir, Testnet, TestnetNode};
+use crate::{Launcher, StateDir, Testnet, TestnetNode, credentials::USER};
 
 /// Restores all nodes of a testnet, and creates the testnet first if it does not exist.
 pub async fn run(args: &RestoreArgs) -> CliResult<Report> {
@@ -42,7 +43,9 @@ pub async fn run(args: &RestoreArgs) -> CliResult<Report> {
     };
     let checked = check_nodes(&testnet, set, args.set_aside).and_then(|configs| {
         let later_changes = AccessSinceBackup::collect(set, &configs, &args.access)?;
-        Ok((configs, later_changes.for_entire_cluster(set, &args.access)))
+        // Each start of the testnet issues a new certificate to its user.
+        let user = CertificateSelector::ByName(USER.parse().expect("a valid name"));
+        Ok((configs, later_changes.for_entire_cluster(set, &args.access, Some(user))?))
     });
     let (configs, access) = match checked {
         Ok(checked) => checked,

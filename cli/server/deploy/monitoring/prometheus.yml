@@ -8,6 +8,8 @@ rule_files: [alerts.yml]
 scrape_configs:
   # Every node, at its monitoring port. This includes the gateways that run inside the nodes.
   - job_name: atoll-nodes
+    # The series of a bucket need an API token that may read it, or `public_bucket_metrics`.
+    # authorization: {credentials_file: atoll-token}
     static_configs:
       - targets: ["atoll-1:7400", "atoll-2:7400", "atoll-3:7400"]
 

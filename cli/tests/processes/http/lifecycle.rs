@@ -61,6 +61,7 @@ fn gateway_waits_for_its_cluster_and_reloads_its_files() {
     let path = |name: &str| testnet.dir().join(name).to_str().expect("UTF-8").to_owned();
     for out in ["old", "new"] {
         testnet.ok(&["cluster", "client-cert", &path(""), "--name", out, "--out", &path(out)]);
+        testnet.ok(&["cluster", "grant", out, "write", "*"]);
     }
     symlink("old", path("current")).expect("writable");
     let profile = path("current/profile.toml");

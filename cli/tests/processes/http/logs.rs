@@ -145,7 +145,6 @@ fn reader_passes_failed_and_crashed_writers(testnet: &ProcessTestnet, gateway: &
     let [dir, ann] = [&dir, &ann].map(|path| path.to_str().expect("the path is UTF-8"));
     testnet.ok(&["cluster", "client-cert", dir, "--name", "ann", "--out", ann]);
     testnet.ok(&["cluster", "grant", "ann", "read", "journal"]);
-    testnet.ok(&["cluster", "ungrant", "@everybody", "write", "*"]);
     let profile = format!("{ann}/profile.toml");
     let as_ann = |arguments: &[&str]| run(&[arguments, &["--cluster", &profile]].concat());
     assert_ne!(as_ann(&["log", "append", "jobs", "denied"]).code, 0);

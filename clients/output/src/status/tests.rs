@@ -100,6 +100,7 @@ impl TestCluster {
             voters_reachable: None,
             voters_wait: None,
             removal_wait: None,
+            access_warning: None,
             bucket_warnings: Vec::new(),
         }
     }

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::Instant};
 
 use super::{
-    Start,
+    FoundingObstacle, InitialGrants, Start,
     state::Stored,
     survey::{Report, Surveyor},
 };
@@ -21,9 +21,9 @@ use crate::{
     config::{ConfigError, NodeConfig},
     listen,
     membership::bootstrap::{
-        Candidate, Contact, Host, Inquiry, Parameters, Response, Step, decide,
+        Answer, Candidate, Contact, Host, Inquiry, Parameters, Response, Step, Survey, decide,
     },
-    run::{CLOSE_TIMEOUT, NodeRunError, check_removed},
+    run::{CLOSE_TIMEOUT, NodeRunError, check_removed, founding::INITIAL_WRITERS},
     storage::directory::{DataDirectory, DirectoryError},
 };
 
@@ -92,12 +92,17 @@ pub(super) async fn run(
     identity: &Identity,
     node: Option<NodeId>,
     wildcard: ClusterId,
+    obstacle: Option<FoundingObstacle>,
     on_wait: &dyn Fn(&str),
 ) -> Result<Start, NodeRunError> {
     let address = listen::advertised(config, None).await;
     tracing::info!(%address, "the data directory is empty; looking for a cluster");
-    let state = Mutex::new(initial_state(config, node, address, wildcard)?);
-    let listener = Arc::new(Listener { state, wildcard });
+    let mut state = initial_state(config, node, address, wildcard)?;
+    // An earlier promise remains valid, because the other founders may have kept theirs.
+    if obstacle.is_some() {
+        state.parameters = None;
+    }
+    let listener = Arc::new(Listener { state: Mutex::new(state), wildcard });
     let quic = listen::bind(config, identity, None).await?;
     let mut tasks = JoinSet::new();
     tasks.spawn(Renewal::for_client(quic.clone(), identity).run_with(|| {}));
@@ -105,7 +110,8 @@ pub(super) async fn run(
         let (quic, listener) = (quic.clone(), listener.clone());
         async move { quic.serve(listener).await }
     });
-    let start = rounds(config, &listener, &Surveyor::new(quic.clone()), on_wait).await;
+    let surveyor = Surveyor::new(quic.clone());
+    let start = rounds(config, &listener, &surveyor, obstacle, on_wait).await;
     quic.close(CLOSE_TIMEOUT).await;
     tasks.shutdown().await;
     if let Err(error) = quic.release_ports() {
@@ -121,9 +127,9 @@ fn initial_state(
     wildcard: ClusterId,
 ) -> Result<Candidate, DirectoryError> {
     let settings = &config.bootstrap;
-    let may_found = !DataDirectory::has_served(&config.data);
+    let has_served = DataDirectory::has_served(&config.data);
     let stored = Stored::load(&config.data)?;
-    let (ticket, promise) = stored.promise.filter(|_| may_found).unzip();
+    let (ticket, promise) = stored.promise.filter(|_| !has_served).unzip();
     Ok(Candidate {
         host: Host {
             ticket: ticket.unwrap_or_else(rand::random),
@@ -134,7 +140,7 @@ fn initial_state(
             zone: settings.zone.clone(),
             weight: settings.weight,
         },
-        parameters: settings.expect.filter(|_| may_found).map(|expect| Parameters {
+        parameters: settings.expect.map(|expect| Parameters {
             expect,
             replicas: settings.replicas.clone(),
             partitions: settings.partitions.count(),
@@ -152,6 +158,7 @@ async fn rounds(
     config: &NodeConfig,
     listener: &Listener,
     surveyor: &Surveyor,
+    obstacle: Option<FoundingObstacle>,
     on_wait: &dyn Fn(&str),
 ) -> Result<Start, NodeRunError> {
     let (started, mut logged) = (Instant::now(), (String::new(), Instant::now()));
@@ -179,7 +186,13 @@ async fn rounds(
         let reason = match decide(&me, &survey, new_cluster) {
             Step::Wait { reason, founders } => {
                 listener.state.lock().founders = founders;
-                reason
+                match obstacle.as_ref().filter(|_| me.known.is_none() && me.promise.is_none()) {
+                    Some(obstacle) if new_cluster.is_some() && is_alone(config, &me, &survey) => {
+                        return Err(obstacle.to_error(&config.data));
+                    }
+                    Some(obstacle) => format!("{reason}. {}", obstacle.describe(&config.data)),
+                    None => reason,
+                }
             }
             step @ (Step::Promise(_) | Step::Withdraw) => {
                 me.promise = match step {
@@ -204,7 +217,9 @@ async fn rounds(
                 if founders > 1 {
                     tokio::time::sleep(FOUNDING_DELAY).await;
                 }
-                return Ok(Start::new(node, proposal.view().map_err(cannot_found)?, true));
+                let view = proposal.view().map_err(cannot_found)?;
+                let writers = INITIAL_WRITERS.map(|name| name.parse().expect("a valid name"));
+                return Ok(Start::new(node, view, true, InitialGrants::Founding(writers.into())));
             }
             Step::Enter(contact) => {
                 let report = reports.remove(&contact.cluster).expect("a member has answered");
@@ -236,6 +251,18 @@ async fn rounds(
             logged = (reason, Instant::now());
         }
         tokio::time::sleep(ROUND_PAUSE).await;
+    }
+}
+
+/// Returns true if the settings describe a single node, and `join` leads to no other host.
+fn is_alone(config: &NodeConfig, me: &Candidate, survey: &Survey) -> bool {
+    let leads_here = |answer: &Answer| {
+        !answer.candidates.is_empty()
+            && answer.candidates.iter().all(|other| other.host.ticket == me.host.ticket)
+    };
+    match config.bootstrap.expect {
+        Some(expect) => expect == 1 && survey.0.values().all(leads_here),
+        None => DataDirectory::has_served(&config.data) && survey.0.is_empty(),
     }
 }
 
@@ -272,7 +299,7 @@ async fn enter(
         )),
         Some((node, _)) => {
             tracing::warn!(%cluster, %node, "this host is a member whose data directory was lost");
-            Ok(Start::new(node, view, false))
+            Ok(Start::new(node, view, false, InitialGrants::Stored))
         }
         None if me.host.datacenter.is_none() && view.default_datacenter().is_err() => {
             let choices = view.datacenter_names(view.member_datacenters());
@@ -282,7 +309,10 @@ async fn enter(
             );
             return Err(ConfigError::Setting(reason).into());
         }
-        None => surveyor.register(me, &view).await.map(|(node, view)| Start::new(node, view, true)),
+        None => {
+            let registered = surveyor.register(me, &view).await;
+            registered.map(|(node, view)| Start::new(node, view, true, InitialGrants::FromPeers))
+        }
     })
 }
 

@@ -141,6 +141,35 @@ fn confirmation_ends_a_suspension_but_not_that_of_the_next_restore() {
 /// A compromised node can gossip any state, and that state is merged. An operator must still be
 /// able to remove a grant whose change counter was set to the maximum.
 #[test]
+fn only_the_operator_of_the_unconfirmed_restore_is_admitted() {
+    let [ann, bob] = [1, 2].map(|serial| [CertificateSelector::BySerial(Serial(serial))]);
+    let mut access = AccessControl::default();
+    access.suspend(5);
+    assert!(access.is_restoring_operator(&bob), "the restore of an earlier release");
+    access.set_restoring_operator(5, &ann[0]);
+    assert!(access.is_restoring_operator(&ann) && !access.is_restoring_operator(&bob));
+    access.apply_change(&AccessChange::ConfirmRestore, 1, 0).unwrap();
+    assert!(!access.is_suspended());
+    access.suspend(6);
+    access.set_restoring_operator(6, &bob[0]);
+    assert!(access.is_restoring_operator(&bob) && !access.is_restoring_operator(&ann));
+}
+
+#[test]
+fn new_cluster_grants_only_its_writers_and_yields_to_later_changes() {
+    let founded = AccessControl::for_new_cluster(["client".parse().unwrap()]);
+    let mut access = joined(&AccessControl::default(), &founded);
+    assert_eq!(access.right("ann", "carts"), None);
+    assert_eq!(access.right("client", "carts"), Some(Right::Write));
+    assert_eq!(access.open_grant(), None);
+    assert_eq!(access.removals(), AccessControl::default().removals());
+    access.apply_change(&AccessChange::Ungrant(grant("client write *")), 1, 0).unwrap();
+    grant_all(&mut access, &["@everybody write *"]);
+    assert_eq!(joined(&access, &founded), access);
+    assert_eq!(access.open_grant(), Some(&grant("@everybody write *")));
+}
+
+#[test]
 fn forged_grant_with_maximum_counter_can_be_removed() {
     let all = grant("@everybody manage *");
     let forged = |number| {

@@ -264,6 +264,17 @@ impl AccessControl {
         .collect()
     }
 
+    /// Returns true if a token is usable, and both it and its creator may read the bucket.
+    pub fn may_token_read(&self, hash: &TokenHash, bucket: &str, now_ms: u64) -> bool {
+        self.tokens().get(hash).is_some_and(|token| {
+            !token.spec.is_link
+                && !self.is_suspended()
+                && self.is_token_valid(token, now_ms)
+                && token.spec.buckets.iter().any(|pattern| pattern.matches(bucket))
+                && self.rights_of(&token.creator).iter().any(|(_, it)| it.matches(bucket))
+        })
+    }
+
     /// Returns the subset that a gateway needs to check these tokens: their entries, and the grants
     /// and revocations of their creators.
     #[must_use]
