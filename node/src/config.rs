@@ -91,13 +91,16 @@ pub const RECOVERY_DELAY: Duration = Duration::from_millis(TIMEOUT_MS_MAX as u64
 ///
 /// The node cannot determine whether its disk has lost a write that only that replica holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "kebab-case")]
 pub enum UnverifiedStart {
-    /// Trust the disk, take part in quorums, and synchronize when the replica returns.
+    /// Take part in strong and strict quorums only with a proof that the disk was not rolled back.
+    /// Otherwise wait until the replica returns or an operator intervenes.
     #[default]
     Serve,
-    /// Stay out of strong and strict quorums until the replica returns or an operator intervenes.
+    /// Like `Serve`, but only a clean stop gives a proof.
     Wait,
+    /// Take part without a proof, and synchronize when the replica returns.
+    TrustDisk,
 }
 
 impl std::str::FromStr for UnverifiedStart {
@@ -107,7 +110,8 @@ impl std::str::FromStr for UnverifiedStart {
         match text {
             "serve" => Ok(UnverifiedStart::Serve),
             "wait" => Ok(UnverifiedStart::Wait),
-            _ => Err("expected `serve` or `wait`".into()),
+            "trust-disk" => Ok(UnverifiedStart::TrustDisk),
+            _ => Err("expected `serve`, `wait` or `trust-disk`".into()),
         }
     }
 }
@@ -117,6 +121,7 @@ impl std::fmt::Display for UnverifiedStart {
         out.write_str(match self {
             UnverifiedStart::Serve => "serve",
             UnverifiedStart::Wait => "wait",
+            UnverifiedStart::TrustDisk => "trust-disk",
         })
     }
 }
@@ -326,9 +331,10 @@ struct NodeConfigFile {
     /// The algorithm that limits the rate at which the node sends. `bbr` is much faster on long
     /// links that lose packets, but overloads narrow ones. Default: `cubic`.
     congestion_control: Option<CongestionControl>,
-    /// The behavior after a start if another replica is unreachable. `serve` trusts the local disk.
-    /// `wait` keeps the node out of strong and strict quorums until the replica returns.
-    /// Default: `serve`.
+    /// The behavior after a start if another replica is unreachable. With `serve`, the node counts
+    /// in strong and strict quorums only if it can prove that its disk was not rolled back, which
+    /// it can after a crash or a clean stop. With `wait`, only a clean stop gives that proof. With
+    /// `trust-disk`, it needs none, and a rollback can lose acknowledged writes. Default: `serve`.
     unverified_start: Option<UnverifiedStart>,
     /// The log level: `off`, `error`, `warn`, `info`, `debug` or `trace`. Further comma-separated
     /// items of the form `MODULE=LEVEL` apply to single modules. Default: info.
@@ -610,7 +616,7 @@ mod tests {
             ("format = 1", "format = 1\npartitions = 7", "partitions"),
             ("format = 1", "format = 1\nthreads = 0", "one per core"),
             ("format = 1", "format = 1\nthreads = 4000", "1 to 255"),
-            ("format = 1", "format = 1\nunverified_start = \"yes\"", "`serve` or `wait`"),
+            ("format = 1", "format = 1\nunverified_start = \"yes\"", "`serve`, `wait`"),
             ("format = 1", "format = 1\nmemory_limit = 512", "at least 192MiB"),
             ("format = 1", "format = 1\nmemory_limit = \"much\"", "such as 512MiB"),
             ("format = 1", "format = 1\nscrub_days = 0", "scrub_days"),

@@ -331,6 +331,7 @@ impl Node {
             tokio::time::sleep(Duration::from_millis(10) * slowdown).await;
         }
         self.wait_until_seen_by_peers().await;
+        self.replica.trust.leave_proof_if_possible(self.replica.lifecycle.start_id()).await;
     }
 
     /// Starts serving as the given actor and spawns the background tasks.
@@ -348,6 +349,8 @@ impl Node {
             self.repair.advance_recovery(other);
         }
         handoff::start(&self.repair);
+        let start_id = self.replica.lifecycle.start_id();
+        self.tasks.spawn(self.replica.trust.clone().leave_proof_when_verified(start_id));
         self.tasks.spawn(rebalancer::leader_loop(self.rebalance.clone()));
         self.tasks.spawn_in(Scope::Shared, traffic::collect_loop(self.coordinator.clone()));
         self.tasks.spawn(min_revision::maintain(self.replica.clone()));

@@ -233,6 +233,7 @@ impl AntiEntropy {
 
     /// Discards what a peer's previous process reported about lost data.
     pub(crate) fn note_restart(&self, peer: NodeId) {
+        self.replica.trust.record_peer_intact(peer, false);
         if let Some(peer_state) = self.state.lock().peers.get_mut(&peer) {
             peer_state.has_reported = false;
         }
@@ -246,6 +247,7 @@ impl AntiEntropy {
     /// Records the root summary from a peer's ping or pong.
     pub(crate) fn on_peer_roots(&self, peer: NodeId, remote: RootsDigest, epoch: Epoch) {
         self.record_liveness(peer, true);
+        self.replica.trust.record_peer_intact(peer, remote.is_verified);
         let local = self.roots(peer);
         let now = self.clock.now();
         let mut state = self.state.lock();

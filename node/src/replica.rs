@@ -135,7 +135,7 @@ impl LocalReplica {
                 disk.clone(),
                 buckets.clone(),
                 unverified_start,
-                lifecycle.boot_info.witnesses.clone(),
+                lifecycle.boot_info.proof.clone(),
                 recovery_delay,
             )?),
             hints: Hints::open(disk.clone(), hint_limits)?,

@@ -36,6 +36,7 @@ use crate::{
         directory::{DataDirectory, DirectoryError},
         engine::EngineStore,
         meta, rows,
+        volatile_mark::VolatileMark,
     },
     testing::{
         faults::{ActiveFaults, FaultInjectors, WanDelays},
@@ -255,6 +256,14 @@ async fn serve(
     let disk = Arc::new(disk);
     let renewal = Renewal::new(quic.clone(), &identity, config.node);
     let log = Arc::new(RaftLog::new(disk.clone()));
+    match VolatileMark::open(view.cluster(), config.node, &config.data) {
+        Ok(mark) => disk.keep_volatile_mark(mark),
+        Err(error) => tracing::warn!(
+            %error,
+            "cannot keep the volatile mark in $RUNTIME_DIRECTORY or /dev/shm; after a crash, this \
+             node will count in strict quorums only when the other owners are reachable"
+        ),
+    }
     monitor.set_starting("loading the indexes");
     let node = Node::start(NodeParts {
         id: config.node,

@@ -13,6 +13,7 @@
 //! - [`rows`]: the encoding of row keys
 //! - [`checkpoint`]: the store's files at one instant, for a backup
 //! - [`mark`]: the last commit number, kept outside the store
+//! - [`volatile_mark`]: the same number, kept in the host's memory
 //! - [`directory`]: the other files in the data directory
 //! - [`crate::testing::damage`]: deliberate corruption of those files
 
@@ -40,6 +41,7 @@ pub(crate) mod reply_cache;
 pub mod rows;
 mod scan;
 pub mod summary;
+pub mod volatile_mark;
 
 pub use damage::{StoreDamage, StoreReadError, VerifyProgress};
 pub use scan::{RowPage, RowScan, ScanDirection, StorePage, scan_rows};

@@ -134,9 +134,13 @@ spec:
           # Do not use subPath, which would prevent the reloading of renewed certificates.
           volumeMounts:
             - { name: data, mountPath: /var/lib/atoll }
+            - { name: volatile-mark, mountPath: /dev/shm }
             - { name: credentials, mountPath: /etc/atoll/node, readOnly: true }
             - { name: gateway-tls, mountPath: /etc/atoll/gateway-tls, readOnly: true }
       volumes:
+        # With it, a restarted container proves that its disk was not rolled back.
+        - name: volatile-mark
+          emptyDir: { medium: Memory, sizeLimit: 1Mi }
         - name: credentials
           secret: { secretName: atoll-node, defaultMode: 288 } # 0440
         - name: gateway-tls

@@ -117,7 +117,7 @@ from_str_values! {
     MonitoringListen => "IP:PORT|off",
     NodeId => "NODE",
     SocketAddr => "IP:PORT",
-    UnverifiedStart => "serve|wait",
+    UnverifiedStart => "serve|wait|trust-disk",
 }
 
 impl Value for String {

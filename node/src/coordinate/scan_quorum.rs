@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::proof::Proof;
 use crate::{
     mutation::{self, Mutation},
-    replica::{LocalReplica, route::KeyRoute},
+    replica::{LocalReplica, route::KeyRoute, trust::WAIT_ADVICE},
 };
 
 /// Time after which another owner is scanned in addition to one that has not responded. The failure
@@ -105,8 +105,9 @@ pub(super) async fn scan_quorum<R: ScanResponse, F: Future<Output = Option<R>>>(
                 };
                 if set.iter().all(is_corrupt) {
                     let detail = format!(
-                        "cannot scan partition {0}: a key range is corrupt on every replica. If \
-                         this persists, accept the loss with `atoll repair run {0} --accept-loss`",
+                        "cannot scan partition {0}: a key range is lost or corrupt on every \
+                         replica. If this persists, accept the loss with `atoll repair run {0} \
+                         --accept-loss`",
                         route.partition
                     );
                     return Err(Failure::refused(ErrorCode::Corrupt, detail));
@@ -115,13 +116,19 @@ pub(super) async fn scan_quorum<R: ScanResponse, F: Future<Output = Option<R>>>(
                 let datacenter = clause.datacenter.filter(|_| view.has_several_datacenters());
                 let datacenter = datacenter.and_then(|id| view.datacenter_name(id));
                 let place = datacenter.map(|name| format!(" in datacenter {name}"));
+                let is_waiting = |response: &R| {
+                    use RecoveryStatus::{Unconfirmed, UnconfirmedRemotely};
+                    matches!(response.recovery_status(), Unconfirmed | UnconfirmedRemotely)
+                };
+                let advice = responses.values().any(is_waiting).then(|| format!("; {WAIT_ADVICE}"));
                 let detail = format!(
                     "only {} of {} required owners of partition {} responded{}; try again or lower \
-                     -r (`atoll status` shows which nodes are down)",
+                     -r (`atoll status` shows which nodes are down){}",
                     set.iter().filter(has_counted_response).count(),
                     clause.acks,
                     route.partition,
-                    place.unwrap_or_default()
+                    place.unwrap_or_default(),
+                    advice.unwrap_or_default()
                 );
                 return Err(Failure::refused(ErrorCode::ReadQuorumNotMet, detail));
             }

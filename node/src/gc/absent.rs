@@ -133,8 +133,8 @@ pub(crate) fn save_reports(collector: &GarbageCollector) -> Option<RowWrite> {
     (!saved.by_member.is_empty()).then(|| meta::write(row, &value))
 }
 
-/// Loads the reports that the previous process saved, unless data may have been lost since. With
-/// `unverified_start = "wait"`, every start is assumed to follow a rollback.
+/// Loads the reports that the previous process saved, unless data may have been lost since, or the
+/// disk may have been rolled back.
 pub(crate) fn load_reports(collector: &GarbageCollector) -> Result<(), StoreError> {
     let (lifecycle, disk) = (&collector.replica.lifecycle, &collector.replica.disk);
     let row = Bytes::from_static(rows::HANDOFF_REPORTS);
@@ -145,7 +145,7 @@ pub(crate) fn load_reports(collector: &GarbageCollector) -> Result<(), StoreErro
     let mut reports = reports(collector);
     if let Some(saved) = saved.filter(|saved| saved.process == previous)
         && reports.valid_from.is_none()
-        && !collector.replica.trust.waits()
+        && collector.replica.trust.may_rely_on_disk()
     {
         reports.by_member = saved.by_member;
     }

@@ -111,6 +111,7 @@ impl MembershipLog for RaftLog {
     fn attach(&self, membership: &Arc<Membership>) {
         let first = self.0.membership.set(Arc::downgrade(membership)).is_ok();
         assert!(first, "a log can be attached to only one node");
+        membership.trust.set_log_verified(false);
         membership.tasks.spawn(supervise(membership.clone(), self.0.clone()));
     }
 
@@ -351,7 +352,9 @@ impl RaftShared {
         if state.is_leaving {
             running.stop_campaigning();
         }
-        running.campaign_if_caught_up();
+        if running.campaign_if_caught_up() && !state.is_leaving {
+            membership.trust.set_log_verified(true);
+        }
         Ok(running)
     }
 
@@ -489,6 +492,9 @@ async fn supervise(membership: Arc<Membership>, shared: Arc<RaftShared>) {
         let now = membership.clock.now();
         // A voter that does not campaign never notices that its leader is gone.
         let is_behind = shared.running().is_some_and(|running| !running.campaign_if_caught_up());
+        if !is_behind && shared.running().is_some() && !shared.state.lock().is_leaving {
+            membership.trust.set_log_verified(true);
+        }
         if !should_vote || (shared.has_leader(&membership) && !is_behind) {
             leader_seen_at = now;
         } else if now - leader_seen_at > regroup::LEADERLESS_TIMEOUT {

@@ -38,11 +38,14 @@ use crate::{
         buckets::gossip,
         lifecycle::{BootInfo, DiskHistory},
         reservations::{CounterReservations, first_counter},
+        trust::StartProof,
     },
+    request::failed,
     storage::{
         Keyspace, RowWrite, StoreError,
         commit::{CommitQueue, CommitTicket},
-        meta, rows,
+        mark, meta, rows,
+        volatile_mark::VolatileMark,
     },
     threads::{self, Scope},
 };
@@ -112,6 +115,23 @@ pub(crate) async fn record_start(
         Some(reason) => DiskHistory::Lost(String::from_utf8_lossy(&reason).into_owned()),
         None => disk_history,
     };
+    let marked = disk.volatile_mark().map(VolatileMark::take).unwrap_or_default();
+    let disk_history = match mark::describe_lost_commits(disk.commit(), marked.commit) {
+        // A cluster's only node could never recover, and its operator has chosen this copy.
+        Some(reason)
+            if disk_history == DiskHistory::Intact
+                && view.members().len() > 1
+                && !mutation::is_on(Mutation::TrustSameBoot) =>
+        {
+            DiskHistory::Lost(reason)
+        }
+        Some(_) | None => disk_history,
+    };
+    let proof = match disk_history {
+        DiskHistory::None if is_first => StartProof::FirstStart,
+        DiskHistory::Intact => StartProof::after(previous_id, witnesses, marked),
+        DiskHistory::None | DiskHistory::Lost(_) => StartProof::None,
+    };
     let clean_before = clean_before || mutation::is_on(Mutation::TrustOldNotes);
     let unclean_starts = if clean_before { before } else { before + 1 };
     let view = postcard::to_vec(view).expect("serializing a view cannot fail");
@@ -138,7 +158,7 @@ pub(crate) async fn record_start(
     let voter = super::identity::stored_voter_id(disk)?;
     Ok((
         BootInfo {
-            witnesses,
+            proof,
             voter,
             incarnation,
             unclean_starts,
@@ -156,7 +176,7 @@ pub(crate) fn describe_unrecoverable_loss(reason: &str) -> String {
     format!(
         "{reason}, and the cluster has no other node to recover the data from. Put back any \
          missing files or restore a backup. To accept the loss, empty the data directory and start \
-         the node once with --first-start, or with --bootstrap-expect 1 if it has no `view` setting"
+         the node once with --first-start"
     )
 }
 
@@ -310,21 +330,10 @@ pub(crate) fn handle_announcement(
     ping: impl FnOnce() -> Ping + Send + 'static,
 ) -> HandlerReply {
     let (peer, start_id) = (NodeId(announcement_request.node), announcement_request.start.id);
-    let record_and_reply = move |replica: &LocalReplica| {
-        replica.cluster.restart_fence.advance(); // Must precede reading the promises.
-        threads::wait_for_steps();
-        let start = replica.cluster.starts.record(peer, announcement_request.start);
-        if replica.trust.waits() {
-            // A witness (a peer that confirms a clean stop) must remember the start even if it
-            // stays idle until a power failure.
-            drop(replica.disk.write(Vec::new(), AckLevel::Durable));
-        }
-        RecallReply { is_duplicate: false, start, round: replica.paxos.highest_round() }
-    };
     if !replica.cluster.failure_detector.is_up(peer) {
-        return HandlerReply::Ready(Reply::Recalled(record_and_reply(&replica)));
+        return HandlerReply::defer(acknowledge_start(&replica, announcement_request));
     }
-    HandlerReply::Deferred(Box::pin(async move {
+    HandlerReply::defer(async move {
         let ping = ping();
         let (_, round_trip_micros) = replica.cluster.failure_detector.health(peer);
         let limit = DUPLICATE_PROBE_TIMEOUT + Duration::from_micros(round_trip_micros.into());
@@ -332,11 +341,33 @@ pub(crate) fn handle_announcement(
         let pong = replica.cluster.call(peer, ping, Policy::PROBE.within(limit)).await;
         let is_duplicate = pong.is_ok_and(|pong| pong.start_id != start_id)
             && !mutation::is_on(Mutation::TwoProcesses);
-        Reply::Recalled(match is_duplicate {
-            true => RecallReply { is_duplicate, start: NodeStart::default(), round: 0 },
-            false => record_and_reply(&replica),
-        })
-    }))
+        if is_duplicate {
+            let start = NodeStart::default();
+            return Reply::Recalled(RecallReply { is_duplicate, start, round: 0 });
+        }
+        acknowledge_start(&replica, announcement_request).await
+    })
+}
+
+/// Records a peer's start, and returns the reply once it is durable. The proofs of later starts rely
+/// on this node to remember it.
+fn acknowledge_start(
+    replica: &LocalReplica,
+    announcement: RecallRequest,
+) -> impl Future<Output = Reply> + use<> {
+    replica.cluster.restart_fence.advance(); // Must precede reading the promises.
+    threads::wait_for_steps();
+    let start = replica.cluster.starts.record(NodeId(announcement.node), announcement.start);
+    let reply = RecallReply { is_duplicate: false, start, round: replica.paxos.highest_round() };
+    let commit = replica.disk.write(Vec::new(), AckLevel::Durable);
+    async move {
+        if !mutation::is_on(Mutation::AcknowledgeStartUnsynced)
+            && let Err(error) = commit.done().await
+        {
+            return failed(error.into());
+        }
+        Reply::Recalled(reply)
+    }
 }
 
 /// Sends a request to the peers concurrently and returns the replies that arrive in time.

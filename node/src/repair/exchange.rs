@@ -253,19 +253,18 @@ impl<'a> MerkleExchange<'a> {
                 return Err(ExchangeError::RangesUnknown);
             }
         }
-        let ends = recovered.iter().map(|partition| {
-            self.repair.replica.trust.record_comparison(*partition, self.peer, at)
-        });
-        join_all(ends).await.into_iter().collect::<Result<(), StoreError>>()?;
         let trust = &self.repair.replica.trust;
         partitions.retain(is_equal);
-        let mut synchronized = partitions.clone();
-        synchronized.retain(|partition| self.recovering.contains(partition));
-        trust.record_synchronized(self.peer, &synchronized, self.epoch);
+        // The end of a recovery depends on the owners that have confirmed the partition.
         if self.has_promises {
-            partitions.retain(|it| self.repair.has_verified_strong_keys(self.peer, *it));
-            trust.confirm_strong_keys(partitions, self.peer);
+            let mut confirmed = partitions.clone();
+            confirmed.retain(|it| self.repair.has_verified_strong_keys(self.peer, *it));
+            trust.confirm_strong_keys(confirmed, self.peer);
         }
+        let ends = recovered.iter().map(|it| trust.record_comparison(*it, self.peer, at));
+        join_all(ends).await.into_iter().collect::<Result<(), StoreError>>()?;
+        partitions.retain(|partition| self.recovering.contains(partition));
+        trust.record_synchronized(self.peer, &partitions, self.epoch);
         self.repair.record_in_sync(self.peer, trees, at);
         Ok(())
     }

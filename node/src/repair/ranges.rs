@@ -249,6 +249,9 @@ impl RangeRepairPass<'_> {
     async fn run(&self) -> Result<bool, StoreError> {
         let (replica, guard) = (self.replica, self.replica.disk.guard());
         let view = replica.cluster.view();
+        if replica.trust.has_quarantine_ahead_of(&view) {
+            return Ok(false);
+        }
         if !view.owners(self.partition).contains(replica.cluster.id) {
             return guard.replace(self.range.id, Vec::new()).map(|()| true);
         }

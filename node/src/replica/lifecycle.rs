@@ -8,7 +8,7 @@ use std::sync::{
 };
 
 use atoll_antientropy::{Actor, ActorState};
-use atoll_ring::{NodeId, Partition};
+use atoll_ring::Partition;
 use atoll_wire::NodeStart;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
-    replica::reservations::CounterReservations,
+    replica::{reservations::CounterReservations, trust::StartProof},
     storage::{StoreError, commit::CommitQueue, meta, rows},
     threads::{ReadMostly, Scope},
 };
@@ -42,8 +42,8 @@ pub(crate) struct BootInfo {
     pub(crate) previous: NodeStart,
     /// The stored voter ID, if it is still valid.
     pub(crate) voter: Option<u64>,
-    /// The witnesses recorded at the previous clean stop; see [`super::trust`].
-    pub(crate) witnesses: Vec<NodeId>,
+    /// The evidence that the disk was not rolled back.
+    pub(crate) proof: StartProof,
     /// All dot counters of this process are greater than this.
     pub(crate) first_counter: u64,
     /// True on the first start of a directory restored from a backup, whose data loss the operator

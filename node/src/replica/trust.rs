@@ -10,6 +10,8 @@
 //!   quarantine.rs          keys or ranges of keys were corrupt
 //! ```
 //!
+//! `proof.rs` shortens the recovery after a start, and `loss.rs` detects data that no owner has.
+//!
 //! Other modules call [`Trust::status`] with the [`Rows`] and the [`Purpose`] for which they need
 //! the replica, and [`Purpose::checks`] lists what each purpose requires. The remaining methods
 //! change the states, or name the work that does so. `docs/internals/trust.md` shows the result as
@@ -40,6 +42,8 @@ use crate::{
     threads::ReadMostly,
 };
 
+mod loss;
+mod proof;
 mod quarantine;
 mod quorum;
 mod recovery;
@@ -48,11 +52,18 @@ mod tests;
 mod unverified;
 mod view_confirmation;
 
+use loss::LossTracker;
+use proof::ProofState;
+pub(crate) use proof::StartProof;
 use quarantine::Quarantine;
 pub(super) use quarantine::verify_digest;
 use recovery::StartupRecovery;
 use unverified::UnverifiedState;
 use view_confirmation::ViewConfirmation;
+
+/// The advice in the error of a request that lacked both an unverified and an unreachable owner.
+pub(crate) const WAIT_ADVICE: &str = "if `atoll status` shows that a restarted node waits for an \
+    unreachable one, bring that back, or end the wait with `atoll repair run --accept-loss`";
 
 /// A set of data rows. A replica counts for a set only if it counts for each of its rows.
 #[derive(Clone, Copy)]
@@ -154,8 +165,10 @@ enum Check {
     VotesBeforeMove,
     /// The view is recent enough (`Unconfirmed`).
     View,
-    /// Like `View`, but only after a data loss. Witnesses can otherwise replace that check.
+    /// Like `View`, but only after a data loss.
     ViewAfterLoss,
+    /// Enough owners know of the start that a later start must learn of it (`Unconfirmed`).
+    Announced,
     /// Since its start, the node has synchronized with all owners of the partition, or may skip
     /// the rest (`Unconfirmed` or `Partial`).
     Start,
@@ -174,7 +187,7 @@ impl Purpose {
     /// `Ranges` precedes `Keys`, because a range is released only after its keys have been added.
     fn checks(self) -> &'static [Check] {
         use Check::{
-            Digests, Keys, Loss, Majority, Quorum, Ranges, Start, StartWithAll, View,
+            Announced, Digests, Keys, Loss, Majority, Quorum, Ranges, Start, StartWithAll, View,
             ViewAfterLoss, Votes, VotesBeforeMove,
         };
         match self {
@@ -184,7 +197,7 @@ impl Purpose {
             Purpose::ListByToken => &[Ranges, Digests, Quorum],
             Purpose::Feed => &[Ranges, Votes, Majority],
             Purpose::BoundedVote => &[Start, View, Loss, Ranges, Digests, Keys],
-            Purpose::Write => &[View],
+            Purpose::Write => &[View, Announced],
             Purpose::Accept => &[ViewAfterLoss],
             Purpose::Collect => &[View, Loss, StartWithAll, Ranges, Digests, Keys],
             Purpose::Watermark => &[Ranges, Digests, Keys],
@@ -208,6 +221,8 @@ pub(crate) struct Trust {
     buckets: Arc<BucketCatalog>,
     view_confirmation: Arc<ViewConfirmation>,
     recovery: StartupRecovery,
+    proof: ProofState,
+    loss: LossTracker,
     unverified: ReadMostly<UnverifiedState>,
     quarantine: Quarantine,
     has_lost_data: AtomicBool,
@@ -244,18 +259,19 @@ pub(crate) struct TrustReport {
 
 impl Trust {
     /// Loads the durable states, and starts the recovery of every partition that the node owns.
-    /// `witnesses` are those that the previous process recorded at a clean stop.
     pub(crate) fn open(
         cluster: Arc<Cluster>,
         disk: Arc<CommitQueue>,
         buckets: Arc<BucketCatalog>,
         mode: UnverifiedStart,
-        witnesses: Vec<NodeId>,
+        proof: StartProof,
         recovery_delay: Duration,
     ) -> Result<Self, StoreError> {
         Ok(Trust {
             view_confirmation: ViewConfirmation::open(&cluster, disk.clone())?,
-            recovery: StartupRecovery::new(&cluster, mode, witnesses),
+            recovery: StartupRecovery::new(&cluster, mode),
+            proof: ProofState::new(proof),
+            loss: LossTracker::default(),
             unverified: ReadMostly::new(UnverifiedState::load(&disk, cluster.clock.now())?),
             quarantine: Quarantine::load(&disk)?,
             has_lost_data: AtomicBool::new(false),
@@ -336,6 +352,7 @@ impl Trust {
             Check::ViewAfterLoss => {
                 fail_if(self.has_lost_data() && self.may_be_outdated(), Unconfirmed)
             }
+            Check::Announced => fail_if(!self.is_start_announced(rows), Unconfirmed),
             Check::Start => self.start_status(rows),
             Check::StartWithAll => fail_if(self.has_unsynchronized_owner(rows), Partial),
             Check::Quorum => self.quorum_status(rows),
@@ -374,6 +391,13 @@ impl Trust {
         Some((partition, self.cluster.view().bucket_owners(partition, bucket)))
     }
 
+    /// Returns the distinct [classes](View::class_of) of the buckets whose data matters.
+    fn classes_in_use(&self, view: &View) -> BTreeSet<RingBucket> {
+        let registry = self.buckets.registry();
+        let in_use = registry.in_use(view);
+        in_use.map(|(id, entry)| view.class_of(id.on_ring(&entry.definition))).collect()
+    }
+
     /// Returns a summary of the states.
     pub(crate) fn report(&self) -> TrustReport {
         let ranges = self.disk.guard().ranges(|_| true).into_iter();
@@ -395,10 +419,7 @@ impl Trust {
     /// committed before anything else is acknowledged. An operator who has restored the node from
     /// a backup has accepted the loss of the keys that have no other replica.
     pub(crate) fn record_data_loss(&self, reason: &str, is_restored: bool) -> Vec<RowWrite> {
-        // A cluster's only node does not start after a loss unless the operator accepts it.
-        if !is_restored && !self.cluster.others().is_empty() {
-            self.quarantine_single_replica_buckets();
-        }
+        self.quarantine_unshared_buckets(is_restored);
         self.has_lost_data.store(true, Ordering::Relaxed);
         let view = self.cluster.view();
         let mut writes = Vec::from_iter(self.view_confirmation.record_data_loss());
@@ -413,6 +434,9 @@ impl Trust {
         for partition in all.filter(|partition| only.is_none_or(|only| only == *partition)) {
             self.accept_loss_of_votes(partition);
             self.accept_corruption(partition);
+        }
+        if only.is_none() {
+            self.accept_loss_of_dead_members();
         }
         self.stop_waiting(only);
     }

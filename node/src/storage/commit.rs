@@ -45,6 +45,7 @@ use super::{
     meta,
     reply_cache::{CachedReply, ReplyCache},
     rows,
+    volatile_mark::VolatileMark,
 };
 use crate::{
     fast_paths,
@@ -112,6 +113,7 @@ struct CommitState {
     fsynced: Mutex<u64>,
     sync_times: Histogram,
     mark: Option<DurableMark>,
+    volatile_mark: OnceLock<VolatileMark>,
     /// Set only if the writer is a thread.
     wakes: OnceLock<Wakeups>,
     failure: OnceLock<StoreError>,
@@ -259,6 +261,7 @@ impl CommitQueue {
             fsynced: Mutex::new(last_commit),
             sync_times: Histogram::new(),
             mark,
+            volatile_mark: OnceLock::new(),
             wakes: OnceLock::new(),
             failure: OnceLock::new(),
             failed: Notify::new(),
@@ -494,6 +497,16 @@ impl CommitQueue {
         &self.shared.sync_times
     }
 
+    /// Records every further commit in the volatile mark too. Call it just before the node starts.
+    pub fn keep_volatile_mark(&self, mark: VolatileMark) {
+        assert!(self.shared.volatile_mark.set(mark).is_ok(), "a store has one volatile mark");
+    }
+
+    /// Returns the volatile mark, if the host provides one.
+    pub(crate) fn volatile_mark(&self) -> Option<&VolatileMark> {
+        self.shared.volatile_mark.get()
+    }
+
     /// Returns a description of the data loss detected when the store was opened, if any.
     pub fn lost(&self) -> Option<&str> {
         self.lost.as_deref()
@@ -633,6 +646,9 @@ impl CommitState {
         *self.fsynced.lock() = commit;
         if let Some(mark) = &self.mark {
             mark.set(commit);
+        }
+        if let Some(mark) = self.volatile_mark.get() {
+            mark.set_commit(commit);
         }
         let last = group.last().map_or(0, |queued| queued.number);
         self.last_durable.store(last, Ordering::Release);

@@ -63,7 +63,7 @@ fn encode(commit: u64) -> [u8; 16] {
 }
 
 /// Describes the loss if the store's last commit is older than the marked one.
-pub(super) fn describe_lost_commits(last_commit: u64, marked: u64) -> Option<String> {
+pub(crate) fn describe_lost_commits(last_commit: u64, marked: u64) -> Option<String> {
     (last_commit < marked).then(|| {
         format!(
             "the store has lost its newest commits: its last commit is {last_commit}, but commit \

@@ -16,7 +16,7 @@ use atoll_node::{
     membership::seeded::SeededLog,
     storage::{
         Keyspace, RowWrite, Store as _, StoreError, commit::CommitQueue, mark::DurableMark,
-        memory::MemoryStore, meta, record::StoredRecord, rows,
+        memory::MemoryStore, meta, record::StoredRecord, rows, volatile_mark::VolatileMark,
     },
     testing::faulty_store::{FaultyStore, StoreFaults},
 };
@@ -51,6 +51,7 @@ pub struct TestCluster {
     pub log: Arc<SeededLog>,
     stores: BTreeMap<NodeId, Arc<MemoryStore>>,
     marks: BTreeMap<NodeId, DurableMark>,
+    volatile_marks: BTreeMap<NodeId, VolatileMark>,
     /// The disk faults of each running node.
     faults: BTreeMap<NodeId, Arc<StoreFaults>>,
     /// Nodes whose sync takes longer than [`SYNC_TIME`].
@@ -230,6 +231,7 @@ impl TestCluster {
             view: Arc::new(view),
             stores: BTreeMap::new(),
             marks: BTreeMap::new(),
+            volatile_marks: BTreeMap::new(),
             faults: BTreeMap::new(),
             slow_disks: BTreeMap::new(),
             other_stores: BTreeMap::new(),
@@ -307,6 +309,8 @@ impl TestCluster {
         let store = Arc::new(FaultyStore::new(store, faults.clone()));
         let sync = self.slow_disks.get(&id).copied().unwrap_or(SYNC_TIME);
         let (disk, writer) = CommitQueue::on_task(store, sync, Some(self.marks[&id].clone()))?;
+        let host = self.volatile_marks.entry(id).or_insert_with(VolatileMark::in_memory);
+        disk.keep_volatile_mark(host.clone());
         let history = if self.wiped.remove(&id) {
             DiskHistory::Lost("the data directory is empty".into())
         } else if self.faults.contains_key(&id) {
@@ -364,12 +368,12 @@ impl TestCluster {
         tokio::spawn(async move { node.start_serving().await });
     }
 
-    /// Simulates a power loss: the node stops and loses all unsynced data.
+    /// Kills a node, which loses all unsynced data. Its host keeps the volatile mark.
     pub fn crash(&mut self, id: NodeId) {
         self.crash_keeping(id, 0);
     }
 
-    /// Simulates a power loss that preserves the first `batches` unsynced batches.
+    /// Like [`TestCluster::crash`], but preserves the first `batches` unsynced batches.
     pub fn crash_keeping(&mut self, id: NodeId, batches: usize) {
         self.network.unplug(id);
         if self.log.leader() == Some(id) {
@@ -382,7 +386,18 @@ impl TestCluster {
         self.stores[&id].crash(batches);
     }
 
-    /// Simulates a power loss of several nodes.
+    /// Kills the nodes together with their hosts, which lose the volatile marks.
+    pub fn lose_power(&mut self, nodes: &[NodeId]) {
+        self.crash_all(nodes);
+        self.volatile_marks.retain(|node, _| !nodes.contains(node));
+    }
+
+    /// Moves a stopped node to the host with this mark, and returns the mark of its previous host.
+    pub fn change_host(&mut self, id: NodeId, host: VolatileMark) -> VolatileMark {
+        self.volatile_marks.insert(id, host).unwrap_or_else(VolatileMark::in_memory)
+    }
+
+    /// Kills several nodes.
     pub fn crash_all(&mut self, nodes: &[NodeId]) {
         nodes.iter().for_each(|node| self.crash(*node));
     }
@@ -433,8 +448,9 @@ impl TestCluster {
         Keyspace::ALL.into_iter().flat_map(write).collect()
     }
 
-    /// Replaces a node's disk with an older copy, including the durable mark.
+    /// Replaces a node's disk with an older copy, including the durable mark, and reboots its host.
     pub fn restore(&mut self, id: NodeId, backup: &[RowWrite]) {
+        self.volatile_marks.remove(&id);
         self.marks.insert(id, DurableMark::in_memory());
         self.lose_tail(id, backup);
     }

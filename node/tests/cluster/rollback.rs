@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use atoll_node::{
     HintLimits,
-    UnverifiedStart::{self, Serve, Wait},
+    UnverifiedStart::{self, Serve, TrustDisk, Wait},
+    storage::volatile_mark::VolatileMark,
 };
 use atoll_paxos::ChangeCondition;
 use atoll_ring::NodeId;
@@ -66,14 +67,12 @@ async fn boot_until_ready(cluster: &mut TestCluster, nodes: &[NodeId]) {
 
 #[tokio::test(start_paused = true)]
 async fn older_copy_does_not_decide_twice_while_the_other_holder_is_away() {
-    let (mut cluster, strong) = start(3, Wait).await;
+    let (mut cluster, strong) = start(3, Serve).await;
     cluster.isolate(N3);
     cluster.stop(N1).await;
     cluster.crash(N1);
     let copy = cluster.backup(N1);
-    cluster.unverified_start = Serve;
     boot_until_ready(&mut cluster, &[N1]).await;
-    cluster.unverified_start = Wait;
     strong.apply(N1, CONTESTED_KEY, put("ann").only_if(ChangeCondition::Absent)).await;
     write_new(&cluster, &strong, 2).await;
     cluster.crash_all(&[N1, N2]);
@@ -151,10 +150,8 @@ async fn restored_copy_that_is_started_twice_shows_no_older_value() {
         boot_until_ready(&mut cluster, &[N1]).await;
         cluster.crash(N2);
         boot_until_ready(&mut cluster, &[N3]).await;
-        if mode == Wait {
-            strong.get(N3, "k").await.expect_err("n3 waits for n2");
-            boot_until_ready(&mut cluster, &[N2]).await;
-        }
+        strong.get(N3, "k").await.expect_err("n1 waits for n2");
+        boot_until_ready(&mut cluster, &[N2]).await;
         assert_new(&cluster, &strong, N3, &r(2)).await;
     }
 }
@@ -265,4 +262,88 @@ async fn cleanly_stopped_copy_erases_no_later_write() {
         cluster.assert_converged("k", &["lost", "new", "old"]).await;
         strong.get(N1, "k").await.expect("all are up");
     }
+}
+
+/// The ways in which a process can end without a loss of power.
+#[derive(Clone, Copy, Debug)]
+enum Ending {
+    Crash,
+    Stop,
+    StopAndReboot,
+}
+
+async fn restart(cluster: &mut TestCluster, nodes: &[NodeId], ending: Ending) {
+    for node in nodes {
+        if !matches!(ending, Ending::Crash) {
+            cluster.stop(*node).await;
+        }
+        cluster.crash(*node);
+        if matches!(ending, Ending::StopAndReboot) {
+            cluster.lose_power(&[*node]);
+        }
+        cluster.settle().await;
+    }
+    boot_until_ready(cluster, nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn crashes_and_clean_restarts_stay_available_while_an_owner_is_down() {
+    use Ending::{Crash, Stop, StopAndReboot};
+    let (mut cluster, strong) = start(3, Serve).await;
+    cluster.crash(N3);
+    write_new(&cluster, &strong, 2).await;
+    cluster.settle().await;
+    let steps: [(&[NodeId], Ending); 7] = [
+        (&[N1], Crash),
+        (&[N1], Crash),
+        (&[N1], StopAndReboot),
+        (&[N2], Stop),
+        (&[N1, N2], Crash),
+        (&[N1, N2], Stop),
+        (&[N2], Crash),
+    ];
+    for (nodes, ending) in steps {
+        restart(&mut cluster, nodes, ending).await;
+        assert_new(&cluster, &strong, N1, &r(2)).await;
+        strong.apply(N2, "k", put("new")).await;
+        cluster.put(N2, "other", "v", &blind(), &w(2)).await.expect("both count as owners");
+        assert_eq!(cluster.status(nodes[0]).await.waits_for, [0; 0], "{nodes:?} {ending:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn power_failure_stops_only_strict_requests_unless_the_disk_is_trusted() {
+    for mode in [Serve, TrustDisk] {
+        let (mut cluster, strong) = start(3, mode).await;
+        cluster.lose_power(&[N1, N2, N3]);
+        boot_until_ready(&mut cluster, &[N1, N2]).await;
+        cluster.put(N1, "sloppy", "v", &blind(), &sloppy_w(2)).await.expect("two are up");
+        cluster.get(N2, "sloppy", &sloppy_r(2)).await.expect("two are up");
+        let errors = [
+            strong.get(N1, "k").await.err(),
+            strong.change(N1, "k", put("new")).await.err(),
+            cluster.get(N1, "k", &r(2)).await.err(),
+            cluster.put(N1, "k", "new", &blind(), &w(2)).await.err(),
+        ];
+        for error in errors {
+            assert_eq!(error.is_some(), mode == Serve, "{mode}: {error:?}");
+            let detail = error.map(|error| error.detail);
+            let names_command = |detail: &String| detail.contains("repair run --accept-loss");
+            assert!(detail.as_ref().is_none_or(names_command), "{detail:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn store_behind_the_volatile_mark_is_a_known_loss() {
+    let (mut cluster, strong) = start(3, Serve).await;
+    let copy = cluster.backup(N1);
+    write_new(&cluster, &strong, 2).await;
+    cluster.crash(N1);
+    let host = cluster.change_host(N1, VolatileMark::in_memory());
+    cluster.restore(N1, &copy);
+    cluster.change_host(N1, host);
+    cluster.boot(N1).await;
+    let reason = cluster.status(N1).await.recovery_reason;
+    assert!(reason.contains("has lost its newest commits"), "{reason}");
 }

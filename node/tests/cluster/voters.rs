@@ -491,7 +491,7 @@ async fn log_restarts_only_when_all_voters_are_reachable() {
 #[tokio::test(start_paused = true)]
 async fn rolled_back_voter_does_not_lose_a_committed_entry() {
     use atoll_node::UnverifiedStart::{Serve, Wait};
-    for (mode, is_leader_up) in [(Wait, false), (Wait, true), (Serve, true)] {
+    for (mode, is_leader_up) in [(Wait, false), (Wait, true), (Serve, false), (Serve, true)] {
         let mut group = RaftGroup::start(3).await;
         group.unverified_start = mode;
         let leader = group.leader().await;

@@ -22,6 +22,7 @@ use atoll_node::{
         meta,
         record::StoredRecord,
         rows,
+        volatile_mark::VolatileMark,
     },
     testing::faulty_store::{FaultyStore, StoreFaults},
 };
@@ -110,6 +111,8 @@ pub struct SimMachine {
     pub sync_latency: SyncLatency,
     /// The last commit known to be durable, stored separately from the store.
     mark: DurableMark,
+    /// The volatile marks of the host that runs the node, and of the other one that can.
+    hosts: [VolatileMark; 2],
     /// The wall clock.
     pub clock: Arc<SimulatedClock>,
     /// Disk faults injected since the node last started.
@@ -348,6 +351,7 @@ impl SimCluster {
             store,
             sync_latency: machine.sync_latency.clone(),
             mark: machine.mark.clone(),
+            volatile_mark: machine.hosts[0].clone(),
             clock: machine.clock.clone(),
             disk_history: std::mem::replace(&mut machine.disk_history, DiskHistory::Intact),
             start_id,
@@ -370,6 +374,7 @@ impl SimCluster {
             store: Ok(store),
             sync_latency: SyncLatency::from(SYNC_LATENCY),
             mark: DurableMark::in_memory(),
+            volatile_mark: VolatileMark::in_memory(),
             clock: machine.clock.clone(),
             disk_history: DiskHistory::Intact,
             start_id: self.rng.next_u64(),
@@ -382,13 +387,23 @@ impl SimCluster {
         })
     }
 
-    /// Restores the disk of a stopped node from a copy and resets its durable mark, so that the
-    /// rollback is not detectable locally.
+    /// Restores the disk of a stopped node from a copy and resets its durable mark, so that only
+    /// the volatile mark of its host can reveal the rollback.
     pub fn restore_disk(&mut self, id: NodeId, copy: &MemoryStore) {
         let machine = self.machine_mut(id);
         machine.store.restore(copy);
         machine.mark = DurableMark::in_memory();
         machine.disk_history = DiskHistory::Intact;
+    }
+
+    /// Erases the volatile mark of a node's host.
+    pub fn reboot_host(&mut self, id: NodeId) {
+        self.machine_mut(id).hosts[0] = VolatileMark::in_memory();
+    }
+
+    /// Makes a node start on its other host from now on.
+    pub fn change_host(&mut self, id: NodeId) {
+        self.machine_mut(id).hosts.swap(0, 1);
     }
 
     /// Records that a node failed to start.
@@ -427,7 +442,7 @@ impl SimCluster {
         machine.process = Some(SimNodeProcess { node, writer, startup });
     }
 
-    /// Simulates a power failure in which the first `surviving_batches` unsynced batches survive.
+    /// Simulates a crash in which the first `surviving_batches` unsynced batches survive.
     pub fn crash(&mut self, id: NodeId, surviving_batches: usize) {
         let machine = self.machine_mut(id);
         machine.engine.iter_mut().for_each(EngineDisk::crash);
@@ -552,6 +567,7 @@ impl SimMachine {
             is_corrupt: false,
             sync_latency: SyncLatency::from(SYNC_LATENCY),
             mark: DurableMark::in_memory(),
+            hosts: std::array::from_fn(|_| VolatileMark::in_memory()),
             clock: Arc::new(SimulatedClock::starting_at(WALL_MS)),
             faults: StoreFaults::new(),
             disk_history: DiskHistory::None,
@@ -569,6 +585,7 @@ pub struct PendingStart {
     store: Result<Arc<FaultyStore>, StoreError>,
     sync_latency: SyncLatency,
     mark: DurableMark,
+    volatile_mark: VolatileMark,
     clock: Arc<SimulatedClock>,
     disk_history: DiskHistory,
     start_id: u64,
@@ -616,6 +633,7 @@ impl PendingStart {
     /// Fails if the storage fails or does not contain a valid data directory.
     pub async fn launch(self) -> Result<StartedNode, StoreError> {
         let (disk, writer) = CommitQueue::on_task(self.store?, self.sync_latency, Some(self.mark))?;
+        disk.keep_volatile_mark(self.volatile_mark);
         if let Some(cold_reads) = cold_reads(self.start_id) {
             disk.simulate_cold_reads(cold_reads);
         }

@@ -56,7 +56,7 @@ kinds! {
     Flapping = "flapping";
     /// A node is paused for 1 to 120 s.
     Pause = "pause";
-    /// A node loses power and restarts.
+    /// A node is killed or loses power, and restarts.
     Crash = "crash";
     /// All nodes lose power at once.
     Blackout = "blackout";

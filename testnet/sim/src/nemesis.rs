@@ -190,7 +190,7 @@ impl Nemesis {
                 ));
             }
             world.recorder.log(format_args!("{node} exits: {error}"));
-            self.power_loss(world, node);
+            self.kill(world, node);
             self.schedule_restart(node, 5000);
         }
         if self.next_status_poll > Instant::now() {
@@ -283,9 +283,14 @@ impl Nemesis {
                 Some(format!("{node} is paused for {seconds} s"))
             }
             SimFaultKind::Crash => world.cluster.is_up(node).then(|| {
-                self.power_loss(world, node);
                 self.schedule_restart(node, 8000);
-                format!("{node} loses power")
+                if self.fault_count.is_multiple_of(2) {
+                    self.kill(world, node);
+                    format!("{node} is killed")
+                } else {
+                    self.power_loss(world, node);
+                    format!("{node} loses power")
+                }
             }),
             SimFaultKind::Blackout => {
                 for node in world.cluster.running_nodes() {
@@ -361,9 +366,14 @@ impl Nemesis {
         self.activate(millis, NemesisEffect::Down(node));
     }
 
-    /// Cuts a node's power. In one of three cases all unsynced batches are lost; otherwise some
-    /// survive.
+    /// Kills a node together with its host, which loses the volatile mark.
     fn power_loss(&mut self, world: &mut SimWorld, node: NodeId) {
+        self.kill(world, node);
+        world.cluster.reboot_host(node);
+    }
+
+    /// Kills a node. In one of three cases all unsynced batches are lost; otherwise some survive.
+    fn kill(&mut self, world: &mut SimWorld, node: NodeId) {
         let surviving_batches = self.rng.choose(&[0, 1, 3]);
         world.cluster.crash(node, surviving_batches);
         world.exempt_lost_writes();

@@ -42,9 +42,7 @@ use crate::{
     durable_copies,
     faults::SimFaultKind,
     feed, indexes,
-    mutations::{
-        SearchScope, affects_recovery, affects_strong_keys, affects_watches, search_scope,
-    },
+    mutations::{SearchScope, affects_strong_keys, affects_watches, search_scope},
     nemesis::Nemesis,
     operator::Operator,
     profile::{Layout, SimProfile},
@@ -340,9 +338,11 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     if has_transfers {
         plan.add(&transfers::ACCOUNTS, [], 0);
     }
-    if mutation.map_or(seed % 2 == 1, affects_recovery) {
-        cluster.unverified_start = UnverifiedStart::Wait;
-    }
+    cluster.unverified_start = match (mutation, seed % 8) {
+        (None, 1) => UnverifiedStart::Wait,
+        (None, 2) => UnverifiedStart::TrustDisk,
+        _ => UnverifiedStart::Serve,
+    };
     for node in cluster.nodes().into_iter().filter(|_| readers > 0) {
         // The bound tolerates a clock that is 1 % slow.
         cluster.machine(node).clock.set_uptime_drift(rng.choose(&[-10_000, -10_000, 0, 10_000]));

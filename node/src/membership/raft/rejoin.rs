@@ -6,8 +6,8 @@
 //! committed entry is lost.
 //!
 //! It waits for all other voters, which include any leader or candidate that still counts a lost
-//! acknowledgement. With `unverified_start = "serve"` the reachable ones are enough if they form a
-//! majority with it.
+//! acknowledgement. With a proof that its disk was not rolled back, the reachable ones are enough
+//! if they form a majority with it.
 
 use atoll_raft::LogPosition;
 use atoll_ring::{Epoch, MemberState, NodeId};
@@ -57,7 +57,7 @@ pub(super) async fn highest_position(membership: &Membership) -> Result<LogPosit
             Err(voter) => missing.push(voter),
         }
     }
-    let may_skip = membership.trust.may_skip_unreachable_voters()
+    let may_skip = membership.trust.may_rely_on_disk()
         && missing.iter().all(|voter| cluster.failure_detector.is_unreachable(*voter))
         && others.len() - missing.len() >= view.voters().len() / 2;
     if !missing.is_empty() && !may_skip {

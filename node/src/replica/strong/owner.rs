@@ -369,7 +369,8 @@ pub(crate) fn unverified_failure(replica: &LocalReplica, row: &Bytes) -> Failure
 pub(crate) fn lost_data(replica: &LocalReplica) -> Failure {
     let detail = format!(
         "{} is recovering from data loss and cannot vote on this key until it has synchronized \
-         with the other replicas",
+         with the other replicas; if most of them have lost data or are dead, accept the loss with \
+         `atoll repair run --accept-loss`",
         replica.cluster.id
     );
     Failure { retry_after_ms: 100, ..Failure::refused(ErrorCode::Corrupt, detail) }

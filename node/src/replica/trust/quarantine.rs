@@ -14,7 +14,7 @@ use std::{
     ops::Bound,
 };
 
-use atoll_ring::{Partition, RingBucket};
+use atoll_ring::Partition;
 use atoll_wire::{AckLevel, Shard};
 use bytes::Bytes;
 use tokio::sync::{Notify, futures::Notified};
@@ -290,30 +290,8 @@ impl Trust {
         Ok(())
     }
 
-    /// Quarantines all keys of the buckets with one replica after the node has lost data. No other
-    /// owner knows what they contained, so a missing key cannot be assumed absent.
-    pub(super) fn quarantine_single_replica_buckets(&self) {
-        let (registry, view) = (self.buckets.registry(), self.cluster.view());
-        let live = registry.in_use(&view);
-        // A bucket has fewer replicas than its N if its datacenters do.
-        let candidates: BTreeSet<RingBucket> =
-            live.map(|(id, entry)| view.class_of(id.on_ring(&entry.definition))).collect();
-        for partition in view.partitions().all() {
-            let is_only_owner = |bucket: &&RingBucket| {
-                let owners = view.bucket_owners(partition, **bucket);
-                owners.lists().any(|owners| **owners == [self.cluster.id])
-            };
-            let copies = |bucket: &RingBucket| view.replication_in(partition, *bucket).narrower().n;
-            if let Some(copies) = candidates.iter().filter(is_only_owner).map(copies).max()
-                && self.quarantine_partition(partition, RangeLoss::Keys { copies }).is_err()
-            {
-                return;
-            }
-        }
-    }
-
     /// Quarantines all keys of a partition. Stops the node if the storage fails.
-    fn quarantine_partition(
+    pub(super) fn quarantine_partition(
         &self,
         partition: Partition,
         loss: RangeLoss,
@@ -396,7 +374,7 @@ mod tests {
     }
 
     fn open(store: &Arc<MemoryStore>) -> Trust {
-        tests::open(store, UnverifiedStart::Serve, Vec::new())
+        tests::open(store, UnverifiedStart::Serve, super::super::StartProof::None)
     }
 
     fn damage(trust: &Trust, number: u8) {

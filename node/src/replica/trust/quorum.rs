@@ -18,7 +18,7 @@ impl Trust {
     /// Returns the status of a bucket's keys in a partition, apart from corruption.
     pub(super) fn quorum_status(&self, rows: Rows<'_>) -> RecoveryStatus {
         use RecoveryStatus::{
-            Partial, PartialRemotely, Recovering, RecoveringRemotely, Unconfirmed,
+            Corrupt, Partial, PartialRemotely, Recovering, RecoveringRemotely, Unconfirmed,
             UnconfirmedRemotely, Verified,
         };
         let is_unverified = self.is_unverified(rows);
@@ -27,13 +27,13 @@ impl Trust {
             return Verified;
         }
         let Some((partition, owners)) = self.placement(rows) else { return Unconfirmed };
+        if is_unverified && self.knows_no_source(partition, owners) {
+            return Corrupt;
+        }
         let is_strong = self.has_strong_keys(rows);
         // The second status applies if only owners in other datacenters remain.
         let (status, remotely) = match self.status_among(partition, owners) {
             _ if is_unverified => (Recovering, RecoveringRemotely),
-            _ if is_strong && !self.has_lost_data() && self.is_witnessed(owners) => {
-                return Verified;
-            }
             status if is_outdated || status == Unconfirmed => (Unconfirmed, UnconfirmedRemotely),
             Partial if !is_strong => (Partial, PartialRemotely),
             _ => return Verified,
@@ -44,8 +44,8 @@ impl Trust {
         if owners.datacenters().iter().count() == 1 { Verified } else { remotely }
     }
 
-    /// Returns true if the ring has several datacenters, and the replica has recovered from all
-    /// other `owners` in its own.
+    /// Returns true if the ring has several datacenters, and the replica has recovered among the
+    /// `owners` in its own.
     fn is_recovered_locally(&self, partition: Partition, owners: PartitionOwners) -> bool {
         let (view, me) = (self.cluster.view(), self.cluster.id);
         let (PartitionOwners::One(owners), Some(datacenter)) = (owners, owners.datacenter_of(me))
@@ -53,14 +53,14 @@ impl Trust {
             return false; // The partition is moving.
         };
         let local = owners.in_datacenter(datacenter);
-        let is_synchronized = |peer: NodeId| {
+        let is_intact = |peer: NodeId| {
             view.member(peer).is_some_and(|member| member.state != MemberState::Dead)
                 && self.has_recovered_from(partition, peer)
-                && self.has_synchronized(partition, peer)
         };
         view.has_several_datacenters()
             && local.len() > 1
-            && local.iter().all(|owner| *owner == me || is_synchronized(*owner))
+            && local.iter().all(|owner| *owner == me || is_intact(*owner))
+            && self.status_among(partition, PartitionOwners::One(local)) == RecoveryStatus::Verified
             && (!self.may_be_outdated() || self.view_confirmation.is_confirmed_locally(me, &view))
     }
 }

@@ -11,12 +11,11 @@
 //! the peer's [restart fence](crate::cluster::restart_fence) and returns its promises. Then
 //! `repair/exchange` fetches the records that differ.
 //!
-//! With `unverified_start = "wait"` there is one shortcut, for strong keys. At a clean stop the
-//! node records the peers that are up as *witnesses*. The directory then holds all of its votes,
-//! and no later process can vote without contacting a witness. If no witness knows of a later
-//! start, nothing was rolled back.
+//! A node with a [proof](super::proof) does not wait for unreachable owners if it has reached a
+//! majority. With `unverified_start = "trust-disk"`, or after an operator has accepted the loss, it
+//! needs neither the proof nor that majority.
 //!
-//! All other state is in memory only. Detected data loss is additionally tracked on disk by
+//! This state is in memory only. Detected data loss is additionally tracked on disk by
 //! [`super::unverified`], regardless of [`UnverifiedStart`].
 
 use std::{
@@ -24,6 +23,7 @@ use std::{
     sync::atomic::{AtomicBool, Ordering},
 };
 
+use atoll_paxos::AcceptorRecovery;
 use atoll_ring::{Epoch, MemberState, NodeId, Partition, PartitionOwners, View};
 use atoll_wire::RecoveryStatus;
 use parking_lot::Mutex;
@@ -37,9 +37,7 @@ use crate::{
 
 /// The progress of this node's recovery.
 pub(super) struct StartupRecovery {
-    mode: UnverifiedStart,
-    /// The witnesses recorded by the previous process; empty unless it stopped cleanly.
-    witnesses: Vec<NodeId>,
+    pub(super) mode: UnverifiedStart,
     partitions: Mutex<BTreeMap<Partition, PartitionRecovery>>,
     /// True if `partitions` is empty. Lets requests skip the lock.
     is_complete: AtomicBool,
@@ -52,8 +50,17 @@ pub(super) struct StartupRecovery {
 struct PartitionRecovery {
     /// The owners with which the replica has not synchronized.
     owners: BTreeSet<NodeId>,
-    /// True if these owners were unreachable and the replica counts without them.
-    is_waived: bool,
+    waiver: Waiver,
+}
+
+/// The permission to count without the remaining owners, which were found unreachable.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Waiver {
+    None,
+    /// For the buckets of whose owners the replica has reached a majority.
+    WithProof,
+    /// For all buckets, by a decision of the operator.
+    Unconditional,
 }
 
 impl PartitionRecovery {
@@ -65,13 +72,13 @@ impl PartitionRecovery {
         let is_joining = !view.live_owners(old).contains(&me);
         let owners = if is_joining { BTreeSet::new() } else { live_peers(view, me, old) };
         let is_needed = view.owners(partition).contains(me) && (is_joining || !owners.is_empty());
-        is_needed.then_some(PartitionRecovery { owners, is_waived: false })
+        is_needed.then_some(PartitionRecovery { owners, waiver: Waiver::None })
     }
 }
 
 impl StartupRecovery {
     /// Starts the recovery of every partition that the node owns.
-    pub(super) fn new(cluster: &Cluster, mode: UnverifiedStart, witnesses: Vec<NodeId>) -> Self {
+    pub(super) fn new(cluster: &Cluster, mode: UnverifiedStart) -> Self {
         let view = cluster.view();
         let pending = |partition| {
             Some((partition, PartitionRecovery::for_partition(&view, cluster.id, partition)?))
@@ -82,7 +89,6 @@ impl StartupRecovery {
             partitions: Mutex::new(partitions),
             is_loss_accepted: false.into(),
             mode,
-            witnesses,
         }
     }
 
@@ -99,53 +105,32 @@ impl StartupRecovery {
 }
 
 impl Trust {
-    /// Returns true with `unverified_start = "wait"`.
-    pub(crate) fn waits(&self) -> bool {
-        self.recovery.mode == UnverifiedStart::Wait
-    }
-
-    /// Returns true if all witnesses have acknowledged this start. If one knew of a later start,
-    /// the data loss has been detected and is handled separately.
-    fn has_witness_acks(&self) -> bool {
-        let has_acknowledged = |witness: &NodeId| {
-            self.cluster.starts.is_acknowledged_by(*witness)
-                || mutation::is_on(Mutation::SkipWitnesses)
-        };
-        self.waits()
-            && !self.recovery.witnesses.is_empty()
-            && self.recovery.witnesses.iter().all(has_acknowledged)
-    }
-
-    /// Returns true if the witnesses prove that no vote on a strong key with these owners was lost.
-    /// They must form a majority with this node, so that any recovery includes one of them.
-    pub(super) fn is_witnessed(&self, owners: PartitionOwners) -> bool {
-        let is_witness =
-            |owner: &&NodeId| **owner == self.cluster.id || self.recovery.witnesses.contains(owner);
-        self.has_witness_acks()
-            && owners.sets().iter().all(|set| 2 * set.iter().filter(is_witness).count() > set.len())
-    }
-
-    /// Returns the witnesses to record at a clean stop; none if this process is itself unverified.
-    pub(crate) fn next_witnesses(&self) -> Vec<NodeId> {
-        let mut peers = match self.waits()
-            && self.recovery.is_complete()
-            && self.view_confirmation.is_confirmed()
+    /// Returns the waiver that the node may grant itself where the remaining owners are unreachable.
+    /// A majority of its own datacenter is enough, so that a datacenter can restart its nodes while
+    /// it is cut off.
+    fn waiver(&self) -> Waiver {
+        if self.recovery.is_loss_accepted.load(Ordering::Relaxed) {
+            Waiver::Unconditional
+        } else if !self.cluster.is_start_known_to_majority() && !self.is_start_known_in_datacenter()
         {
-            true => self.cluster.others(),
-            false if self.has_witness_acks() => self.recovery.witnesses.clone(),
-            false => Vec::new(),
-        };
-        peers.retain(|peer| self.cluster.failure_detector.is_up(*peer));
-        peers
+            Waiver::None
+        } else if self.trusts_disk() {
+            Waiver::Unconditional
+        } else if self.has_proof() {
+            Waiver::WithProof
+        } else {
+            Waiver::None
+        }
     }
 
-    /// Returns true if the node may proceed without peers that it cannot reach. A majority of its
-    /// own datacenter is enough, so that a datacenter can restart its nodes while it is cut off.
+    fn trusts_disk(&self) -> bool {
+        self.recovery.mode == UnverifiedStart::TrustDisk
+            || mutation::is_on(Mutation::TrustDiskByDefault)
+    }
+
+    /// Returns true if the node may proceed without peers that it cannot reach.
     pub(super) fn may_skip_unreachable(&self) -> bool {
-        self.recovery.is_loss_accepted.load(Ordering::Relaxed)
-            || (self.recovery.mode == UnverifiedStart::Serve
-                && (self.cluster.is_start_known_to_majority()
-                    || self.is_start_known_in_datacenter()))
+        self.waiver() != Waiver::None
     }
 
     /// Returns true if this node and those that have acknowledged its start are a majority of the
@@ -161,9 +146,10 @@ impl Trust {
         informed > 1 && 2 * informed > local.count()
     }
 
-    /// Returns true if a majority of the voters is enough to verify the membership log.
-    pub(crate) fn may_skip_unreachable_voters(&self) -> bool {
-        self.recovery.mode == UnverifiedStart::Serve
+    /// Returns true if the node has a proof that its disk was not rolled back, or needs none.
+    pub(crate) fn may_rely_on_disk(&self) -> bool {
+        self.has_proof()
+            || self.trusts_disk()
             || self.recovery.is_loss_accepted.load(Ordering::Relaxed)
     }
 
@@ -188,16 +174,70 @@ impl Trust {
         let (missing, mut done): (Vec<_>, Vec<_>) =
             owners.all().into_iter().partition(|owner| pending.owners.contains(owner));
         done.retain(|owner| *owner != self.cluster.id);
-        if pending.is_waived
-            || missing.is_empty()
+        if missing.is_empty()
+            || pending.waiver == Waiver::Unconditional
+            || (pending.waiver == Waiver::WithProof && self.is_proven_among(owners, &missing))
             || mutation::is_on(Mutation::SkipRecovery)
             || (mutation::is_on(Mutation::RecoverFromOne) && !done.is_empty())
         {
             return RecoveryStatus::Verified;
         }
-        let mut quorum = atoll_paxos::AcceptorRecovery::new(self.cluster.id, owners);
+        let mut quorum = AcceptorRecovery::new(self.cluster.id, owners);
         done.into_iter().for_each(|owner| quorum.copied(owner));
         if quorum.is_complete() { RecoveryStatus::Partial } else { RecoveryStatus::Unconfirmed }
+    }
+
+    /// Returns true if the node may acknowledge writes to the rows as an owner. A later start from
+    /// an older copy must then meet an owner that knows of this start.
+    pub(super) fn is_start_announced(&self, rows: Rows<'_>) -> bool {
+        if self.recovery.is_complete() || mutation::is_on(Mutation::OwnerBeforeAnnouncement) {
+            return true;
+        }
+        let Some((partition, owners)) = self.placement(rows) else { return true };
+        let mut missing = match self.recovery.partitions.lock().get(&partition) {
+            Some(pending) if pending.waiver != Waiver::Unconditional => {
+                Vec::from_iter(pending.owners.iter().copied())
+            }
+            Some(_) | None => return true,
+        };
+        missing.retain(|owner| !self.cluster.starts.is_acknowledged_by(*owner));
+        let mut informed = AcceptorRecovery::new(self.cluster.id, owners);
+        for owner in owners.all().into_iter().filter(|owner| !missing.contains(owner)) {
+            informed.copied(owner);
+        }
+        let local = owners.datacenter_of(self.cluster.id).map(|id| owners.in_datacenter(id));
+        let local = local.filter(|local| local.all().len() > 1);
+        !missing.iter().any(|owner| owners.contains(*owner))
+            || informed.is_complete()
+            || self.waiver() == Waiver::Unconditional
+            || self.is_proven_among(owners, &missing)
+            || local.is_some_and(|local| self.is_proven_among(local, &missing))
+    }
+
+    /// Returns true if the replica has recovered from its start in all partitions, among all their
+    /// owners and among those of each bucket.
+    pub(super) fn is_verified_in_all(&self) -> bool {
+        if self.recovery.is_complete() {
+            return true;
+        }
+        let view = self.cluster.view();
+        let classes = self.classes_in_use(&view);
+        self.pending_partitions().into_iter().all(|partition| {
+            let all = view.owners(partition);
+            if !before_move(all).contains(self.cluster.id) {
+                return self.may_skip_unreachable(); // It may have lost a part of its copy.
+            }
+            let of_buckets = classes.iter().map(|class| view.bucket_owners(partition, *class));
+            // One of two owners always synchronizes with the other, so it needs no proof there.
+            let groups = of_buckets.chain([all]).filter(|owners| owners.all().len() > 2);
+            groups
+                .filter(|owners| owners.contains(self.cluster.id))
+                .all(|owners| self.status_among(partition, owners) == RecoveryStatus::Verified)
+        })
+    }
+
+    fn pending_partitions(&self) -> Vec<Partition> {
+        self.recovery.partitions.lock().keys().copied().collect()
     }
 
     /// Returns true if some of the rows have yet to be synchronized with some owner.
@@ -215,12 +255,6 @@ impl Trust {
     pub(crate) fn is_recovered(&self) -> bool {
         let (acknowledged, all) = self.cluster.start_acknowledgements();
         acknowledged == all && !self.has_unsynchronized_owner(Rows::All)
-    }
-
-    /// Returns true if the partition has been synchronized with this owner.
-    pub(super) fn has_synchronized(&self, partition: Partition, owner: NodeId) -> bool {
-        let partitions = self.recovery.partitions.lock();
-        partitions.get(&partition).is_none_or(|pending| !pending.owners.contains(&owner))
     }
 
     /// Returns the partitions that can now be synchronized with a peer for recovery after the
@@ -271,10 +305,11 @@ impl Trust {
         peers
     }
 
-    /// Returns true if no quorum waits for a comparison with this peer.
+    /// Returns true if the replica has stopped waiting for a comparison with this peer.
     pub(crate) fn counts_without(&self, peer: NodeId) -> bool {
-        let waits =
-            |pending: &PartitionRecovery| !pending.is_waived && pending.owners.contains(&peer);
+        let waits = |pending: &PartitionRecovery| {
+            pending.waiver == Waiver::None && pending.owners.contains(&peer)
+        };
         self.to_compare_with(peer).is_empty()
             && !self.recovery.partitions.lock().values().any(waits)
     }
@@ -300,26 +335,26 @@ impl Trust {
                 }
             }
         });
-        if self.may_skip_unreachable() {
-            self.skip_unreachable(None);
-        }
+        self.skip_unreachable(None, self.waiver());
         true
     }
 
-    /// Lets the replica count in one or each partition if its remaining owners are unreachable. It
+    /// Grants a waiver in one or each partition whose remaining owners are unreachable. The replica
     /// still synchronizes with them when they return.
-    fn skip_unreachable(&self, only: Option<Partition>) {
+    fn skip_unreachable(&self, only: Option<Partition>, waiver: Waiver) {
         let is_unreachable = |owner: &NodeId| self.cluster.failure_detector.is_unreachable(*owner);
         for (partition, pending) in self.recovery.partitions.lock().iter_mut() {
             let is_selected = only.is_none_or(|only| only == *partition);
-            pending.is_waived |= is_selected && pending.owners.iter().all(is_unreachable);
+            if is_selected && pending.waiver < waiver && pending.owners.iter().all(is_unreachable) {
+                pending.waiver = waiver;
+            }
         }
     }
 
     /// Stops waiting for unreachable peers, in one partition or altogether.
     pub(super) fn stop_waiting(&self, only: Option<Partition>) {
         self.recovery.is_loss_accepted.fetch_or(only.is_none(), Ordering::Relaxed);
-        self.skip_unreachable(only.filter(|_| !self.may_skip_unreachable()));
+        self.skip_unreachable(only, Waiver::Unconditional);
     }
 
     /// Follows a view change. A recovering partition whose owners changed starts over. While the
@@ -341,7 +376,7 @@ impl Trust {
                     Some(previous) if !has_changed => {
                         let is_joining = pending.owners.is_empty();
                         pending.owners = &pending.owners & &previous.owners;
-                        pending.is_waived = previous.is_waived;
+                        pending.waiver = previous.waiver;
                         if pending.owners.is_empty() && !is_joining {
                             continue; // the remaining owners were declared dead
                         }
@@ -356,20 +391,21 @@ impl Trust {
     /// Returns the unreachable peers without which the node does not count in some partition.
     pub(super) fn waits_for(&self) -> BTreeSet<NodeId> {
         let view = self.cluster.view();
-        let pending = self.recovery.partitions.lock().clone();
-        let blocked = pending.into_iter().filter(|(partition, _)| {
-            let owners = view.owners(*partition);
-            let local = owners.datacenter_of(self.cluster.id).map(|id| owners.in_datacenter(id));
-            // A bucket may be pinned to this datacenter.
-            std::iter::once(owners).chain(local).any(|owners| {
-                let is_blocked = |n| {
-                    self.status_among(*partition, owners.first(n)) == RecoveryStatus::Unconfirmed
-                };
-                (1..=owners.max_len()).any(is_blocked)
-            })
-        });
-        let owners = blocked.flat_map(|(_, pending)| pending.owners);
-        owners.filter(|owner| self.cluster.failure_detector.is_unreachable(*owner)).collect()
+        let mut awaited = BTreeSet::new();
+        if self.may_be_outdated() {
+            awaited.extend(view.voters().iter().copied());
+        }
+        let pending = self.pending_partitions();
+        let classes = if pending.is_empty() { BTreeSet::new() } else { self.classes_in_use(&view) };
+        for partition in pending {
+            for owners in classes.iter().map(|class| view.bucket_owners(partition, *class)) {
+                if self.status_among(partition, owners) == RecoveryStatus::Unconfirmed {
+                    awaited.extend(view.live_owners(owners));
+                }
+            }
+        }
+        awaited.retain(|peer| self.cluster.failure_detector.is_unreachable(*peer));
+        awaited
     }
 
     /// Explains for an error message why this node does not count yet, and what can be done.
@@ -381,9 +417,8 @@ impl Trust {
                 format!("{me} has not synchronized with the other replicas since it started")
             }
             missing => format!(
-                "{me} has restarted and is waiting for {missing} to verify its data; start \
-                 {missing}, or run `atoll repair run --accept-loss` and, if the loss is permanent, \
-                 `atoll cluster leave --dead`"
+                "{me} has restarted and is waiting for {missing} to verify its disk; bring back \
+                 {missing}, or end the wait with `atoll repair run --accept-loss`"
             ),
         }
     }

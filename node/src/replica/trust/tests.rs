@@ -28,11 +28,7 @@ const PARTITION: Partition = Partition(0);
 const RESTART: [&str; 5] = ["at once", "view", "majority", "reachable", "all"];
 
 /// Starts one of five nodes that all own both partitions.
-pub(super) fn open(
-    store: &Arc<MemoryStore>,
-    mode: UnverifiedStart,
-    witnesses: Vec<NodeId>,
-) -> Trust {
+pub(super) fn open(store: &Arc<MemoryStore>, mode: UnverifiedStart, proof: StartProof) -> Trust {
     let member = |id: u8| Member {
         id: NodeId(id.into()),
         incarnation: 0,
@@ -62,8 +58,7 @@ pub(super) fn open(
     );
     let cluster = Arc::new(cluster.expect("the store is intact"));
     let buckets = Arc::new(BucketCatalog::open(disk.clone(), N).expect("the store is intact"));
-    Trust::open(cluster, disk, buckets, mode, witnesses, Duration::ZERO)
-        .expect("the store is intact")
+    Trust::open(cluster, disk, buckets, mode, proof, Duration::ZERO).expect("the store is intact")
 }
 
 /// A replica with one key in an ordinary bucket and one in a strong bucket.
@@ -74,8 +69,8 @@ struct Replica {
 }
 
 impl Replica {
-    fn start(mode: UnverifiedStart, witnesses: &[NodeId]) -> Replica {
-        let trust = open(&Arc::new(MemoryStore::new()), mode, witnesses.to_vec());
+    fn start(mode: UnverifiedStart, proof: StartProof) -> Replica {
+        let trust = open(&Arc::new(MemoryStore::new()), mode, proof);
         let spec = BucketSpec {
             name: "strong".into(),
             kind: Kind::Strong,
@@ -96,11 +91,11 @@ impl Replica {
         let (epoch, [first @ .., last]) = (cluster.view().epoch(), PEERS);
         match step {
             "at once" => {}
-            "witnesses" => PEERS.into_iter().for_each(|peer| cluster.starts.acknowledge(peer)),
             "view" => {
                 for peer in PEERS {
                     cluster.starts.acknowledge(peer);
                     cluster.on_peer_epoch(peer, epoch);
+                    trust.record_peer_intact(peer, true);
                 }
             }
             "majority" => {
@@ -114,6 +109,7 @@ impl Replica {
             }
             "all" => assert!(trust.record_synchronized(last, &[PARTITION], epoch)),
             "compared" => {
+                trust.confirm_strong_keys(vec![PARTITION], last);
                 for peer in PEERS {
                     let compared = trust.record_comparison(PARTITION, peer, cluster.clock.now());
                     compared.await.expect("the store is intact");
@@ -196,7 +192,7 @@ impl Replica {
     }
 
     async fn recovered() -> Replica {
-        let replica = Replica::start(UnverifiedStart::Serve, &[]);
+        let replica = Replica::start(UnverifiedStart::Serve, StartProof::None);
         for step in RESTART {
             replica.take(step).await;
         }
@@ -232,22 +228,32 @@ fn documented(column: &str) -> BTreeMap<&'static str, &'static str> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn replica_with_witnesses_counts_as_documented() {
-    let steps = ["at once", "witnesses", "view", "majority", "reachable", "all"];
-    let replica = Replica::start(UnverifiedStart::Wait, &PEERS);
-    replica.check_column("Clean stop with `wait`", &steps).await;
+async fn replica_with_a_proof_counts_as_documented() {
+    for (mode, proof) in [
+        (UnverifiedStart::Serve, StartProof::VolatileMark),
+        (UnverifiedStart::Serve, StartProof::Witnesses(PEERS.into())),
+        (UnverifiedStart::Wait, StartProof::Witnesses(PEERS.into())),
+        (UnverifiedStart::TrustDisk, StartProof::None),
+    ] {
+        Replica::start(mode, proof).check_column("Restart with a proof", &RESTART).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
-async fn restarted_replica_counts_as_documented() {
-    Replica::start(UnverifiedStart::Serve, &[]).check_column("Ordinary restart", &RESTART).await;
+async fn replica_without_a_proof_counts_as_documented() {
+    for (mode, proof) in [
+        (UnverifiedStart::Serve, StartProof::None),
+        (UnverifiedStart::Wait, StartProof::VolatileMark),
+    ] {
+        Replica::start(mode, proof).check_column("Restart without a proof", &RESTART).await;
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn replica_that_lost_data_counts_as_documented_even_with_witnesses() {
-    let steps = [&RESTART[..1], &["witnesses"], &RESTART[1..], &["compared", "confirmed"]].concat();
-    for mode in [UnverifiedStart::Serve, UnverifiedStart::Wait] {
-        let replica = Replica::start(mode, &PEERS);
+    let steps = [&RESTART[..], &["compared", "confirmed"]].concat();
+    for mode in [UnverifiedStart::Serve, UnverifiedStart::Wait, UnverifiedStart::TrustDisk] {
+        let replica = Replica::start(mode, StartProof::Witnesses(PEERS.into()));
         drop(replica.trust.record_data_loss("the disk was wiped", false));
         replica.check_column("Data loss", &steps).await;
     }

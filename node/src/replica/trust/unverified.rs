@@ -14,6 +14,9 @@
 //!   meta   `unconfirmed/<partition>`   the owners that have not confirmed their strong keys
 //! ```
 //!
+//! A dead owner never confirms anything. If the node lists itself as unconfirmed, it may vote only
+//! after an operator has accepted the loss ([`super::loss`]).
+//!
 //! For local consistency levels, the owners in its datacenter can suffice
 //! ([`super::quorum`]). Corrupt keys and ranges are tracked in [`super::quarantine`].
 
@@ -106,9 +109,11 @@ impl Trust {
             let mut owners = BTreeSet::from_iter(view.live_owners(view.owners(partition)));
             if owners.remove(&self.cluster.id) && !owners.is_empty() {
                 writes.push(partition_write(partition, &owners));
-                writes.push(node_ids_write(rows::unconfirmed(partition), &owners));
                 state.ending.retain(|(ending, _)| *ending != partition);
-                state.unconfirmed.insert(partition, owners.clone());
+                let all = view.owners(partition).all();
+                let unconfirmed = state.unconfirmed.entry(partition).or_default();
+                unconfirmed.extend(all.into_iter().filter(|owner| *owner != self.cluster.id));
+                writes.push(node_ids_write(rows::unconfirmed(partition), unconfirmed));
                 state.partitions.insert(partition, owners);
             }
         }
@@ -125,6 +130,7 @@ impl Trust {
         next: &View,
         mut writes: Vec<RowWrite>,
     ) -> Result<(), StoreError> {
+        writes.extend(self.follow_deaths(next)?);
         let mut has_marked_gained = mutation::is_on(Mutation::TrustView);
         loop {
             let (view, now) = (self.cluster.view(), self.cluster.clock.now());
@@ -168,6 +174,9 @@ impl Trust {
         let Some(partition) = rows.partition() else { return !state.unconfirmed.is_empty() };
         let Some(unconfirmed) = state.unconfirmed.get(&partition).cloned() else { return false };
         drop(state);
+        if unconfirmed.contains(&self.cluster.id) {
+            return true;
+        }
         let owners = match (self.placement(rows), check) {
             (None, _) => return true,
             (Some((_, owners)), Check::VotesBeforeMove) => before_move(owners),
@@ -180,6 +189,20 @@ impl Trust {
         let mut recovery = AcceptorRecovery::new(self.cluster.id, owners);
         confirmed.for_each(|owner| recovery.copied(owner));
         !recovery.is_complete()
+    }
+
+    /// Bars this node from voting in a partition until an operator accepts the loss. Returns the
+    /// write that records this.
+    pub(super) fn bar_from_voting(&self, partition: Partition) -> RowWrite {
+        let mut state = self.unverified.write();
+        let unconfirmed = state.unconfirmed.entry(partition).or_default();
+        unconfirmed.insert(self.cluster.id);
+        node_ids_write(rows::unconfirmed(partition), unconfirmed)
+    }
+
+    /// Returns the owners that have not confirmed a partition since this node lost its data.
+    pub(super) fn unconfirmed_owners(&self, partition: Partition) -> BTreeSet<NodeId> {
+        self.unverified.read().unconfirmed.get(&partition).cloned().unwrap_or_default()
     }
 
     /// Returns the partitions whose strong keys this node has lost and not yet recovered from
@@ -251,6 +274,11 @@ impl Trust {
             state.ending.insert((partition, peer));
             // Two comparisons may finish concurrently, and the later row must reflect both.
             pending.retain(|owner| !state.ending.contains(&(partition, *owner)));
+            if pending.is_empty()
+                && let Some(unconfirmed) = state.unconfirmed.get(&partition)
+            {
+                self.quarantine_unconfirmed_buckets(partition, unconfirmed)?;
+            }
             self.disk.write(vec![partition_write(partition, &pending)], AckLevel::Durable)
         };
         ticket.done().await?;
@@ -340,14 +368,15 @@ impl UnverifiedState {
     }
 
     /// Replaces departed owners in the unconfirmed sets with their successors, which have all their
-    /// data. Dead owners are removed.
+    /// data. A dead owner remains until it has been replaced.
     fn follow_unconfirmed(&mut self, before: &View, next: &View, me: NodeId) -> Vec<RowWrite> {
         let mut writes = Vec::new();
         self.unconfirmed.retain(|partition, unconfirmed| {
             let live = live_peers(next, me, next.owners(*partition));
-            let mut pending = &*unconfirmed & &live;
+            let mut pending = unconfirmed.clone();
+            pending.retain(|owner| next.owners(*partition).contains(*owner));
             if is_altered(before, next, *partition) {
-                pending = live;
+                pending.extend(live);
             } else if pending.len() < unconfirmed.len() {
                 let old_owners = before.owners(*partition);
                 pending.extend(live.into_iter().filter(|owner| is_joining(old_owners, *owner)));

@@ -12,7 +12,9 @@ use atoll_node::{
     DiskHistory, HintLimits, LogStatus, MembershipLog as _, MembershipProposeError, Node,
     NodeParts, SCRUB_PERIOD, SimulatedClock,
     membership::raft::{RaftLog, RecoverError, recover},
-    storage::{commit::CommitQueue, mark::DurableMark, memory::MemoryStore},
+    storage::{
+        commit::CommitQueue, mark::DurableMark, memory::MemoryStore, volatile_mark::VolatileMark,
+    },
 };
 use atoll_ring::{
     Address, ClusterId, Epoch, Member, MemberState, MembershipCommand, NodeId, Partitions,
@@ -40,6 +42,7 @@ pub struct RaftGroup {
     initial_view: Arc<View>,
     stores: BTreeMap<NodeId, Arc<MemoryStore>>,
     marks: BTreeMap<NodeId, DurableMark>,
+    volatile_marks: BTreeMap<NodeId, VolatileMark>,
     /// Nodes that have run and have not been wiped since.
     used: BTreeSet<NodeId>,
     wiped: BTreeSet<NodeId>,
@@ -86,6 +89,7 @@ impl RaftGroup {
             initial_view: Arc::new(view),
             stores: BTreeMap::new(),
             marks: BTreeMap::new(),
+            volatile_marks: BTreeMap::new(),
             used: BTreeSet::new(),
             wiped: BTreeSet::new(),
             running: BTreeMap::new(),
@@ -114,6 +118,8 @@ impl RaftGroup {
             Some(self.marks[&id].clone()),
         )
         .expect("the in-memory store does not fail");
+        let host = self.volatile_marks.entry(id).or_insert_with(VolatileMark::in_memory);
+        disk.keep_volatile_mark(host.clone());
         let disk = Arc::new(disk);
         let log = Arc::new(RaftLog::new(disk.clone()));
         let history = match (self.wiped.remove(&id), self.used.insert(id)) {
@@ -156,7 +162,7 @@ impl RaftGroup {
         Some(postcard::from_bytes(&bytes).expect("a view"))
     }
 
-    /// Simulates a power loss.
+    /// Kills a node, which loses all unsynced data.
     pub async fn crash(&mut self, id: NodeId) {
         self.network.unplug(id);
         if let Some(RunningVoter { node, log, writer }) = self.running.remove(&id) {
@@ -173,6 +179,7 @@ impl RaftGroup {
     pub async fn roll_back(&mut self, id: NodeId, copy: MemoryStore) {
         self.crash(id).await;
         self.stores.insert(id, Arc::new(copy));
+        self.volatile_marks.remove(&id);
         self.marks.insert(id, DurableMark::in_memory());
     }
 

@@ -43,10 +43,10 @@ impl Nemesis {
     /// Restores one disk from an older copy, or drops its last batches undetectably. The node then
     /// starts partitioned from all peers, from one, or from none.
     pub(super) fn restore_one(&mut self, world: &mut SimWorld, node: NodeId) -> Option<String> {
-        let waits = world.cluster.unverified_start == UnverifiedStart::Wait;
+        let needs_proof = world.cluster.unverified_start != UnverifiedStart::TrustDisk;
         let copy = match self.copies.get(&node) {
-            Some(copy) if !waits || self.rng.happens(500) => copy.copy(),
-            _ if waits => {
+            Some(copy) if !needs_proof || self.rng.happens(500) => copy.copy(),
+            _ if needs_proof => {
                 let copy = world.cluster.machine(node).store.clone_state();
                 copy.lose_tail(self.rng.choose(&[1, 5, 30, 200]));
                 copy
@@ -62,10 +62,16 @@ impl Nemesis {
             || !durable_copies::is_fault_safe(&world.cluster, &[(node, copy.copy())])
             // There is no guarantee for a write that only one owner acknowledged.
             || !durable_copies::other_owners_cover(&world.cluster, node)
-            || !(waits || is_detectable_by_all(&world.cluster, node, &copy))
+            || !(needs_proof || is_detectable_by_all(&world.cluster, node, &copy))
         {
             world.stats.skipped_faults += 1;
             return None;
+        }
+        // In place, on the node's other host, or after a power failure.
+        match self.rng.below(3) {
+            0 => {}
+            1 => world.cluster.change_host(node),
+            _ => world.cluster.reboot_host(node),
         }
         world.cluster.crash(node, 0);
         world.cluster.restore_disk(node, &copy);
@@ -133,6 +139,7 @@ impl Nemesis {
         }
         for (node, copy) in copies {
             world.cluster.crash(node, 0);
+            world.cluster.reboot_host(node);
             world.cluster.restore_disk(node, &copy);
             let millis = RESTORE_DELAY_MS + self.rng.choose(&[0, 0, 300, 4000]);
             self.activate(millis, NemesisEffect::Down(node));
@@ -180,7 +187,7 @@ impl Nemesis {
 }
 
 /// Returns true if every other node knows of a start that this copy has not seen. With
-/// `unverified_start = "serve"` only such a rollback is safe while some nodes are unreachable.
+/// `unverified_start = "trust-disk"` only such a rollback is safe while some nodes are unreachable.
 fn is_detectable_by_all(cluster: &SimCluster, node: NodeId, copy: &MemoryStore) -> bool {
     let start_id = |store: &MemoryStore, row: Bytes| {
         let value = meta::open(&row, &store.synced_row(Keyspace::Meta, &row)?).ok()?;

@@ -21,7 +21,9 @@ use crate::{
 mod collection;
 pub mod fixture;
 mod forced_rounds;
+mod loss;
 mod positions;
+mod proofs;
 mod rollback;
 
 /// Long enough for an owner that lost its disk to synchronize with the others.

@@ -124,6 +124,7 @@ fn restored_disk_does_not_bring_a_collected_value_back() {
         fixture.delete_and_collect().await;
         fixture.cluster.crash_all(&N[1..]);
         fixture.cluster.restore(N[2], &copy);
+        fixture.cluster.unverified_start = atoll_node::UnverifiedStart::TrustDisk;
         fixture.cluster.boot(N[2]).await;
         fixture.cluster.settle().await;
         let early = fixture.get(N[2], KEY).await.unwrap_or_default();
