@@ -60,7 +60,7 @@ Examples:
   atoll repair run                    repair all partitions on all nodes
   atoll repair run 307                repair one partition (see `atoll ring lookup KEY`)
   atoll repair run 307 --accept-loss  make keys readable again whose replicas are all corrupt
-  atoll repair run --accept-loss      make strong keys available after restoring all nodes
+  atoll repair run --accept-loss      serve what remains after a restore or a loss of nodes
 
 Running a repair is optional: every partition is compared automatically about every ten seconds.
 Exits with 5 if some partitions could not be compared on all their owners. Requires an operator
@@ -70,10 +70,9 @@ pub struct RepairRunArgs {
     partition: Option<u32>,
 
     /// Accept data loss and treat the remaining data as authoritative. Applies to keys whose
-    /// replicas are all corrupt, and to strong keys for which too many owners lost their disks.
+    /// replicas are all corrupt, emptied or dead, and to strong keys that have lost a majority.
     /// These keys become available again, and data held only by the lost replicas is lost
-    /// permanently. Restarted nodes with `unverified_start = "wait"` stop waiting for unreachable
-    /// replicas
+    /// permanently. Restarted nodes stop waiting for unreachable nodes to verify their disks
     #[arg(long)]
     accept_loss: bool,
 
@@ -222,8 +221,13 @@ async fn run_now(client: &Client, args: &RepairRunArgs) -> CliResult<Report> {
         false => format!("with all their owners: {}", before.unreachable_messages().join("; ")),
     };
     let message = format!("{remaining} partitions could not be compared {reason}");
-    let incomplete = CliError::new(Exit::Degraded, message)
-        .hint("run `atoll status` to see which nodes are down or recovering, then retry");
+    let incomplete = if args.accept_loss && compared == comparable.len() {
+        CliError::new(Exit::Degraded, format!("the running nodes accepted the loss, but {message}"))
+            .hint("start the unreachable nodes, or remove them with `atoll cluster leave --dead`")
+    } else {
+        CliError::new(Exit::Degraded, message)
+            .hint("run `atoll status` to see which nodes are down or recovering, then retry")
+    };
     Ok(Report::new(&document, &summary, &summary).failing((remaining > 0).then_some(incomplete)))
 }
 

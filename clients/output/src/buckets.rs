@@ -15,7 +15,7 @@ use crate::object;
 
 mod warnings;
 
-pub use warnings::{BucketWarning, warnings};
+pub use warnings::{BucketWarning, DATA_LOST, data_lost, warnings};
 
 /// The JSON representation of a bucket.
 #[derive(Serialize)]

@@ -6,14 +6,14 @@
 use std::{collections::BTreeMap, fmt};
 
 use atoll_client::{Kind, View, bucket::Registry};
-use atoll_ring::{Alteration, Datacenter, RingBucket};
+use atoll_ring::{Alteration, Datacenter, PartitionOwners, RingBucket};
 use serde::Serialize;
 
 /// A problem that some buckets share.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct BucketWarning {
-    /// The kind of problem: `fewer_copies`, `too_few_replicas`, `spans_datacenters` or
-    /// `alteration_cancelled`.
+    /// The kind of problem: `fewer_copies`, `too_few_replicas`, `spans_datacenters`,
+    /// `alteration_cancelled` or, only in a plan, [`DATA_LOST`].
     pub problem: &'static str,
     /// The names that select the buckets, in alphabetical order.
     pub buckets: Vec<String>,
@@ -29,6 +29,47 @@ impl fmt::Display for BucketWarning {
         let noun = if buckets.len() == 1 { "bucket" } else { "buckets" };
         write!(f, "{noun} {}: {summary}:\n  {command}", buckets.join(", "))
     }
+}
+
+/// The problem of the buckets that lose data because a change declares their owners dead.
+pub const DATA_LOST: &str = "data_lost";
+
+/// Returns the warning for the buckets that become unavailable, because all owners of a partition,
+/// or a majority in a strong bucket, are dead in the view `after` a change.
+pub fn data_lost(before: &View, after: &View, registry: &Registry) -> Option<BucketWarning> {
+    let mut buckets = Vec::new();
+    let mut is_lost = false;
+    for (id, entry) in registry.in_use(before) {
+        let bucket = id.on_ring(&entry.definition);
+        let loses_data = |partition| {
+            let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) =
+                before.bucket_owners(partition, bucket);
+            let live = |view: &View| view.live_owners(PartitionOwners::One(old)).len();
+            let is_strong = entry.definition.kind == Kind::Strong;
+            let needed = if is_strong { old.len().div_ceil(2) } else { 1 };
+            live(after) < live(before) && live(after) < needed
+        };
+        if before.partitions().all().any(loses_data) {
+            is_lost = true;
+            if !id.holds_decisions() {
+                buckets.push(super::qualified_name(registry, id, entry));
+            }
+        }
+    }
+    if buckets.is_empty() {
+        // The definitions of all buckets, or the outcomes of their transactions, are affected.
+        let live = registry.user_entries().filter(|(_, entry)| !entry.dropped);
+        buckets.extend(live.map(|(id, entry)| super::qualified_name(registry, id, entry)));
+    }
+    buckets.sort();
+    is_lost.then(|| BucketWarning {
+        problem: DATA_LOST,
+        buckets,
+        summary: "only the dead nodes have some acknowledged writes, so requests fail and \
+                  partitions do not move until you accept the loss; to do so, run"
+            .into(),
+        command: "atoll repair run --accept-loss".into(),
+    })
 }
 
 /// The kind of a problem, its summary, and the N and datacenters that correct it.
