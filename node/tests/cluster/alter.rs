@@ -446,7 +446,13 @@ async fn loss_of_the_target_datacenter_keeps_the_partitions_that_had_not_left_th
 
     cluster.crash_all(&us[1..]);
     let datacenter = datacenter("us");
-    cluster.apply_change(TopologyChange::RemoveDeadDatacenter { datacenter }).await;
+    cluster.propose_change(TopologyChange::RemoveDeadDatacenter { datacenter }).await;
+    sleep(BACKGROUND_TIME).await;
+    for key in &lost {
+        strong.get(N1, key, None, &crate::cluster::DEFAULT).await.expect_err("the key is lost");
+    }
+    cluster.accept_all_losses().await;
+    cluster.wait_for_moves().await;
     sleep(BACKGROUND_TIME).await;
     for key in kept {
         assert_strong_value(&strong, N1, key, key).await;

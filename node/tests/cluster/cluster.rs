@@ -644,6 +644,14 @@ impl TestCluster {
         self.client().call(via, run, 1000).await.expect("the node is up");
     }
 
+    /// Accepts data loss in all partitions on all running nodes.
+    pub async fn accept_all_losses(&self) {
+        for node in self.up() {
+            let run = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
+            self.client().call(node, run, 5000).await.expect("the node is up");
+        }
+    }
+
     pub fn client(&self) -> TestClient {
         self.client_of(self.bucket())
     }

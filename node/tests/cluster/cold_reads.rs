@@ -145,7 +145,6 @@ async fn repair_and_collection_do_not_block_a_thread() {
     let mut cluster = TestCluster::start(3).await;
     cluster.gc_period = Some(Duration::from_secs(1));
     cluster.scrub_period = Duration::from_secs(10);
-    cluster.enable_anti_entropy();
     let (all, empty) = (cluster.up(), cluster.backup(NODE));
     let bucket = TestBucket::create(&cluster, Kind::Register).await;
     for key in keys(10) {
@@ -159,6 +158,7 @@ async fn repair_and_collection_do_not_block_a_thread() {
     cluster.restore(NODE, &empty);
     cluster.boot_all(&all).await;
     thrash(&cluster);
+    cluster.enable_anti_entropy();
     cluster.settle().await;
     cluster.assert_converged("k9", &["v"]).await;
     assert_no_read_blocked(&cluster, "anti-entropy").await;

@@ -218,7 +218,14 @@ async fn an_owner_that_crashes_during_the_delivery_misses_nothing() {
     for restart in 0..3 {
         cluster.boot_slow(down_owner, Duration::from_millis(700)).await;
         // One batch is fsynced and the next one is applied.
-        tokio::time::sleep(Duration::from_millis(1000)).await;
+        let pending_before = cluster.hints().await;
+        for _ in 0..100 {
+            if cluster.hints().await < pending_before {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+        tokio::time::sleep(Duration::from_millis(300)).await;
         cluster.crash(down_owner);
         let durable = keys.iter().filter(|key| cluster.on_disk(down_owner, key).is_some()).count();
         let pending = usize::try_from(cluster.hints().await).expect("a small number");

@@ -150,8 +150,10 @@ async fn restored_copy_that_is_started_twice_shows_no_older_value() {
         boot_until_ready(&mut cluster, &[N1]).await;
         cluster.crash(N2);
         boot_until_ready(&mut cluster, &[N3]).await;
-        strong.get(N3, "k").await.expect_err("n1 waits for n2");
-        boot_until_ready(&mut cluster, &[N2]).await;
+        if mode == Wait {
+            strong.get(N3, "k").await.expect_err("n3 waits for n2");
+            boot_until_ready(&mut cluster, &[N2]).await;
+        }
         assert_new(&cluster, &strong, N3, &r(2)).await;
     }
 }

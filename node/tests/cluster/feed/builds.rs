@@ -453,6 +453,7 @@ async fn disks_that_return_to_the_time_of_a_build_finish_it_again() {
     assert_eq!(feed.cluster.store(N2).rows(Keyspace::ValueIndex), 0);
     feed.cluster.boot_all(&all).await;
     feed.cluster.enable_anti_entropy();
+    feed.cluster.accept_all_losses().await;
     sleep(RECOVERY_DELAY + Duration::from_secs(20)).await;
     assert_eq!(feed.rows(Keyspace::ValueIndex), 3 * 3);
     assert_eq!(feed.ranked(N2, 3).await.unwrap(), RANKING);

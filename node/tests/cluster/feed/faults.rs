@@ -324,6 +324,8 @@ async fn cursor_is_refused_after_all_disks_return_to_an_older_state() {
     feed.cluster.enable_anti_entropy();
     sleep(RECOVERY_TIME).await;
     assert_eq!(consumer.refusal(&feed).await, ErrorCode::PositionLost);
+    feed.cluster.accept_all_losses().await;
+    sleep(RECOVERY_TIME).await;
     assert_eq!(feed.follow().await.rows(), ["kept=v"]);
 }
 

@@ -3,7 +3,7 @@
 use atoll_node::mutation::Mutation;
 use atoll_paxos::ChangeCondition;
 use atoll_ring::{NodeId, TopologyChange};
-use atoll_wire::{ErrorCode, RepairRun, Request};
+use atoll_wire::ErrorCode;
 use tokio::time::sleep;
 
 use super::{
@@ -11,13 +11,6 @@ use super::{
     fixture::{KEY, StrongFixture},
 };
 use crate::cluster::{TestCluster, blind, sloppy_r, values, w};
-
-async fn accept_loss(cluster: &TestCluster) {
-    for node in cluster.up() {
-        let accept = Request::RepairRun(RepairRun { partition: None, accept_loss: true });
-        cluster.client().call(node, accept, 5000).await.expect("the node is up");
-    }
-}
 
 async fn declare_dead(cluster: &mut TestCluster, nodes: &[NodeId]) {
     cluster.crash_all(nodes);
@@ -43,7 +36,7 @@ async fn assert_absent_after_accepting(cluster: &TestCluster) {
     let via = cluster.up()[0];
     let failure = cluster.get(via, "k", &sloppy_r(2)).await.expect_err("the key is lost");
     assert_eq!(failure.code, ErrorCode::Corrupt, "{}", failure.detail);
-    accept_loss(cluster).await;
+    cluster.accept_all_losses().await;
     sleep(RECOVERY_TIME).await;
     let found = cluster.get(via, "k", &sloppy_r(2)).await.expect("the loss is accepted");
     assert!(values(&found).is_empty());
@@ -82,7 +75,7 @@ fn key_of_dead_owners_does_not_read_as_absent() {
         declare_dead(&mut cluster, &owners).await;
         let is_unavailable = stays_unavailable(&cluster).await;
         if is_unavailable {
-            accept_loss(&cluster).await;
+            cluster.accept_all_losses().await;
             cluster.wait_for_moves().await;
             let found = cluster.get(cluster.up()[0], "k", &sloppy_r(2)).await;
             assert!(values(&found.expect("the loss is accepted")).is_empty());
@@ -109,7 +102,7 @@ fn survivor_of_a_dead_majority_does_not_vote() {
         fixture.cluster.boot(c).await;
         sleep(RECOVERY_TIME).await;
         let is_unavailable = fixture.get(c, KEY).await.is_err();
-        accept_loss(&fixture.cluster).await;
+        fixture.cluster.accept_all_losses().await;
         fixture.cluster.wait_for_moves().await;
         assert_eq!(fixture.get(c, KEY).await.expect("the loss is accepted"), "ann");
         is_unavailable
@@ -132,7 +125,7 @@ async fn dead_owner_does_not_confirm_an_emptied_one() {
     declare_dead(&mut fixture.cluster, &[b]).await;
     sleep(2 * RECOVERY_TIME).await;
     fixture.get(c, KEY).await.expect_err("a majority has lost the last write");
-    accept_loss(&fixture.cluster).await;
+    fixture.cluster.accept_all_losses().await;
     fixture.cluster.wait_for_moves().await;
     assert_eq!(fixture.get(c, KEY).await.expect("the loss is accepted"), "ann");
 }
