@@ -184,7 +184,7 @@ impl SimWorld {
     pub fn accept_losses(&self) {
         let cluster = &self.cluster;
         if self.is_finished {
-            self.accept_losses_of_sole_owners();
+            self.accept_losses_without_an_intact_owner();
         }
         let Some(strong) = self.strong_keys.first() else { return };
         let unconfirmed_on = |node: NodeId| {
@@ -208,7 +208,9 @@ impl SimWorld {
         let head = cluster.head();
         for (partition, node) in &unconfirmed {
             let is_lost = |set: &[NodeId]| {
-                let is_confirmed = |owner: &&NodeId| !unconfirmed.contains(&(*partition, **owner));
+                let is_confirmed = |owner: &&NodeId| {
+                    !cluster.is_removed(**owner) && !unconfirmed.contains(&(*partition, **owner))
+                };
                 set.iter().filter(is_confirmed).count() <= set.len() / 2
             };
             let is_lost = match head.bucket_owners(*partition, cluster.on_ring(strong)) {
@@ -221,25 +223,30 @@ impl SimWorld {
         }
     }
 
-    /// Accepts the loss of the partitions in which a node was a bucket's only owner when it lost
-    /// its data. The fault spares nodes that have such a key, but the node cannot know that.
-    /// An alteration can leave a bucket with one owner, and so can a change of the replicas in the
-    /// datacenter to which it is pinned.
-    fn accept_losses_of_sole_owners(&self) {
+    /// Accepts the loss of the partitions in which all owners of a bucket have lost their data or
+    /// are dead. The faults spare the keys that exist, unless all disks are rolled back, but the
+    /// nodes cannot know that.
+    fn accept_losses_without_an_intact_owner(&self) {
         let (cluster, head) = (&self.cluster, self.cluster.head());
-        let buckets: BTreeSet<_> = self.all_keys().map(|key| cluster.on_ring(key)).collect();
-        for node in cluster.nodes() {
-            let has_only_ranges_left = cluster.status(node).is_some_and(|status| {
+        let mut waiting = cluster.nodes();
+        waiting.retain(|node| {
+            cluster.status(*node).is_some_and(|status| {
                 status.quarantined_ranges > 0
-                    && (status.unverified_partitions, status.unverified_keys) == (0, 0)
-            });
-            let is_sole_owner = |partition: &Partition| {
-                let mut owners = buckets.iter().map(|it| head.bucket_owners(*partition, *it));
-                owners.any(|owners| owners.lists().any(|list| **list == [node]))
-            };
-            if has_only_ranges_left {
-                let partitions = head.partitions().all().filter(is_sole_owner);
-                partitions.for_each(|partition| cluster.accept_loss(node, partition));
+                    && status.recovery_reason.is_empty()
+                    && status.unverified_keys == 0
+            })
+        });
+        if waiting.is_empty() {
+            return;
+        }
+        let buckets: BTreeSet<_> = self.all_keys().map(|key| cluster.on_ring(key)).collect();
+        let is_lost = |owner: &NodeId| waiting.contains(owner) || cluster.is_removed(*owner);
+        for partition in head.partitions().all() {
+            for owners in buckets.iter().map(|bucket| head.bucket_owners(partition, *bucket)) {
+                if owners.lists().any(|list| list.iter().all(is_lost)) {
+                    let nodes = waiting.iter().filter(|node| owners.contains(**node));
+                    nodes.for_each(|node| cluster.accept_loss(*node, partition));
+                }
             }
         }
     }

@@ -39,17 +39,18 @@ pub const DATA_LOST: &str = "data_lost";
 pub fn data_lost(before: &View, after: &View, registry: &Registry) -> Option<BucketWarning> {
     let mut buckets = Vec::new();
     let mut is_lost = false;
+    let strong = registry.needing_a_majority(before);
     for (id, entry) in registry.in_use(before) {
         let bucket = id.on_ring(&entry.definition);
         let loses_data = |partition| {
             let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) =
                 before.bucket_owners(partition, bucket);
             let live = |view: &View| view.live_owners(PartitionOwners::One(old)).len();
-            let is_strong = entry.definition.kind == Kind::Strong;
-            let needed = if is_strong { old.len().div_ceil(2) } else { 1 };
+            let needed = if strong.contains_key(&id) { old.len().div_ceil(2) } else { 1 };
             live(after) < live(before) && live(after) < needed
         };
-        if before.partitions().all().any(loses_data) {
+        let matters = !id.holds_decisions() || strong.contains_key(&id);
+        if matters && before.partitions().all().any(loses_data) {
             is_lost = true;
             if !id.holds_decisions() {
                 buckets.push(super::qualified_name(registry, id, entry));
@@ -57,8 +58,8 @@ pub fn data_lost(before: &View, after: &View, registry: &Registry) -> Option<Buc
         }
     }
     if buckets.is_empty() {
-        // The definitions of all buckets, or the outcomes of their transactions, are affected.
-        let live = registry.user_entries().filter(|(_, entry)| !entry.dropped);
+        // Only the outcomes of transactions across buckets are lost.
+        let live = registry.user_entries().filter(|(id, _)| strong.contains_key(id));
         buckets.extend(live.map(|(id, entry)| super::qualified_name(registry, id, entry)));
     }
     buckets.sort();

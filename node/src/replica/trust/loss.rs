@@ -118,7 +118,8 @@ impl Trust {
         let before = self.cluster.view();
         // The removal of a datacenter can change the class of a bucket that was pinned to it.
         let buckets = &self.classes_in_use(&before) | &self.classes_in_use(next);
-        let strong = self.buckets.strong_classes(&before);
+        let strong = self.buckets.registry().needing_a_majority(&before).into_values();
+        let strong: BTreeSet<RingBucket> = strong.map(|bucket| before.class_of(bucket)).collect();
         for partition in next.partitions().all() {
             let old_owners = |bucket| before_move(before.bucket_owners(partition, bucket));
             let is_lost_in = |view: &View, bucket| {

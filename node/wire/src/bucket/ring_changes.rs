@@ -1,8 +1,11 @@
 //! Checks a change of the ring against the bucket definitions, which the ring does not know.
 
-use atoll_ring::{Alteration, DatacenterSet, TopologyChange, View};
+use std::collections::BTreeMap;
 
-use super::Registry;
+use atoll_antientropy::Kind;
+use atoll_ring::{Alteration, DatacenterSet, RingBucket, TopologyChange, View};
+
+use super::{BucketId, Registry};
 use crate::{ErrorCode, Failure};
 
 /// The number of bucket names in a message.
@@ -24,6 +27,26 @@ impl Registry {
         after
             .and_then(|after| self.check_datacenters_remain(&after, remaining))
             .map_err(|reason| Failure::refused(ErrorCode::RingRejected, reason))
+    }
+
+    /// Returns the strong buckets that lose acknowledged writes with a majority of their owners.
+    ///
+    /// A decision bucket is among them only if a strong bucket is stored in the same datacenters.
+    /// The other transactions and the catalog can be recovered from the remaining datacenters.
+    pub fn needing_a_majority(&self, view: &View) -> BTreeMap<BucketId, RingBucket> {
+        let strong = self.in_use(view).filter(|(_, entry)| entry.definition.kind == Kind::Strong);
+        let mut buckets: BTreeMap<BucketId, RingBucket> =
+            strong.map(|(id, entry)| (id, id.on_ring(&entry.definition))).collect();
+        let stored_in = |bucket: RingBucket| {
+            view.replication(bucket)
+                .narrower()
+                .datacenters
+                .intersection(view.populated_datacenters())
+        };
+        let of_users = buckets.iter().filter(|(id, _)| !id.holds_decisions());
+        let used: Vec<DatacenterSet> = of_users.map(|(_, bucket)| stored_in(*bucket)).collect();
+        buckets.retain(|_, bucket| used.contains(&stored_in(*bucket)));
+        buckets
     }
 
     fn check_alteration(&self, view: &View, alteration: &Alteration) -> Result<(), String> {

@@ -205,19 +205,20 @@ fn replica_recovered_for_quorum_does_not_count_toward_local_quorum() {
     });
 }
 
-/// The write was acknowledged at `each-quorum`, and all of `us` is wiped during a cut.
+/// The write was acknowledged at `each-quorum`, and all of `us` is wiped just before a cut.
 #[test]
 fn wiped_replicas_do_not_recover_from_each_other() {
     check(Mutation::RecoverFromUnverifiedNeighbor, async || {
         let mut cluster = start("eu=1,us=3").await;
         let us = cluster.nodes_in("us");
         store_on(&cluster, &[1, 2, 3], KEY).await;
-        cluster.cut_off("us");
         for node in &us {
             cluster.wipe(*node);
         }
-        cluster.enable_anti_entropy();
         cluster.boot_all(&us).await;
+        cluster.settle().await;
+        cluster.cut_off("us");
+        cluster.enable_anti_entropy();
         sleep(RECOVERY_TIME).await;
         !misses_value(&cluster, 2, LocalQuorum).await
     });
