@@ -5,12 +5,14 @@
 //!
 //! Such a write does not remove the hidden content, because another replica may hold an extension
 //! that was acknowledged in time. An owner removes it with [`CrdtState::expire`] after it has read
-//! all owners. Only if hidden content accumulates does a write remove it.
+//! all owners. If hidden content [accumulates](CrdtState::has_excess_expired_content), a write
+//! removes it after a read that overlaps every extension.
 
 use std::borrow::Cow;
 
 use crate::{
-    CausalContext, ChangeError, CrdtState, Dot, DotEvent, Kind, Operation, WriteStamp,
+    CausalContext, ChangeError, CrdtState, Dot, DotEvent, HybridTimestamp, Kind, Operation,
+    WriteStamp,
     deadlines::{Deadline, Deadlines},
     dots::DotMap,
     store::{Lww, ValueStore},
@@ -24,14 +26,15 @@ pub enum ExpiryRule {
     Keep,
     /// Replaces the deadline, or removes it if `None`.
     Set(Option<u64>),
-    /// Sets the deadline unless the key has a later one or was explicitly made permanent.
+    /// Sets the deadline unless the key has a later one or was explicitly made permanent. It
+    /// never overrides a `Set` or `Initial` that it has not observed.
     Extend(u64),
     /// Sets the deadline only if the key has none.
     Initial(u64),
 }
 
-/// A write removes the expired content itself if it has this many distinct deadlines, or if the
-/// state is this large. Both bound a busy key while one of its owners is down.
+/// Expired content is excessive if it has this many distinct deadlines, or if the state is this
+/// large. Both bound a busy key while one of its owners is down.
 const EXPIRED_DEADLINES_MAX: usize = 16;
 const STATE_BYTES_WITH_EXPIRED_MAX: usize = 256 << 10;
 
@@ -86,6 +89,28 @@ impl CrdtState {
         self.first_deadline_ms().is_some_and(|end_ms| end_ms <= now_ms)
     }
 
+    /// Returns true if so much content has expired by `now_ms` that a write should remove it.
+    pub fn has_excess_expired_content(&self, now_ms: u64) -> bool {
+        self.has_expired_content(now_ms)
+            && (self.deadlines.expired(now_ms).count() >= EXPIRED_DEADLINES_MAX
+                || self.encode().len() > STATE_BYTES_WITH_EXPIRED_MAX)
+    }
+
+    /// Returns true if joining `delta` gives another expiry time to content that remains.
+    pub fn is_expiry_changed_by(&self, delta: &CrdtState) -> bool {
+        let mut after = self.clone();
+        after.join(delta.clone());
+        let end_ms = |state: &CrdtState, dot: &Dot| Some(state.deadlines.of(dot)?.end_ms);
+        let mut is_changed = false;
+        after.store().visit_content(&mut |events| {
+            for dot in events.first.into_iter().chain([events.latest]) {
+                is_changed |=
+                    self.context().contains(dot) && end_ms(self, dot) != end_ms(&after, dot);
+            }
+        });
+        is_changed
+    }
+
     /// Returns [`elements`](CrdtState::elements) without those that have expired by `now_ms`.
     pub fn unexpired_elements(&self, now_ms: u64) -> usize {
         self.unexpired_store(now_ms).elements()
@@ -120,12 +145,6 @@ impl CrdtState {
             }
         });
         delta.deadlines = deadlines;
-        if matches!(store, Cow::Owned(_))
-            && (self.deadlines.expired(now_ms).count() >= EXPIRED_DEADLINES_MAX
-                || self.encode().len() > STATE_BYTES_WITH_EXPIRED_MAX)
-        {
-            delta.join(self.removal_of_expired(now_ms, &stamp.event));
-        }
         Ok(delta)
     }
 
@@ -142,11 +161,17 @@ impl CrdtState {
         let mut delta = Deadlines::default();
         if let Some(end_ms) = new_ms {
             let mut events = self.context().clone();
-            let mut at = stamp.at;
+            // An extension outranks only the deadlines that it has observed. Concurrent extensions
+            // then have the same time of assignment, and the one that ends later wins.
+            let is_extension = matches!(rule, ExpiryRule::Extend(_));
+            let mut at = if is_extension { HybridTimestamp::default() } else { stamp.at };
             for (deadline, assigned) in self.deadlines.iter() {
-                match deadline.end_ms <= now_ms {
-                    true => events = events.without(assigned),
-                    false => at = at.max(deadline.at.next_after(0)),
+                if deadline.end_ms <= now_ms {
+                    events = events.without(assigned);
+                } else if is_extension && deadline.end_ms < end_ms {
+                    at = at.max(deadline.at);
+                } else {
+                    at = at.max(deadline.at.next_after(0));
                 }
             }
             events.add(&stamp.event);
@@ -182,7 +207,7 @@ impl CrdtState {
     }
 
     /// Returns the time at which the first content expires.
-    pub(crate) fn first_deadline_ms(&self) -> Option<u64> {
+    pub fn first_deadline_ms(&self) -> Option<u64> {
         if self.deadlines.is_empty() {
             return None;
         }
@@ -205,8 +230,9 @@ impl CrdtState {
         Cow::Owned(store)
     }
 
-    /// Returns the delta that removes the content that has expired by `now_ms`.
-    pub(crate) fn removal_of_expired(&self, now_ms: u64, event: &DotEvent) -> CrdtState {
+    /// Returns the delta that removes the content that has expired by `now_ms`. The state must
+    /// include every acknowledged extension.
+    pub fn removal_of_expired(&self, now_ms: u64, event: &DotEvent) -> CrdtState {
         let mut removed = CausalContext::new();
         let has_expired = |events: ContentEvents| self.deadlines.has_expired(events, now_ms);
         let content = self.store().removal_where(&has_expired, &mut removed);

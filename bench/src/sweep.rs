@@ -12,7 +12,7 @@ pub(crate) mod table;
 
 use std::{collections::BTreeMap, pin::Pin, time::Duration};
 
-use atoll_client::{Client, ConsistencyLevel, Profile};
+use atoll_client::{Client, ConsistencyLevel, Profile, QuorumRequest, bucket::Properties};
 use atoll_ring::ConsistencyLevel::{Count, EachQuorum, LocalOne, LocalQuorum};
 use serde::{Deserialize, Serialize};
 
@@ -167,8 +167,16 @@ impl SweepSettings {
                     bounds.push(DATACENTER_BOUND_MS.max(self.goals.within_ms as u32));
                 }
             }
-            let mut settings: Vec<_> =
-                pairs.into_iter().map(|(r, w)| subject.setting(r, w)).collect();
+            let setting = |(r, w)| {
+                // Only a level that the user has named counts owners.
+                let request = QuorumRequest {
+                    r: (!self.r.is_empty()).then_some(r),
+                    w: (!self.w.is_empty()).then_some(w),
+                    ..self.workload.quorum
+                };
+                subject.setting(r, w).counting_owners(Properties::default().owner_levels(&request))
+            };
+            let mut settings: Vec<_> = pairs.into_iter().map(setting).collect();
             for w in or_default(&self.w, vec![usual]) {
                 settings.extend(bounds.iter().map(|bound| subject.bounded(w, *bound)));
             }

@@ -301,7 +301,11 @@ impl Subject<'_> {
             .dw
             .filter(|dw| self.goals.fsync.is_some() || *dw == Count(0))
             .map(Level);
-        Ok(Setting { r, dw, max_staleness_ms, ..self.setting(r.0, w) })
+        let setting = Setting { r, dw, max_staleness_ms, ..self.setting(r.0, w) };
+        let mut owner_levels = self.bucket.properties.owner_levels(&request);
+        // A bounded read counts only owners anyway.
+        owner_levels.r |= owner_levels.w && max_staleness_ms.is_some();
+        Ok(setting.counting_owners(owner_levels))
     }
 
     /// Returns the valid settings. Those with a bound are in ascending order of it.
@@ -318,8 +322,12 @@ impl Subject<'_> {
         // The present `dw` may be ruled out by the goals.
         let mut settings =
             Vec::from_iter(Some(current).filter(|it| self.setting(All, it.w.0).dw == it.dw));
+        // A bucket that counts only owners in its reads or its writes continues to do so.
+        let counts_owners = current.strict || current.pr.is_some() || current.pw.is_some();
         for w in &levels {
-            settings.extend(levels.iter().map(|r| self.setting(*r, *w)));
+            if !counts_owners {
+                settings.extend(levels.iter().map(|r| self.setting(*r, *w)));
+            }
             settings
                 .extend(levels.iter().map(|r| Setting { strict: true, ..self.setting(*r, *w) }));
             settings.extend(bounds.iter().map(|bound| self.bounded(*w, *bound)));
@@ -372,7 +380,7 @@ fn predicted(candidate: &Candidate, prediction: &ModelPrediction, goals: &Goals)
 #[cfg(test)]
 mod tests {
     use atoll_client::bucket::Properties;
-    use atoll_ring::NodeId;
+    use atoll_ring::{NodeId, Quorum};
 
     use super::*;
     use crate::{Loss, ReportSummary, load::fixtures};
@@ -546,6 +554,27 @@ mod tests {
     fn recommendation_respects_the_other_levels_of_the_bucket() {
         let properties = Properties { pr: Some(Count(2)), ..Properties::default() };
         assert_eq!(Case { properties, ..case(THREE) }.best(), "r=2 w=2");
+    }
+
+    #[test]
+    fn current_setting_states_which_levels_count_owners() {
+        let quorum = Some(ConsistencyLevel::Quorum);
+        let none = Properties::default();
+        for (nodes, properties, expected) in [
+            (THREE, Properties { r: quorum, w: quorum, ..none }, "-r 2 -w 2 --strict"),
+            (THREE, Properties { w: quorum, ..none }, "-r 2 -w 2 --pw 2"),
+            (THREE, Properties { w: quorum, sloppy: Some(true), ..none }, "-r 2 -w 2"),
+            (TWO_DATACENTERS, none, "-r local-quorum -w local-quorum --sloppy"),
+        ] {
+            let current = Case { properties, ..case(nodes) }.report().current;
+            assert_eq!(current.options(), expected);
+            let applied = properties.with_update(&current.update());
+            let owners = |properties: Properties| {
+                let quorum = Quorum::new(&properties.fill(&QuorumRequest::default(), 3), 3);
+                quorum.map(|quorum| [quorum.pr(), quorum.pw()])
+            };
+            assert_eq!(owners(applied), owners(properties), "{expected}");
+        }
     }
 
     #[test]

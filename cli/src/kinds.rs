@@ -88,7 +88,8 @@ pub struct KeyArgs {
 /// The options of a write that change the expiry time of its key.
 #[derive(Args)]
 pub struct ExpiryFlags {
-    /// Time to live of the key, row or added elements from now, e.g. 1h; "forever" disables expiry
+    /// Time to live of the key, row or added elements from now, e.g. 1h; "forever" disables expiry.
+    /// Changing that of an existing value needs a majority of the owners, even with --sloppy
     /// [default: the bucket's TTL, or else the current expiry time]
     #[arg(long, value_name = "DURATION|forever", value_parser = parse_ttl)]
     ttl: Option<Ttl>,

@@ -38,12 +38,13 @@ pub struct QuorumFlags {
     n: Option<u8>,
 
     /// Responses required for a read: a number, one, two, three, quorum, all, local-one,
-    /// local-quorum or each-quorum [default: the bucket's setting, or local-quorum, which equals
-    /// quorum in a cluster with one datacenter]
+    /// local-quorum or each-quorum. The last five count only owners, unless --sloppy is given
+    /// [default: the bucket's setting, or a sloppy majority in the local datacenter]
     #[arg(short, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     r: Option<ConsistencyLevel>,
 
-    /// Acknowledgements required for a write [default: the bucket's setting, or local-quorum]
+    /// Acknowledgements required for a write, with the values of -r [default: the bucket's setting,
+    /// or a sloppy majority in the local datacenter]
     #[arg(short, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     w: Option<ConsistencyLevel>,
 
@@ -62,8 +63,8 @@ pub struct QuorumFlags {
     #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
     dw: Option<ConsistencyLevel>,
 
-    /// Use a sloppy quorum: fallbacks may substitute for unreachable owners (the default unless the
-    /// bucket is strict)
+    /// Use a sloppy quorum: fallbacks may substitute for unreachable owners (the default for a
+    /// number or an omitted level, unless the bucket is strict)
     #[arg(long, overrides_with = "strict")]
     sloppy: bool,
 

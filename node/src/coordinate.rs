@@ -34,6 +34,7 @@ use crate::{
     tasks::Tasks,
 };
 
+mod deadline_changes;
 pub(crate) mod explain;
 pub(crate) mod fallbacks;
 pub(crate) mod feed;

@@ -59,8 +59,8 @@ pub use plan::{
 };
 pub use preference::Preference;
 pub use quorum::{
-    ConsistencyLevel, LevelError, Quorum, QuorumClause, QuorumClauses, QuorumError, QuorumRequest,
-    QuorumRequirements, QuorumScope, QuorumSize, Threshold,
+    ConsistencyLevel, LevelError, OwnerLevels, Quorum, QuorumClause, QuorumClauses, QuorumError,
+    QuorumRequest, QuorumRequirements, QuorumScope, QuorumSize, Threshold,
 };
 pub use rejected::Rejected;
 pub use tally::{QuorumOutcome, QuorumTally, ReplicaVote};

@@ -15,7 +15,8 @@
 //! ```
 //!
 //! A sloppy quorum lets fallbacks substitute for unreachable owners. This improves availability but
-//! weakens the guarantee: only `pr` or `pw` of the responses are certain to come from owners.
+//! weakens the guarantee: only `pr` or `pw` of the responses are certain to come from owners. A
+//! bucket applies [`Quorum::counting_owners`] to the levels that it or the request has named.
 //!
 //! With several datacenters, [`Quorum::resolve`] gives each level a scope, and a request must meet
 //! the resulting [`QuorumClause`]s.
@@ -54,12 +55,22 @@ pub struct QuorumRequest {
     /// The number of write acks that must be fsynced. Defaults to w. A lower value is faster, but a
     /// cluster-wide power failure may lose the write.
     pub dw: Option<ConsistencyLevel>,
-    /// Whether fallbacks may substitute for unreachable owners. Defaults to true. If false, all
-    /// responses come from owners, so pr = r and pw = w.
+    /// Whether fallbacks may substitute for unreachable owners. By default they may, unless the
+    /// level [is named](ConsistencyLevel::is_named). If false, all responses come from owners, so
+    /// pr = r and pw = w.
     pub sloppy: Option<bool>,
     /// The datacenter to which local levels refer. It is part of the request, so that failover to
     /// a coordinator in another datacenter cannot change the quorum.
     pub datacenter: Option<Datacenter>,
+}
+
+/// The levels of a request that count only owners, although it is not strict as a whole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OwnerLevels {
+    /// True if r counts only owners.
+    pub r: bool,
+    /// True if w counts only owners.
+    pub w: bool,
 }
 
 /// Validated quorum settings: 1 ≤ r ≤ n, 1 ≤ w ≤ n, pr ≤ r, pw ≤ w and dw ≤ w. In a strict quorum,
@@ -105,7 +116,7 @@ impl Quorum {
     }
 
     /// Checks the totals against each other, and raises pr and pw in a strict quorum.
-    fn validated(mut self) -> Result<Quorum, QuorumError> {
+    fn validated(self) -> Result<Quorum, QuorumError> {
         let (n, r, w) = (self.replicas, self.r(), self.w());
         let (pr, pw, dw) = (self.pr(), self.pw(), self.dw());
         let violations = [
@@ -122,21 +133,30 @@ impl Quorum {
             return Err(error);
         }
         if !self.sloppy {
-            // Raising pr or pw must not drop a requirement that r or w does not imply.
-            let is_implied = |part: Threshold, whole: Threshold| {
-                part.scope == whole.scope
-                    || matches!(
-                        (part.scope, part.size),
-                        (QuorumScope::Global, QuorumSize::Count(_))
-                    )
-                    || whole.scope == QuorumScope::Each
-                    || whole.size == QuorumSize::All
-            };
-            if !is_implied(self.pr, self.r) || !is_implied(self.pw, self.w) {
-                return Err(QuorumError::MixedScopes);
-            }
-            (self.pr, self.pw) = (self.r, self.w);
+            return self.counting_owners(OwnerLevels { r: true, w: true });
         }
+        Ok(self)
+    }
+
+    /// Raises pr to r and pw to w for the selected levels. With both, the quorum is strict.
+    ///
+    /// # Errors
+    /// Raising pr or pw would drop a requirement that r or w does not imply.
+    pub fn counting_owners(mut self, levels: OwnerLevels) -> Result<Quorum, QuorumError> {
+        let raise = |part: Threshold, whole: Threshold| {
+            let is_implied = part.scope == whole.scope
+                || matches!((part.scope, part.size), (QuorumScope::Global, QuorumSize::Count(_)))
+                || whole.scope == QuorumScope::Each
+                || whole.size == QuorumSize::All;
+            if is_implied { Ok(whole) } else { Err(QuorumError::MixedScopes) }
+        };
+        if levels.r {
+            self.pr = raise(self.pr, self.r)?;
+        }
+        if levels.w {
+            self.pw = raise(self.pw, self.w)?;
+        }
+        self.sloppy &= !(levels.r && levels.w);
         Ok(self)
     }
 
@@ -261,6 +281,13 @@ pub enum ConsistencyLevel {
 }
 
 impl ConsistencyLevel {
+    /// Returns true if the level is not a number. Such a level counts only owners, unless the
+    /// request is explicitly sloppy.
+    #[must_use]
+    pub fn is_named(self) -> bool {
+        !matches!(self, ConsistencyLevel::Count(_))
+    }
+
     /// Returns true if the level refers to the request's datacenter.
     #[must_use]
     pub fn is_local(self) -> bool {
@@ -383,10 +410,10 @@ pub enum QuorumError {
         /// The bucket's datacenters, separated by commas.
         datacenters: String,
     },
-    /// In a strict request, pr or pw refers to other owners than r or w.
+    /// pr or pw refers to other owners than an r or w that counts only owners.
     #[error(
-        "pr and pw of a strict request must refer to the same datacenters as r and w; omit them, \
-         because every response already comes from an owner"
+        "pr and pw must refer to the same datacenters as an r or w that is strict or named; omit \
+         them, because every response already comes from an owner, or make the request sloppy"
     )]
     MixedScopes,
     /// n is 0.
@@ -577,18 +604,16 @@ impl QuorumRequirements {
 }
 
 impl Quorum {
-    /// Returns the strict read that precedes a removal without a context. It overlaps every write
-    /// at this quorum's w, and is at least as large as r.
+    /// Returns the read that precedes a removal without a context. It is large enough to overlap
+    /// every write at this quorum's w, and at least as large as r. It is strict if the request
+    /// requires any response from an owner.
     ///
     /// Unless `is_r_explicit`, r is ignored if it would make a local removal wait for another
     /// datacenter, or a global one depend on the request's datacenter.
     #[must_use]
     pub fn read_before_removal(&self, is_r_explicit: bool) -> Quorum {
         let (r, w) = (self.r, self.w);
-        let owners = match w.scope {
-            QuorumScope::Local(_) => self.local_replicas,
-            QuorumScope::Global | QuorumScope::Each => self.replicas,
-        };
+        let owners = self.owners_in(w.scope);
         let sized = |size: QuorumSize| Threshold { size, total: size.of(owners), ..w };
         let overlap = match w.size {
             QuorumSize::Majority => w,
@@ -609,7 +634,41 @@ impl Quorum {
             // Both apply, because all responses to a strict read come from owners.
             false => (least, overlap),
         };
+        if self.sloppy && self.pr() == 0 && self.pw() == 0 && r == pr {
+            return Quorum { r, ..*self };
+        }
         Quorum { r, pr, sloppy: false, ..*self }
+    }
+
+    /// Returns the read that precedes a change of an expiry time without a context. It is that of a
+    /// removal, but always strict.
+    #[must_use]
+    pub fn read_before_expiry_change(&self, is_r_explicit: bool) -> Quorum {
+        Quorum { sloppy: false, ..*self }.read_before_removal(is_r_explicit)
+    }
+
+    /// Returns the write of a change of an expiry time: a strict one that reaches w, and at least a
+    /// majority of the owners to which w refers.
+    #[must_use]
+    pub fn write_of_expiry_change(&self) -> Quorum {
+        let majority = QuorumSize::Majority.of(self.owners_in(self.w.scope));
+        let w = if self.w() < majority {
+            Threshold { size: QuorumSize::Majority, total: majority, ..self.w }
+        } else {
+            self.w
+        };
+        let dw = if self.dw == self.w { w } else { self.dw };
+        // A pw of another scope applies in addition, because all acks come from owners.
+        let pw = if self.pw() == 0 || self.pw.scope == w.scope { w } else { self.pw };
+        Quorum { w, pw, dw, sloppy: false, ..*self }
+    }
+
+    /// Returns the number of participating owners to which a scope refers.
+    fn owners_in(&self, scope: QuorumScope) -> u8 {
+        match scope {
+            QuorumScope::Local(_) => self.local_replicas,
+            QuorumScope::Global | QuorumScope::Each => self.replicas,
+        }
     }
 
     /// Returns the largest read up to r that is available whenever a write at w is.

@@ -97,6 +97,21 @@ fn write_that_missed_an_extension_does_not_delete_the_key() {
 }
 
 #[test]
+fn default_ttl_never_overrides_a_change_that_it_has_missed() {
+    for kind in [Kind::Counter, Kind::Set] {
+        let (mut a, mut b) = (TimedReplica::new(1, kind), TimedReplica::new(2, kind));
+        b.state.join(a.write(1, &numbered(kind, 0), ExpiryRule::Extend(10)));
+        let forever = b.write(5, &Operation::Touch, ExpiryRule::Set(None));
+        // Each write comes before the previous deadline, or after many that have passed.
+        for now_ms in (6..20).chain((100..500).step_by(20)) {
+            a.write(now_ms, &numbered(kind, 1), ExpiryRule::Extend(now_ms + 10));
+        }
+        a.state.join(forever);
+        assert_eq!(a.visible(1000) % 2, 1, "{kind}");
+    }
+}
+
+#[test]
 fn fixed_window_counter_stays_small_with_and_without_the_sweep() {
     for is_swept in [true, false] {
         let mut a = TimedReplica::new(1, Kind::Counter);
@@ -108,6 +123,9 @@ fn fixed_window_counter_stays_small_with_and_without_the_sweep() {
             }
             if is_swept {
                 a.sweep(start_ms + 6);
+            } else if a.state.has_excess_expired_content(start_ms + 6) {
+                let event = a.stamp(start_ms + 6).event;
+                a.state.join(a.state.removal_of_expired(start_ms + 6, &event));
             }
             assert!(a.state.encode().len() < if is_swept { 100 } else { 800 }, "{start_ms}");
         }

@@ -6,7 +6,7 @@ use atoll_client::{
     ConsistencyLevel, QuorumRequest, Tolerance, View,
     bucket::{BucketId, BucketProperty, Definition, Properties, PropertyUpdate},
 };
-use atoll_ring::{Datacenter, DatacenterId, PartitionOwners, Quorum};
+use atoll_ring::{Datacenter, DatacenterId, OwnerLevels, PartitionOwners, Quorum};
 use atoll_wire::ReadRepairMode;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
@@ -52,6 +52,12 @@ pub struct Setting {
     /// The acknowledgements that must be synced. Omitted if the bucket's `dw` applies and is not 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dw: Option<Level>,
+    /// The responses that must come from owners. Omitted unless only `r` counts owners.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pr: Option<Level>,
+    /// The acknowledgements that must come from owners. Omitted unless only `w` counts owners.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pw: Option<Level>,
     /// True if fallbacks may not substitute for owners.
     pub strict: bool,
     /// The staleness bound of reads in milliseconds. Omitted if there is none.
@@ -60,13 +66,29 @@ pub struct Setting {
 }
 
 impl Setting {
+    /// Returns this setting, in which the selected levels count only owners.
+    pub(crate) fn counting_owners(self, levels: OwnerLevels) -> Setting {
+        if self.strict || (levels.r && levels.w) {
+            return Setting { strict: true, ..self };
+        }
+        Setting { pr: levels.r.then_some(self.r), pw: levels.w.then_some(self.w), ..self }
+    }
+
+    /// Returns the option `sloppy` that selects this setting. Numbers are sloppy without it.
+    fn sloppy(&self) -> Option<bool> {
+        let is_needed = self.strict || self.r.0.is_named() || self.w.0.is_named();
+        is_needed.then_some(!self.strict)
+    }
+
     /// Returns the change of a bucket's properties that makes this setting its default.
     pub fn update(&self) -> PropertyUpdate {
         let set = Properties {
             r: self.max_staleness_ms.is_none().then_some(self.r.0),
             w: Some(self.w.0),
             dw: self.dw.map(|level| level.0),
-            sloppy: self.strict.then_some(false),
+            pr: self.pr.map(|level| level.0),
+            pw: self.pw.map(|level| level.0),
+            sloppy: self.sloppy(),
             max_staleness_ms: self.max_staleness_ms,
             ..Properties::default()
         };
@@ -96,7 +118,9 @@ impl fmt::Display for Setting {
             read.or(Some(format!("r={}", self.r.0))),
             Some(format!("w={}", self.w.0)),
             self.dw.map(|dw| format!("dw={}", dw.0)),
-            self.strict.then(|| "strict".to_owned()),
+            self.pr.map(|pr| format!("pr={}", pr.0)),
+            self.pw.map(|pw| format!("pw={}", pw.0)),
+            self.sloppy().map(|sloppy| if sloppy { "sloppy" } else { "strict" }.to_owned()),
         ];
         f.write_str(&words.into_iter().flatten().collect::<Vec<_>>().join(" "))
     }
@@ -158,7 +182,16 @@ impl Subject<'_> {
             }
         };
         let strict = self.workload.quorum.sloppy.or(self.bucket.properties.sloppy) == Some(false);
-        Setting { n: None, r: Level(r), w: Level(w), dw, strict, max_staleness_ms: None }
+        Setting {
+            n: None,
+            r: Level(r),
+            w: Level(w),
+            dw,
+            pr: None,
+            pw: None,
+            strict,
+            max_staleness_ms: None,
+        }
     }
 
     /// Returns the setting with a staleness bound. It is strict, because a bound does not cover a
@@ -175,10 +208,11 @@ impl Subject<'_> {
     /// # Errors
     /// The setting is invalid for the bucket, the workload or one of the sites.
     pub fn candidate(&self, setting: Setting) -> Result<Candidate, BenchError> {
-        let Setting { n, r, w, dw, strict, max_staleness_ms } = setting;
-        let (r, w, dw, sloppy) = (Some(r.0), Some(w.0), dw.map(|it| it.0), Some(!strict));
+        let Setting { n, r, w, dw, pr, pw, strict, max_staleness_ms } = setting;
+        let [r, w, dw, pr, pw] = [Some(r), Some(w), dw, pr, pw].map(|level| Some(level?.0));
+        let sloppy = Some(!strict);
         let run = RunSettings {
-            quorum: QuorumRequest { n, r, w, dw, sloppy, ..QuorumRequest::default() },
+            quorum: QuorumRequest { n, r, w, pr, pw, dw, sloppy, datacenter: None },
             max_staleness: max_staleness_ms.map(|ms| Duration::from_millis(ms.into())),
             ..self.workload.clone()
         };

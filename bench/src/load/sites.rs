@@ -151,7 +151,8 @@ impl SiteQuorums {
             true => {
                 // The read must overlap the writer's own writes, and crosses the WAN only if
                 // those need the WAN too.
-                let at = |r| QuorumRequest { r, sloppy: request.sloppy, ..Default::default() };
+                let sloppy = Some(write.pr() < write.r());
+                let at = |r| QuorumRequest { r, sloppy, ..Default::default() };
                 let local = at(Some(ConsistencyLevel::LocalQuorum));
                 let owners_write = resolve(&strict(&request))?;
                 let overlap =

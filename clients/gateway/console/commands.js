@@ -4,10 +4,11 @@ import { keyUrl } from "./api.js";
 import { html, setText } from "./dom.js";
 
 /** Returns one row with a copy button per command. */
-export function commandRows(bucket, key, value, read) {
-  const write = { ...read, "max-staleness": null };
+export function commandRows(bucket, key, value, read, write) {
   const flag = ([name, it]) => `${name[1] ? "--" : "-"}${name}${it === true ? "" : ` ${it}`}`;
-  const flags = (options) => Object.entries(options).filter(([, it]) => it).map(flag).join(" ");
+  const withSloppy = (it) => (it.strict === "false" ? { ...it, strict: false, sloppy: true } : it);
+  const flags = (options) =>
+    Object.entries(withSloppy(options)).filter(([, it]) => it).map(flag).join(" ");
   const url = (options) => `"$ATOLL_HTTP${keyUrl(bucket, key, options)}"`;
   return [
     `atoll put ${shellQuote(key)} ${shellQuote(value)} ${flags(write)}`,

@@ -463,8 +463,9 @@ class ExplorePage {
 
   renderCommands() {
     const options = { ...this.quorum.readOptions, via: this.cluster.via };
+    const write = { ...this.quorum.options, via: this.cluster.via };
     this.commands.replaceChildren(
-      ...commandRows(BUCKET, this.keyInput.value, this.valueInput.value, options),
+      ...commandRows(BUCKET, this.keyInput.value, this.valueInput.value, options, write),
     );
   }
 }

@@ -172,7 +172,8 @@ async function keyView(root, bucket, key, sort, onChange) {
     const isUnprotected = isRemoval && (!read.context || ["counter", "map"].includes(kind));
     if (isUnprotected || ["lww", "map"].includes(kind)) {
       const summary = (it) => JSON.stringify(isUnprotected ? contentOf(it) : lwwDots(it));
-      if (summary(await fetchJson(url({ r: "quorum" }))) !== summary(read)) throw { status: 412 };
+      const current = await fetchJson(url({ r: "quorum", strict: "false" }));
+      if (summary(current) !== summary(read)) throw { status: 412 };
     }
     // The context `none` would remove nothing, and a whole set has no other.
     if (!read.context && (isRemoval || operation?.remove)) return {};

@@ -35,7 +35,9 @@ export class QuorumControl {
     const levels = { datacenter: ["From", datacenters], w: ["Write", LEVELS], r: ["Read", LEVELS] };
     const choices = { ...(this.hasLevels && levels), bound: ["Staleness", BOUNDS] };
     this.selects = Object.entries(choices).map(([name, [label, values]]) => {
-      const change = () => onInput({ [name]: select.value });
+      // As in every other interface, a named level counts only owners unless the user opts out.
+      const namesLevel = () => values === LEVELS && select.value !== "one";
+      const change = () => onInput({ [name]: select.value, ...(namesLevel() && { strict: true }) });
       const select = html("select", { name, change }, values.map((it) => html("option", it)));
       return { name, select, row: html("label", { class: "slider" }, label, select) };
     });
@@ -103,10 +105,13 @@ export class QuorumControl {
   /** The settings as request options. */
   get options() {
     const { n, r, w, strict, datacenter } = this;
-    return { n, r, w, strict, datacenter };
+    // A query omits `false`, and a named level would then be strict.
+    return { n, r, w, strict: strict || (this.hasLevels && "false"), datacenter };
   }
 
   get readOptions() {
-    return { ...this.options, "max-staleness": this.bound === "none" ? null : this.bound };
+    if (this.bound === "none") return this.options;
+    // A bounded read refuses to be sloppy.
+    return { ...this.options, strict: this.strict, "max-staleness": this.bound };
   }
 }

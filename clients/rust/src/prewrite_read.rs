@@ -49,7 +49,8 @@ impl PrewriteRead {
     /// quorum is not met.
     ///
     /// # Errors
-    /// See [`RequestError`]. A missed read quorum is an error only if the put is strict.
+    /// See [`RequestError`]. A missed read quorum is an error only if the put is strict, or names
+    /// an `r` that counts only owners.
     pub async fn perform<R>(
         options: &Options,
         read: impl Fn(Options) -> R,
@@ -62,7 +63,8 @@ impl PrewriteRead {
             Ok(reply) => return Ok(PrewriteRead { context: reply.context, missed: None }),
             Err(error) => error,
         };
-        let is_sloppy = options.quorum.sloppy.unwrap_or(true);
+        let names_level = options.quorum.r.is_some_and(ConsistencyLevel::is_named);
+        let is_sloppy = options.quorum.sloppy.unwrap_or(!names_level);
         if !is_sloppy || !is_quorum_error(&error) {
             return Err(error);
         }

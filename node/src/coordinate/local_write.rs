@@ -223,6 +223,13 @@ impl PlannedWrite<'_> {
             true => time.for_state(&state)?,
             false => time.estimate_ms(),
         };
+        if prior.is_deadline_unverified
+            && self.change.operation.resumes_session()
+            && state.has_expired_content(now_ms)
+        {
+            // Continuing the session would discard its increments, which may have been extended.
+            return Err(refusal_to_failure(ChangeError::SessionEnded));
+        }
         let restored = self.change.restored.as_ref().map(|source| self.reissue(source));
         let (restored, last_counter) = restored.transpose()?.unzip();
         let (event, note) = self.next_event(
@@ -235,6 +242,12 @@ impl PlannedWrite<'_> {
         let observed = prior.observed.map(|observed| watermark.without_collected(observed, &state));
         let mut delta =
             restored.map_or_else(|| self.delta(&state, observed.as_ref(), event, now_ms), Ok)?;
+        if self.route.kind.expires_as_a_whole() {
+            self.check_deadline_plan(&state, &delta, has_joined_others, now_ms)?;
+        }
+        if prior.removes_expired {
+            delta.join(state.removal_of_expired(now_ms, &event));
+        }
         if let Some(folded) = self.fold(&state, before.bytes, &event, now_ms) {
             delta.join(folded);
         }

@@ -2,24 +2,28 @@
 //!
 //! Most writes need none: a put's context identifies what it replaces, and an addition replaces
 //! nothing. A removal, however, must know what it removes. Without a context, the coordinator first
-//! performs a strict read that overlaps every write acknowledged at the same `w`, and removes what
-//! it finds. If that read fails, nothing is changed. With a context, or in a session, the local
-//! copy must cover everything that the client has observed; if it does not, other replicas are read
-//! until it does.
+//! reads enough replicas to overlap every write acknowledged at the same `w`, and removes what it
+//! finds. That read is sloppy if the request is, and a value that it misses then survives as a
+//! concurrent write. If the read fails, nothing is changed. With a context, or in a session, the
+//! local copy must cover everything that the client has observed; if it does not, other replicas
+//! are read until it does.
 //!
-//! A change of a key's deadline affects only the writes that the coordinator knows, so it is
-//! preceded by a read too. The removal of an expired key reads all owners, because any of them may
-//! hold an extension. That is background work; every other read here stays within the scope of `w`,
-//! so a local write waits for another datacenter only to fetch writes that its client has observed.
+//! A write that sets or inherits a key's deadline is preceded by a read too
+//! ([`super::deadline_changes`]). The removal of an expired key reads all owners, because any of
+//! them may hold an extension. Except for that removal, every read here stays within the scope of
+//! `w`, so a local write waits for another datacenter only to fetch writes that its client has
+//! observed.
 
 use atoll_antientropy::{CausalContext, ExpiryRule, Kind, Operation, WatermarkedState};
 use atoll_ring::Quorum;
 use atoll_wire::{ErrorCode, Failure, ReadRepairMode, TraceEvent};
 
 use super::{
+    deadline_changes::DeadlinePlan,
     get::{ReadOptions, read_state},
     write::PlannedWrite,
 };
+use crate::request::RequestContext;
 
 /// The input to the local write in addition to the local copy.
 #[derive(Default)]
@@ -35,6 +39,10 @@ pub(super) struct PriorRead {
     /// The context that the local copy joined with `others` must cover. Rechecked in the local
     /// write, where corruption of the local copy is first detected.
     pub(super) required_context: CausalContext,
+    /// True if `others` includes every deadline change, and the write removes the expired content.
+    pub(super) removes_expired: bool,
+    /// True if too few replicas have responded to verify the key's deadline.
+    pub(super) is_deadline_unverified: bool,
 }
 
 impl PlannedWrite<'_> {
@@ -50,54 +58,97 @@ impl PlannedWrite<'_> {
             };
             return Ok(PriorRead { others, ..PriorRead::default() });
         }
+        if self.change.expiry == ExpiryRule::Keep && self.deadline_plan == DeadlinePlan::Ordinary {
+            return self.read_for_operation(false).await;
+        }
+        Box::pin(self.read_for_expiring_key()).await
+    }
+
+    async fn read_for_expiring_key(&self) -> Result<PriorRead, Failure> {
+        self.anticipate_deadline_change().await?;
+        let local = self.expiring_local_state().await?;
+        let has_deadline = self.change.expiry != ExpiryRule::Keep || local.is_some();
+        let mut prior = self.read_for_operation(has_deadline).await?;
+        let now_ms = self.coordinator.cluster.time.estimate_ms();
+        if local.is_some_and(|local| local.has_excess_expired_content(now_ms)) {
+            self.read_before_removing_expired(&mut prior).await?;
+        }
+        Ok(prior)
+    }
+
+    /// Reads what the operation depends on. That includes the key's deadline if the write sets or
+    /// inherits one.
+    async fn read_for_operation(&self, has_deadline: bool) -> Result<PriorRead, Failure> {
         let (operation, kind) = (&self.change.operation, self.route.kind);
         let removes_data = operation.removes_observed(kind);
+        let changes_deadline = self.deadline_plan == DeadlinePlan::Change && self.names_deadline();
         let after = self.session.clone().unwrap_or_default();
         let mut required_context = after.clone();
-        if self.context.is_empty() && removes_data {
+        if self.context.is_empty() && (removes_data || changes_deadline) {
             let joined = self.read_overlapping_quorum(required_context.clone()).await?;
             self.coordinator.traces.record(self.ctx, TraceEvent::ReadBeforeWrite);
             return Ok(PriorRead {
-                observed: Some(joined.state.context().clone()),
+                observed: removes_data.then(|| joined.state.context().clone()),
                 others: Some(joined),
                 after,
                 required_context,
+                ..PriorRead::default()
             });
         }
         // With timestamp-ordered values, a write must get a later timestamp than any value that it
         // observed.
         let by_time = operation.depends_on_clock(kind);
-        let sets_deadline = self.change.expiry != ExpiryRule::Keep;
-        if by_time || sets_deadline || (removes_data && !needs_only_context(operation, kind)) {
+        if by_time || has_deadline || (removes_data && !needs_only_context(operation, kind)) {
             required_context.join(&self.context);
         }
-        // Read no more replicas than the write needs, so that the read costs no availability.
+        // Read no more replicas than the write needs.
         let quorum = self.quorum.read_within_write();
-        let needs_quorum = (sets_deadline && self.context.is_empty())
+        let reads_deadline = has_deadline && self.context.is_empty() && quorum.r() > 1;
+        let needs_quorum = (reads_deadline && self.names_deadline())
             || (operation.resumes_session()
                 && self.read_in_order(|| self.is_session_doubtful()).await??);
-        let others = if needs_quorum && quorum.r() > 1 {
+        let mut others = if needs_quorum && quorum.r() > 1 {
             Some(self.read_unrepaired(quorum, required_context.clone()).await?)
+        } else if reads_deadline {
+            self.read_if_available(quorum, required_context.clone()).await?
         } else {
-            self.read_missing_context(&required_context).await?
+            None
         };
+        let is_deadline_unverified = reads_deadline && others.is_none();
+        if others.is_none() {
+            others = self.read_missing_context(&required_context).await?;
+        }
         if others.is_some() {
             self.coordinator.traces.record(self.ctx, TraceEvent::ReadBeforeWrite);
         }
         let observed = (!self.context.is_empty()).then(|| self.context.clone());
-        Ok(PriorRead { others, observed, after, required_context })
+        Ok(PriorRead {
+            others,
+            observed,
+            after,
+            required_context,
+            removes_expired: false,
+            is_deadline_unverified,
+        })
     }
 
-    /// Reads from enough owners to observe every write acknowledged by `w` of them.
+    /// Reads from enough replicas to observe every write acknowledged by `w` of them.
     async fn read_overlapping_quorum(
         &self,
         required_context: CausalContext,
     ) -> Result<WatermarkedState, Failure> {
-        let quorum = self.quorum.read_before_removal(self.change.request.quorum.r.is_some());
+        let requested = &self.change.request.quorum;
+        let is_r_explicit = requested.r.is_some();
+        let quorum = if self.deadline_plan == DeadlinePlan::Change {
+            // Earlier writes had the requested w, which may be lower than that of this one.
+            super::quorum(requested, &self.route)?.read_before_expiry_change(is_r_explicit)
+        } else {
+            self.quorum.read_before_removal(is_r_explicit)
+        };
         let options =
             ReadOptions { required_context, ..ReadOptions::new(quorum, ReadRepairMode::Async) };
         let joined = Box::pin(read_state(self.coordinator, &self.route, options, self.ctx)).await;
-        let joined = joined.map_err(prior_read_failure)?;
+        let joined = joined.map_err(|failure| self.prior_read_failure(failure))?;
         // Evaluate at time 0, so that expired values count: they still use space and can be
         // deleted.
         if matches!(self.change.operation, Operation::Clear) && !joined.state.has_value(0) {
@@ -140,6 +191,41 @@ impl PlannedWrite<'_> {
         })
     }
 
+    /// Reads for at most half of the remaining time. Returns `None` if too few replicas respond.
+    pub(super) async fn read_if_available(
+        &self,
+        quorum: Quorum,
+        required_context: CausalContext,
+    ) -> Result<Option<WatermarkedState>, Failure> {
+        let now = self.coordinator.clock.now();
+        let deadline = now + self.ctx.deadline.saturating_duration_since(now) / 2;
+        let ctx = RequestContext { deadline, ..self.ctx };
+        let options =
+            ReadOptions { required_context, ..ReadOptions::new(quorum, ReadRepairMode::None) };
+        match Box::pin(read_state(self.coordinator, &self.route, options, ctx)).await {
+            Ok(joined) => Ok(Some(joined)),
+            Err(Failure {
+                code: ErrorCode::ReadQuorumNotMet | ErrorCode::DeadlinePassed, ..
+            }) => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Wraps the failure of the read that precedes a removal or a deadline change.
+    fn prior_read_failure(&self, failure: Failure) -> Failure {
+        let advice = match self.deadline_plan {
+            DeadlinePlan::Change => "",
+            DeadlinePlan::Ordinary | DeadlinePlan::Verify => {
+                ". Pass a context to skip this read (`atoll get KEY -o json` shows it)"
+            }
+        };
+        let detail = format!(
+            "nothing was changed: the read before the write failed: {}{advice}",
+            failure.detail
+        );
+        Failure { detail, ..failure }
+    }
+
     /// Returns true if the reply would show the client a copy that may have lost data, such as a
     /// counter that starts again from zero.
     pub(super) fn returns_corrupt_copy(&self) -> bool {
@@ -153,14 +239,4 @@ impl PlannedWrite<'_> {
 fn needs_only_context(operation: &Operation, kind: Kind) -> bool {
     let removes_all = matches!(operation, Operation::Clear | Operation::Disable);
     removes_all && matches!(kind, Kind::Register | Kind::Set | Kind::Flag | Kind::Max)
-}
-
-/// Wraps the failure of the strict read that precedes a removal.
-fn prior_read_failure(failure: Failure) -> Failure {
-    let detail = format!(
-        "nothing was changed: the read before the write failed: {}. Pass a context to skip this \
-         read (`atoll get KEY -o json` shows it)",
-        failure.detail
-    );
-    Failure { detail, ..failure }
 }

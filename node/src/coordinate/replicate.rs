@@ -30,6 +30,7 @@ use tokio::time::Instant;
 
 use super::{
     Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, STALE_VIEW_REASON,
+    deadline_changes::DeadlinePlan,
     fallbacks::Fallbacks,
     in_flight::InFlight,
     local_write::{LocalWrite, ReplicaSlot, local_ack},
@@ -57,6 +58,7 @@ pub(super) struct Replication {
     coordinator: Arc<Coordinator>,
     route: KeyRoute,
     requested_quorum: QuorumRequest,
+    deadline_plan: DeadlinePlan,
     /// `requested_quorum`, resolved in the view of `route`.
     quorum: Quorum,
     ctx: RequestContext,
@@ -138,6 +140,7 @@ impl Replication {
     ) -> Box<Self> {
         let requested_quorum = write.change.request.quorum;
         let has_client = write.change.expired_by_ms.is_none();
+        let deadline_plan = write.deadline_plan;
         let PlannedWrite { coordinator, ctx, route, quorum, slot, context, session, .. } = write;
         let LocalWrite { event, deltas, on_disk, returned } = local_write;
         let now = coordinator.clock.now();
@@ -151,6 +154,7 @@ impl Replication {
             coordinator: coordinator.clone(),
             route,
             requested_quorum,
+            deadline_plan,
             quorum,
             ctx,
             slot,
@@ -248,7 +252,7 @@ impl Replication {
     fn replan(&mut self) -> Result<(), Failure> {
         let (coordinator, from) = (self.coordinator.clone(), self.route.epoch());
         let route = self.route.refresh(&coordinator.cluster);
-        self.quorum = super::quorum(&self.requested_quorum, &route)?;
+        self.quorum = self.deadline_plan.quorum(&self.requested_quorum, &route)?;
         self.route = route;
         self.queued = None;
         coordinator.traces.record(self.ctx, TraceEvent::Replanned);
@@ -695,10 +699,13 @@ impl Replication {
         failure
     }
 
-    /// Returns true if the client allows a release, and the write fits in its next request.
+    /// Returns true if the client allows a release, and the write fits in its next request. A
+    /// deadline change is never released, because the next coordinator would count fallbacks.
     fn may_release(&self) -> bool {
         let bytes = self.state.len() + self.returned.reading.len();
-        self.ctx.may_release && bytes + HEADER_BYTES_MAX <= WRITE_TAIL_BYTES_MAX
+        self.ctx.may_release
+            && self.deadline_plan != DeadlinePlan::Change
+            && bytes + HEADER_BYTES_MAX <= WRITE_TAIL_BYTES_MAX
     }
 
     /// Adds the write to the failure of an isolated node, so that another node can complete it.
@@ -744,7 +751,7 @@ impl Replication {
                 clause.durable,
                 match (self.quorum.sloppy(), clause.owner_acks) {
                     (true, 1..) => format!(
-                        ", {} of {} from owners (--pw)",
+                        ", {} of {} from owners",
                         self.tracker.owner_acks(clause),
                         clause.owner_acks
                     ),

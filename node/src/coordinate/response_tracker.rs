@@ -102,7 +102,8 @@ impl ResponseTracker {
         let owners = reports.clone().count();
         let reachable = reports.filter(|report| report.outcome != ReplicaOutcome::Down).count();
         let (acks, place) = (required_acks(clause), place_of(cluster, clause));
-        let needed = match (quorum.sloppy(), clause.owner_acks) {
+        let counts_fallbacks = quorum.sloppy() && clause.owner_acks < acks;
+        let needed = match (counts_fallbacks, clause.owner_acks) {
             (true, 0) => format!("the write requires {acks} acknowledgements{place}"),
             (true, pw) => {
                 format!(
@@ -113,7 +114,7 @@ impl ResponseTracker {
         };
         let verb = if reachable == 1 { "is" } else { "are" };
         let fallback_suffix =
-            if quorum.sloppy() { " and there are not enough fallbacks" } else { "" };
+            if counts_fallbacks { " and there are not enough fallbacks" } else { "" };
         let joint_suffix = self.joint_quorum_suffix();
         Failure {
             code: ErrorCode::WriteQuorumNotMet,

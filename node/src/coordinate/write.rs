@@ -35,9 +35,11 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 
 use super::{
     Coordinator, PLANS_MAX,
+    deadline_changes::{self, DeadlinePlan},
     fallbacks::Fallbacks,
     forward::ForwardOutcome,
     local_write::{LocalWrite, ReplicaSlot, local_ack},
@@ -226,12 +228,24 @@ async fn try_write(
     change: &PendingWrite,
     ctx: RequestContext,
 ) -> Result<WriteOutcome, Failure> {
-    for _ in 0..PLANS_MAX {
-        match try_planned(coordinator, change, ctx).await {
+    let next_deadline_plan = Mutex::default();
+    let mut view_changes = 0;
+    while view_changes < PLANS_MAX {
+        let deadline_plan = *next_deadline_plan.lock();
+        match try_planned(coordinator, change, &next_deadline_plan, ctx).await {
+            Err(failure)
+                if failure.effect == WriteEffect::NotApplied
+                    && *next_deadline_plan.lock() > deadline_plan => {}
             Err(failure)
                 if failure.code == ErrorCode::StaleView
                     && failure.effect == WriteEffect::NotApplied
-                    && coordinator.clock.now() < ctx.deadline => {}
+                    && coordinator.clock.now() < ctx.deadline =>
+            {
+                view_changes += 1;
+            }
+            Err(failure) if deadline_plan == DeadlinePlan::Change => {
+                return Err(deadline_changes::explain_failure(failure));
+            }
             outcome => return outcome,
         }
     }
@@ -253,6 +267,9 @@ pub(super) struct PlannedWrite<'a> {
     pub(super) session: Option<CausalContext>,
     /// True if the write has waited for the disk or for an earlier write to its key.
     has_waited: AtomicBool,
+    pub(super) deadline_plan: DeadlinePlan,
+    /// The plan for the next attempt, which this one raises if its own does not suffice.
+    pub(super) next_deadline_plan: &'a Mutex<DeadlinePlan>,
 }
 
 /// Makes one attempt under the current view. Fails with `StaleView` and no effect if the view
@@ -260,9 +277,10 @@ pub(super) struct PlannedWrite<'a> {
 async fn try_planned(
     coordinator: &Arc<Coordinator>,
     change: &PendingWrite,
+    next_deadline_plan: &Mutex<DeadlinePlan>,
     ctx: RequestContext,
 ) -> Result<WriteOutcome, Failure> {
-    let mut write = PlannedWrite::new(coordinator, change, ctx)?;
+    let mut write = PlannedWrite::new(coordinator, change, next_deadline_plan, ctx)?;
     coordinator.traces.record(ctx, TraceEvent::Planned);
     if change.request.is_retry {
         write.avoid_isolated_node();
@@ -299,6 +317,7 @@ impl<'a> PlannedWrite<'a> {
     fn new(
         coordinator: &'a Arc<Coordinator>,
         change: &'a PendingWrite,
+        next_deadline_plan: &'a Mutex<DeadlinePlan>,
         ctx: RequestContext,
     ) -> Result<Self, Failure> {
         let route =
@@ -310,7 +329,8 @@ impl<'a> PlannedWrite<'a> {
                 check(&route, &change.operation)?;
             }
         }
-        let quorum = super::quorum(&change.request.quorum, &route)?;
+        let deadline_plan = *next_deadline_plan.lock();
+        let quorum = deadline_plan.quorum(&change.request.quorum, &route)?;
         let context = route.open_context(&coordinator.cluster, change.request.context.clone())?;
         let session = match change.request.session.clone() {
             Some(_) if mutation::is_on(Mutation::ForgetSession) => Some(CausalContext::new()),
@@ -327,6 +347,8 @@ impl<'a> PlannedWrite<'a> {
             context,
             session,
             has_waited: AtomicBool::new(false),
+            deadline_plan,
+            next_deadline_plan,
         })
     }
 

@@ -281,11 +281,7 @@ async fn quorum_error_reports_the_number_of_missing_owners() {
     let options = RequestOptions { w: Some(3), pw: Some(2), r: Some(2), pr: Some(2), ..SLOPPY };
     let failure =
         cluster.put(owners[0], "k", "v", &blind(), &options).await.expect_err("one owner");
-    assert!(
-        failure.detail.contains("3 of 3 fsynced, 1 of 2 from owners (--pw)"),
-        "{}",
-        failure.detail
-    );
+    assert!(failure.detail.contains("3 of 3 fsynced, 1 of 2 from owners"), "{}", failure.detail);
     let failure = cluster.get(owners[0], "k", &options).await.expect_err("one owner");
-    assert!(failure.detail.contains(", 1 of 2 from owners (--pr)"), "{}", failure.detail);
+    assert!(failure.detail.contains(", 1 of 2 from owners"), "{}", failure.detail);
 }

@@ -182,11 +182,12 @@ async fn extension_on_a_returning_owner_is_delivered_after_the_expiry() {
     feed.write("k", &Operation::Enable, Some(10_000)).await;
     let mut consumer = feed.follow().await;
     let holder = feed.cluster.up()[0];
+    let context = feed.client().get(holder, "k", &w(2)).await.expect("all are up").context;
     feed.cluster.isolate(holder);
-    feed.cluster.settle().await;
     let write = WriteRequest::new("k".into(), w(1).quorum(), &Operation::Touch);
-    let extension = WriteRequest { ttl_ms: Some(WriteRequest::NO_EXPIRY), ..write };
-    feed.client().call(holder, Request::Write(extension), 1000).await.expect("w = 1");
+    let extension = WriteRequest { context, ttl_ms: Some(WriteRequest::NO_EXPIRY), ..write };
+    let failed = feed.client().call(holder, Request::Write(extension), 1000).await;
+    assert_eq!(failed.expect_err("it is isolated").effect, atoll_wire::WriteEffect::Applied(1));
     feed.cluster.crash(holder);
     sleep(GC_TIME).await;
     assert_eq!(consumer.catch_up(&feed).await, [""; 0]);

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use atoll_antientropy::{Increment, Kind, Operation, RETRY_WINDOW_MS};
 use atoll_node::GC_PERIOD;
-use atoll_wire::{ErrorCode, WriteRequest, bucket::Properties};
+use atoll_wire::{ErrorCode, WriteEffect, WriteRequest, bucket::Properties};
 use tokio::time::sleep;
 
 use crate::{
-    bucket::{TestBucket, VisibleValue, WriteParams, add, once, put, update},
-    cluster::{TestCluster, r, w},
+    bucket::{TestBucket, VisibleValue, WriteParams, add, once, put, update, visible_value},
+    cluster::{SLOPPY, TestCluster, r, w},
 };
 
 const KEY: &str = "k";
@@ -18,7 +18,11 @@ const KEY: &str = "k";
 pub(crate) const GC_TIME: Duration = Duration::from_secs(45);
 
 pub(crate) async fn start_with_gc() -> TestCluster {
-    let mut cluster = TestCluster::start(3).await;
+    start_nodes_with_gc(3).await
+}
+
+async fn start_nodes_with_gc(nodes: u32) -> TestCluster {
+    let mut cluster = TestCluster::start(nodes).await;
     cluster.gc_period = Some(GC_PERIOD);
     let all = cluster.up();
     cluster.crash_all(&all);
@@ -75,9 +79,11 @@ async fn extension_that_only_an_unreachable_owner_has_prevents_the_delete() {
     let owners = bucket.owners(KEY);
     let brief = WriteParams::ttl_ms(20_000);
     bucket.change(owners[0], KEY, &add(&["a"]), &brief, &w(3)).await.expect("all are up");
+    let context = bucket.get(owners[0], KEY, None, &r(3)).await.expect("all are up").context;
     cluster.crash_all(&owners[..2]);
-    let forever = WriteParams::ttl_ms(WriteRequest::NO_EXPIRY);
-    bucket.change(owners[2], KEY, &Operation::Touch, &forever, &w(1)).await.expect("it is up");
+    let forever = WriteParams { context, ..WriteParams::ttl_ms(WriteRequest::NO_EXPIRY) };
+    let failed = bucket.change(owners[2], KEY, &Operation::Touch, &forever, &w(1)).await;
+    assert_eq!(failed.expect_err("one owner is no majority").effect, WriteEffect::Applied(1));
     cluster.crash_all(&owners[2..]);
     cluster.boot_all(&owners[..2]).await;
     sleep(2 * GC_TIME).await;
@@ -86,6 +92,118 @@ async fn extension_that_only_an_unreachable_owner_has_prevents_the_delete() {
     cluster.settle().await;
     let expected = VisibleValue::Elements(vec!["a".into(), "b".into()]);
     assert_eq!(bucket.read_value(owners[0], KEY).await, expected);
+}
+
+/// Returns two writes of each kind whose second one does not replace the first.
+fn accumulating_writes() -> [(Kind, Operation, Operation); 5] {
+    let field = |name| update(&[(name, Kind::Lww, put("v"))]);
+    [
+        (Kind::Counter, once(100), once(1)),
+        (Kind::Set, add(&["a"]), add(&["b"])),
+        (Kind::Flag, Operation::Enable, Operation::Touch),
+        (Kind::Max, Operation::Raise(100), Operation::Raise(1)),
+        (Kind::Map, field("a"), field("b")),
+    ]
+}
+
+/// Both fallbacks hold the value as a hint. An extension that only they acknowledged would reach
+/// the owners after these have deleted the value.
+#[tokio::test(start_paused = true)]
+async fn ttl_change_that_only_fallbacks_could_acknowledge_is_refused() {
+    let properties = Properties { ttl_ms: Some(60_000), ..Properties::default() };
+    for (kind, first, second) in accumulating_writes() {
+        let cluster = start_nodes_with_gc(5).await;
+        let bucket = TestBucket::create_with(&cluster, kind, properties).await;
+        let owners = bucket.owners(KEY);
+        let fallback = cluster.up().into_iter().find(|node| !owners.contains(node)).unwrap();
+        cluster.split(&owners[1..]);
+        cluster.settle().await;
+        let ordinary = WriteParams::none();
+        bucket.change(owners[0], KEY, &first, &ordinary, &SLOPPY).await.expect("it is sloppy");
+        let context = bucket.get(owners[0], KEY, None, &SLOPPY).await.expect("hints count").context;
+        let blind = WriteParams::ttl_ms(WriteRequest::NO_EXPIRY);
+        let with_context = WriteParams { context, ..blind.clone() };
+        for (side, via) in [(&owners[1..], owners[0]), (&owners[..], fallback)] {
+            cluster.split(side);
+            cluster.settle().await;
+            for forever in [&blind, &with_context] {
+                let refused = bucket.change(via, KEY, &second, forever, &SLOPPY).await;
+                let failure = refused.expect_err("no majority of the owners is reachable");
+                assert_eq!(failure.effect, WriteEffect::NotApplied, "{kind}: {failure:?}");
+                assert!(failure.detail.starts_with("cannot change the TTL"), "{}", failure.detail);
+            }
+            bucket.change(via, KEY, &second, &ordinary, &SLOPPY).await.expect("it is no change");
+        }
+    }
+}
+
+/// One owner has missed the change, and writes the key many times while it is cut off from the
+/// others.
+#[tokio::test(start_paused = true)]
+async fn ttl_change_survives_the_writes_of_an_owner_that_has_missed_it() {
+    let properties = Properties { ttl_ms: Some(2000), ..Properties::default() };
+    for (kind, first, second) in accumulating_writes() {
+        let cluster = start_nodes_with_gc(5).await;
+        let bucket = TestBucket::create_with(&cluster, kind, properties).await;
+        let owners = bucket.owners(KEY);
+        let brief = WriteParams::ttl_ms(10_000);
+        bucket.change(owners[0], KEY, &first, &brief, &w(3)).await.expect("all are up");
+        let expected = bucket.read_value(owners[0], KEY).await;
+        cluster.split(&owners[1..]);
+        cluster.settle().await;
+        let forever = WriteParams::ttl_ms(WriteRequest::NO_EXPIRY);
+        let changed = bucket.change(owners[1], KEY, &Operation::Touch, &forever, &SLOPPY).await;
+        changed.expect("two owners are reachable");
+        let ordinary = WriteParams::none();
+        for pause_ms in [1000; 8].into_iter().chain([3000; 20]) {
+            let written = bucket.change(owners[0], KEY, &second, &ordinary, &SLOPPY);
+            written.await.expect("an ordinary write stays available");
+            sleep(Duration::from_millis(pause_ms)).await;
+        }
+        cluster.heal();
+        sleep(GC_TIME).await;
+        match bucket.read_value(owners[0], KEY).await {
+            // The first of the later increments belong to the same running total.
+            VisibleValue::Number(sum) => assert!(sum >= 100, "{sum}"),
+            found => assert_eq!(found, expected, "{kind}"),
+        }
+    }
+}
+
+/// Enabling replaces the flag's dots, so an outdated deadline would apply to the whole key.
+#[tokio::test(start_paused = true)]
+async fn write_through_a_lagging_owner_inherits_the_changed_ttl() {
+    let cluster = TestCluster::start(3).await;
+    let bucket = TestBucket::create(&cluster, Kind::Flag).await;
+    let owners = bucket.owners(KEY);
+    let brief = WriteParams::ttl_ms(20_000);
+    bucket.change(owners[0], KEY, &Operation::Enable, &brief, &w(3)).await.expect("all are up");
+    cluster.network.cut(owners[1], owners[0]);
+    let forever = WriteParams::ttl_ms(WriteRequest::NO_EXPIRY);
+    bucket.change(owners[1], KEY, &Operation::Touch, &forever, &w(2)).await.expect("two are up");
+    bucket.apply(owners[0], KEY, &Operation::Enable).await;
+    cluster.heal();
+    sleep(GC_TIME).await;
+    assert_eq!(bucket.read_value(owners[0], KEY).await, VisibleValue::IsOn(true));
+}
+
+/// The sweep needs all owners, so the writes must remove the expired windows.
+#[tokio::test(start_paused = true)]
+async fn busy_key_stays_small_while_an_owner_is_down() {
+    let mut cluster = start_with_gc().await;
+    let properties = Properties { ttl_ms: Some(50), ..Properties::default() };
+    let bucket = TestBucket::create_with(&cluster, Kind::Counter, properties).await;
+    let owners = bucket.owners(KEY);
+    cluster.crash(owners[2]);
+    cluster.settle().await;
+    for _ in 0..200 {
+        sleep(Duration::from_millis(100)).await;
+        bucket.apply(owners[0], KEY, &once(1)).await;
+    }
+    let found = bucket.get(owners[0], KEY, None, &r(2)).await.expect("two owners are up");
+    assert_eq!(visible_value(&found), VisibleValue::Number(1));
+    let bytes = bucket.state(&cluster, owners[0], KEY).expect("it is stored").encode().len();
+    assert!(bytes < 1500, "{bytes}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -3,13 +3,20 @@
 
 use std::time::Duration;
 
-use atoll_ring::NodeId;
-use atoll_wire::{ErrorCode, ReplicaOutcome, WriteEffect};
+use atoll_antientropy::{Kind, Operation};
+use atoll_node::UnverifiedStart;
+use atoll_ring::{ConsistencyLevel, NodeId, QuorumRequest};
+use atoll_wire::{
+    ErrorCode, ReplicaOutcome, Request, WriteEffect, WriteRequest, bucket::Properties,
+};
 use tokio::time::Instant;
 
-use crate::cluster::{
-    RequestOptions, SLOPPY, TestCluster, blind, r, replica_outcomes, sloppy_r, sloppy_w, texts,
-    values, w,
+use crate::{
+    bucket::{TestBucket, WriteParams, add, once, put, remove, update, visible_value},
+    cluster::{
+        DEFAULT, RequestOptions, SLOPPY, TestCluster, blind, r, replica_outcomes, sloppy_r,
+        sloppy_w, texts, values, w,
+    },
 };
 
 /// A write with default settings succeeds, and its receipt lists the fallbacks. A write that needs
@@ -379,4 +386,69 @@ async fn a_slow_fallback_may_still_answer_when_no_other_is_left() {
     let found = cluster.get(owners[0], "k", &sloppy_r(2)).await;
     let found = found.unwrap_or_else(|failure| panic!("{failure}"));
     assert_eq!(values(&found), ["v"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn named_level_of_a_request_or_a_bucket_counts_no_fallback() {
+    let cluster = TestCluster::start(5).await;
+    let quorum = Some(ConsistencyLevel::Quorum);
+    let plain = TestBucket::create(&cluster, Kind::Register).await;
+    let properties = Properties { w: quorum, ..Properties::default() };
+    let named = TestBucket::create_with(&cluster, Kind::Lww, properties).await;
+    let omitted = QuorumRequest::default();
+    for (bucket, request, counts_fallbacks) in [
+        (&plain, omitted, true),
+        (&plain, QuorumRequest { w: Some(ConsistencyLevel::Count(3)), ..omitted }, true),
+        (&plain, QuorumRequest { w: quorum, ..omitted }, false),
+        (&plain, QuorumRequest { w: Some(ConsistencyLevel::All), ..omitted }, false),
+        (&plain, QuorumRequest { w: quorum, sloppy: Some(true), ..omitted }, true),
+        (&named, omitted, false),
+        (&named, QuorumRequest { sloppy: Some(true), ..omitted }, true),
+    ] {
+        let owners = bucket.owners("k");
+        cluster.heal();
+        cluster.split(&owners[1..]);
+        cluster.settle().await;
+        let write = Request::Write(WriteRequest::new("k".into(), request, &put("v")));
+        let failure = bucket.client().call(owners[0], write, 1000).await.err();
+        let expected = (ErrorCode::WriteQuorumNotMet, WriteEffect::NotApplied);
+        let outcome = failure.map(|failure| (failure.code, failure.effect));
+        assert_eq!(outcome, (!counts_fallbacks).then_some(expected), "{request:?}");
+    }
+}
+
+/// Neither of the two owners that return can prove that its disk is current.
+#[tokio::test(start_paused = true)]
+async fn default_removals_succeed_after_a_power_failure_from_which_an_owner_does_not_return() {
+    let mut cluster = TestCluster::start(3).await;
+    cluster.unverified_start = UnverifiedStart::Wait;
+    let via = NodeId(1);
+    let elements = |operation| update(&[("field", Kind::Set, operation)]);
+    let mut cases = Vec::new();
+    for (kind, write, removal) in [
+        (Kind::Register, put("v"), Operation::Clear),
+        (Kind::Lww, put("v"), Operation::Clear),
+        (Kind::Counter, once(1), Operation::Clear),
+        (Kind::Set, add(&["a"]), remove(&["a"])),
+        (Kind::Flag, Operation::Enable, Operation::Disable),
+        (Kind::Map, elements(add(&["a"])), elements(remove(&["a"]))),
+    ] {
+        let bucket = TestBucket::create(&cluster, kind).await;
+        let absent = bucket.read_value(via, "k").await;
+        bucket.change(via, "k", &write, &WriteParams::none(), &w(3)).await.expect("all are up");
+        cases.push((bucket, write, removal, absent));
+    }
+    let all = cluster.up();
+    cluster.crash_all(&all);
+    cluster.boot_all(&all[..2]).await;
+    cluster.settle().await;
+    for (bucket, write, removal, absent) in cases {
+        let blind = WriteParams::none();
+        bucket.get(via, "k", None, &DEFAULT).await.expect_err("no owner counts");
+        bucket.change(via, "k", &removal, &blind, &SLOPPY).await.expect("it is sloppy");
+        let found = bucket.get(via, "k", None, &SLOPPY).await.expect("it is sloppy");
+        assert_eq!(visible_value(&found), absent, "{}", bucket.kind);
+        let expiring = WriteParams::ttl_ms(60_000);
+        bucket.change(via, "k", &write, &expiring, &SLOPPY).await.expect("it creates the value");
+    }
 }

@@ -114,9 +114,11 @@ impl Levels {
         self.named.map_or(Participants::Counted { count, n: self.n }, Participants::Named)
     }
 
-    /// Returns the owners that certainly answered the read that precedes a removal.
+    /// Returns the owners that certainly answered the read that precedes a removal. It is sloppy
+    /// if the removal needs no owner.
     pub(crate) fn owners_read_before_removal(&self) -> Participants {
         match self.named {
+            None if self.owners == 0 => Participants::Counted { count: 0, n: self.n },
             None => {
                 let count = (self.n / 2 + 1).max((self.n + 1).saturating_sub(self.need));
                 Participants::Counted { count, n: self.n }

@@ -32,9 +32,13 @@ pub struct SweepArgs {
     /// several datacenters and no levels]
     #[arg(long, value_name = "TIMES", value_delimiter = ',', value_parser = parse_max_staleness)]
     max_staleness: Vec<Duration>,
-    /// Use strict quorums (owners only) in all settings [default: sloppy quorums, with fallbacks]
+    /// Use strict quorums (owners only) in all settings [default: only for the levels that -r or -w
+    /// names, such as quorum]
     #[arg(long)]
     strict: bool,
+    /// Use sloppy quorums (with fallbacks) in all settings
+    #[arg(long, overrides_with = "strict")]
+    sloppy: bool,
     /// Operations per second for all settings, e.g. 2k or 1k,2k,4k [default: a third of the peak
     /// throughput of the slowest setting]
     #[arg(long = "rate", alias = "rates", value_name = "RATES", value_delimiter = ',', value_parser = count)]
@@ -170,7 +174,7 @@ impl SweepArgs {
             warmup: WARMUP,
             keys: 1000,
             quorum: QuorumRequest {
-                sloppy: self.strict.then_some(false),
+                sloppy: (self.sloppy || self.strict).then_some(self.sloppy),
                 ..QuorumRequest::default()
             },
             ..RunSettings::default()

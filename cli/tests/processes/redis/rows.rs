@@ -313,3 +313,47 @@ fn sorted_set_does_not_read_as_empty_when_the_index_is_replaced() {
         assert!(reply.contains("--index z"), "{command}: {reply}");
     }
 }
+
+/// After the power failure, neither of the two nodes that return counts as an owner.
+#[test]
+fn only_changes_of_an_expiry_need_owners_that_count() {
+    let testnet = ProcessTestnet::up_with_partitions(3, 20_450, 4);
+    create_map_database(&testnet, "plain");
+    create_map_database(&testnet, "idle");
+    testnet.ok(&["bucket", "alter", "idle", "--ttl", "1h"]);
+    let gateway = RedisGatewayProcess::serve(&testnet, "plain,idle");
+    let mut client = gateway.client();
+    let large = format!("SADD large {}", repeat("# ", 0..1100));
+    for select in ["SELECT 0", "SELECT 1"] {
+        client.check(&[(select, "+OK"), ("SET s v EX 999", "+OK"), ("HSET h a 1", ":1")]);
+        client.check(&[("EXPIRE h 999", ":1"), (large.as_str(), ":1100")]);
+    }
+    testnet.ok(&["testnet", "kill", "n1", "n2", "n3"]);
+    for node in [1, 2] {
+        let settings = std::fs::read_to_string(testnet.node_config(node)).expect("it exists");
+        let others = settings.lines().filter(|line| !line.starts_with("unverified_start"));
+        let lines: Vec<&str> = ["unverified_start = \"wait\""].into_iter().chain(others).collect();
+        std::fs::write(testnet.node_config(node), lines.join("\n")).expect("it is writable");
+    }
+    testnet.ok(&["testnet", "start", "n1", "n2"]);
+    until("the gateway has reconnected", || client.command("HLEN h") == ":1");
+    for select in ["SELECT 0", "SELECT 1"] {
+        client.check(&[(select, "+OK")]);
+        for change in ["EXPIRE s 5", "PERSIST h", "EXPIRE large 5"] {
+            let reply = client.command(change);
+            assert!(reply.contains("quorum not met") && !reply.contains("UNCERTAIN"), "{reply}");
+        }
+        client.check(&[
+            ("SET s w", "+OK"),
+            ("SET s w EX 99", "+OK"),
+            ("DEL s", ":1"),
+            ("HINCRBY h a 1", ":2"),
+            ("HSET h b 1", ":1"),
+            ("HDEL h a", ":1"),
+            ("SADD large new", ":1"),
+            ("DEL large", ":1"),
+            ("SADD large again", ":1"),
+            ("SCARD large", ":1"),
+        ]);
+    }
+}

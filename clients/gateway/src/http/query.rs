@@ -141,7 +141,8 @@ pub(crate) const PARAMETERS: &[QueryParameter] = &[
         "strict",
         ParameterFormat::Flag,
         "Use a strict quorum, which fails if too few owners are reachable. `false` lets fallbacks \
-         substitute for them.",
+         substitute for them. By default, `quorum`, `all` and the datacenter levels are strict, \
+         and numbers and omitted levels are not.",
     ),
     parameter(
         "datacenter",

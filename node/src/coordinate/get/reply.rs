@@ -308,7 +308,7 @@ impl QuorumRead {
         let owners_suffix = match self.tally.weakest() {
             Some((clause, _)) if self.options.quorum.sloppy() && clause.owner_acks > 0 => {
                 let owners = clause.owners.iter().filter(answered).count();
-                format!(", {owners} of {} from owners (--pr)", clause.owner_acks)
+                format!(", {owners} of {} from owners", clause.owner_acks)
             }
             Some(_) | None => String::new(),
         };

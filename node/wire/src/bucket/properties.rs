@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, fmt};
 
 use atoll_antientropy::Kind;
-use atoll_ring::{ConsistencyLevel, Quorum, QuorumError, QuorumRequest, REPLICAS_MAX};
+use atoll_ring::{ConsistencyLevel, OwnerLevels, Quorum, QuorumError, QuorumRequest, REPLICAS_MAX};
 use serde::{Deserialize, Serialize};
 
 use super::DefinitionError;
@@ -34,7 +34,8 @@ pub struct Properties {
     pub pw: Option<ConsistencyLevel>,
     /// The number of write acknowledgements that must be fsynced. Default: all.
     pub dw: Option<ConsistencyLevel>,
-    /// Whether fallbacks may substitute for owners (sloppy quorum). Default: true.
+    /// Whether fallbacks may substitute for owners (sloppy quorum). Default: only for a level that
+    /// is a number or unset. It has no effect on a level that a request names.
     pub sloppy: Option<bool>,
     /// The read repair mode. Default: `async`.
     pub repair: Option<ReadRepairMode>,
@@ -152,18 +153,48 @@ impl Properties {
     ///
     /// Explicit request settings take precedence. A bucket default that exceeds the request's bound
     /// (`pr` above r, `pw` or `dw` above w, r or w above a smaller n) is lowered to that bound.
+    ///
+    /// The result states which levels count only owners, so it has the same meaning with and
+    /// without these properties.
     #[must_use]
     pub fn fill(&self, request: &QuorumRequest, bucket_n: u8) -> QuorumRequest {
-        self.resolve(request, |filled| Quorum::new(filled, bucket_n)).0
+        let (mut filled, resolved) = self.resolve(request, |filled| Quorum::new(filled, bucket_n));
+        let Ok(quorum) = resolved else { return filled };
+        let owner_levels = self.owner_levels(request);
+        if owner_levels.r {
+            filled.pr = filled.r;
+        }
+        if owner_levels.w {
+            filled.pw = filled.w;
+        }
+        let is_named = |level: Option<ConsistencyLevel>| level.is_some_and(|it| it.is_named());
+        let has_sloppy_name =
+            (is_named(filled.r) && !owner_levels.r) || (is_named(filled.w) && !owner_levels.w);
+        if has_sloppy_name || !quorum.sloppy() {
+            filled.sloppy = Some(quorum.sloppy());
+        }
+        filled
     }
 
-    /// Fills in the request as [`Properties::fill`] does, and returns it with the result of
-    /// `resolve` for it.
+    /// Returns the levels of a request that count only owners because they are named. The request's
+    /// `sloppy` exempts every level, and the bucket's only those that the bucket supplies.
+    pub fn owner_levels(&self, request: &QuorumRequest) -> OwnerLevels {
+        let counts_owners = |requested: Option<ConsistencyLevel>, default| {
+            let sloppy = request.sloppy.or(self.sloppy.filter(|_| requested.is_none()));
+            sloppy != Some(true) && requested.or(default).is_some_and(ConsistencyLevel::is_named)
+        };
+        OwnerLevels { r: counts_owners(request.r, self.r), w: counts_owners(request.w, self.w) }
+    }
+
+    /// Fills in the unset fields of the request, and returns it with the result of `resolve` for
+    /// it, in which the [named levels](Properties::owner_levels) count only owners.
     pub(super) fn resolve(
         &self,
         request: &QuorumRequest,
         resolve: impl Fn(&QuorumRequest) -> Result<Quorum, QuorumError>,
     ) -> (QuorumRequest, Result<Quorum, QuorumError>) {
+        let owner_levels = self.owner_levels(request);
+        let resolve = |filled: &QuorumRequest| resolve(filled)?.counting_owners(owner_levels);
         let mut filled = QuorumRequest {
             n: request.n,
             r: request.r.or(self.r),

@@ -39,6 +39,38 @@ fn request_settings_override_bucket_defaults() {
 }
 
 #[test]
+fn named_level_counts_owners_unless_it_is_made_sloppy() {
+    let (quorum, all) = (Some(ConsistencyLevel::Quorum), Some(ConsistencyLevel::All));
+    let (plain, omitted) = (Properties::default(), QuorumRequest::default());
+    let named = Properties { r: quorum, w: all, ..plain };
+    let sloppy = Properties { sloppy: Some(true), ..named };
+    let three = Properties { w: Some(ConsistencyLevel::Count(3)), ..plain };
+    for (bucket, request, expected) in [
+        (plain, omitted, (0, 0, true)),
+        (plain, QuorumRequest { r: TWO, w: TWO, ..omitted }, (0, 0, true)),
+        (plain, QuorumRequest { r: quorum, ..omitted }, (2, 0, true)),
+        (plain, QuorumRequest { w: all, pw: ONE, ..omitted }, (0, 3, true)),
+        (plain, QuorumRequest { r: quorum, w: all, ..omitted }, (2, 3, false)),
+        (plain, QuorumRequest { w: all, sloppy: Some(true), ..omitted }, (0, 0, true)),
+        (named, omitted, (2, 3, false)),
+        (named, QuorumRequest { r: ONE, ..omitted }, (0, 3, true)),
+        (named, QuorumRequest { sloppy: Some(true), ..omitted }, (0, 0, true)),
+        (sloppy, omitted, (0, 0, true)),
+        (sloppy, QuorumRequest { w: quorum, ..omitted }, (0, 2, true)),
+        // A number that is lowered to all owners remains a number.
+        (three, QuorumRequest { n: Some(2), ..omitted }, (0, 0, true)),
+    ] {
+        let filled = bucket.fill(&request, 3);
+        // A node fills in the request once more.
+        for filled in [filled, bucket.fill(&filled, 3), plain.fill(&filled, 3)] {
+            let resolved = Quorum::new(&filled, 3).unwrap();
+            let counted = (resolved.pr(), resolved.pw(), resolved.sloppy());
+            assert_eq!(counted, expected, "{request:?} in {bucket:?}");
+        }
+    }
+}
+
+#[test]
 fn update_sets_and_unsets_only_named_properties() {
     let before = Properties { r: ONE, w: ONE, ttl_ms: Some(5), ..Properties::default() };
     let set = Properties { r: TWO, ttl_ms: Some(6), ..Properties::default() };

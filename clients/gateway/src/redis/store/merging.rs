@@ -191,6 +191,8 @@ impl DatabaseHandle<'_> {
         let options = Options { returning, ttl, ..self.options.clone() };
         let started = Instant::now();
         let session = context.cloned().unwrap_or_else(|| Bytes::new().into());
+        // Without a context, the coordinator applies a new expiry to all that a strict read finds.
+        let context = context.filter(|_| !matches!(write.edit, KeyEdit::Expire(_)));
         let written = self
             .gateway
             .client
@@ -232,8 +234,7 @@ impl<'a> KeyWrite<'a> {
                 "a command can write at most 1 MiB to a key: split it into several commands",
             ));
         }
-        // A new expiry applies to the writes that its coordinator has, so it goes to the first
-        // owner like increments and insertions.
+        // The reply to a change of the expiry depends on whether the key still had a value.
         let returning = !matches!(edit, KeyEdit::Set(..) | KeyEdit::Delete);
         Ok(Some(KeyWrite { key, edit, operation, context, ttl, returning }))
     }

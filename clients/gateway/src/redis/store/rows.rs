@@ -283,6 +283,36 @@ const CORRECTIONS_MAX: usize = 4;
 const ROWS_PER_SIZE_CHECK: usize = 256;
 
 impl KeyRows<'_> {
+    /// Like [`KeyRows::set_deadline`], for a command that names the deadline. It counts only
+    /// owners, because a change that arrives after the old deadline has no effect.
+    async fn change_deadline(&self, mut head: Head, end: Option<i64>) -> RedisResult<bool> {
+        let strict = self.strict();
+        if head.large_deadline.is_some() {
+            let current = strict.head().await?;
+            if current.generation >= head.generation {
+                head = current;
+            }
+        }
+        strict.set_deadline(head, end).await
+    }
+
+    /// Applies idempotent changes that give rows this expiry time, which needs a majority of the
+    /// owners. If the bucket's time to live has called for it, the nodes otherwise extend the rows
+    /// by that time themselves, so that the insertion stays available.
+    async fn change_expiry(&self, changes: &[RowChange], end: Option<u64>) -> RedisResult<()> {
+        match self.change_all(changes, ttl(end)).await {
+            Err(_) if self.may_extend() && end.is_some() => {
+                self.change_all(changes, Ttl::BucketDefault).await.map(drop)
+            }
+            outcome => outcome.map(drop),
+        }
+    }
+
+    /// Returns true if the command sets a deadline only because the bucket has a time to live.
+    fn may_extend(&self) -> bool {
+        self.bucket_ttl.is_some() && self.options.quorum.sloppy != Some(false)
+    }
+
     /// Sets or removes the deadline. Returns false if the collection no longer exists.
     async fn set_deadline(&self, head: Head, end: Option<i64>) -> RedisResult<bool> {
         let (head, rows) =
@@ -297,7 +327,7 @@ impl KeyRows<'_> {
         };
         let mut changes = change_each(rows, &Operation::Touch);
         changes.push(head.change_small_deadline(end));
-        self.change_all(&changes, ttl(end.map(i64::unsigned_abs))).await?;
+        self.change_expiry(&changes, end.map(i64::unsigned_abs)).await?;
         self.correct_concurrent_rows(end).await.map_err(RedisError::after_write)
     }
 
@@ -312,7 +342,7 @@ impl KeyRows<'_> {
         rows.retain(|row| row.expires_ms != head.expires_ms);
         if !rows.is_empty() {
             let changes = change_each(rows, &Operation::Touch);
-            self.change_all(&changes, ttl(head.expires_ms)).await?;
+            self.change_expiry(&changes, head.expires_ms).await?;
             self.follow_head(&changes, head.expires_ms).await?;
         }
         Ok(exists)
@@ -366,7 +396,7 @@ impl KeyRows<'_> {
             if current == written || (current.is_none() && has_passed) {
                 break;
             }
-            self.change_all(touches, ttl(current)).await?;
+            self.change_expiry(touches, current).await?;
             written = current;
         }
         Ok(())
@@ -382,6 +412,7 @@ impl KeyRows<'_> {
     ) -> RedisResult<bool> {
         let old = head.deadline_ms();
         let has_expired = || old.is_some_and(|old| old <= now_ms());
+        let mut rows_still_expire = false;
         if rows_expire && !has_expired() {
             self.change_all(&[head.change_large_deadline(old, true)], Ttl::Forever).await?;
             self.change_all(&[head.change_small_deadline(None)], Ttl::Forever).await?;
@@ -392,13 +423,23 @@ impl KeyRows<'_> {
                 && let Some(mut page) = scan.next(self, ROWS_MAX).await?
             {
                 page.rows.retain(|row| row.expires_ms.is_some());
-                self.change_all(&change_each(page.rows, &Operation::Touch), Ttl::Forever).await?;
+                let touches = change_each(page.rows, &Operation::Touch);
+                match self.change_all(&touches, Ttl::Forever).await {
+                    Ok(_) => {}
+                    // As in `change_expiry`. The extended rows outlast the new deadline.
+                    Err(_) if self.may_extend() => {
+                        self.change_all(&touches, Ttl::BucketDefault).await?;
+                        rows_still_expire = true;
+                    }
+                    Err(error) => return Err(error),
+                }
             }
         }
         if has_expired() {
             return Ok(false);
         }
-        self.change_all(&[head.change_large_deadline(end, false)], Ttl::Forever).await?;
+        self.change_all(&[head.change_large_deadline(end, rows_still_expire)], Ttl::Forever)
+            .await?;
         if has_expired() {
             return Err(RedisError::uncertain(
                 "the key expired while its expiry was being changed, and may have lost elements",
@@ -432,10 +473,13 @@ fn ttl(expires_ms: Option<u64>) -> Ttl {
 const RESET_DELAY: Duration = Duration::from_secs(24 * 3600);
 
 impl KeyRows<'_> {
-    /// Ends a generation and deletes its elements.
-    async fn delete_generation(&self, generation: Generation) -> RedisResult<()> {
-        self.strict().change_one(&generation.next().raise(), Ttl::Forever).await?;
-        self.purge().await.map_err(RedisError::after_write)
+    /// Ends the head's generation, which hides its elements, and tries to delete them.
+    async fn delete_generation(&self, head: &Head) -> RedisResult<()> {
+        self.change_one(&head.raise(head.generation.next()), Ttl::Forever).await?;
+        if let Err(RedisError(cause)) = self.purge().await {
+            tracing::debug!("a sweep will purge a deleted collection: {cause}");
+        }
+        Ok(())
     }
 
     /// Deletes the elements of all generations that have ended. After a failure, the remaining ones
@@ -550,7 +594,10 @@ impl KeyRows<'_> {
                 let increment = layout::blind_increment(Kind::Map, *by);
                 let change = stored.change(CollectionType::Hash, name, increment);
                 let expires_ms = self.expiry_of_new_rows(head, has_elements).await?;
-                let after = self.change_one(&change, self.insertion_ttl(expires_ms)).await?.after;
+                // An existing field keeps its expiry time, which only a majority may change.
+                let mut rows = self.clone();
+                rows.options.keep_ttl = expires_ms.is_some();
+                let after = rows.change_one(&change, self.insertion_ttl(expires_ms)).await?.after;
                 self.confirm_expiry(vec![change], expires_ms).await?;
                 after.and_then(|after| integer(&layout::string_in_map(&after.value)?).ok())
             }
@@ -561,7 +608,7 @@ impl KeyRows<'_> {
             }
             KeyEdit::Expire(end) if has_elements => {
                 let extends = head.deadline_ms().is_some_and(|old| end.is_none_or(|new| old < new));
-                let exists = Box::pin(self.set_deadline(head, *end)).await?;
+                let exists = Box::pin(self.change_deadline(head, *end)).await?;
                 (extends && !exists).then_some(0)
             }
             KeyEdit::Set(..) | KeyEdit::Delete | KeyEdit::Expire(_) | KeyEdit::Increment(_) => {
@@ -574,7 +621,7 @@ impl KeyRows<'_> {
         };
         let may_be_reset = !has_elements || stored.head.reset_ms.is_some();
         if inserts && may_be_reset && self.generation > Generation::FIRST {
-            let raised = self.change_one(&self.generation.raise(), Ttl::Forever).await;
+            let raised = self.change_one(&stored.head.raise(self.generation), Ttl::Forever).await;
             raised.map_err(RedisError::after_write)?;
         }
         Ok(RowsOutcome::Done(number))
@@ -603,7 +650,7 @@ impl KeyRows<'_> {
     /// its generation, so that no client sees a part of it.
     async fn delete_collection(&self) -> RedisResult<()> {
         let (head, rows) = self.read_if_small().await?;
-        let Some(rows) = rows else { return self.delete_generation(head.generation).await };
+        let Some(rows) = rows else { return self.delete_generation(&head).await };
         let mut changes = change_each(rows, &Operation::Clear);
         changes.extend(head.remove_deadlines());
         self.change_all(&changes, Ttl::BucketDefault).await.map(drop)

@@ -163,6 +163,12 @@ impl Head {
         self.large_deadline.map(|deadline| deadline.unix_ms).or(self.small_deadline_ms)
     }
 
+    /// Like [`Generation::raise`], with the context that was read. The nodes can then tell that the
+    /// change keeps the expiry time of the trim point's other fields.
+    pub(super) fn raise(&self, generation: Generation) -> RowChange {
+        RowChange { context: self.trim_point_context.clone(), ..generation.raise() }
+    }
+
     /// Returns the change that sets the deadline in the head, or removes the one that was read.
     pub(super) fn change_small_deadline(&self, unix_ms: Option<i64>) -> RowChange {
         let put = |unix_ms: i64| FieldChange::Change(layout::put(unix_ms.to_string().into()));
