@@ -37,6 +37,33 @@ type Headers<'a> = &'a [(&'a str, &'a str)];
 
 const KEYS: &str = "/v1/buckets/default/keys/";
 
+/// The first write of a key gets the same dot in a re-created bucket.
+#[test]
+fn etag_is_not_reused_after_a_recreation_or_a_change_of_the_ttl() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 32_370, 16);
+    let gateway = HttpTestClient::for_testnet(&testnet);
+    let path = "/v1/buckets/pages/keys/index";
+    let mut tags = std::collections::BTreeSet::new();
+    for (kind, write) in [
+        ("register", &["put", "index", "v"][..]),
+        ("lww", &["put", "index", "v"]),
+        ("strong", &["put", "index", "v"]),
+        ("counter", &["counter", "incr", "index", "0"]),
+        ("set", &["set", "add", "index", "v"]),
+    ] {
+        for _ in 0..2 {
+            testnet.create_bucket("pages", kind);
+            for ttl in ["forever", "1h"] {
+                testnet.ok(&[write, &["--bucket", "pages", "--ttl", ttl]].concat());
+                let tag = gateway.get(path).assert_status(200).header("etag").to_owned();
+                gateway.request("GET", path, &[("If-None-Match", &tag)], b"").assert_status(304);
+                assert!(tags.insert(tag), "{kind} with --ttl {ttl}: {tags:?}");
+            }
+            testnet.ok(&["bucket", "drop", "pages", "--yes"]);
+        }
+    }
+}
+
 /// Regression test: the gateway rejected requests because of the cached definition.
 #[test]
 fn request_follows_the_name_to_a_bucket_of_another_kind() {

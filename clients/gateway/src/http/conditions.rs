@@ -3,9 +3,14 @@
 //! The ETag of a strong key is its revision, e.g. `"7"`. A write with `If-Match` succeeds only at
 //! that revision. Other buckets have no compare-and-set, because two owners could each find the
 //! condition met and accept both writes. They reject conditions instead of ignoring them.
+//!
+//! A tag is never reused for another state. Revisions continue across the re-creation of a bucket,
+//! but dots start again, so every other tag includes the bucket's ID.
 
-use atoll_client::{ChangeCondition, Kind, Options, Sibling};
+use atoll_client::{BucketId, ChangeCondition, Kind, Options, ReadReply, Sibling};
+use atoll_output::reading;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use serde_json::Value;
 
 use crate::http::{guard::header_text, problem::HttpProblem};
 
@@ -18,15 +23,35 @@ impl EntityTag {
         EntityTag(revision.to_string())
     }
 
-    /// Creates a tag from the dots of the siblings. A dot uniquely identifies a value.
-    pub(crate) fn from_dots<'a>(siblings: impl IntoIterator<Item = &'a Sibling>) -> EntityTag {
-        let dots = siblings.into_iter().map(|sibling| sibling.dot.to_string());
-        EntityTag::from_text(&dots.collect::<Vec<_>>().join(" "))
+    /// Creates the tag of siblings from their dots. Their times distinguish them even if the bucket
+    /// was re-created during the read.
+    pub(crate) fn from_siblings<'a>(
+        bucket: BucketId,
+        siblings: impl IntoIterator<Item = &'a Sibling>,
+    ) -> EntityTag {
+        let write = |sibling: &Sibling| format!("{}@{} ", sibling.dot, sibling.written_ms);
+        EntityTag::from_hash(
+            bucket,
+            &[siblings.into_iter().map(write).collect::<String>().as_ref()],
+        )
     }
 
-    /// Creates a tag by hashing the text.
-    pub(crate) fn from_text(text: &str) -> EntityTag {
-        EntityTag(blake3::hash(text.as_bytes()).to_hex()[..16].to_owned())
+    /// Creates the tag of a merged value. It also changes with the expiry time and the context,
+    /// which the response contains.
+    pub(crate) fn from_merged_value(bucket: BucketId, read: &ReadReply) -> EntityTag {
+        let value = Value::Object(reading::document(&read.value)).to_string();
+        let expires = read.expires_ms.unwrap_or(0).to_be_bytes();
+        let context = read.context.as_ref().map_or(&[][..], |context| context.as_bytes());
+        EntityTag::from_hash(bucket, &[&expires, value.as_bytes(), context])
+    }
+
+    fn from_hash(bucket: BucketId, parts: &[&[u8]]) -> EntityTag {
+        let mut hasher = blake3::Hasher::new();
+        hasher.update(&bucket.0);
+        for part in parts {
+            hasher.update(part);
+        }
+        EntityTag(hasher.finalize().to_hex()[..16].to_owned())
     }
 
     /// Formats a strong ETag, for responses that are byte-identical whenever the tag is equal.

@@ -11,9 +11,9 @@
 //! carries the causal context to send with the next write.
 
 use atoll_client::{
-    ChangeCondition, ContextToken, ErrorCode, Failure, FieldChange, Guarantee, Kind, Operation,
-    Options, PrewriteRead, ReadReply, ReadValue, Receipt, ReplicaOutcome, RequestError, Sibling,
-    WriteReply,
+    BucketId, ChangeCondition, ContextToken, ErrorCode, Failure, FieldChange, Guarantee, Kind,
+    Operation, Options, PrewriteRead, ReadReply, ReadValue, Receipt, ReplicaOutcome, RequestError,
+    Sibling, WriteReply,
 };
 use atoll_output::{compact, key, object, options::context_text, reading};
 use atoll_wire::Right;
@@ -74,7 +74,10 @@ pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProbl
         }
     };
     let read = read.map_err(|error| HttpProblem::from_error(RequestKind::Read, &error))?;
-    let mut response = read_response(request, &read)?;
+    // The read may have followed the name to a new bucket.
+    let current = request.gateway.client.bucket_named(&request.target.bucket).await;
+    let bucket = current.map_or_else(|_| request.bucket().id(), |(id, _)| id);
+    let mut response = read_response(request, bucket, &read)?;
     if response.status().is_success()
         && conditions::matches_if_none_match(&request.headers, response.headers().get(header::ETAG))
     {
@@ -107,7 +110,11 @@ async fn read_key(
 }
 
 /// Formats the result of a read according to the `Accept` header and the kind of value.
-fn read_response(request: &GatewayRequest, read: &ReadReply) -> Result<Response, HttpProblem> {
+fn read_response(
+    request: &GatewayRequest,
+    bucket: BucketId,
+    read: &ReadReply,
+) -> Result<Response, HttpProblem> {
     let siblings = match &read.value {
         ReadValue::Register(siblings) => siblings.as_slice(),
         ReadValue::Lww(latest) => latest.as_slice(),
@@ -123,15 +130,17 @@ fn read_response(request: &GatewayRequest, read: &ReadReply) -> Result<Response,
         let sibling_not_found =
             || not_found(format!("sibling `{dot}` no longer exists; read the key again"));
         return Ok(single.map_or_else(sibling_not_found, |single| {
-            raw_response(&single.value, &EntityTag::from_dots([single]))
+            raw_response(&single.value, &EntityTag::from_siblings(bucket, [single]))
         }));
     }
     let is_bytes = matches!(read.value.kind(), Kind::Register | Kind::Lww | Kind::Strong);
     if request.accepts_json() || (!is_bytes && !read.value.is_absent()) {
         let tag = match &read.value {
-            ReadValue::Register(_) | ReadValue::Lww(_) => EntityTag::from_dots(siblings),
+            ReadValue::Register(_) | ReadValue::Lww(_) => {
+                EntityTag::from_siblings(bucket, siblings)
+            }
             ReadValue::Strong { revision, .. } => EntityTag::from_revision(*revision),
-            other => EntityTag::from_text(&Value::Object(reading::document(other)).to_string()),
+            _ => EntityTag::from_merged_value(bucket, read),
         };
         let mut response = document(&key::read("atoll.get/v1", &request.name(), read));
         // the receipt differs between responses, so the ETag is weak
@@ -142,7 +151,7 @@ fn read_response(request: &GatewayRequest, read: &ReadReply) -> Result<Response,
         (ReadValue::Strong { revision, value: Some(value), .. }, _) => {
             raw_response(value, &EntityTag::from_revision(*revision))
         }
-        (_, [single]) => raw_response(&single.value, &EntityTag::from_dots([single])),
+        (_, [single]) => raw_response(&single.value, &EntityTag::from_siblings(bucket, [single])),
         (_, []) => {
             let existed = match read.value {
                 ReadValue::Strong { revision, .. } => revision > 0,
