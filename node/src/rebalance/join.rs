@@ -105,7 +105,7 @@ fn join_row(
         return owner::recover(replica, row, incoming.into()).ok().map(|()| Vec::new());
     }
     let (note, before, state) = match local {
-        None if watermark.current.subsumes(&incoming) => return Some(Vec::new()),
+        None if watermark.allows_discarding(replica, &incoming) => return Some(Vec::new()),
         None => (None, None, incoming),
         Some(record) if record.state.covers(&incoming) => return Some(Vec::new()),
         Some(record) => {

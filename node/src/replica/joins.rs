@@ -89,7 +89,9 @@ fn join_with_watermark(
             local => Ok(local),
         });
     let (note, before, state) = match local? {
-        None if watermark.current.subsumes(&incoming) => return Ok(replica.disk.all_queued(ack)),
+        None if watermark.allows_discarding(replica, &incoming) => {
+            return Ok(replica.disk.all_queued(ack));
+        }
         None => (None, None, incoming),
         Some(PriorCopy { note, state: mut local, summary, .. }) => {
             if local.covers(&incoming) {
@@ -125,7 +127,7 @@ fn join_across_watermarks(
         None => (None, None, CrdtState::unknown(incoming.state.kind())),
     };
     let joined = watermark.join(local.clone(), incoming)?.state;
-    if watermark.current.subsumes(&joined) {
+    if watermark.allows_discarding(replica, &joined) {
         remove(replica, row)?;
         if before.is_some() {
             replica.count_collected();

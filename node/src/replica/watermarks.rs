@@ -113,6 +113,16 @@ impl KeyWatermark {
             && !mutation::is_on(Mutation::WatermarkAgainstOwners)
     }
 
+    /// Returns true if a join may discard this state, because it is a collected tombstone. As in
+    /// the sweep, a counter stays while it must recognize retries: the tombstones of other keys
+    /// can raise the watermark above it sooner.
+    pub(crate) fn allows_discarding(&self, replica: &LocalReplica, state: &CrdtState) -> bool {
+        let time = &replica.cluster.time;
+        let is_window_open =
+            || time.may_have_stepped() || state.latest_stamp_ms() > time.majority_past_ms();
+        self.current.subsumes(state) && !(state.has_retry_window() && is_window_open())
+    }
+
     /// Checks that an incoming state can be joined into the local one.
     ///
     /// # Errors

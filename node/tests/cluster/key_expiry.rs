@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use atoll_antientropy::{Increment, Kind, Operation, RETRY_WINDOW_MS};
 use atoll_node::GC_PERIOD;
-use atoll_wire::{ErrorCode, WriteEffect, WriteRequest, bucket::Properties};
+use atoll_wire::{
+    Channel, Envelope, ErrorCode, ReplicateRequest, Reply, Request, Role, WriteEffect,
+    WriteRequest, bucket::Properties,
+};
 use tokio::time::sleep;
 
 use crate::{
@@ -223,6 +226,44 @@ async fn deleted_increments_of_a_session_never_count_again() {
     let next = Operation::Increment(Increment::Resumed { session: 7, sequence: 2, total: 6 });
     let refused = bucket.change(owners[2], KEY, &next, &WriteParams::none(), &w(2)).await;
     assert_eq!(refused.expect_err("the session has ended").code, ErrorCode::CounterSessionEnded);
+}
+
+/// The tombstone of another key raises the watermark above the counter's. A delayed copy of the
+/// increment then makes each owner join across that watermark.
+#[tokio::test(start_paused = true)]
+async fn join_keeps_the_tombstone_of_a_counter_within_its_retry_window() {
+    let cluster = start_with_gc().await;
+    let bucket = TestBucket::create(&cluster, Kind::Counter).await;
+    let owners = bucket.owners(KEY);
+    let increment = Operation::Increment(Increment::Session { session: 7, sequence: 1, total: 5 });
+    bucket.apply(owners[0], KEY, &increment).await;
+    let delayed = bucket.state(&cluster, owners[0], KEY).expect("it is stored").encode();
+    bucket.apply(owners[0], KEY, &Operation::Clear).await;
+    let neighbor = &bucket.keys_in_same_partition(&bucket.row(KEY), 1)[0];
+    bucket.apply(owners[0], neighbor, &once(1)).await;
+    bucket.apply(owners[0], neighbor, &Operation::Clear).await;
+    sleep(GC_TIME).await;
+    assert!(!is_stored(&cluster, &bucket, neighbor));
+
+    for owner in &owners {
+        let envelope = Envelope {
+            epoch: cluster.view.epoch(),
+            remaining_ms: 1000,
+            operation: 1,
+            bucket: bucket.id,
+            trace: false,
+            role: Role::Node,
+            may_release: false,
+            traceparent: None,
+        };
+        let copy = ReplicateRequest::durable(KEY.into(), delayed.clone().into());
+        let port = cluster.network.port(*owner);
+        let call = port.call(*owner, Channel::Bulk, envelope, Request::Replicate(copy));
+        let (_, reply) = call.await.expect("it is up");
+        assert!(matches!(reply, Reply::Replicated(_)), "{reply:?}");
+    }
+    bucket.apply(owners[1], KEY, &increment).await;
+    assert_eq!(bucket.read_value(owners[0], KEY).await, VisibleValue::Number(0));
 }
 
 /// Regression test for seed 9985625420033627210: the step ended the retry window, and the next
