@@ -17,6 +17,7 @@ use clap::{Args, Subcommand};
 use crate::{
     CliResult, Context, Report,
     name::RowName,
+    only_if::FencingFlags,
     output, put, reading,
     request::{RequestFlags, StalenessFlags},
     session_client::SessionClient,
@@ -131,6 +132,8 @@ pub struct IncrementArgs {
     expiry: ExpiryFlags,
     #[command(flatten)]
     request_flags: RequestFlags,
+    #[command(flatten)]
+    fencing: FencingFlags,
 }
 
 /// The arguments of `max put`.
@@ -149,13 +152,15 @@ pub struct NumberArgs {
 
 /// Runs `atoll counter`.
 pub async fn counter(command: CounterCommand, cx: &Context) -> CliResult<Report> {
-    let (sign, IncrementArgs { key, by, context, expiry, request_flags }) = match command {
+    let (sign, IncrementArgs { key, by, context, expiry, request_flags, fencing }) = match command {
         CounterCommand::Incr(args) => (1, args),
         CounterCommand::Decr(args) => (-1, args),
         CounterCommand::Get(args) => return read_counter(args, cx).await,
     };
     let increment = Operation::Increment(atoll_client::Increment::Once(sign * by));
-    change(&key, increment, context.as_ref(), &expiry, &request_flags, cx).await
+    let mut session = SessionClient::connect(&request_flags, cx).await?;
+    session.options.token = fencing.fencing_token.unwrap_or(0);
+    change_in(session, &key, increment, context.as_ref(), &expiry).await
 }
 
 /// Runs `atoll flag`.
@@ -164,24 +169,32 @@ pub async fn flag(command: FlagCommand, cx: &Context) -> CliResult<Report> {
         FlagCommand::On(args) => (Operation::Enable, args),
         FlagCommand::Off(args) => (Operation::Disable, args),
     };
-    change(&args.key, operation, None, &args.expiry, &args.request_flags, cx).await
+    change(&args.key, operation, &args.expiry, &args.request_flags, cx).await
 }
 
 /// Runs `atoll max`.
 pub async fn max(command: MaxCommand, cx: &Context) -> CliResult<Report> {
     let MaxCommand::Put(NumberArgs { key, number, expiry, request_flags }) = command;
-    change(&key, Operation::Raise(number), None, &expiry, &request_flags, cx).await
+    change(&key, Operation::Raise(number), &expiry, &request_flags, cx).await
 }
 
 async fn change(
     key: &RowName,
     operation: Operation,
-    context: Option<&ContextToken>,
     expiry: &ExpiryFlags,
     request_flags: &RequestFlags,
     cx: &Context,
 ) -> CliResult<Report> {
-    let mut session = SessionClient::connect(request_flags, cx).await?;
+    change_in(SessionClient::connect(request_flags, cx).await?, key, operation, None, expiry).await
+}
+
+async fn change_in(
+    mut session: SessionClient,
+    key: &RowName,
+    operation: Operation,
+    context: Option<&ContextToken>,
+    expiry: &ExpiryFlags,
+) -> CliResult<Report> {
     session.options.returning = true;
     expiry.apply(&mut session.options);
     let reply = session.change(key, &operation, context).await?;

@@ -68,7 +68,7 @@ pub struct FieldPath(Vec<MapField>);
 pub async fn run(command: MapCommand, cx: &Context) -> CliResult<Report> {
     let MapCommand::Update(args) = command;
     let operation = operation(args.changes, args.remove).map_err(CliError::refused)?;
-    super::change(&args.key, operation, None, &args.expiry, &args.request_flags, cx).await
+    super::change(&args.key, operation, &args.expiry, &args.request_flags, cx).await
 }
 
 /// Combines the updates and removals into one operation.

@@ -102,7 +102,7 @@ pub async fn run(command: SetCommand, cx: &Context) -> CliResult<Report> {
         SetCommand::Has(args) => return has(args, cx).await,
         SetCommand::Members(args) => return members(args, cx).await,
     };
-    super::change(&args.key.into(), operation, None, &expiry, &args.request_flags, cx).await
+    super::change(&args.key.into(), operation, &expiry, &args.request_flags, cx).await
 }
 
 /// Prints `yes` and exits with 0, or prints `no` and exits with 3.

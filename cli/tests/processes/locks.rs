@@ -154,6 +154,23 @@ fn key_rejects_fencing_tokens_of_another_lock() {
     assert_eq!(put_under("nightly").code, 0);
 }
 
+#[test]
+fn increment_with_an_older_fencing_token_is_rejected() {
+    let testnet = with_locks(16_450);
+    let echo = ["lock", "job", "--bucket", "locks", "--", "sh", "-c", "echo $ATOLL_LOCK_TOKEN"];
+    let [older, newer] = [(); 2].map(|()| testnet.ok(&echo));
+    let change = |command: &str, token: &str| {
+        let token = token.trim();
+        testnet.run(&["counter", command, "runs", "--bucket", "locks", "--fencing-token", token])
+    };
+    assert_eq!(change("incr", &newer).code, 0);
+    for command in ["incr", "decr"] {
+        let refused = change(command, &older);
+        assert!(refused.code == 8 && refused.stderr.contains("token too old"), "{refused:?}");
+    }
+    assert_eq!(testnet.ok(&["get", "runs", "--bucket", "locks", "--raw"]), "1");
+}
+
 /// Losing the lock also kills descendants that ignore SIGTERM.
 #[test]
 fn losing_the_lock_kills_the_process_group() {
