@@ -58,9 +58,15 @@ pub struct ContextToken(Bytes);
 /// to get a valid token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TokenError {
-    /// The bytes are not a token in a supported format.
+    /// The bytes are not a token.
     #[error("not a context token")]
     Malformed,
+    /// The token has a format number that this release does not know.
+    #[error(
+        "the context token has the unknown format version {0}, and may come from a later release \
+         of Atoll"
+    )]
+    UnknownVersion(u8),
     /// The token was issued by another cluster.
     #[error("the context token belongs to another cluster")]
     OtherCluster,
@@ -130,8 +136,11 @@ impl ContextToken {
 
     /// Checks the format and length, and returns the bytes between header and tag.
     fn context_bytes(&self) -> Result<Bytes, TokenError> {
-        if self.0.first() != Some(&FORMAT) || self.0.len() < HEADER_BYTES + TAG_BYTES {
+        if self.0.len() < HEADER_BYTES + TAG_BYTES || self.0[0] < FORMAT {
             return Err(TokenError::Malformed);
+        }
+        if self.0[0] > FORMAT {
+            return Err(TokenError::UnknownVersion(self.0[0]));
         }
         let context = self.0.slice(HEADER_BYTES..self.0.len() - TAG_BYTES);
         if context.len() > CONTEXT_BYTES_MAX {

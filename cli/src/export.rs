@@ -323,7 +323,13 @@ impl ExportOutput {
 
     fn write_error(&self, error: &io::Error) -> CliError {
         let name = self.path.as_deref().unwrap_or(Path::new("stdout")).display();
-        CliError::new(Exit::Other, format!("cannot write to {name}: {error}"))
+        let hint = match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                "free some space on the destination's file system"
+            }
+            _ => "check the destination",
+        };
+        CliError::new(Exit::Other, format!("cannot write to {name}: {error}")).hint(hint)
     }
 }
 

@@ -288,6 +288,7 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         | E::OperationIdReused
         | E::CounterSessionEnded
         | E::BadBucket
+        | E::BadPage
         | E::BadFaults
         | E::BadGrant => (Exit::Refused, ""),
         E::TooManyElements | E::TooManySessions | E::CounterOverflow => (Exit::Conflict, ""),
@@ -327,7 +328,6 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
             "use `atoll get KEY`, which reads any kind, or select another bucket with --bucket; \
              `atoll bucket list` shows their kinds",
         ),
-        E::BadPage => (Exit::Refused, "restart the listing without --page"),
         E::BadRange => (Exit::Refused, "see `atoll range --help`"),
         E::FaultsNotAllowed => (Exit::Refused, "start the node with --allow-faults"),
         E::TooManySiblings => (
@@ -443,7 +443,7 @@ mod tests {
             (E::CounterOverflow, 8, no_hint),
             (E::CounterSessionEnded, 2, no_hint),
             (E::NothingToDelete, 3, no_hint),
-            (E::BadPage, 2, with_hint),
+            (E::BadPage, 2, no_hint),
             (E::FaultsNotAllowed, 2, with_hint),
             (E::BadFaults, 2, no_hint),
             (E::BadGrant, 2, no_hint),

@@ -62,7 +62,8 @@ fn any_bit_flip_truncation_or_extension_is_rejected() {
         let mut bad = good.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
         let expected = match bit / 8 {
-            0 => TokenError::Malformed,
+            0 if bad[0] == 0 => TokenError::Malformed,
+            0 => TokenError::UnknownVersion(bad[0]),
             1..5 => TokenError::OtherCluster,
             5..13 => TokenError::OtherKey,
             _ => TokenError::Forged,

@@ -53,6 +53,8 @@ fn unwritable_output_exits_13() {
         assert_eq!(code, Some(13), "{arguments:?}: {stderr}");
         assert!(stderr.contains("could not be written: No space left"), "{arguments:?}: {stderr}");
     }
+    let (_, stderr) = into_full_disk(testnet.command(&["export", "-"]));
+    assert!(stderr.contains("free some space") && stderr.contains("repeat the"), "{stderr}");
     let writes: &[(&[&str], &str)] = &[
         (&["put", "k", "new"], "stored `k`"),
         (&["put", "k", "newer", "-o", "json"], "stored `k`"),

@@ -143,7 +143,9 @@ async fn try_list(
         }
     }
     let receipt = receipts.into_iter().reduce(Receipt::weaker).ok_or_else(|| {
-        Failure::refused(ErrorCode::BadPage, "the page token names a partition that does not exist")
+        let detail = "the page token names a partition that does not exist; omit it to restart \
+                      the listing";
+        Failure::refused(ErrorCode::BadPage, detail)
     })?;
     Ok(ListReply {
         page: if is_complete { Bytes::new() } else { cursor.encode(scope, &list.prefix) },

@@ -218,9 +218,10 @@ impl KeyRoute {
                 let code = match error {
                     TokenError::OtherCluster => ErrorCode::ContextOtherCluster,
                     TokenError::OtherKey => ErrorCode::ContextOtherKey,
-                    TokenError::Malformed | TokenError::Forged | TokenError::TooLong => {
-                        ErrorCode::ContextMalformed
-                    }
+                    TokenError::Malformed
+                    | TokenError::UnknownVersion(_)
+                    | TokenError::Forged
+                    | TokenError::TooLong => ErrorCode::ContextMalformed,
                 };
                 Failure::refused(
                     code,

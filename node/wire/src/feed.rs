@@ -303,8 +303,8 @@ impl FeedCursor {
     /// Decodes a cursor.
     ///
     /// # Errors
-    /// `BadPage` if it is damaged or was encoded with another name or filter, and `PositionLost` if
-    /// only its scope differs.
+    /// `BadPage` if it is damaged, has an unknown format or was encoded with another name or
+    /// filter, and `PositionLost` if only its scope differs.
     pub fn decode(
         bytes: &[u8],
         name: &str,
@@ -321,6 +321,12 @@ impl FeedCursor {
                      Discard your copy and read the feed again without a cursor"
                 );
                 Err(Failure::refused(ErrorCode::PositionLost, detail))
+            }
+            None if intact.is_some() => {
+                let detail = "the cursor has an unknown format version, and comes from a later \
+                              release of Atoll; use a node of that release, or omit the cursor to \
+                              read the feed from the start";
+                Err(Failure::refused(ErrorCode::BadPage, detail))
             }
             None => {
                 let detail = "the cursor is damaged or belongs to another bucket, key, prefix or \

@@ -176,6 +176,12 @@ pub enum PageError {
     /// The token is malformed.
     #[error("malformed page token; omit it to restart the listing")]
     Malformed,
+    /// The token is intact, but has a format that this release does not know.
+    #[error(
+        "the page token has the unknown format version {0}, and comes from a later release of \
+         Atoll; omit it to restart the listing"
+    )]
+    UnknownVersion(u8),
     /// The token belongs to another bucket.
     #[error("the page token belongs to another bucket or cluster; omit it to restart the listing")]
     OtherBucket,
@@ -242,6 +248,9 @@ impl PageToken {
         }
         let parts = token.split_last_chunk().filter(|(body, sum)| fingerprint(body) == **sum);
         let token = token.slice_ref(parts.ok_or(PageError::Malformed)?.0);
+        if let Some(&version) = token.first().filter(|version| **version > BY_TOKEN) {
+            return Err(PageError::UnknownVersion(version));
+        }
         if token.len() < PARTITION_RANGE.end || ![BY_KEY, BY_TOKEN].contains(&token[0]) {
             return Err(PageError::Malformed);
         }
@@ -278,6 +287,13 @@ mod tests {
         assert_eq!(PageToken::decode(&Bytes::new(), bucket, b""), Ok(PageToken::first()));
         assert_eq!(PageToken::decode(&token, other_bucket, b"cart:"), Err(PageError::OtherBucket));
         assert_eq!(PageToken::decode(&token, bucket, b"cars:"), Err(PageError::OtherPrefix));
+    }
+
+    #[test]
+    fn intact_page_token_of_a_later_release_is_not_reported_as_malformed() {
+        let token = [&[9, 1, 2][..], &fingerprint(&[9, 1, 2])].concat().into();
+        let decoded = PageToken::decode(&token, BucketId([1; 16]), b"");
+        assert_eq!(decoded, Err(PageError::UnknownVersion(9)));
     }
 
     /// Regression test: the listing continued from the wrong position, and could skip keys.

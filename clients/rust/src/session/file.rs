@@ -51,6 +51,17 @@ pub enum SessionFileError {
         /// The file.
         path: PathBuf,
     },
+    /// The file has a format that this release does not know.
+    #[error(
+        "the session {path} has format version {version}, but this release of Atoll reads only \
+         version {VERSION}; use the release that wrote it, or pass a different file to --session"
+    )]
+    UnknownVersion {
+        /// The file.
+        path: PathBuf,
+        /// The version in its header.
+        version: u32,
+    },
     /// The session belongs to another cluster, so its contexts are invalid here.
     #[error("the session {path} belongs to another cluster; pass a different file to --session")]
     OtherCluster {
@@ -59,7 +70,9 @@ pub enum SessionFileError {
     },
 }
 
-const HEADER: &[u8] = b"atoll session 2\n";
+/// The header's text before the version.
+const MAGIC: &str = "atoll session ";
+const VERSION: u32 = 2;
 const CHECKSUM_BYTES: usize = 32;
 /// The maximum file size, far above that of the largest session.
 const BYTES_MAX: u64 = 256 << 20;
@@ -93,7 +106,11 @@ impl SessionFile {
             Ok(_) => {
                 let bytes = fs::read(path).map_err(failed)?;
                 let damaged = || SessionFileError::Damaged { path: path.into() };
-                decode(&bytes).ok_or_else(damaged)?
+                let (version, body) = split_header(&bytes).ok_or_else(damaged)?;
+                if version != VERSION {
+                    return Err(SessionFileError::UnknownVersion { path: path.into(), version });
+                }
+                decode(body).ok_or_else(damaged)?
             }
         };
         if state.cluster != cluster {
@@ -123,11 +140,19 @@ impl SessionFile {
 
 fn encode(state: &SessionState) -> Vec<u8> {
     let state = postcard::to_vec(state).expect("plain data");
-    [HEADER, blake3::hash(&state).as_bytes(), &state].concat()
+    let header = format!("{MAGIC}{VERSION}\n");
+    [header.as_bytes(), blake3::hash(&state).as_bytes(), &state].concat()
 }
 
-fn decode(bytes: &[u8]) -> Option<SessionState> {
-    let (checksum, state) = bytes.strip_prefix(HEADER)?.split_at_checked(CHECKSUM_BYTES)?;
+/// Returns the version in the header, and the bytes after the header.
+fn split_header(bytes: &[u8]) -> Option<(u32, &[u8])> {
+    let rest = bytes.strip_prefix(MAGIC.as_bytes())?;
+    let end = rest.iter().position(|byte| *byte == b'\n')?;
+    Some((str::from_utf8(&rest[..end]).ok()?.parse().ok()?, &rest[end + 1..]))
+}
+
+fn decode(body: &[u8]) -> Option<SessionState> {
+    let (checksum, state) = body.split_at_checked(CHECKSUM_BYTES)?;
     if blake3::hash(state).as_bytes() != checksum {
         return None;
     }
@@ -169,8 +194,11 @@ mod tests {
             let mut bytes = intact.clone();
             bytes[at] ^= 1;
             fs::write(&path, bytes).unwrap();
-            let damaged = SessionFile::open(&path, CLUSTER_ID);
-            assert!(matches!(damaged, Err(SessionFileError::Damaged { .. })), "byte {at}");
+            match SessionFile::open(&path, CLUSTER_ID).map(drop) {
+                Err(SessionFileError::UnknownVersion { version: 3, .. }) if at == MAGIC.len() => {}
+                Err(SessionFileError::Damaged { .. }) if at != MAGIC.len() => {}
+                other => panic!("byte {at}: {other:?}"),
+            }
         }
     }
 

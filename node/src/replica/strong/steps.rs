@@ -187,9 +187,10 @@ impl PaxosCounters {
             let code = match error {
                 TokenError::OtherCluster => ErrorCode::ContextOtherCluster,
                 TokenError::OtherKey => ErrorCode::ContextOtherKey,
-                TokenError::Malformed | TokenError::Forged | TokenError::TooLong => {
-                    ErrorCode::ContextMalformed
-                }
+                TokenError::Malformed
+                | TokenError::UnknownVersion(_)
+                | TokenError::Forged
+                | TokenError::TooLong => ErrorCode::ContextMalformed,
             };
             let detail = format!(
                 "{error}; strong keys need no context: use `--if-revision` for a \
