@@ -1,14 +1,16 @@
 //! `atoll bucket`: create, list, show, alter and drop buckets.
 //!
-//! Bucket changes do not use consensus. The node that receives the request applies the change and
-//! sends it to all reachable nodes. Each command therefore reports how many nodes have the change;
-//! the others receive it when they reconnect.
+//! The node that receives a change sends it to all reachable nodes. Each command therefore reports
+//! how many nodes have the change; the others receive it when they reconnect.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_client::{
     BucketChangeReply, BucketId, Client, ConsistencyLevel, Options, ReadRepairMode,
-    bucket::{BucketProperty, BucketSpec, Kind, Layout, Properties, PropertyUpdate, RegistryEntry},
+    bucket::{
+        BucketProperty, BucketSpec, Kind, Layout, Properties, PropertyUpdate, Registry,
+        RegistryEntry,
+    },
 };
 use atoll_output::{
     buckets,
@@ -56,7 +58,8 @@ Examples:
 
 The kind and --sorted are fixed; other properties can be altered.
 The command succeeds if an identical bucket already exists, and exits with 8 if a different bucket
-has the name. If the bucket has been altered, omitted settings are not compared.")]
+has the name. If the bucket has been altered, omitted settings are not compared.
+A new bucket needs a majority of the members, and the name of a dropped one needs a complete drop.")]
     Create(BucketCreateArgs),
     /// List the buckets, or show one in detail
     #[command(after_help = "\
@@ -66,8 +69,8 @@ Examples:
   atoll bucket list carts              show its properties and which nodes have them
   atoll bucket list carts@5f0c21aa     select one of several buckets with the same name
 
-If two buckets with the same name are created during a network partition, both are kept. The name
-refers to the one with the smaller ID; use NAME@ID for the other.")]
+If an earlier release has created two buckets with the same name, the name refers to the one with
+the smaller ID; use NAME@ID for the other.")]
     List {
         /// Bucket to show in detail: NAME or NAME@ID
         #[arg(conflicts_with = "all")]
@@ -95,7 +98,10 @@ Examples:
 
 --n and --datacenters move data while the bucket stays in use. They need an operator certificate,
 show a plan, and appear in `atoll ring moves`. One command either adds or removes owners, so a move
-from eu to us goes through `--datacenters eu,us`. The kind and --sorted cannot be changed.")]
+from eu to us goes through `--datacenters eu,us`. The kind and --sorted cannot be changed.
+
+An alteration needs a majority of the members. It exits with 5 if members that it has not reached
+could still acknowledge writes under the previous definition; repeat it until it succeeds.")]
     Alter(BucketAlterArgs),
     /// Permanently delete a bucket and all its data
     #[command(after_help = "\
@@ -104,7 +110,9 @@ Examples:
   atoll bucket drop carts@5f0c21aa --yes
 
 The data is deleted from every node, including nodes that are currently unreachable. Creating a
-bucket with the same name later creates a new, empty bucket.")]
+bucket with the same name later creates a new, empty bucket.
+The command exits with 5 if members that it has not reached could still acknowledge writes to the
+bucket; repeat it until it succeeds.")]
     Drop {
         /// Bucket to drop: NAME or NAME@ID
         name: String,
@@ -408,8 +416,9 @@ async fn alter(client: &Arc<Client>, args: &BucketAlterArgs) -> CliResult<Report
 }
 
 async fn drop_bucket(client: &Client, name: &str, yes: bool, cx: &Context) -> CliResult<Report> {
-    let (id, entry) = resolve_bucket(client, name).await?;
-    if !yes {
+    let registry = registry_for(client, name).await?;
+    let (id, entry) = registry.resolve_for_drop(name).map_err(CliError::refused)?;
+    if !yes && !entry.dropped {
         let (kind, n) = (
             atoll_client::public_kind(&entry.definition),
             entry.definition.replication(&client.view()).n,
@@ -437,10 +446,15 @@ async fn drop_bucket(client: &Client, name: &str, yes: bool, cx: &Context) -> Cl
     Ok(Report::default())
 }
 
+/// Fetches the definitions, unless the user has no right on this name.
+async fn registry_for(client: &Client, name: &str) -> CliResult<Arc<Registry>> {
+    client.check_name(name).await.map_err(read_error)?;
+    client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)
+}
+
 /// Resolves a bucket name using the registry of any node.
 async fn resolve_bucket(client: &Client, name: &str) -> CliResult<(BucketId, Arc<RegistryEntry>)> {
-    client.check_name(name).await.map_err(read_error)?;
-    let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
+    let registry = registry_for(client, name).await?;
     let (id, entry) = registry.resolve(name).map_err(CliError::refused)?;
     Ok((id, entry.clone()))
 }
@@ -452,8 +466,7 @@ pub fn describe_propagation(client: &Client, propagation: &Propagation) -> Strin
     if !propagation.missing.is_empty() {
         let missing = propagation.missing.join(", ");
         text += &format!(
-            "\n{missing} could not be reached and will receive the change from the other nodes. A \
-             node that is running but cut off serves its clients as before until then."
+            "\n{missing} could not be reached and will receive the change from the other nodes."
         );
     }
     text
@@ -514,7 +527,7 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Rep
     });
     let footer = match buckets.iter().any(|bucket| bucket.conflict) {
         true => {
-            "\nBuckets in conflict were created with the same name during a network partition. The \
+            "\nBuckets in conflict were created with the same name by an earlier release. The \
              name refers to the one with the smallest ID; use NAME@ID for the others. Resolve the \
              conflict with `atoll bucket drop`."
         }
@@ -528,8 +541,7 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Rep
 }
 
 async fn show(client: &Client, name: &str) -> CliResult<Report> {
-    client.check_name(name).await.map_err(read_error)?;
-    let registry = client.buckets(None, REQUEST_TIMEOUT).await.map_err(read_error)?;
+    let registry = registry_for(client, name).await?;
     let (id, entry) = registry.resolve(name).map_err(CliError::refused)?;
     let bucket = &mut document(&client.view(), &registry, id, entry);
     bucket.set_builds(&client.index_builds(REQUEST_TIMEOUT / 5).await);

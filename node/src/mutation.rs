@@ -236,6 +236,12 @@ pub enum Mutation {
     CommitWithoutWitness,
     /// Only the first entry of a transaction across buckets needs a grant.
     CheckFirstBucketOnly,
+    /// A node creates and alters buckets without the agreement of the others.
+    UnorderedBucketChanges,
+    /// A change of a bucket is complete however many members lack it.
+    EveryChangeIsComplete,
+    /// A replica accepts a write from a coordinator that has missed an alteration.
+    AcceptStaleDefinition,
     /// The restore of a bucket looks for every anchor in that bucket.
     RestoreIgnoresForeignAnchor,
     /// A prepare succeeds although its bucket has a datacenter that the decision bucket lacks.
@@ -421,7 +427,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 202] = [
+    pub const ALL: [Mutation; 205] = [
         Mutation::SwitchAtOnce,
         Mutation::NoCopyOnShrink,
         Mutation::OneSource,
@@ -534,6 +540,9 @@ impl Mutation {
         Mutation::FinishOnlyKeyList,
         Mutation::CommitWithoutWitness,
         Mutation::CheckFirstBucketOnly,
+        Mutation::UnorderedBucketChanges,
+        Mutation::EveryChangeIsComplete,
+        Mutation::AcceptStaleDefinition,
         Mutation::RestoreIgnoresForeignAnchor,
         Mutation::PrepareIgnoresPin,
         Mutation::AlterKeepsIntents,

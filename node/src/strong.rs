@@ -15,6 +15,7 @@
 //!   expiry.rs     deletes expired values through consensus
 //!   transact.rs   multi-key transactions
 //!   decisions.rs  the anchor and the key lists of a transaction across buckets
+//!   catalog.rs    orders the changes of buckets with a strong key for each name
 //!   intents.rs    reads and writes of keys that a transaction has locked
 //!   watch.rs      long-polling reads that wait for a newer revision
 //! ```
@@ -51,6 +52,7 @@ use crate::{
     tasks::Tasks,
 };
 
+pub(crate) mod catalog;
 pub(crate) mod decisions;
 pub(crate) mod expiry;
 mod intents;
@@ -72,6 +74,7 @@ pub(crate) struct StrongCoordinator {
     request_stats: Arc<RequestStats>,
     hedge: Arc<HedgePolicy>,
     proposers: proposers::Proposers,
+    catalog: catalog::CatalogWriter,
 }
 
 impl StrongCoordinator {
@@ -93,6 +96,7 @@ impl StrongCoordinator {
             request_stats,
             hedge,
             proposers,
+            catalog: catalog::CatalogWriter::default(),
         }
     }
 }

@@ -68,6 +68,22 @@ fn bucket_is_created_altered_dropped_and_recreated() {
 }
 
 #[test]
+fn incomplete_drop_exits_with_5_until_it_is_repeated_with_all_members() {
+    let testnet = ProcessTestnet::up_with_faults(3, 29_150);
+    testnet.ok(&["bucket", "create", "carts", "--kind", "lww", "-w", "1"]);
+    testnet.ok(&["testnet", "kill", "n3"]);
+    let drop = ["bucket", "drop", "carts", "--yes"];
+    let create = ["bucket", "create", "carts", "--kind", "lww"];
+    for command in [&drop[..], &drop, &create] {
+        let incomplete = testnet.run(command);
+        assert!(incomplete.code == 5 && incomplete.stderr.contains("n3"), "{incomplete:?}");
+    }
+    testnet.ok(&["testnet", "start", "n3"]);
+    assert_eq!(json(&testnet, &drop)["changed"], false);
+    assert_eq!(json(&testnet, &create)["changed"], true);
+}
+
+#[test]
 fn invalid_bucket_commands_report_the_violated_rule() {
     let testnet = ProcessTestnet::up(3, 29_200);
     testnet.ok(&["bucket", "create", "a", "--kind", "counter", "--n", "2"]);

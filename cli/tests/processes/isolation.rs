@@ -151,7 +151,7 @@ async fn bucket_changes_avoid_an_isolated_node() {
 fn new_client_avoids_a_seed_that_has_missed_bucket_changes() {
     let testnet = ProcessTestnet::up_with_faults(3, 32_280);
     let create = |name: &str, options: &[&str]| {
-        let create = ["bucket", "create", name, "--kind", "lww", "-r", "1", "-w", "1"];
+        let create = ["bucket", "create", name, "--kind", "lww", "-r", "1"];
         testnet.ok(&[&create[..], options].concat())
     };
     create("reborn", &[]);
@@ -165,7 +165,7 @@ fn new_client_avoids_a_seed_that_has_missed_bucket_changes() {
     testnet.ok(&["bucket", "alter", "altered", "--unset", "ttl"]);
     for bucket in ["reborn", "altered"] {
         for key in (0..10).map(|number| format!("k{number}")) {
-            testnet.ok(&["put", &key, "v", "--bucket", bucket, "--timeout", TIMEOUT]);
+            testnet.ok(&["put", &key, "v", "--bucket", bucket, "-w", "1", "--timeout", TIMEOUT]);
             let read = ["get", &key, "--bucket", bucket, "-r", "2", "--via", "n1", "-o", "json"];
             let found = testnet.ok(&[&read[..], &["--timeout", TIMEOUT]].concat());
             assert!(!found.contains("expires"), "{found}");

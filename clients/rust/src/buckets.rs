@@ -1,23 +1,23 @@
 //! Bucket name resolution, and creating, altering and dropping buckets.
 //!
 //! The client caches all bucket definitions when it connects. It refreshes them when a name does
-//! not resolve, when a node does not recognize a bucket, after changing a bucket itself, and every
-//! minute. A node that is cut off misses changes, so the client asks a majority of the members
-//! before it reports that a bucket does not exist.
+//! not resolve, when a request is refused ([`crate::stale_buckets`]), after changing a bucket
+//! itself, and every minute. A node that is cut off misses changes, so the client asks a majority
+//! of the members before it reports that a bucket does not exist.
 
 use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use atoll_ring::{MemberState, NodeId, Quorum, View};
 use atoll_wire::{
-    AccessChange, AccessControl, BucketChange, BucketChangeReply, BucketId, BucketsQuery, Feature,
-    NodeStatus, RegistryChange, Reply, Request,
+    AccessChange, AccessControl, BucketChange, BucketChangeReply, BucketId, BucketsQuery,
+    ErrorCode, Feature, NodeStatus, RegistryChange, Reply, Request,
     bucket::{
         BucketSpec, BuildState, DEFAULT_BUCKET, Definition, IndexBuild, PropertyUpdate,
         REPORTED_BUILDS_MAX, Registry, RegistryEntry,
@@ -42,8 +42,8 @@ const CACHE_TTL: Duration = Duration::from_secs(60);
 pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The default timeout of a change to the definitions or grants. It is longer than that of a write,
-/// because the change is synced on one node and then on all others.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// because the nodes may have to agree on the change before they all sync it.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The client's cache of bucket definitions.
 pub(crate) struct BucketCache {
@@ -51,6 +51,9 @@ pub(crate) struct BucketCache {
     /// The latest known certificate revocations. A node that presents a revoked certificate is
     /// rejected.
     access: watch::Sender<Arc<AccessControl>>,
+    /// Counts the fetches that have changed a definition.
+    generation: AtomicU64,
+    pub(crate) refreshes: crate::stale_buckets::SharedRefresh,
     /// See [`atoll_wire::BucketsReply::hides_default`].
     hides_default: AtomicBool,
     /// A random key, whose owners receive this client's token lookups.
@@ -84,6 +87,11 @@ impl ResolvedBucket {
         &self.entry.definition
     }
 
+    /// Returns the version of the definition, which a request names in its envelope.
+    pub(crate) fn version(&self) -> u64 {
+        self.entry.version.number
+    }
+
     pub(crate) fn on_ring(&self) -> atoll_ring::RingBucket {
         self.id.on_ring(self.definition())
     }
@@ -95,6 +103,8 @@ impl BucketCache {
         BucketCache {
             cached: Mutex::new((Arc::new(registry), Instant::now())),
             access,
+            generation: AtomicU64::new(0),
+            refreshes: Default::default(),
             hides_default: AtomicBool::new(false),
             routing_key,
         }
@@ -109,16 +119,29 @@ impl BucketCache {
     }
 
     /// Resolves a name unless the definitions are too old.
-    fn resolve(&self, name: &str) -> Option<ResolvedBucket> {
+    pub(crate) fn resolve(&self, name: &str) -> Option<ResolvedBucket> {
         let (registry, fetched_at) = &*self.cached.lock();
         let (id, entry) = registry.resolve(name).ok()?;
         (fetched_at.elapsed() < CACHE_TTL).then(|| ResolvedBucket { id, entry: entry.clone() })
     }
 
+    /// Returns a number that increases whenever a cached definition changes.
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation.load(Ordering::Acquire)
+    }
+
+    /// Returns the cached definition of a bucket if it is newer than this one.
+    pub(crate) fn newer(&self, bucket: &ResolvedBucket) -> Option<ResolvedBucket> {
+        let entry = self.cached.lock().0.entry(bucket.id)?.clone();
+        (entry.version.number > bucket.version()).then_some(ResolvedBucket { id: bucket.id, entry })
+    }
+
     fn merge(&self, registry: &Registry) {
         let mut cached = self.cached.lock();
         let mut joined = Registry::clone(&cached.0);
-        joined.join(registry);
+        if !joined.join(registry).is_empty() {
+            self.generation.fetch_add(1, Ordering::Release);
+        }
         self.access.send_if_modified(|access| {
             let is_new = *access != *joined.access();
             *access = joined.access().clone();
@@ -136,7 +159,7 @@ impl Client {
     pub(crate) async fn bucket(&self, options: &Options) -> Result<ResolvedBucket, RequestError> {
         match self.buckets.resolve(options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET)) {
             Some(bucket) => Ok(bucket),
-            None => Box::pin(self.refresh_bucket(options)).await,
+            None => Box::pin(self.look_up(options)).await,
         }
     }
 
@@ -150,8 +173,7 @@ impl Client {
         Ok((bucket.id, bucket.definition().clone()))
     }
 
-    /// Like [`Client::bucket_named`], but first refreshes the definitions from one node. Use it
-    /// before rejecting a request because of a cached definition.
+    /// Like [`Client::bucket_named`], but first refreshes the definitions from one node.
     ///
     /// # Errors
     /// The name does not resolve to exactly one bucket.
@@ -163,47 +185,10 @@ impl Client {
         self.bucket_named(name).await
     }
 
-    /// Refreshes the definitions from the cluster, then resolves the bucket named in `options`.
-    pub(crate) async fn refresh_bucket(
-        &self,
-        options: &Options,
-    ) -> Result<ResolvedBucket, RequestError> {
-        self.look_up(options, |_, _| true).await
-    }
-
-    /// Like [`Client::refresh_bucket`], for a bucket that should have this secondary index.
-    pub(crate) async fn refresh_for_index(
-        &self,
-        index: &str,
-        options: &Options,
-    ) -> Result<ResolvedBucket, RequestError> {
-        self.look_up(options, |_, bucket| bucket.layout.indexes.contains_key(index)).await
-    }
-
-    /// Returns the bucket that has taken the name of `rejected`, which a node has reported as
-    /// dropped or unknown. Returns `None` if a request to `rejected` cannot be sent to it instead.
-    pub(crate) async fn successor(
-        &self,
-        rejected: &ResolvedBucket,
-        options: &Options,
-    ) -> Result<Option<ResolvedBucket>, RequestError> {
-        let current = Box::pin(self.look_up(options, |id, _| id != rejected.id)).await?;
-        // The same bytes name another record if only one of the buckets is sorted.
-        let is_alike = current.id.is_sorted() == rejected.id.is_sorted();
-        Ok((current.id != rejected.id && is_alike).then_some(current))
-    }
-
-    /// Fetches definitions until the name in `options` resolves to a bucket that `is_expected`, and
-    /// resolves it.
-    async fn look_up(
-        &self,
-        options: &Options,
-        is_expected: impl Fn(BucketId, &Definition) -> bool,
-    ) -> Result<ResolvedBucket, RequestError> {
+    /// Fetches definitions until the name in `options` resolves, and resolves it.
+    async fn look_up(&self, options: &Options) -> Result<ResolvedBucket, RequestError> {
         let name = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
-        let is_found = |it: &Registry| {
-            it.resolve(name).is_ok_and(|(id, entry)| is_expected(id, &entry.definition))
-        };
+        let is_found = |registry: &Registry| registry.resolve(name).is_ok();
         let fetched = self.fetch_from_majority(REFRESH_TIMEOUT, is_found).await;
         let (registry, _) = self.buckets.cached();
         let resolved = registry.resolve(name);
@@ -241,7 +226,7 @@ impl Client {
 
     /// Fetches definitions from any node, and then from a majority of the members unless the cached
     /// ones satisfy `is_enough`. If no majority responds in time, those of the first node suffice.
-    async fn fetch_from_majority(
+    pub(crate) async fn fetch_from_majority(
         &self,
         timeout: Duration,
         is_enough: impl Fn(&Registry) -> bool,
@@ -363,7 +348,8 @@ impl Client {
     /// already exists. The kind `set` creates a sorted bucket of flags.
     ///
     /// # Errors
-    /// See [`RequestError`].
+    /// See [`RequestError`]: `buckets frozen` without a majority of the members, and `change
+    /// incomplete` if the drop of an earlier bucket with this name is not complete.
     pub async fn create_bucket(
         &self,
         creation: BucketSpec,
@@ -421,8 +407,9 @@ impl Client {
     /// [`Client::index_builds`].
     ///
     /// # Errors
-    /// See [`RequestError`]: `unknown index` if a secondary index to drop does not exist, and
-    /// `upgrade required` if a member does not support secondary indexes.
+    /// See [`RequestError`]: `unknown index` if a secondary index to drop does not exist,
+    /// `upgrade required` if a member does not support secondary indexes, `buckets frozen` without
+    /// a majority of the members, and `change incomplete` as for [`Client::drop_bucket`].
     pub async fn alter_bucket(
         &self,
         bucket: BucketId,
@@ -443,7 +430,8 @@ impl Client {
     /// Permanently drops a bucket and all its data.
     ///
     /// # Errors
-    /// See [`RequestError`].
+    /// See [`RequestError`]: `change incomplete` if the drop is stored, but members that lack it
+    /// could still acknowledge writes. The call can be repeated.
     pub async fn drop_bucket(
         &self,
         bucket: BucketId,
@@ -497,7 +485,11 @@ impl Client {
             Request::BucketChange(BucketChange { change, requested_ms, registry: Bytes::new() });
         let options =
             Options { timeout: options.timeout.or(Some(CHANGE_TIMEOUT)), ..options.clone() };
-        match self.send(&Bytes::new(), &request, &options).await? {
+        let sent = self.send(&Bytes::new(), &request, &options).await;
+        if sent.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::ChangeIncomplete)) {
+            drop(self.poll_buckets(REFRESH_TIMEOUT).await);
+        }
+        match sent? {
             (node, Reply::BucketChanged(changed)) => {
                 // Refresh from the node that made the change. If this fails, the next request
                 // refreshes.

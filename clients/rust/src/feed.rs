@@ -4,14 +4,17 @@ use std::{collections::HashMap, time::Duration};
 
 use atoll_antientropy::{ContextToken, ReadValue};
 use atoll_wire::{
-    ErrorCode, Reply, Request,
+    Reply, Request,
     feed::{FeedRequest, FeedRow},
     limits::TIMEOUT_MS_MAX,
     row_key,
 };
 use bytes::Bytes;
 
-use crate::{Client, Options, RequestError, buckets::ResolvedBucket, request::invalid_reply};
+use crate::{
+    Client, Options, RequestError, buckets::ResolvedBucket, request::invalid_reply,
+    stale_buckets::Successors,
+};
 
 /// The timeout of a page, without its wait, if the options set none. A page reads many rows.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -141,19 +144,9 @@ impl Client {
     ) -> Result<ChangesPage, RequestError> {
         let request =
             FeedRequest { cursor: cursor.cloned().unwrap_or_default(), ..filter.0.clone() };
-        let bucket = self.bucket(options).await?;
-        let page = self.feed_page(&bucket, &request, options).await;
-        // The cached definition may predate the feed, or be that of a dropped bucket.
-        let code = page.as_ref().err().and_then(RequestError::code);
-        if matches!(code, Some(ErrorCode::WrongKind | ErrorCode::BucketDropped)) {
-            // If the definitions cannot be fetched, that error is reported, and not the stale one.
-            self.buckets(None, options.timeout.unwrap_or(PAGE_TIMEOUT)).await?;
-            let refreshed = self.bucket(options).await?;
-            if refreshed.definition() != bucket.definition() {
-                return self.feed_page(&refreshed, &request, options).await;
-            }
-        }
-        page
+        let request = &request;
+        let attempt = |bucket| async move { self.feed_page(&bucket, request, options).await };
+        self.with_bucket(options, Successors::Any, attempt).await?
     }
 
     async fn feed_page(

@@ -5,9 +5,8 @@ use atoll_wire::{ErrorCode, Receipt, Reply, Request, find::FindRequest, range::R
 use bytes::Bytes;
 
 use crate::{
-    Client, Options, Range, RequestError, RowValue,
-    buckets::ResolvedBucket,
-    request::{invalid_reply, is_bucket_error},
+    Client, Options, Range, RequestError, RowValue, buckets::ResolvedBucket,
+    request::invalid_reply, stale_buckets::Successors,
 };
 
 /// A query of a secondary index: exact values of its leading parts, and optionally a range or a
@@ -128,17 +127,8 @@ impl Client {
             let detail = "a query of a secondary index cannot have a staleness bound; use r";
             return Err(RequestError::refused(ErrorCode::BadStaleness, detail.into()));
         }
-        let mut bucket = self.bucket(options).await?;
-        if !bucket.definition().layout.indexes.contains_key(&query.0.index) {
-            bucket = Box::pin(self.refresh_for_index(&query.0.index, options)).await?;
-        }
-        let mut page = self.find_in(&bucket, query, options).await;
-        if page.as_ref().is_err_and(is_bucket_error)
-            && let Some(bucket) = self.successor(&bucket, options).await?
-        {
-            page = self.find_in(&bucket, query, options).await;
-        }
-        page
+        let attempt = |bucket| async move { self.find_in(&bucket, query, options).await };
+        self.with_bucket(options, Successors::Any, attempt).await?
     }
 
     async fn find_in(

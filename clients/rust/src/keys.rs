@@ -9,8 +9,8 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use crate::{
-    BucketId, Client, Options, RequestError,
-    request::{invalid_reply, is_bucket_error},
+    BucketId, Client, Options, RequestError, buckets::ResolvedBucket, request::invalid_reply,
+    stale_buckets::Successors,
 };
 
 /// One page of keys. Each page scans some partitions, and a complete listing scans all of them.
@@ -68,11 +68,22 @@ impl Client {
         limit: usize,
         options: &Options,
     ) -> Result<(Vec<Bytes>, u64), RequestError> {
+        let limit = limit.max(CURSOR_KEYS_MIN);
+        let attempt = |bucket: ResolvedBucket| self.keys_from_in(bucket.id, cursor, limit, options);
+        self.with_bucket(options, Successors::Any, attempt).await?
+    }
+
+    async fn keys_from_in(
+        &self,
+        bucket: BucketId,
+        cursor: u64,
+        limit: usize,
+        options: &Options,
+    ) -> Result<(Vec<Bytes>, u64), RequestError> {
         let token = Token(cursor.checked_mul(1 << CURSOR_SHIFT).ok_or_else(|| {
             let detail = format!("invalid cursor {cursor}; restart the listing at 0");
             RequestError::refused(ErrorCode::BadPage, detail)
         })?);
-        let (bucket, limit) = (self.bucket(options).await?.id, limit.max(CURSOR_KEYS_MIN));
         if !bucket.is_sorted() {
             return self.record_keys_from(bucket, token, limit, options).await;
         }
@@ -182,9 +193,7 @@ impl Client {
         rows: bool,
         options: &Options,
     ) -> Result<KeysPage, RequestError> {
-        let bucket = self.bucket(options).await?;
-        self.resolve_quorum(options, &bucket).await?;
-        let list = Request::List(ListRequest {
+        let list = &Request::List(ListRequest {
             prefix: Bytes::copy_from_slice(prefix),
             page: page.cloned().unwrap_or_default(),
             limit: u16::try_from(limit.clamp(1, LIST_KEYS_MAX)).expect("LIST_KEYS_MAX fits in u16"),
@@ -192,14 +201,12 @@ impl Client {
             rows,
             max_staleness_ms: options.max_staleness_ms(),
         });
-        // Any node can coordinate, because the partitions are spread over all of them.
-        let mut sent = self.send_in_bucket(&bucket, &Bytes::new(), &list, options).await;
-        if sent.as_ref().is_err_and(is_bucket_error)
-            && let Some(bucket) = self.successor(&bucket, options).await?
-        {
-            sent = self.send_in_bucket(&bucket, &Bytes::new(), &list, options).await;
-        }
-        let (node, reply) = sent?;
+        let attempt = |bucket: ResolvedBucket| async move {
+            self.resolve_quorum(options, &bucket).await?;
+            // Any node can coordinate, because the partitions are spread over all of them.
+            self.send_in_bucket(&bucket, &Bytes::new(), list, options).await
+        };
+        let (node, reply) = self.with_bucket(options, Successors::SameLayout, attempt).await??;
         let Reply::Listed(listed) = reply else {
             return Err(invalid_reply(node, "expected a list of keys"));
         };

@@ -54,6 +54,7 @@ mod seeds;
 mod send;
 mod session;
 mod sets;
+mod stale_buckets;
 mod strong;
 mod throttle;
 mod time;

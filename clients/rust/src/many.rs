@@ -25,10 +25,11 @@ use crate::{
     buckets::ResolvedBucket,
     distance::NearRange,
     random::Random,
-    request::{check_limits, invalid_reply, is_bucket_error, token_bytes, write_reply},
+    request::{check_limits, invalid_reply, token_bytes, write_reply},
     retries::combine_attempts,
     send::{affects_all_requests, is_node_specific},
     session::counting::with_operation_id,
+    stale_buckets::Successors,
 };
 
 /// One change in a call to [`Client::change_many`].
@@ -207,27 +208,16 @@ impl Client {
         outcomes
     }
 
-    /// Like [`Client::send_many`], but sends the requests again if none was applied because the
-    /// bucket's name has passed to another bucket.
+    /// Like [`Client::send_many`], but sends the requests again if all were refused because of an
+    /// outdated definition.
     async fn send_many_by_name(
         &self,
         requests: &[BatchedRequest],
         options: &Options,
     ) -> Vec<KeyOutcome> {
-        loop {
-            let bucket = match self.bucket(options).await {
-                Ok(bucket) => bucket,
-                Err(error) => return requests.iter().map(|_| Err(error.clone())).collect(),
-            };
-            let outcomes = self.send_many(requests, options, Failover::Individually).await;
-            let errors = || outcomes.iter().map(|outcome| outcome.as_ref().err());
-            let is_replaced = errors().flatten().any(is_bucket_error)
-                && matches!(self.successor(&bucket, options).await, Ok(Some(_)));
-            let is_unapplied = |error: &RequestError| error.effect() == WriteEffect::NotApplied;
-            if !is_replaced || !errors().all(|error| error.is_some_and(is_unapplied)) {
-                return outcomes;
-            }
-        }
+        let attempt = |_| self.send_many(requests, options, Failover::Individually);
+        let outcomes = self.with_bucket(options, Successors::SameLayout, attempt).await;
+        outcomes.unwrap_or_else(|error| requests.iter().map(|_| Err(error.clone())).collect())
     }
 
     pub(crate) async fn send_many(
@@ -425,7 +415,8 @@ impl Client {
             KeyRequest::Get(get) => Request::Get(get),
         };
         let options = Options { operation: Some(*operation), ..options.clone() };
-        self.send_in_bucket(bucket, key, &request, &options).await
+        let newer = self.buckets.newer(bucket); // A bulk client keeps its bucket.
+        self.send_in_bucket(newer.as_ref().unwrap_or(bucket), key, &request, &options).await
     }
 }
 

@@ -42,6 +42,9 @@ pub struct Options {
     /// The time to live of a written value. For a counter, set, flag, max or map it applies to the
     /// whole key and replaces its expiry time. Default: the bucket's TTL.
     pub ttl: Ttl,
+    /// The bucket's TTL, if the caller has derived expiry times from it. The request fails with
+    /// `stale definition` if the bucket has another one. Default: no such check.
+    pub assumed_bucket_ttl: Option<Ttl>,
     /// If true, a counter, set, flag, max or map that already has an expiry time keeps it, as a
     /// fixed-window rate limiter needs. Default: false.
     pub keep_ttl: bool,
@@ -111,6 +114,20 @@ impl Ttl {
 }
 
 impl Options {
+    /// Checks [`Options::assumed_bucket_ttl`].
+    pub(crate) fn check_bucket_ttl(
+        &self,
+        bucket: &atoll_wire::bucket::Definition,
+    ) -> Result<(), crate::RequestError> {
+        let Some(assumed) = self.assumed_bucket_ttl else { return Ok(()) };
+        let actual = bucket.properties.ttl_ms.map(Duration::from_millis);
+        if assumed == actual.map_or(Ttl::Forever, Ttl::For) {
+            return Ok(());
+        }
+        let detail = format!("the TTL of bucket `{}` has changed; repeat the request", bucket.name);
+        Err(crate::RequestError::refused(atoll_wire::ErrorCode::StaleDefinition, detail))
+    }
+
     /// Returns the staleness bound in whole milliseconds, rounded down.
     pub(crate) fn max_staleness_ms(&self) -> Option<u32> {
         let ms = |bound: Duration| bound.as_millis().min((NO_STALENESS_BOUND - 1).into()) as u32;

@@ -9,9 +9,9 @@ use atoll_antientropy::{Actor, ContextToken, Dot, Kind, Operation, ReadValue, Si
 use atoll_paxos::ChangeCondition;
 use atoll_ring::{Epoch, NodeId};
 use atoll_wire::{
-    DotParts, ErrorCode, ExplainReply, ExplainRequest, GetRequest, HopLatencyQuery,
-    HopLatencyReport, NodeStatus, ReadRepairMode, ReadResponse, Receipt, Reply, Request,
-    ReturnedValue, StatusQuery, WriteEffect, WriteRequest, WriteResponse,
+    DotParts, ExplainReply, ExplainRequest, GetRequest, HopLatencyQuery, HopLatencyReport,
+    NodeStatus, ReadRepairMode, ReadResponse, Receipt, Reply, Request, ReturnedValue, StatusQuery,
+    WriteEffect, WriteRequest, WriteResponse,
     bucket::Definition,
     limits::KEY_BYTES_MAX,
     traffic::{TrafficQuery, TrafficReport},
@@ -20,8 +20,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use crate::{
-    Client, Options, RequestError, Row, retries, send::NodeResponse,
-    session::counting::with_operation_id, strong::TOKENS_NEED_STRONG_BUCKET,
+    Client, Options, RequestError, Row, buckets::ResolvedBucket, retries, send::NodeResponse,
+    session::counting::with_operation_id, stale_buckets::Successors,
+    strong::TOKENS_NEED_STRONG_BUCKET,
 };
 
 /// A timeout that leaves a node enough time to probe its peers.
@@ -325,7 +326,13 @@ impl Client {
             Operation::Put { value, .. } => value.len(),
             _ => 0,
         };
-        let is_strong = self.bucket(options).await?.definition().kind == Kind::Strong;
+        let is_supported = |bucket: &ResolvedBucket| match options.only_if {
+            ChangeCondition::None if options.token == 0 => Ok(()),
+            ChangeCondition::None => require_strong(bucket, TOKENS_NEED_STRONG_BUCKET),
+            _ => require_strong(bucket, CONDITIONS_NEED_STRONG_BUCKET),
+        };
+        let kind = self.bucket_where(options, is_supported).await?.definition().kind;
+        let is_strong = kind == Kind::Strong;
         let tagged = options.operation.filter(|_| !is_strong);
         let tagged = tagged.map(|operation_id| with_operation_id(operation, operation_id));
         let operation = tagged.as_ref().unwrap_or(operation);
@@ -342,12 +349,6 @@ impl Client {
         };
         if is_strong {
             return Box::pin(self.write_strong(value_bytes, write, options)).await;
-        }
-        if options.only_if != ChangeCondition::None {
-            return Err(RequestError::Limit(CONDITIONS_NEED_STRONG_BUCKET.into()));
-        }
-        if options.token != 0 {
-            return Err(RequestError::Limit(TOKENS_NEED_STRONG_BUCKET.into()));
         }
         // All attempts share one operation ID.
         let operation_id = options.operation.unwrap_or_else(|| self.random.value());
@@ -491,9 +492,7 @@ impl Client {
         }
     }
 
-    /// Sends a request for a key in the bucket named in `options`. If the node reports that the
-    /// bucket is dropped or unknown, resolves the name again and retries if it now refers to a
-    /// different bucket.
+    /// Sends a request for a key in the bucket named in `options`.
     pub(crate) async fn send_for_key(
         &self,
         key: &Bytes,
@@ -501,22 +500,32 @@ impl Client {
         request: impl Fn(&Definition) -> Request,
         options: &Options,
     ) -> Result<(NodeId, Reply), RequestError> {
-        let mut bucket = self.bucket(options).await?;
-        loop {
+        let request = &request;
+        let attempt = |bucket: ResolvedBucket| async move {
             self.resolve_quorum(options, &bucket).await?;
             check_limits(key, value_bytes, bucket.definition())?;
             let mut request = request(bucket.definition());
+            if let Request::Write(write) = &request
+                && write.condition != ChangeCondition::None
+            {
+                require_strong(&bucket, CONDITIONS_NEED_STRONG_BUCKET)?;
+            }
             if let Request::Get(GetRequest { quorum, .. })
             | Request::Write(WriteRequest { quorum, .. }) = &mut request
             {
                 quorum.datacenter = self.request_datacenter(options);
             }
-            let refused = match self.send_in_bucket(&bucket, key, &request, options).await {
-                Err(error) if is_bucket_error(&error) => error,
-                outcome => return outcome,
-            };
-            bucket = self.successor(&bucket, options).await?.ok_or(refused)?;
-        }
+            self.send_in_bucket(&bucket, key, &request, options).await
+        };
+        self.with_bucket(options, Successors::SameLayout, attempt).await?
+    }
+}
+
+/// Fails with `reason` unless the bucket is strong.
+pub(crate) fn require_strong(bucket: &ResolvedBucket, reason: &str) -> Result<(), RequestError> {
+    match bucket.definition().kind {
+        Kind::Strong => Ok(()),
+        _ => Err(RequestError::Limit(reason.into())),
     }
 }
 
@@ -551,12 +560,6 @@ pub(crate) fn check_limits(
 const CONDITIONS_NEED_STRONG_BUCKET: &str = "conditions require a strong bucket (`atoll bucket create NAME --kind \
                              strong`); in other buckets two owners could each find the condition \
                              met and accept conflicting writes";
-
-/// Returns true if a request was not applied because its bucket is unknown or dropped.
-pub(crate) fn is_bucket_error(error: &RequestError) -> bool {
-    matches!(error.code(), Some(ErrorCode::UnknownBucket | ErrorCode::BucketDropped))
-        && error.effect() == WriteEffect::NotApplied
-}
 
 pub(crate) fn token_bytes(context: Option<&ContextToken>) -> Bytes {
     context.map_or_else(Bytes::new, |token| Bytes::copy_from_slice(token.as_bytes()))

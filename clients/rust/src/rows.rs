@@ -17,6 +17,7 @@ use futures_util::future::{join_all, try_join_all};
 
 use crate::{
     Client, MissedOwners, Options, PrewriteRead, RequestError,
+    buckets::ResolvedBucket,
     many::MAX_CONCURRENT_STRONG_WRITES,
     prewrite_read::is_quorum_error,
     request::{invalid_reply, token_bytes},
@@ -87,36 +88,23 @@ impl Client {
         if row.has_sort_key {
             return Box::pin(self.sorted_bucket(options)).await.map(drop);
         }
-        let needs_sort_key = |bucket: &crate::buckets::ResolvedBucket| {
-            bucket.id.is_sorted() && !crate::is_set_bucket(bucket.definition())
+        let check = |bucket: &ResolvedBucket| {
+            if !bucket.id.is_sorted() || crate::is_set_bucket(bucket.definition()) {
+                return Ok(());
+            }
+            let detail = format!(
+                "bucket `{}` is sorted, so the request needs a sort key, which may be empty \
+                 (--sort in the CLI, `sort` in HTTP and Python)",
+                bucket.definition().name
+            );
+            Err(RequestError::refused(ErrorCode::WrongKind, detail))
         };
-        if !needs_sort_key(&self.bucket(options).await?) {
-            return Ok(());
-        }
-        let bucket = Box::pin(self.refresh_bucket(options)).await?;
-        if !needs_sort_key(&bucket) {
-            return Ok(());
-        }
-        let detail = format!(
-            "bucket `{}` is sorted, so the request needs a sort key, which may be empty (--sort \
-             in the CLI, `sort` in HTTP and Python)",
-            bucket.definition().name
-        );
-        Err(RequestError::refused(ErrorCode::WrongKind, detail))
+        self.bucket_where(options, check).await.map(drop)
     }
 
-    /// Resolves a bucket that must be sorted. The cached definition may be that of a dropped bucket
-    /// with the same name, so it is refreshed before a request is refused.
-    async fn sorted_bucket(
-        &self,
-        options: &Options,
-    ) -> Result<crate::buckets::ResolvedBucket, RequestError> {
-        let mut bucket = self.bucket(options).await?;
-        if !bucket.id.is_sorted() {
-            bucket = self.refresh_bucket(options).await?;
-        }
-        bucket.definition().require_sorted()?;
-        Ok(bucket)
+    /// Resolves a bucket that must be sorted.
+    async fn sorted_bucket(&self, options: &Options) -> Result<ResolvedBucket, RequestError> {
+        self.bucket_where(options, |bucket| Ok(bucket.definition().require_sorted()?)).await
     }
 }
 

@@ -96,7 +96,7 @@ impl Client {
         Box::pin(self.send_until_settled(bucket, key, request, options))
     }
 
-    /// Sends a request again while nodes release it or are restarting.
+    /// Sends a request again while nodes release it, are restarting or have a newer definition.
     async fn send_until_settled(
         &self,
         bucket: &ResolvedBucket,
@@ -119,17 +119,25 @@ impl Client {
         // `applied` is the failure with which a node has released a write after applying it.
         let (mut request, mut applied) = (Cow::Borrowed(request), None);
         let mut contacts = Contacts::default();
+        let mut bucket = Cow::Borrowed(bucket);
         let error = loop {
-            let sent = self.send_to_any(bucket, key, &request, &options, started_at, &mut contacts);
+            options.check_bucket_ttl(bucket.definition())?;
+            let sent =
+                self.send_to_any(&bucket, key, &request, &options, started_at, &mut contacts);
             let error = match sent.await {
                 Ok(response) => return Ok(response),
                 Err(error) => error,
             };
             let remaining = deadline.saturating_duration_since(Instant::now() + pause);
-            if options.via.is_some() || remaining < ATTEMPT_TIME_MIN {
+            // A released write already has the TTL of the older definition.
+            if error.code() == Some(ErrorCode::StaleDefinition) && applied.is_none() {
+                match timeout_at(deadline, Box::pin(self.newer_definition(&bucket))).await {
+                    Ok(Some(newer)) => bucket = Cow::Owned(newer),
+                    Ok(None) | Err(_) => break error,
+                }
+            } else if options.via.is_some() || remaining < ATTEMPT_TIME_MIN {
                 break error;
-            }
-            if let Some(failure) = error.as_release() {
+            } else if let Some(failure) = error.as_release() {
                 Box::pin(self.await_other_node(remaining / 4)).await;
                 if let Request::Write(write) = &*request
                     && let Some(resumed) = write.resumed_after(failure)
@@ -204,7 +212,9 @@ impl Client {
                 .send_to_connected(bucket, key, request, &options, Instant::now(), contacts)
                 .await
             {
-                Err(RequestError::Unreachable { .. }) => {} // The rejection is more informative.
+                // The first rejection is more informative.
+                Err(RequestError::Unreachable { .. }) => {}
+                Err(error) if error.code() == Some(ErrorCode::UnknownBucket) => {}
                 retried => return retried,
             }
         }
@@ -265,7 +275,7 @@ impl Client {
                 role,
                 may_release: is_movable && !must_wait,
                 traceparent: options.traceparent,
-                definition: None,
+                definition: Some(bucket.version()),
             };
             let link = match self.link_for(node, options) {
                 Ok(link) => link,
@@ -374,6 +384,15 @@ impl Client {
                     if failure.code == ErrorCode::Isolated {
                         contacts.isolated.push(node);
                         return Err(RequestError::Failed(failure));
+                    }
+                    // The node may be cut off from those that know the bucket. Their refusals are
+                    // more informative.
+                    let may_lack_bucket = failure.code == ErrorCode::UnknownBucket
+                        || (failure.code == ErrorCode::NotPermitted
+                            && self.routes.is_isolated(node));
+                    if may_lack_bucket && failure.effect == WriteEffect::NotApplied {
+                        refused.get_or_insert(RequestError::Failed(failure));
+                        continue;
                     }
                     // A node with a full disk refuses its whole share of the writes, without work.
                     let is_free = is_failing || failure.code == ErrorCode::ReadOnly;

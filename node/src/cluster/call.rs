@@ -13,7 +13,7 @@ use atoll_ring::{Address, Epoch, NodeId};
 use atoll_transport::{BoxFuture, ByteCounts, CallError, Link};
 use atoll_wire::{
     BucketId, Channel, Envelope, ErrorCode, Failure, Message, Reply, Request, Role,
-    limits::TIMEOUT_MS_MAX,
+    bucket::RegistryEntry, limits::TIMEOUT_MS_MAX,
 };
 use futures_util::FutureExt as _;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -118,7 +118,15 @@ impl Policy {
 
     /// Returns the terms of a call that the node makes on its own behalf, under its current view.
     pub(crate) fn until(self, deadline: Instant) -> Terms {
-        Terms { policy: self, deadline, operation: 0, bucket: None, planned: None, trace: false }
+        Terms {
+            policy: self,
+            deadline,
+            operation: 0,
+            bucket: None,
+            planned: None,
+            definition: None,
+            trace: false,
+        }
     }
 
     /// Like [`Policy::until`], with a deadline that is counted from now.
@@ -139,6 +147,8 @@ pub(crate) struct Terms {
     pub(crate) bucket: Option<BucketId>,
     /// The epoch under which the request was planned; `None` selects the current one.
     pub(crate) planned: Option<Epoch>,
+    /// See [`Envelope::definition`].
+    pub(crate) definition: Option<u64>,
     pub(crate) trace: bool,
 }
 
@@ -146,6 +156,11 @@ impl Terms {
     /// Sets the bucket of the request.
     pub(crate) fn bucket(self, bucket: BucketId) -> Terms {
         Terms { bucket: Some(bucket), ..self }
+    }
+
+    /// Names the definition under which a write was planned.
+    pub(crate) fn under(self, entry: &RegistryEntry) -> Terms {
+        Terms { definition: Some(entry.version.number), ..self }
     }
 
     /// Sets the epoch under which the request was planned.
@@ -303,7 +318,8 @@ impl Cluster {
         let epoch = terms.planned.unwrap_or_else(|| self.with_view(atoll_ring::View::epoch));
         let remaining = terms.deadline.saturating_duration_since(self.clock.now());
         let envelope = node_envelope(epoch, terms.bucket.unwrap_or_else(default_bucket), remaining);
-        Envelope { operation: terms.operation, trace: terms.trace, ..envelope }
+        let Terms { operation, trace, definition, .. } = terms;
+        Envelope { operation, trace, definition, ..envelope }
     }
 
     /// Sends one message, after the access state if the message carries data.

@@ -161,7 +161,10 @@ async fn try_forward(
 ) -> Result<Option<Reply>, Failure> {
     replica.traces.record_with_peer(ctx, TraceEvent::Forwarded, to);
     replica.cluster.count_copy(to);
-    let result = replica.cluster.call(to, request.clone(), route.terms(Policy::FORWARD, ctx)).await;
+    let result = replica
+        .cluster
+        .call(to, request.clone(), route.terms(Policy::FORWARD, ctx).under(&route.entry))
+        .await;
     if !matches!(result, Err(CallFailure::TimedOut)) {
         replica.traces.record_with_peer(ctx, TraceEvent::ForwardReturned, to);
     }

@@ -118,7 +118,11 @@ pub(super) fn send_to_replica(
     let requested_ack = replicate.ack;
     let (WriteTarget::Owner(to) | WriteTarget::Fallback(to, _) | WriteTarget::Hint(to)) = target;
     let (coordinator, sent) = (coordinator.clone(), coordinator.clock.now());
-    let call = coordinator.cluster.call(to, replicate, route.terms(Policy::QUORUM, ctx));
+    let call = coordinator.cluster.call(
+        to,
+        replicate,
+        route.terms(Policy::QUORUM, ctx).under(&route.entry),
+    );
     Box::pin(async move {
         let outcome = match call.await {
             Ok(ack) if ack.durable || requested_ack == AckLevel::Written => {
@@ -151,8 +155,11 @@ pub(super) fn send_to_relay(
     ctx: RequestContext,
 ) -> BoxFuture<RelayResponse> {
     let (cluster, sent) = (coordinator.cluster.clone(), coordinator.clock.now());
-    let call =
-        cluster.call(relay, request, Terms { trace: false, ..route.terms(Policy::QUORUM, ctx) });
+    let call = cluster.call(
+        relay,
+        request,
+        Terms { trace: false, ..route.terms(Policy::QUORUM, ctx).under(&route.entry) },
+    );
     Box::pin(async move {
         let outcome = call.await.map_err(ReplicaRefusal::from);
         let now = cluster.clock.now();

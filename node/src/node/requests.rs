@@ -3,15 +3,15 @@
 //! [`Node::serve`] is the path of every request. The table in `node/wire/src/messages.rs` says
 //! which of its steps apply to a message.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{cmp::Ordering, net::SocketAddr, sync::Arc};
 
 use atoll_ring::{Address, ClusterId, ConsistencyLevel, Epoch, NodeId, Partition};
 use atoll_transport::{Caller, CertificateHolder, Drain, Handler, HandlerReply};
 use atoll_wire::{
     AccessControl, BucketId, Envelope, ErrorCode, Failure, GetRequest, Ping, Pong, RaftReply,
-    RaftRequest, ReadRepairMode, ReplicateRequest, Reply, Request, Role, RootsDigest, TraceEvent,
-    TransactRequest, ViewReply, WriteRequest,
-    messages::{Admission, MessageScope},
+    RaftRequest, ReadRepairMode, ReplicateRequest, Reply, Request, Right, Role, RootsDigest,
+    TraceEvent, TransactRequest, ViewReply, WriteRequest,
+    messages::{Admission, Effect, MessageScope},
 };
 use futures_util::FutureExt as _;
 use tokio::sync::{oneshot, watch};
@@ -35,7 +35,13 @@ use crate::{
     membership::{self, bootstrap::Inquiry, duplicate, startup},
     rebalance::{self, covers, send_page},
     repair::{dump, ranges, responder},
-    replica::{self, buckets, feed, permissions, relay::relay, strong::min_revision},
+    replica::{
+        self,
+        buckets::{self, gossip::Reach},
+        feed, permissions,
+        relay::relay,
+        strong::min_revision,
+    },
     request::{
         RequestContext, failed,
         fair_share::{self, UserPermit},
@@ -71,6 +77,11 @@ enum Waited {
 /// Returns true if a client's envelope names a decision bucket.
 fn names_decision_bucket(envelope: &Envelope) -> bool {
     envelope.role != Role::Node && envelope.bucket.holds_decisions()
+}
+
+/// Returns the version of the bucket's definition under which a request is to be coordinated.
+fn used_definition(envelope: &Envelope, request: &Request) -> Option<u64> {
+    envelope.definition.filter(|_| matches!(request.admission(), Admission::Client(_)))
 }
 
 impl Handler for Node {
@@ -201,14 +212,20 @@ impl Node {
         }
 
         // 3. Catch up with the bucket and the view. A traced request begins its trace there.
-        if matches!(admission, Admission::Client(_) | Admission::Replica)
-            && *waited < Waited::ForCatchUp
-        {
-            if envelope.remaining_ms == 0 {
-                return Err(deadline_failure());
-            }
-            if envelope.trace || self.must_look_up(envelope) || self.is_behind(envelope, request) {
-                return Ok(HandlerReply::defer(self.catch_up(incoming)));
+        let mut has_newer_definition = false;
+        if matches!(admission, Admission::Client(_) | Admission::Replica) {
+            let own = self.replica.buckets.compare(ctx.bucket, used_definition(envelope, request));
+            has_newer_definition = own == Some(Ordering::Greater);
+            if *waited < Waited::ForCatchUp {
+                if envelope.remaining_ms == 0 {
+                    return Err(deadline_failure());
+                }
+                if envelope.trace
+                    || must_look_up(envelope, own)
+                    || self.is_behind(envelope, request)
+                {
+                    return Ok(HandlerReply::defer(self.catch_up(incoming)));
+                }
             }
         }
 
@@ -220,6 +237,14 @@ impl Node {
             }
         } else if let Some(right) = request.kind().rules().right {
             permissions::check_right(&self.permissions, caller, right, ctx.bucket)?;
+        }
+
+        // A client refreshes its definition and repeats the request, so that it cannot act on
+        // properties that were replaced.
+        if has_newer_definition && envelope.role != Role::Node {
+            permissions::check_right(&self.permissions, caller, Right::Read, ctx.bucket)?;
+            let detail = "the bucket was altered after the client fetched its definition";
+            return Err(Failure::refused(ErrorCode::StaleDefinition, detail));
         }
 
         // 5. Dispatch.
@@ -392,6 +417,14 @@ impl Node {
                     buckets::handlers::list(&self.replica, &self.permissions, &query, &caller);
                 Reply::Buckets(listed?).into()
             }
+            Request::BucketChange(args) if strong::catalog::orders(&args.change) => {
+                HandlerReply::defer(async move {
+                    let Node { strong, permissions, .. } = &*self;
+                    let changed =
+                        strong::catalog::change(strong, permissions, &caller, &args.change, ctx);
+                    changed.await.map_or_else(failed, Reply::BucketChanged)
+                })
+            }
             Request::BucketChange(args) => {
                 let (replica, permissions) = (self.replica.clone(), self.permissions.clone());
                 let change = buckets::handlers::change(replica, permissions, caller, args, ctx);
@@ -482,22 +515,27 @@ impl Node {
         }
     }
 
-    /// Looks up an unknown bucket and fetches a newer view, as far as the request needs them.
+    /// Fetches a missing definition and a newer view, as far as the request needs them.
     async fn catch_up(self: Arc<Self>, mut incoming: Incoming) -> Reply {
         let Incoming { envelope, request, ctx, .. } = &mut incoming;
         // Each key of a multi-key request has its own trace.
         let is_traced = envelope.trace && !matches!(request, Request::Many(_));
         let tracing = is_traced.then(|| TraceGuard::begin(&self.traces, self.clock.now()));
         ctx.traced = tracing.as_ref().map_or(TraceHandle::Off, TraceGuard::traced);
-        let is_unknown_bucket = self.must_look_up(envelope);
+        let version = used_definition(envelope, request);
+        let lacks_definition =
+            must_look_up(envelope, self.replica.buckets.compare(ctx.bucket, version));
         let is_behind = self.is_behind(envelope, request);
-        if is_unknown_bucket && let Err(release) = self.look_up(envelope.bucket, *ctx).await {
+        let is_write = request.kind().rules().effect != Effect::Reads;
+        if lacks_definition
+            && let Err(release) = self.look_up(ctx.bucket, version, is_write, *ctx).await
+        {
             return failed(release);
         }
         if is_behind {
             catch_up::wait_briefly(&self.cluster, envelope.epoch, ctx.deadline).await;
         }
-        if is_unknown_bucket || is_behind {
+        if lacks_definition || is_behind {
             self.traces.record(*ctx, TraceEvent::CaughtUp);
         }
         let reply = self.resume(incoming, Waited::ForCatchUp).wait().await;
@@ -512,16 +550,26 @@ impl Node {
         self.serve(Incoming { waited, ..incoming }).unwrap_or_else(Into::into)
     }
 
-    /// Returns true if the envelope's bucket is unknown and may be fetched or defined.
-    fn must_look_up(&self, envelope: &Envelope) -> bool {
-        self.replica.buckets.is_unknown(envelope.bucket) && !names_decision_bucket(envelope)
-    }
-
-    /// Queries the peers for a bucket if it is unknown, and releases the request if it remains so.
-    /// The client has the ID from some node, from which this one is then probably cut off.
-    async fn look_up(&self, bucket: BucketId, ctx: RequestContext) -> Result<(), Failure> {
-        buckets::gossip::look_up(&self.replica, bucket, ctx.deadline).await;
-        if ctx.may_release && self.replica.buckets.is_unknown(bucket) {
+    /// Queries the peers for a definition that this node lacks. The client has it from some node,
+    /// from which this one may be cut off, so the request is released if too few peers respond.
+    ///
+    /// A request that cannot be released is served under the older definition. So is one in a
+    /// minority of several members, because an alteration that they all lack is not complete.
+    async fn look_up(
+        &self,
+        bucket: BucketId,
+        version: Option<u64>,
+        is_write: bool,
+        ctx: RequestContext,
+    ) -> Result<(), Failure> {
+        let lacking =
+            buckets::gossip::look_up_version(&self.replica, bucket, version, ctx.deadline);
+        let is_cut_off = match lacking.await {
+            None => false,
+            Some(reach) if self.replica.buckets.is_unknown(bucket) => reach < Reach::Majority,
+            Some(reach) => is_write && reach == Reach::OnlyItself,
+        };
+        if ctx.may_release && is_cut_off {
             let me = self.cluster.id;
             let detail =
                 format!("{me} reaches no node that knows bucket {bucket}; use another node");
@@ -541,7 +589,7 @@ impl Node {
         let parts = request.decode_parts().unwrap_or_default();
         for bucket in parts.iter().filter_map(|part| part.bucket).filter(|id| !id.holds_decisions())
         {
-            if let Err(release) = self.look_up(bucket, ctx).await {
+            if let Err(release) = self.look_up(bucket, None, true, ctx).await {
                 return failed(release);
             }
         }
@@ -690,6 +738,12 @@ impl Node {
             Failure::refused(ErrorCode::NotPermitted, "a member may announce only its own start")
         })
     }
+}
+
+/// Returns true if the node must fetch or define the envelope's bucket, given the
+/// [comparison](buckets::BucketCatalog::compare) of its own definition.
+fn must_look_up(envelope: &Envelope, own: Option<Ordering>) -> bool {
+    own.is_none_or(Ordering::is_lt) && !names_decision_bucket(envelope)
 }
 
 /// Holds the admission permit until the reply is ready.

@@ -8,7 +8,7 @@
 //! A definition is persisted before the bucket's first row. Both go through the same commit queue,
 //! so a crash never leaves a row of an unknown bucket. [`handlers`] executes changes, [`gossip`]
 //! spreads them, and [`purge`] removes the data of dropped buckets. [`builds`] follows the changes
-//! of their indexes.
+//! of their indexes, and [`completion`] keeps members that lack a change from acknowledging writes.
 //!
 //! ```text
 //!   meta   bucket/<id>      the entry, postcard
@@ -20,6 +20,7 @@
 //! ```
 
 use std::{
+    cmp,
     collections::BTreeSet,
     convert::Infallible,
     ops::Range,
@@ -50,6 +51,7 @@ use crate::{
 };
 
 pub(crate) mod builds;
+pub(crate) mod completion;
 pub(crate) mod gossip;
 pub(crate) mod handlers;
 pub(crate) mod purge;
@@ -85,6 +87,7 @@ struct CatalogState {
     replications: BTreeSet<Replication>,
     /// The minimum revision as last queued for disk.
     stored_min_revision: MinRevision,
+    property_changes: completion::PropertyChanges,
 }
 
 /// Reads the stored minimum revision.
@@ -165,6 +168,7 @@ impl BucketCatalog {
         *disk.feeds.write() = feeds(&registry).map(|(id, _)| id).collect();
         let state = ReadMostly::new(CatalogState {
             replications: all_replications(&registry),
+            property_changes: completion::PropertyChanges::at_start(&registry),
             registry,
             digest,
             stored_min_revision,
@@ -233,6 +237,16 @@ impl BucketCatalog {
     /// Returns true if the bucket is not in the registry, not even as dropped.
     pub(crate) fn is_unknown(&self, bucket: BucketId) -> bool {
         self.on_ring(bucket).initial.n == 0
+    }
+
+    /// Compares this node's version of a bucket's definition with the one that a request has used.
+    /// Returns `None` if the bucket is unknown. All versions of a dropped bucket are equal.
+    pub(crate) fn compare(&self, bucket: BucketId, used: Option<u64>) -> Option<cmp::Ordering> {
+        self.read(|state| match (state.registry.entry(bucket), used) {
+            (Some(entry), Some(used)) if !entry.dropped => Some(entry.version.number.cmp(&used)),
+            (Some(_), _) => Some(cmp::Ordering::Equal),
+            (None, _) => state.registry.retired().get(&bucket).map(|_| cmp::Ordering::Equal),
+        })
     }
 
     /// Returns the active buckets that have a change feed.
@@ -382,11 +396,16 @@ impl BucketCatalog {
 
     /// Merges another node's registry. The ticket completes when the result is durable.
     pub(crate) fn join(&self, other: &Registry) -> CommitTicket {
+        let commit = self.adopt(other);
+        self.is_access_stale.store(false, Ordering::Relaxed);
+        commit
+    }
+
+    /// Merges the result of an agreed change. The ticket completes when it is durable.
+    pub(crate) fn adopt(&self, agreed: &Registry) -> CommitTicket {
         self.update(|state| {
-            let changed = state.registry.join(other);
-            let commit = self.persist(state, &changed);
-            self.is_access_stale.store(false, Ordering::Relaxed);
-            commit
+            let changed = state.registry.join(agreed);
+            self.persist(state, &changed)
         })
     }
 
@@ -426,7 +445,7 @@ impl BucketCatalog {
     }
 
     /// Retires dropped buckets if the registry is too full for a new one.
-    fn free_capacity(&self) {
+    pub(crate) fn free_capacity(&self) {
         self.update(|state| {
             let retired = state.registry.retire_dropped_if_full();
             if !retired.is_empty() {
@@ -467,6 +486,7 @@ impl BucketCatalog {
         if changed.is_empty() && !access_changed && !min_revision_changed && !protocol_changed {
             return self.disk.synced();
         }
+        state.property_changes.follow(&state.registry, changed);
         let mut writes = self.builds.follow(&state.registry, changed);
         if protocol_changed {
             writes.push(store_min_protocol(&self.disk, protocol));

@@ -105,7 +105,7 @@ impl RelayedWrite {
         let cluster = &self.replica.cluster;
         let policy = if self.write.event.is_some() { Policy::RELAY } else { Policy::RELAY_HINT };
         let terms = policy.until(ctx.deadline).bucket(ctx.bucket).planned(planned);
-        let terms = Terms { operation: ctx.operation, ..terms };
+        let terms = Terms { operation: ctx.operation, definition: envelope.definition, ..terms };
         for &owner in &self.others {
             if cluster.failure_detector.is_down(owner) {
                 self.votes.push((owner, RelayedVote::Unreachable));

@@ -103,6 +103,7 @@ pub(super) fn accept_write(
         fence::check_not_ahead(&replica.cluster, planned)?;
     }
     if let Some((node, incarnation, counter)) = replicate.event {
+        replica.buckets.check_coordinator(envelope)?;
         let event = Dot { actor: Actor::new(node, incarnation), counter };
         incoming.rows.iter().try_for_each(|(row, _)| refuse_fenced(replica, row, &event))?;
     }

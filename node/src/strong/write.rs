@@ -435,8 +435,11 @@ async fn forward(
     ctx: RequestContext,
 ) -> Result<Reply, Failure> {
     replica.traces.record_with_peer(ctx, TraceEvent::Forwarded, to);
-    let call =
-        replica.cluster.call(to, request.clone().into_request(), route.terms(Policy::FORWARD, ctx));
+    let call = replica.cluster.call(
+        to,
+        request.clone().into_request(),
+        route.terms(Policy::FORWARD, ctx).under(&route.entry),
+    );
     let forward_failure = |effect, reason: String| {
         let detail = format!("forwarded to {to}: {reason}");
         Failure { effect, ..Failure::refused(ErrorCode::NoOwnerReachable, detail) }

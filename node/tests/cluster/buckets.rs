@@ -1,4 +1,4 @@
-//! Buckets: definitions propagate without consensus, data is stored on N owners, and a drop is
+//! Buckets: definitions propagate to all nodes, data is stored on N owners, and a drop is
 //! permanent.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -8,9 +8,10 @@ use atoll_ring::{
     ConsistencyLevel, Epoch, MembershipCommand, MembershipEntry, NodeId, Partition, Token,
     TopologyChange,
 };
+use atoll_transport::CertificateHolder;
 use atoll_wire::{
     BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, ErrorCode, Failure,
-    RegistryChange, Reply, Request,
+    RegistryChange, Reply, Request, Role, Roles,
     bucket::{BucketSpec, Kind, Properties, PropertyUpdate, Registry},
     limits::BUCKETS_MAX,
 };
@@ -22,6 +23,7 @@ use crate::{
         texts, values,
     },
     exchange::assert_trees,
+    permissions::send_as,
 };
 
 const N1: NodeId = NodeId(1);
@@ -328,40 +330,34 @@ async fn adopt(cluster: &mut TestCluster, command: MembershipCommand) {
     cluster.settle().await;
 }
 
-/// The two sides of a network partition create different buckets with the same name. After healing,
-/// all nodes agree that the name refers to the smaller ID. The other bucket is accessible by its
-/// ID, and no data is mixed.
+/// The two sides of a network partition have created different buckets with the same name, as an
+/// earlier release permitted. After healing, all nodes agree that the name refers to the smaller
+/// ID. The other bucket is accessible by its ID, and no data is mixed.
 #[tokio::test(start_paused = true)]
 async fn conflicting_bucket_creations_resolve_to_the_smaller_id() {
     let mut cluster = TestCluster::start(5).await;
     let far = [NodeId(4), N5];
     cluster.split(&far);
     cluster.settle().await;
-    let near = change(&cluster, N1, creation("a", Kind::Register, 3))
-        .await
-        .expect("the bucket change is valid");
-    assert_eq!(near.acknowledged, [1, 2, 3]);
-    let other = change(&cluster, N5, creation("a", Kind::Register, 2))
-        .await
-        .expect("the bucket change is valid");
-    assert_eq!(other.acknowledged, [4, 5]);
-    for (created, n, via) in [(&near, 3, N1), (&other, 2, N5)] {
-        cluster.bucket_replicas.insert(created.bucket, n);
-        let client = client(&cluster, created.bucket);
+    let near = create_without_agreement(&cluster, N1, creation("a", Kind::Register, 3)).await;
+    let other = create_without_agreement(&cluster, N5, creation("a", Kind::Register, 2)).await;
+    cluster.settle().await;
+    for (bucket, n, via) in [(near, 3, N1), (other, 2, N5)] {
+        cluster.bucket_replicas.insert(bucket, n);
+        let client = client(&cluster, bucket);
         client.put(via, "k", &format!("N={n}"), &blind(), &sloppy_w(1)).await.expect("one is up");
     }
     cluster.heal();
     cluster.enable_anti_entropy();
     tokio::time::sleep(Duration::from_secs(30)).await;
     let registry = agreed_registry(&cluster).await;
-    let first = near.bucket.min(other.bucket);
-    assert_eq!(registry.resolve("a").map(|(id, _)| id), Ok(first));
-    for (created, n) in [(&near, 3), (&other, 2)] {
-        let text = format!("a@{}", &created.bucket.to_string()[..8]);
-        assert_eq!(registry.resolve(&text).map(|(id, _)| id), Ok(created.bucket));
-        assert_placed(&cluster, created.bucket, n, &["k".into()]);
+    assert_eq!(registry.resolve("a").map(|(id, _)| id), Ok(near.min(other)));
+    for (bucket, n) in [(near, 3), (other, 2)] {
+        let text = format!("a@{}", &bucket.to_string()[..8]);
+        assert_eq!(registry.resolve(&text).map(|(id, _)| id), Ok(bucket));
+        assert_placed(&cluster, bucket, n, &["k".into()]);
         for via in cluster.up() {
-            let client = client(&cluster, created.bucket);
+            let client = client(&cluster, bucket);
             let found = client.get(via, "k", &BUCKET_DEFAULTS).await.expect("all are up");
             assert_eq!(values(&found), [format!("N={n}")]);
         }
@@ -369,32 +365,34 @@ async fn conflicting_bucket_creations_resolve_to_the_smaller_id() {
     assert_trees(&cluster);
 }
 
-/// Both sides of a network partition create the same strong bucket and get the same ID, so a
-/// majority decision on a key holds for both.
+/// Gives a node a new bucket, as a peer of an earlier release would.
+async fn create_without_agreement(
+    cluster: &TestCluster,
+    node: NodeId,
+    creation: RegistryChange,
+) -> BucketId {
+    let RegistryChange::Create(spec) = creation else { panic!("{creation:?}") };
+    let mut registry = Registry::new(cluster.view.bucket_n());
+    let (bucket, _) = registry.create_in(&spec, &cluster.view, node.0).expect("a valid bucket");
+    let registry = registry.encode().into();
+    let join = BucketChange { change: RegistryChange::Join, requested_ms: 0, registry };
+    let peer = CertificateHolder::named("n2", Roles::new(&[Role::Node]));
+    send_as(cluster, node, &peer, Request::BucketChange(join)).await.expect("it is up");
+    bucket
+}
+
+/// Only a new bucket needs a majority, so an application can start on a node that is cut off.
 #[tokio::test(start_paused = true)]
-async fn strong_bucket_created_on_both_sides_of_a_partition_has_one_id() {
-    let cluster = TestCluster::start(3).await;
-    cluster.isolate(NodeId(3));
+async fn isolated_node_confirms_an_existing_bucket_but_creates_none() {
+    let mut cluster = TestCluster::start(5).await;
+    let bucket = create_bucket(&mut cluster, "a", 3).await;
+    cluster.isolate(N5);
     cluster.settle().await;
-    let mut created = Vec::new();
-    for via in [NodeId(1), NodeId(3)] {
-        let (name, properties) = ("locks".to_owned(), Properties::default());
-        let creation = BucketSpec {
-            name,
-            kind: Kind::Strong,
-            n: None,
-            datacenters: Vec::new(),
-            layout: Default::default(),
-            properties,
-        };
-        created.push(
-            change(&cluster, via, RegistryChange::Create(creation))
-                .await
-                .expect("creation succeeds")
-                .bucket,
-        );
-    }
-    assert_eq!(created[0], created[1]);
+    let existing = change(&cluster, N5, creation("a", Kind::Register, 3)).await;
+    assert_eq!(existing.map(|reply| (reply.bucket, reply.changed)), Ok((bucket, false)));
+    let refused = change(&cluster, N5, creation("b", Kind::Register, 3)).await;
+    assert_eq!(refused.expect_err("n5 has no majority").code, ErrorCode::BucketsFrozen);
+    assert!(registry_of(&cluster, N5).await.resolve("b").is_err());
 }
 
 /// A node queries its peers before rejecting an unknown bucket. If no peer has it, the request is
@@ -524,15 +522,13 @@ async fn slow_dropped_buckets_stay_dropped_after_thousands_of_creations() {
     cluster.settle().await;
     cluster.crash(down_node);
     change(&cluster, N1, RegistryChange::Drop(old)).await.expect("it exists");
-    // It catches up in one step later; otherwise each change would send it the entire registry.
-    cluster.crash(N2);
     let mut ids = BTreeSet::from([old]);
     for number in 0..3 * BUCKETS_MAX {
         let bucket = create_bucket(&mut cluster, &format!("b{}", number % 500), 3).await;
         assert!(ids.insert(bucket), "an id is used once");
         change(&cluster, N1, RegistryChange::Drop(bucket)).await.expect("it exists");
     }
-    cluster.crash(N1);
+    cluster.crash_all(&[N1, N2]);
     assert!(count_rows(&cluster, down_node, old) > 0);
     cluster.enable_anti_entropy();
     cluster.boot_all(&[N1, N2, down_node]).await;
@@ -541,7 +537,11 @@ async fn slow_dropped_buckets_stay_dropped_after_thousands_of_creations() {
 
     let registry = agreed_registry(&cluster).await;
     assert!(registry.retired().contains_key(&old) && !ids.contains(&new));
-    assert_eq!(registry.entries().filter(|(_, entry)| !entry.dropped).count(), 2, "default and a");
+    assert_eq!(
+        registry.user_entries().filter(|(_, entry)| !entry.dropped).count(),
+        2,
+        "default and a"
+    );
     for node in cluster.up() {
         assert_eq!(count_rows(&cluster, node, old), 0, "{node}");
         let late = client(&cluster, old).put(node, "key", "late", &blind(), &DEFAULT).await;

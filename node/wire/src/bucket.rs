@@ -1,12 +1,12 @@
-//! Bucket definitions, and how nodes converge on them without coordination.
+//! Bucket definitions, and how nodes converge on them.
 //!
 //! Data is stored under a hash of the bucket's definition ([`BucketId`]) instead of its name, so
 //! two conflicting definitions with the same name never share data. [`definition`] describes a
 //! bucket, [`properties`] holds its request defaults, and [`registry`] is the set of all
 //! definitions known to a node.
 //!
-//! Definitions need neither a quorum nor a log: registries can be merged in any order. Registries
-//! with the same content have identical encodings.
+//! Registries can be merged in any order, and those with the same content have identical encodings.
+//! The changes of each name are ordered by a strong key ([`decisions::catalog_key`]).
 
 use std::{cell::RefCell, fmt};
 

@@ -203,6 +203,9 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
         | Mutation::FinishOnlyKeyList
         | Mutation::CommitWithoutWitness
         | Mutation::CheckFirstBucketOnly
+        | Mutation::UnorderedBucketChanges
+        | Mutation::EveryChangeIsComplete
+        | Mutation::AcceptStaleDefinition
         | Mutation::RestoreIgnoresForeignAnchor
         | Mutation::PrepareIgnoresPin
         | Mutation::AlterKeepsIntents

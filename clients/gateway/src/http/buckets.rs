@@ -89,8 +89,11 @@ pub(crate) async fn alter(request: &GatewayRequest) -> Result<Response, HttpProb
 
 /// Handles DELETE: permanently drops the bucket and its data.
 pub(crate) async fn remove(request: &GatewayRequest) -> Result<Response, HttpProblem> {
-    let (id, bucket) = resolve(request, RequestKind::BeforeWrite).await?;
-    let name = &bucket.name;
+    let problem = |error: RequestError| HttpProblem::from_error(RequestKind::BeforeWrite, &error);
+    let registry = registry(request).await.map_err(problem)?;
+    let resolved = registry.resolve_for_drop(&request.target.bucket);
+    let (id, entry) = resolved.map_err(|error| problem(error.into()))?;
+    let name = entry.definition.name.as_str();
     if !request.target.bucket.contains('@') {
         return Err(HttpProblem::bad_request(format!(
             "dropping `{name}` permanently deletes all its data; to confirm, name the bucket with \

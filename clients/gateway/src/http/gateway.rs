@@ -184,7 +184,7 @@ impl HttpGateway {
         }
         let bucket = match target.bucket.as_str() {
             "" => None,
-            _ if resource.endpoint == Endpoint::CreateBucket => None,
+            _ if matches!(resource.endpoint, Endpoint::CreateBucket | Endpoint::DropBucket) => None,
             name => {
                 let found = self.client.bucket_named(name).await;
                 let request_kind = match resource.method {
@@ -292,8 +292,7 @@ impl HttpGateway {
                 Endpoint::Ready => Box::pin(health::ready(&request)).await,
                 Endpoint::OpenApi => Ok(openapi::handle()),
             };
-            let may_be_outdated = response.as_ref().is_err_and(HttpProblem::depends_on_bucket);
-            if !may_be_outdated || !Box::pin(request.follow_successor()).await {
+            if !request.follow_revision(response.as_ref().err()).await {
                 break response;
             }
         };

@@ -162,8 +162,13 @@ async fn read_when_room(request: &GatewayRequest, key: &RowName, bytes: usize) -
 
 async fn read(request: &GatewayRequest, key: &RowName) -> Bytes {
     let _slot = request.usage.account.acquire_request().await;
-    let key_request = single_key_request(request, key.clone());
-    let found = keys::read(&key_request).await;
+    let mut key_request = single_key_request(request, key.clone());
+    let found = loop {
+        let found = keys::read(&key_request).await;
+        if !key_request.follow_revision(found.as_ref().err()).await {
+            break found;
+        }
+    };
     let found = key_request.check_right(Right::Read).and(found);
     let is_found = found.is_ok();
     let outcome = body_of(found.into_response()).await;
@@ -223,13 +228,18 @@ impl BatchWrite {
         }
         let mut key_request = single_key_request(request, self.key);
         key_request.headers.extend(self.headers);
-        let outcome = match self.operation {
-            Operation::Put { value, .. } => {
-                key_request.body.bytes = value;
-                keys::put(&key_request).await
+        let outcome = loop {
+            let outcome = match &self.operation {
+                Operation::Put { value, .. } => {
+                    key_request.body.bytes = value.clone();
+                    keys::put(&key_request).await
+                }
+                Operation::Clear => keys::delete(&key_request).await,
+                other => keys::write_with_context(&key_request, "atoll.change/v1", other).await,
+            };
+            if !key_request.follow_revision(outcome.as_ref().err()).await {
+                break outcome;
             }
-            Operation::Clear => keys::delete(&key_request).await,
-            other => keys::write_with_context(&key_request, "atoll.change/v1", &other).await,
         };
         request.usage.account.record_response(WRITE_OUTCOME_BYTES);
         outcome.into_response()

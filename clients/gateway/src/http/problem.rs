@@ -127,9 +127,10 @@ impl HttpProblem {
         self.status.is_server_error() || self.status == StatusCode::TOO_MANY_REQUESTS
     }
 
-    /// Returns true if the request had no effect, and another bucket might accept it.
+    /// Returns true if the request had no effect, and another definition might admit it.
     pub(crate) fn depends_on_bucket(&self) -> bool {
-        matches!(self.title, "wrong kind" | "no compare-and-set" | "bucket dropped")
+        (matches!(self.status, StatusCode::BAD_REQUEST | StatusCode::GONE)
+            || matches!(self.title, "wrong kind" | "wrong value kind" | "no compare-and-set"))
             && self.effect.is_none_or(|effect| effect == WriteEffect::NotApplied)
     }
 

@@ -122,12 +122,16 @@ impl GatewayRequest {
             .expect("the gateway resolves the bucket in the path before it calls the handler")
     }
 
-    /// Refreshes the bucket's definition, and returns true if another bucket has taken its name.
-    pub(crate) async fn follow_successor(&mut self) -> bool {
-        let Some(cached) = self.bucket.as_ref().map(Definition::id) else { return false };
-        let current = self.gateway.client.poll_bucket_named(&self.target.bucket).await;
-        let Ok((_, current)) = current else { return false };
-        self.bucket.insert(current).id() != cached
+    /// Returns true if the request has failed under an outdated definition of its bucket. It then
+    /// has the current one, and must be handled again.
+    pub(crate) async fn follow_revision(&mut self, problem: Option<&HttpProblem>) -> bool {
+        let used =
+            self.bucket.as_ref().filter(|_| problem.is_some_and(HttpProblem::depends_on_bucket));
+        let Some(used) = used else { return false };
+        let revised = Box::pin(self.gateway.client.revised_bucket(&self.target.bucket, used)).await;
+        let Some(revised) = revised else { return false };
+        self.bucket = Some(revised);
+        true
     }
 
     /// Returns a copy for a handler whose response may outlive it. The body's memory passes to it.

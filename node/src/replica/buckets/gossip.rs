@@ -3,8 +3,8 @@
 //! A node that makes a change pushes it once to all reachable nodes ([`push_all`]). Every ping and
 //! pong carries the digest of its sender's registry, and a node that sees a different digest
 //! fetches and merges the peer's registry ([`on_peer_digest`]). Before a node rejects a request for
-//! an unknown bucket, it queries all peers ([`look_up`]). A starting node does the same before it
-//! serves ([`pull_all`]).
+//! an unknown bucket, or serves one that names a newer definition, it queries all peers
+//! ([`look_up`]). A starting node does the same before it serves ([`pull_all`]).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,10 +17,11 @@ use atoll_wire::{
     BucketChange, BucketId, BucketsQuery, BucketsReply, RegistryChange, bucket::Registry,
 };
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 
+use super::completion::living;
 use crate::{
     cluster::{Cluster, call::Policy},
     replica::LocalReplica,
@@ -28,7 +29,7 @@ use crate::{
 };
 
 /// Timeout for a peer to merge or send a registry.
-pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Maximum time that a request for an unknown bucket waits for the peers: half of the default
 /// request timeout.
@@ -38,8 +39,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// meantime pushes it.
 const NEGATIVE_CACHE_TTL: Duration = Duration::from_secs(10);
 
-/// Pause between lookup rounds. Each round fetches the peers' complete registries, so it serves
-/// many requests.
+/// Pause after a lookup round that has failed. Each round fetches the peers' complete registries,
+/// so it serves many requests.
 const LOOKUP_ROUND_DELAY: Duration = Duration::from_millis(50);
 
 /// Maximum number of buckets cached as unknown. The oldest are evicted first.
@@ -48,12 +49,23 @@ const NEGATIVE_CACHE_MAX: usize = 1024;
 /// Maximum number of requests waiting for a lookup. Further requests are rejected immediately.
 const WAITING_MAX: usize = 256;
 
+/// The members that have sent their registries, counting this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Reach {
+    OnlyItself,
+    Minority,
+    Majority,
+}
+
+/// A bucket, and the version of its definition that a request needs, if any.
+type Wanted = (BucketId, Option<u64>);
+
 /// The state of registry fetches and lookups in progress.
 pub(super) struct BucketGossip {
     /// Peers whose registry is being fetched.
     pulling: Mutex<BTreeSet<NodeId>>,
-    /// Buckets that no peer knew, with the time of the lookup.
-    negative_cache: Mutex<BTreeMap<BucketId, Instant>>,
+    /// Definitions that no peer knew, with the time and the reach of the lookup.
+    negative_cache: Mutex<BTreeMap<Wanted, (Instant, Reach)>>,
     /// Serializes lookup rounds.
     round: Semaphore,
     waiting: Semaphore,
@@ -71,20 +83,20 @@ impl Default for BucketGossip {
 }
 
 impl BucketGossip {
-    fn is_cached_as_unknown(&self, bucket: BucketId, now: Instant) -> bool {
-        let negative_cache = self.negative_cache.lock();
-        negative_cache.get(&bucket).is_some_and(|at| now < *at + NEGATIVE_CACHE_TTL)
+    fn recent_failure(&self, wanted: Wanted, now: Instant) -> Option<Reach> {
+        let (at, reach) = *self.negative_cache.lock().get(&wanted)?;
+        (now < at + NEGATIVE_CACHE_TTL).then_some(reach)
     }
 
-    fn cache_as_unknown(&self, bucket: BucketId, now: Instant) {
+    fn record_failure(&self, wanted: Wanted, reach: Reach, now: Instant) {
         let mut negative_cache = self.negative_cache.lock();
-        negative_cache.insert(bucket, now);
+        negative_cache.insert(wanted, (now, reach));
         if negative_cache.len() > NEGATIVE_CACHE_MAX {
-            negative_cache.retain(|_, at| now < *at + NEGATIVE_CACHE_TTL);
+            negative_cache.retain(|_, (at, _)| now < *at + NEGATIVE_CACHE_TTL);
         }
         while negative_cache.len() > NEGATIVE_CACHE_MAX {
             let oldest =
-                negative_cache.iter().min_by_key(|(_, at)| **at).map(|(bucket, _)| *bucket);
+                negative_cache.iter().min_by_key(|(_, (at, _))| *at).map(|(wanted, _)| *wanted);
             negative_cache.remove(&oldest.expect("the cache is not empty"));
         }
     }
@@ -168,31 +180,63 @@ pub(crate) async fn merge_registry(
 
 /// Fetches and merges the registries of all reachable members.
 pub(crate) async fn pull_all(replica: &LocalReplica, until: Instant) {
-    let others = replica
-        .cluster
-        .others()
-        .into_iter()
-        .filter(|peer| !replica.cluster.failure_detector.is_down(*peer));
-    join_all(others.map(|peer| pull(replica, peer, until))).await;
+    pull_until(replica, until, |_| false).await;
+}
+
+/// Fetches and merges the registries of the reachable members until `is_enough`. Members that were
+/// declared dead do not count toward the reach.
+pub(crate) async fn pull_until(
+    replica: &LocalReplica,
+    until: Instant,
+    is_enough: impl Fn(Reach) -> bool,
+) -> Reach {
+    let mut others = replica.cluster.others();
+    let voters = living(&replica.cluster.view(), others.iter().copied());
+    others.retain(|peer| !replica.cluster.failure_detector.is_down(*peer));
+    let pull_from = |peer| async move { pull(replica, peer, until).await.then_some(peer) };
+    let mut pulls: FuturesUnordered<_> = others.into_iter().map(pull_from).collect();
+    let mut responses = 0;
+    loop {
+        let reach = match responses {
+            _ if 2 * responses >= voters.len() => Reach::Majority,
+            0 => Reach::OnlyItself,
+            _ => Reach::Minority,
+        };
+        if is_enough(reach) {
+            return reach;
+        }
+        let Some(responder) = pulls.next().await else { return reach };
+        responses += usize::from(responder.is_some_and(|peer| voters.contains(&peer)));
+    }
 }
 
 /// Queries the peers for an unknown bucket, unless that was done recently. Waits only briefly, and
 /// never past the deadline. A decision bucket is defined by its ID, so a client must not choose it.
 pub(crate) async fn look_up(replica: &LocalReplica, bucket: BucketId, deadline: Instant) {
-    if !replica.buckets.is_unknown(bucket)
+    look_up_version(replica, bucket, None, deadline).await;
+}
+
+/// Like [`look_up`], and also if this node's definition is older than `version`. If the definition
+/// remains missing, returns the members that lack it too.
+pub(crate) async fn look_up_version(
+    replica: &LocalReplica,
+    bucket: BucketId,
+    version: Option<u64>,
+    deadline: Instant,
+) -> Option<Reach> {
+    let is_known = || replica.buckets.compare(bucket, version).is_some_and(|own| own.is_ge());
+    if is_known()
         || (bucket.holds_decisions()
             && replica.buckets.define_decision_bucket(bucket, &replica.cluster.view()))
     {
-        return;
+        return None;
     }
     let gossip = &replica.buckets.gossip;
-    let is_unnecessary = || {
-        !replica.buckets.is_unknown(bucket)
-            || gossip.is_cached_as_unknown(bucket, replica.clock.now())
-    };
-    let Ok(_permit) = gossip.waiting.try_acquire() else { return };
+    let recent_failure = || gossip.recent_failure((bucket, version), replica.clock.now());
+    let is_unnecessary = || is_known() || recent_failure().is_some();
     let until = deadline.min(replica.clock.now() + LOOKUP_TIMEOUT);
     let lookup = async {
+        let Ok(_permit) = gossip.waiting.try_acquire() else { return };
         if is_unnecessary() {
             return;
         }
@@ -200,33 +244,36 @@ pub(crate) async fn look_up(replica: &LocalReplica, bucket: BucketId, deadline: 
         if is_unnecessary() {
             return; // The previous round already covered this bucket.
         }
-        Scope::Background.wrap(pull_all(replica, until)).await;
-        if replica.buckets.is_unknown(bucket) {
-            gossip.cache_as_unknown(bucket, replica.clock.now());
+        let reach = Scope::Background.wrap(pull_until(replica, until, |_| is_known())).await;
+        if !is_known() {
+            gossip.record_failure((bucket, version), reach, replica.clock.now());
+            tokio::time::sleep(LOOKUP_ROUND_DELAY).await;
         }
-        tokio::time::sleep(LOOKUP_ROUND_DELAY).await;
     };
     let _ = tokio::time::timeout_at(until, lookup).await;
+    (!is_known()).then(|| recent_failure().unwrap_or(Reach::OnlyItself))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn bucket(number: usize) -> BucketId {
-        BucketId((number as u128).to_be_bytes())
+    fn bucket(number: usize) -> Wanted {
+        (BucketId((number as u128).to_be_bytes()), None)
     }
 
     #[tokio::test(start_paused = true)]
     async fn negative_cache_expires_and_evicts_the_oldest_entries() {
         let gossip = BucketGossip::default();
         let start = Instant::now();
-        gossip.cache_as_unknown(bucket(0), start);
-        assert!(gossip.is_cached_as_unknown(bucket(0), start + NEGATIVE_CACHE_TTL / 2));
-        assert!(!gossip.is_cached_as_unknown(bucket(0), start + NEGATIVE_CACHE_TTL));
-        assert!(!gossip.is_cached_as_unknown(bucket(1), start));
+        gossip.record_failure(bucket(0), Reach::Minority, start);
+        let cached = gossip.recent_failure(bucket(0), start + NEGATIVE_CACHE_TTL / 2);
+        assert_eq!(cached, Some(Reach::Minority));
+        assert_eq!(gossip.recent_failure(bucket(0), start + NEGATIVE_CACHE_TTL), None);
+        assert_eq!(gossip.recent_failure(bucket(1), start), None);
         for number in 0..2 * NEGATIVE_CACHE_MAX {
-            gossip.cache_as_unknown(bucket(number), start + Duration::from_micros(number as u64));
+            let at = start + Duration::from_micros(number as u64);
+            gossip.record_failure(bucket(number), Reach::Majority, at);
         }
         let cache = gossip.negative_cache.lock();
         assert_eq!(cache.len(), NEGATIVE_CACHE_MAX);

@@ -1,40 +1,33 @@
-//! Request handlers for listing, creating, altering and dropping buckets, and for changing access.
+//! Request handlers for listing and dropping buckets, and for changing access.
 //!
 //! A change is applied locally, persisted, and pushed to all reachable nodes before the reply,
 //! which lists the nodes that have it. Unreachable nodes receive it later ([`super::gossip`]).
-//! There is no consensus: concurrent changes are merged when the nodes reconnect.
+//! These changes need no consensus, because they can be merged in any order. The others are in
+//! [`crate::strong::catalog`].
 
 use std::sync::Arc;
 
-use atoll_ring::{MemberState, NodeId};
+use atoll_ring::NodeId;
 use atoll_transport::Caller;
 use atoll_wire::{
     AccessChange, BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, ErrorCode,
-    Failure, Feature, GrantError, RegistryChange, Reply, Role, StatusQuery, TokenChange,
-    TokenCreator, TokenError, WriteEffect,
-    bucket::{
-        BucketChangeError, DEFAULT_BUCKET, DefinitionError, IndexKind, PropertyUpdate, Registry,
-    },
+    Failure, Feature, GrantError, RegistryChange, Reply, Role, TokenChange, TokenCreator,
+    TokenError, WriteEffect,
+    bucket::{BucketChangeError, DEFAULT_BUCKET, Definition, DefinitionError, IndexKind, Registry},
 };
 use bytes::Bytes;
-use futures_util::future::join_all;
 use tokio::time::Instant;
 
-use super::gossip;
+use super::{completion, gossip};
 use crate::{
     audit::AuditLog,
-    cluster::call::Policy,
     replica::{
         LocalReplica, index_builder,
         permissions::{self, Permissions},
-        strong::min_revision,
     },
     request::{RequestContext, failed},
     storage::commit::CommitTicket,
 };
-
-/// The number of times that an alteration may be replaced by a concurrent one before it fails.
-const ALTERATION_ATTEMPTS_MAX: usize = 8;
 
 /// Returns the registry. Users receive only their own grants, and the buckets on which they have a
 /// right.
@@ -92,7 +85,7 @@ fn check_tokens_are_current(replica: &LocalReplica) -> Result<(), Failure> {
     replica.buckets.check_access_is_current()
 }
 
-/// Applies a change or merges another node's registry.
+/// Applies a change that needs no consensus, or merges another node's registry.
 pub(crate) async fn change(
     replica: Arc<LocalReplica>,
     permissions: Arc<Permissions>,
@@ -107,15 +100,11 @@ pub(crate) async fn change(
     let deadline = ctx.deadline;
     let needs_newest_state = match &request.change {
         RegistryChange::Access(change) => !matches!(change, AccessChange::Revoke(_)),
-        change if change.feature().is_some() => true,
-        change => matches!(
-            change,
-            RegistryChange::Token(_) | RegistryChange::Stage(_) | RegistryChange::Publish { .. }
-        ),
+        change => matches!(change, RegistryChange::Token(_)),
     };
     if needs_newest_state {
-        // The change depends on the newest version of a grant, a token, or a bucket's name or
-        // indexes, which only a peer may have.
+        // The change depends on the newest version of a grant or a token, which only a peer may
+        // have.
         let now = replica.clock.now();
         let limit = gossip::RESPONSE_TIMEOUT.min(deadline.saturating_duration_since(now) / 3);
         gossip::pull_all(&replica, now + limit).await;
@@ -136,13 +125,11 @@ pub(crate) async fn change(
         RegistryChange::Token(change) => {
             apply_token_change(&replica, change, &caller, request.requested_ms, deadline).await
         }
-        RegistryChange::Alter(bucket, update) => {
-            apply_alteration(&replica, *bucket, update, deadline).await
-        }
+        RegistryChange::Drop(bucket) => drop_bucket(&replica, *bucket, deadline).await,
         RegistryChange::Create(_)
-        | RegistryChange::Drop(_)
+        | RegistryChange::Alter(..)
         | RegistryChange::Stage(_)
-        | RegistryChange::Publish { .. } => apply_change(&replica, &request.change, deadline).await,
+        | RegistryChange::Publish { .. } => unreachable!("the catalog orders these changes"),
     };
     result.map_or_else(failed, Reply::BucketChanged)
 }
@@ -171,109 +158,51 @@ async fn merge_registry(
     })
 }
 
-/// Applies an alteration, and repeats it if a concurrent one has replaced it. A node that has
-/// acknowledged the push either has that other alteration by now, or builds on this one.
-async fn apply_alteration(
+async fn drop_bucket(
     replica: &LocalReplica,
     bucket: BucketId,
-    update: &PropertyUpdate,
     deadline: Instant,
 ) -> Result<BucketChangeReply, Failure> {
-    let change = &RegistryChange::Alter(bucket, update.clone());
-    let mut reply = apply_change(replica, change, deadline).await?;
-    for _ in 0..ALTERATION_ATTEMPTS_MAX {
-        let until = deadline.min(replica.clock.now() + gossip::RESPONSE_TIMEOUT);
-        let peers = reply.acknowledged.iter().filter(|node| **node != replica.cluster.id.0);
-        join_all(peers.map(|peer| gossip::pull(replica, NodeId(*peer), until))).await;
-        if replica.buckets.registry().alter(bucket, update, replica.cluster.id.0) == Ok(false) {
-            return Ok(reply);
-        }
-        let repeated = apply_change(replica, change, deadline).await?;
-        reply = BucketChangeReply { changed: true, ..repeated };
+    replica.check_change_allowed(true)?;
+    let entry = replica.buckets.entry(bucket);
+    let result = replica.buckets.change(|registry| registry.drop_bucket(bucket));
+    let (changed, commit) = result.map_err(|refused| failure(&refused))?;
+    let reply = commit_and_push(replica, bucket, changed, commit, deadline).await?;
+    if let Some(entry) = entry.filter(|entry| !entry.is_staged) {
+        check_complete(replica, &entry.definition, &reply)?;
     }
-    let detail = "other alterations of the bucket keep replacing this one; check it with `atoll \
-                  bucket list`";
-    Err(Failure { effect: WriteEffect::Unknown, ..Failure::refused(ErrorCode::Overloaded, detail) })
+    Ok(reply)
 }
 
-async fn apply_change(
+/// Fails if the members that lack a stored change could still acknowledge writes under the
+/// definition that it has replaced.
+pub(crate) fn check_complete(
     replica: &LocalReplica,
-    change: &RegistryChange,
-    deadline: Instant,
-) -> Result<BucketChangeReply, Failure> {
-    replica.check_change_allowed(match change {
-        // Removing an index frees space.
-        RegistryChange::Alter(_, it) => {
-            let adds_index = it.index.is_some() || it.indexes.values().any(Option::is_some);
-            !it.feed && !adds_index && it.set == Default::default()
-        }
-        other => matches!(other, RegistryChange::Drop(_)),
-    })?;
-    if let Some(feature) = change.feature() {
-        check_members_support(replica, feature, deadline).await?;
-    }
-    let (me, view) = (replica.cluster.id.0, replica.cluster.view());
-
-    if matches!(change, RegistryChange::Create(_) | RegistryChange::Stage(_)) {
-        replica.buckets.free_capacity();
-    }
-    let result = replica.buckets.change(|registry| {
-        let before = registry.clone();
-        let (bucket, changed) = match change {
-            RegistryChange::Create(spec) => {
-                let (bucket, is_new) = registry.create_in(spec, &view, me)?;
-                if is_new {
-                    min_revision::for_new_bucket(replica, registry, spec);
-                }
-                (bucket, is_new)
-            }
-            RegistryChange::Stage(spec) => (registry.stage(spec, view.datacenters(), me)?, true),
-            RegistryChange::Publish { bucket, overwrite, used_revision } => {
-                let is_new = registry.publish(*bucket, *overwrite)?;
-                if is_new {
-                    min_revision::for_restored_bucket(replica, registry, *bucket, *used_revision);
-                }
-                (*bucket, is_new)
-            }
-            RegistryChange::Alter(bucket, alteration) => {
-                (*bucket, registry.alter(*bucket, alteration, me)?)
-            }
-            RegistryChange::Drop(bucket) => (*bucket, registry.drop_bucket(*bucket)?),
-            RegistryChange::Join | RegistryChange::Access(_) | RegistryChange::Token(_) => {
-                unreachable!("joins and access changes are handled separately")
-            }
-        };
-        if let Some(entry) = registry.entry(bucket).filter(|entry| changed && !entry.dropped)
-            && let Err(error) = entry.definition.check_levels(&replica.cluster.view())
-        {
-            *registry = before;
-            return Err(error.into());
-        }
-        if let Some(feature) = change.feature().filter(|_| changed) {
-            registry.raise_min_protocol(feature.protocol);
-        }
-        Ok((bucket, changed))
-    });
-    let ((bucket, changed), commit) = result.map_err(|refused| failure(&refused))?;
-    commit_and_push(replica, bucket, changed, commit, deadline).await
-}
-
-/// Checks that every member supports a feature, unless the cluster has used it before.
-async fn check_members_support(
-    replica: &LocalReplica,
-    feature: Feature,
-    deadline: Instant,
+    replaced: &Definition,
+    reply: &BucketChangeReply,
 ) -> Result<(), Failure> {
-    if replica.buckets.min_protocol() >= feature.protocol {
+    let view = replica.cluster.view();
+    let missing = completion::living(&view, reply.missing.iter().copied().map(NodeId));
+    if completion::is_complete(&view, replaced, &missing) {
         return Ok(());
     }
-    let (cluster, view) = (&replica.cluster, replica.cluster.view());
-    let terms = Policy::CONTROL.until(deadline.min(cluster.clock.now() + gossip::RESPONSE_TIMEOUT));
-    let others =
-        view.members().iter().filter(|it| it.id != cluster.id && it.state != MemberState::Dead);
-    let status =
-        async |node| (node, cluster.call(node, StatusQuery {}, terms).await.ok().map(|it| *it));
-    feature.check_members(join_all(Vec::from_iter(others.map(|member| status(member.id)))).await)
+    let detail = format!(
+        "the change of bucket `{}` is stored and cannot be undone, but {}",
+        replaced.name,
+        describe_missing(&missing)
+    );
+    let effect = WriteEffect::Applied(u8::try_from(reply.acknowledged.len()).unwrap_or(u8::MAX));
+    Err(Failure { effect, ..Failure::refused(ErrorCode::ChangeIncomplete, detail) })
+}
+
+/// Describes the members that keep a change from completing, and the next step.
+pub(crate) fn describe_missing(missing: &[NodeId]) -> String {
+    let names = Vec::from_iter(missing.iter().map(NodeId::to_string)).join(", ");
+    format!(
+        "{names} could not be reached and may still acknowledge writes under the previous \
+         definition; repeat the command when `atoll status` shows every member as up, or remove \
+         lost members with `atoll cluster leave --dead`"
+    )
 }
 
 async fn apply_access_change(
@@ -320,7 +249,7 @@ async fn apply_token_change(
 }
 
 /// Waits until a change is durable, then pushes the registry to all reachable nodes.
-async fn commit_and_push(
+pub(crate) async fn commit_and_push(
     replica: &LocalReplica,
     bucket: BucketId,
     changed: bool,
@@ -334,7 +263,8 @@ async fn commit_and_push(
     Ok(BucketChangeReply { bucket, changed, acknowledged, missing })
 }
 
-fn failure(error: &BucketChangeError) -> Failure {
+/// Converts the reason for which the registry has refused a change.
+pub(crate) fn failure(error: &BucketChangeError) -> Failure {
     let code = match error {
         BucketChangeError::Invalid(DefinitionError::Datacenter { .. }) => ErrorCode::BadDatacenter,
         BucketChangeError::Invalid(_) | BucketChangeError::CannotDropDefault => {

@@ -64,3 +64,13 @@ pub fn covers(anchor_bucket: BucketId, datacenters: DatacenterSet) -> bool {
 pub fn anchor_key(operation: u128) -> Bytes {
     [RESERVED_KEY_PREFIX, format!("decisions/{}", operation % ANCHORS).as_bytes()].concat().into()
 }
+
+/// Returns the decision bucket in which the changes of buckets are ordered.
+pub fn catalog_bucket() -> BucketId {
+    BucketId::for_decisions(DatacenterSet::ALL)
+}
+
+/// Returns the key in the [`catalog_bucket`] that orders the changes of a bucket name.
+pub fn catalog_key(name: &str) -> Bytes {
+    [RESERVED_KEY_PREFIX, b"catalog/", name.as_bytes()].concat().into()
+}

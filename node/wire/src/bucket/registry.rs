@@ -7,9 +7,10 @@
 //!                  └─ name, kind, generation, initial N and initial pin form the ID
 //! ```
 //!
-//! The version number is a change counter, not a timestamp. Concurrent changes with the same number
-//! are ordered by node ID. If a node reuses a version after data loss, the property values break
-//! the tie. Any two registries therefore have a deterministic join.
+//! The version number is a change counter, not a timestamp. The nodes agree on each change before
+//! they store it. If two have the same number nevertheless, because of an earlier release or a loss
+//! of data, the node ID and then the property values break the tie. Any two registries therefore
+//! have a deterministic join.
 //!
 //! When the registry is full, dropped buckets are *retired*: only their ID, N and datacenters are
 //! retained. That is enough to reject their rows and to find them in the Merkle trees. A retired ID
@@ -20,8 +21,8 @@
 //!
 //! The registry also holds the access control state ([`crate::access`]), which is merged with it.
 //!
-//! Several live definitions can share a name if they were created on different sides of a network
-//! partition. The name resolves to the smallest ID, and the others remain readable as `name@id`.
+//! Several live definitions can share a name if an earlier release created them concurrently. The
+//! name resolves to the smallest ID, and the others remain readable as `name@id`.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -282,12 +283,54 @@ impl Registry {
         Registry { entries, retired: self.retired.clone(), access: self.access.clone(), ..*self }
     }
 
+    /// Returns the part of the registry on which the next change of this name depends. Of the
+    /// dropped buckets, it has only the latest, so that its size is bounded.
+    #[must_use]
+    pub fn state_of_name(&self, name: &str) -> Registry {
+        let mut state = self.with_names(|other| other == name);
+        let latest = state.last_dropped(name).map(|(id, _)| id);
+        let default = state.default;
+        state.entries.retain(|id, entry| !entry.dropped || Some(*id) == latest || *id == default);
+        Registry { retired: Arc::default(), access: Arc::default(), ..state }
+    }
+
+    /// Returns the latest dropped bucket that has had this name, unless it is retired.
+    pub fn last_dropped(&self, name: &str) -> Option<(BucketId, &Arc<RegistryEntry>)> {
+        let dropped = self.user_entries().filter(|(_, entry)| {
+            entry.dropped && !entry.is_staged && entry.definition.name.as_str() == name
+        });
+        dropped.max_by_key(|(_, entry)| entry.definition.generation)
+    }
+
+    /// Like [`Registry::resolve`], but also selects the bucket that was last dropped under the
+    /// name, so that an incomplete drop can be repeated.
+    ///
+    /// # Errors
+    /// See [`Registry::resolve`].
+    pub fn resolve_for_drop(
+        &self,
+        text: &str,
+    ) -> Result<(BucketId, &Arc<RegistryEntry>), ResolveBucketError> {
+        let (name, digits) = text.rsplit_once('@').unwrap_or((text, ""));
+        let has_digits = |id: BucketId| id.to_string().starts_with(&digits.to_ascii_lowercase());
+        self.resolve(text).or_else(|error| match error {
+            ResolveBucketError::Dropped { .. } | ResolveBucketError::Unknown { .. } => {
+                self.last_dropped(name).filter(|(id, _)| has_digits(*id)).ok_or(error)
+            }
+            ResolveBucketError::InvalidId { .. } | ResolveBucketError::Ambiguous { .. } => {
+                Err(error)
+            }
+        })
+    }
+
     /// Adds the decision bucket with this ID, unless there are too many or the view lacks one of
-    /// its datacenters.
+    /// its datacenters. There is always room for the [catalog](decisions::catalog_bucket).
     pub fn define_decision_bucket(&mut self, id: BucketId, view: &View) {
         let definition = Definition::for_decisions(id, view);
         let defined = self.entries.len() - self.user_entries().count();
-        if definition.id() == id && defined < DECISION_BUCKETS_MAX {
+        if definition.id() == id
+            && (defined < DECISION_BUCKETS_MAX || id == decisions::catalog_bucket())
+        {
             let version = PropertiesVersion::default();
             let entry = RegistryEntry { definition, version, dropped: false, is_staged: false };
             self.entries.insert(id, Arc::new(entry));

@@ -137,7 +137,9 @@ fn frames() -> CorpusEntries {
         named("frame-header-cut", header_with("get.request.bin", |h| h.truncate(h.len() / 2))),
         named(
             "frame-role-3",
-            header_with("status.request.bin", |h| *h.last_mut().expect("the role is last") = 3),
+            header_with("status.request.bin", |h| {
+                *h.iter_mut().nth_back(5).expect("five bytes follow the role") = 3;
+            }),
         ),
         named(
             "frame-number-overlong",

@@ -5,6 +5,7 @@ mod bit_rot;
 #[path = "../../../../node/tests/cluster/bucket.rs"]
 #[expect(dead_code, reason = "shared with the tests of the node, which use more of it")]
 mod bucket;
+mod catalog;
 #[path = "../../../../node/tests/cluster/cluster.rs"]
 #[expect(dead_code, reason = "shared with the tests of the node, which use more of it")]
 mod cluster;
