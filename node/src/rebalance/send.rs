@@ -110,7 +110,8 @@ fn may_send(rebalance: &Rebalance, peer: NodeId, request: &CopyRequest) -> Resul
         moves::sources(&view, peer, partition, *bucket).contains(&me)
             && !replica.trust.counts(Rows::Strong(partition, *bucket), Purpose::StreamStrong)
     };
-    if strong.iter().any(is_barred) {
+    // The registers of the catalog alone hold up no move, because the registries refill them.
+    if strong.iter().any(is_barred) && replica.buckets.has_strong_user_bucket() {
         let detail = format!(
             "{me} is recovering from data loss and has not synchronized the strong keys of \
              partition {partition} with enough other owners; if they have lost data too, accept \

@@ -346,6 +346,13 @@ impl BucketCatalog {
         self.any_strong.load(Ordering::Relaxed)
     }
 
+    /// Returns true if any bucket other than the decision buckets is strong.
+    pub(crate) fn has_strong_user_bucket(&self) -> bool {
+        self.read(|state| {
+            state.registry.user_entries().any(|(_, entry)| entry.definition.kind == Kind::Strong)
+        })
+    }
+
     /// Returns true if the bucket is strong.
     pub(crate) fn is_strong(&self, bucket: BucketId) -> bool {
         self.any_strong() && self.entry(bucket).is_some_and(|it| it.definition.kind == Kind::Strong)

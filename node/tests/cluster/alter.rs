@@ -27,7 +27,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use crate::{
-    bucket::{TestBucket, VisibleValue, put, visible_value},
+    bucket::{TestBucket, VisibleValue, put, user_rows, visible_value},
     cluster::{
         CLIENT, DEFAULT, RequestOptions, TestCluster, blind, datacenter, sloppy_w, values, w,
     },
@@ -290,7 +290,7 @@ async fn pin_goes_through_eu_all_us_without_a_failed_request() {
     }
     for node in eu {
         for space in [Keyspace::Data, Keyspace::Digests, Keyspace::Hints] {
-            assert_eq!(cluster.store(node).rows(space), 0, "{space:?} of {node}");
+            assert_eq!(user_rows(&cluster, node, space), 0, "{space:?} of {node}");
         }
     }
 }
@@ -517,7 +517,7 @@ async fn alteration_finishes_after_its_bucket_is_dropped() {
     sleep(BACKGROUND_TIME).await;
     assert_eq!(cluster.view.replication(on_ring(&cluster, bucket.id)).from.n, 3);
     for node in cluster.up() {
-        assert_eq!(cluster.store(node).rows(Keyspace::Data), 0, "{node}");
+        assert_eq!(user_rows(&cluster, node, Keyspace::Data), 0, "{node}");
     }
 }
 

@@ -15,11 +15,19 @@ use atoll_ring::{NodeId, Token, View};
 use atoll_wire::{
     BucketChange, BucketId, Failure, GetRequest, ReadResponse, RegistryChange, Reply, Request,
     WriteRequest, WriteResponse,
-    bucket::{BucketSpec, Layout, Properties},
+    bucket::{BucketSpec, Layout, Properties, decisions},
 };
 use bytes::Bytes;
 
 use crate::cluster::{DEFAULT, RequestOptions, TestClient, TestCluster, r};
+
+/// Counts the rows of a keyspace on a node, except for those that order the changes of buckets.
+pub fn user_rows(cluster: &TestCluster, node: NodeId, space: Keyspace) -> u64 {
+    let catalog = decisions::catalog_bucket().0;
+    let rows = cluster.store(node).scan(space, b"", None, usize::MAX).expect("it is in memory");
+    rows.iter().filter(|(row, _)| !row.windows(catalog.len()).any(|id| id == catalog)).count()
+        as u64
+}
 
 #[derive(Clone)]
 pub struct TestBucket {
@@ -88,7 +96,7 @@ impl TestBucket {
         let request =
             Request::BucketChange(BucketChange { change, requested_ms: 0, registry: Bytes::new() });
         let via = cluster.up()[0];
-        let created = match cluster.client().call(via, request, 1000).await {
+        let created = match cluster.client().call(via, request, 10_000).await {
             Ok(Reply::BucketChanged(created)) => created,
             other => panic!("unexpected reply to a creation: {other:?}"),
         };

@@ -22,7 +22,9 @@ use bytes::Bytes;
 use tokio::time::sleep;
 
 use crate::{
-    bucket::{TestBucket, TestSession, VisibleValue, WriteParams, add, put, remove, update},
+    bucket::{
+        TestBucket, TestSession, VisibleValue, WriteParams, add, put, remove, update, user_rows,
+    },
     cluster::{RequestOptions, TestCluster, blind, r, sloppy_w, values, w},
 };
 
@@ -116,7 +118,7 @@ fn assert_no_rows(cluster: &TestCluster) {
             Keyspace::Hints,
             Keyspace::Quarantine,
         ] {
-            assert_eq!(cluster.store(node).rows(space), 0, "{space:?} of {node}");
+            assert_eq!(user_rows(cluster, node, space), 0, "{space:?} of {node}");
         }
     }
 }

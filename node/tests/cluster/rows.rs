@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use crate::{
-    bucket::{WriteParams, put},
+    bucket::{WriteParams, put, user_rows},
     cluster::{DEFAULT, incompressible_text, r, sloppy_w, w},
 };
 
@@ -239,7 +239,7 @@ async fn rows_with_the_longest_names_are_restored_to_a_wiped_owner() {
     cluster.enable_anti_entropy();
     // A node verifies partitions only after all requests from before its start have timed out.
     sleep(Duration::from_secs(120)).await;
-    assert_eq!(cluster.store(c).rows(Keyspace::Data), 300);
+    assert_eq!(user_rows(&cluster, c, Keyspace::Data), 300);
     assert_eq!(cluster.status(c).await.unverified_partitions, 0);
 }
 
@@ -274,19 +274,19 @@ async fn owner_with_more_collected_tombstones_than_one_exchange_finds_catches_up
         rows.batch(first, &deletes, &w(3)).await.expect("all owners are up");
     }
     let (old_disk, all) = (cluster.backup(behind), cluster.up());
-    assert_eq!(cluster.store(behind).rows(Keyspace::Data), 60_000);
+    assert_eq!(user_rows(&cluster, behind, Keyspace::Data), 60_000);
     cluster.gc_period = Some(atoll_node::GC_PERIOD);
     cluster.crash_all(&all);
     cluster.boot_all(&all).await;
     sleep(Duration::from_secs(60)).await;
-    assert!(all.iter().all(|node| cluster.store(*node).rows(Keyspace::Data) == 0));
+    assert!(all.iter().all(|node| user_rows(&cluster, *node, Keyspace::Data) == 0));
 
     cluster.crash(behind);
     cluster.lose_tail(behind, &old_disk);
     cluster.enable_anti_entropy();
     cluster.boot(behind).await;
     sleep(Duration::from_secs(120)).await;
-    assert_eq!(cluster.store(behind).rows(Keyspace::Data), 0);
+    assert_eq!(user_rows(&cluster, behind, Keyspace::Data), 0);
 }
 
 /// Regression test: every comparison spent its budget on the same 32,768 cells of the dropped
@@ -305,7 +305,7 @@ async fn node_that_missed_a_drop_is_ready_before_it_has_purged_the_bucket() {
     let drop = BucketChange { change, requested_ms: 0, registry: Bytes::new() };
     cluster.client().call(first, Request::BucketChange(drop), 5000).await.unwrap();
     sleep(Duration::from_secs(60)).await;
-    assert_eq!(cluster.store(first).rows(Keyspace::Data), 0);
+    assert_eq!(user_rows(&cluster, first, Keyspace::Data), 0);
 
     cluster.enable_anti_entropy();
     cluster.boot_in_background(late).await;
@@ -313,7 +313,7 @@ async fn node_that_missed_a_drop_is_ready_before_it_has_purged_the_bucket() {
     let slow = ColdReads { seed: 1, misses_per_mille: 0, delay: (job, job), cached_for };
     cluster.node(late).disk().simulate_cold_reads(slow);
     cluster.node(late).synchronized().await;
-    let remaining = cluster.store(late).rows(Keyspace::Data);
+    let remaining = user_rows(&cluster, late, Keyspace::Data);
     assert!((70_000..140_000).contains(&remaining), "{remaining} rows remain");
 }
 

@@ -26,7 +26,7 @@ use tokio::time::sleep;
 
 use super::consumer::{Consumer, FeedCluster, all_rows, change_bucket, one_key};
 use crate::{
-    bucket::{put, update},
+    bucket::{put, update, user_rows},
     cluster::r,
 };
 
@@ -412,7 +412,7 @@ pub async fn build_is_not_forgotten_with_the_definition() {
     feed.cluster.isolate(N3);
     feed.cluster.boot(N3).await;
     sleep(Duration::from_secs(20)).await;
-    let rows = |space| feed.cluster.store(N3).rows(space);
+    let rows = |space| user_rows(&feed.cluster, N3, space);
     assert_eq!([Keyspace::Data, Keyspace::ValueIndex, Keyspace::Feed].map(rows), [3, 0, 0]);
     feed.cluster.rejoin(N3);
     sleep(Duration::from_secs(10)).await;
@@ -475,7 +475,7 @@ async fn long_values_are_accepted_and_ordered_by_their_first_1024_bytes() {
 
 #[tokio::test(start_paused = true)]
 async fn report_of_more_builds_than_fit_in_a_reply_is_cut() {
-    let mut feed = FeedCluster::with(2, 2, Kind::Lww, false).await;
+    let mut feed = FeedCluster::with(3, 3, Kind::Lww, false).await;
     feed.put("k", "v").await;
     feed.fill_disks(&[N2]).await;
     feed.cluster.crash(N2);

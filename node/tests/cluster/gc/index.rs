@@ -15,7 +15,8 @@ async fn put_with_ttl(bucket: &TestBucket, key: &str, ttl_ms: u64) {
 async fn assert_reads_nothing(cluster: &TestCluster) {
     let before = cluster.faults(NODE).scanned();
     sleep(GC_TIME / 2).await;
-    assert_eq!(cluster.faults(NODE).scanned(), before);
+    // The scrub may pass the register of the bucket's name, which is in another partition.
+    assert!(cluster.faults(NODE).scanned() <= before + 1);
 }
 
 /// All keys are in one partition. More values expire than fit into a page or a batch.
@@ -41,7 +42,7 @@ async fn expiry_and_collection_do_not_scan_other_keys() {
     sleep(Duration::from_secs(5)).await;
     assert_eq!(cluster.status(NODE).await.expired, 150);
     sleep(GC_TIME).await;
-    assert_eq!(cluster.store(NODE).rows(Keyspace::Data), 301);
+    assert_eq!(user_rows(&cluster, NODE, Keyspace::Data), 301);
     let scanned = cluster.faults(NODE).scanned() - before;
     assert!(scanned < 3 * 150 + 20, "one expiry row and two tombstone reads per key: {scanned}");
     assert_reads_nothing(&cluster).await;
@@ -136,6 +137,7 @@ async fn stale_index_rows_are_deleted_and_the_scrub_restores_missing_ones() {
     cluster.boot(NODE).await;
     sleep(RECOVERY_TIME).await;
     cluster.assert_converged(KEY, &["v"]).await;
-    let counts = [Keyspace::Data, Keyspace::Lifetimes].map(|space| cluster.store(NODE).rows(space));
+    let counts =
+        [Keyspace::Data, Keyspace::Lifetimes].map(|space| user_rows(&cluster, NODE, space));
     assert_eq!(counts, [1, 0]);
 }
