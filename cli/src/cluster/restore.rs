@@ -382,7 +382,8 @@ pub fn report(
         access.iter().fold(summary, |summary, access| format!("{summary}\n{}", access.lines()));
     let mut text = format!("{summary}\n{next_step}");
     if min_revision.is_some() {
-        text += "\nWhen all nodes are up, enable strong buckets: atoll repair run --accept-loss";
+        text += "\nWhen all nodes are up, enable strong buckets and bucket changes: atoll repair \
+                 run --accept-loss";
     }
     Report::new(&document, names.join("\n"), text)
         .warnings(access.as_ref().and_then(AccessReport::warning))

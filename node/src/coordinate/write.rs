@@ -284,6 +284,12 @@ async fn try_planned(
     coordinator.traces.record(ctx, TraceEvent::Planned);
     if change.request.is_retry {
         write.avoid_isolated_node();
+    } else if write.quorum.w() == 1
+        && ctx.may_release
+        && coordinator.cluster.failure_detector.misses_all_peers()
+    {
+        // This node may have missed a change of the bucket, and no replica would reject the write.
+        return Err(coordinator.cluster.isolation_failure());
     }
     if !write.route.owners(write.quorum.n()).contains(coordinator.cluster.id) {
         match Box::pin(write.forward()).await? {

@@ -147,3 +147,28 @@ fn private_testnet_ends_with_its_input_and_leaves_nothing() {
     assert!(up.wait().expect("a child").success());
     assert!(TcpStream::connect(address).is_err() && !PathBuf::from(field("state_dir")).exists());
 }
+
+/// Regression test: the first request after a change was checked against the previous definition.
+#[test]
+fn first_request_after_a_change_of_its_bucket_uses_the_new_definition() {
+    let testnet = ProcessTestnet::up_with_partitions(3, 29_170, 16);
+    testnet.ok(&["bucket", "create", "reborn", "--kind", "lww", "--n", "1"]);
+    let gateway = HttpTestClient::for_testnet(&testnet);
+    let recreate = |options: &[&str]| {
+        testnet.ok(&["bucket", "drop", "reborn", "--yes"]);
+        testnet.ok(&[&["bucket", "create", "reborn", "--kind"], options].concat());
+    };
+    let key = "/v1/buckets/reborn/keys/k?timeout=10s";
+    gateway.put(key, b"v").assert_status(200);
+    recreate(&["lww", "--value-bytes-max", "1"]);
+    gateway.put(&format!("{key}&w=3"), b"v").assert_status(200);
+    recreate(&["strong"]);
+    gateway.put(key, b"large").assert_status(200);
+    recreate(&["register"]);
+    gateway.put(key, b"v").assert_status(200);
+    recreate(&["set"]);
+    let batch = br#"{"change": [{"key": "a", "add": ["x"]}, {"key": "b", "add": ["y"]}]}"#;
+    let reply = gateway.request("POST", "/v1/buckets/reborn/many?timeout=10s", &[], batch).json();
+    let changed = reply["changed"].as_array().expect("one outcome per key");
+    assert!(changed.iter().all(|outcome| outcome["receipt"]["needed"] == 2), "{reply}");
+}

@@ -270,6 +270,21 @@ async fn isolated_node_does_not_apply_a_ttl_that_the_client_knows_to_be_removed(
 }
 
 #[tokio::test(start_paused = true)]
+async fn isolated_node_hands_back_a_write_that_it_could_acknowledge_alone() {
+    let (cluster, client, id) = start(3, with_ttl()).await;
+    let stale_clients = join_all((2..20).map(|number| connect(&cluster, number))).await;
+    cluster.isolate(N3);
+    client.alter_bucket(id, unset_ttl(), &via(N1)).await.expect("only n3 is missing");
+    cluster.settle().await;
+    let options = with_w(ConsistencyLevel::Count(1));
+    for (number, stale_client) in stale_clients.iter().enumerate() {
+        let key = format!("k{number}");
+        stale_client.put(&key, "v", None, &options).await.expect("two nodes are connected");
+        assert!(is_permanent(&client, &key).await, "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn isolated_node_does_not_hide_the_result_of_those_that_know_a_new_bucket() {
     let mut cluster = TestCluster::start(3).await;
     let client = connect(&cluster, 1).await;
