@@ -10,7 +10,7 @@ use atoll_wire::{
     BucketId, ErrorCode, RESERVED_KEY_PREFIX, Reply, Request, StrongWrite, TransactRequest,
     TransactionPart, WriteEffect, WriteRequest,
     bucket::decisions,
-    limits::{TIMEOUT_MS_MAX, TRANSACTION_TAIL_BYTES_MAX},
+    limits::{SMALL_TRANSACTION_KEYS_MAX, TIMEOUT_MS_MAX, TRANSACTION_TAIL_BYTES_MAX},
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Client, Options, RequestError,
+    Client, Options, RequestError, Transaction,
     buckets::ResolvedBucket,
     contention::LockOrder,
     idempotency,
@@ -34,6 +34,10 @@ const MAX_BACKOFF: Duration = Duration::from_millis(160);
 /// The maximum number of times a transaction is restarted after a node-specific rejection.
 const MAX_NODE_REJECTIONS: u32 = 2;
 
+/// The maximum number of attempts of a transaction with many keys. Each delays the writers of those
+/// keys.
+const MAX_LARGE_ATTEMPTS: u32 = 3;
+
 /// A change with an operation ID consists of this many requests, and by default gets the bucket's
 /// timeout for each.
 const OPERATION_ID_TIMEOUT_FACTOR: u32 = 4;
@@ -48,8 +52,13 @@ pub(crate) enum ChangeTarget<'a> {
     /// One key. `value_bytes` is checked against the bucket's limit.
     Write { write: &'a WriteRequest, value_bytes: usize },
     /// At least one key, in the caller's order. `buckets` has the bucket of each part if the
-    /// transaction spans buckets, and is empty otherwise.
-    Transaction { parts: &'a [TransactionPart], buckets: &'a [ResolvedBucket] },
+    /// transaction spans buckets, and is empty otherwise. See also
+    /// [`TransactRequest::returns_values`].
+    Transaction {
+        parts: &'a [TransactionPart],
+        buckets: &'a [ResolvedBucket],
+        returns_values: bool,
+    },
 }
 
 /// Everything that is needed, in addition to the change, to send the same attempt again.
@@ -98,7 +107,10 @@ impl Client {
         if options.operation.is_some() && options.timeout.is_none() {
             timeout = TIMEOUT_MS_MAX.min(timeout * OPERATION_ID_TIMEOUT_FACTOR);
         }
-        let deadline = Instant::now() + Duration::from_millis(timeout.into());
+        let mut deadline = Instant::now() + Duration::from_millis(timeout.into());
+        if options.timeout.is_none() {
+            deadline += Transaction::extra_time(target.keys().count());
+        }
         if options.operation.is_none() && self.strong_context().is_empty() {
             // Without a context, a partition that has collected tombstones rejects the first
             // attempt, and the outcome would be unknown if that attempt had to be resent.
@@ -230,11 +242,12 @@ impl<'a> StrongChange<'a> {
                 let request = StrongWrite { token: self.options.token, ..request.into() };
                 (&write.key, value_bytes, request.into_request())
             }
-            ChangeTarget::Transaction { parts, .. } => {
+            ChangeTarget::Transaction { parts, returns_values, .. } => {
                 let mut ordered = parts.to_vec();
                 ordered.swap(0, anchor);
                 let mut request = TransactRequest::new(context, is_retry, &ordered);
                 request.in_order = plan.order.is_sequential;
+                request.returns_values = returns_values;
                 if request.parts.len() > TRANSACTION_TAIL_BYTES_MAX {
                     return Err(RequestError::Limit(format!(
                         "the transaction has {} bytes, but at most 4 MiB are allowed",
@@ -260,9 +273,10 @@ impl<'a> StrongChange<'a> {
         };
         if let Err(RequestError::Failed(failure)) = &mut sent {
             // The anchor was sent in the place of the first part.
+            let anchor = u16::from(plan.order.anchor);
             failure.entry = failure.entry.map(|entry| match entry {
-                0 => plan.order.anchor,
-                _ if entry == plan.order.anchor => 0,
+                0 => anchor,
+                _ if entry == anchor => 0,
                 _ => entry,
             });
         }
@@ -295,7 +309,11 @@ impl<'a> StrongChange<'a> {
             (ChangeTarget::Write { .. }, Some(ErrorCode::OutcomeForgotten)) => {}
             (ChangeTarget::Transaction { .. }, Some(ErrorCode::TransactionAborted)) => {
                 self.aborts += 1;
-                self.client.contention.record_abort(self.target.keys());
+                if self.target.keys().count() <= SMALL_TRANSACTION_KEYS_MAX {
+                    self.client.contention.record_abort(self.target.keys());
+                } else if self.aborts >= MAX_LARGE_ATTEMPTS {
+                    return false;
+                }
             }
             (ChangeTarget::Transaction { .. }, Some(code))
                 if is_node_specific(code) && self.rejections < MAX_NODE_REJECTIONS =>
@@ -310,7 +328,7 @@ impl<'a> StrongChange<'a> {
         // The context may be older than the operations that a key remembers. Reads refresh it.
         let timeout = Some(time_until(self.deadline) / 2);
         let options = Options { timeout, ..self.options.clone() };
-        self.target.refresh_context(self.client, usize::MAX, &options).await;
+        self.target.refresh_context(self.client, SMALL_TRANSACTION_KEYS_MAX, &options).await;
         true
     }
 

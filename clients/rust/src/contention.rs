@@ -15,6 +15,7 @@ use std::{
     time::Duration,
 };
 
+use atoll_wire::limits::SMALL_TRANSACTION_KEYS_MAX;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -58,8 +59,12 @@ struct KeyUsage {
 }
 
 impl ContentionTracker {
-    /// Chooses the order for a transaction on 1 to 256 keys that was aborted `aborts` times.
+    /// Chooses the order for a transaction that was aborted `aborts` times. The nodes choose that
+    /// of a transaction with many keys, whose smallest key must be its first.
     pub(crate) fn choose_order(&self, keys: &[&Bytes], aborts: u32) -> LockOrder {
+        if keys.len() > SMALL_TRANSACTION_KEYS_MAX {
+            return LockOrder::default();
+        }
         let usage: Vec<KeyUsage> = {
             let mut statistics = self.0.lock();
             keys.iter().map(|key| statistics.count_use(key)).collect()
@@ -81,7 +86,7 @@ impl ContentionTracker {
             _ => usize::MAX,
         };
         LockOrder {
-            anchor: u8::try_from(anchor).expect("a transaction has at most 256 keys"),
+            anchor: u8::try_from(anchor).expect("a small transaction has at most 100 keys"),
             is_sequential: keys.len() <= sequential_keys_max,
         }
     }

@@ -20,6 +20,7 @@ use std::time::Duration;
 use atoll_antientropy::{Operation, ReadValue};
 use atoll_paxos::ChangeCondition;
 use atoll_ring::QuorumRequest;
+use atoll_wire::limits::SMALL_TRANSACTION_KEYS_MAX;
 use atoll_wire::{
     ConsensusResult, ErrorCode, Failure, OPERATION_SHARD_PREFIX, Receipt, Reply, WriteEffect,
     WriteRequest, WriteResponse,
@@ -127,6 +128,7 @@ pub(crate) async fn apply_once(
                 }
                 OperationState::Applied(results) => return Ok(shard.replay(&results)),
                 OperationState::Failed { code, detail, revision, entry } => {
+                    let entry = entry.map(u16::from);
                     let failure = Failure { entry, ..Failure::refused(code, detail) };
                     return Err(shard.replay_failure(failure, revision));
                 }
@@ -135,7 +137,10 @@ pub(crate) async fn apply_once(
         let error = match change.send(&plan, is_retry).await {
             Ok(replies) => {
                 // If this fails, a retry sends the attempt again and gets the result from the keys.
-                let applied = OperationState::Applied(replies.iter().map(key_result).collect());
+                let applied = OperationState::Applied(match replies.len() {
+                    ..=SMALL_TRANSACTION_KEYS_MAX => replies.iter().map(key_result).collect(),
+                    keys => vec![None; keys], // The results would fill the shard.
+                });
                 drop(shard.conclude(&plan, true, Some(applied)).await);
                 return Ok(replies);
             }
@@ -148,8 +153,12 @@ pub(crate) async fn apply_once(
                 Some(OperationState::Pending { plan: next.clone(), is_shared: false })
             }
             (None, RequestError::Failed(failure)) if is_final(failure.code) => {
-                let (code, detail, entry) = (failure.code, failure.detail.clone(), failure.entry);
-                Some(OperationState::Failed { code, detail, revision: error.revision(), entry })
+                Some(OperationState::Failed {
+                    code: failure.code,
+                    detail: failure.detail.clone(),
+                    revision: error.revision(),
+                    entry: failure.entry.and_then(|entry| entry.try_into().ok()),
+                })
             }
             (None, _) => None,
         };

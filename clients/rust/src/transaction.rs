@@ -3,9 +3,12 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use atoll_antientropy::{Increment, Kind, Operation};
+use atoll_ring::NodeId;
 use atoll_wire::{
-    BucketId, ConsensusResult, ErrorCode, Failure, Reply, TransactionPart, bucket::DEFAULT_BUCKET,
-    limits::TRANSACTION_KEYS_MAX, row_key,
+    BucketId, ConsensusResult, ErrorCode, Failure, Reply, TransactRequest, TransactionPart,
+    bucket::DEFAULT_BUCKET,
+    limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_KEYS_MAX},
+    row_key,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -22,10 +25,18 @@ use crate::{
 /// completes unfinished rounds.
 const SNAPSHOT_PASSES_MIN: usize = 7;
 
+/// The number of passes after which a snapshot read locks its keys, if they have kept changing.
+const UNLOCKED_PASSES: usize = 4;
+
+/// The time that a key adds to the default timeout of a transaction with many keys.
+const TIME_PER_KEY: Duration = Duration::from_millis(5);
+
 /// A set of changes that are applied atomically; see [`Client::transaction`].
 pub struct Transaction<'a> {
     client: &'a Client,
     entries: Vec<Entry>,
+    /// See [`TransactRequest::returns_values`].
+    returns_values: bool,
 }
 
 /// One key of a [`Transaction`], before the options are applied.
@@ -58,18 +69,20 @@ impl Client {
     /// # }
     /// ```
     pub fn transaction(&self) -> Transaction<'_> {
-        Transaction { client: self, entries: Vec::new() }
+        Transaction { client: self, entries: Vec::new(), returns_values: false }
     }
 
     /// Reads a consistent snapshot of several keys in a strong bucket.
     ///
     /// The keys are read repeatedly until two consecutive passes find the same revisions (the
     /// "double collect" of Afek et al., *Atomic Snapshots of Shared Memory*, 1993), or until at
-    /// most one key changes during three passes. The read takes no locks.
+    /// most one key changes during three passes. If four passes do not suffice, the read falls back
+    /// to [`Client::read_locked`].
     ///
     /// # Errors
-    /// See [`RequestError`]. Returns [`RequestError::SnapshotConflict`] if several keys have kept
-    /// changing until the timeout, and for at least seven passes. Each pass has the whole timeout.
+    /// See [`RequestError`]. Returns [`RequestError::SnapshotConflict`] if the keys could not be
+    /// locked, and several have kept changing until the timeout and for at least seven passes. Each
+    /// pass has the whole timeout.
     pub async fn snapshot(
         &self,
         keys: &[Bytes],
@@ -112,7 +125,7 @@ impl Client {
                 if self.bucket(options).await?.definition().kind != Kind::Strong {
                     let bucket = keys[positions[0]].0;
                     let reason = format!("cannot read `{bucket}`: {SNAPSHOTS_NEED_STRONG_BUCKET}");
-                    let entry = u8::try_from(positions[0]).ok();
+                    let entry = u16::try_from(positions[0]).ok();
                     let failure =
                         Failure { entry, ..Failure::refused(ErrorCode::WrongKind, reason) };
                     return Err(RequestError::Failed(Box::new(failure)));
@@ -131,6 +144,12 @@ impl Client {
             if count_changed(&first, &third) <= 1 {
                 break;
             }
+            if passes == UNLOCKED_PASSES
+                && count_changed(&second, &third) > 0
+                && let Ok(reads) = Box::pin(self.read_locked(keys, options)).await
+            {
+                return Ok(reads);
+            }
             let is_late = started_at.elapsed() >= Duration::from_millis(timeout_ms.into());
             if is_late && passes >= SNAPSHOT_PASSES_MIN && count_changed(&second, &third) > 0 {
                 return Err(RequestError::SnapshotConflict);
@@ -138,6 +157,41 @@ impl Client {
             (first, second) = (second, third);
         }
         Ok(second)
+    }
+
+    /// Like [`Client::snapshot_across`], but locks the keys for a moment, as a transaction does, so
+    /// that it succeeds however often they change. It needs the right to write the buckets, and the
+    /// values may total 4 MiB.
+    ///
+    /// # Errors
+    /// See [`RequestError`]. Returns [`RequestError::SnapshotConflict`] if the coordinator runs a
+    /// version that cannot read keys in this way.
+    pub async fn read_locked(
+        &self,
+        keys: &[(&str, Bytes)],
+        options: &Options,
+    ) -> Result<Vec<ReadReply>, RequestError> {
+        let mut transaction = Transaction { returns_values: true, ..self.transaction() };
+        let mut entries = BTreeMap::new();
+        let mut positions = Vec::new();
+        for (bucket, key) in keys {
+            let next = entries.len();
+            let position = *entries.entry((*bucket, key)).or_insert(next);
+            if position == next {
+                transaction = transaction.check(key, ChangeCondition::None).in_bucket(*bucket);
+            }
+            positions.push(position);
+        }
+        let bucket = keys.first().map(|(bucket, _)| (*bucket).to_owned());
+        let options = Options { bucket, operation: None, token: 0, ..options.clone() };
+        let replies = transaction.run(&options).await?;
+        let read = |position: usize| match &replies[position] {
+            Reply::Found(found) => {
+                self.decode_read_reply(NodeId(found.receipt.coordinator), found.clone())
+            }
+            _ => Err(RequestError::SnapshotConflict),
+        };
+        positions.into_iter().map(read).collect()
     }
 }
 
@@ -152,6 +206,13 @@ fn count_changed(earlier: &[ReadReply], later: &[ReadReply]) -> usize {
 }
 
 impl Transaction<'_> {
+    /// Returns the time by which the default timeout of a transaction on this many keys exceeds
+    /// that of its bucket. It is zero for up to 100 keys.
+    pub fn extra_time(keys: usize) -> Duration {
+        let extra_keys = keys.min(TRANSACTION_KEYS_MAX).saturating_sub(SMALL_TRANSACTION_KEYS_MAX);
+        TIME_PER_KEY * extra_keys as u32
+    }
+
     /// Applies an operation to a key.
     #[must_use]
     pub fn change(mut self, key: &[u8], operation: &Operation) -> Self {
@@ -238,9 +299,18 @@ impl Transaction<'_> {
     /// was changed. Otherwise either all keys were changed or none. [`RequestError::entry`]
     /// identifies the entry that has failed.
     pub async fn commit(
-        mut self,
+        self,
         options: &Options,
     ) -> Result<Vec<Option<ConsensusResult>>, RequestError> {
+        let result = |reply| match reply {
+            Reply::Written(stored) => stored.receipt.consensus.map(|consensus| *consensus),
+            _ => None,
+        };
+        Ok(self.run(options).await?.into_iter().map(result).collect())
+    }
+
+    /// Sends the transaction and returns the reply for each key, in order.
+    async fn run(mut self, options: &Options) -> Result<Vec<Reply>, RequestError> {
         let client = self.client;
         for Entry { part, ttl, .. } in &mut self.entries {
             let ttl = if *ttl == Ttl::BucketDefault { options.ttl } else { *ttl };
@@ -306,11 +376,12 @@ impl Transaction<'_> {
         default: BucketId,
         buckets: &[ResolvedBucket],
         options: &Options,
-    ) -> Result<Vec<Option<ConsensusResult>>, RequestError> {
+    ) -> Result<Vec<Reply>, RequestError> {
         let is_across = buckets.iter().any(|bucket| bucket.id != default);
-        // A retry with an operation ID may list the same entries in another order.
+        // A retry with an operation ID may list the same entries in another order. The anchor of a
+        // transaction with many keys is its first key, which should be the smallest.
         let mut positions: Vec<usize> = (0..self.entries.len()).collect();
-        if options.operation.is_some() {
+        if options.operation.is_some() || positions.len() > SMALL_TRANSACTION_KEYS_MAX {
             positions.sort_by_key(|at| (buckets[*at].id, &self.entries[*at].part.key));
         }
         let (mut parts, mut named) = (Vec::new(), Vec::new());
@@ -321,23 +392,29 @@ impl Transaction<'_> {
             });
             named.extend(is_across.then(|| bucket.clone()));
         }
-        let target = ChangeTarget::Transaction { parts: &parts, buckets: &named };
+        let returns_values = self.returns_values;
+        let target = ChangeTarget::Transaction { parts: &parts, buckets: &named, returns_values };
         let mut replies = self.client.change_strong(target, options).await;
+        // Atoll 0.2.0 takes a large transaction for an invalid one.
+        if let Err(RequestError::Failed(failure)) = &mut replies
+            && matches!(failure.code, ErrorCode::Malformed | ErrorCode::KeyLength)
+            && failure.entry.is_none()
+            && failure.effect == WriteEffect::NotApplied
+            && TransactionPart::are_large(&parts)
+        {
+            **failure = TransactRequest::upgrade_required("the coordinator");
+        }
         if let Err(RequestError::Failed(failure)) = &mut replies
             && let Some(&at) =
                 failure.entry.take().and_then(|sent| positions.get(usize::from(sent)))
         {
             let name = describe(&self.entries[at].part.key, &buckets[at], is_across);
             failure.detail = format!("{name}: {}", failure.detail);
-            failure.entry = u8::try_from(at).ok();
+            failure.entry = u16::try_from(at).ok();
         }
         let mut replies: Vec<_> = positions.into_iter().zip(replies?).collect();
         replies.sort_by_key(|(position, _)| *position);
-        let result = |(_, reply)| match reply {
-            Reply::Written(stored) => stored.receipt.consensus.map(|consensus| *consensus),
-            _ => None,
-        };
-        Ok(replies.into_iter().map(result).collect())
+        Ok(replies.into_iter().map(|(_, reply)| reply).collect())
     }
 }
 

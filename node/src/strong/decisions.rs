@@ -4,7 +4,8 @@
 //! A commit record names the keys that must still be notified, but the decision bucket may be
 //! stored in datacenters that must not store the keys of a pinned bucket. The record then names a
 //! *key list* instead: a reserved key of that bucket, whose intent lists the bucket's keys. The
-//! list is finished after these keys, and its value expires as soon as it is applied.
+//! list is finished after these keys, and its value expires as soon as it is applied. A large
+//! transaction uses key lists in any bucket, which keeps its commit record small.
 //!
 //! When an alteration adds datacenters to a bucket, the bucket outgrows the decision buckets that
 //! it has used. No further intent of theirs may succeed ([`is_outgrown`]), and a partition finishes
@@ -19,8 +20,9 @@ use atoll_antientropy::Operation;
 use atoll_paxos::RegisterRecord;
 use atoll_ring::{OwnerList, Partition};
 use atoll_wire::{
-    BucketId, ErrorCode, Failure, KeyAddress, RESERVED_KEY_PREFIX, bucket::decisions,
-    limits::DECISION_BUCKETS_MAX,
+    BucketId, ErrorCode, Failure, KeyAddress, RESERVED_KEY_PREFIX,
+    bucket::decisions,
+    limits::{DECISION_BUCKETS_MAX, RECORD_KEY_BYTES_MAX, VALUE_BYTES_MAX},
 };
 use bytes::Bytes;
 
@@ -35,8 +37,13 @@ use crate::{
     storage::{Keyspace, RowScan, record::StoredRecord, rows},
 };
 
-/// The prefix of a key list after [`RESERVED_KEY_PREFIX`]. The transaction's ID follows.
+/// The prefix of a key list after [`RESERVED_KEY_PREFIX`]. The transaction's ID follows, and then
+/// the number of the list unless it is the first one in its bucket.
 const KEY_LIST_PREFIX: &str = "transactions/";
+
+/// The maximum number of keys in a key list. That many of the longest keys fit in one value.
+const LISTED_KEYS_MAX: usize = 256;
+const _: () = assert!(LISTED_KEYS_MAX * (RECORD_KEY_BYTES_MAX + 8) <= VALUE_BYTES_MAX);
 
 /// Returns the anchor of a request that names the decision bucket `ctx.bucket`.
 ///
@@ -172,13 +179,14 @@ fn witnesses_in(replica: &LocalReplica, anchor: &OwnerList, keys: &[&Bytes]) -> 
     keys.iter().any(survives).then(|| anchor.entries().filter(|it| it.1 != datacenter).collect())
 }
 
-/// Returns the addresses for the commit record at `anchor`, and adds to `others` a key list for
-/// each bucket whose keys the record must not name.
+/// Returns the addresses for the commit record at `anchor`, and adds to `others` the key lists for
+/// the keys that the record must not name. Every attempt of a transaction gets the same lists.
 pub(super) fn add_key_lists(
     replica: &LocalReplica,
     id: u128,
     anchor: &KeyAddress,
     others: &mut Vec<Participant>,
+    is_large: bool,
 ) -> Result<Vec<Bytes>, Failure> {
     let (mut named, mut listed) = (Vec::new(), BTreeMap::<BucketId, Vec<Bytes>>::new());
     for Participant { address, .. } in &*others {
@@ -189,18 +197,26 @@ pub(super) fn add_key_lists(
             }
             _ => false,
         };
-        match is_narrower {
+        match is_narrower || is_large {
             true => listed.entry(address.bucket).or_default().push(address.key.clone()),
             false => named.push(address.encode()),
         }
     }
-    for (bucket, keys) in listed {
-        let key = [RESERVED_KEY_PREFIX, format!("{KEY_LIST_PREFIX}{id:032x}").as_bytes()].concat();
-        let address = KeyAddress { bucket, key: key.into() };
-        let value = postcard::to_vec(&keys).expect("plain data").into();
-        let put = Operation::Put { value, expires_ms: Some(1) };
-        named.push(address.encode());
-        others.push(Participant::internal(address, put.encode().into()));
+    for (bucket, mut keys) in listed {
+        // The keys are released in the order in which the next transaction locks them.
+        keys.sort_unstable_by(|a, b| b.cmp(a));
+        for (number, keys) in keys.chunks(LISTED_KEYS_MAX).enumerate() {
+            let name = match number {
+                0 => format!("{KEY_LIST_PREFIX}{id:032x}"),
+                _ => format!("{KEY_LIST_PREFIX}{id:032x}/{number}"),
+            };
+            let key = [RESERVED_KEY_PREFIX, name.as_bytes()].concat().into();
+            let address = KeyAddress { bucket, key };
+            let value = postcard::to_vec(keys).expect("plain data").into();
+            let put = Operation::Put { value, expires_ms: Some(1) };
+            named.push(address.encode());
+            others.push(Participant::internal(address, put.encode().into()));
+        }
     }
     Ok(named)
 }

@@ -113,6 +113,20 @@ pub(super) async fn agreed_record(
     Ok(record)
 }
 
+/// Reads a key if it still has the intent of transaction `id`, which must not change its value.
+pub(super) async fn get_if_locked(
+    strong: &Arc<StrongCoordinator>,
+    key: Bytes,
+    id: u128,
+    ctx: RequestContext,
+) -> Result<Option<ReadResponse>, Failure> {
+    let (read, state) = read_newest(strong, key, ctx, strong.clock.now()).await?;
+    let record = state.record()?;
+    let is_locked = record.intent().is_some_and(|intent| intent.id == id);
+    let round_trips = read.round_trips;
+    Ok(is_locked.then(|| read.into_response(&state, record.before, round_trips)))
+}
+
 /// Writes the agreed record of a key back until one owner in each list of `witnesses` stores it.
 pub(super) async fn replicate(
     strong: &Arc<StrongCoordinator>,

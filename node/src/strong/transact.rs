@@ -10,15 +10,22 @@
 //! than all keys that its transaction may hold. Any other step [yields](StrongWrite::yields). A
 //! transaction that is [in order](TransactRequest::in_order) and whose anchor is its smallest key
 //! has no such step. The waiting itself is in `intents.rs`.
+//!
+//! A transaction with many keys is the exception. Locking them one at a time would take too long,
+//! and some step would nearly always yield. It locks its greatest key alone, so that transactions
+//! on the same keys take turns, and then the others in a sliding window whose steps wait. A
+//! deadlock within that window ends when a waiter aborts the holder.
 
 use std::{cmp::Reverse, collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
 
-use atoll_paxos::{ChangeCondition, CommittedTransaction, RegisterRecord, TransactionPhase};
-use atoll_ring::QuorumRequest;
+use atoll_paxos::{
+    ChangeCondition, CommittedTransaction, MajorityVerdict, RegisterRecord, TransactionPhase,
+};
+use atoll_ring::{MemberState, NodeId, QuorumRequest};
 use atoll_wire::{
     BucketId, ErrorCode, Failure, KeyAddress, ManyReply, Reply, StrongWrite, TransactRequest,
     TransactionPart, WriteEffect, WriteRequest, WriteResponse,
-    limits::{TRANSACTION_KEY_BYTES_MAX, TRANSACTION_KEYS_MAX},
+    limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_BUCKETS_MAX, TRANSACTION_KEYS_MAX},
 };
 use bytes::Bytes;
 use futures_util::{
@@ -35,9 +42,20 @@ use crate::{
         route::KeyRoute,
         strong::{StrongState, is_strong, owner, steps::PaxosCounters},
     },
-    request::{RequestContext, failed, trace::TraceHandle},
+    request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
     threads::Scope,
 };
+
+mod locked_read;
+
+/// The maximum number of keys that a transaction locks, reads or releases at a time.
+const CONCURRENT_STEPS_MAX: usize = 128;
+
+/// The maximum number of key lists whose keys are released at a time.
+const CONCURRENT_LISTS_MAX: usize = 2;
+
+/// The delay before a step is repeated because all owners of its key were overloaded.
+const OVERLOAD_DELAY: Duration = Duration::from_millis(20);
 
 /// The delay after which an otherwise idle anchor drops its commit records in a round of its own.
 /// A change during that time drops them at no cost.
@@ -64,7 +82,7 @@ pub(super) struct Participant {
     ttl_ms: Option<u64>,
     operation: Bytes,
     /// The index among the parts of the request, or `None` if the node has added the key.
-    entry: Option<u8>,
+    entry: Option<u16>,
 }
 
 impl Participant {
@@ -110,6 +128,10 @@ async fn try_transact(
             format!("the transaction is malformed or has more than {TRANSACTION_KEYS_MAX} keys");
         Failure::refused(ErrorCode::Malformed, detail)
     })?;
+    let is_large = TransactionPart::are_large(&parts);
+    if is_large && !request.is_retry {
+        check_members_are_upgraded(&strong.cluster)?;
+    }
     let mut others = validate(strong, parts, ctx).await?;
     let operation_id = ctx.operation.to_be_bytes();
     let id = blake3::Hasher::new().update(&operation_id).update(&request.parts).finalize();
@@ -130,7 +152,12 @@ async fn try_transact(
         }
         _ => others.remove(0),
     };
-    let keys = decisions::add_key_lists(&strong.replica, id, &anchor.address, &mut others)?;
+    if request.returns_values {
+        let read = locked_read::read(strong, transaction, &anchor, &others, request.in_order);
+        return Box::pin(read).await;
+    }
+    let keys =
+        decisions::add_key_lists(&strong.replica, id, &anchor.address, &mut others, is_large)?;
     let (anchor, others) = (&anchor, &others[..]);
     if !is_retry {
         let route =
@@ -144,13 +171,8 @@ async fn try_transact(
     }
     let (mut prepared, failure) =
         transaction.write_intents(strong, anchor, others, request.in_order).await;
-    let release_keys = || {
-        let keys: Vec<Bytes> = others.iter().map(|other| other.address.encode()).collect();
-        let coordinator = strong.clone();
-        strong.tasks.spawn_for_request(Scope::Shared, ctx.operation, async move {
-            drop(transaction.finish(&coordinator, &keys, false).await)
-        });
-    };
+    let locked = prepared.iter().flatten().count();
+    let release_keys = || transaction.release(strong, others, locked, ctx.operation);
     if mutation::is_on(Mutation::FinishEarly) && failure.is_none() {
         drop(transaction.finish(strong, &keys, true).await);
     }
@@ -211,26 +233,62 @@ async fn try_transact(
     }
 }
 
-/// Fails if the anchor is corrupt on a majority of its owners. Such an anchor can neither commit
-/// nor abort, so the transaction's intents would block its other keys. The owners are queried only
-/// if the local record is corrupt.
+/// Refuses a large transaction while a member is known to run a version that lacks them. Its
+/// outcome would otherwise depend on the coordinator. Such a member executes all steps correctly.
+fn check_members_are_upgraded(cluster: &Cluster) -> Result<(), Failure> {
+    let view = cluster.view();
+    let members = view.members().iter().filter(|member| member.state != MemberState::Dead);
+    let is_older = |node: &NodeId| {
+        let protocol = cluster.failure_detector.protocol(*node);
+        protocol.is_some_and(|protocol| protocol < TransactRequest::LARGE_PROTOCOL)
+    };
+    match members.map(|member| member.id).find(is_older) {
+        Some(node) => Err(TransactRequest::upgrade_required(node)),
+        None => Ok(()),
+    }
+}
+
+/// Fails if the anchor is corrupt or unavailable on a majority of its owners. Such an anchor can
+/// neither commit nor abort, so the transaction's intents would block its other keys. The owners
+/// are queried only if the local record is corrupt or a majority does not seem to respond.
 async fn check_anchor(
     strong: &Arc<StrongCoordinator>,
     KeyAddress { bucket, key }: &KeyAddress,
     ctx: RequestContext,
 ) -> Result<(), Failure> {
     let ctx = RequestContext { bucket: *bucket, ..ctx };
-    let is_damaged_here = async {
+    let is_doubtful = async {
         let route = KeyRoute::new(&strong.replica, ctx.bucket, key.clone())?;
+        if !has_responsive_majority(&strong.cluster, &route) {
+            return Ok(true);
+        }
         let is_owner = route.owners(route.bucket_n()).contains(strong.cluster.id);
         let load = || owner::load_for_voting(&strong.replica, &route.row).is_err();
         let is_unusable = is_owner && strong.replica.disk.run_step(ctx.deadline, load).await?;
         Ok::<_, Failure>(is_unusable && strong.replica.trust.is_quarantined(&route.row))
     };
-    if strong.cluster.scope_of(ctx.bucket, key).wrap(is_damaged_here).await? {
-        Box::pin(read::agreed_record(strong, key.clone(), ctx)).await?;
+    if strong.cluster.scope_of(ctx.bucket, key).wrap(is_doubtful).await? {
+        let read = Box::pin(read::agreed_record(strong, key.clone(), ctx)).await;
+        read.map_err(|failure| match failure.code {
+            ErrorCode::ReadQuorumNotMet => {
+                Failure { code: ErrorCode::WriteQuorumNotMet, ..failure }
+            }
+            _ => failure,
+        })?;
     }
     Ok(())
+}
+
+fn has_responsive_majority(cluster: &Cluster, route: &KeyRoute) -> bool {
+    let owners = route.owners(route.bucket_n());
+    let mut majority = super::majority(owners);
+    for owner in owners.all() {
+        let (suspicion, _) = cluster.failure_detector.rank(owner);
+        if owner != cluster.id && suspicion > 0 {
+            majority.refuse(owner);
+        }
+    }
+    majority.verdict() != MajorityVerdict::Failed
 }
 
 fn is_aborted(failure: &Failure) -> bool {
@@ -260,13 +318,13 @@ async fn validate(
             "a transaction must contain at least one key".into(),
         );
     }
-    let key_bytes: usize = parts.iter().map(|part| part.key.len()).sum();
-    if key_bytes > TRANSACTION_KEY_BYTES_MAX {
+    let buckets = parts.iter().map(|part| part.bucket).collect::<BTreeSet<_>>().len();
+    if buckets > TRANSACTION_BUCKETS_MAX {
         let detail = format!(
-            "the keys of a transaction may total at most {TRANSACTION_KEY_BYTES_MAX} bytes, but \
-             these total {key_bytes}"
+            "a transaction may use at most {TRANSACTION_BUCKETS_MAX} buckets, but this one uses \
+             {buckets}"
         );
-        return refuse(ErrorCode::KeyLength, detail);
+        return refuse(ErrorCode::BadOperation, detail);
     }
     let (mut participants, mut addresses) = (Vec::new(), BTreeSet::new());
     for (part, entry) in parts.into_iter().zip(0..) {
@@ -326,11 +384,14 @@ impl TransactionHandle {
         let decision_time =
             self.ctx.deadline.saturating_duration_since(now) / DECISION_TIME_DIVISOR;
         let ctx = RequestContext { deadline: self.ctx.deadline - decision_time, ..self.ctx };
-        let concurrency = if in_order { 1 } else { parts.len().max(1) };
+        let requested = parts.iter().filter(|part| part.entry.is_some()).count();
+        let has_many_keys = requested > SMALL_TRANSACTION_KEYS_MAX;
+        let concurrency = if in_order && !has_many_keys { 1 } else { CONCURRENT_STEPS_MAX };
+        let yields = !in_order && !has_many_keys && parts.len() > 1;
         let phase = TransactionPhase::Prepare { anchor: anchor.address.encode() };
         let write_intent = |index: usize| {
             let (part, phase) = (&parts[index], phase.clone());
-            let transaction = TransactionHandle { ctx, yields: concurrency > 1, ..self };
+            let transaction = TransactionHandle { ctx, yields, ..self };
             async move {
                 let result = transaction.execute(strong, part, phase).await;
                 if mutation::is_on(Mutation::CheckWithoutHold) && part.operation.is_empty() {
@@ -339,9 +400,11 @@ impl TransactionHandle {
                 (index, result)
             }
         };
-        let mut order: Vec<usize> = (0..parts.len()).collect();
-        order.sort_by_key(|index| Reverse(&parts[*index].address));
-        let mut steps = stream::iter(order).map(write_intent).buffer_unordered(concurrency);
+        let mut first = lock_order(parts);
+        let later = first.split_off(usize::from(has_many_keys));
+        let first = stream::iter(first).then(write_intent);
+        let later = stream::iter(later).map(write_intent).buffer_unordered(concurrency);
+        let mut steps = pin!(first.chain(later));
         let mut results = vec![None; parts.len()];
         while let Some((index, answer)) = steps.next().await {
             match answer {
@@ -350,6 +413,30 @@ impl TransactionHandle {
             }
         }
         (results, None)
+    }
+
+    /// Discards the intents of an aborted transaction in the background. `locked` of them were
+    /// acknowledged, and the steps that were started after those may have succeeded too.
+    fn release(
+        self,
+        strong: &Arc<StrongCoordinator>,
+        parts: &[Participant],
+        locked: usize,
+        operation: u128,
+    ) {
+        let mut started = lock_order(parts);
+        started.truncate(locked + 1 + CONCURRENT_STEPS_MAX);
+        let keys = Vec::from_iter(started.into_iter().map(|index| parts[index].address.encode()));
+        let coordinator = strong.clone();
+        strong.tasks.spawn_for_request(Scope::Shared, operation, async move {
+            drop(self.with_more_time(&coordinator).finish(&coordinator, &keys, false).await)
+        });
+    }
+
+    /// Returns the transaction with enough time for another step.
+    fn with_more_time(self, strong: &StrongCoordinator) -> Self {
+        let deadline = self.ctx.deadline.max(strong.clock.now() + HOP_TIMEOUT);
+        TransactionHandle { ctx: RequestContext { deadline, ..self.ctx }, ..self }
     }
 
     /// Executes a step that carries no condition or value.
@@ -389,9 +476,25 @@ impl TransactionHandle {
         let request =
             StrongWrite { token: part.token, phase, since: self.since, yields: self.yields, write };
         let ctx = RequestContext { operation: self.id, ..ctx };
-        // Boxed because of recursion: a step may encounter another transaction and execute one of
-        // its steps.
-        match Box::pin(scope.wrap(write::write(strong, request, ctx))).await? {
+        // A transaction that can wait should not lose the work of all its other steps.
+        let outlasts_overload = !self.yields
+            && matches!(
+                request.phase,
+                TransactionPhase::Prepare { .. } | TransactionPhase::Finish { .. }
+            );
+        let reply = loop {
+            // Boxed because of recursion: a step may encounter another transaction and execute one
+            // of its steps.
+            match Box::pin(scope.wrap(write::write(strong, request.clone(), ctx))).await {
+                Err(failure)
+                    if failure.code == ErrorCode::Overloaded
+                        && outlasts_overload
+                        && strong.clock.now() + OVERLOAD_DELAY < ctx.deadline => {}
+                outcome => break outcome?,
+            }
+            tokio::time::sleep(OVERLOAD_DELAY).await;
+        };
+        match reply {
             Reply::Written(response) => Ok(response),
             _ => {
                 Err(Failure::refused(ErrorCode::Internal, "unexpected reply to a transaction step"))
@@ -399,17 +502,24 @@ impl TransactionHandle {
         }
     }
 
-    /// Sends the commit or abort decision to the keys with these encoded addresses.
-    async fn finish<'a>(
+    /// Sends the commit or abort decision to the keys with these encoded addresses. If they are too
+    /// many to be notified at once, each has a time limit of its own.
+    async fn finish(
         self,
         strong: &Arc<StrongCoordinator>,
-        keys: &'a [Bytes],
+        keys: &[Bytes],
         commit: bool,
     ) -> Result<(), Failure> {
-        let finish = |key: &'a Bytes| async move {
-            self.finish_key(strong, KeyAddress::decode(key)?, commit).await
+        let is_list =
+            |key: &Bytes| KeyAddress::decode(key).is_ok_and(|it| decisions::is_key_list(&it.key));
+        let has_only_lists = commit && keys.iter().all(is_list);
+        let concurrency = if has_only_lists { CONCURRENT_LISTS_MAX } else { CONCURRENT_STEPS_MAX };
+        let finish = |index: usize| async move {
+            let transaction = if index < concurrency { self } else { self.with_more_time(strong) };
+            transaction.finish_key(strong, KeyAddress::decode(&keys[index])?, commit).await
         };
-        join_all(keys.iter().map(finish)).await.into_iter().collect()
+        let steps = stream::iter(0..keys.len()).map(finish).buffer_unordered(concurrency);
+        steps.collect::<Vec<_>>().await.into_iter().collect()
     }
 
     /// Sends the decision to one key. A committed key list first passes it on to its keys.
@@ -420,6 +530,7 @@ impl TransactionHandle {
         commit: bool,
     ) -> Result<(), Failure> {
         let finished = async {
+            let mut transaction = self;
             if commit
                 && decisions::is_key_list(&address.key)
                 && !mutation::is_on(Mutation::FinishOnlyKeyList)
@@ -427,8 +538,9 @@ impl TransactionHandle {
                 let list = Box::pin(read_address(strong, &address, self.ctx)).await?;
                 let keys = decisions::listed_keys(address.bucket, list);
                 Box::pin(self.finish(strong, &keys, true)).await?;
+                transaction = self.with_more_time(strong);
             }
-            self.step(strong, address, TransactionPhase::Finish { commit }).await.map(drop)
+            transaction.step(strong, address, TransactionPhase::Finish { commit }).await.map(drop)
         };
         // A dropped bucket has no intents, but a bucket that this node does not know may have some.
         finished.await.or_else(|failure| match failure.code {
@@ -454,6 +566,14 @@ impl TransactionHandle {
         strong.proposers.mark_finished(&anchor.row, self.id);
         Ok(())
     }
+}
+
+/// Returns the indexes of the parts in the order in which they are locked. Key lists come last,
+/// because no other transaction uses them.
+fn lock_order(parts: &[Participant]) -> Vec<usize> {
+    let mut order = Vec::from_iter(0..parts.len());
+    order.sort_by_key(|index| (parts[*index].entry.is_none(), Reverse(&parts[*index].address)));
+    order
 }
 
 /// Notifies the other keys of a transaction that committed at an anchor for which this node is the

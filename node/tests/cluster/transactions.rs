@@ -7,7 +7,7 @@ use atoll_paxos::{ChangeCondition, LockNumber, RegisterRecord, Stamp};
 use atoll_ring::NodeId;
 use atoll_wire::{
     ConsensusResult, ErrorCode, Failure, Reply, Request, StrongWrite, TransactRequest,
-    TransactionPart, WriteEffect, WriteRequest, WriteResponse, limits::TRANSACTION_KEYS_MAX,
+    TransactionPart, WriteEffect, WriteRequest, WriteResponse,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -187,9 +187,6 @@ async fn invalid_transaction_is_rejected_without_effect() {
         refusal(&[increment("a"), part("b", ChangeCondition::None, Some(Operation::Enable))]).await,
         ErrorCode::WrongKind
     );
-    let long = |number: usize| increment(&format!("{number:01000}"));
-    let long: Vec<TransactionPart> = (0..TRANSACTION_KEYS_MAX).map(long).collect();
-    assert_eq!(refusal(&long).await, ErrorCode::KeyLength);
     assert_eq!(bucket.get(N[0], "a").await.expect("the owners are up").0, 0);
 }
 
@@ -499,4 +496,23 @@ async fn anchor_without_a_majority_is_reported_as_unavailable() {
     let failure = bucket.transact_as(id, Bytes::new(), N[0], &parts).await.unwrap_err();
     let reported = (failure.code, failure.effect, failure.entry);
     assert_eq!(reported, (expected, WriteEffect::NotApplied, Some(0)), "{failure}");
+}
+
+/// Regression test: the transaction left intents that only the unavailable anchor could resolve.
+#[tokio::test(start_paused = true)]
+async fn transaction_whose_anchor_is_unavailable_leaves_its_other_keys_available() {
+    let mut cluster = TestCluster::start(5).await;
+    let bucket = StrongBucket::create(&cluster).await;
+    let failed = bucket.0.owners("anchor")[1..].to_vec();
+    let via = bucket.0.owners("anchor")[0];
+    let has_majority = |key: &String| !failed.iter().all(|it| bucket.0.owners(key).contains(it));
+    let other = (0..).map(|number| format!("k{number}")).find(has_majority).expect("some key");
+    cluster.crash_all(&failed);
+    sleep(Duration::from_secs(10)).await;
+    let parts =
+        [part("anchor", ChangeCondition::None, by(1)), part(&other, ChangeCondition::None, by(1))];
+    let id = bucket.0.client().next_operation();
+    let failure = bucket.transact_as(id, Bytes::new(), via, &parts).await.unwrap_err();
+    assert_eq!(failure.effect, WriteEffect::NotApplied, "{failure}");
+    assert_eq!(bucket.number(via, &other).await, 0);
 }

@@ -247,7 +247,7 @@ pub struct Failure {
     /// The replica responses received before the failure.
     pub receipt: Option<Box<Receipt>>,
     /// The index of the part of a transaction that has failed, if the failure concerns one key.
-    pub entry: Option<u8>,
+    pub entry: Option<u16>,
     /// Tail: a write that an isolated coordinator has applied but could not replicate, in an opaque
     /// form; otherwise empty. See [`crate::WriteRequest::resumed_after`].
     #[serde(skip)]

@@ -80,13 +80,19 @@ pub const MANY_TAIL_BYTES_MAX: usize = 8 << 20;
 
 /// Maximum number of keys that a transaction writes or checks. No other request can change them
 /// while it is in progress.
-pub const TRANSACTION_KEYS_MAX: usize = 100;
+pub const TRANSACTION_KEYS_MAX: usize = 10_000;
 
-/// Maximum total length of a transaction's keys. The anchor key stores them until all keys have
-/// learned the outcome.
-pub const TRANSACTION_KEY_BYTES_MAX: usize = 24 << 10;
+/// Maximum number of buckets in a transaction. The request that commits it can name a key of each.
+pub const TRANSACTION_BUCKETS_MAX: usize = 100;
 
-/// Maximum tail size of a transaction frame: 4 MiB of values plus encoding overhead.
+/// Maximum number of keys of a transaction that is not [large](crate::TransactionPart::are_large).
+pub const SMALL_TRANSACTION_KEYS_MAX: usize = 100;
+
+/// Maximum total length of the keys of a transaction that is not large. The header of the request
+/// that commits it names them all.
+pub const SMALL_TRANSACTION_KEY_BYTES_MAX: usize = 24 << 10;
+
+/// Maximum tail size of a transaction frame: 4 MiB of keys and values plus encoding overhead.
 pub const TRANSACTION_TAIL_BYTES_MAX: usize = (4 << 20) + (64 << 10);
 
 /// Maximum number of internode requests in one batch.

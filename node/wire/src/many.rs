@@ -52,6 +52,9 @@ pub struct ManyReply {
     pub replies: Bytes,
 }
 
+/// The reply to a transaction has an item for each of its keys.
+const REPLIES_MAX: usize = crate::limits::TRANSACTION_KEYS_MAX;
+
 #[derive(Serialize, Deserialize)]
 enum ReplyHeader {
     Written(WriteResponse),
@@ -95,7 +98,7 @@ impl ManyRequest {
 impl ManyReply {
     /// Encodes the given replies in order. Panics if one is not a write, read or failure reply.
     pub fn from_replies(replies: &[Reply]) -> Self {
-        assert!(replies.len() <= MANY_MAX, "at most {MANY_MAX} replies in one frame");
+        assert!(replies.len() <= REPLIES_MAX, "at most {REPLIES_MAX} replies in one frame");
         let replies = list::encode(replies, |out, reply| match reply {
             Reply::Written(response) => out.part(ReplyHeader::Written(response.clone())).bytes(&[]),
             Reply::Found(response) => {
@@ -111,7 +114,7 @@ impl ManyReply {
 
     /// Returns the replies that are failures. It decodes no reply if there is none.
     pub fn failures(&self) -> Vec<Reply> {
-        let variants = list::decode(&self.replies, MANY_MAX, |item| {
+        let variants = list::decode(&self.replies, REPLIES_MAX, |item| {
             item.part::<u8>().filter(|_| item.bytes().is_some())
         });
         let has_failure = variants.is_some_and(|variants| variants.contains(&ReplyHeader::FAILED));
@@ -121,7 +124,7 @@ impl ManyReply {
 
     /// Decodes the replies. Returns `None` if they are malformed or too many.
     pub fn decode_replies(&self) -> Option<Vec<Reply>> {
-        list::decode(&self.replies, MANY_MAX, |item| {
+        list::decode(&self.replies, REPLIES_MAX, |item| {
             let (header, tail) = (item.part::<ReplyHeader>()?, item.bytes()?);
             Some(match header {
                 ReplyHeader::Found(response) => {

@@ -8,7 +8,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BucketId, ErrorCode, Failure, Request, WriteRequest, limits::TRANSACTION_KEYS_MAX, list,
+    BucketId, ErrorCode, Failure, Request, WriteRequest,
+    limits::{SMALL_TRANSACTION_KEY_BYTES_MAX, SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_KEYS_MAX},
+    list,
 };
 
 /// The prefix of the strong keys that record operation IDs and transactions. These keys are omitted
@@ -50,8 +52,12 @@ pub struct TransactRequest {
     /// As in [`WriteRequest::is_retry`].
     pub is_retry: bool,
     /// If true, the keys are locked one at a time in descending order, which cannot deadlock.
-    /// Otherwise they are locked in parallel, and a conflict aborts the transaction.
+    /// Otherwise they are locked in parallel, and a conflict aborts the transaction. It has no
+    /// effect on a transaction with more than [`SMALL_TRANSACTION_KEYS_MAX`] keys.
     pub in_order: bool,
+    /// If true, the reply has the values of the keys at one instant, and the parts must have no
+    /// condition or operation. Atoll 0.2.0 ignores this and replies with the results of writes.
+    pub returns_values: bool,
     /// The encoded [`TransactionPart`]s; see [`TransactRequest::decode_parts`].
     #[serde(skip)]
     pub parts: Bytes,
@@ -85,6 +91,14 @@ pub struct KeyAddress {
     pub key: Bytes,
 }
 
+impl TransactionPart {
+    /// Returns true if a transaction has too many keys for its commit record to name them.
+    pub fn are_large(parts: &[TransactionPart]) -> bool {
+        let key_bytes: usize = parts.iter().map(|part| part.key.len()).sum();
+        parts.len() > SMALL_TRANSACTION_KEYS_MAX || key_bytes > SMALL_TRANSACTION_KEY_BYTES_MAX
+    }
+}
+
 impl KeyAddress {
     /// Returns the bucket ID followed by the record key.
     pub fn encode(&self) -> Bytes {
@@ -103,11 +117,27 @@ impl KeyAddress {
 }
 
 impl TransactRequest {
+    /// The first protocol version with [large](TransactionPart::are_large) transactions. They add
+    /// no stored format, so they are not a [`Feature`](crate::Feature) and do not prevent a
+    /// rollback.
+    pub const LARGE_PROTOCOL: u16 = 7;
+
+    /// Returns the failure of a large transaction in a cluster that has this older node.
+    pub fn upgrade_required(older_node: impl std::fmt::Display) -> Failure {
+        let detail = format!(
+            "a transaction with more than {SMALL_TRANSACTION_KEYS_MAX} keys or {} KiB of key names \
+             needs a later version than Atoll 0.2.0 on every member, but {older_node} has not been \
+             upgraded; nothing was changed. Complete the upgrade, or use fewer keys",
+            SMALL_TRANSACTION_KEY_BYTES_MAX >> 10
+        );
+        Failure::refused(ErrorCode::UpgradeRequired, detail)
+    }
+
     /// Encodes a transaction with at most [`TRANSACTION_KEYS_MAX`] parts.
     pub fn new(context: Bytes, is_retry: bool, items: &[TransactionPart]) -> Self {
         assert!(items.len() <= TRANSACTION_KEYS_MAX, "at most {TRANSACTION_KEYS_MAX} keys");
         let parts = list::encode(items, |out, part| out.part(part).bytes(&part.operation));
-        TransactRequest { context, is_retry, in_order: false, parts }
+        TransactRequest { context, is_retry, in_order: false, returns_values: false, parts }
     }
 
     /// Decodes the parts. Returns `None` if they are malformed or too many.

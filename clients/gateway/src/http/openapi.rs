@@ -247,7 +247,7 @@ fn schemas() -> Value {
             "type": "object",
             "required": ["keys"],
             "additionalProperties": false,
-            "properties": {"keys": {"type": "array", "minItems": 1, "maxItems": TRANSACTION_KEYS_MAX, "items": {
+            "properties": {"keys": {"type": "array", "minItems": 1, "maxItems": super::transaction::SNAPSHOT_KEYS_MAX, "items": {
                 "type": "object", "required": ["key"], "additionalProperties": false,
                 "properties": {"bucket": {"type": "string"}, "key": bytes, "sort": bytes},
             }}},

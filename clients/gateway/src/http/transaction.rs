@@ -19,7 +19,7 @@ use atoll_output::{
     name::RowName,
     options::parse_ttl,
 };
-use atoll_wire::{Right, limits::TRANSACTION_KEYS_MAX};
+use atoll_wire::Right;
 use axum::{body::HttpBody as _, http::StatusCode, response::Response};
 use serde::Deserialize;
 
@@ -90,7 +90,8 @@ pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpPro
             HttpProblem::bad_request(detail)
         })?;
     let options = request.options()?;
-    let options = Options { timeout: options.timeout.or(Some(DEFAULT_TIMEOUT)), ..options };
+    let default_timeout = DEFAULT_TIMEOUT + atoll_client::Transaction::extra_time(changes.len());
+    let options = Options { timeout: options.timeout.or(Some(default_timeout)), ..options };
     let name = |change: &TransactionEntry| entry_name(request, &change.bucket, change.name());
     let keys: Vec<EntryName> = changes.iter().map(name).collect();
     check_entries(request, &keys, Right::Write, RequestKind::BeforeWrite).await?;
@@ -105,6 +106,9 @@ pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpPro
     Ok(linearizable(&key::transaction_result(&keys, &outcomes?)))
 }
 
+/// The maximum number of keys of a snapshot, whose values the gateway holds all at once.
+pub(crate) const SNAPSHOT_KEYS_MAX: usize = 100;
+
 /// Handles the POST request of a snapshot.
 pub(crate) async fn snapshot(request: &GatewayRequest) -> Result<Response, HttpProblem> {
     let invalid = |cause: String| {
@@ -113,8 +117,8 @@ pub(crate) async fn snapshot(request: &GatewayRequest) -> Result<Response, HttpP
     };
     let SnapshotRequest { keys } =
         serde_json::from_slice(&request.body.bytes).map_err(|error| invalid(error.to_string()))?;
-    if !(1..=TRANSACTION_KEYS_MAX).contains(&keys.len()) {
-        return Err(invalid(format!("it must have 1 to {TRANSACTION_KEYS_MAX} keys")));
+    if !(1..=SNAPSHOT_KEYS_MAX).contains(&keys.len()) {
+        return Err(invalid(format!("it must have 1 to {SNAPSHOT_KEYS_MAX} keys")));
     }
     let name = |SnapshotKey { bucket, key, sort }: &SnapshotKey| {
         entry_name(request, bucket, RowName::new(&key.0, sort.as_ref().map(|sort| &sort.0)))

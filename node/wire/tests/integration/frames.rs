@@ -508,6 +508,7 @@ fn write_with_tail(
                 context,
                 is_retry,
                 in_order: false,
+                returns_values: false,
                 parts: tail,
             }))
         }

@@ -34,6 +34,7 @@ use crate::{
 };
 
 mod fixture;
+mod large;
 mod operation_ids;
 mod snapshots;
 

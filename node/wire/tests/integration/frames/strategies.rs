@@ -148,9 +148,15 @@ pub(super) fn request() -> impl Strategy<Value = Request> {
             })
         }),
         bytes().prop_map(|requests| Request::Many(ManyRequest { requests })),
-        (bytes(), any::<[bool; 2]>(), bytes()).prop_map(
-            |(context, [is_retry, in_order], parts)| {
-                Request::Transact(TransactRequest { context, is_retry, in_order, parts })
+        (bytes(), any::<[bool; 3]>(), bytes()).prop_map(
+            |(context, [is_retry, in_order, returns_values], parts)| {
+                Request::Transact(TransactRequest {
+                    context,
+                    is_retry,
+                    in_order,
+                    returns_values,
+                    parts,
+                })
             }
         ),
         (bytes(), any::<(u64, u64, bool)>(), bytes()).prop_map(
@@ -640,7 +646,7 @@ fn failure() -> impl Strategy<Value = Failure> {
             retry_after_ms,
             detail,
             receipt: receipt.map(Box::new),
-            entry: needed.checked_sub(128),
+            entry: u16::from(needed).pow(2).checked_sub(128 * 128),
             released_write: Bytes::new(),
         },
     )

@@ -67,13 +67,43 @@ async fn distant_client_makes_several_passes_beyond_its_timeout() {
     assert!(values[0] > 0 && values[0] == values[1], "{values:?}");
 }
 
+/// Regression test: the read took no locks, so it timed out.
 #[tokio::test(start_paused = true)]
-async fn snapshot_reports_a_conflict_at_its_timeout() {
+async fn snapshot_is_consistent_although_all_its_keys_change_all_the_time() {
+    let shop = start().await;
+    for mut keys in [keys(2), keys(8).split_off(2), keys(128).split_off(8)] {
+        let written = keys.clone();
+        keys.push(keys[0].clone());
+        let reads = async {
+            let mut previous = 0;
+            for _ in 0..5 {
+                let values = read(&shop, &keys).await.expect("the read locks the keys");
+                assert!(values[0] > previous, "the writer makes progress");
+                assert_eq!(values, vec![values[0]; keys.len()]);
+                previous = values[0];
+            }
+        };
+        tokio::select! {
+            () = increment(&shop, &written, 1) => unreachable!(),
+            () = reads => {}
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn snapshot_that_cannot_lock_its_keys_reports_a_conflict_at_its_timeout() {
     let (shop, keys) = (start().await, keys(2));
+    // The values are too large to be returned by a transaction.
+    let large = Vec::from_iter((0..5).map(|number| Bytes::from(format!("large {number}"))));
+    for key in &large {
+        let put = shop.client.transaction().put(key, vec![b'v'; 1 << 20]);
+        put.commit(&in_bucket("bank")).await.expect("all nodes are up");
+    }
+    let all = [keys.clone(), large].concat();
     let started_at = Instant::now();
     tokio::select! {
         () = increment(&shop, &keys, 1) => unreachable!(),
-        result = timeout(TIMEOUT * 2, read(&shop, &keys)) => {
+        result = timeout(TIMEOUT * 2, read(&shop, &all)) => {
             assert!(matches!(result, Ok(Err(RequestError::SnapshotConflict))), "{result:?}");
         }
     }
