@@ -2,6 +2,7 @@
 //! Redis.
 
 mod full_disk;
+mod pipelines;
 mod rows;
 mod scripts;
 mod strong;
@@ -145,6 +146,21 @@ fn connection_follows_the_name_to_a_recreated_bucket() {
         }
         client.check(commands);
     }
+}
+
+/// Regression test: the gateway chose the database at startup.
+#[test]
+fn error_recommends_the_database_that_is_strong_now() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 19_780, 16);
+    let gateway = RedisGatewayProcess::open(&testnet, &["lww", "strong", "register"]);
+    let mut client = gateway.client();
+    let advice = |text| format!("-ERR ATOLL SETNX requires a strong bucket: {text}…");
+    client.check(&[("SETNX k v", &advice("SELECT 1"))]);
+    testnet.ok(&["bucket", "drop", "strong", "--yes"]);
+    client.check(&[("SETNX k v", &advice("add a strong bucket"))]);
+    testnet.ok(&["bucket", "drop", "register", "--yes"]);
+    testnet.create_bucket("register", "strong");
+    client.check(&[("SETNX k v", &advice("SELECT 2"))]);
 }
 
 /// Another connection may read stale data. Errors indicate whether a write may have been applied.
@@ -302,20 +318,20 @@ fn exceeding_a_limit_fails_only_that_command_or_connection() {
         ("A\r\n+OK", "-ERR unknown command 'A  +OK'…"),
         ("SELECT 1", "+OK"),
         (&format!("SADD s{many}"), ":1001"),
-        (&format!("WATCH{many}"), "-ERR ATOLL at most 100 keys can be watched…"),
+        (&format!("WATCH{}", repeat(" #", 0..10_001)), "-ERR ATOLL at most 10000 keys can be…"),
         // the commands share a round, and only the one that is at fault fails
         ("SET k small", "+OK"),
         (&format!("HSET hash field {large}"), "-ERR ATOLL the collection would have 1048…"),
         ("GET k", "small"),
     ]);
-    for (mut client, line, reason) in [
-        (gateway.client(), format!("MGET{}", " k".repeat(100)), "more than 64 MiB"),
-        (gateway.client(), format!("SET k v{large}"), "invalid bulk length"),
-        (gateway.unauthenticated_client(), format!("AUTH {}", &large[..100_000]), "NOAUTH"),
-    ] {
-        assert!(client.command(&line).contains(reason), "{reason}");
-        assert_eq!(client.0.read(&mut [0]).unwrap_or(0), 0, "{reason}: the connection ends");
-    }
+    gateway.client().check(&[
+        (&format!("MGET{}", " k".repeat(100)), "-ERR ATOLL the request needs more than 64 MiB…"),
+        (&format!("SET k v{large}"), "-ERR ATOLL an argument may have at most…"),
+        ("PING", "+PONG"),
+    ]);
+    let mut client = gateway.unauthenticated_client();
+    assert!(client.command(&format!("AUTH {}", &large[..100_000])).contains("NOAUTH"));
+    assert_eq!(client.0.read(&mut [0]).unwrap_or(0), 0, "the connection ends");
     gateway.client().check(&[("STRLEN k", ":1048576")]);
 }
 

@@ -79,7 +79,7 @@ OPTIONS = """
 PROTOCOL_EXAMPLES = [
     b"*0\r\n", b"*-1\r\n", b"*x\r\n", b"*+1\r\n", b"*01\r\n", b"*1 \r\n", b"*\r\n",
     b"*9999999999\r\n", b"*1\r\n:1\r\n", b"*1\r\n*1\r\n", b"*1\r\n$-1\r\n", b"*1\r\n$x\r\n",
-    b"*1\r\n$1048577\r\n", b"*1\r\n$0\r\n\r\n", b"\r\n", b" \t\n", b"ping\n", b"$4\r\n",
+    b"*1\r\n$536870913\r\n", b"*1\r\n$0\r\n\r\n", b"\r\n", b" \t\n", b"ping\n", b"$4\r\n",
     b"  ECHO \t a  \r\n", b'ECHO "a b"\r\n', b'ECHO ""\r\n', b'ECHO a"b c"\r\n',
     b'ECHO "\\x41\\xZZ\\n\\a\\q\\""\r\n', b"ECHO 'a\\'\\n\"'\r\n", b'ECHO "a\r\n', b'ECHO "a"b\r\n',
     b"ECHO 'a\r\n", b'ECHO "a\\\r\n', b"ECHO " + b"a" * 60000 + b"\r\n",

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!  connection.rs   pipelining and buffers; protocol.rs reads commands, reply.rs writes replies
+//!  pipeline.rs     the commands of a pipeline that a strong database runs as one step
 //!  session.rs      authentication, selected database, quorum options and MULTI
 //!  commands.rs     the table of all commands; commands/ implements them
 //!  scripting.rs    Lua scripts
@@ -23,6 +24,7 @@ mod gateway;
 mod glob;
 mod keys;
 mod loading;
+mod pipeline;
 mod protocol;
 mod reply;
 mod scripting;

@@ -52,7 +52,7 @@ fn full_disks_accept_every_removal_and_no_new_data() {
         assert!(refused.code != 0 && refused.stderr.contains("free space"), "{line}: {refused:?}");
     }
 
-    let refused = "-TRYAGAIN read-only…";
+    let refused = "-UNAVAILABLE read-only…";
     for database in ["SELECT 0", "SELECT 1"] {
         client.check(&[
             (database, "+OK"),

@@ -62,12 +62,11 @@ fn transactions_accept_many_keys_many_commands_and_connection_commands() {
     let keys = each(" many#");
     client.check(&[
         (&format!("MSET{} odd", each(" many# #")), "-ERR wrong number of arguments…"),
-        (&format!("MSETNX{}", each(" many# #")), "-ERR ATOLL MSETNX cannot be part of…"),
-        ("WATCH many0", "+OK"),
-        ("MULTI", "+OK"),
-        (&format!("MSET{}", each(" many# #")), "+QUEUED"),
-        ("EXEC", "-ERR ATOLL at most 100 keys…"),
+        (&format!("MSET{}", repeat(" many# #", 0..10_001)), "-ERR ATOLL at most 10000 keys…"),
+        (&format!("MSET{}", each(&format!(" many# {}", "v".repeat(30_000)))), "-ERR ATOLL the tr…"),
         (&format!("EXISTS{keys}"), ":0"),
+        (&format!("MSETNX{}", each(" many# old")), ":1"),
+        (&format!("WATCH{keys}"), "+OK"),
         ("MULTI", "+OK"),
         (&format!("MSET{}", each(" many# #")), "+QUEUED"),
         ("EXPIRE many7 9999", "+QUEUED"),
@@ -95,6 +94,35 @@ fn transactions_accept_many_keys_many_commands_and_connection_commands() {
         (&format!("SADD wide{keys}"), ":150"),
         (&format!("SINTER{}", " wide".repeat(2000)), "-ERR ATOLL one command can read at most…"),
     ]);
+}
+
+/// Regression test: commands with more than 100 keys were divided, so concurrent ones left a
+/// mixture of their values, and a reader saw one even without that.
+#[test]
+fn commands_on_many_keys_are_atomic_across_gateways() {
+    let testnet = ProcessTestnet::up(3, 19_790);
+    let gateways = [(); 3].map(|()| RedisGatewayProcess::open(&testnet, &[]));
+    let keys = repeat(" k#", 0..150);
+    thread::scope(|scope| {
+        let write = |gateway: &RedisGatewayProcess, value: &str| {
+            let mut client = gateway.client();
+            for turn in 0..4 {
+                let pairs = repeat(&format!(" k# {value}{turn}"), 0..150);
+                client.check(&[(&format!("MSET{pairs}"), "+OK")]);
+            }
+            client.check(&[("FLUSHDB", "+OK")]);
+        };
+        let [first, second, third] = &gateways;
+        let writers =
+            [scope.spawn(move || write(first, "a")), scope.spawn(move || write(second, "b"))];
+        let mut client = third.client();
+        while !writers.iter().all(|writer| writer.is_finished()) {
+            let reply = client.command(&format!("MGET{keys}"));
+            let values = Vec::from_iter(reply.split(' ').skip(1));
+            assert!(values.len() == 150 && values.iter().all(|it| *it == values[0]), "{reply}");
+        }
+    });
+    gateways[2].client().check(&[(&format!("EXISTS{keys}"), ":0")]);
 }
 
 /// Regression test: a collection was limited to 1,000 elements. Together, the copies exceed the

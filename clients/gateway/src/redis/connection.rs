@@ -1,9 +1,10 @@
 //! Runs the commands of a connection and returns each reply as soon as it and all earlier ones are
 //! complete.
 //!
-//! Pipelined data commands run in batches. Within a batch, the commands that name the same keys
-//! form a group and run in order. Groups run concurrently, and no group writes a key that another
-//! one uses. Every other command runs alone.
+//! Pipelined data commands run in batches, and every other command runs alone. In a strong
+//! database, a batch is one group, whose commands [take effect in order](super::pipeline).
+//! Elsewhere, the commands that name the same keys form a group and run in order. Those groups run
+//! concurrently, and no group writes a key that another one uses.
 
 mod stream;
 
@@ -61,9 +62,13 @@ struct RedisConnection<'a> {
 
 #[derive(Default)]
 struct CommandBatch {
+    /// True if all commands are in one group, whatever their keys.
+    is_ordered: bool,
     groups: Vec<CommandGroup>,
     /// The group of each command, in request order.
     order: Vec<usize>,
+    /// The position of the last command that writes.
+    last_write: Option<usize>,
     /// The total size of the arguments.
     bytes: usize,
 }
@@ -142,30 +147,37 @@ impl RedisConnection<'_> {
         self.session.gateway.tokens.wait_if_overdue().await;
         let mut batch = CommandBatch::default();
         while self.is_open() {
-            let argv = match self.parser.next(&mut self.stream.input) {
-                Ok(Some(argv)) => argv,
+            let parsed = match self.parser.next(&mut self.stream.input) {
+                Ok(Some(parsed)) => parsed,
                 Ok(None) if batch.order.is_empty() => break,
                 Ok(None) => {
-                    self.run_batch(&mut batch).await?;
+                    self.run_batch(&mut batch, self.parser.is_in_command()).await?;
                     continue; // more input may have arrived
                 }
-                Err(malformed) => return self.run_batch(&mut batch).await.and(Err(malformed)),
+                Err(malformed) => {
+                    return self.run_batch(&mut batch, false).await.and(Err(malformed));
+                }
             };
-            let looked_up = self.session.look_up_token(&argv).await;
-            match looked_up.and_then(|()| self.session.admit(argv)) {
+            let looked_up = match parsed {
+                Ok(argv) => self.session.look_up_token(&argv).await.map(|()| argv),
+                Err(excess) => Err(excess),
+            };
+            match looked_up.and_then(|argv| self.session.admit(argv)) {
                 Ok(call) if call.is_data_command() && self.session.multi.is_none() => {
                     if batch.order.is_empty() && self.stream.input.is_empty() {
                         self.run_single(call).await?;
                         continue;
                     }
-                    let keys = call.keys().cloned().collect();
-                    if !batch.accepts(&keys, call.writes()) {
-                        self.run_batch(&mut batch).await?;
+                    if !batch.accepts(&call) {
+                        self.run_batch(&mut batch, true).await?;
                     }
-                    batch.push(keys, call);
+                    if batch.order.is_empty() {
+                        batch.is_ordered = self.session.orders_pipelines().await;
+                    }
+                    batch.push(call);
                 }
                 other => {
-                    self.run_batch(&mut batch).await?;
+                    self.run_batch(&mut batch, true).await?;
                     if self.stream.is_gone() {
                         break;
                     }
@@ -174,13 +186,14 @@ impl RedisConnection<'_> {
                     let reply = self.stream.transfer_during(run).await;
                     GATEWAY_METRICS.record_command(right, reply.is_err(), started.elapsed());
                     self.stream.track(&self.session, self.parser.bytes);
-                    self.stream.push(&reply.into(), false)?;
+                    self.stream.push(reply.into(), None, false).await?;
                     self.stream.wait_for_capacity().await?;
                 }
             }
             consume_budget().await;
         }
-        self.run_batch(&mut batch).await?;
+        self.run_batch(&mut batch, false).await?;
+        self.session.pipeline.get_mut().end();
         self.stream.track(&self.session, self.parser.bytes);
         self.stream.update_reservation(0)
     }
@@ -195,13 +208,14 @@ impl RedisConnection<'_> {
         let reply = RespReply::from(replies.pop().expect("one reply per command"));
         let is_error = matches!(reply, RespReply::Error(_));
         GATEWAY_METRICS.record_command(calls[0].right(), is_error, started.elapsed());
-        stream.push(&reply, calls[0].is_evaluation())?;
+        stream.push(reply, Some(&calls[0]), false).await?;
         stream.wait_for_capacity().await
     }
 
     /// Runs and empties a batch. If the client goes away, no further command starts.
-    async fn run_batch(&mut self, batch: &mut CommandBatch) -> RedisResult<()> {
-        let CommandBatch { groups, order, bytes } = std::mem::take(batch);
+    /// `has_next` is true if a further command, or a part of one, has left the input.
+    async fn run_batch(&mut self, batch: &mut CommandBatch, has_next: bool) -> RedisResult<()> {
+        let CommandBatch { is_ordered, groups, order, last_write, bytes } = std::mem::take(batch);
         let RedisConnection { session, parser, stream } = self;
         stream.track(session, parser.bytes + bytes);
         if order.is_empty() {
@@ -210,13 +224,19 @@ impl RedisConnection<'_> {
         let (session, groups) = (&*session, &groups);
         let mut progress: Vec<_> = groups.iter().map(|_| GroupProgress::default()).collect();
         let (mut running, started) = (FuturesUnordered::new(), Instant::now());
-        for next in order {
+        for (position, next) in order.into_iter().enumerate() {
             while progress[next].replies.is_empty() && !stream.is_gone() {
                 for (index, group) in progress.iter_mut().enumerate() {
                     let calls = &groups[index].calls[group.completed..];
                     if !group.is_running && !calls.is_empty() && !group.is_full() {
                         group.is_running = true;
-                        running.push(async move { (index, session.run_leading(calls).await) });
+                        running.push(async move {
+                            let replies = match is_ordered {
+                                true => Box::pin(session.run_next_step(calls)).await,
+                                false => session.run_leading(calls).await,
+                            };
+                            (index, replies)
+                        });
                     }
                 }
                 let (index, replies) =
@@ -224,12 +244,13 @@ impl RedisConnection<'_> {
                 progress[index].complete(replies);
             }
             let group = &mut progress[next];
-            let position = group.completed - group.replies.len();
+            let in_group = group.completed - group.replies.len();
             let Some(reply) = group.replies.pop_front() else { break };
-            let (call, is_error) =
-                (&groups[next].calls[position], matches!(reply, RespReply::Error(_)));
+            let call = &groups[next].calls[in_group];
+            let is_error = matches!(reply, RespReply::Error(_));
             GATEWAY_METRICS.record_command(call.right(), is_error, started.elapsed());
-            stream.push(&reply, call.is_evaluation())?;
+            let precedes_write = has_next || last_write > Some(position);
+            stream.push(reply, Some(call), precedes_write).await?;
             if stream.is_full() {
                 // commands in progress must not time out while the client is slow to read
                 while let Some((index, replies)) = stream.transfer_during(running.next()).await {
@@ -245,16 +266,27 @@ impl RedisConnection<'_> {
 }
 
 impl CommandBatch {
-    /// Returns true if a command with these keys may join the batch.
-    fn accepts(&self, keys: &BTreeSet<Bytes>, writes: bool) -> bool {
-        let others = || self.groups.iter().filter(|group| group.keys != *keys);
+    /// Returns true if a command may join the batch.
+    fn accepts(&self, call: &CommandCall) -> bool {
+        let keys = self.group_keys(call);
+        let others = || self.groups.iter().filter(|group| group.keys != keys);
         let total = keys.len() + others().map(|group| group.keys.len()).sum::<usize>();
-        let conflicts =
-            |group: &CommandGroup| (writes || group.writes) && !group.keys.is_disjoint(keys);
+        let conflicts = |group: &CommandGroup| {
+            (call.writes() || group.writes) && !group.keys.is_disjoint(&keys)
+        };
         self.order.len() < BATCH_COMMANDS_MAX && total <= BATCH_KEYS_MAX && !others().any(conflicts)
     }
 
-    fn push(&mut self, keys: BTreeSet<Bytes>, call: CommandCall) {
+    /// Returns the keys that identify the group of a command.
+    fn group_keys(&self, call: &CommandCall) -> BTreeSet<Bytes> {
+        if self.is_ordered { BTreeSet::new() } else { call.keys().cloned().collect() }
+    }
+
+    fn push(&mut self, call: CommandCall) {
+        let keys = self.group_keys(&call);
+        if call.writes() {
+            self.last_write = Some(self.order.len());
+        }
         let index = self.groups.iter().position(|group| group.keys == keys).unwrap_or_else(|| {
             self.groups.push(CommandGroup { keys, ..CommandGroup::default() });
             self.groups.len() - 1

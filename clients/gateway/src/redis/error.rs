@@ -59,7 +59,18 @@ impl RedisError {
 
     /// Returns true if the command changed nothing and may succeed later.
     pub(crate) fn is_transient(&self) -> bool {
-        self.0.starts_with("TRYAGAIN ") || self.0.starts_with("OOM ")
+        ["TRYAGAIN ", "UNAVAILABLE ", "OOM "].iter().any(|code| self.0.starts_with(code))
+    }
+
+    /// Returns the replacement for this error if a write may be pipelined behind its command, or
+    /// `None` if it needs none.
+    ///
+    /// A standalone Redis never refuses only a part of a pipeline. If the first reply is
+    /// `TRYAGAIN`, go-redis therefore sends the whole pipeline again, including the writes that
+    /// have succeeded. No client library retries `UNAVAILABLE`.
+    pub(crate) fn before_pipelined_write(&self) -> Option<RedisError> {
+        let reason = self.0.strip_prefix("TRYAGAIN ")?;
+        Some(format!("UNAVAILABLE {reason}").into())
     }
 
     /// Returns true if the nodes have refused to add data because their disks are full.

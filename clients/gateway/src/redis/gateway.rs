@@ -12,6 +12,7 @@ use atoll_client::{
 use atoll_ring::{Quorum, QuorumError, RingBucket};
 use atoll_transport::Https;
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
 
 use crate::{
@@ -42,8 +43,8 @@ pub struct RedisGateway {
     pub(crate) tokens: TokenStore,
     /// The bucket names, indexed by database number.
     pub(crate) databases: Vec<String>,
-    /// The first database that was strong at startup. Error messages suggest it.
-    first_strong: Option<usize>,
+    /// The first database that is known to be strong. Error messages suggest it.
+    first_strong: Mutex<Option<usize>>,
     /// The bucket of each database at startup.
     buckets: Vec<RingBucket>,
     pub(crate) queues: StrongQueues,
@@ -69,17 +70,17 @@ impl RedisGateway {
         databases: Vec<String>,
     ) -> Result<Arc<RedisGateway>, RequestError> {
         assert!(!databases.is_empty(), "at least one database is required");
-        let (mut kinds, mut buckets) = (Vec::new(), Vec::new());
+        let mut buckets = Vec::new();
         for name in &databases {
-            kinds.push(open_database(&client, name).await?);
+            open_database(&client, name).await?;
             buckets.push(client.bucket_named(name).await?.1.on_ring());
         }
-        Ok(Arc::new_cyclic(|this| RedisGateway {
+        let gateway = Arc::new_cyclic(|this| RedisGateway {
             this: this.clone(),
             client,
             tokens,
             databases,
-            first_strong: kinds.iter().position(|kind| *kind == Kind::Strong),
+            first_strong: Mutex::default(),
             buckets,
             queues: StrongQueues::default(),
             purges: sweep::PurgeQueue::default(),
@@ -88,7 +89,9 @@ impl RedisGateway {
             connections_total: AtomicUsize::new(0),
             commands_total: AtomicUsize::new(0),
             closing: watch::Sender::new(false),
-        }))
+        });
+        gateway.update_first_strong().await;
+        Ok(gateway)
     }
 
     /// Returns a reference for a task that serves several connections.
@@ -113,9 +116,22 @@ impl RedisGateway {
         best.map_or(Ok(()), |(quorum, _)| quorum.map(drop))
     }
 
+    /// Determines the database that errors suggest from the client's current definitions. Returns
+    /// true if it has changed.
+    pub(crate) async fn update_first_strong(&self) -> bool {
+        let mut first_strong = None;
+        for (index, name) in self.databases.iter().enumerate() {
+            if self.client.bucket_named(name).await.is_ok_and(|(_, it)| it.kind == Kind::Strong) {
+                first_strong = Some(index);
+                break;
+            }
+        }
+        std::mem::replace(&mut *self.first_strong.lock(), first_strong) != first_strong
+    }
+
     /// Returns the error for a command that requires a strong bucket.
     pub(crate) fn strong_required_error(&self, command: &str) -> RedisError {
-        let remedy = match self.first_strong {
+        let remedy = match *self.first_strong.lock() {
             Some(index) => {
                 format!("SELECT {index} to use the strong bucket `{}`", self.databases[index])
             }
@@ -176,7 +192,7 @@ pub(crate) fn check_database(bucket: &Definition) -> Result<(), String> {
     }
 }
 
-async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError> {
+async fn open_database(client: &Client, name: &str) -> Result<(), RequestError> {
     let definition = match client.bucket_named(name).await {
         Err(RequestError::Bucket(ResolveBucketError::Unknown { .. }))
             if [DEFAULT_DATABASE, LARGE_DATABASE].contains(&name) =>
@@ -194,15 +210,15 @@ async fn open_database(client: &Client, name: &str) -> Result<Kind, RequestError
              bucket in --databases"
         );
     }
-    Ok(kind)
+    Ok(())
 }
 
-async fn create_database(client: &Client, name: &str) -> Result<Kind, RequestError> {
+async fn create_database(client: &Client, name: &str) -> Result<(), RequestError> {
     let (kind, layout) = match name {
         LARGE_DATABASE => (Kind::Map, Layout { index: Some(INDEX.into()), ..Layout::sorted() }),
         _ => (Kind::Strong, Layout::default()),
     };
     let (name, properties) = (name.to_owned(), Properties::default());
     let creation = BucketSpec { name, kind, n: None, datacenters: Vec::new(), layout, properties };
-    client.create_bucket(creation, &Options::default()).await.map(|_| kind)
+    client.create_bucket(creation, &Options::default()).await.map(drop)
 }

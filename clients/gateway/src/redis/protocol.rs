@@ -7,6 +7,9 @@
 //!
 //! Clients send no other RESP type, so nothing is nested. Each length is checked before its bytes
 //! are awaited, and complete arguments are not parsed again when more bytes arrive.
+//!
+//! A command that only Redis is large enough to accept is rejected and skipped. If the connection
+//! were closed instead, client libraries would send the earlier commands of its pipeline again.
 
 use atoll_wire::limits::VALUE_BYTES_MAX;
 use bytes::{Buf as _, Bytes, BytesMut};
@@ -19,8 +22,14 @@ use crate::redis::{
 /// The maximum number of arguments of a command.
 const ARGUMENTS_MAX: usize = 1 << 16;
 
+/// The maximum number of arguments, and length of one argument, in a well-formed command.
+const PROTOCOL_LENGTH_MAX: usize = 512 << 20;
+
 /// The maximum length of an inline command or a length line.
 const LINE_BYTES_MAX: usize = 64 << 10;
+
+/// The arguments of a command, of which there is at least one, or the limit that it exceeds.
+pub(crate) type ParsedCommand = RedisResult<Vec<Bytes>>;
 
 /// An incremental parser that holds the partially read command.
 #[derive(Default)]
@@ -29,20 +38,38 @@ pub(crate) struct RespParser {
     args_remaining: usize,
     /// The number of bytes at the start of the input that are known to contain no line feed.
     searched: usize,
+    /// True if the current command was rejected, so that its arguments are discarded.
+    is_skipping: bool,
+    /// The number of bytes of the current argument that have yet to be discarded.
+    skipped_bytes: usize,
     /// The memory used by `argv`.
     pub(crate) bytes: usize,
 }
 
 impl RespParser {
-    /// Removes the next command, which is never empty, from `input`. Returns `None` if more bytes
-    /// are needed. After an error the connection must be closed.
-    pub(crate) fn next(&mut self, input: &mut BytesMut) -> RedisResult<Option<Vec<Bytes>>> {
-        while let Some((line, line_end)) = self.first_line(input)? {
+    /// Removes the next command from `input`. Returns `None` if more bytes are needed. After an
+    /// error the connection must be closed.
+    pub(crate) fn next(&mut self, input: &mut BytesMut) -> RedisResult<Option<ParsedCommand>> {
+        loop {
+            let skipped = self.skipped_bytes.min(input.len());
+            input.advance(skipped);
+            self.skipped_bytes -= skipped;
+            let Some((line, line_end)) = self.first_line(input)? else { break };
             if self.args_remaining > 0 {
                 let digits = line.strip_prefix(b"$").ok_or_else(|| {
                     malformed(&format!("expected '$', got '{}'", char::from(input[0])))
                 })?;
-                let end = line_end + length(digits, "bulk", VALUE_BYTES_MAX)?;
+                let bytes = length(digits, "bulk")?;
+                if self.is_skipping || bytes > VALUE_BYTES_MAX {
+                    self.skipped_bytes = line_end + bytes + b"\r\n".len();
+                    self.args_remaining -= 1;
+                    if self.is_skipping {
+                        continue;
+                    }
+                    let excess = format!("an argument may have at most {VALUE_BYTES_MAX} bytes");
+                    return Ok(Some(self.reject(&excess)));
+                }
+                let end = line_end + bytes;
                 match input.get(end..end + 2) {
                     None => break,
                     Some(b"\r\n") => {}
@@ -58,9 +85,14 @@ impl RespParser {
             } else if let Some(digits) = line.strip_prefix(b"*") {
                 // as in Redis, a negative length is an empty array, which is ignored
                 if !integer::<i64>(digits).is_ok_and(i64::is_negative) {
-                    self.args_remaining = length(digits, "multibulk", ARGUMENTS_MAX)?;
+                    self.args_remaining = length(digits, "multibulk")?;
                 }
                 input.advance(line_end);
+                self.is_skipping = false;
+                if self.args_remaining > ARGUMENTS_MAX {
+                    let excess = format!("a command may have at most {ARGUMENTS_MAX} arguments");
+                    return Ok(Some(self.reject(&excess)));
+                }
             } else {
                 self.argv =
                     split_inline(line).ok_or_else(|| malformed("unbalanced quotes in request"))?;
@@ -70,10 +102,23 @@ impl RespParser {
                 input.advance(line_end);
             }
             if self.args_remaining == 0 && !self.argv.is_empty() {
-                return Ok(Some(std::mem::take(self).argv));
+                return Ok(Some(Ok(std::mem::take(self).argv)));
             }
         }
         Ok(None)
+    }
+
+    /// Returns true if a part of a command has been removed from the input.
+    pub(crate) fn is_in_command(&self) -> bool {
+        self.args_remaining > 0
+    }
+
+    /// Rejects the current command and starts to discard the rest of it.
+    fn reject(&mut self, excess: &str) -> ParsedCommand {
+        self.argv = Vec::new();
+        self.bytes = 0;
+        self.is_skipping = true;
+        Err(RedisError::unsupported(excess))
     }
 
     /// Returns the first line without its terminator, and the offset of the next line.
@@ -146,9 +191,9 @@ fn is_http(name: &[u8]) -> bool {
     name.eq_ignore_ascii_case(b"POST") || name.eq_ignore_ascii_case(b"Host:")
 }
 
-fn length(digits: &[u8], label: &str, max: usize) -> RedisResult<usize> {
-    let length = integer(digits).ok().filter(|length| *length <= max);
-    length.ok_or_else(|| malformed(&format!("invalid {label} length; at most {max} is allowed")))
+fn length(digits: &[u8], label: &str) -> RedisResult<usize> {
+    let length = integer(digits).ok().filter(|length| *length <= PROTOCOL_LENGTH_MAX);
+    length.ok_or_else(|| malformed(&format!("invalid {label} length")))
 }
 
 fn malformed(reason: &str) -> RedisError {
@@ -165,7 +210,7 @@ mod tests {
         for chunk in bytes.chunks(chunk_bytes) {
             input.extend_from_slice(chunk);
             while let Some(command) = parser.next(&mut input)? {
-                commands.push(command);
+                commands.push(command.unwrap_or_else(|_| vec!["rejected".into()]));
             }
         }
         Ok(commands)
@@ -199,10 +244,33 @@ mod tests {
     #[test]
     fn invalid_lengths_and_nesting_are_rejected_immediately() {
         let long = "a".repeat(LINE_BYTES_MAX);
-        for bad in
-            ["*65537\n", "*+2\n", "*1\n$1048577\n", "*1\n*1\n", "*1\n$1\nabc", "GET 'a\n", &long]
-        {
+        for bad in [
+            "*999999999\n",
+            "*+2\n",
+            "*1\n$999999999\n",
+            "*1\n*1\n",
+            "*1\n$1\nabc",
+            "GET 'a\n",
+            &long,
+        ] {
             assert!(parse(bad.as_bytes(), 1).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn command_above_a_limit_is_rejected_once_and_the_next_one_is_parsed() {
+        let long = format!("${}\r\n{}\r\n", VALUE_BYTES_MAX + 1, "\n".repeat(VALUE_BYTES_MAX + 1));
+        let short = "$1\r\na\r\n";
+        for excessive in [
+            format!("*4\r\n{short}{long}{long}{short}"),
+            format!("*2\r\n{short}{long}"),
+            format!("*{}\r\n{}", ARGUMENTS_MAX + 1, short.repeat(ARGUMENTS_MAX + 1)),
+        ] {
+            let input = format!("{excessive}*1\r\n{short}{excessive}PING\r\n");
+            for chunk_bytes in [7, input.len()] {
+                let commands = parse(input.as_bytes(), chunk_bytes).expect("well formed");
+                assert_eq!(commands, [["rejected"], ["a"], ["rejected"], ["PING"]]);
+            }
         }
     }
 

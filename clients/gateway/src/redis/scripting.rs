@@ -84,7 +84,7 @@ const TOKEN_IDLE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 const NO_SCRIPT: RedisError = RedisError::new("NOSCRIPT No matching script. Please use EVAL.");
 const NOT_IN_SCRIPT: RedisError =
     RedisError::new("ERR This Redis command is not allowed from script");
-const BUSY: RedisError =
+pub(crate) const BUSY: RedisError =
     RedisError::new("TRYAGAIN too many scripts are running; the script changed nothing");
 
 /// The script state of a gateway.

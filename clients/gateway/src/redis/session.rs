@@ -23,12 +23,13 @@ use crate::{
         commands::{CommandAction, CommandCall, TransactionCommand},
         error::{RedisError, RedisResult},
         gateway::check_database,
+        pipeline::PipelineState,
         reply::{RespReply, RespVersion},
         scripting::ConnectionScripts,
         store::{
             DatabaseHandle,
             history::ConnectionHistory,
-            strong::{COMMAND_TIMEOUT, KeyVersions, check_key_count},
+            strong::{COMMAND_TIMEOUT, KeyVersions, check_key_count, start_timeout},
         },
     },
     tokens::TokenGrant,
@@ -38,8 +39,7 @@ use crate::{
 pub(crate) const TOKEN_ENDED: RedisError =
     RedisError::new("NOAUTH the token was revoked or has expired");
 
-const TOKENS_UNAVAILABLE: RedisError =
-    RedisError::new("LOADING the gateway cannot check tokens with the cluster");
+const TOKENS_UNAVAILABLE: &str = "the gateway cannot check tokens with the cluster";
 
 pub(crate) struct RedisSession<'a> {
     pub(crate) gateway: &'a RedisGateway,
@@ -57,6 +57,7 @@ pub(crate) struct RedisSession<'a> {
     pub(crate) multi: Option<QueuedTransaction>,
     pub(crate) watched: KeyVersions,
     pub(crate) history: Mutex<ConnectionHistory>,
+    pub(crate) pipeline: Mutex<PipelineState>,
     pub(crate) has_quit: bool,
     /// Becomes true when the client has gone, so that its waiting commands are dropped.
     pub(crate) is_abandoned: Arc<AtomicBool>,
@@ -115,6 +116,7 @@ impl<'a> RedisSession<'a> {
             multi: None,
             watched: KeyVersions::new(),
             history: Mutex::default(),
+            pipeline: Mutex::default(),
             has_quit: false,
             is_abandoned: Arc::default(),
             scripts: ConnectionScripts::default(),
@@ -133,7 +135,14 @@ impl<'a> RedisSession<'a> {
             _ => None,
         };
         let Some(token) = token.and_then(|token| str::from_utf8(token).ok()) else { return Ok(()) };
-        self.gateway.tokens.prepare(token).await.map_err(|_| TOKENS_UNAVAILABLE)
+        self.gateway.tokens.prepare(token).await.map_err(|_| self.tokens_unavailable())
+    }
+
+    /// Returns the error for a token that cannot be checked. After `LOADING` at any position,
+    /// redis-py sends the whole pipeline again, so that code is safe only before the first command.
+    fn tokens_unavailable(&self) -> RedisError {
+        let code = if self.login.is_some() { "TRYAGAIN" } else { "LOADING" };
+        format!("{code} {TOKENS_UNAVAILABLE}").into()
     }
 
     /// Returns true if the connection's token has been revoked or has expired.
@@ -146,8 +155,12 @@ impl<'a> RedisSession<'a> {
         self.sequence += 1;
         self.gateway.commands_total.fetch_add(1, Relaxed);
         // keep the login, because clients do not authenticate again on an open connection
-        if self.login.is_some() && self.gateway.tokens.is_unavailable() {
-            return Err(TOKENS_UNAVAILABLE);
+        if self.login.is_some()
+            && self.gateway.tokens.is_unavailable()
+            // without MULTI, the commands of its transaction could run individually
+            && !argv[0].eq_ignore_ascii_case(b"MULTI")
+        {
+            return Err(self.tokens_unavailable());
         }
         // look the token up for every command, so that revocation affects open connections
         if let Some(grant) = &mut self.login {
@@ -182,21 +195,56 @@ impl<'a> RedisSession<'a> {
         }
     }
 
+    /// Returns true unless the selected database is known not to be strong.
+    pub(crate) async fn orders_pipelines(&self) -> bool {
+        let bucket = self.gateway.client.bucket_named(&self.gateway.databases[self.database]).await;
+        !bucket.is_ok_and(|(_, definition)| definition.kind != Kind::Strong)
+    }
+
+    /// Runs one or more of the first `calls`, which are data commands on any keys, so that they
+    /// take effect in order. Returns their replies.
+    pub(crate) async fn run_next_step(
+        &self,
+        calls: &[Arc<CommandCall>],
+    ) -> Vec<RedisResult<RespReply>> {
+        let calls = leading_alike(calls);
+        loop {
+            let Some(step) = self.pipeline.lock().combine(calls) else { break };
+            let combined = &calls[..step.commands];
+            let right = combined.iter().filter_map(|call| call.right()).max();
+            let run = async { self.store(&calls[0]).await?.run_combined(combined).await };
+            match self.while_permitted(right, run).await {
+                Ok(replies) => {
+                    self.pipeline.lock().complete(step, replies.len());
+                    self.record_replies(replies.iter());
+                    return replies;
+                }
+                Err(error) if error.is_uncertain() => {
+                    self.pipeline.lock().record_unavailable();
+                    return combined.iter().map(|_| Err(error.clone())).collect();
+                }
+                Err(_) => self.pipeline.lock().shrink(step),
+            }
+        }
+        let same_keys = calls.iter().take_while(|call| call.keys().eq(calls[0].keys())).count();
+        let replies = self.run_leading(&calls[..same_keys]).await;
+        let mut pipeline = self.pipeline.lock();
+        match &replies[0] {
+            Err(error) if error.is_transient() || error.is_uncertain() => {
+                pipeline.record_unavailable();
+            }
+            Ok(_) | Err(_) => pipeline.grow(1),
+        }
+        replies
+    }
+
     /// Runs one or more of the first `calls`, which are data commands that name the same keys, and
     /// returns their replies.
     pub(crate) async fn run_leading(
         &self,
         calls: &[Arc<CommandCall>],
     ) -> Vec<RedisResult<RespReply>> {
-        // a script may be slow, so it must not delay the replies to ordinary commands before it
-        let class = |call: &CommandCall| {
-            let Options { quorum, via, timeout, max_staleness, downgrade_after, .. } = call.options;
-            let is_explicit = max_staleness.or(downgrade_after).map(|_| call.is_bound_explicit);
-            let bound = (max_staleness, downgrade_after, is_explicit);
-            (call.is_evaluation(), quorum, via, timeout, bound)
-        };
-        let alike = calls.iter().take_while(|call| class(call) == class(&calls[0])).count();
-        let calls = &calls[..alike];
+        let calls = leading_alike(calls);
         let right = calls.iter().filter_map(|call| call.right()).max();
         let run = pin!(async {
             loop {
@@ -214,7 +262,7 @@ impl<'a> RedisSession<'a> {
                     }
                     Ok(_) => break outcome,
                 };
-                if !Box::pin(self.was_meant_for_successor(store.bucket, error)).await {
+                if !Box::pin(self.is_error_outdated(store.bucket, error)).await {
                     break outcome;
                 }
             }
@@ -224,9 +272,10 @@ impl<'a> RedisSession<'a> {
         outcome.unwrap_or_else(|error| calls.iter().map(|_| Err(error.clone())).collect())
     }
 
-    /// Returns true if a command has failed without effect in a bucket that has since lost the
-    /// database's name to another.
-    async fn was_meant_for_successor(&self, bucket: BucketId, error: &RedisError) -> bool {
+    /// Returns true if a command should run again, because it has failed without effect and the
+    /// error is based on outdated buckets: its own has lost the database's name to another, or the
+    /// error recommends the wrong database.
+    async fn is_error_outdated(&self, bucket: BucketId, error: &RedisError) -> bool {
         if error.is_uncertain() || error.is_transient() {
             return false;
         }
@@ -235,7 +284,8 @@ impl<'a> RedisSession<'a> {
             true => client.poll_bucket_named(name).await, // no node may have seen the command
             false => client.bucket_named(name).await,
         };
-        current.is_ok_and(|(id, _)| id != bucket)
+        let has_new_advice = error.is_strong_required() && self.gateway.update_first_strong().await;
+        has_new_advice || current.is_ok_and(|(id, _)| id != bucket)
     }
 
     /// Records the size of the largest successful reply, which weights the token's next commands.
@@ -413,6 +463,10 @@ impl<'a> RedisSession<'a> {
                 Duration::from_millis(definition.properties.timeout_ms.unwrap_or(0).into());
             options.timeout.get_or_insert(configured.max(COMMAND_TIMEOUT));
         }
+        let retry_time = match options.timeout {
+            Some(timeout) if self.pipeline.lock().may_wait() => start_timeout(timeout),
+            Some(_) | None => Duration::ZERO,
+        };
         Ok(DatabaseHandle {
             gateway,
             connection: &self.connection,
@@ -426,6 +480,7 @@ impl<'a> RedisSession<'a> {
             sequence: call.sequence,
             is_abandoned: &self.is_abandoned,
             started: None,
+            retry_time,
         })
     }
 
@@ -436,7 +491,7 @@ impl<'a> RedisSession<'a> {
                 return Ok(store);
             }
             let error = self.gateway.strong_required_error(call.command.name);
-            if !self.was_meant_for_successor(store.bucket, &error).await {
+            if !self.is_error_outdated(store.bucket, &error).await {
                 return Err(error);
             }
         }
@@ -468,6 +523,19 @@ impl QueuedTransaction {
         self.calls.push(Arc::new(call));
         Ok(RespReply::Status("QUEUED"))
     }
+}
+
+/// Returns the first commands that have the same options, and may therefore share requests.
+fn leading_alike(calls: &[Arc<CommandCall>]) -> &[Arc<CommandCall>] {
+    // a script may be slow, so it must not delay the replies to ordinary commands before it
+    let class = |call: &CommandCall| {
+        let Options { quorum, via, timeout, max_staleness, downgrade_after, .. } = call.options;
+        let is_explicit = max_staleness.or(downgrade_after).map(|_| call.is_bound_explicit);
+        let bound = (max_staleness, downgrade_after, is_explicit);
+        (call.is_evaluation(), quorum, via, timeout, bound)
+    };
+    let alike = calls.iter().take_while(|call| class(call) == class(&calls[0])).count();
+    &calls[..alike]
 }
 
 fn not_permitted(grant: &TokenGrant, right: Right, bucket: &str) -> RedisError {

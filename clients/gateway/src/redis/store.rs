@@ -13,6 +13,7 @@ pub(crate) mod strong;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::AtomicBool},
+    time::Duration,
 };
 
 use atoll_client::{BucketId, KeysPage, Kind, Options, ReadReply, ReadValue, Ttl, row_key};
@@ -40,6 +41,9 @@ use crate::{
 /// The maximum number of concurrent requests of one command.
 const FAN_OUT_MAX: usize = 16;
 
+/// The same limit for the reads of a strong database, whose commands can have thousands of keys.
+const STRONG_FAN_OUT_MAX: usize = 64;
+
 /// The maximum number of pipelined reads that share one request outside a strong bucket.
 const SHARED_READS_MAX: usize = 32;
 
@@ -65,6 +69,8 @@ pub(crate) struct DatabaseHandle<'a> {
     pub(crate) is_abandoned: &'a Arc<AtomicBool>,
     /// The start of the command's time limit. If `None`, each read has a time limit of its own.
     pub(crate) started: Option<Instant>,
+    /// The time for which a strong database repeats a request after transient failures.
+    pub(crate) retry_time: Duration,
 }
 
 /// The keys of a command and the reads that loaded them.
@@ -128,7 +134,8 @@ impl<'a> DatabaseHandle<'a> {
         let now_ms = now_ms();
         let (mut slots, mut reads, mut rows) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let budget = Mutex::new(LoadBudget::new(MemoryReservation::new(self.connection)));
-        for names in Vec::from_iter(names).chunks(FAN_OUT_MAX) {
+        let fan_out = if self.kind == Kind::Strong { STRONG_FAN_OUT_MAX } else { FAN_OUT_MAX };
+        for names in Vec::from_iter(names).chunks(fan_out) {
             let mut loads = names
                 .iter()
                 .map(|name| self.load_key(name, selection, is_for_write, now_ms, &budget));

@@ -3,9 +3,12 @@
 //! A cursor is a ring position, so it is valid on any connection and any gateway. Nodes do not know
 //! about Redis types, so the gateway also reads each matching key.
 
+use std::collections::BTreeSet;
+
 use atoll_client::Kind;
-use atoll_wire::limits::LIST_KEYS_MAX;
+use atoll_wire::limits::{LIST_KEYS_MAX, TRANSACTION_KEYS_MAX};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use rand::seq::SliceRandom as _;
 
 use super::CommandCall;
@@ -21,6 +24,12 @@ use crate::redis::{
 
 /// The number of listed keys whose values are loaded at a time.
 const CHUNK_KEYS: usize = 16;
+
+/// The number of keys that FLUSHDB deletes at a time in a large strong database.
+const CONCURRENT_DELETES: usize = 128;
+
+/// The maximum number of listings with which FLUSHDB collects the keys of its transaction.
+const FLUSH_LISTINGS_MAX: usize = 3;
 
 /// The bound of all cursors.
 const CURSOR_END: u64 = 1 << 52;
@@ -59,8 +68,7 @@ impl ListingCommand {
         store: &DatabaseHandle<'_>,
         args: &[Bytes],
     ) -> RedisResult<RespReply> {
-        let position = ScanPosition::Page(None);
-        let mut scan = KeyScan { position, count: LIST_KEYS_MAX, ..KeyScan::starting_at(0) };
+        let mut scan = KeyScan::of_all_keys();
         match self {
             ListingCommand::Scan => {
                 scan = KeyScan::parse(args, None)?;
@@ -88,7 +96,7 @@ impl ListingCommand {
                 Ok(count.into())
             }
             ListingCommand::Random => random_key(store).await,
-            ListingCommand::Flush => flush(store, scan, args).await,
+            ListingCommand::Flush => flush(store, args).await,
         }
     }
 }
@@ -114,26 +122,69 @@ async fn random_key(store: &DatabaseHandle<'_>) -> RedisResult<RespReply> {
     Ok(RespReply::Null)
 }
 
-/// Deletes every key, including expired ones. A failure may leave some keys deleted; retrying is
-/// safe.
-async fn flush(
-    store: &DatabaseHandle<'_>,
-    mut scan: KeyScan<'_>,
-    args: &[Bytes],
-) -> RedisResult<RespReply> {
+/// Deletes every key, including expired ones. A strong database does so in one transaction if the
+/// keys fit in one. Otherwise a failure may leave some keys deleted.
+async fn flush(store: &DatabaseHandle<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
     if args.len() > 1 || !args.iter().all(|mode| matches!(keyword(mode).as_str(), "SYNC" | "ASYNC"))
     {
         return Err(RedisError::SYNTAX);
     }
-    // a strong database divides a large DEL and runs the parts concurrently
-    let chunk_keys = if store.kind == Kind::Strong { LIST_KEYS_MAX } else { CHUNK_KEYS };
+    if store.kind == Kind::Strong
+        && let Some(keys) = keys_of_small_database(store).await?
+        && (keys.is_empty() || store.delete_atomically(&keys).await?)
+    {
+        return Ok(RespReply::OK);
+    }
+    let mut has_deleted = false;
+    let outcome = delete_key_by_key(store, &mut has_deleted).await;
+    outcome.map_err(|error| if has_deleted { error.after_write() } else { error })?;
+    Ok(RespReply::OK)
+}
+
+async fn delete_key_by_key(store: &DatabaseHandle<'_>, has_deleted: &mut bool) -> RedisResult<()> {
+    // A DEL of several strong keys would fail whenever one of them is being written.
+    let (concurrent_keys, keys_per_command) =
+        if store.kind == Kind::Strong { (CONCURRENT_DELETES, 1) } else { (CHUNK_KEYS, CHUNK_KEYS) };
+    let mut scan = KeyScan::of_all_keys();
     while let Some(page) = scan.next_stored(store).await? {
-        for keys in page.chunks(chunk_keys) {
-            let argv = [&[Bytes::from("DEL")], keys].concat();
-            store.run(CommandCall::new(argv, store.options.clone(), store.sequence)?).await?;
+        for keys in page.chunks(concurrent_keys) {
+            let mut deletes = Vec::new();
+            for keys in keys.chunks(keys_per_command) {
+                let argv = [&[Bytes::from("DEL")], keys].concat();
+                let call = CommandCall::new(argv, store.options.clone(), store.sequence)?;
+                deletes.push(store.run(call));
+            }
+            let outcomes = join_all(deletes).await;
+            let may_have_deleted = |outcome: &RedisResult<_>| {
+                outcome.as_ref().err().is_none_or(RedisError::is_uncertain)
+            };
+            *has_deleted |= outcomes.iter().any(may_have_deleted);
+            outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))?;
         }
     }
-    Ok(RespReply::OK)
+    Ok(())
+}
+
+/// Returns all stored keys, or `None` if they are too many for one transaction.
+///
+/// A listing can find only a part of the keys that a concurrent transaction creates, so it is
+/// repeated a few times while it finds new ones.
+async fn keys_of_small_database(store: &DatabaseHandle<'_>) -> RedisResult<Option<Vec<Bytes>>> {
+    let mut keys = BTreeSet::new();
+    for _ in 0..FLUSH_LISTINGS_MAX {
+        let known = keys.len();
+        let mut scan = KeyScan::of_all_keys();
+        while let Some(page) = scan.next_stored(store).await? {
+            keys.extend(page);
+            if keys.len() > TRANSACTION_KEYS_MAX {
+                return Ok(None);
+            }
+        }
+        if keys.len() == known {
+            break;
+        }
+    }
+    Ok(Some(keys.into_iter().collect()))
 }
 
 /// Parses a cursor. Unlike other integers, it may have leading spaces, zeros and a plus sign.
@@ -144,6 +195,11 @@ pub(super) fn parse_cursor(arg: &[u8]) -> RedisResult<u64> {
 }
 
 impl<'a> KeyScan<'a> {
+    fn of_all_keys() -> Self {
+        let position = ScanPosition::Page(None);
+        KeyScan { position, count: LIST_KEYS_MAX, ..KeyScan::starting_at(0) }
+    }
+
     fn starting_at(cursor: u64) -> Self {
         KeyScan {
             position: ScanPosition::Cursor(cursor),

@@ -30,6 +30,7 @@ use crate::{
     listener::Socket,
     redis::{
         budget::MemoryReservation,
+        commands::CommandCall,
         error::{RedisError, RedisResult},
         reply::{RespReply, RespVersion},
         session::RedisSession,
@@ -52,6 +53,10 @@ const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
 /// The time for which input is discarded after the last reply. Closing a socket with unread input
 /// would discard that reply.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time for which an error that clients retry waits for the rest of a pipeline. That is needed
+/// only if a packet has ended exactly with the failed command.
+const PIPELINE_GAP_MAX: Duration = Duration::from_millis(25);
 
 pub(super) struct ClientStream<'a> {
     reader: ReadHalf<Box<dyn Socket>>,
@@ -181,15 +186,51 @@ impl<'a> ClientStream<'a> {
         Ok(())
     }
 
-    /// Appends a reply to the output. `is_evaluation` is true for the reply to a script.
+    /// Appends the reply to a command. `call` is `None` unless it is a data command, and
+    /// `precedes_write` is true if a command that has left the input behind it may write.
+    pub(super) async fn push(
+        &mut self,
+        mut reply: RespReply,
+        call: Option<&CommandCall>,
+        precedes_write: bool,
+    ) -> RedisResult<()> {
+        if let RespReply::Error(error) = &mut reply
+            && let Some(replacement) = error.before_pipelined_write()
+            && (precedes_write || Box::pin(self.has_further_input()).await)
+        {
+            *error = replacement;
+        }
+        let peak = self.output_peak;
+        if let Err(excess) = self.update_reservation(reply.bytes()) {
+            // The connection stays open if possible, or the client would repeat its pipeline.
+            self.output_peak = peak;
+            self.update_reservation(0).map_err(|error| RedisError::uncertain(error.0))?;
+            let has_written = call.is_none_or(CommandCall::writes);
+            let error = if has_written { RedisError::uncertain(excess.0) } else { excess };
+            reply = RespReply::Error(error);
+        }
+        self.encode(&reply, call.is_some_and(CommandCall::is_evaluation));
+        Ok(())
+    }
+
+    /// Returns true if input follows the commands that were parsed, or arrives in a moment.
+    async fn has_further_input(&mut self) -> bool {
+        let receive = async {
+            while self.input.is_empty() && !self.is_at_end && !self.is_gone() {
+                self.transfer(true).await;
+            }
+        };
+        let _ = timeout(PIPELINE_GAP_MAX, receive).await;
+        !self.input.is_empty()
+    }
+
+    /// Encodes a reply. `is_evaluation` is true for the reply to a script.
     ///
     /// If the gateway could not run a script for redis-py, the error starts with `?` instead of
     /// `-`. After any valid error, django-redis repeats an increment as GET and SET, which loses
     /// concurrent updates, and after a connection error redis-py may send the script again. Only
     /// the exception for an invalid reply reaches the application.
-    pub(super) fn push(&mut self, reply: &RespReply, is_evaluation: bool) -> RedisResult<()> {
-        // the command has run, and so may others of its batch
-        self.update_reservation(reply.bytes()).map_err(|error| RedisError::uncertain(error.0))?;
+    fn encode(&mut self, reply: &RespReply, is_evaluation: bool) {
         let start = self.output.len();
         reply.encode(self.protocol, &mut self.output);
         self.is_flushed = false;
@@ -200,7 +241,6 @@ impl<'a> ClientStream<'a> {
         {
             self.output[start] = b'?';
         }
-        Ok(())
     }
 
     /// Sends the remaining replies and the error that ends the connection, if any.

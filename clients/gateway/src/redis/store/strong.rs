@@ -1,7 +1,8 @@
 //! Commands on strong buckets, using optimistic concurrency control.
 //!
 //! Commands wait in the [`queue`] of their keys and run in a [`round`], which is repeated after a
-//! conflict or a failure that changed nothing. Commands with too many keys are [`split`] first.
+//! conflict or a failure that changed nothing. A round is atomic, so a command or transaction that
+//! exceeds the limits of the cluster's transactions is rejected.
 //!
 //! A read that finds an expired value deletes it by compare-and-set before any command sees the key
 //! as missing. Expiry is thus a write like any other, and clocks decide only when it happens.
@@ -13,25 +14,26 @@
 mod latches;
 pub(crate) mod queue;
 mod round;
-mod split;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_client::{
     ChangeCondition, ErrorCode, Kind, Operation, Options, ReadReply, ReadValue, RequestError,
+    Transaction,
 };
 use atoll_wire::limits::{TIMEOUT_MS_MAX, TRANSACTION_KEYS_MAX};
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::{DatabaseHandle, LoadedKeys, layout};
+use super::{DatabaseHandle, LoadedKeys, layout, now_ms, rows::LoadBudget};
 use crate::redis::{
+    budget::MemoryReservation,
     commands::CommandCall,
     error::{RedisError, RedisResult},
-    keys::RedisValue,
+    keys::{KeySet, KeySlot, RedisValue},
     reply::RespReply,
 };
-use queue::StrongJob;
+use queue::{JobKind, StrongJob};
 
 /// The prefix of encoded entries, which is not valid UTF-8. The last byte is the format version.
 const MAGIC: &[u8] = b"\xffresp\x01";
@@ -43,22 +45,39 @@ pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_millis(4500);
 /// The timeout of the first attempt at a read. It doubles with each attempt.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The writes that store or remove given data, so that applying them twice has the same result.
+const IDEMPOTENT_WRITES: [&str; 17] = [
+    "SET",
+    "SETEX",
+    "PSETEX",
+    "MSET",
+    "DEL",
+    "UNLINK",
+    "EXPIRE",
+    "PEXPIRE",
+    "EXPIREAT",
+    "PEXPIREAT",
+    "PERSIST",
+    "HSET",
+    "HMSET",
+    "HDEL",
+    "SADD",
+    "SREM",
+    "ZREM",
+];
+
 /// The revision of each key.
 pub(crate) type KeyVersions = BTreeMap<Bytes, u64>;
 
 impl DatabaseHandle<'_> {
-    /// Runs the commands atomically, or in [groups](split) if they are too large for that and no
-    /// key is watched. Returns `None`, without any effect, if a watched key has changed.
+    /// Runs the commands atomically. Returns `None`, without any effect, if a watched key has
+    /// changed.
     pub(crate) async fn transact(
         &self,
         calls: &[Arc<CommandCall>],
         watched: KeyVersions,
     ) -> RedisResult<Option<Vec<RedisResult<RespReply>>>> {
-        if watched.is_empty() && split::is_required(calls) {
-            return Box::pin(self.run_split(calls)).await.map(Some);
-        }
-        let (calls, is_abandoned) = (calls.to_vec(), self.is_abandoned.clone());
-        self.submit(StrongJob { calls, is_atomic: true, watched, is_abandoned }).await
+        self.submit(StrongJob { watched, ..self.job(calls, JobKind::Transaction) }).await
     }
 
     /// Implements [`DatabaseHandle::run_leading`] for a strong bucket.
@@ -66,12 +85,66 @@ impl DatabaseHandle<'_> {
         &self,
         calls: &[Arc<CommandCall>],
     ) -> RedisResult<Vec<RedisResult<RespReply>>> {
-        if split::is_required(&calls[..1]) {
-            return Box::pin(self.run_split(&calls[..1])).await;
+        Ok(self.submit(self.job(calls, JobKind::SameKeys)).await?.expect("nothing is watched"))
+    }
+
+    /// Makes one attempt to run the first commands of a [combined step](crate::redis::pipeline).
+    /// After an error that is not uncertain, none of them has had an effect.
+    pub(crate) async fn run_combined(
+        mut self,
+        calls: &[Arc<CommandCall>],
+    ) -> RedisResult<Vec<RedisResult<RespReply>>> {
+        if self.kind != Kind::Strong {
+            return Err(self.gateway.strong_required_error("an ordered pipeline"));
         }
-        let (calls, is_abandoned) = (calls.to_vec(), self.is_abandoned.clone());
-        let job = StrongJob { calls, is_atomic: false, watched: KeyVersions::new(), is_abandoned };
-        Ok(self.submit(job).await?.expect("nothing is watched"))
+        self.retry_time = Duration::ZERO;
+        Ok(self.submit(self.job(calls, JobKind::Combined)).await?.expect("nothing is watched"))
+    }
+
+    fn job(&self, calls: &[Arc<CommandCall>], kind: JobKind) -> StrongJob {
+        let is_abandoned = self.is_abandoned.clone();
+        StrongJob { calls: calls.to_vec(), kind, watched: KeyVersions::new(), is_abandoned }
+    }
+
+    /// Deletes keys in one transaction, whatever their values are. Returns false, without any
+    /// effect, if the cluster does not support a transaction of that size.
+    pub(crate) async fn delete_atomically(&self, keys: &[Bytes]) -> RedisResult<bool> {
+        let client = &self.gateway.client;
+        let timeout = Some(self.timeout() + Transaction::extra_time(keys.len()));
+        let options = Options { timeout, ..self.options.clone() };
+        let transaction = keys.iter().fold(client.transaction(), |all, key| all.delete(key));
+        match transaction.commit(&options).await {
+            Ok(_) => Ok(true),
+            Err(RequestError::Limit(_)) => Ok(false),
+            Err(error) if error.code() == Some(ErrorCode::UpgradeRequired) => Ok(false),
+            Err(error) => Err(RedisError::from_write(error)),
+        }
+    }
+
+    /// Reads keys at one instant by locking them briefly. Returns `None` if that fails, or if a
+    /// value has expired and must be deleted first.
+    async fn load_locked(&self, names: &[Bytes]) -> Option<LoadedKeys<'_>> {
+        let bucket = self.options.bucket.as_deref()?;
+        let addresses = Vec::from_iter(names.iter().map(|name| (bucket, name.clone())));
+        let options = Options { timeout: Some(self.time_left() / 2), ..self.options.clone() };
+        let reads = self.gateway.client.read_locked(&addresses, &options).await.ok()?;
+        let now_ms = now_ms();
+        let mut memory = LoadBudget::new(MemoryReservation::new(self.connection));
+        let mut slots = BTreeMap::new();
+        for (name, read) in names.iter().zip(&reads) {
+            if layout::has_expired(read, now_ms) {
+                return None;
+            }
+            let slot = KeySlot::new(layout::entry_from_read(read), now_ms);
+            memory.charge(slot.bytes() + size_of::<(KeySlot, ReadReply)>(), 0).ok()?;
+            slots.insert(name.clone(), slot);
+        }
+        Some(LoadedKeys {
+            keys: KeySet { slots, now_ms, non_strong_gateway: None },
+            reads: names.iter().cloned().zip(reads).collect(),
+            rows: BTreeMap::new(),
+            _memory: memory,
+        })
     }
 
     /// Reads a key and deletes its value if that has expired by `now_ms`.
@@ -110,6 +183,7 @@ impl DatabaseHandle<'_> {
             return attempt(self.options.clone()).await.map_err(RedisError::from_read);
         }
         let deadline = self.started.unwrap_or_else(Instant::now) + start_timeout(self.timeout());
+        let retry_until = deadline.min(Instant::now() + self.retry_time);
         let (mut timeout, mut failures) = (FIRST_READ_TIMEOUT, 0);
         loop {
             let sent = Instant::now();
@@ -120,7 +194,7 @@ impl DatabaseHandle<'_> {
                     Err(error) => RedisError::from_read(error),
                 };
             failures += 1;
-            if !error.is_transient() || Instant::now() + backoff(failures) >= deadline {
+            if !error.is_transient() || Instant::now() + backoff(failures) >= retry_until {
                 return Err(error);
             }
             timeout = timeout.max(2 * sent.elapsed());
@@ -131,6 +205,18 @@ impl DatabaseHandle<'_> {
     /// Returns the time limit of a command.
     fn timeout(&self) -> Duration {
         self.options.timeout.unwrap_or(COMMAND_TIMEOUT)
+    }
+
+    /// Returns the time limit of commands on this many keys. The default grows with a large number,
+    /// unless a client that times out and sends the commands again would change their result.
+    fn timeout_for(&self, calls: &[Arc<CommandCall>], keys: usize) -> Duration {
+        let extra_time = Transaction::extra_time(keys);
+        let may_take_longer =
+            |call: &Arc<CommandCall>| call.options.timeout.is_none() && is_idempotent(call);
+        if extra_time.is_zero() || !calls.iter().all(may_take_longer) {
+            return self.timeout();
+        }
+        self.timeout() + extra_time
     }
 
     /// Returns the timeout for a write, which is long enough to learn its outcome.
@@ -148,8 +234,15 @@ impl LoadedKeys<'_> {
 
 /// Returns the part of a command's time limit in which it may start a round. The rest is reserved
 /// for learning the outcome of the write.
-fn start_timeout(timeout: Duration) -> Duration {
+pub(crate) fn start_timeout(timeout: Duration) -> Duration {
     timeout.min(Duration::from_millis(TIMEOUT_MS_MAX.into())) * 2 / 3
+}
+
+fn is_idempotent(call: &CommandCall) -> bool {
+    match call.command.name {
+        "ZADD" => !call.arguments().iter().any(|argument| argument.eq_ignore_ascii_case(b"INCR")),
+        name => !call.writes() || IDEMPOTENT_WRITES.contains(&name),
+    }
 }
 
 /// Returns the delay after a number of consecutive failures.
@@ -166,7 +259,8 @@ pub(crate) fn check_key_count(keys: usize) -> RedisResult<()> {
         return Ok(());
     }
     Err(RedisError::unsupported(format!(
-        "at most {TRANSACTION_KEYS_MAX} keys can be watched or used in one atomic write"
+        "at most {TRANSACTION_KEYS_MAX} keys can be watched or used in one atomic write; nothing \
+         was changed. Use several smaller commands, or a pipeline without MULTI"
     )))
 }
 

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    KeyVersions,
+    KeyVersions, check_key_count,
     latches::KeyLatches,
     round::{KnownValue, Round, RoundFailure},
 };
@@ -53,6 +53,13 @@ const CONTENTION_MEMORY: Duration = Duration::from_secs(1);
 /// The maximum pause between rounds.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
+/// The time for which a combined step waits for the gateway's other writers of its keys. It is
+/// short, because single commands on a busy key can share their rounds.
+const COMBINED_WAIT_MAX: Duration = Duration::from_millis(20);
+
+/// The number of consecutive rounds that find their keys changing, after which a read locks them.
+const TORN_READS_MAX: u32 = 2;
+
 const CONTENDED: RedisError = RedisError::new(
     "TRYAGAIN timed out waiting for other commands on these keys; nothing was changed",
 );
@@ -72,8 +79,11 @@ struct QueueName {
     keys: Vec<Bytes>,
     /// Reads have their own queue, so that they do not wait for writes.
     writes: bool,
+    /// True for jobs of the kind [`JobKind::Combined`].
+    is_combined: bool,
     via: Option<NodeId>,
     timeout: Duration,
+    retry_time: Duration,
     /// A random number for a job that has no keys, or has a script but no write. Such jobs need
     /// not wait for each other, and a slow one must not delay other clients.
     nonce: u64,
@@ -82,11 +92,21 @@ struct QueueName {
 /// Commands of one connection that run in the same round.
 pub(super) struct StrongJob {
     pub(super) calls: Vec<Arc<CommandCall>>,
-    /// If false, a round may run only the first commands.
-    pub(super) is_atomic: bool,
+    pub(super) kind: JobKind,
     pub(super) watched: KeyVersions,
     /// Becomes true if the job should be dropped because its client has gone.
     pub(super) is_abandoned: Arc<AtomicBool>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum JobKind {
+    /// A round must run all commands.
+    Transaction,
+    /// Pipelined commands on the same keys. A round may run only the first ones.
+    SameKeys,
+    /// Pipelined commands on different keys. A round may run only the first ones, and is not
+    /// repeated after a conflict or an error.
+    Combined,
 }
 
 /// The replies to the commands that ran, or `None` if a watched key has changed.
@@ -118,12 +138,17 @@ impl DatabaseHandle<'_> {
         keys.sort_unstable();
         keys.dedup();
         let writes = job.calls.iter().any(|call| call.writes());
+        if writes {
+            check_key_count(keys.len())?;
+        }
         let has_script = job.calls.iter().any(|call| call.is_evaluation());
         let name = QueueName {
             bucket: self.bucket,
             writes,
+            is_combined: job.kind == JobKind::Combined,
             via: self.options.via,
-            timeout: self.timeout(),
+            timeout: self.timeout_for(&job.calls, keys.len()),
+            retry_time: self.retry_time,
             nonce: if keys.is_empty() || (has_script && !writes) {
                 rand::random::<u64>() | 1
             } else {
@@ -152,7 +177,8 @@ impl DatabaseHandle<'_> {
         let (sender, receiver) = mpsc::unbounded_channel();
         senders.insert(name.clone(), sender);
         drop(senders);
-        let (gateway, options) = (self.gateway.shared(), self.options.clone());
+        let gateway = self.gateway.shared();
+        let options = Options { timeout: Some(name.timeout), ..self.options.clone() };
         let task = QueueTask { gateway, name, options, receiver, jobs: [job].into() };
         tokio::spawn(async move {
             if AssertUnwindSafe(task.run()).catch_unwind().await.is_err() {
@@ -168,12 +194,15 @@ impl QueueTask {
         let (mut known, mut pacer) = (None::<KnownValue>, WritePacer::default());
         let (mut last_error, mut failures, mut is_combining) = (CONTENDED, 0, true);
         let start_timeout = super::start_timeout(self.name.timeout);
+        let mut torn_reads = 0;
         while let Some(oldest) = self.oldest_submission().await {
-            let is_latched = self.name.nonce == 0 && (self.name.writes || self.name.keys.len() > 1);
+            let QueueName { writes, is_combined, nonce, retry_time, .. } = self.name;
+            let is_latched = nonce == 0 && (writes || (self.name.keys.len() > 1 && !is_combined));
             let latched = if is_latched { &self.name.keys[..] } else { &[] };
             let latches = gateway.queues.latches.acquire(self.name.bucket, latched);
-            let latches = timeout_at(oldest + start_timeout, latches).await;
-            self.collect_jobs(start_timeout, &last_error);
+            let wait = if is_combined { COMBINED_WAIT_MAX } else { start_timeout };
+            let latches = timeout_at(oldest + wait, latches).await;
+            self.collect_jobs(if latches.is_ok() { start_timeout } else { wait }, &last_error);
             let (Ok(latches), Some(first)) = (latches, self.jobs.front()) else { continue };
 
             let (history, started) = (Mutex::default(), Instant::now());
@@ -188,11 +217,18 @@ impl QueueTask {
                 sequence: 0,
                 is_abandoned: &first.job.is_abandoned,
                 started: Some(first.submitted),
+                retry_time,
             };
             let assumed = known.take().filter(|_| pacer.may_assume(started));
-            let round = Round { store, keys: &self.name.keys, jobs: &self.jobs, is_combining };
+            let locks_keys = torn_reads >= TORN_READS_MAX;
+            let round =
+                Round { store, keys: &self.name.keys, jobs: &self.jobs, is_combining, locks_keys };
             let outcome = round.run(assumed).await;
             drop(latches);
+            torn_reads = match outcome {
+                Err(RoundFailure::TornRead) => torn_reads + 1,
+                Ok(_) | Err(_) => 0,
+            };
 
             let pause = match outcome {
                 Ok(committed) => {
@@ -209,6 +245,20 @@ impl QueueTask {
                     pacer.after_write(Instant::now(), now_ms(), started.elapsed())
                 }
                 Err(RoundFailure::Abandoned) => continue,
+                Err(RoundFailure::Error { error, jobs }) if error.is_uncertain() => {
+                    for queued in self.jobs.drain(..jobs) {
+                        let _ = queued.outcome.send(Err(error.clone()));
+                    }
+                    is_combining = true;
+                    continue;
+                }
+                Err(_) if is_combined => {
+                    self.fail_older(Duration::ZERO, &CONTENDED);
+                    continue;
+                }
+                Err(RoundFailure::TornRead) => {
+                    pacer.after_conflict(Instant::now(), false, started.elapsed())
+                }
                 Err(RoundFailure::Conflict { was_assumed }) => {
                     pacer.after_conflict(Instant::now(), was_assumed, started.elapsed())
                 }
@@ -216,19 +266,25 @@ impl QueueTask {
                 Err(RoundFailure::Error { error, .. })
                     if error.is_transient() && !error.is_read_only() =>
                 {
+                    self.fail_older(retry_time, &error);
+                    if self.jobs.is_empty() {
+                        continue;
+                    }
                     (last_error, failures) = (error, failures + 1);
                     super::backoff(failures)
                 }
                 // find the command that is at fault, for example by making a value too large
-                Err(RoundFailure::Error { error, .. }) if is_combining && !error.is_uncertain() => {
+                Err(RoundFailure::Error { .. }) if is_combining => {
                     is_combining = false;
                     continue;
                 }
                 Err(RoundFailure::Error { error, jobs }) => {
                     for queued in self.jobs.drain(..jobs) {
-                        let outcome = match queued.job.is_atomic || error.is_uncertain() {
-                            true => Err(error.clone()),
-                            false => Ok((Some(vec![Err(error.clone())]), Arc::default())),
+                        let outcome = match queued.job.kind {
+                            JobKind::Transaction | JobKind::Combined => Err(error.clone()),
+                            JobKind::SameKeys => {
+                                Ok((Some(vec![Err(error.clone())]), Arc::default()))
+                            }
                         };
                         let _ = queued.outcome.send(outcome);
                     }
@@ -258,11 +314,16 @@ impl QueueTask {
         self.jobs.front().map(|job| job.submitted)
     }
 
-    /// Receives the waiting jobs, and fails those that are abandoned or older than `start_timeout`.
-    fn collect_jobs(&mut self, start_timeout: Duration, error: &RedisError) {
-        let received = std::iter::from_fn(|| self.receiver.try_recv().ok());
-        for job in std::mem::take(&mut self.jobs).into_iter().chain(received) {
-            if job.is_abandoned() || job.submitted.elapsed() >= start_timeout {
+    /// Receives the waiting jobs, and fails those that are abandoned or have reached an age.
+    fn collect_jobs(&mut self, age: Duration, error: &RedisError) {
+        self.jobs.extend(std::iter::from_fn(|| self.receiver.try_recv().ok()));
+        self.fail_older(age, error);
+    }
+
+    /// Fails the received jobs that are abandoned or have reached an age.
+    fn fail_older(&mut self, age: Duration, error: &RedisError) {
+        for job in std::mem::take(&mut self.jobs) {
+            if job.is_abandoned() || job.submitted.elapsed() >= age {
                 let _ = job.outcome.send(Err(error.clone()));
             } else {
                 self.jobs.push_back(job);

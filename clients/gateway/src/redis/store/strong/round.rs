@@ -5,7 +5,7 @@
 //! previous round left the value of the only key. The commit then verifies that assumption.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     time::Duration,
 };
 
@@ -14,8 +14,8 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{
-    KeyVersions, check_key_count, encode,
-    queue::{JobReplies, QueuedJob},
+    KeyVersions, encode,
+    queue::{JobKind, JobReplies, QueuedJob},
 };
 use crate::redis::{
     arguments::keyword,
@@ -24,6 +24,7 @@ use crate::redis::{
     error::{RedisError, RedisResult},
     keys::{KeySet, KeySlot, RedisEntry},
     reply::RespReply,
+    scripting,
     selection::Selection,
     store::{DatabaseHandle, now_ms},
 };
@@ -56,6 +57,8 @@ pub(super) struct Round<'a> {
     pub(super) jobs: &'a VecDeque<QueuedJob>,
     /// If false, the round runs only the first command or transaction.
     pub(super) is_combining: bool,
+    /// If true, the keys are locked while they are read, because they have kept changing.
+    pub(super) locks_keys: bool,
 }
 
 /// The state of a key after a round has written it.
@@ -74,6 +77,8 @@ pub(super) struct CommittedRound {
 pub(super) enum RoundFailure {
     /// A key is no longer at the revision that was read or assumed.
     Conflict { was_assumed: bool },
+    /// The commands change nothing, and a key has changed while the keys were being read.
+    TornRead,
     /// The client of a job went away before the commit.
     Abandoned,
     /// The error concerns this many of the first jobs.
@@ -117,13 +122,19 @@ impl Round<'_> {
             let loaded = self.store.load_selection(names, &selection, false).await;
             loaded.map_err(|error| RoundFailure::Error { error, jobs: 1 })
         };
-        let mut loaded = load().await?;
+        let locked =
+            if self.locks_keys { Box::pin(self.store.load_locked(self.keys)).await } else { None };
+        let is_snapshot = locked.is_some() || self.keys.len() <= 1;
+        let mut loaded = match locked {
+            Some(loaded) => loaded,
+            None => load().await?,
+        };
         let versions = loaded.versions();
         let replies = self.execute(&mut loaded.keys, Some(&versions)).await?;
         let changes = changes(&loaded.keys, |key| !loaded.reads[key].value.is_absent());
         // two identical reads prove a consistent snapshot at some instant between them
-        if changes.is_empty() && versions.len() > 1 && load().await?.versions() != versions {
-            return Err(RoundFailure::Conflict { was_assumed: false });
+        if changes.is_empty() && !is_snapshot && load().await?.versions() != versions {
+            return Err(RoundFailure::TornRead);
         }
         let replies = replies.expect("all keys were read");
         self.commit(loaded.keys, changes, &versions, replies, false).await
@@ -145,6 +156,7 @@ impl Round<'_> {
     ) -> Result<Option<Vec<JobReplies>>, RoundFailure> {
         let (mut all_replies, mut bytes, started) = (Vec::new(), 0, Instant::now());
         let mut resumed = started;
+        let mut elements = keys.slots.values().map(KeySlot::element_count).sum::<usize>();
         let is_full = |bytes| {
             !self.is_combining || bytes > REPLY_BYTES_MAX || started.elapsed() > RUN_TIME_MAX
         };
@@ -162,20 +174,26 @@ impl Round<'_> {
                     continue;
                 }
             }
+            let is_atomic = job.kind == JobKind::Transaction;
             let mut replies = Vec::new();
             for call in &job.calls {
-                if !job.is_atomic && !replies.is_empty() && is_full(bytes) {
+                if !is_atomic && !replies.is_empty() && is_full(bytes) {
                     break;
                 }
                 let is_unknown = |key: &Bytes| keys.at(key).edit.is_none();
                 if versions.is_none() && !overwrites(call) && call.keys().any(is_unknown) {
                     return Ok(None);
                 }
+                elements -= written_elements(call, keys);
                 let reply = call.execute(keys).await;
+                elements += written_elements(call, keys);
+                if is_atomic && reply == Err(scripting::BUSY) {
+                    // the transaction must not commit without this script
+                    return Err(RoundFailure::Error { error: scripting::BUSY, jobs: 1 });
+                }
                 bytes += reply.as_ref().map_or(0, RespReply::bytes);
-                let elements = || keys.slots.values().map(KeySlot::element_count).sum::<usize>();
                 if bytes > RESERVATION_BYTES_MAX / 2
-                    || (call.writes() && elements() > ROUND_ELEMENTS_MAX)
+                    || (call.writes() && elements > ROUND_ELEMENTS_MAX)
                 {
                     // fail before the commit, and leave capacity for other replies
                     return Err(RoundFailure::Error { error: RedisError::too_large(), jobs: 1 });
@@ -210,7 +228,6 @@ impl Round<'_> {
             return Err(RoundFailure::Abandoned);
         }
         let failure = |error| RoundFailure::Error { error, jobs: replies.len() };
-        check_key_count(self.keys.len()).map_err(failure)?;
         self.check_collection_sizes(&keys, &changes).await.map_err(failure)?;
         let DatabaseHandle { gateway, history, .. } = self.store;
         let unchanged = |key: &Bytes| {
@@ -289,6 +306,14 @@ impl Round<'_> {
         self.store.history.lock().record_copies(usize::from(n) / 2 + 1);
         Ok(())
     }
+}
+
+/// Returns the number of elements in the keys that a command may change.
+fn written_elements(call: &CommandCall, keys: &KeySet<'_>) -> usize {
+    if !call.writes() {
+        return 0;
+    }
+    BTreeSet::from_iter(call.keys()).into_iter().map(|key| keys.at(key).element_count()).sum()
 }
 
 /// Returns the operation for each edited key. `is_stored` tells whether a key may have a value.
