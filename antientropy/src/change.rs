@@ -13,7 +13,7 @@
 //!   counter, lww              removes nothing: these join without contexts
 //! ```
 //!
-//! If the client sends no context, the coordinator performs a strict read and uses its result.
+//! If the client sends no context, the coordinator reads a quorum and uses the result.
 //!
 //! The delta's main context, which holds complete events, gains only the new event. For a top-level
 //! register it also gains the client's context, because a register has only one position.

@@ -192,7 +192,7 @@ impl Operation {
     /// Returns true if the operation removes observed data: a remove, disable, clear, or put into a
     /// register field of a map. Clearing an LWW value is a timestamped write and does not count.
     ///
-    /// For such an operation, the coordinator first performs a strict read if the client sent no
+    /// For such an operation, the coordinator first reads a quorum if the client sent no
     /// context, and otherwise ensures that its state covers the client's context.
     pub fn removes_observed(&self, kind: Kind) -> bool {
         match self {

@@ -14,7 +14,7 @@
 //!
 //! A sloppy write uses fallbacks for unreachable owners. A sloppy read also queries fallbacks, but
 //! they hold only the writes made while an owner was unreachable, so it guarantees no more than a
-//! strict read. A removal without a context begins with a strict read of n - w + 1 owners, or of r
+//! strict read. A removal without a context begins with a read of n - w + 1 owners, or of r
 //! if that is more, so it tolerates one failure in the second row and none with w = 1.
 
 use std::fmt;
@@ -155,7 +155,7 @@ pub struct Tolerance {
     pub read: Option<u8>,
     /// The number of nodes that may be unreachable while writes still succeed.
     pub write: Option<u8>,
-    /// The same for deletes and removals without a context, which need a strict read first.
+    /// The same for deletes and removals without a context, which read first.
     pub removal: Option<u8>,
     /// The same for reads with blocking repair, which need more replicas if r is below a majority.
     pub blocking_read: Option<u8>,

@@ -42,8 +42,10 @@ pub(crate) async fn run_smoke_check(testnet: &Testnet) -> Result<SmokeCheck, Str
         false => (Some(owners), ConsistencyLevel::Count(owners.min(2))),
     };
     let level = Some(quorum);
+    // As at the default levels, nodes that are still recovering count.
+    let sloppy = Some(true);
     let options = Options {
-        quorum: QuorumRequest { n, r: level, w: level, ..QuorumRequest::default() },
+        quorum: QuorumRequest { n, r: level, w: level, sloppy, ..QuorumRequest::default() },
         timeout: Some(Duration::from_secs(5)),
         ..Options::default()
     };

@@ -21,7 +21,7 @@ Examples:
   atoll bucket create tags --kind set
   atoll set add photo:7 sea sunset --bucket tags
   atoll set add online ann --bucket tags --ttl 30s   the element expires 30 s after this write
-  atoll set rem photo:7 sunset --bucket tags     does a strict read, then removes what it observed
+  atoll set rem photo:7 sunset --bucket tags     reads a quorum, then removes what it observed
   atoll set has photo:7 sea --bucket tags        exits with 3 if the element is absent
   atoll set members photo:7 --bucket tags        all elements, in order
   atoll set members photo:7 --bucket tags --limit 100   one page

@@ -215,7 +215,7 @@ impl<'a, 'client> SetRows<'a, 'client> {
         Ok(())
     }
 
-    /// Changes every element that a strict read finds.
+    /// Changes every element that the read before a removal finds.
     async fn change_all(&mut self, operation: &Operation) -> Result<(), RequestError> {
         self.options = self.options.before_write();
         let mut range = Range::all().limit(ROWS_MAX).content(RangeContent::BeforeRemoval);
