@@ -255,6 +255,7 @@ async fn join_keeps_the_tombstone_of_a_counter_within_its_retry_window() {
             role: Role::Node,
             may_release: false,
             traceparent: None,
+            definition: None,
         };
         let copy = ReplicateRequest::durable(KEY.into(), delayed.clone().into());
         let port = cluster.network.port(*owner);
