@@ -47,7 +47,7 @@ use crate::{
     clock::Clock,
     cluster::Cluster,
     mutation::{self, Mutation},
-    replica::{LocalReplica, route::KeyRoute, strong::StrongState},
+    replica::{LocalReplica, route::KeyRoute, strong::StrongState, trust::WAIT_ADVICE},
     request::{RequestContext, hedge::HedgePolicy, micros, stats::RequestStats, trace::Traces},
     tasks::Tasks,
 };
@@ -173,7 +173,11 @@ impl ReplicaReports {
         let failures: Vec<String> = failures
             .map(|entry| format!("{}: {}", NodeId(entry.node), entry.outcome.as_str()))
             .collect();
-        failures.join(", ")
+        if self.entries.iter().any(|entry| entry.outcome == ReplicaOutcome::Unverified) {
+            format!("{}; {WAIT_ADVICE}", failures.join(", "))
+        } else {
+            failures.join(", ")
+        }
     }
 }
 

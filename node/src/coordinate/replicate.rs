@@ -45,7 +45,7 @@ use super::{
 use crate::{
     cluster::restart_fence::FenceMark,
     mutation::{self, Mutation},
-    replica::{self, deltas::Deltas, fence, route::KeyRoute},
+    replica::{self, deltas::Deltas, fence, route::KeyRoute, trust::WAIT_ADVICE},
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, peer_latency::Hop},
     storage::commit::CommitTicket,
 };
@@ -203,9 +203,13 @@ impl Replication {
                 }
             };
             self.steps.push(match on_disk {
-                Some(on_disk) => {
-                    await_local_commit(&self.coordinator, target, requested_ack, on_disk)
-                }
+                Some(on_disk) => await_local_commit(
+                    &self.coordinator,
+                    &self.route,
+                    target,
+                    requested_ack,
+                    on_disk,
+                ),
                 None => Box::pin(async move {
                     ReplicaResponse { target, requested_ack, outcome: Err(ReplicaRefusal::Refused) }
                 }),
@@ -274,6 +278,7 @@ impl Replication {
         for owner in &self.hinted {
             self.steps.push(await_local_commit(
                 &coordinator,
+                &self.route,
                 WriteTarget::Hint(*owner),
                 AckLevel::Durable,
                 coordinator.replica.disk.synced(),
@@ -324,6 +329,7 @@ impl Replication {
         let step = if owner == self.coordinator.cluster.id {
             await_local_commit(
                 &self.coordinator,
+                &self.route,
                 WriteTarget::Owner(owner),
                 ack,
                 self.coordinator.replica.disk.synced(),
@@ -772,8 +778,7 @@ impl Replication {
             true => String::new(),
             false => format!(
                 "; {} stored the write but did not count: too few other nodes have responded since \
-                 startup to confirm ownership of the key. Start the other nodes, or remove those \
-                 that will not return (`atoll cluster leave --dead`)",
+                 startup to confirm ownership of the key; {WAIT_ADVICE}",
                 names.join(" and ")
             ),
         }
@@ -856,6 +861,7 @@ impl Replication {
             Some(Ok(Some(commit))) => {
                 self.steps.push(await_local_commit(
                     &self.coordinator,
+                    &self.route,
                     WriteTarget::Hint(owner),
                     AckLevel::Durable,
                     commit,

@@ -94,14 +94,16 @@ impl ReplicaRefusal {
 /// Waits for the local commit.
 pub(super) fn await_local_commit(
     coordinator: &Arc<Coordinator>,
+    route: &KeyRoute,
     target: WriteTarget,
     requested_ack: AckLevel,
     ticket: CommitTicket,
 ) -> BoxFuture<ReplicaResponse> {
     let coordinator = coordinator.clone();
+    let rows = Rows::Bucket(route.partition, route.bucket);
     Box::pin(async move {
         let outcome = ticket.done().await.map_err(|_| ReplicaRefusal::Unreachable);
-        let is_owner = coordinator.replica.trust.counts(Rows::All, Purpose::Write);
+        let is_owner = coordinator.replica.trust.counts(rows, Purpose::Write);
         let outcome = outcome.map(|()| StoredAs::new(!is_owner));
         ReplicaResponse { target, requested_ack, outcome }
     })

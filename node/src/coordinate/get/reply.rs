@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 use super::{QuorumRead, ReadTarget, encoded};
 use crate::{
     coordinate::{Coordinator, STALE_VIEW_REASON, response_tracker::JOINT_QUORUM_SUFFIX},
-    replica::route::KeyRoute,
+    replica::{route::KeyRoute, trust::WAIT_ADVICE},
     storage::reply_cache::CachedReply,
 };
 
@@ -191,9 +191,9 @@ impl QuorumRead {
         }
         let partition = self.route.partition.0;
         let detail = format!(
-            "every replica of this key is corrupt. Inspect the remaining data with `atoll debug \
-             dump {partition} --node NODE`, or accept the loss with `atoll repair run {partition} \
-             --accept-loss`"
+            "every replica of this key is corrupt or lost. Inspect the remaining data with `atoll \
+             debug dump {partition} --node NODE`, or accept the loss with `atoll repair run \
+             {partition} --accept-loss`"
         );
         Some(Failure {
             needed: self.options.quorum.r(),
@@ -247,7 +247,7 @@ impl QuorumRead {
                 true => format!("; {}", self.coordinator.replica.trust.explain()),
                 false => format!(
                     "; {unconfirmed}: not synchronized with enough replicas since startup, so the \
-                     response does not count (`atoll status` shows which are missing)"
+                     response does not count; {WAIT_ADVICE}"
                 ),
             };
         }
