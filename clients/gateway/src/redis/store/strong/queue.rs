@@ -16,6 +16,7 @@ use std::{
 };
 
 use atoll_client::{BucketId, Kind, NodeId, Options};
+use atoll_wire::limits::SMALL_TRANSACTION_KEYS_MAX;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use parking_lot::Mutex;
@@ -63,6 +64,9 @@ const TORN_READS_MAX: u32 = 2;
 const CONTENDED: RedisError = RedisError::new(
     "TRYAGAIN timed out waiting for other commands on these keys; nothing was changed",
 );
+
+const MANY_KEYS_ADVICE: &str = "if this many keys need more time, use fewer, or raise the client's \
+                                socket timeout and then the limit, as with `ATOLL.USE timeout 30s`";
 
 /// The queues of all key sets that are in use.
 #[derive(Default)]
@@ -156,11 +160,16 @@ impl DatabaseHandle<'_> {
             },
             keys,
         };
+        let has_many_keys = name.keys.len() > SMALL_TRANSACTION_KEYS_MAX;
+        let add_advice = |error: RedisError| match has_many_keys && error.is_transient() {
+            true => format!("{}; {MANY_KEYS_ADVICE}", error.0).into(),
+            false => error,
+        };
         let (outcome, receiver) = oneshot::channel();
         let connection = self.connection.clone();
         self.enqueue(name, QueuedJob { job, connection, submitted: Instant::now(), outcome });
         let lost = |_| RedisError::uncertain("the command was interrupted in the gateway");
-        let (replies, history) = receiver.await.map_err(lost)??;
+        let (replies, history) = receiver.await.map_err(lost)?.map_err(add_advice)?;
         self.history.lock().record_round(self.sequence, &history);
         Ok(replies)
     }
