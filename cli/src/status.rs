@@ -33,7 +33,7 @@ pub async fn run(cx: &Context) -> CliResult<Report> {
     ];
     let rows = status.nodes.iter().map(|node| (&node.member, row(&status, node)));
     let (headings, rows) = with_datacenters(&status.view, &headings, rows);
-    let document = status.document(warning.as_deref());
+    let document = status.document(warning.as_deref(), &|_| true);
     let warnings = status.frozen.iter().chain(&warning).filter(|_| cx.format != OutputFormat::Json);
     let report = Report::table(&document, &headings, rows, &summary(&status)).warnings(warnings);
     Ok(report.exit_unless(status.is_healthy() && status.frozen.is_none(), Exit::Degraded))

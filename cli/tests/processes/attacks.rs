@@ -296,7 +296,6 @@ fn observable_state(testnet: &ProcessTestnet) -> Vec<String> {
 async fn unauthorized_peers_cannot_read_change_or_crash_anything() {
     let testnet = ProcessTestnet::up_with_partitions(NODES.into(), PORT, 64);
     testnet.ok(&["put", SECRET_KEY, "v", "-w", "3"]);
-    testnet.ok(&["cluster", "ungrant", "@everybody", "write", "*"]);
     let dir = testnet.dir();
     let pki = tempfile::tempdir().expect("a directory");
     let pki = pki.path();

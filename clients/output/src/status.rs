@@ -198,7 +198,13 @@ impl ClusterStatus {
     }
 
     /// Builds the `atoll.status/v1` document. `warning` concerns the caller's own certificate.
-    pub fn document(&self, warning: Option<&str>) -> impl Serialize {
+    /// Problems that name a bucket are included only if `may_read` accepts it.
+    pub fn document(
+        &self,
+        warning: Option<&str>,
+        may_read: &dyn Fn(&str) -> bool,
+    ) -> impl Serialize + use<'_> {
+        let is_visible = |it: &&BucketWarning| it.buckets.iter().all(|name| may_read(name));
         object! {
             schema: "atoll.status/v1",
             cluster: self.view.cluster().to_string(),
@@ -208,8 +214,8 @@ impl ClusterStatus {
             partitions: self.view.partitions().count(),
             replicas: self.view.replicas(),
             datacenters: ring::datacenters(&self.view),
-            ?removal_wait: self.removal_wait.as_ref(),
-            bucket_warnings: &self.bucket_warnings,
+            ?removal_wait: self.removal_wait.as_ref().filter(|_| may_read("*")),
+            bucket_warnings: self.bucket_warnings.iter().filter(is_visible).collect::<Vec<_>>(),
             ?access_warning: self.access_warning.as_ref(),
             ?leader: self.leader.map(|node| node.to_string()),
             // present if the leader has failed and no successor is known yet
@@ -225,7 +231,7 @@ impl ClusterStatus {
             nodes: self.nodes.iter().map(MemberReport::document).collect::<Vec<_>>(),
             // reason why topology changes are blocked; absent if they are not, or for non-operators
             ?frozen: self.frozen.as_ref(),
-            ?warning: warning,
+            ?warning: warning.map(str::to_owned),
         }
     }
 }

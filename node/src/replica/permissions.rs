@@ -80,9 +80,7 @@ impl Permissions {
     /// Refuses users while the grants and revocations on this node may be out of date.
     fn check_current(&self, access: &AccessControl) -> Result<(), Failure> {
         if access.is_suspended() && !mutation::is_on(Mutation::IgnoreSuspension) {
-            let detail = "access is suspended because the cluster was restored from a backup; an \
-                          operator must review the grants and run: atoll cluster grants --confirm";
-            return Err(Failure::refused(ErrorCode::NotPermitted, detail));
+            return Err(suspension());
         }
         self.buckets.check_access_is_current()
     }
@@ -110,11 +108,12 @@ struct RightsCache {
     rights: BTreeMap<(u128, BucketId), Option<Right>>,
 }
 
-/// Refuses a revoked certificate. The transport also closes its connections, but not at once.
+/// Refuses a certificate that is revoked, or that of an operator whose revocation a restore may have
+/// undone. The transport also closes the connections of a revoked one, but not at once.
 pub(crate) fn check_certificate(permissions: &Permissions, caller: &Caller) -> Result<(), Failure> {
-    let is_revoked = caller.holder.is_revoked(&permissions.buckets.access().borrow());
-    if !is_revoked || mutation::is_on(Mutation::IgnoreRevocation) {
-        return Ok(());
+    let access = permissions.buckets.access().borrow();
+    if !caller.holder.is_revoked(&access) || mutation::is_on(Mutation::IgnoreRevocation) {
+        return check_operator_after_restore(&access, &caller.holder);
     }
     let name = &caller.holder.name;
     let detail = format!(
@@ -122,6 +121,31 @@ pub(crate) fn check_certificate(permissions: &Permissions, caller: &Caller) -> R
          client-cert DIR --name {name}"
     );
     Err(Failure::refused(ErrorCode::NotPermitted, detail))
+}
+
+/// Refuses every operator but the one who has restored the cluster, until that one has confirmed the
+/// grants.
+fn check_operator_after_restore(
+    access: &AccessControl,
+    holder: &CertificateHolder,
+) -> Result<(), Failure> {
+    if !access.is_suspended()
+        || !holder.roles.contains(Role::Operator)
+        || holder.roles.contains(Role::Node)
+        || mutation::is_on(Mutation::IgnoreSuspension)
+    {
+        return Ok(());
+    }
+    let mut certificate = vec![CertificateSelector::BySerial(holder.serial)];
+    certificate.extend(holder.name.parse().map(CertificateSelector::ByName));
+    if access.is_restoring_operator(&certificate) { Ok(()) } else { Err(suspension()) }
+}
+
+fn suspension() -> Failure {
+    let detail = "access is suspended because the cluster was restored from a backup; the operator \
+                  named in the restore must review the grants and run: atoll cluster grants \
+                  --confirm";
+    Failure::refused(ErrorCode::NotPermitted, detail)
 }
 
 /// Checks that the caller has a right to a bucket. Nodes always pass, since they act for users that

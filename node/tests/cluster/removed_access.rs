@@ -6,9 +6,9 @@ use std::{sync::Arc, time::Duration};
 use atoll_ring::{NodeId, QuorumRequest};
 use atoll_transport::{CertificateHolder, Handler as _};
 use atoll_wire::{
-    AccessChange, AccessControl, BucketChange, ErrorCode, Failure, GetRequest, Grant, KeyRequest,
-    ListRequest, ManyItem, ManyRequest, Privilege, RegistryChange, Reply, Request, Revocation,
-    RevocationId, WriteEffect, WriteRequest,
+    AccessChange, AccessControl, BucketChange, CertificateSelector, ErrorCode, Failure, GetRequest,
+    Grant, KeyRequest, ListRequest, ManyItem, ManyRequest, Privilege, RegistryChange, Reply,
+    Request, Revocation, RevocationId, Serial, WriteEffect, WriteRequest,
     bucket::{Kind, Registry},
 };
 use bytes::Bytes;
@@ -198,6 +198,26 @@ async fn only_operators_are_served_until_restored_grants_are_confirmed() {
     assert_eq!(code(send_as(&cluster, N3, &operator(), get("k")).await), None);
     change_access(&cluster, N2, AccessChange::ConfirmRestore).await;
     assert_eq!(code(send_as(&cluster, N3, &ann(), get("k")).await), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_restoring_operator_is_served_until_restored_grants_are_confirmed() {
+    let cluster = TestCluster::start(3).await;
+    let restoring = CertificateSelector::BySerial(operator().serial);
+    let other = Arc::new(CertificateHolder { serial: Serial(9), ..(*operator()).clone() });
+    let restore = |access: &mut AccessControl| {
+        access.suspend(5);
+        access.set_restoring_operator(5, &restoring);
+    };
+    gossip_access(&cluster, N1, restore).await;
+    sleep(Duration::from_secs(2)).await;
+    let confirm = || change_request(RegistryChange::Access(AccessChange::ConfirmRestore));
+    for request in [get("k"), confirm()] {
+        let refused = send_as(&cluster, N3, &other, request).await;
+        assert_eq!(code(refused), Some(ErrorCode::NotPermitted));
+    }
+    assert_eq!(code(send_as(&cluster, N3, &operator(), confirm()).await), None);
+    assert_eq!(code(send_as(&cluster, N2, &other, get("k")).await), None);
 }
 
 #[tokio::test(start_paused = true)]

@@ -149,3 +149,36 @@ fn single_node_reports_other_credentials_and_a_missing_store() {
     fs::rename(site.path("store"), site.path("data/store")).expect("writable");
     site.boot_until_ready(&[]);
 }
+
+#[test]
+fn restore_without_the_last_data_serves_only_the_operator_that_it_names() {
+    let site = Site::new(27_600, 1);
+    site.init_shared("prod");
+    let host = site.boot_until_ready(&[]);
+    let (prod, backup) = (site.path_text("prod"), site.path_text("backup"));
+    site.ok_as("operator", &format!("cluster client-cert {prod} --name bob --role operator"));
+    site.ok_as("operator", &format!("cluster backup {backup}"));
+    drop(host);
+    fs::remove_dir_all(site.path("data")).expect("writable");
+
+    let config = site.path_text("host/node.toml");
+    let restore = |options: &[&str]| {
+        let arguments = ["cluster", "restore", &backup, "--config", &config, "--whole-cluster"];
+        let mut command = site.command(&[&arguments, options].concat());
+        command.env("ATOLL_DATA", site.path("data")).env("ATOLL_LISTEN", site.address());
+        command.output().expect("the program runs").status.code()
+    };
+    let certificate = |user: &str| format!("--operator={prod}/users/{user}/user.pem");
+    assert_eq!(restore(&[]), Some(2));
+    assert_eq!(restore(&[&certificate("client")]), Some(2));
+    assert!(!site.path("data").exists());
+    assert_eq!(restore(&[&certificate("operator")]), Some(0));
+
+    let _host = site.boot_until_ready(&[]);
+    for command in ["bucket list", "cluster grants --confirm"] {
+        let refused = site.run_as("bob", command);
+        assert!(refused.code != 0 && refused.stderr.contains("suspended"), "{refused:?}");
+    }
+    site.ok_as("operator", "cluster grants --confirm");
+    site.ok_as("bob", "bucket list");
+}

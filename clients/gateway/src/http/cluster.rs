@@ -113,7 +113,9 @@ pub(crate) async fn status(request: &GatewayRequest) -> Result<Response, HttpPro
         Some(timeout) => Arc::new(ClusterStatus::fetch(&request.gateway.client, timeout).await),
         None => request.gateway.status_cache.status().await,
     };
-    Ok(document(&status.document(None)))
+    let may_read =
+        |name: &str| request.grant.as_ref().is_some_and(|it| it.allows(Right::Read, name));
+    Ok(document(&status.document(None, &may_read)))
 }
 
 /// Returns the partition ownership of all members.

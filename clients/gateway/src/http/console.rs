@@ -250,7 +250,8 @@ async fn measure(
 async fn status_event(gateway: &HttpGateway) -> String {
     let (status, cut) = tokio::join!(gateway.status_cache.status(), cut::isolated(&gateway.client));
     compact(&object! {
-        status: status.document(None),
+        // all viewers share the event, so it names no bucket
+        status: status.document(None, &|_| false),
         moves: &status.moves,
         datacenter: gateway.client.datacenter(),
         // null: fault injection is disabled

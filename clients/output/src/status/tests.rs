@@ -108,7 +108,7 @@ impl TestCluster {
     /// Checks the nodes that are marked, the failed links and the availability.
     #[track_caller]
     fn assert(&self, expected_findings: &[&str], available: bool, summary: &str) {
-        let document = json!(self.cluster_status().document(None));
+        let document = json!(self.cluster_status().document(None, &|_| true));
         let mut findings = Vec::new();
         for node in document["nodes"].as_array().unwrap() {
             let name = node["node"].as_str().unwrap();
@@ -132,6 +132,23 @@ impl TestCluster {
 fn healthy_cluster_has_all_replicas_up() {
     let summary = "All data is available: every partition has all its replicas up";
     TestCluster::new(3).assert(&[], true, summary);
+}
+
+#[test]
+fn document_names_only_the_buckets_that_the_caller_may_read() {
+    let warning = |bucket: &str| BucketWarning {
+        problem: "fewer_copies",
+        buckets: vec![bucket.into()],
+        summary: String::new(),
+        command: format!("atoll bucket alter {bucket}"),
+    };
+    let status = ClusterStatus {
+        bucket_warnings: vec![warning("menu"), warning("salaries")],
+        removal_wait: Some("salaries is pinned".into()),
+        ..TestCluster::new(3).cluster_status()
+    };
+    let document = json!(status.document(None, &|bucket| bucket == "menu")).to_string();
+    assert!(document.contains("menu") && !document.contains("salaries"), "{document}");
 }
 
 #[test]
