@@ -8,6 +8,7 @@ mod series;
 
 use std::{sync::Arc, time::Duration};
 
+use atoll_transport::Caller;
 use atoll_wire::history::{
     HISTORY_STEPS_MS, HistoryEventKind, HistoryQuery, HistoryReport, HistorySample,
 };
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use self::events::Observation;
 pub(super) use self::series::History;
 use super::Node;
-use crate::{storage::meta, threads::Scope};
+use crate::{replica::permissions, storage::meta, threads::Scope};
 
 /// The interval between two checks for events.
 const TICK_MS: u64 = 1000;
@@ -60,8 +61,15 @@ impl Node {
         );
     }
 
-    pub(super) fn history_report(&self, query: &HistoryQuery) -> HistoryReport {
-        self.history.lock().report(query, self.cluster.time.local_ms())
+    /// Returns the history, without the events of buckets on which the caller has no right.
+    pub(super) fn history_report(&self, caller: &Caller, query: &HistoryQuery) -> HistoryReport {
+        let is_visible = permissions::visible_names(&self.permissions, caller);
+        let mut report = self.history.lock().report(query, self.cluster.time.local_ms());
+        report.events.retain(|event| {
+            !matches!(event.kind, HistoryEventKind::BucketCreated | HistoryEventKind::BucketDropped)
+                || is_visible(&event.detail)
+        });
+        report
     }
 
     /// Returns the text that the checksum of a saved history also covers.

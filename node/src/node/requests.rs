@@ -368,7 +368,7 @@ impl Node {
                 let checked = traffic::check::handle_request(&self.coordinator, &args);
                 checked.await.map_or_else(failed, Reply::CheckedReads)
             }),
-            Request::History(query) => Reply::History(self.history_report(&query)).into(),
+            Request::History(query) => Reply::History(self.history_report(&caller, &query)).into(),
             Request::Activity(query) => {
                 Reply::Activity(self.report_activity(&caller, &query)?).into()
             }

@@ -4,12 +4,16 @@ use std::time::Duration;
 
 use atoll_ring::NodeId;
 use atoll_wire::{
-    Reply, Request,
+    AccessChange, Reply, Request, bucket,
     history::{HistoryEventKind as Kind, HistoryQuery, HistoryReport},
 };
 use tokio::time::sleep;
 
-use crate::cluster::{TestCluster, blind, r, w};
+use crate::{
+    bucket::TestBucket,
+    cluster::{TestCluster, blind, r, w},
+    permissions::{ann, change_access, cluster_without_grants, grant, send_as},
+};
 
 const STEP: Duration = Duration::from_secs(5);
 
@@ -68,4 +72,25 @@ async fn saved_history_is_ignored_if_it_is_corrupt_or_from_another_node() {
         cluster.node(NodeId(id)).record_history(Some(saved));
         assert_eq!(events(&history(&cluster, NodeId(id)).await), expected);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn events_of_a_bucket_reach_only_users_with_a_right_on_it() {
+    let (cluster, via) = (cluster_without_grants().await, NodeId(1));
+    cluster.node(via).record_history(None);
+    sleep(STEP).await;
+    TestBucket::create(&cluster, bucket::Kind::Lww).await;
+    sleep(STEP).await;
+    let shows_bucket =
+        async || match send_as(&cluster, via, &ann(), Request::History(HistoryQuery::default()))
+            .await
+        {
+            Ok(Reply::History(report)) => {
+                report.events.iter().any(|it| it.kind == Kind::BucketCreated)
+            }
+            other => panic!("expected a history: {other:?}"),
+        };
+    assert!(!shows_bucket().await);
+    change_access(&cluster, via, AccessChange::Grant(grant("ann read *"))).await;
+    assert!(shows_bucket().await);
 }
