@@ -11,10 +11,13 @@ use std::{
     time::Duration,
 };
 
-use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, ProposeError, RequestError, View};
+use atoll_client::{
+    Client, ErrorCode, NodeId, NodeStatus, ProposeError, RequestError, View, bucket::Registry,
+};
 use atoll_output::buckets::{self, BucketWarning};
 use atoll_ring::{Epoch, MembershipCommand, RebalancePlan, Rejected, TopologyChange};
 use clap::Args;
+use followers::Followers;
 use plan::CostEstimate;
 use tokio::task::JoinSet;
 
@@ -25,6 +28,7 @@ use crate::{
 
 pub mod change_request;
 pub mod datacenters;
+pub mod followers;
 pub mod plan;
 pub mod watch;
 
@@ -38,6 +42,10 @@ pub struct CommitOptions {
     /// Wait until all partitions have moved
     #[arg(long)]
     pub wait: bool,
+
+    /// True if the buckets do not [follow](followers) a higher replica count.
+    #[arg(skip)]
+    pub keep_n: bool,
 }
 
 /// The timeout of a proposal, which allows for a leader election.
@@ -84,10 +92,13 @@ pub async fn show_and_commit(
     check_dead(&rebalance_plan.change, &statuses)?;
     check_started(&rebalance_plan.change, &statuses)?;
     datacenters::check_removal(view, &rebalance_plan.change, &statuses)?;
-    let buckets = review_buckets(client, view, &rebalance_plan.change, &statuses).await?;
+    let mut buckets = review_buckets(client, view, &rebalance_plan.change, &statuses).await?;
+    let followers = Followers::find(client, view, &rebalance_plan.change, commit.keep_n).await?;
+    followers.resolve(&mut buckets);
     let cost = CostEstimate::for_plan(view, rebalance_plan, &statuses);
     if format == OutputFormat::Table {
         plan::print(view, rebalance_plan, &cost, &statuses, &buckets);
+        followers.notes().for_each(|line| println!("{line}"));
         println!();
     }
     if !commit.yes {
@@ -95,7 +106,7 @@ pub async fn show_and_commit(
     }
     let epoch = commit_plan(client, rebalance_plan, stale_policy, commit.yes).await?;
     let change = rebalance_plan.change.to_string();
-    let plan_fields = plan::document(rebalance_plan, &cost, &buckets);
+    let plan_fields = plan::document(rebalance_plan, &cost, &buckets, &followers);
     let document = object! {
         schema: "atoll.ring-change/v1",
         cluster: view.cluster().to_string(),
@@ -105,12 +116,15 @@ pub async fn show_and_commit(
         ..plan_fields,
     };
     let mut summary = format!("\x1b[1mcommitted\x1b[0m as epoch {epoch}: {change}");
-    if !commit.wait && !rebalance_plan.moves.is_empty() {
+    if !commit.wait && followers.is_empty() && !rebalance_plan.moves.is_empty() {
         summary += "\nPartitions are moving in the background.\n  atoll ring moves --watch    show \
                     the progress\n  atoll ring cancel           cancel the remaining moves";
     }
     Report::new(&document, epoch.0, summary).print(format);
     client.wait_for_epoch(epoch, VIEW_TIMEOUT).await;
+    if !followers.is_empty() {
+        return followers.raise(client, view, &rebalance_plan.change, commit).await;
+    }
     if commit.wait { watch::until_complete(client, &rebalance_plan.change).await } else { Ok(()) }
 }
 
@@ -121,16 +135,24 @@ pub async fn review_buckets(
     change: &TopologyChange,
     statuses: &[(NodeId, Option<NodeStatus>)],
 ) -> CliResult<Vec<BucketWarning>> {
-    let responding = statuses.iter().filter_map(|(node, status)| Some((*node, status.as_ref()?)));
-    let source = responding.min_by_key(|(_, status)| !status.starting_reason.is_empty());
-    let registry = client.buckets(source.map(|(node, _)| node), NODE_TIMEOUT).await;
-    let registry = registry.map_err(|error| request_error(&error))?;
+    let registry = registry(client, statuses).await?;
     registry.check_ring_change(view, change).map_err(|it| CliError::unchanged(it.detail))?;
     let after = view.with_change(change).map_err(|reason| rejected(&reason))?;
     let mut warnings = buckets::warnings(&after, &registry);
     // Without its moves, an alteration looks cancelled.
     warnings.retain(|warning| !change.is_alteration() || warning.problem != "alteration_cancelled");
     Ok(warnings)
+}
+
+/// Reads the buckets from a responding member, preferably one that has finished starting.
+async fn registry(
+    client: &Client,
+    statuses: &[(NodeId, Option<NodeStatus>)],
+) -> CliResult<Arc<Registry>> {
+    let responding = statuses.iter().filter_map(|(node, status)| Some((*node, status.as_ref()?)));
+    let source = responding.min_by_key(|(_, status)| !status.starting_reason.is_empty());
+    let registry = client.buckets(source.map(|(node, _)| node), NODE_TIMEOUT).await;
+    registry.map_err(|error| request_error(&error))
 }
 
 /// Commits a plan. If `is_unattended` is true, the user did not confirm it, so any new plan for the

@@ -399,7 +399,7 @@ pub async fn run(command: ClusterSubcommand, cx: &Context) -> CliResult<Report> 
             readdress::run(node, address, options.commit.yes, cx).boxed_local()
         }
         C::Alter(args) => args.options.apply(args.topology_change()?, cx).boxed_local(),
-        C::Rebalance(args) => args.options.apply(args.topology_change()?, cx).boxed_local(),
+        C::Rebalance(args) => args.run(cx).boxed_local(),
         C::OkToStop(args) => ok_to_stop::run(args, cx).boxed_local(),
         C::Backup(args) => backup::run(args, cx).boxed_local(),
         C::Restore(args) => restore::run(args, cx).boxed_local(),

@@ -17,7 +17,7 @@ alter() {
 say "The cluster has one replica in each datacenter. Create a strong bucket, and add replicas."
 run atoll bucket create torture-strong --kind strong
 expect --contains "atoll bucket alter default torture-strong --n 5" --show 'N = |--n 5|done at'
-run atoll cluster replicas eu=5 us=3 --yes --wait
+run atoll cluster replicas eu=5 us=3 --keep-n --yes --wait
 claim "the plan warns that the buckets keep N = 1, and prints the command that changes it"
 
 say "Start the torture workload, which uses both buckets and records every request."

@@ -76,8 +76,8 @@ pub async fn run(args: &BucketAlterArgs, cx: &Context) -> CliResult<Report> {
         let name = atoll_output::buckets::qualified_name(&registry, id, entry);
         alteration.buckets.push((name, bucket));
     }
-    let options =
-        ChangeOptions { dry_run: *dry_run, commit: CommitOptions { yes: *yes, wait: args.wait } };
+    let commit = CommitOptions { yes: *yes, wait: args.wait, keep_n: false };
+    let options = ChangeOptions { dry_run: *dry_run, commit };
     let change = TopologyChange::Replication(alteration);
     if !is_requested {
         return options.apply(change, cx).await;

@@ -23,7 +23,7 @@ impl ChangeOptions {
     /// Plans a change, and commits it unless this is a dry run.
     pub async fn apply(self, change: TopologyChange, cx: &Context) -> CliResult<Report> {
         if self.dry_run {
-            return crate::ring::plan::dry_run(&change, cx).await;
+            return crate::ring::plan::dry_run(&change, self.commit.keep_n, cx).await;
         }
         let client = cx.connect_current().await?;
         let view = client.view();
@@ -94,8 +94,9 @@ Examples:
   atoll cluster replicas us=0                remove it; its nodes can then leave
 
 A datacenter that is not named keeps its count. One must have at least the N of `default`.
-Existing buckets keep their N, which applies in each datacenter, until `atoll bucket alter --n`
-changes it. The plan names these buckets.")]
+A higher count also raises the N of each bucket that used all replicas. The command then waits until
+the new replicas are placed, even without --wait, and alters these buckets. The plan names them.
+Other buckets keep their N, which applies in each datacenter.")]
 pub struct RebalanceArgs {
     /// New number of owners per partition in a datacenter, from 0 to the number of its nodes
     #[arg(value_name = "DATACENTER=N")]
@@ -105,14 +106,24 @@ pub struct RebalanceArgs {
     #[arg(long, value_name = "N", conflicts_with = "counts")]
     replicas: Option<ReplicaCounts>,
 
+    /// Keep the N of all buckets, instead of raising those that used all replicas
+    #[arg(long)]
+    keep_n: bool,
+
     /// The options of the change.
     #[command(flatten)]
-    pub options: ChangeOptions,
+    options: ChangeOptions,
 }
 
 impl RebalanceArgs {
+    /// Plans the change, and commits it unless this is a dry run.
+    pub async fn run(self, cx: &Context) -> CliResult<Report> {
+        let commit = CommitOptions { keep_n: self.keep_n, ..self.options.commit };
+        ChangeOptions { commit, ..self.options }.apply(self.topology_change()?, cx).await
+    }
+
     /// Returns the change of the replica counts, or a rebalance if none are given.
-    pub fn topology_change(&self) -> CliResult<TopologyChange> {
+    fn topology_change(&self) -> CliResult<TopologyChange> {
         let replicas = match &self.replicas {
             Some(replicas) => replicas.clone(),
             None if self.counts.is_empty() => return Ok(TopologyChange::Rebalance),

@@ -11,7 +11,7 @@ pub use atoll_output::format::format_bytes;
 use atoll_ring::{MemberState, NodeShare, RebalancePlan, Transition};
 use serde::Serialize;
 
-use super::{AffectedNodes, datacenters, is_reachable};
+use super::{AffectedNodes, datacenters, followers::Followers, is_reachable};
 use crate::{cells, object, output, output::OutputFormat};
 
 /// The rate at which one node sends or receives partitions.
@@ -80,6 +80,7 @@ pub fn document(
     plan: &RebalancePlan,
     cost: &CostEstimate,
     buckets: &[BucketWarning],
+    followers: &Followers,
 ) -> impl Serialize + use<> {
     object! {
         partitions: plan.moves.len(),
@@ -91,6 +92,7 @@ pub fn document(
         ?fullest_percent_after: plan.balance_after.map(|balance| balance.percent),
         warnings: output::strings(&plan.warnings),
         bucket_warnings: buckets.to_vec(),
+        raised_buckets: followers.document(),
     }
 }
 

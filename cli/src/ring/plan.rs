@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     CliError, CliResult, Context, Report, change,
     change::{
-        CommitOptions, StalePlanPolicy, check_dead, datacenters, plan as plan_output,
-        plan::CostEstimate, rejected, statuses,
+        CommitOptions, StalePlanPolicy, check_dead, datacenters, followers::Followers,
+        plan as plan_output, plan::CostEstimate, rejected, statuses,
     },
     output,
     output::OutputFormat,
@@ -43,34 +43,46 @@ pub struct CommitArgs {
 struct PlanFile<S> {
     schema: String,
     cluster: ClusterId,
-    /// A summary for reviewers. Only `plan` is committed.
+    /// A summary for reviewers, which has no effect.
     summary: S,
+    /// True if the buckets keep their N although the plan raises the replica count.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    keep_n: bool,
     plan: RebalancePlan,
 }
 
 const SCHEMA: &str = "atoll.ring-plan/v1";
 
 /// Shows the plan for a change. Writes it as JSON if the standard output is not a terminal.
-pub async fn dry_run(topology_change: &TopologyChange, cx: &Context) -> CliResult<Report> {
+pub async fn dry_run(
+    topology_change: &TopologyChange,
+    keep_n: bool,
+    cx: &Context,
+) -> CliResult<Report> {
     let client = cx.connect_current().await?;
     let view = client.view();
     let plan = RebalancePlan::new(&view, topology_change).map_err(|reason| rejected(&reason))?;
     let statuses = statuses(&client, &view).await;
     datacenters::check_removal(&view, topology_change, &statuses)?;
-    let buckets = change::review_buckets(&client, &view, topology_change, &statuses).await?;
+    let mut buckets = change::review_buckets(&client, &view, topology_change, &statuses).await?;
+    let followers = Followers::find(&client, &view, topology_change, keep_n).await?;
+    followers.resolve(&mut buckets);
     check_dead(topology_change, &statuses)?;
     let cost = CostEstimate::for_plan(&view, &plan, &statuses);
     if cx.format == OutputFormat::Table && std::io::stdout().is_terminal() {
         plan_output::print(&view, &plan, &cost, &statuses, &buckets);
+        followers.notes().for_each(|line| println!("{line}"));
         return Ok(Report::default());
     }
     if cx.format != OutputFormat::Json {
         plan_output::print_to_stderr(&view, &plan, &cost, &statuses, &buckets);
+        followers.notes().for_each(|line| eprintln!("{line}"));
     }
     output::json(&PlanFile {
         schema: SCHEMA.into(),
         cluster: view.cluster(),
-        summary: plan_output::document(&plan, &cost, &buckets),
+        summary: plan_output::document(&plan, &cost, &buckets, &followers),
+        keep_n,
         plan,
     });
     Ok(Report::default())
@@ -83,7 +95,8 @@ pub async fn commit(args: CommitArgs, cx: &Context) -> CliResult<Report> {
     let view = client.view();
     check(&document, view.cluster(), view.epoch())?;
     let (plan, policy) = (&document.plan, StalePlanPolicy::Fail);
-    change::show_and_commit(&client, &view, plan, policy, args.commit, cx.format).await?;
+    let commit = CommitOptions { keep_n: document.keep_n, ..args.commit };
+    change::show_and_commit(&client, &view, plan, policy, commit, cx.format).await?;
     Ok(Report::default())
 }
 
@@ -158,8 +171,10 @@ mod tests {
         assert!(!plan.moves.is_empty());
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("leave.plan");
-        let summary = plan_output::document(&plan, &CostEstimate::default(), &[]);
-        let document = PlanFile { schema: SCHEMA.into(), cluster, summary, plan: plan.clone() };
+        let summary =
+            plan_output::document(&plan, &CostEstimate::default(), &[], &Followers::default());
+        let document =
+            PlanFile { schema: SCHEMA.into(), cluster, summary, keep_n: false, plan: plan.clone() };
         std::fs::write(&path, serde_json::to_string_pretty(&document).unwrap()).unwrap();
         let document = read(&path).unwrap();
         assert_eq!(document.plan, plan);

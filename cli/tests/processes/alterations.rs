@@ -100,6 +100,35 @@ fn lower_n_of_the_default_bucket_allows_fewer_replicas() {
     assert_eq!(warnings(&plan), [("too_few_replicas", "atoll bucket alter old --n 2")]);
 }
 
+#[test]
+fn higher_replica_count_raises_the_buckets_that_used_all_replicas() {
+    let testnet = ProcessTestnet::up_with_partitions(5, 20_250, 4);
+    testnet.create_bucket("follows", "strong");
+    testnet.ok(&["bucket", "create", "cache", "--kind", "lww", "--n", "1"]);
+    testnet.ok(&["put", "k", "v", "--bucket", "follows"]);
+    let copies = || {
+        let count = |bucket| owners(&testnet, bucket).as_array().map(Vec::len);
+        ["default", "follows", "cache"].map(|bucket| count(bucket).expect("a list"))
+    };
+
+    let four = ["cluster", "rebalance", "--replicas", "4", "--yes", "--wait"];
+    let kept = document(&testnet, &[&four[..], &["--keep-n"]].concat());
+    assert_eq!((copies(), &kept["raised_buckets"]), ([3, 3, 1], &json!([])));
+    // This is also the state after an interruption, which a repeated command completes.
+    let repeated = document(&testnet, &four);
+    assert_eq!(repeated["raised_buckets"], json!([{"n": 4, "buckets": ["default", "follows"]}]));
+    assert_eq!(warnings(&repeated), [("fewer_copies", "atoll bucket alter cache --n 4")]);
+    assert_eq!(copies(), [4, 4, 1]);
+
+    let plan = testnet.dir().join("five.plan");
+    let text = testnet.ok(&["cluster", "replicas", "dc1=5", "--dry-run"]);
+    std::fs::write(&plan, text).expect("the directory is writable");
+    testnet.ok(&["ring", "commit", plan.to_str().expect("UTF-8"), "--yes"]);
+    testnet.ok(&["ring", "moves", "--watch"]);
+    assert_eq!(copies(), [5, 5, 1]);
+    assert_eq!(testnet.ok(&["get", "k", "--bucket", "follows", "--raw"]), "v");
+}
+
 /// The alteration cannot finish the partitions of a stopped node.
 #[test]
 #[ignore = "slow"]

@@ -153,7 +153,15 @@ fn strong_keys_survive_replication_factor_changes() {
     };
     count_all("--if-absent");
     for (replicas, condition) in [("5", "--if-value 1"), ("3", "--if-value 2")] {
-        testnet.ok(&["cluster", "rebalance", "--replicas", replicas, "--yes", "--wait"]);
+        testnet.ok(&[
+            "cluster",
+            "rebalance",
+            "--replicas",
+            replicas,
+            "--keep-n",
+            "--yes",
+            "--wait",
+        ]);
         count_all(condition);
     }
 }

@@ -179,7 +179,7 @@ async fn commit_and_wait(
     let view = client.view();
     let plan =
         RebalancePlan::new(&view, &topology_change).map_err(|reason| change::rejected(&reason))?;
-    let commit = CommitOptions { yes: true, wait: true };
+    let commit = CommitOptions { yes: true, wait: true, keep_n: false };
     let commit_future = async {
         match format {
             OutputFormat::Table => {
