@@ -125,6 +125,15 @@ pub async fn show_and_commit(
     if !followers.is_empty() {
         return followers.raise(client, view, &rebalance_plan.change, commit).await;
     }
+    let loss = buckets.iter().find(|warning| warning.problem == buckets::DATA_LOST);
+    if let Some(loss) = loss.filter(|_| commit.wait) {
+        let message = format!(
+            "the change is committed, but data of these buckets is lost: {}",
+            loss.buckets.join(", ")
+        );
+        let hint = format!("accept the loss with `{}`, or restore a backup", loss.command);
+        return Err(CliError::new(Exit::Degraded, message).hint(hint));
+    }
     if commit.wait { watch::until_complete(client, &rebalance_plan.change).await } else { Ok(()) }
 }
 
@@ -141,6 +150,7 @@ pub async fn review_buckets(
     let mut warnings = buckets::warnings(&after, &registry);
     // Without its moves, an alteration looks cancelled.
     warnings.retain(|warning| !change.is_alteration() || warning.problem != "alteration_cancelled");
+    warnings.extend(buckets::data_lost(view, &after, &registry));
     Ok(warnings)
 }
 

@@ -242,9 +242,10 @@ pub struct InitArgs {
     #[arg(long, value_name = "DAYS", default_value_t = 365)]
     days: u32,
 
-    /// Behavior if a replica is unreachable when a node starts: `serve` trusts the node's disk,
-    /// `wait` keeps the node out of strong and strict quorums. Applies to nodes added later too
-    #[arg(long, value_name = "serve|wait", default_value_t)]
+    /// Behavior if a replica is unreachable when a node starts: `serve` counts the node in strong
+    /// and strict quorums after a crash or a clean stop, `wait` only after a clean stop, and
+    /// `trust-disk` always, which is unsafe if a disk is rolled back. Applies to later nodes too
+    #[arg(long, value_name = "serve|wait|trust-disk", default_value_t)]
     unverified_start: atoll_node::UnverifiedStart,
 }
 
