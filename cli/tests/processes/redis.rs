@@ -128,6 +128,7 @@ fn connection_follows_the_name_to_a_recreated_bucket() {
     for (kind, commands) in [
         ("lww", &[("GET k", "$-1"), ("SET k 2", "+OK")][..]),
         ("lww", &[("SET k 3", "+OK"), ("GET k", "3")]),
+        ("lww", &[("SCAN 0", "*2…")]),
         ("counter", &[("INCRBY k 4", ":4"), ("GET k", "4")]),
         ("strong", &[("SET k 5", "+OK"), ("GET k", "5")]),
         ("map", &[("SADD k a", ":1"), ("SCARD k", ":1")]),
@@ -161,6 +162,20 @@ fn error_recommends_the_database_that_is_strong_now() {
     testnet.ok(&["bucket", "drop", "register", "--yes"]);
     testnet.create_bucket("register", "strong");
     client.check(&[("SETNX k v", &advice("SELECT 2"))]);
+}
+
+/// Regression test: the gateway applied a removed TTL until it had polled the definitions.
+#[test]
+fn first_write_after_an_alteration_has_the_new_default_ttl() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 29_180, 16);
+    let gateway = RedisGatewayProcess::open(&testnet, &["map"]);
+    let mut client = gateway.client();
+    for key in ["a", "b", "c"] {
+        testnet.ok(&["bucket", "alter", "map", "--ttl", "1h"]);
+        client.check(&[("SET k v", "+OK"), ("TTL k", ":3…")]);
+        testnet.ok(&["bucket", "alter", "map", "--unset", "ttl"]);
+        client.check(&[(&format!("SET {key} v"), "+OK"), (&format!("TTL {key}"), ":-1")]);
+    }
 }
 
 /// Another connection may read stale data. Errors indicate whether a write may have been applied.

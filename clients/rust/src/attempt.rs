@@ -24,6 +24,7 @@ use crate::{
     idempotency,
     request::{check_limits, invalid_reply},
     send::is_node_specific,
+    stale_buckets::Successors,
     strong::into_indeterminate,
 };
 
@@ -98,11 +99,14 @@ impl Client {
             );
             return Err(RequestError::Limit(reason));
         }
-        let bucket = self.bucket(options).await?;
-        if let ChangeTarget::Write { write, value_bytes } = target {
-            self.resolve_quorum(options, &bucket).await?;
-            check_limits(&write.key, value_bytes, bucket.definition())?;
-        }
+        let validate = |bucket: ResolvedBucket| async move {
+            if let ChangeTarget::Write { write, value_bytes } = target {
+                self.resolve_quorum(options, &bucket).await?;
+                check_limits(&write.key, value_bytes, bucket.definition())?;
+            }
+            Ok::<_, RequestError>(bucket)
+        };
+        let bucket = self.with_bucket(options, Successors::SameLayout, validate).await??;
         let mut timeout = options.timeout_ms(&bucket.definition().properties);
         if options.operation.is_some() && options.timeout.is_none() {
             timeout = TIMEOUT_MS_MAX.min(timeout * OPERATION_ID_TIMEOUT_FACTOR);

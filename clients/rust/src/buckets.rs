@@ -173,18 +173,6 @@ impl Client {
         Ok((bucket.id, bucket.definition().clone()))
     }
 
-    /// Like [`Client::bucket_named`], but first refreshes the definitions from one node.
-    ///
-    /// # Errors
-    /// The name does not resolve to exactly one bucket.
-    pub async fn poll_bucket_named(
-        &self,
-        name: &str,
-    ) -> Result<(BucketId, Definition), RequestError> {
-        drop(self.poll_buckets(REFRESH_TIMEOUT).await);
-        self.bucket_named(name).await
-    }
-
     /// Fetches definitions until the name in `options` resolves, and resolves it.
     async fn look_up(&self, options: &Options) -> Result<ResolvedBucket, RequestError> {
         let name = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);

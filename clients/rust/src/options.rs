@@ -77,7 +77,7 @@ pub struct Options {
     pub traceparent: Option<atoll_wire::activity::TraceParent>,
     /// If true, the request is sent even while the nodes reject most of this client's requests as
     /// overloaded. Default: false, so it may fail with
-    /// [`RequestError::Throttled`](crate::RequestError::Throttled).
+    /// [`RequestError::Throttled`](RequestError::Throttled).
     pub bypass_throttle: bool,
 }
 
@@ -101,6 +101,11 @@ pub enum Ttl {
 }
 
 impl Ttl {
+    /// Returns the TTL of the writes to a bucket that choose none.
+    pub fn of_bucket(bucket: &Definition) -> Ttl {
+        bucket.properties.ttl_ms.map_or(Ttl::Forever, |ms| Ttl::For(Duration::from_millis(ms)))
+    }
+
     /// Returns the time to live in its wire representation.
     pub(crate) fn to_wire(self) -> Option<u64> {
         match self {
@@ -115,17 +120,13 @@ impl Ttl {
 
 impl Options {
     /// Checks [`Options::assumed_bucket_ttl`].
-    pub(crate) fn check_bucket_ttl(
-        &self,
-        bucket: &atoll_wire::bucket::Definition,
-    ) -> Result<(), crate::RequestError> {
+    pub(crate) fn check_bucket_ttl(&self, bucket: &Definition) -> Result<(), RequestError> {
         let Some(assumed) = self.assumed_bucket_ttl else { return Ok(()) };
-        let actual = bucket.properties.ttl_ms.map(Duration::from_millis);
-        if assumed == actual.map_or(Ttl::Forever, Ttl::For) {
+        if assumed == Ttl::of_bucket(bucket) {
             return Ok(());
         }
         let detail = format!("the TTL of bucket `{}` has changed; repeat the request", bucket.name);
-        Err(crate::RequestError::refused(atoll_wire::ErrorCode::StaleDefinition, detail))
+        Err(RequestError::refused(ErrorCode::StaleDefinition, detail))
     }
 
     /// Returns the staleness bound in whole milliseconds, rounded down.

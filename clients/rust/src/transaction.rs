@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use crate::{
     ChangeCondition, Client, Options, ReadReply, RequestError, Ttl, WriteEffect,
-    attempt::ChangeTarget,
-    buckets::{REFRESH_TIMEOUT, ResolvedBucket},
+    attempt::ChangeTarget, buckets::ResolvedBucket, request::require_strong,
+    stale_buckets::Outcome as _,
 };
 
 /// The number of passes that a snapshot read may make even after its timeout. On slow links a few
@@ -319,10 +319,9 @@ impl Transaction<'_> {
                 part.operation = with_expiry(&part.operation, end_ms)?;
             }
         }
-        let bucket = client.bucket(options).await?;
-        if bucket.definition().kind != Kind::Strong {
-            return Err(RequestError::Limit(TRANSACTIONS_NEED_STRONG_BUCKET.into()));
-        }
+        let generation = client.buckets.generation();
+        let is_strong = |it: &ResolvedBucket| require_strong(it, TRANSACTIONS_NEED_STRONG_BUCKET);
+        let bucket = client.bucket_where(options, is_strong).await?;
         if self.entries.is_empty() {
             return Err(RequestError::Limit("a transaction must contain at least one key".into()));
         }
@@ -334,23 +333,19 @@ impl Transaction<'_> {
             return Err(RequestError::Limit(reason));
         }
         let buckets = self.resolve(&bucket, options).await?;
-        match self.send(bucket.id, &buckets, options).await {
-            // A name may have passed to another bucket since the client fetched the definitions.
-            Err(error)
-                if error.code() == Some(ErrorCode::BucketDropped)
-                    && error.effect() == WriteEffect::NotApplied =>
-            {
-                client.buckets(None, REFRESH_TIMEOUT).await?;
-                let bucket = client.bucket(options).await?;
-                let current = self.resolve(&bucket, options).await.unwrap_or_default();
-                // The same bytes name another record if only one of the buckets is sorted.
-                let is_sorted = |bucket: &ResolvedBucket| bucket.id.is_sorted();
-                match current.iter().map(is_sorted).eq(buckets.iter().map(is_sorted)) {
-                    true => Box::pin(self.send(bucket.id, &current, options)).await,
-                    false => Err(error),
-                }
-            }
-            outcome => outcome,
+        let outcome = self.send(bucket.id, &buckets, options).await;
+        // Any of the names may have passed to another bucket, so `with_bucket` does not suffice.
+        let Some(refusal) = outcome.refusal() else { return outcome };
+        if !Box::pin(client.refresh_after(refusal, generation)).await {
+            return outcome;
+        }
+        let bucket = client.bucket(options).await?;
+        let current = self.resolve(&bucket, options).await.unwrap_or_default();
+        // The same bytes name another record if only one of the buckets is sorted.
+        let is_sorted = |bucket: &ResolvedBucket| bucket.id.is_sorted();
+        match current.iter().map(is_sorted).eq(buckets.iter().map(is_sorted)) {
+            true => Box::pin(self.send(bucket.id, &current, options)).await,
+            false => outcome,
         }
     }
 

@@ -9,7 +9,7 @@
 
 use atoll_client::{BucketId, ChangeCondition, Kind, Options, ReadReply, Sibling};
 use atoll_output::reading;
-use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, header};
 use serde_json::Value;
 
 use crate::http::{guard::header_text, problem::HttpProblem};
@@ -93,7 +93,7 @@ pub(crate) fn write_condition(
         // the client relies on the condition, so it must not be ignored
         let detail = "conditional writes require a strong bucket; create one with `atoll bucket \
                       create NAME --kind strong`";
-        return Err(HttpProblem::new(StatusCode::CONFLICT, "no compare-and-set", detail));
+        return Err(HttpProblem::unsupported("no compare-and-set", detail));
     }
     if given > 1 {
         return Err(HttpProblem::bad_request("a write can have at most one condition"));

@@ -18,7 +18,7 @@ use atoll_client::{Kind, ReadReply, RequestError};
 use atoll_output::{compact, key::watch_event, object, receipt};
 use atoll_wire::{Right, limits::KEY_BYTES_MAX};
 use axum::{
-    http::{HeaderName, StatusCode, header},
+    http::{HeaderName, header},
     response::{IntoResponse as _, Response},
 };
 use tokio::time::{Instant, interval_at};
@@ -41,7 +41,7 @@ pub(crate) async fn watch(request: GatewayRequest) -> Result<Response, HttpProbl
     if request.bucket().kind != Kind::Strong {
         let detail =
             "watch requires a strong bucket, because other buckets do not order their writes";
-        return Err(HttpProblem::new(StatusCode::CONFLICT, "wrong kind", detail));
+        return Err(HttpProblem::unsupported("wrong kind", detail));
     }
     if !(1..=KEY_BYTES_MAX).contains(&request.target.key.len()) {
         return Err(HttpProblem::bad_request(format!(

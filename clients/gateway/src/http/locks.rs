@@ -142,7 +142,7 @@ fn granted(request: &GatewayRequest, holder: &LockHolder, until: Instant) -> Res
 fn require_strong_bucket(request: &GatewayRequest) -> Result<(), HttpProblem> {
     match request.bucket().kind {
         Kind::Strong => Ok(()),
-        _ => Err(conflict("wrong kind", "locks require a strong bucket".into())),
+        _ => Err(HttpProblem::unsupported("wrong kind", "locks require a strong bucket")),
     }
 }
 

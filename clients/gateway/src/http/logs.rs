@@ -9,7 +9,7 @@ use atoll_client::{Kind, Log, LogEntry, RequestError};
 use atoll_output::{compact, log, object};
 use atoll_wire::Right;
 use axum::{
-    http::{StatusCode, header},
+    http::header,
     response::{IntoResponse as _, Response},
 };
 use tokio::time::{sleep, timeout};
@@ -134,7 +134,7 @@ async fn position(log: &Log<'_>, after: Option<u64>) -> Result<u64, RequestError
 fn open(request: &GatewayRequest) -> Result<Log<'_>, HttpProblem> {
     if request.bucket().kind != Kind::Strong || !request.bucket().layout.sorted {
         let detail = "logs require a sorted strong bucket";
-        return Err(HttpProblem::new(StatusCode::CONFLICT, "wrong kind", detail));
+        return Err(HttpProblem::unsupported("wrong kind", detail));
     }
     let name = std::str::from_utf8(&request.target.key).ok().filter(|name| !name.is_empty());
     let name =

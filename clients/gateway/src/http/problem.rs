@@ -71,6 +71,8 @@ pub(crate) struct HttpProblem {
     /// The effect of a failed write. `None` for reads.
     effect: Option<WriteEffect>,
     receipt: Option<Box<Receipt>>,
+    /// True if the bucket's kind or layout does not support the request.
+    is_unsupported: bool,
     /// Further members that only some types of problem have.
     extensions: Box<Map<String, Value>>,
     headers: HeaderMap,
@@ -94,7 +96,25 @@ impl HttpProblem {
         );
         let detail = detail.into();
         let (code, effect, receipt, extensions, headers) = Default::default();
-        HttpProblem { status, title, detail, code, effect, receipt, extensions, headers }
+        HttpProblem {
+            status,
+            title,
+            detail,
+            code,
+            effect,
+            receipt,
+            is_unsupported: false,
+            extensions,
+            headers,
+        }
+    }
+
+    /// Creates a 409 response for a request that the bucket's kind or layout does not support.
+    pub(crate) fn unsupported(title: &'static str, detail: impl Into<String>) -> Self {
+        HttpProblem {
+            is_unsupported: true,
+            ..HttpProblem::new(StatusCode::CONFLICT, title, detail)
+        }
     }
 
     /// Creates a 400 response for an invalid request.
@@ -129,8 +149,7 @@ impl HttpProblem {
 
     /// Returns true if the request had no effect, and another definition might admit it.
     pub(crate) fn depends_on_bucket(&self) -> bool {
-        (matches!(self.status, StatusCode::BAD_REQUEST | StatusCode::GONE)
-            || matches!(self.title, "wrong kind" | "wrong value kind" | "no compare-and-set"))
+        (self.is_unsupported || matches!(self.status, StatusCode::BAD_REQUEST | StatusCode::GONE))
             && self.effect.is_none_or(|effect| effect == WriteEffect::NotApplied)
     }
 
@@ -160,6 +179,8 @@ impl HttpProblem {
             code: code.map(ErrorCode::number),
             effect: (request_kind != RequestKind::Read).then_some(effect),
             receipt: failure.and_then(|failure| failure.receipt.clone()),
+            is_unsupported: code == Some(ErrorCode::WrongKind)
+                || matches!(error, RequestError::OtherKind(_)),
             extensions: Box::default(),
             headers: HeaderMap::new(),
         };

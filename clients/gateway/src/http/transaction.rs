@@ -20,7 +20,7 @@ use atoll_output::{
     options::parse_ttl,
 };
 use atoll_wire::Right;
-use axum::{body::HttpBody as _, http::StatusCode, response::Response};
+use axum::{body::HttpBody as _, response::Response};
 use serde::Deserialize;
 
 use crate::{
@@ -79,7 +79,7 @@ struct SnapshotKey {
 pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpProblem> {
     if request.bucket().kind != Kind::Strong {
         let detail = "transactions require a strong bucket";
-        return Err(HttpProblem::new(StatusCode::CONFLICT, "wrong kind", detail));
+        return Err(HttpProblem::unsupported("wrong kind", detail));
     }
     let TransactionRequest { changes } =
         serde_json::from_slice(&request.body.bytes).map_err(|error| {

@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_client::{BucketId, Kind, Options, QuorumRequest};
+use atoll_client::{Kind, Options, QuorumRequest, Ttl};
 use atoll_wire::Right;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -262,7 +262,7 @@ impl<'a> RedisSession<'a> {
                     }
                     Ok(_) => break outcome,
                 };
-                if !Box::pin(self.is_error_outdated(store.bucket, error)).await {
+                if !Box::pin(self.is_error_outdated(&store, error)).await {
                     break outcome;
                 }
             }
@@ -273,19 +273,28 @@ impl<'a> RedisSession<'a> {
     }
 
     /// Returns true if a command should run again, because it has failed without effect and the
-    /// error is based on outdated buckets: its own has lost the database's name to another, or the
-    /// error recommends the wrong database.
-    async fn is_error_outdated(&self, bucket: BucketId, error: &RedisError) -> bool {
-        if error.is_uncertain() || error.is_transient() {
+    /// error is based on outdated buckets: its own has another TTL or has lost the database's name,
+    /// or the error recommends the wrong database.
+    async fn is_error_outdated(&self, store: &DatabaseHandle<'_>, error: &RedisError) -> bool {
+        if error.is_uncertain() {
             return false;
         }
-        let (client, name) = (&self.gateway.client, &self.gateway.databases[self.database]);
-        let current = match error.is_strong_required() {
-            true => client.poll_bucket_named(name).await, // no node may have seen the command
-            false => client.bucket_named(name).await,
-        };
+        let client = &self.gateway.client;
+        let name = &self.gateway.databases[self.database];
+        let Ok((_, mut current)) = client.bucket_named(name).await else { return false };
+        if store
+            .options
+            .assumed_bucket_ttl
+            .is_some_and(|assumed| assumed != Ttl::of_bucket(&current))
+        {
+            return true;
+        }
+        if error.is_strong_required() {
+            // No node may have seen the command.
+            current = client.revised_bucket(name, &current).await.unwrap_or(current);
+        }
         let has_new_advice = error.is_strong_required() && self.gateway.update_first_strong().await;
-        has_new_advice || current.is_ok_and(|(id, _)| id != bucket)
+        has_new_advice || (!error.is_transient() && current.id() != store.bucket)
     }
 
     /// Records the size of the largest successful reply, which weights the token's next commands.
@@ -436,12 +445,14 @@ impl<'a> RedisSession<'a> {
     async fn store(&self, call: &CommandCall) -> RedisResult<DatabaseHandle<'_>> {
         let RedisSession { gateway, history, .. } = self;
         let name = &gateway.databases[self.database];
-        let mut found = gateway.client.bucket_named(name).await;
-        // The bucket may have been altered or replaced since the gateway started.
-        if found.as_ref().is_ok_and(|(_, definition)| check_database(definition).is_err()) {
-            found = Box::pin(gateway.client.poll_bucket_named(name)).await;
+        let found = gateway.client.bucket_named(name).await;
+        let (mut bucket, mut definition) = found.map_err(RedisError::from_read)?;
+        if check_database(&definition).is_err()
+            && let Some(revised) = Box::pin(gateway.client.revised_bucket(name, &definition)).await
+        {
+            bucket = revised.id();
+            definition = revised;
         }
-        let (bucket, definition) = found.map_err(RedisError::from_read)?;
         check_database(&definition).map_err(RedisError::unsupported)?;
         let mut options = Options { bucket: Some(name.clone()), ..call.options.clone() };
         if definition.kind == Kind::Strong {
@@ -463,6 +474,9 @@ impl<'a> RedisSession<'a> {
                 Duration::from_millis(definition.properties.timeout_ms.unwrap_or(0).into());
             options.timeout.get_or_insert(configured.max(COMMAND_TIMEOUT));
         }
+        let default_ttl = Ttl::of_bucket(&definition);
+        // The gateway computes the expiry times of such keys.
+        options.assumed_bucket_ttl = definition.kind.expires_as_a_whole().then_some(default_ttl);
         let retry_time = match options.timeout {
             Some(timeout) if self.pipeline.lock().may_wait() => start_timeout(timeout),
             Some(_) | None => Duration::ZERO,
@@ -472,9 +486,7 @@ impl<'a> RedisSession<'a> {
             connection: &self.connection,
             bucket,
             kind: definition.kind,
-            default_ttl: definition.properties.ttl_ms.map_or(atoll_client::Ttl::Forever, |ms| {
-                atoll_client::Ttl::For(Duration::from_millis(ms))
-            }),
+            default_ttl,
             options,
             history,
             sequence: call.sequence,
@@ -491,7 +503,7 @@ impl<'a> RedisSession<'a> {
                 return Ok(store);
             }
             let error = self.gateway.strong_required_error(call.command.name);
-            if !self.is_error_outdated(store.bucket, &error).await {
+            if !self.is_error_outdated(&store, &error).await {
                 return Err(error);
             }
         }

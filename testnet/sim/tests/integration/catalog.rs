@@ -247,7 +247,7 @@ async fn writes_that_are_concurrent_with_alterations_succeed() {
         }
     };
     let write = async |node| {
-        for number in 0.. {
+        for number in 0..u64::MAX {
             writer.put(&format!("k{number}"), "v", None, &via(node)).await.expect("all are up");
         }
     };

@@ -22,7 +22,7 @@ use super::{
     fixture::{KEY, StrongFixture, write},
 };
 use crate::{
-    bucket::{TestBucket, put},
+    bucket::{TestBucket, put, user_rows},
     cluster::TestCluster,
 };
 
@@ -48,7 +48,7 @@ async fn restart_all(cluster: &mut TestCluster) {
 
 impl StrongFixture {
     fn row_counts(&self) -> [usize; 3] {
-        N.map(|node| self.cluster.store(node).synced(Keyspace::Data).len())
+        N.map(|node| user_rows(&self.cluster, node, Keyspace::Data) as usize)
     }
 
     /// Reads a key, or watches it. Returns its revision and value, and the context.
