@@ -452,9 +452,8 @@ fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
     if !status.waits_for.is_empty() {
         let missing = names(&status.waits_for);
         problems.push(format!(
-            "recovering: waiting for {missing} before joining all strict quorums (start \
-             {missing}, or run `atoll repair run --accept-loss` and, if the loss is permanent, \
-             `atoll cluster leave --dead`)"
+            "recovering: waiting for {missing} before joining all strict quorums (bring \
+             back {missing}, or end the wait with `atoll repair run --accept-loss`)"
         ));
     }
     if status.unverified_partitions > 0 {
@@ -462,7 +461,7 @@ fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
         let reason = match status.recovery_reason.as_str() {
             "" => {
                 "too few owners have confirmed their strong keys (if most owners have lost their \
-                 data, run `atoll repair run --accept-loss`)"
+                 data or are dead, run `atoll repair run --accept-loss`)"
             }
             reason => reason,
         };
@@ -474,7 +473,10 @@ fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
     }
     if status.quarantined_ranges > 0 {
         let ranges = status.quarantined_ranges;
-        problems.push(format!("{ranges} corrupt key ranges are quarantined"));
+        problems.push(format!(
+            "{ranges} corrupt or lost key ranges are quarantined (if no owner has them, run `atoll \
+             repair run --accept-loss`)"
+        ));
     }
     if !status.read_only.is_empty() {
         problems.push(format!("read-only: {}", status.read_only));

@@ -538,10 +538,6 @@ impl<'a> MajorityRead<'a> {
              ({})",
             self.reports.describe_failures()
         );
-        let detail = match self.strong.replica.trust.report().waits_for.is_empty() {
-            true => detail,
-            false => format!("{detail}; {}", self.strong.replica.trust.explain()),
-        };
         Failure::refused(code, detail)
     }
 

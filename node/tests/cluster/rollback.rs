@@ -96,7 +96,7 @@ async fn older_copy_does_not_decide_twice_while_the_other_holder_is_away() {
     assert_eq!(cluster.status(N1).await.waits_for, [2]);
     let errors = [strong.get(N1, "k").await.err(), cluster.get(N1, "k", &r(2)).await.err()];
     for detail in errors.map(|error| error.expect("n2 is down").detail) {
-        assert!(detail.contains("waiting for n2") && detail.contains("--accept-loss"), "{detail}");
+        assert!(detail.contains("n2") && detail.contains("repair run --accept-loss"), "{detail}");
     }
 
     boot_until_ready(&mut cluster, &[N2]).await;
