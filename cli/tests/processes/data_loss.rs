@@ -174,8 +174,8 @@ fn node_recovers_after_an_unopenable_store_is_moved_away() {
     assert_all_readable_via(&testnet, "n2");
 }
 
-/// The directory is replaced with an older copy while the node is stopped. The peers have seen a
-/// later start.
+/// The directory is replaced with an older copy while the node is stopped. The volatile mark and
+/// the peers have seen a later start.
 #[test]
 fn rolled_back_data_directory_gets_a_new_incarnation() {
     let testnet = ProcessTestnet::up(3, 24_900);
@@ -190,6 +190,39 @@ fn rolled_back_data_directory_gets_a_new_incarnation() {
     fs::rename(&backup, &data).expect("the file is accessible");
     testnet.ok(&["testnet", "start", "n2"]);
     assert_ne!(incarnation(&testnet, 2), 0);
-    assert!(testnet.log(2).contains("knows of a later start"), "{}", testnet.log(2));
+    assert!(testnet.log(2).contains("data loss detected"), "{}", testnet.log(2));
     assert_all_readable_via(&testnet, "n2");
+}
+
+/// Emptying the runtime directory stands in for the power failure.
+#[test]
+fn strong_keys_wait_for_a_dead_owner_only_after_a_power_failure() {
+    let memory = tempfile::tempdir_in("/dev/shm").expect("a tmpfs");
+    let runtime_directory = memory.path().to_str().expect("a plain path");
+    let testnet = ProcessTestnet::up_with(3, 24_950, &[("RUNTIME_DIRECTORY", runtime_directory)]);
+    testnet.create_bucket("bank", "strong");
+    testnet.ok(&["testnet", "kill", "n3"]);
+    for ending in ["kill", "stop", "kill"] {
+        testnet.ok(&["testnet", ending, "n1"]);
+        testnet.ok(&["testnet", "start", "n1"]);
+        testnet.until_ok(&["put", "k", ending, "--bucket", "bank"]);
+    }
+
+    testnet.ok(&["testnet", "kill", "n1", "n2"]);
+    for marks in fs::read_dir(memory.path()).expect("the directory exists").flatten() {
+        fs::remove_dir_all(marks.path()).expect("the marks are ours");
+    }
+    testnet.ok(&["testnet", "start", "n1", "n2"]);
+    for command in [&["put", "plain", "v"][..], &["get", "plain"], &["del", "plain"]] {
+        testnet.until_ok(command);
+    }
+    let remedy = "atoll repair run --accept-loss";
+    let refused = testnet.until_output(&["get", "k", "--bucket", "bank"], |output| {
+        output.code == 0 || output.stderr.contains(remedy)
+    });
+    assert_ne!(refused.code, 0, "{refused:?}");
+    testnet.until_output(&["status"], |output| output.stdout.contains(remedy));
+    let accepted = testnet.run(&["repair", "run", "--accept-loss"]);
+    assert!(accepted.stderr.contains("accepted the loss"), "{accepted:?}");
+    assert!(testnet.until_ok(&["get", "k", "--bucket", "bank"]).contains("kill"));
 }
