@@ -5,7 +5,7 @@ use std::{thread, time::Duration};
 use atoll_antientropy::{Increment, Kind, Operation, ReadValue};
 use atoll_client::{Client, KeyChange, Options};
 use atoll_ring::NodeId;
-use atoll_wire::bucket::BucketSpec;
+use atoll_wire::bucket::{BucketSpec, decisions};
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -102,9 +102,18 @@ async fn bucket_is_usable_while_a_minority_has_missed_its_creation() {
     let clients = join_all((0..12).map(|_| testnet.client())).await;
     let creator = testnet.client().await;
     testnet.ok(&["testnet", "fault", "add", "partition", "n1,n2", "n3,n4,n5"]);
-    let options = in_bucket("strict");
+    // The majority can create a name only if it has most owners of the name's register.
+    let view = creator.view();
+    let is_in_majority = |name: &String| {
+        let token = decisions::catalog_bucket().token(&decisions::catalog_key(name));
+        let owners = view.owners(view.partition(token)).all();
+        owners.iter().filter(|owner| owner.0 <= 2).count() < 2
+    };
+    let name =
+        (0..100).map(|number| format!("strict{number}")).find(is_in_majority).expect("a name");
+    let options = in_bucket(&name);
     let on_majority = Options { via: Some(NodeId(3)), ..options.clone() };
-    creator.create_bucket(spec("strict", Kind::Strong), &on_majority).await.expect("n3 is up");
+    creator.create_bucket(spec(&name, Kind::Strong), &on_majority).await.expect("n3 is up");
     // One owner of each key is in the minority.
     let mut keys = Vec::new();
     for key in (0..200).map(|number| Bytes::from(format!("key{number}"))) {

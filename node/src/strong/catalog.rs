@@ -57,9 +57,13 @@ use crate::{
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(320);
 
+/// The number of changes that a node decides at once. Each checks the limits on buckets without the
+/// others, so together they can exceed a limit by almost this number.
+const CONCURRENT_CHANGES_MAX: usize = 16;
+
 /// The state that the changes on one node share.
 pub(super) struct CatalogWriter {
-    /// Admits one change at a time, so that concurrent creations cannot exceed a limit together.
+    /// Admits [`CONCURRENT_CHANGES_MAX`] changes.
     turn: Semaphore,
     /// Counts the writes of registers, each of which needs its own operation ID.
     writes: AtomicU64,
@@ -67,7 +71,7 @@ pub(super) struct CatalogWriter {
 
 impl Default for CatalogWriter {
     fn default() -> Self {
-        CatalogWriter { turn: Semaphore::new(1), writes: AtomicU64::new(0) }
+        CatalogWriter { turn: Semaphore::new(CONCURRENT_CHANGES_MAX), writes: AtomicU64::new(0) }
     }
 }
 
@@ -352,7 +356,7 @@ impl<'a> Register<'a> {
         let get = GetRequest { key: self.key.clone(), ..GetRequest::default() };
         let scope = self.strong.cluster.scope_of(self.ctx.bucket, &self.key);
         let read = scope.wrap(read::get_with_record(self.strong, get, self.ctx));
-        let (response, stored) = Box::pin(read).await?;
+        let (_, stored) = Box::pin(read).await?;
         let record = stored.record()?;
         let replicas = self.strong.cluster.view().bucket_n();
         let registry = match &record.value {
@@ -360,7 +364,9 @@ impl<'a> Register<'a> {
                 .map_err(|error| Failure::refused(ErrorCode::Internal, error.to_string()))?,
             None => Registry::new(replicas),
         };
-        Ok(RegisterState { registry, revision: record.revision, context: response.context })
+        let context =
+            self.strong.replica.paxos.seal_at_least(&self.strong.cluster, record.stamp.step);
+        Ok(RegisterState { registry, revision: record.revision, context })
     }
 
     /// Stores a draft, unless the register has changed since it was read.

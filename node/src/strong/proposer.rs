@@ -497,7 +497,7 @@ impl<'a> ProposerRound<'a> {
         let (record, results) = strong
             .proposers
             .with(row, |key| key.proposer.next(ballot, &base, &proposals, highest_step));
-        strong.replica.paxos.observe_step(record.stamp.step);
+        strong.replica.paxos.observe_step_of(row, record.stamp.step);
         let encoded = StrongState::from_record(&record);
         let accepted = owner::accept_own(&strong.replica, row, summary, &mut local, &encoded);
         let ticket = match accepted {

@@ -422,7 +422,7 @@ impl<'a> MajorityRead<'a> {
         }
         match vote {
             OwnerVote::Promised(Some(record), _) => {
-                self.strong.replica.paxos.observe_step(record.stamp().step);
+                self.strong.replica.paxos.observe_step_of(&self.route.row, record.stamp().step);
                 self.tally.on_record(owner, &record)
             }
             OwnerVote::Promised(None, _) => match self.local.clone() {
@@ -432,7 +432,7 @@ impl<'a> MajorityRead<'a> {
             OwnerVote::Copied(record, _) => match record.or_else(|| self.local.clone()) {
                 Some(record) => {
                     self.saw_copy = true;
-                    self.strong.replica.paxos.observe_step(record.stamp().step);
+                    self.strong.replica.paxos.observe_step_of(&self.route.row, record.stamp().step);
                     self.tally.on_copy(owner, &record)
                 }
                 None => self.tally.refused(owner),

@@ -120,7 +120,7 @@ fn accept_or_copy(
         (acceptor.record().stamp(), acceptor.promised(), acceptor.is_copy())
     };
     let before = position(&acceptor);
-    replica.paxos.observe_step(record.stamp().step);
+    replica.paxos.observe_step_of(row, record.stamp().step);
     if mutation::is_on(Mutation::RepairAgainstPromise) {
         acceptor.copy(&record);
     } else if !may_vote(replica, row) {
@@ -204,7 +204,7 @@ pub(crate) fn store_moved_record(
             replica.watermarks.record_corruption(); // Restarts the adoption, which checks the record.
         }
     }
-    replica.paxos.observe_step(record.stamp().step);
+    replica.paxos.observe_step_of(row, record.stamp().step);
     if mutation::is_on(Mutation::CopyObeysPromise) && record.stamp().ballot < acceptor.promised() {
         return Ok(Vec::new());
     }

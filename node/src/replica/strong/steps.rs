@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use atoll_antientropy::{Actor, CausalContext, ContextToken, DotEvent, TokenError};
 use atoll_paxos::Ballot;
 use atoll_ring::Epoch;
-use atoll_wire::{AckLevel, BucketId, ErrorCode, Failure};
+use atoll_wire::{AckLevel, BucketId, ErrorCode, Failure, bucket::decisions};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -74,6 +74,16 @@ impl PaxosCounters {
 
     pub(crate) fn observe_step(&self, step: u64) {
         self.highest_step.fetch_max(step, Ordering::Relaxed);
+    }
+
+    /// Observes the step of a stored row. The registers of bucket names do not count, so that
+    /// changes of buckets use up no revisions.
+    pub(crate) fn observe_step_of(&self, row: &Bytes, step: u64) {
+        let is_register = rows::bucket_of_data(row) == Some(decisions::catalog_bucket())
+            && rows::bucket_and_key(row).is_some_and(|(_, key)| decisions::is_catalog_key(&key));
+        if !is_register {
+            self.observe_step(step);
+        }
     }
 
     /// Records that the node has lost data, for [`super::min_revision`]. The caller must commit the
@@ -162,7 +172,12 @@ impl PaxosCounters {
     /// Returns the highest step as a token for the client. The token is authenticated, or a client
     /// could exhaust the step counter.
     pub(crate) fn seal(&self, cluster: &Cluster) -> Bytes {
-        let event = DotEvent::single(Actor::new(0, 0), self.highest_step().max(1));
+        self.seal_at_least(cluster, 0)
+    }
+
+    /// Like [`PaxosCounters::seal`], for a token that also covers `step`.
+    pub(crate) fn seal_at_least(&self, cluster: &Cluster, step: u64) -> Bytes {
+        let event = DotEvent::single(Actor::new(0, 0), self.highest_step().max(step).max(1));
         let cluster_id = cluster.view().cluster().0;
         ContextToken::seal(
             &cluster.secret,

@@ -19,6 +19,9 @@ pub(super) const NAME: &str = "*decisions";
 /// The bytes that follow the datacenters in the ID. They must not resemble the flags of a layout.
 const ID_SUFFIX: [u8; 12] = *b"decisions\0\0\0";
 
+/// The prefix of a [`catalog_key`] after [`RESERVED_KEY_PREFIX`].
+const CATALOG_PREFIX: &[u8] = b"catalog/";
+
 /// The number of anchors in a decision bucket.
 const ANCHORS: u128 = 4096;
 
@@ -72,5 +75,10 @@ pub fn catalog_bucket() -> BucketId {
 
 /// Returns the key in the [`catalog_bucket`] that orders the changes of a bucket name.
 pub fn catalog_key(name: &str) -> Bytes {
-    [RESERVED_KEY_PREFIX, b"catalog/", name.as_bytes()].concat().into()
+    [RESERVED_KEY_PREFIX, CATALOG_PREFIX, name.as_bytes()].concat().into()
+}
+
+/// Returns true for the [`catalog_key`] of any name.
+pub fn is_catalog_key(key: &[u8]) -> bool {
+    key.strip_prefix(RESERVED_KEY_PREFIX).is_some_and(|rest| rest.starts_with(CATALOG_PREFIX))
 }

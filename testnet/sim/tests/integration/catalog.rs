@@ -156,6 +156,20 @@ fn only_one_of_concurrent_creations_of_a_name_succeeds() {
     });
 }
 
+/// The register also forgets its oldest operations, which must not stop later ones.
+#[tokio::test(start_paused = true)]
+async fn changes_of_buckets_use_up_no_revisions() {
+    let cluster = TestCluster::start(3).await;
+    let client = connect(&cluster, 1).await;
+    let id = client.create_bucket(spec(Kind::Strong), &via(N1)).await.expect("all are up").bucket;
+    for (timeout_ms, node) in (1000..1100).zip(cluster.up().into_iter().cycle()) {
+        let timeout = Properties { timeout_ms: Some(timeout_ms), ..Properties::default() };
+        client.alter_bucket(id, set(timeout), &via(node)).await.expect("all are up");
+    }
+    let stored = client.put("k", "v", None, &in_bucket()).await.expect("all are up");
+    assert_eq!(stored.receipt.consensus.expect("the bucket is strong").revision, 1);
+}
+
 #[tokio::test(start_paused = true)]
 async fn next_change_includes_one_that_was_agreed_but_not_spread() {
     let (mut cluster, client, id) = start(3, with_ttl()).await;

@@ -135,8 +135,8 @@ fn recreated_bucket_continues_above_the_dropped_one() {
         let (mut fixture, [a, _, _]) = StrongFixture::start().await;
         let old = store(&fixture.bucket, a, "ann", ChangeCondition::None).await.expect("up");
         let bucket = recreate(&mut fixture).await;
-        // A node that has missed the old writes knows only the minimum revision.
         let new = store(&bucket, a, "ben", ChangeCondition::None).await.expect("up");
+        // A node that has missed the old writes knows only the minimum revision.
         new > old && new > MinRevision::GAP
     });
 }
