@@ -303,8 +303,10 @@ impl Subject<'_> {
             .map(Level);
         let setting = Setting { r, dw, max_staleness_ms, ..self.setting(r.0, w) };
         let mut owner_levels = self.bucket.properties.owner_levels(&request);
-        // A bounded read counts only owners anyway.
-        owner_levels.r |= owner_levels.w && max_staleness_ms.is_some();
+        if max_staleness_ms.is_some() {
+            // A bounded read ignores the bucket's r, and counts only owners anyway.
+            owner_levels.r = owner_levels.w;
+        }
         Ok(setting.counting_owners(owner_levels))
     }
 

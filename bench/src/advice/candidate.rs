@@ -76,7 +76,8 @@ impl Setting {
 
     /// Returns the option `sloppy` that selects this setting. Numbers are sloppy without it.
     fn sloppy(&self) -> Option<bool> {
-        let is_needed = self.strict || self.r.0.is_named() || self.w.0.is_named();
+        let names_r = self.r.0.is_named() && self.max_staleness_ms.is_none();
+        let is_needed = self.strict || names_r || self.w.0.is_named();
         is_needed.then_some(!self.strict)
     }
 

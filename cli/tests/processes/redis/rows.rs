@@ -323,7 +323,7 @@ fn only_changes_of_an_expiry_need_owners_that_count() {
     testnet.ok(&["bucket", "alter", "idle", "--ttl", "1h"]);
     let gateway = RedisGatewayProcess::serve(&testnet, "plain,idle");
     let mut client = gateway.client();
-    let large = format!("SADD large {}", repeat("# ", 0..1100));
+    let large = format!("SADD large{}", repeat(" #", 0..1100));
     for select in ["SELECT 0", "SELECT 1"] {
         client.check(&[(select, "+OK"), ("SET s v EX 999", "+OK"), ("HSET h a 1", ":1")]);
         client.check(&[("EXPIRE h 999", ":1"), (large.as_str(), ":1100")]);
