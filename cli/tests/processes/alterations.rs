@@ -187,7 +187,8 @@ fn strong_bucket_moves_to_another_datacenter_in_two_steps() {
     testnet.ok(&["bucket", "alter", "default", "--datacenters", "us", "--yes", "--wait"]);
     let status = document(&testnet, &["status"]);
     let in_eu = (&status["nodes"][0]["status"]["keys"], &status["left_over"]);
-    assert_eq!(in_eu, (&json!(0), &json!(0)), "{status}");
+    // Only the registers of the three bucket names remain.
+    assert_eq!(in_eu, (&json!(3), &json!(0)), "{status}");
     assert_eq!(testnet.until_ok(&["get", "k", "--bucket", "a", "--raw"]), "v");
 }
 
