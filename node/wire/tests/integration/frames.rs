@@ -68,6 +68,7 @@ proptest! {
             MessageKind::CompareRoots => MessageKind::Compare,
             MessageKind::StrongWrite | MessageKind::Restore => MessageKind::Write,
             MessageKind::Transact => MessageKind::Many,
+            MessageKind::Find => MessageKind::Range,
             other => other,
         };
         let fits = reply_kind(kind) == reply_kind(other) || matches!(reply, Reply::Failed(_));
