@@ -141,13 +141,18 @@ pub async fn run(args: RestoreArgs, cx: &Context) -> CliResult<Report> {
         return restore_bucket::run(set, name, &args.one_bucket, highest, cx).await;
     }
     match &args.config {
-        Some(config) => restore_one_node(&args, &set, config).await,
+        Some(config) => restore_one_node(&args, &set, config, cx).await,
         None => Err(program::exec_tools()),
     }
 }
 
 /// Restores the node on this host.
-async fn restore_one_node(args: &RestoreArgs, set: &BackupSet, path: &Path) -> CliResult<Report> {
+async fn restore_one_node(
+    args: &RestoreArgs,
+    set: &BackupSet,
+    path: &Path,
+    cx: &Context,
+) -> CliResult<Report> {
     let mut config = NodeConfig::load(path).map_err(|error| {
         refused(error.to_string()).hint("pass the node's configuration file with --config")
     })?;
@@ -168,7 +173,8 @@ async fn restore_one_node(args: &RestoreArgs, set: &BackupSet, path: &Path) -> C
     let files = if args.entire_cluster { FileSelection::Present } else { FileSelection::Only };
     verify(set, files(config.node))?;
     let peer_access = check_peers(set, &config, scope).await?;
-    let recent = AccessSinceBackup::collect(set, std::slice::from_ref(&config), &args.access)?;
+    let recent =
+        AccessSinceBackup::collect(set, std::slice::from_ref(&config), &args.access, cx.cluster())?;
     let mut access = match scope {
         RestoreScope::OneNode => recent.access,
         RestoreScope::Cluster => recent.for_entire_cluster(set, &args.access, None)?,

@@ -38,8 +38,12 @@ pub struct AccessArgs {
 
 impl AccessArgs {
     /// Returns the certificate of the operator who is to confirm the grants, after checking that
-    /// the restored cluster will accept it.
-    fn operator(&self, set: &BackupSet, access: &AccessControl) -> CliResult<CertificateSelector> {
+    /// the restored cluster will accept it. `default` applies without `--operator`.
+    fn operator(
+        &self,
+        default: Option<PathBuf>,
+        access: &AccessControl,
+    ) -> CliResult<CertificateSelector> {
         let unusable = |reason: String| {
             refused(format!(
                 "revocations made after the backup may be missing, so the restored cluster will \
@@ -50,8 +54,7 @@ impl AccessArgs {
                  operator's profile",
             )
         };
-        let profile = profile(None).ok().filter(|it| it.cluster.matches(set.manifest().cluster));
-        let path = self.operator.clone().or(profile.map(|profile| profile.certificate));
+        let path = self.operator.clone().or(default);
         let path = path.ok_or_else(|| unusable("no operator is named".into()))?;
         let certificate =
             IssuedCertificate::read(&path).map_err(|error| unusable(error.to_string()))?;
@@ -71,26 +74,35 @@ pub struct AccessSinceBackup {
     pub access: AccessControl,
     /// True if every node that is restored still has the data that it last ran with.
     is_complete: bool,
+    /// The certificate in the selected profile, if that belongs to the backup's cluster.
+    own_certificate: Option<PathBuf>,
 }
 
 impl AccessSinceBackup {
     /// Collects the changes from the nodes' data directories and from removal records. Must be
-    /// called before the directories are set aside.
+    /// called before the directories are set aside. `selected` is the value of `ATOLL_CLUSTER`.
     pub fn collect(
         set: &BackupSet,
         configs: &[NodeConfig],
         args: &AccessArgs,
+        selected: Option<&str>,
     ) -> CliResult<AccessSinceBackup> {
         let cluster = set.manifest().cluster;
-        let mut recent = AccessSinceBackup { access: AccessControl::default(), is_complete: true };
+        let mut recent = AccessSinceBackup {
+            access: AccessControl::default(),
+            is_complete: true,
+            own_certificate: None,
+        };
         for path in &args.removed_access {
             let recorded =
                 removal_record::load(path).map_err(|error| refused(error.to_string()))?;
             let missing = || refused(format!("{} does not exist", path.display()));
             recent.access.join(&recorded.ok_or_else(missing)?);
         }
-        if let Ok(profile) = profile(None) {
+        if let Ok(profile) = profile(selected) {
             recent.access.join(&removals::load_near(&profile.certificate, cluster));
+            recent.own_certificate =
+                profile.cluster.matches(cluster).then_some(profile.certificate);
         }
         for config in configs {
             recent.access.join(&removals::load_near(&config.key, cluster));
@@ -126,7 +138,7 @@ impl AccessSinceBackup {
         }
         let operator = match default_operator.filter(|_| args.operator.is_none()) {
             Some(operator) => operator,
-            None => args.operator(set, &restored)?,
+            None => args.operator(self.own_certificate, &restored)?,
         };
         restored.set_restoring_operator(backup, &operator);
         Ok(restored)

@@ -42,7 +42,7 @@ pub async fn run(args: &RestoreArgs) -> CliResult<Report> {
         crate::recreate::recreate(&state_dir, name, set.view()).await?
     };
     let checked = check_nodes(&testnet, set, args.set_aside).and_then(|configs| {
-        let later_changes = AccessSinceBackup::collect(set, &configs, &args.access)?;
+        let later_changes = AccessSinceBackup::collect(set, &configs, &args.access, None)?;
         // Each start of the testnet issues a new certificate to its user.
         let user = CertificateSelector::ByName(USER.parse().expect("a valid name"));
         Ok((configs, later_changes.for_entire_cluster(set, &args.access, Some(user))?))

@@ -162,17 +162,19 @@ fn restore_without_the_last_data_serves_only_the_operator_that_it_names() {
     fs::remove_dir_all(site.path("data")).expect("writable");
 
     let config = site.path_text("host/node.toml");
-    let restore = |options: &[&str]| {
+    let restore = |user: &str, options: &[&str]| {
         let arguments = ["cluster", "restore", &backup, "--config", &config, "--whole-cluster"];
         let mut command = site.command(&[&arguments, options].concat());
         command.env("ATOLL_DATA", site.path("data")).env("ATOLL_LISTEN", site.address());
+        command.env("ATOLL_CLUSTER", site.profile("prod", user));
         command.output().expect("the program runs").status.code()
     };
     let certificate = |user: &str| format!("--operator={prod}/users/{user}/user.pem");
-    assert_eq!(restore(&[]), Some(2));
-    assert_eq!(restore(&[&certificate("client")]), Some(2));
+    assert_eq!(restore("nobody", &[]), Some(2));
+    assert_eq!(restore("operator", &[&certificate("client")]), Some(2));
     assert!(!site.path("data").exists());
-    assert_eq!(restore(&[&certificate("operator")]), Some(0));
+    assert_eq!(restore("client", &[&certificate("bob")]), Some(0));
+    assert_eq!(restore("operator", &["--set-aside"]), Some(0));
 
     let _host = site.boot_until_ready(&[]);
     for command in ["bucket list", "cluster grants --confirm"] {

@@ -309,7 +309,7 @@ fn each_obstacle_prevents_a_proposal_and_is_named() {
     };
     assert!(matches!(outcome(|_, _| {}), Step::Promise(_)));
     let cases: [(Change, &str); 8] = [
-        (|me, _| me.parameters = None, "`bootstrap_expect` is not set"),
+        (|me, _| me.parameters = None, "waiting for a member of the cluster"),
         (|me, _| me.known = contact(), "waiting for a member of cluster 0101"),
         (|_, other| other.known = contact(), "waits for an existing cluster"),
         (|_, other| other.parameters.as_mut().unwrap().partitions = 16, "differs"),
