@@ -149,7 +149,11 @@ impl HttpProblem {
 
     /// Returns true if the request had no effect, and another definition might admit it.
     pub(crate) fn depends_on_bucket(&self) -> bool {
-        (self.is_unsupported || matches!(self.status, StatusCode::BAD_REQUEST | StatusCode::GONE))
+        (self.is_unsupported
+            || matches!(
+                self.status,
+                StatusCode::BAD_REQUEST | StatusCode::GONE | StatusCode::PAYLOAD_TOO_LARGE
+            ))
             && self.effect.is_none_or(|effect| effect == WriteEffect::NotApplied)
     }
 
