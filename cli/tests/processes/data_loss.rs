@@ -217,10 +217,12 @@ fn strong_keys_wait_for_a_dead_owner_only_after_a_power_failure() {
         testnet.until_ok(command);
     }
     let remedy = "atoll repair run --accept-loss";
-    let refused = testnet.until_output(&["get", "k", "--bucket", "bank"], |output| {
-        output.code == 0 || output.stderr.contains(remedy)
-    });
-    assert_ne!(refused.code, 0, "{refused:?}");
+    for command in [&["get", "k"][..], &["put", "k", "v"], &["tx", "-e", "put k v"]] {
+        let command = [command, &["--bucket", "bank", "--timeout", "3s"]].concat();
+        let refused = testnet
+            .until_output(&command, |output| output.code == 0 || output.stderr.contains(remedy));
+        assert_ne!(refused.code, 0, "{refused:?}");
+    }
     testnet.until_output(&["status"], |output| output.stdout.contains(remedy));
     let accepted = testnet.run(&["repair", "run", "--accept-loss"]);
     assert!(accepted.stderr.contains("accepted the loss"), "{accepted:?}");

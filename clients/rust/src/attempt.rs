@@ -83,6 +83,8 @@ pub(crate) struct StrongChange<'a> {
     backoff: Duration,
     aborts: u32,
     rejections: u32,
+    /// The latest failure to refresh the context for lack of a majority.
+    missing_majority: Option<RequestError>,
 }
 
 impl Client {
@@ -147,14 +149,22 @@ impl<'a> ChangeTarget<'a> {
     }
 
     /// Reads up to `count` of the keys, which gives the client a current context.
-    async fn refresh_context(self, client: &Client, count: usize, options: &Options) {
+    ///
+    /// Returns the error of a read that found no majority.
+    async fn refresh_context(
+        self,
+        client: &Client,
+        count: usize,
+        options: &Options,
+    ) -> Option<RequestError> {
         let read = |(index, key): (usize, &'a Bytes)| {
             let bucket = self.buckets().get(index).map(|it| it.definition().name.to_string());
             let options = Options { bucket: bucket.or(options.bucket.clone()), ..options.clone() };
-            async move { drop(client.read(key, &options).await) }
+            async move { client.read(key, &options).await.err() }
         };
         let reads: Vec<_> = self.keys().take(count).enumerate().map(read).collect();
-        join_all(reads).await;
+        let mut errors = join_all(reads).await.into_iter().flatten();
+        errors.find(|error| error.code() == Some(ErrorCode::ReadQuorumNotMet))
     }
 }
 
@@ -166,7 +176,16 @@ impl<'a> StrongChange<'a> {
         deadline: Instant,
     ) -> Self {
         let backoff = INITIAL_BACKOFF;
-        StrongChange { client, target, options, deadline, backoff, aborts: 0, rejections: 0 }
+        StrongChange {
+            client,
+            target,
+            options,
+            deadline,
+            backoff,
+            aborts: 0,
+            rejections: 0,
+            missing_majority: None,
+        }
     }
 
     /// Makes attempts until one is applied or fails for a reason that a new attempt cannot remove.
@@ -180,8 +199,24 @@ impl<'a> StrongChange<'a> {
         loop {
             match self.send(&plan, false).await {
                 Err(error) if self.prepare_restart(&error).await => plan = self.plan(),
-                outcome => return outcome,
+                outcome => return outcome.map_err(|error| self.root_cause(error)),
             }
+        }
+    }
+
+    /// Replaces the rejection of an old context with the reason why it could not be refreshed.
+    fn root_cause(self, error: RequestError) -> RequestError {
+        let is_rejection = error.effect() == WriteEffect::NotApplied
+            && matches!(
+                error.code(),
+                Some(ErrorCode::OutcomeForgotten | ErrorCode::TransactionAborted)
+            );
+        match self.missing_majority {
+            Some(RequestError::Failed(mut failure)) if is_rejection => {
+                failure.code = ErrorCode::WriteQuorumNotMet;
+                RequestError::Failed(failure)
+            }
+            Some(_) | None => error,
         }
     }
 
@@ -332,7 +367,9 @@ impl<'a> StrongChange<'a> {
         // The context may be older than the operations that a key remembers. Reads refresh it.
         let timeout = Some(time_until(self.deadline) / 2);
         let options = Options { timeout, ..self.options.clone() };
-        self.target.refresh_context(self.client, SMALL_TRANSACTION_KEYS_MAX, &options).await;
+        let refresh =
+            self.target.refresh_context(self.client, SMALL_TRANSACTION_KEYS_MAX, &options);
+        self.missing_majority = refresh.await.or(self.missing_majority.take());
         true
     }
 
