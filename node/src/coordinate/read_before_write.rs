@@ -16,14 +16,17 @@
 
 use atoll_antientropy::{CausalContext, ExpiryRule, Kind, Operation, WatermarkedState};
 use atoll_ring::Quorum;
-use atoll_wire::{ErrorCode, Failure, ReadRepairMode, TraceEvent};
+use atoll_wire::{ErrorCode, Failure, ReadRepairMode, RecoveryStatus, TraceEvent};
 
 use super::{
     deadline_changes::DeadlinePlan,
     get::{ReadOptions, read_state},
     write::PlannedWrite,
 };
-use crate::request::RequestContext;
+use crate::{
+    replica::trust::{Purpose, Rows},
+    request::RequestContext,
+};
 
 /// The input to the local write in addition to the local copy.
 #[derive(Default)]
@@ -229,8 +232,12 @@ impl PlannedWrite<'_> {
     /// Returns true if the reply would show the client a copy that may have lost data, such as a
     /// counter that starts again from zero.
     pub(super) fn returns_corrupt_copy(&self) -> bool {
+        let trust = &self.coordinator.replica.trust;
         self.change.request.returning
-            && self.coordinator.replica.trust.is_quarantined(&self.route.row)
+            && matches!(
+                trust.status(Rows::Key(&self.route.row), Purpose::Read),
+                RecoveryStatus::Corrupt | RecoveryStatus::Recovering
+            )
     }
 }
 

@@ -1,16 +1,20 @@
 //! Data that no owner has any longer is an error until an operator accepts the loss.
 
+use atoll_antientropy::Kind;
 use atoll_node::mutation::Mutation;
 use atoll_paxos::ChangeCondition;
-use atoll_ring::{NodeId, TopologyChange};
-use atoll_wire::ErrorCode;
+use atoll_ring::{NodeId, QuorumRequest, TopologyChange};
+use atoll_wire::{ErrorCode, Request, WriteRequest};
 use tokio::time::sleep;
 
 use super::{
     RECOVERY_TIME, check,
     fixture::{KEY, StrongFixture},
 };
-use crate::cluster::{TestCluster, blind, sloppy_r, values, w};
+use crate::{
+    bucket::{TestBucket, once},
+    cluster::{TestCluster, blind, sloppy_r, values, w},
+};
 
 async fn declare_dead(cluster: &mut TestCluster, nodes: &[NodeId]) {
     cluster.crash_all(nodes);
@@ -128,4 +132,23 @@ async fn dead_owner_does_not_confirm_an_emptied_one() {
     fixture.cluster.accept_all_losses().await;
     fixture.cluster.wait_for_moves().await;
     assert_eq!(fixture.get(c, KEY).await.expect("the loss is accepted"), "ann");
+}
+
+#[tokio::test(start_paused = true)]
+async fn increment_does_not_return_the_sum_of_an_emptied_counter() {
+    let mut cluster = TestCluster::start(3).await;
+    let counters = TestBucket::create(&cluster, Kind::Counter).await;
+    let owners = counters.owners("k");
+    counters.apply(owners[0], "k", &once(100)).await;
+    for owner in &owners[..2] {
+        cluster.wipe(*owner);
+    }
+    cluster.boot_all(&owners[..2]).await;
+    cluster.wipe(owners[2]);
+    cluster.boot(owners[2]).await;
+    cluster.settle().await;
+    let increment = WriteRequest::new("k".into(), QuorumRequest::default(), &once(1));
+    let request = Request::Write(WriteRequest { returning: true, ..increment });
+    let failure = counters.client().call(owners[0], request, 2000).await.expect_err("it is lost");
+    assert_eq!(failure.code, ErrorCode::Corrupt, "{}", failure.detail);
 }
