@@ -139,7 +139,8 @@ impl BackupSeries {
     /// next call continues an interrupted one.
     pub(super) fn prune(&self, keep: u32) -> CliResult<Vec<String>> {
         let (mut kept, mut expired, mut deleted) = (1, Vec::new(), Vec::new());
-        for backup in &self.earlier {
+        // The target of a link lies outside the series.
+        for backup in self.earlier.iter().filter(|backup| !backup.path.is_symlink()) {
             match identify(backup, self.cluster)? {
                 BackupState::Complete if kept < keep => kept += 1,
                 BackupState::Complete => {

@@ -120,6 +120,19 @@ fn every_new_directory_is_synced_in_its_parent() {
     assert_synced(&["cluster", "restore", &path("backups/series/backup-000001"), "--set-aside"]);
 }
 
+#[test]
+fn series_does_not_delete_through_a_link() {
+    let testnet = ProcessTestnet::up_with_partitions(1, 24_970, 4);
+    let series = testnet.dir().join("series");
+    let archive = testnet.dir().join("archive");
+    let backup = ["cluster", "backup", series.to_str().expect("a plain path"), "--keep", "1"];
+    testnet.ok(&backup);
+    fs::rename(series.join("backup-000001"), &archive).expect("the backup exists");
+    std::os::unix::fs::symlink(&archive, series.join("backup-000001")).expect("a new link");
+    testnet.ok(&backup);
+    assert!(archive.join("backup.toml").exists());
+}
+
 /// Regression test: the backup was written to a local directory named after the scheme.
 #[test]
 fn backup_to_an_unsupported_url_is_refused() {
