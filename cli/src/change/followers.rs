@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_client::{Client, View};
 use atoll_output::buckets::{BucketWarning, qualified_name};
-use atoll_ring::{Alteration, RebalancePlan, RingBucket, TopologyChange};
+use atoll_ring::{Alteration, ConsistencyLevel, RebalancePlan, RingBucket, TopologyChange};
 use serde::Serialize;
 
 use super::{
@@ -42,7 +42,13 @@ impl Followers {
         for (id, entry) in registry.user_entries() {
             let bucket = id.on_ring(&entry.definition);
             let is_live = !entry.dropped && !entry.is_staged;
-            if let Some(n) = raised_n(view, &after, bucket).filter(|_| is_live) {
+            // Strict numbers would stop overlapping, so the operator must choose them anew.
+            let properties = &entry.definition.properties;
+            let mut levels = [properties.r, properties.w].into_iter().flatten();
+            let has_strict_numbers =
+                properties.sloppy == Some(false) && !levels.all(ConsistencyLevel::is_named);
+            let follows = is_live && !has_strict_numbers;
+            if let Some(n) = raised_n(view, &after, bucket).filter(|_| follows) {
                 by_n.entry(n).or_default().push((qualified_name(&registry, id, entry), bucket));
             }
         }
@@ -147,8 +153,8 @@ fn names(alteration: &Alteration) -> impl Iterator<Item = &String> {
 
 /// Returns the new N of a bucket that follows the replica counts from `before` to `after`.
 ///
-/// If the counts stay the same, the command repeats one that was interrupted, and the N of `default`
-/// shows the earlier count.
+/// If the counts stay the same, the command repeats one that was interrupted, and the N of
+/// `default` shows the earlier count.
 fn raised_n(before: &View, after: &View, bucket: RingBucket) -> Option<u8> {
     let replication = before.replication(bucket).to;
     let has_followed = if before.replica_counts() == after.replica_counts() {
