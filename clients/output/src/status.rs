@@ -453,7 +453,8 @@ fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
         let missing = names(&status.waits_for);
         problems.push(format!(
             "recovering: waiting for {missing} before joining all strict quorums (bring \
-             back {missing}, or end the wait with `atoll repair run --accept-loss`)"
+             back {missing}, or, if no disk was restored from a snapshot, end the wait with \
+             `atoll repair run --accept-loss`)"
         ));
     }
     if status.unverified_partitions > 0 {

@@ -349,8 +349,8 @@ pub(crate) fn handle_announcement(
     })
 }
 
-/// Records a peer's start, and returns the reply once it is durable. The proofs of later starts rely
-/// on this node to remember it.
+/// Records a peer's start, and returns the reply once it is durable. The proofs of later starts
+/// rely on this node to remember it.
 fn acknowledge_start(
     replica: &LocalReplica,
     announcement: RecallRequest,

@@ -108,8 +108,8 @@ struct RightsCache {
     rights: BTreeMap<(u128, BucketId), Option<Right>>,
 }
 
-/// Refuses a certificate that is revoked, or that of an operator whose revocation a restore may have
-/// undone. The transport also closes the connections of a revoked one, but not at once.
+/// Refuses a certificate that is revoked, or that of an operator whose revocation a restore may
+/// have undone. The transport also closes the connections of a revoked one, but not at once.
 pub(crate) fn check_certificate(permissions: &Permissions, caller: &Caller) -> Result<(), Failure> {
     let access = permissions.buckets.access().borrow();
     if !caller.holder.is_revoked(&access) || mutation::is_on(Mutation::IgnoreRevocation) {
@@ -123,8 +123,8 @@ pub(crate) fn check_certificate(permissions: &Permissions, caller: &Caller) -> R
     Err(Failure::refused(ErrorCode::NotPermitted, detail))
 }
 
-/// Refuses every operator but the one who has restored the cluster, until that one has confirmed the
-/// grants.
+/// Refuses every operator but the one who has restored the cluster, until that one has confirmed
+/// the grants.
 fn check_operator_after_restore(
     access: &AccessControl,
     holder: &CertificateHolder,

@@ -336,7 +336,10 @@ fn only_changes_of_an_expiry_need_owners_that_count() {
         std::fs::write(testnet.node_config(node), lines.join("\n")).expect("it is writable");
     }
     testnet.ok(&["testnet", "start", "n1", "n2"]);
-    until("the gateway has reconnected", || client.command("HLEN h") == ":1");
+    // The first gateway may not have noticed yet that its connection to n3 is broken.
+    let gateway = RedisGatewayProcess::serve(&testnet, "plain,idle");
+    let mut client = gateway.client();
+    until("both nodes serve", || client.command("HLEN h") == ":1");
     for select in ["SELECT 0", "SELECT 1"] {
         client.check(&[(select, "+OK")]);
         for change in ["EXPIRE s 5", "PERSIST h", "EXPIRE large 5"] {

@@ -1,10 +1,8 @@
 //! Detects data that no owner has any longer, and keeps it unavailable until an operator accepts
 //! the loss.
 //!
-//! | Event | Consequence |
-//! |---|---|
-//! | All owners of a bucket have lost their data or were declared dead. | Its range is quarantined. |
-//! | A majority of the owners of a strong bucket was declared dead. | The others may not vote. |
+//! - If all owners of a bucket have lost their data or are dead, its range is quarantined.
+//! - If a majority of the owners of a strong bucket was declared dead, the others may not vote.
 //!
 //! A node that has lost data learns only at the end of its recovery whether an owner was intact.
 //! Until it has heard of one, it reports its keys as corrupt. A range that was quarantined in error

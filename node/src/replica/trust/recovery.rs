@@ -105,9 +105,9 @@ impl StartupRecovery {
 }
 
 impl Trust {
-    /// Returns the waiver that the node may grant itself where the remaining owners are unreachable.
-    /// A majority of its own datacenter is enough, so that a datacenter can restart its nodes while
-    /// it is cut off.
+    /// Returns the waiver that the node may grant itself where the remaining owners are
+    /// unreachable. A majority of its own datacenter is enough, so that a datacenter can restart
+    /// its nodes while it is cut off.
     fn waiver(&self) -> Waiver {
         if self.recovery.is_loss_accepted.load(Ordering::Relaxed) {
             Waiver::Unconditional
@@ -190,7 +190,10 @@ impl Trust {
     /// Returns true if the node may acknowledge writes to the rows as an owner. A later start from
     /// an older copy must then meet an owner that knows of this start.
     pub(super) fn is_start_announced(&self, rows: Rows<'_>) -> bool {
-        if self.recovery.is_complete() || mutation::is_on(Mutation::OwnerBeforeAnnouncement) {
+        if self.recovery.is_complete()
+            || mutation::is_on(Mutation::OwnerBeforeAnnouncement)
+            || mutation::is_on(Mutation::TrustView)
+        {
             return true;
         }
         let Some((partition, owners)) = self.placement(rows) else { return true };

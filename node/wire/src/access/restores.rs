@@ -3,9 +3,9 @@
 //! Any certificate may have been revoked after the backup, including that of an operator. Until the
 //! grants are confirmed, the nodes therefore serve only the operator whom the restore has recorded.
 //!
-//! That record is an additional, confirmed entry in the map of restores, under a key that is derived
-//! from the backup and the certificate. The encoding thus remains the one that earlier releases
-//! store and gossip, and they ignore the entry.
+//! That record is an additional, confirmed entry in the map of restores, under a key that is
+//! derived from the backup and the certificate. The encoding thus remains the one that earlier
+//! releases store and gossip, and they ignore the entry.
 
 use super::{AccessControl, CertificateSelector};
 
