@@ -186,7 +186,6 @@ impl SimWorld {
         if self.is_finished {
             self.accept_losses_without_an_intact_owner();
         }
-        let Some(strong) = self.strong_keys.first() else { return };
         let unconfirmed_on = |node: NodeId| {
             let rows = cluster.machine(node).store.scan(
                 Keyspace::Meta,
@@ -213,10 +212,11 @@ impl SimWorld {
                 };
                 set.iter().filter(is_confirmed).count() <= set.len() / 2
             };
-            let is_lost = match head.bucket_owners(*partition, cluster.on_ring(strong)) {
-                PartitionOwners::One(set) => is_lost(&set),
-                PartitionOwners::Joint { old, new } => is_lost(&old) || is_lost(&new),
-            };
+            // The registers of the bucket names are strong keys on all owners.
+            let strong = self.strong_keys.first().map(|key| cluster.on_ring(key));
+            let strong = strong.map(|bucket| head.bucket_owners(*partition, bucket));
+            let mut groups = strong.into_iter().chain([head.owners(*partition)]);
+            let is_lost = groups.any(|owners| owners.lists().any(|set| is_lost(set)));
             if is_lost && !in_use.contains(partition) {
                 cluster.accept_loss(*node, *partition);
             }
