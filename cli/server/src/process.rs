@@ -76,6 +76,8 @@ type MetricSource = Box<dyn Fn(Option<&str>) -> BoxFuture<'static, String> + Sen
 pub struct Process {
     /// The activity during the start, or `None` once the process has been ready.
     starting: Mutex<Option<String>>,
+    /// Whether the progress of the start is logged. The lock is held while a line is written.
+    logs_progress: Mutex<bool>,
     shutdown: watch::Sender<ShutdownStage>,
     stuck_runtimes: AtomicUsize,
     sources: Mutex<Vec<MetricSource>>,
@@ -121,6 +123,7 @@ impl Process {
     pub(crate) fn new(runtime: Handle, notifier: Notifier) -> Process {
         Process {
             starting: Mutex::new(Some("initializing".into())),
+            logs_progress: Mutex::new(true),
             shutdown: watch::Sender::new(ShutdownStage::Running),
             stuck_runtimes: AtomicUsize::new(0),
             sources: Mutex::default(),
@@ -272,11 +275,20 @@ impl Process {
             else {
                 return;
             };
+            let logs_progress = self.logs_progress.lock();
+            if !*logs_progress {
+                return;
+            }
             if activity != logged || seconds.is_multiple_of(NOT_READY_REPEAT_SECONDS) {
                 tracing::info!(seconds, "not ready: {activity}");
                 logged = activity;
             }
         }
+    }
+
+    /// Stops logging the progress of the start, so that the cause of a failure is the last line.
+    pub(crate) fn stop_logging_progress(&self) {
+        *self.logs_progress.lock() = false;
     }
 
     async fn feed_watchdog(self: Arc<Self>) {

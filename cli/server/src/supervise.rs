@@ -89,6 +89,7 @@ pub(crate) fn run(
     let stop = {
         let (failure, closing) =
             (failure.clone(), ShutdownStage::Closing.reached(&process.shutdown()));
+        let process = process.clone();
         async move {
             let Some(ended) = gateways else { return closing.await };
             failure.set(match ended.await {
@@ -98,7 +99,9 @@ pub(crate) fn run(
             process.shut_down(std::time::Duration::ZERO).await;
         }
     };
-    atoll_node::run(config, first_start, faults, monitor, stop.boxed_local())?;
+    let result = atoll_node::run(config, first_start, faults, monitor, stop.boxed_local());
+    process.stop_logging_progress();
+    result?;
     failure.take().map_or(Ok(()), Err)
 }
 
