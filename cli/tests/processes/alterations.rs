@@ -129,6 +129,19 @@ fn higher_replica_count_raises_the_buckets_that_used_all_replicas() {
     assert_eq!(testnet.ok(&["get", "k", "--bucket", "follows", "--raw"]), "v");
 }
 
+/// With N=4, two strict reads and two strict writes would no longer overlap.
+#[test]
+fn higher_replica_count_keeps_the_n_of_a_strict_bucket_with_numeric_levels() {
+    let testnet = ProcessTestnet::up_with_partitions(4, 20_050, 4);
+    for (bucket, level) in [("numeric", "2"), ("named", "quorum")] {
+        let create = ["bucket", "create", bucket, "--kind", "lww", "--strict"];
+        testnet.ok(&[&create[..], &["-r", level, "-w", level]].concat());
+    }
+    let plan = document(&testnet, &["cluster", "rebalance", "--replicas", "4", "--yes", "--wait"]);
+    assert_eq!(plan["raised_buckets"], json!([{"n": 4, "buckets": ["default", "named"]}]));
+    assert_eq!(document(&testnet, &["bucket", "list", "numeric"])["n"], 3);
+}
+
 /// The alteration cannot finish the partitions of a stopped node.
 #[test]
 #[ignore = "slow"]
