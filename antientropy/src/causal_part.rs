@@ -85,16 +85,15 @@ impl CausalPart {
         operation_id: u128,
     ) -> Option<CrdtState> {
         let replaces = matches!(operation, Operation::Put { .. } | Operation::Clear);
-        let is_other = |operation: u128| operation_id == 0 || operation != operation_id;
         let is_sufficient = match self.0.store() {
             ValueStore::Register(values) => values.iter().all(|(dot, cell)| {
                 replaces
-                    && is_other(cell.operation)
+                    && !cell.is_written_by(operation_id)
                     && observed.is_some_and(|observed| observed.contains(dot))
             }),
             ValueStore::Lww(latest) => {
                 let value = latest.as_ref().and_then(|latest| latest.value.as_ref());
-                value.is_none_or(|cell| replaces && is_other(cell.operation))
+                value.is_none_or(|cell| replaces && !cell.is_written_by(operation_id))
             }
             _ => true,
         };

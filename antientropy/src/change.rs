@@ -205,7 +205,7 @@ impl DeltaBuilder<'_> {
         };
         let operation_id = self.stamp.operation;
         let is_other = |cell: &ValueCell| {
-            cell.operation == operation_id
+            cell.is_written_by(operation_id)
                 && cell.payload.is_some()
                 && cell.payload.as_ref() != value
         };
@@ -364,6 +364,7 @@ impl DeltaBuilder<'_> {
 
     fn cell(&self, value: &Bytes, expires_ms: Option<u64>) -> ValueCell {
         let WriteStamp { wall_ms, operation, .. } = *self.stamp;
+        let operation = self.observed.map_or(operation, |observed| observed.attempt_id(operation));
         ValueCell { payload: Some(value.clone()), written_ms: wall_ms, expires_ms, operation }
     }
 

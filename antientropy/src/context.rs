@@ -180,6 +180,11 @@ impl CausalContext {
         self.intervals.chunk_by(|a, b| a.actor == b.actor).map(|interval| interval[0].actor)
     }
 
+    /// Returns the greatest actor.
+    pub(crate) fn last_actor(&self) -> Option<Actor> {
+        self.intervals.last().map(|interval| interval.actor)
+    }
+
     /// Returns all intervals in ascending order of (actor, lo).
     pub fn iter(&self) -> impl Iterator<Item = DotInterval> {
         self.intervals.iter().copied()

@@ -11,6 +11,7 @@
 //!   operation.rs     Operation      a client's update
 //!   state.rs         CrdtState      content and context of any kind, and their join
 //!   change.rs                       converts an operation into a delta, which is also a state
+//!   attempts.rs                     makes a put that is sent twice take effect once
 //!   causal_part.rs   CausalPart     a state without payloads, to overwrite without reading
 //!   read_view.rs     ReadValue      the value returned to a client
 //!   store.rs         ValueStore     the content of each kind, built from dots.rs, cell.rs,
@@ -63,6 +64,7 @@
 
 #![deny(missing_docs)]
 
+mod attempts;
 mod causal_part;
 mod cell;
 mod change;
@@ -91,6 +93,7 @@ mod state;
 mod store;
 mod watermark;
 
+pub use attempts::CANCELLATIONS;
 pub use causal_part::CausalPart;
 pub use change::WriteStamp;
 pub use change_error::ChangeError;

@@ -159,6 +159,11 @@ impl CrdtState {
             }
         };
         self.store.join(&own_context, other.store, &other_context, &joined);
+        if let ValueStore::Register(values) = &mut self.store
+            && self.context.has_cancellations()
+        {
+            self.context.drop_cancelled(values);
+        }
     }
 
     /// Returns true if joining `other` would change nothing. This is cheaper than joining and

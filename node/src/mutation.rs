@@ -11,6 +11,10 @@ use atoll_antientropy::{CausalContext, ChangeError, CrdtState, Operation, WriteS
 /// One deliberate bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Mutation {
+    /// A resent put is written again even if its first attempt may have been replaced.
+    ResendAnyPut,
+    /// A resent put does not cancel its first attempt.
+    KeepFirstAttempt,
     /// An alteration gives a bucket its new owners without copying to them.
     SwitchAtOnce,
     /// In an alteration, the owners that keep a bucket copy nothing.
@@ -427,7 +431,9 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations.
-    pub const ALL: [Mutation; 205] = [
+    pub const ALL: [Mutation; 207] = [
+        Mutation::ResendAnyPut,
+        Mutation::KeepFirstAttempt,
         Mutation::SwitchAtOnce,
         Mutation::NoCopyOnShrink,
         Mutation::OneSource,

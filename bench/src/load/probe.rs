@@ -25,7 +25,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_client::{ContextToken, Dot, GetReply, NodeId, Options, RequestError};
+use atoll_client::{ContextToken, Dot, ErrorCode, GetReply, NodeId, Options, RequestError};
 use atoll_output::freshness::DELAYS_US;
 use hdrhistogram::Histogram;
 use rand::{SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
@@ -128,6 +128,14 @@ enum ProbeOutcome {
     Failed,
     /// The run ended before the read was due.
     CutOff,
+    /// The coordinator that the probe had chosen is down. A client would have used another one.
+    CoordinatorDown,
+}
+
+impl From<RequestError> for ProbeOutcome {
+    fn from(_: RequestError) -> ProbeOutcome {
+        ProbeOutcome::Failed
+    }
 }
 
 impl Prober {
@@ -248,6 +256,7 @@ impl Prober {
                 Probes::append_to_log(&mut tally.log, probe);
             }
             ProbeOutcome::Failed => tally.failed += 1,
+            ProbeOutcome::CoordinatorDown => tally.skipped += 1,
             ProbeOutcome::CutOff => {}
         }
     }
@@ -260,8 +269,9 @@ impl Prober {
     ) -> ProbeOutcome {
         let mut name = KeyName::for_probes();
         let name = name.get(key.number);
-        let Ok((dot, written_by)) = self.write(key, name).await else {
-            return ProbeOutcome::Failed;
+        let (dot, written_by) = match self.write(key, name).await {
+            Ok(written) => written,
+            Err(outcome) => return outcome,
         };
         let acknowledged = Instant::now();
         self.timer.sleep_until(acknowledged + after).await;
@@ -269,7 +279,10 @@ impl Prober {
         if sent >= window.end.get() {
             return ProbeOutcome::CutOff;
         }
-        let Ok(reply) = self.read(key.number, name).await else { return ProbeOutcome::Failed };
+        let reply = match self.read(key.number, name).await {
+            Ok(reply) => reply,
+            Err(outcome) => return outcome,
+        };
         let Some(context) = reply_context(&reply) else { return ProbeOutcome::Failed };
         let micros =
             |time: Duration| u64::try_from(time.as_micros()).expect("microseconds fit in u64");
@@ -288,7 +301,7 @@ impl Prober {
         &self,
         key: &mut FreshnessProbeKey,
         name: &[u8],
-    ) -> Result<(Dot, u32), RequestError> {
+    ) -> Result<(Dot, u32), ProbeOutcome> {
         let (load, client) = (&self.load, self.load.client(key.number));
         let context = match key.context.take() {
             Some(context) => Some(context),
@@ -310,7 +323,7 @@ impl Prober {
         Ok((stored.dot, stored.receipt.coordinator))
     }
 
-    async fn read(&self, number: u32, name: &[u8]) -> Result<GetReply, RequestError> {
+    async fn read(&self, number: u32, name: &[u8]) -> Result<GetReply, ProbeOutcome> {
         let site = self.load.sites.any_reader(number);
         let client = self.load.sites.client(site, number);
         let options = self.in_bucket(self.load.read_options());
@@ -326,7 +339,7 @@ impl Prober {
         choice: ReadCoordinator,
         name: &[u8],
         send: impl AsyncFnOnce(Option<NodeId>) -> Result<T, RequestError>,
-    ) -> Result<T, RequestError> {
+    ) -> Result<T, ProbeOutcome> {
         let client = self.load.sites.client(site, 0);
         let bucket = self.settings.bucket.as_deref().expect("the run has resolved the bucket");
         let (token, view) = (client.bucket_named(bucket).await?.0.token(name), client.view());
@@ -340,13 +353,22 @@ impl Prober {
         candidates
             .retain(|node| self.avoided.borrow().get(node).is_none_or(|it| *it < Instant::now()));
         let via = candidates.choose(&mut *self.rng.borrow_mut()).copied();
-        let response = send(via).await;
-        if let (Some(node), Err(RequestError::Unreachable { .. })) = (via, &response) {
-            // The read is not repeated, because it would no longer have its delay.
-            self.avoided.borrow_mut().insert(node, Instant::now() + AVOID_UNREACHABLE);
+        match (via, send(via).await) {
+            (Some(node), Err(error)) if is_coordinator_down(&error) => {
+                // The read is not repeated, because it would no longer have its delay.
+                self.avoided.borrow_mut().insert(node, Instant::now() + AVOID_UNREACHABLE);
+                Err(ProbeOutcome::CoordinatorDown)
+            }
+            (_, response) => Ok(response?),
         }
-        response
     }
+}
+
+/// Returns true if the node to which a request was sent did not respond or does not serve.
+fn is_coordinator_down(error: &RequestError) -> bool {
+    use RequestError::{Lost, TimedOut, Unreachable};
+    matches!(error, Unreachable { .. } | TimedOut { .. } | Lost { .. })
+        || matches!(error.code(), Some(ErrorCode::Starting | ErrorCode::Draining))
 }
 
 impl FreshnessProbeKey {

@@ -15,7 +15,8 @@ pub struct Probes {
     /// Probes without a result, because the write or the read failed or the response could not be
     /// checked.
     pub failed: u64,
-    /// Probes that were not started because too many were in flight.
+    /// Probes that were not started because too many were in flight, or that were abandoned because
+    /// the coordinator chosen for them was down.
     pub skipped: u64,
     /// Individual probes in order of completion: the first 1000, then only stale ones, up to 3000
     /// in total.

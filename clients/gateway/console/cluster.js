@@ -108,7 +108,7 @@ const byDatacenter = (nodes) =>
     .map((node) => ({ ...node, zone: `${node.datacenter}, ${node.zone}` }));
 
 /** Returns one paragraph per problem. Nodes that have the same problem share a paragraph. */
-function problemLines({ nodes, frozen, warning }) {
+function problemLines({ nodes, frozen, warning, access_warning }) {
   const nodeProblems = nodes.flatMap(({ node, state, reason, warnings = [] }) => {
     const texts = [state === "up" ? reason : `${state}: ${reason}`, ...warnings];
     return texts.filter(Boolean).map((text) => ({ node, text }));
@@ -124,7 +124,8 @@ function problemLines({ nodes, frozen, warning }) {
   )) {
     lines.push(["Link down", `${formatList(group.map(({ node }) => node))} cannot reach ${peers}`]);
   }
-  lines.push(...[frozen, warning].filter(Boolean).map((text) => ["Warning", text]));
+  const warnings = [frozen, warning, access_warning].filter(Boolean);
+  lines.push(...warnings.map((text) => ["Warning", text]));
   return lines.map(([subject, text]) => html("p", html("b", subject), " ", text));
 }
 

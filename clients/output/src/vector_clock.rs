@@ -4,7 +4,7 @@
 //! for Optimistic Replication", 2010) that permits gaps. Where a classic vector clock has one
 //! counter per node, it has the ranges of counters that were observed, usually exactly one.
 
-use atoll_client::{Actor, CausalContext, NodeId, ReadReply, ReadValue};
+use atoll_client::{Actor, CANCELLATIONS, CausalContext, NodeId, ReadReply, ReadValue};
 use serde::Serialize;
 
 use crate::object;
@@ -31,9 +31,9 @@ pub fn for_read(read: &ReadReply) -> Vec<ClockEntry> {
     context.as_ref().map(entries).unwrap_or_default()
 }
 
-/// Groups the intervals of a context by actor.
+/// Groups the intervals of a context by actor, without the cancellations, which are not writes.
 pub fn entries(context: &CausalContext) -> Vec<ClockEntry> {
-    let intervals: Vec<_> = context.iter().collect();
+    let intervals: Vec<_> = context.iter().filter(|it| it.actor != CANCELLATIONS).collect();
     let by_actor = intervals.chunk_by(|a, b| a.actor == b.actor);
     by_actor
         .map(|intervals| ClockEntry {

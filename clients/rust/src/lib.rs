@@ -46,6 +46,7 @@ mod probe;
 mod profile;
 mod random;
 mod request;
+mod resend;
 mod retries;
 mod ring;
 mod routes;
@@ -64,8 +65,8 @@ mod wan_bypass;
 mod watch;
 
 pub use atoll_antientropy::{
-    Actor, CausalContext, ContextToken, Dot, FieldChange, Increment, Kind, MapField, Operation,
-    ReadValue, Sibling,
+    Actor, CANCELLATIONS, CausalContext, ContextToken, Dot, FieldChange, Increment, Kind, MapField,
+    Operation, ReadValue, Sibling,
 };
 pub use atoll_paxos::{ChangeCondition, LockNumber};
 pub use atoll_ring::{

@@ -4,7 +4,8 @@
 //! ([`crate::in_flight`]). If that node definitely did not receive the request, the next one is
 //! tried. A request that may have been received is retried only if that is safe (a read, or a write
 //! that was not applied) and within a budget ([`crate::retries`]). If the cluster rejects most
-//! requests, the client sends fewer ([`crate::throttle`]).
+//! requests, the client sends fewer ([`crate::throttle`]). A write to a register is also completed
+//! on another node if its coordinator fails ([`crate::resend`]).
 //!
 //! A node that is draining or starting refuses a request without doing any work, so the next
 //! attempt is not charged to the budget. If no other node is connected, the request waits for one.
@@ -35,6 +36,7 @@ use crate::{
     buckets::ResolvedBucket,
     error::{NO_RESPONSE, attempt_reason},
     network::NodeLink,
+    resend::{CallOutcome, ResendableWrite, is_register_write},
 };
 
 /// The number of members that are asked about a node that is not in the view.
@@ -139,7 +141,7 @@ impl Client {
                 break error;
             } else if let Some(failure) = error.as_release() {
                 Box::pin(self.await_other_node(remaining / 4)).await;
-                if let Request::Write(write) = &*request
+                if let Request::Write(write) | Request::Resend(write) = &*request
                     && let Some(resumed) = write.resumed_after(failure)
                 {
                     (request, applied) = (Cow::Owned(Request::Write(resumed)), Some(error));
@@ -303,14 +305,18 @@ impl Client {
                 probe_after => probe_after,
             };
             let call = async {
-                tokio::select! {
+                if !is_last && is_register_write(bucket, request) {
+                    let write = ResendableWrite { bucket, request, options, deadline };
+                    return self.call_or_resend(&link, &envelope, probe_after, write).await;
+                }
+                CallOutcome::Direct(tokio::select! {
                     biased;
                     answer = link.call(channel, &envelope, request) => answer,
                     () = until_silent(&link, &envelope, probe_after), if is_probed => {
                         self.routes.suspect(&link);
                         Err(CallError::Lost(NO_RESPONSE.into()))
                     }
-                }
+                })
             };
             tokio::pin!(call);
             // An unresponsive coordinator of a read must not use up the time for the next one.
@@ -331,6 +337,11 @@ impl Client {
                 answer = tokio::time::timeout(remaining - attempt_timeout + REPLY_GRACE, &mut call)
                     .await;
             }
+            let answer = match answer {
+                Ok(CallOutcome::Resent(response)) => return Ok(response),
+                Ok(CallOutcome::Direct(answer)) => Ok(answer),
+                Err(elapsed) => Err(elapsed),
+            };
             if let (Ok(Ok(_)), Some(sent)) = (&answer, sent) {
                 sent.record_reply();
             }
@@ -436,7 +447,7 @@ impl Client {
 
 /// Probes a node while a request waits for it, and returns when a probe gets no reply within
 /// `probe_after`. A node that is only busy with the request still answers.
-async fn until_silent(link: &NodeLink, envelope: &Envelope, probe_after: Duration) {
+pub(crate) async fn until_silent(link: &NodeLink, envelope: &Envelope, probe_after: Duration) {
     loop {
         tokio::time::sleep(probe_after / 2).await;
         let probe = Box::pin(async {
@@ -594,7 +605,7 @@ const RESTART_PAUSE_MIN: Duration = Duration::from_millis(10);
 const RESTART_PAUSE_MAX: Duration = Duration::from_millis(160);
 
 /// No such attempt is made with less time left, because a timeout would make the outcome unknown.
-const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);
+pub(crate) const ATTEMPT_TIME_MIN: Duration = Duration::from_millis(100);
 
 /// The minimum time allowed for connecting, even if the request's timeout is shorter.
 const MIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);

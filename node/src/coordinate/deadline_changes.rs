@@ -1,13 +1,15 @@
 //! Writes to keys that [expire as a whole](atoll_antientropy::Kind::expires_as_a_whole).
 //!
 //! A write that gives existing content another expiry time is a *deadline change*. It must not be
-//! lost once it is acknowledged, which takes three rules:
+//! lost once it is acknowledged, which takes four rules:
 //!
 //! 1. Without a context, it performs a strict read, because it affects only the content that its
 //!    coordinator knows.
 //! 2. It needs a majority of the owners, and no fallback counts. A hint could arrive after the
 //!    owners have deleted the key at its old expiry time.
 //! 3. Expired content is removed only after a read that overlaps every such majority.
+//! 4. If other writes may remove the content as soon as it expires, the change must reach its
+//!    majority before that time.
 //!
 //! Other writes stay as available as their level: those that create a value or replace all of it,
 //! and those that the bucket's time to live extends. Only the key's state tells them from a change,
@@ -16,13 +18,13 @@
 
 use atoll_antientropy::{CausalContext, CrdtState, ExpiryRule, Operation};
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
-use atoll_wire::{ErrorCode, Failure};
+use atoll_wire::{ErrorCode, Failure, WriteEffect};
 
 use super::{
     local_write::ReplicaSlot, proof::strict_quorum, read_before_write::PriorRead,
     write::PlannedWrite,
 };
-use crate::replica::route::KeyRoute;
+use crate::{cluster::time::ClusterTime, replica::route::KeyRoute};
 
 /// The precautions that a write takes for the deadline of its key. Each includes the previous one.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +47,28 @@ impl DeadlinePlan {
     ) -> Result<Quorum, Failure> {
         let quorum = super::quorum(request, route)?;
         Ok(if self == DeadlinePlan::Change { quorum.write_of_expiry_change() } else { quorum })
+    }
+}
+
+/// The precautions that the attempts of a write have found to be necessary.
+#[derive(Default)]
+pub(super) struct DeadlineNeeds {
+    /// The plan for the next attempt, which an attempt raises if its own does not suffice.
+    pub(super) next_plan: DeadlinePlan,
+    /// The time from which other writes may remove the content whose deadline this one changes.
+    due_ms: Option<u64>,
+}
+
+impl DeadlineNeeds {
+    /// Fails a deadline change that has reached its quorum too late.
+    pub(super) fn check_in_time(&self, time: &ClusterTime) -> Result<(), Failure> {
+        if self.due_ms.is_none_or(|due_ms| time.estimate_ms() < due_ms) {
+            return Ok(());
+        }
+        let detail = "the key expired while its TTL was being changed; read it to see whether it \
+                      still has its value";
+        let failure = Failure::refused(ErrorCode::DeadlinePassed, detail);
+        Err(Failure { effect: WriteEffect::Unknown, ..failure })
     }
 }
 
@@ -95,6 +119,7 @@ impl PlannedWrite<'_> {
     ) -> Result<(), Failure> {
         let all_owners = QuorumRequest::default();
         let quorum = strict_quorum(&all_owners, ConsistencyLevel::EachQuorum, &self.route)?;
+        let started_ms = self.coordinator.cluster.time.estimate_ms();
         let Some(mut joined) = self.read_if_available(quorum, CausalContext::new()).await? else {
             return Ok(());
         };
@@ -102,7 +127,7 @@ impl PlannedWrite<'_> {
             joined.join(earlier);
         }
         prior.others = Some(joined);
-        prior.removes_expired = true;
+        prior.removes_expired_by_ms = Some(started_ms);
         Ok(())
     }
 
@@ -114,7 +139,15 @@ impl PlannedWrite<'_> {
         has_read: bool,
         now_ms: u64,
     ) -> Result<(), Failure> {
-        if self.deadline_plan == DeadlinePlan::Change || self.change.expired_by_ms.is_some() {
+        if self.change.expired_by_ms.is_some() {
+            return Ok(());
+        }
+        if self.deadline_plan == DeadlinePlan::Change {
+            let removable_from = |end_ms: &u64| state.has_excess_expired_content(*end_ms);
+            if let Some(end_ms) = state.expires_ms(now_ms).filter(removable_from) {
+                let due_ms = &mut self.deadline_needs.lock().due_ms;
+                *due_ms = Some(due_ms.map_or(end_ms, |due_ms| due_ms.min(end_ms)));
+            }
             return Ok(());
         }
         // A coordinating fallback has read hints, which cannot show that a key has no value.
@@ -140,8 +173,8 @@ impl PlannedWrite<'_> {
         if self.deadline_plan >= plan {
             return Ok(());
         }
-        let mut next = self.next_deadline_plan.lock();
-        *next = plan.max(*next);
+        let next_plan = &mut self.deadline_needs.lock().next_plan;
+        *next_plan = plan.max(*next_plan);
         Err(Failure::refused(ErrorCode::StaleView, "the key's expiry time requires another plan"))
     }
 }

@@ -245,8 +245,8 @@ impl PlannedWrite<'_> {
         if self.route.kind.expires_as_a_whole() {
             self.check_deadline_plan(&state, &delta, has_joined_others, now_ms)?;
         }
-        if prior.removes_expired {
-            delta.join(state.removal_of_expired(now_ms, &event));
+        if let Some(expired_by_ms) = prior.removes_expired_by_ms {
+            delta.join(state.removal_of_expired(expired_by_ms.min(now_ms), &event));
         }
         if let Some(folded) = self.fold(&state, before.bytes, &event, now_ms) {
             delta.join(folded);

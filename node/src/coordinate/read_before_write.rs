@@ -42,8 +42,9 @@ pub(super) struct PriorRead {
     /// The context that the local copy joined with `others` must cover. Rechecked in the local
     /// write, where corruption of the local copy is first detected.
     pub(super) required_context: CausalContext,
-    /// True if `others` includes every deadline change, and the write removes the expired content.
-    pub(super) removes_expired: bool,
+    /// If set, `others` includes every deadline change that was acknowledged by this time, and the
+    /// write removes the content that had expired by then.
+    pub(super) removes_expired_by_ms: Option<u64>,
     /// True if too few replicas have responded to verify the key's deadline.
     pub(super) is_deadline_unverified: bool,
 }
@@ -65,6 +66,15 @@ impl PlannedWrite<'_> {
             return self.read_for_operation(false).await;
         }
         Box::pin(self.read_for_expiring_key()).await
+    }
+
+    /// Reads the replicas that show whether the first attempt of a resent put was applied.
+    pub(super) async fn read_before_resend(&self) -> Result<PriorRead, Failure> {
+        let after = self.session.clone().unwrap_or_default();
+        let mut required_context = after.clone();
+        required_context.join(&self.context);
+        let others = Some(self.read_overlapping_quorum(required_context.clone()).await?);
+        Ok(PriorRead { others, after, required_context, ..PriorRead::default() })
     }
 
     async fn read_for_expiring_key(&self) -> Result<PriorRead, Failure> {
@@ -130,7 +140,7 @@ impl PlannedWrite<'_> {
             observed,
             after,
             required_context,
-            removes_expired: false,
+            removes_expired_by_ms: None,
             is_deadline_unverified,
         })
     }

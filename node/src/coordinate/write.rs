@@ -15,6 +15,7 @@
 //! request never creates more than one event.
 //!
 //! A coordinator that is isolated lets the client carry the event to another node ([`released`]).
+//! A put that is sent again after its coordinator has failed takes effect once ([`attempts`]).
 //!
 //! A node that does not own the key forwards the request to an owner. If none is reachable, a
 //! fallback coordinates and stores its local copy as a hint for the first owner in its datacenter.
@@ -28,7 +29,7 @@ use atoll_antientropy::{CausalContext, CrdtState, DotEvent, ExpiryRule, GcWaterm
 use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
 use atoll_wire::{
     AckLevel, BucketId, ErrorCode, Failure, Reply, ReturnedValue, TraceEvent, WriteEffect,
-    WriteRequest, WriteResponse,
+    WritePurpose, WriteRequest, WriteResponse,
     limits::{OPERATION_TAIL_BYTES_MAX, TTL_MS_MAX},
     row_batch::{self, BatchRow},
     row_key,
@@ -39,7 +40,7 @@ use parking_lot::Mutex;
 
 use super::{
     Coordinator, PLANS_MAX,
-    deadline_changes::{self, DeadlinePlan},
+    deadline_changes::{self, DeadlineNeeds, DeadlinePlan},
     fallbacks::Fallbacks,
     forward::ForwardOutcome,
     local_write::{LocalWrite, ReplicaSlot, local_ack},
@@ -51,7 +52,7 @@ use super::{
 use crate::{
     mutation::{self, Mutation},
     replica::{
-        LocalReplica, deltas,
+        LocalReplica, PriorCopy, deltas,
         deltas::Deltas,
         route::{KeyRoute, check_value},
         strong::is_strong,
@@ -61,6 +62,7 @@ use crate::{
     storage::commit::DiskTimeout,
     strong,
 };
+mod attempts;
 pub(super) mod released;
 
 /// A write request with its decoded operation.
@@ -173,7 +175,7 @@ pub(crate) async fn write(
             .await;
     }
     let decode = match (request.is_retry, is_batch) {
-        _ if request.is_restore => PendingWrite::from_restore,
+        _ if request.is_restore() => PendingWrite::from_restore,
         (true, _) => PendingWrite::from_released,
         (false, true) => PendingWrite::from_batch,
         (false, false) => PendingWrite::from_request,
@@ -228,14 +230,14 @@ async fn try_write(
     change: &PendingWrite,
     ctx: RequestContext,
 ) -> Result<WriteOutcome, Failure> {
-    let next_deadline_plan = Mutex::default();
+    let deadline_needs = Mutex::new(DeadlineNeeds::default());
     let mut view_changes = 0;
     while view_changes < PLANS_MAX {
-        let deadline_plan = *next_deadline_plan.lock();
-        match try_planned(coordinator, change, &next_deadline_plan, ctx).await {
+        let deadline_plan = deadline_needs.lock().next_plan;
+        match try_planned(coordinator, change, &deadline_needs, ctx).await {
             Err(failure)
                 if failure.effect == WriteEffect::NotApplied
-                    && *next_deadline_plan.lock() > deadline_plan => {}
+                    && deadline_needs.lock().next_plan > deadline_plan => {}
             Err(failure)
                 if failure.code == ErrorCode::StaleView
                     && failure.effect == WriteEffect::NotApplied
@@ -245,6 +247,10 @@ async fn try_write(
             }
             Err(failure) if deadline_plan == DeadlinePlan::Change => {
                 return Err(deadline_changes::explain_failure(failure));
+            }
+            Ok(outcome) if deadline_plan == DeadlinePlan::Change => {
+                deadline_needs.lock().check_in_time(&coordinator.cluster.time)?;
+                return Ok(outcome);
             }
             outcome => return outcome,
         }
@@ -268,8 +274,7 @@ pub(super) struct PlannedWrite<'a> {
     /// True if the write has waited for the disk or for an earlier write to its key.
     has_waited: AtomicBool,
     pub(super) deadline_plan: DeadlinePlan,
-    /// The plan for the next attempt, which this one raises if its own does not suffice.
-    pub(super) next_deadline_plan: &'a Mutex<DeadlinePlan>,
+    pub(super) deadline_needs: &'a Mutex<DeadlineNeeds>,
 }
 
 /// Makes one attempt under the current view. Fails with `StaleView` and no effect if the view
@@ -277,10 +282,10 @@ pub(super) struct PlannedWrite<'a> {
 async fn try_planned(
     coordinator: &Arc<Coordinator>,
     change: &PendingWrite,
-    next_deadline_plan: &Mutex<DeadlinePlan>,
+    deadline_needs: &Mutex<DeadlineNeeds>,
     ctx: RequestContext,
 ) -> Result<WriteOutcome, Failure> {
-    let mut write = PlannedWrite::new(coordinator, change, next_deadline_plan, ctx)?;
+    let mut write = PlannedWrite::new(coordinator, change, deadline_needs, ctx)?;
     coordinator.traces.record(ctx, TraceEvent::Planned);
     if change.request.is_retry {
         write.avoid_isolated_node();
@@ -306,6 +311,9 @@ async fn try_planned(
     let tracker = ResponseTracker::open(&write, &fallbacks)?;
     let local_write = match change.rows.is_empty() {
         _ if change.request.is_retry => Box::pin(write.apply_released()).await?,
+        _ if change.request.purpose == WritePurpose::Resend => {
+            Box::pin(write.apply_resent()).await?
+        }
         true => write.apply_single().await?,
         false => Box::pin(write.apply_batch()).await?,
     };
@@ -323,19 +331,19 @@ impl<'a> PlannedWrite<'a> {
     fn new(
         coordinator: &'a Arc<Coordinator>,
         change: &'a PendingWrite,
-        next_deadline_plan: &'a Mutex<DeadlinePlan>,
+        deadline_needs: &'a Mutex<DeadlineNeeds>,
         ctx: RequestContext,
     ) -> Result<Self, Failure> {
         let route =
             KeyRoute::unchecked(&coordinator.replica, ctx.bucket, change.request.key.clone())?;
-        route.check_staging(change.request.is_restore)?;
+        route.check_staging(change.request.is_restore())?;
         if change.rows.is_empty() && !change.request.is_retry {
             atoll_wire::row_key::check(&route.key, route.definition())?;
             if change.restored.is_none() {
                 check(&route, &change.operation)?;
             }
         }
-        let deadline_plan = *next_deadline_plan.lock();
+        let deadline_plan = deadline_needs.lock().next_plan;
         let quorum = deadline_plan.quorum(&change.request.quorum, &route)?;
         let context = route.open_context(&coordinator.cluster, change.request.context.clone())?;
         let session = match change.request.session.clone() {
@@ -354,25 +362,33 @@ impl<'a> PlannedWrite<'a> {
             session,
             has_waited: AtomicBool::new(false),
             deadline_plan,
-            next_deadline_plan,
+            deadline_needs,
         })
     }
 
     /// Applies the write of one record locally.
     async fn apply_single(&self) -> Result<LocalWrite, Failure> {
-        let (coordinator, ctx) = (self.coordinator, self.ctx);
         let prior = self.read_before().await?;
-        if coordinator.replica.disk.is_full() {
-            return Err(replica::overloaded());
+        let local = self.read_for_write(&prior).await?;
+        if let Some(attempt) = self.find_attempt(&prior, local.as_ref())? {
+            return Box::pin(self.complete(attempt)).await;
         }
-        self.reserve_counters().await?;
-        coordinator.traces.record(ctx, TraceEvent::CounterReserved);
-        let local = self.read_in_order(|| self.read_for_change(&prior)).await??;
         if mutation::is_on(Mutation::DotOutsideCriticalSection) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        coordinator.traces.record(ctx, TraceEvent::LocalWriteStarted);
+        self.coordinator.traces.record(self.ctx, TraceEvent::LocalWriteStarted);
         self.apply_locally(prior, local)
+    }
+
+    /// Waits until the write can start, and reads the local copy. The caller must apply the write
+    /// without another await.
+    async fn read_for_write(&self, prior: &PriorRead) -> Result<Option<PriorCopy>, Failure> {
+        if self.coordinator.replica.disk.is_full() {
+            return Err(replica::overloaded());
+        }
+        self.reserve_counters().await?;
+        self.coordinator.traces.record(self.ctx, TraceEvent::CounterReserved);
+        self.read_in_order(|| self.read_for_change(prior)).await?
     }
 
     /// Reads the local copy in a repeatable step, after the earlier writes to the key.

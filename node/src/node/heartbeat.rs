@@ -88,6 +88,7 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
         if has_replied(&result) || (matches!(result, Err(CallFailure::TimedOut)) && was_up) {
             node.cluster.probe_schedule.record_ping(node.clock.now() - sent_at >= PING_TIMEOUT / 2);
         }
+        buckets::gossip::note_isolation(&node.replica);
         let detector = &node.cluster.failure_detector;
         match result {
             Err(CallFailure::TimedOut) => detector.record_failure(peer, "ping timed out"),
@@ -136,6 +137,7 @@ async fn suspect_if_overdue<T>(node: &Node, peer: NodeId, mut call: BoxFuture<T>
         Ok(reply) => return reply,
         Err(_) => node.cluster.failure_detector.suspect(peer),
     }
+    buckets::gossip::note_isolation(&node.replica);
     call.await
 }
 

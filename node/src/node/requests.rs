@@ -10,7 +10,7 @@ use atoll_transport::{Caller, CertificateHolder, Drain, Handler, HandlerReply};
 use atoll_wire::{
     AccessControl, BucketId, Envelope, ErrorCode, Failure, GetRequest, Ping, Pong, RaftReply,
     RaftRequest, ReadRepairMode, ReplicateRequest, Reply, Request, Right, Role, RootsDigest,
-    TraceEvent, TransactRequest, ViewReply, WriteRequest,
+    TraceEvent, TransactRequest, ViewReply, WritePurpose, WriteRequest,
     messages::{Admission, Effect, MessageScope},
 };
 use futures_util::FutureExt as _;
@@ -257,12 +257,24 @@ impl Node {
         let me = self.cluster.id;
         Ok(match request {
             // Requests that this node coordinates under its own view, regardless of the client's.
-            Request::Write(args) => {
-                self.write(permit, &caller, WriteRequest { is_restore: false, ..args }, ctx)
-            }
-            Request::Restore(args) => {
-                self.write(permit, &caller, WriteRequest { is_restore: true, ..args }, ctx)
-            }
+            Request::Write(args) => self.write(
+                permit,
+                &caller,
+                WriteRequest { purpose: WritePurpose::Change, ..args },
+                ctx,
+            ),
+            Request::Resend(args) => self.write(
+                permit,
+                &caller,
+                WriteRequest { purpose: WritePurpose::Resend, ..args },
+                ctx,
+            ),
+            Request::Restore(args) => self.write(
+                permit,
+                &caller,
+                WriteRequest { purpose: WritePurpose::Restore, ..args },
+                ctx,
+            ),
             Request::StrongWrite(args) => holding(permit, async move {
                 strong::write::handle_write(&self.strong, args, ctx).await
             }),

@@ -218,6 +218,7 @@ impl BucketCatalog {
 
     /// Records that a peer has the same registry as this node.
     fn note_in_sync(&self, peer: NodeId) {
+        self.gossip.was_isolated.store(false, Ordering::Relaxed);
         self.is_access_stale.store(false, Ordering::Relaxed);
         if let Some(barrier) = self.barrier.get() {
             barrier.confirm(peer);

@@ -13,14 +13,14 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use super::{fence, trust::Purpose};
+use super::{fence, strong::is_strong, trust::Purpose};
 use crate::{
     mutation::{self, Mutation},
     replica::{self, LocalReplica},
     storage::{
         Keyspace, RowPage, RowScan, StoreError,
         guard::RowRange,
-        record::{HEAD_BYTES, RecordHead},
+        record::{HEAD_BYTES, RecordHead, StoredRecord, has_intent},
         rows,
     },
     threads::Scope,
@@ -94,8 +94,13 @@ async fn scan_page(
         (row, known.unwrap_or(UNKNOWN))
     };
     let quarantined = status.damaged_keys.iter().map(|row| (row.clone(), UNKNOWN));
-    let all = page.rows.into_iter().map(describe).chain(quarantined);
-    let mut found: BTreeMap<Bytes, (bool, Digest)> = all
+    let mut described: Vec<_> = page.rows.into_iter().map(describe).collect();
+    if is_strong(replica, bucket) {
+        find_unmarked_intents(replica, partition, &mut described).await;
+    }
+    let mut found: BTreeMap<Bytes, (bool, Digest)> = described
+        .into_iter()
+        .chain(quarantined)
         .map(|(row, description)| {
             (if scan.by_token { rows::digest(&row) } else { row }, description)
         })
@@ -121,6 +126,25 @@ async fn scan_page(
         recovery_status,
         rows: ScannedRow::encode_all(&found),
     })
+}
+
+/// Describes the keys that have no value but an intent as unknown. The heads that Atoll 0.2.0 has
+/// written do not show intents, and such a key may have been created by a committed transaction.
+async fn find_unmarked_intents(
+    replica: &LocalReplica,
+    partition: Partition,
+    described: &mut [(Bytes, (bool, Digest))],
+) {
+    let mut absent: Vec<_> = described.iter_mut().filter(|(_, (alive, _))| !alive).collect();
+    let absent_rows: Vec<Bytes> = absent.iter().map(|(row, _)| row.clone()).collect();
+    replica.disk.prefetch(absent_rows).await;
+    for (row, description) in &mut absent {
+        let value = Scope::Partition(partition).run(|| replica.disk.get(Keyspace::Data, row));
+        let record = value.ok().flatten().and_then(|value| StoredRecord::decode(row, &value).ok());
+        if record.is_none_or(|record| has_intent(&record.state)) {
+            *description = UNKNOWN;
+        }
+    }
 }
 
 async fn read_heads(

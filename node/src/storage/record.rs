@@ -126,11 +126,9 @@ pub struct RecordHead {
 
 impl RecordHead {
     fn new(state: &CrdtState, summary: RecordSummary) -> RecordHead {
-        let paxos = state.paxos_record();
-        let has_intent = paxos.is_some_and(|it| RegisterRecord::header(&it.operations).has_intent);
         let visibility = match summary.lifetime {
             // The transaction can commit, and be acknowledged, without a change to this record.
-            _ if has_intent => Visibility::AtLeastUntil(0),
+            _ if has_intent(state) => Visibility::AtLeastUntil(0),
             _ if state.has_value(u64::MAX) => Visibility::Always,
             _ if !state.has_value(0) => Visibility::Never,
             Lifetime::Expires(end) if state.has_value(end.saturating_sub(1)) => {
@@ -300,6 +298,11 @@ pub(crate) fn head_and_state(
     value: &Bytes,
 ) -> Result<(RecordHead, Bytes), CorruptRecord> {
     unpack(row, value).map(|(head, _, state)| (head, state))
+}
+
+/// Returns true if a transaction has locked the key of this state.
+pub(crate) fn has_intent(state: &CrdtState) -> bool {
+    state.paxos_record().is_some_and(|it| RegisterRecord::header(&it.operations).has_intent)
 }
 
 /// Returns true if a record, or its head, has the note [`LocalNote::Copied`].

@@ -24,7 +24,7 @@ use atoll_paxos::{
 use atoll_ring::{MemberState, NodeId, QuorumRequest};
 use atoll_wire::{
     BucketId, ErrorCode, Failure, KeyAddress, ManyReply, Reply, StrongWrite, TransactRequest,
-    TransactionPart, WriteEffect, WriteRequest, WriteResponse,
+    TransactionPart, WriteEffect, WritePurpose, WriteRequest, WriteResponse,
     limits::{SMALL_TRANSACTION_KEYS_MAX, TRANSACTION_BUCKETS_MAX, TRANSACTION_KEYS_MAX},
 };
 use bytes::Bytes;
@@ -469,7 +469,7 @@ impl TransactionHandle {
             condition: part.condition,
             is_retry: false,
             returning: false,
-            is_restore: false,
+            purpose: WritePurpose::Change,
             operation: part.operation.clone(),
         };
         let scope = strong.cluster.scope_of(ctx.bucket, &write.key);

@@ -38,6 +38,7 @@ use crate::{
     mutation::{self, Mutation},
     replica::{
         LocalReplica,
+        buckets::gossip,
         route::{KeyRoute, check_value},
         strong::{StrongState, horizon, is_strong, owner::supports_removals, steps::PaxosCounters},
     },
@@ -91,11 +92,12 @@ pub(super) async fn write(
     mut request: StrongWrite,
     ctx: RequestContext,
 ) -> Result<Reply, Failure> {
+    gossip::catch_up_after_isolation(&strong.replica, ctx.deadline).await;
     let route = KeyRoute::new(&strong.replica, ctx.bucket, request.write.key.clone())?;
     let proposal = build_proposal(&strong.replica, &route, &request, ctx)?;
     check_space(strong, &route.key, proposal.condition, &proposal.change, ctx).await?;
     let is_first = !request.write.is_retry && request.phase == TransactionPhase::Standalone;
-    if is_first && !request.write.is_restore {
+    if is_first && !request.write.is_restore() {
         check_context(&strong.replica, &route, proposal.since, ErrorCode::OutcomeForgotten, ctx)?;
     }
     let hops = request.write.hops.saturating_add(1);
@@ -239,8 +241,8 @@ fn build_proposal(
     let token = if mutation::is_on(Mutation::IgnoreToken) { 0 } else { *token };
     let condition = write.condition;
     reject_quorum_options(&write.quorum)?;
-    route.check_staging(write.is_restore)?;
-    let (change, mut expiry) = match write.is_restore {
+    route.check_staging(write.is_restore())?;
+    let (change, mut expiry) = match write.is_restore() {
         true => (decode_restore(replica, route, &write.operation)?, ValueExpiry::Set(None)),
         false => decode_change(replica, route, &write.operation, write.ttl_ms)?,
     };

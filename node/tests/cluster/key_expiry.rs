@@ -8,6 +8,7 @@ use atoll_wire::{
     Channel, Envelope, ErrorCode, ReplicateRequest, Reply, Request, Role, WriteEffect,
     WriteRequest, bucket::Properties,
 };
+use bytes::Bytes;
 use tokio::time::sleep;
 
 use crate::{
@@ -207,6 +208,31 @@ async fn busy_key_stays_small_while_an_owner_is_down() {
     assert_eq!(visible_value(&found), VisibleValue::Number(1));
     let bytes = bucket.state(&cluster, owners[0], KEY).expect("it is stored").encode().len();
     assert!(bytes < 1500, "{bytes}");
+}
+
+/// Once a key holds many expired windows, the next write through the other owners removes them,
+/// together with content whose extension is still on its way.
+#[tokio::test(start_paused = true)]
+async fn ttl_change_is_not_acknowledged_after_other_writes_could_remove_the_value() {
+    for (windows, is_acknowledged) in [(1, true), (16, false)] {
+        let cluster = TestCluster::start(3).await;
+        let bucket = TestBucket::create(&cluster, Kind::Counter).await;
+        let owners = bucket.owners(KEY);
+        let mut context = Bytes::new();
+        for _ in 0..windows {
+            sleep(Duration::from_millis(200)).await;
+            let brief = WriteParams::ttl_ms(100);
+            bucket.change(owners[0], KEY, &once(1), &brief, &w(3)).await.expect("all are up");
+            context = bucket.get(owners[0], KEY, None, &r(3)).await.expect("all are up").context;
+        }
+        for other in &owners[1..] {
+            cluster.network.set_delay(owners[0], *other, Duration::from_millis(150));
+        }
+        let forever = WriteParams { context, ..WriteParams::ttl_ms(WriteRequest::NO_EXPIRY) };
+        let changed = bucket.change(owners[0], KEY, &Operation::Touch, &forever, &w(2)).await;
+        let expected = if is_acknowledged { None } else { Some(WriteEffect::Unknown) };
+        assert_eq!(changed.err().map(|failure| failure.effect), expected, "{windows} windows");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,9 +1,12 @@
 //! Listing the keys of a bucket returns each live key exactly once.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use atoll_antientropy::Kind;
-use atoll_node::testing::faulty_store::MoveStep;
+use atoll_node::{
+    storage::{Keyspace, RowWrite, Store as _, memory::MemoryStore},
+    testing::faulty_store::MoveStep,
+};
 use atoll_paxos::TransactionPhase;
 use atoll_ring::{NodeId, Token};
 use atoll_wire::{
@@ -11,6 +14,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     bucket::{TestBucket, WriteParams, add, once, put, remove},
@@ -360,6 +364,16 @@ async fn page_token_of_another_listing_is_rejected() {
 /// resolved. The commit does not name `new`, which keeps its intent as if it were notified late.
 #[tokio::test(start_paused = true)]
 async fn key_in_an_intent_is_listed_once_its_transaction_has_committed() {
+    check_listing_of_an_intent(|_| {}).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_in_an_intent_that_the_previous_release_has_stored_is_listed() {
+    check_listing_of_an_intent(|store| hide_intent(store, "new")).await;
+}
+
+/// `rewrite` changes the store of each owner after the intent was written.
+async fn check_listing_of_an_intent(rewrite: fn(&MemoryStore)) {
     let test = FeedCluster::with(3, 3, Kind::Strong, false).await;
     let keys = async |via| {
         let list = ListRequest {
@@ -380,10 +394,26 @@ async fn key_in_an_intent_is_listed_once_its_transaction_has_committed() {
     let operation = test.client().next_operation();
     let anchor = KeyAddress { bucket: test.bucket, key: "anchor".into() }.encode();
     test.transaction_step(operation, "new", TransactionPhase::Prepare { anchor }).await;
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    test.cluster.up().into_iter().for_each(|owner| rewrite(test.cluster.store(owner)));
     assert_eq!(keys(NodeId(1)).await, Vec::<Bytes>::new(), "the transaction is undecided");
     let commit = TransactionPhase::Commit { others: Vec::new() };
     test.transaction_step(operation, "anchor", commit).await;
     for via in test.cluster.up() {
         assert_eq!(keys(via).await, ["anchor", "new"]);
     }
+}
+
+/// Gives the record of a key the head that Atoll 0.2.0 wrote for an intent without a value.
+fn hide_intent(store: &MemoryStore, key: &str) {
+    const VISIBILITY_BITS: u8 = 0b1100;
+    let mut records = store.synced(Keyspace::Data).into_iter();
+    let (row, record) = records.find(|(row, _)| row.ends_with(key.as_bytes())).expect("stored");
+    assert_eq!(record[0] & VISIBILITY_BITS, VISIBILITY_BITS, "the record still has its intent");
+    // The head loses its time, and the checksum that follows it is computed again.
+    let head = [&[record[0] & !VISIBILITY_BITS], &record[1..17]].concat();
+    let body = &record[33..];
+    let checksum = xxh3_64_with_seed(body, xxh3_64_with_seed(&head, xxh3_64(&row)));
+    let value = Some([&head, &checksum.to_be_bytes()[..], body].concat().into());
+    store.apply(&[RowWrite { space: Keyspace::Data, row, value }]).expect("the disk works");
 }

@@ -152,7 +152,8 @@ impl FramePrefix {
 /// Returns the maximum tail size of a frame with these flags. A failure reply never has a tail.
 fn tail_cap(kind: MessageKind, flags: u16) -> usize {
     // Only the failure of a write has a tail: the released write.
-    let has_tail = flags & FLAG_FAILED == 0 || kind == MessageKind::Write;
+    let has_tail =
+        flags & FLAG_FAILED == 0 || matches!(kind, MessageKind::Write | MessageKind::Resend);
     if has_tail { kind.tail_bytes_max(flags & FLAG_REPLY != 0) } else { 0 }
 }
 

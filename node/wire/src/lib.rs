@@ -109,7 +109,7 @@ pub use request::{
     AckLevel, BucketChange, BucketsQuery, Channel, CompareRequest, CompareRootsRequest,
     DumpRequest, EntriesRequest, Envelope, FetchRequest, GetRequest, Hello, LivenessNews,
     NodeStart, Ping, ReadRepairMode, RecallRequest, RegistryChange, RepairQuery, RepairRun,
-    ReplicateRequest, RootsDigest, StatusQuery, ViewQuery, WriteRequest,
+    ReplicateRequest, RootsDigest, StatusQuery, ViewQuery, WritePurpose, WriteRequest,
 };
 pub use role::{Role, Roles};
 pub use strong::{

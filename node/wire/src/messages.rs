@@ -370,6 +370,9 @@ messages! {
     /// not determine the kind; see [`request::WriteRequest::into_request`].
     Write = 16: request::WriteRequest { operation <= WRITE_TAIL_BYTES_MAX } => Written { returned.reading <= STATE_TAIL_BYTES_MAX };
         ALL_ROLES, Client(Write), Key(key), WRITE, DATA, Once;
+    /// Completes a put into a register whose first coordinator has stopped responding.
+    Resend = 65: request::WriteRequest { operation <= WRITE_TAIL_BYTES_MAX } => Written { returned.reading <= STATE_TAIL_BYTES_MAX };
+        ALL_ROLES, Client(Write), Key(key), WRITE, DATA, Once;
     /// Installs a record from a backup in a staged bucket.
     Restore = 29: request::WriteRequest { operation <= STATE_TAIL_BYTES_MAX } => Written;
         NODES_AND_OPERATORS, Client(Write), Key(key), WRITE, DATA, Repeatable;
@@ -569,6 +572,7 @@ impl MessageKind {
     pub fn since(self) -> u16 {
         match self {
             MessageKind::Find | MessageKind::IndexScan => Feature::SECONDARY_INDEXES.protocol,
+            MessageKind::Resend => 7,
             _ => feature::FIRST_PROTOCOL,
         }
     }

@@ -280,13 +280,25 @@ pub struct WriteRequest {
     /// If true, the reply contains the value after the write, like `RETURNING` in SQL. See
     /// [`WriteResponse::returned`](crate::WriteResponse::returned).
     pub returning: bool,
-    /// True if `operation` is the encoded state of a record in a backup, to which no limit applies.
-    /// The message kind [`Request::Restore`] conveys this, because only some roles may send it.
+    /// The purpose of the write, which the message kind conveys.
     #[serde(skip)]
-    pub is_restore: bool,
+    pub purpose: WritePurpose,
     /// Tail: the canonical encoding of the operation, as defined by `antientropy`.
     #[serde(skip)]
     pub operation: Bytes,
+}
+
+/// The purpose of a [`WriteRequest`]. Each has its own message kind, because only some roles may
+/// restore a record, and a node of 0.2.0 must not mistake a resent put for a new one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum WritePurpose {
+    /// A change by a client.
+    #[default]
+    Change,
+    /// A put that another coordinator may have applied.
+    Resend,
+    /// A record from a backup. The operation is its encoded state, to which no limit applies.
+    Restore,
 }
 
 impl WriteRequest {
@@ -314,14 +326,23 @@ impl WriteRequest {
             condition: ChangeCondition::None,
             is_retry: false,
             returning: false,
-            is_restore: false,
+            purpose: WritePurpose::Change,
             operation: operation.encode().into(),
         }
     }
 
     /// Wraps the write in the message kind that carries it.
     pub fn into_request(self) -> Request {
-        if self.is_restore { Request::Restore(self) } else { Request::Write(self) }
+        match self.purpose {
+            WritePurpose::Change => Request::Write(self),
+            WritePurpose::Resend => Request::Resend(self),
+            WritePurpose::Restore => Request::Restore(self),
+        }
+    }
+
+    /// Returns true if the write installs a record from a backup.
+    pub fn is_restore(&self) -> bool {
+        self.purpose == WritePurpose::Restore
     }
 
     /// Creates a put without a causal context.

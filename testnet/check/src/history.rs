@@ -159,6 +159,9 @@ pub enum RegisterReply {
         dot: HistoryDot,
         /// Whether the response included a context.
         context: bool,
+        /// True if the client may have resent the put, and cancelled a first attempt.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        maybe_resent: bool,
         /// The discrepancy that the recorder found in the receipt, if any.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         receipt_error: Option<String>,

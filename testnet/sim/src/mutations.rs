@@ -122,7 +122,9 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
             SearchScope::SingleFault(SimFaultKind::Corruption)
         }
         Mutation::TrustOwnClock => SearchScope::Expiry,
-        Mutation::SwitchAtOnce
+        Mutation::ResendAnyPut
+        | Mutation::KeepFirstAttempt
+        | Mutation::SwitchAtOnce
         | Mutation::NoCopyOnShrink
         | Mutation::OneSource
         | Mutation::CountsNotLevels

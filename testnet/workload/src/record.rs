@@ -23,7 +23,9 @@ use atoll_check::{
     history::strong::{StrongCompletion, StrongInvocation, StrongOperation, StrongResult},
     write_event,
 };
-use atoll_client::{Dot, ErrorCode, GetReply, Receipt, RequestError, WriteEffect, WriteReply};
+use atoll_client::{
+    ContextToken, Dot, ErrorCode, GetReply, Receipt, RequestError, WriteEffect, WriteReply,
+};
 use atoll_ring::Quorum;
 use tokio::{sync::oneshot, time::Instant};
 
@@ -84,7 +86,7 @@ pub trait History {
     fn end_write(&self, op: Op, response: &Result<WriteReply, RequestError>, quorum: &Quorum) {
         let reply = match response {
             Ok(WriteReply { dot, context, receipt, .. }) => {
-                stored(dot, !context.as_bytes().is_empty(), receipt, quorum)
+                stored(dot, Some(context), receipt, quorum)
             }
             Err(error) => register_failure(error),
         };
@@ -230,12 +232,19 @@ fn write_all(
 /// Returns the result of an acknowledged write, and checks its receipt against the quorum.
 pub(crate) fn stored(
     dot: &Dot,
-    context: bool,
+    context: Option<&ContextToken>,
     receipt: &Receipt,
     quorum: &Quorum,
 ) -> RegisterReply {
     let receipt_error = receipt.write_violation(quorum).map(str::to_owned);
-    RegisterReply::Stored { dot: convert::dot(dot), context, receipt_error }
+    let context = context.filter(|token| !token.as_bytes().is_empty());
+    let observed = context.and_then(|token| token.peek().ok());
+    RegisterReply::Stored {
+        dot: convert::dot(dot),
+        context: context.is_some(),
+        maybe_resent: observed.is_some_and(|observed| observed.has_cancellations()),
+        receipt_error,
+    }
 }
 
 pub(crate) fn register_failure(error: &RequestError) -> RegisterReply {

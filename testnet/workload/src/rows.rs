@@ -157,7 +157,7 @@ async fn batch<'a>(
             Ok(stored) => {
                 worker
                     .history()
-                    .end(op, record::stored(&stored.dot, false, &stored.receipt, quorum));
+                    .end(op, record::stored(&stored.dot, None, &stored.receipt, quorum));
                 write.on_stored(worker, op, quorum, &stored.dot, &stored.receipt);
             }
             Err(error) => worker.history().end(op, record::register_failure(error)),

@@ -9,7 +9,9 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_antientropy::{CausalContext, ContextToken, DotInterval, INTERVALS_MAX, Lifetime};
+use atoll_antientropy::{
+    CANCELLATIONS, CausalContext, ContextToken, DotInterval, INTERVALS_MAX, Lifetime,
+};
 use atoll_ring::NodeId;
 use atoll_wire::{
     ErrorCode, Failure, SparseHistogram,
@@ -213,7 +215,8 @@ async fn check(coordinator: &Coordinator, read: CompletedRead) -> Option<ReadFin
     }
     let (owners, lifecycle) = (route.owners(route.bucket_n()), &replica.lifecycle);
     let missed = known.without(&observed).without(watermark.current.context());
-    for events @ DotInterval { actor, hi, .. } in missed.iter() {
+    let is_write = |events: &DotInterval| events.actor != CANCELLATIONS;
+    for events @ DotInterval { actor, hi, .. } in missed.iter().filter(is_write) {
         let writer = NodeId(actor.node);
         let acknowledged = if writer != me {
             let is_down = coordinator.cluster.failure_detector.is_down(writer);

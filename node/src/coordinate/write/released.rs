@@ -16,7 +16,9 @@
 
 use atoll_antientropy::{Actor, DotEvent, ExpiryRule, Operation};
 use atoll_ring::NodeId;
-use atoll_wire::{ErrorCode, Failure, ReplicateRequest, Reply, ReturnedValue, WriteRequest};
+use atoll_wire::{
+    AckLevel, ErrorCode, Failure, ReplicateRequest, Reply, ReturnedValue, WriteRequest,
+};
 use bytes::Bytes;
 
 use super::{PendingWrite, PlannedWrite};
@@ -102,21 +104,40 @@ impl PlannedWrite<'_> {
         }
     }
 
-    /// Stores a released write locally, with the checks of any other replica.
+    /// Stores a released write locally.
     pub(super) async fn apply_released(&self) -> Result<LocalWrite, Failure> {
         let (replica, route) = (&self.coordinator.replica, &self.route);
         let invalid = || {
             let detail = "the retry does not contain a write that a node has released for this key";
             Failure::refused(ErrorCode::BadOperation, detail)
         };
-        let (mut request, event, returned) =
+        let (request, event, returned) =
             open(&replica.cluster, route, &self.change.request.operation).ok_or_else(invalid)?;
         let deltas =
             Deltas::decode(replica, route.bucket, &route.row, &request).ok_or_else(invalid)?;
-        if let ReplicaSlot::FallbackFor(owner) = self.slot {
-            request.hint_for = Some(owner.0);
-        }
-        let envelope = route.envelope(&replica.cluster, self.ctx);
+        self.store_as_replica(event, deltas, returned).await
+    }
+
+    /// Stores an event that has been assigned before, with the checks of any other replica.
+    pub(super) async fn store_as_replica(
+        &self,
+        event: DotEvent,
+        deltas: Deltas,
+        returned: ReturnedValue,
+    ) -> Result<LocalWrite, Failure> {
+        let replica = &self.coordinator.replica;
+        let request = ReplicateRequest {
+            key: self.route.key.clone(),
+            ack: AckLevel::Durable,
+            hint_for: match self.slot {
+                ReplicaSlot::Owner => None,
+                ReplicaSlot::FallbackFor(owner) => Some(owner.0),
+            },
+            event: Some((event.actor.node, event.actor.incarnation, event.counter)),
+            watermark: deltas.watermark.clone(),
+            state: deltas.encode(),
+        };
+        let envelope = self.route.envelope(&replica.cluster, self.ctx);
         match replica::replicate(replica, &envelope, &request, self.ctx).await {
             Reply::Failed(failure) => Err(*failure),
             _ => Ok(LocalWrite { event, deltas, on_disk: replica.disk.synced(), returned }),

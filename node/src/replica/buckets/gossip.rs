@@ -8,7 +8,10 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -66,6 +69,8 @@ pub(super) struct BucketGossip {
     pulling: Mutex<BTreeSet<NodeId>>,
     /// Definitions that no peer knew, with the time and the reach of the lookup.
     negative_cache: Mutex<BTreeMap<Wanted, (Instant, Reach)>>,
+    /// True from a time at which no peer responded until one has sent its registry or its digest.
+    pub(super) was_isolated: AtomicBool,
     /// Serializes lookup rounds.
     round: Semaphore,
     waiting: Semaphore,
@@ -76,6 +81,7 @@ impl Default for BucketGossip {
         BucketGossip {
             pulling: Mutex::default(),
             negative_cache: Mutex::default(),
+            was_isolated: AtomicBool::new(false),
             round: Semaphore::new(1),
             waiting: Semaphore::new(WAITING_MAX),
         }
@@ -167,14 +173,36 @@ pub(crate) async fn merge_registry(
 ) -> bool {
     if reply.registry.is_empty() {
         replica.buckets.is_access_stale.store(false, Ordering::Relaxed);
+        replica.buckets.gossip.was_isolated.store(false, Ordering::Relaxed);
         return true;
     }
     match Registry::decode(&reply.registry, replica.cluster.view().bucket_n()) {
-        Ok(registry) => replica.buckets.join(&registry).done().await.is_ok(),
+        Ok(registry) => {
+            let commit = replica.buckets.join(&registry);
+            replica.buckets.gossip.was_isolated.store(false, Ordering::Relaxed);
+            commit.done().await.is_ok()
+        }
         Err(error) => {
             tracing::warn!(%peer, %error, "the peer sent an invalid bucket registry");
             false
         }
+    }
+}
+
+/// Records that this node may be missing alterations, if none of its peers responds.
+pub(crate) fn note_isolation(replica: &LocalReplica) {
+    if replica.cluster.failure_detector.misses_all_peers() {
+        replica.buckets.gossip.was_isolated.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Fetches a peer's registry if this node has been isolated since it last received one. A strong
+/// write needs this, because replicas cannot reject the TTL of a value that may have been chosen.
+pub(crate) async fn catch_up_after_isolation(replica: &LocalReplica, deadline: Instant) {
+    if replica.buckets.gossip.was_isolated.load(Ordering::Relaxed) {
+        let until = deadline.min(replica.clock.now() + LOOKUP_TIMEOUT);
+        let pull = pull_until(replica, until, |reach| reach > Reach::OnlyItself);
+        Box::pin(Scope::Background.wrap(pull)).await;
     }
 }
 

@@ -183,7 +183,9 @@ impl StubNode {
                 expires_ms: None,
                 reading: pattern(length_in(&get.key)),
             }),
-            Request::Restore(body) => Reply::Written(write_response(&body.operation)),
+            Request::Restore(body) | Request::Resend(body) => {
+                Reply::Written(write_response(&body.operation))
+            }
             Request::StrongWrite(body) => Reply::Written(write_response(&body.write.operation)),
             Request::Many(_) | Request::Transact(_) => Reply::Many(ManyReply::default()),
             Request::List(_) => Reply::Listed(ListReply {
@@ -529,6 +531,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
         MessageKind::Status => Request::Status(StatusQuery {}),
         MessageKind::Write => put("key", Bytes::from_static(b"value")),
         MessageKind::Get => get(3),
+        MessageKind::Resend => Request::Resend(plain_write()),
         MessageKind::Restore => Request::Restore(plain_write()),
         MessageKind::StrongWrite => Request::StrongWrite(plain_write().into()),
         MessageKind::Transact => Request::Transact(TransactRequest::new(Bytes::new(), false, &[])),

@@ -165,11 +165,11 @@ impl Properties {
             filled.pr = filled.r;
         }
         if owner_levels.w {
-            filled.pw = filled.w;
+            filled.pw = filled.w.or(Some(ConsistencyLevel::Count(quorum.w())));
         }
         let is_named = |level: Option<ConsistencyLevel>| level.is_some_and(|it| it.is_named());
-        let has_sloppy_name =
-            (is_named(filled.r) && !owner_levels.r) || (is_named(filled.w) && !owner_levels.w);
+        let has_sloppy_name = (is_named(filled.r) && !owner_levels.r)
+            || ((is_named(filled.w) || is_named(filled.dw)) && !owner_levels.w);
         if has_sloppy_name || !quorum.sloppy() {
             filled.sloppy = Some(quorum.sloppy());
         }
@@ -177,13 +177,19 @@ impl Properties {
     }
 
     /// Returns the levels of a request that count only owners because they are named. The request's
-    /// `sloppy` exempts every level, and the bucket's only those that the bucket supplies.
+    /// `sloppy` exempts every level, and the bucket's only those that the bucket supplies. A named
+    /// `dw` has the effect of a named `w`.
     pub fn owner_levels(&self, request: &QuorumRequest) -> OwnerLevels {
         let counts_owners = |requested: Option<ConsistencyLevel>, default| {
             let sloppy = request.sloppy.or(self.sloppy.filter(|_| requested.is_none()));
             sloppy != Some(true) && requested.or(default).is_some_and(ConsistencyLevel::is_named)
         };
-        OwnerLevels { r: counts_owners(request.r, self.r), w: counts_owners(request.w, self.w) }
+        // The `w` of a request also overrides the scope of the bucket's `dw`.
+        let default_dw = self.dw.filter(|_| request.w.is_none());
+        OwnerLevels {
+            r: counts_owners(request.r, self.r),
+            w: counts_owners(request.w, self.w) || counts_owners(request.dw, default_dw),
+        }
     }
 
     /// Fills in the unset fields of the request, and returns it with the result of `resolve` for

@@ -11,7 +11,7 @@ use atoll_wire::{
     InternodeBatch, ListReply, ManyReply, ManyRequest, MessageKind, MovesReport, NodeStatus,
     PeerStatus, ProposeRequest, RaftReply, RaftRequest, ReadResponse, Receipt, RecoveryStatus,
     RegistryChange, RepairReport, ReplicateRequest, Reply, Request, ReturnedValue, Role, ScanReply,
-    ScannedRow, TransactRequest, ViewReply, WriteRequest, WriteResponse,
+    ScannedRow, TransactRequest, ViewReply, WritePurpose, WriteRequest, WriteResponse,
     changes::ChangesReply,
     feed::{FeedEntry, FeedReply, FeedRow, FeedScanReply, MarkerScanReply},
     find::{IndexScan, IndexScanReply},
@@ -66,7 +66,7 @@ proptest! {
     fn reply_of_wrong_kind_cannot_be_encoded((kind, reply) in reply(), other in select(&MessageKind::ALL[..])) {
         let reply_kind = |kind| match kind {
             MessageKind::CompareRoots => MessageKind::Compare,
-            MessageKind::StrongWrite | MessageKind::Restore => MessageKind::Write,
+            MessageKind::StrongWrite | MessageKind::Restore | MessageKind::Resend => MessageKind::Write,
             MessageKind::Transact => MessageKind::Many,
             MessageKind::Find => MessageKind::Range,
             other => other,
@@ -377,7 +377,7 @@ fn plain_write() -> WriteRequest {
         condition: ChangeCondition::None,
         is_retry: false,
         returning: false,
-        is_restore: false,
+        purpose: WritePurpose::Change,
         operation: Bytes::new(),
     }
 }
@@ -388,8 +388,12 @@ fn varint(number: u64) -> Vec<u8> {
 
 fn tail_cap(kind: MessageKind, flags: u16) -> usize {
     match (kind, flags) {
-        (MessageKind::Write, 0 | FLAG_FAILED) => atoll_wire::limits::WRITE_TAIL_BYTES_MAX,
-        (MessageKind::Write, flags) if flags & FLAG_FAILED != 0 => STATE_TAIL_BYTES_MAX,
+        (MessageKind::Write | MessageKind::Resend, 0 | FLAG_FAILED) => {
+            atoll_wire::limits::WRITE_TAIL_BYTES_MAX
+        }
+        (MessageKind::Write | MessageKind::Resend, flags) if flags & FLAG_FAILED != 0 => {
+            STATE_TAIL_BYTES_MAX
+        }
         (MessageKind::Range | MessageKind::RangeScan | MessageKind::CheckReads, 0) => {
             KEYS_TAIL_BYTES_MAX
         }
@@ -404,9 +408,10 @@ fn tail_cap(kind: MessageKind, flags: u16) -> usize {
             KEYS_TAIL_BYTES_MAX
         }
         (MessageKind::Replicate | MessageKind::Relay | MessageKind::Restore, 0)
-        | (MessageKind::Write | MessageKind::Get | MessageKind::Fetch, FLAG_REPLY) => {
-            STATE_TAIL_BYTES_MAX
-        }
+        | (
+            MessageKind::Write | MessageKind::Resend | MessageKind::Get | MessageKind::Fetch,
+            FLAG_REPLY,
+        ) => STATE_TAIL_BYTES_MAX,
         (MessageKind::RepairStatus | MessageKind::Moves, FLAG_REPLY)
         | (MessageKind::Propose | MessageKind::Inquire, 0) => PARTITIONS_TAIL_BYTES_MAX,
         (MessageKind::View | MessageKind::Inquire, FLAG_REPLY)
@@ -496,6 +501,9 @@ fn write_with_tail(
                 rows: tail,
             }))
         }
+        (MessageKind::Resend, 0) => {
+            request(Request::Resend(WriteRequest { operation: tail, ..plain_write() }))
+        }
         (MessageKind::Restore, 0) => {
             request(Request::Restore(WriteRequest { operation: tail, ..plain_write() }))
         }
@@ -534,13 +542,15 @@ fn write_with_tail(
             }))
         }
         (MessageKind::View, FLAG_REPLY) => reply(Reply::View(ViewReply { view: tail })),
-        (MessageKind::Write, FLAG_REPLY) => reply(Reply::Written(WriteResponse {
-            context: Bytes::new(),
-            session: Bytes::new(),
-            dot: (1, 0, 1),
-            receipt: empty_receipt(),
-            returned: ReturnedValue { reading: tail, ..ReturnedValue::default() },
-        })),
+        (MessageKind::Write | MessageKind::Resend, FLAG_REPLY) => {
+            reply(Reply::Written(WriteResponse {
+                context: Bytes::new(),
+                session: Bytes::new(),
+                dot: (1, 0, 1),
+                receipt: empty_receipt(),
+                returned: ReturnedValue { reading: tail, ..ReturnedValue::default() },
+            }))
+        }
         (MessageKind::Get, FLAG_REPLY) => reply(Reply::Found(ReadResponse {
             context: Bytes::new(),
             receipt: empty_receipt(),

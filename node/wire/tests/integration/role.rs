@@ -12,6 +12,7 @@ fn each_role_may_send_exactly_the_documented_kinds() {
         (MessageKind::View, [true, true, true]),
         (MessageKind::Status, [true, true, true]),
         (MessageKind::Write, [true, true, true]),
+        (MessageKind::Resend, [true, true, true]),
         (MessageKind::Restore, [true, false, true]),
         (MessageKind::Get, [true, true, true]),
         (MessageKind::Many, [false, true, true]),

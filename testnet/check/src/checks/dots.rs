@@ -1,8 +1,8 @@
 //! Checks that dots are unique: no two writes of a key share a dot, and each write has only one.
 //! Counters are per actor and *partition*, so keys in different partitions may have equal dots.
 //!
-//! A client sends a put once. Only a put with an unknown outcome may have been duplicated on the
-//! way, so only such a put may have two dots.
+//! A put may have two dots only if its outcome is unknown, so that it may have been duplicated on
+//! the way, or if the client has resent it after a failure of its coordinator.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,7 +86,7 @@ fn may_be_duplicated(reply: &RegisterReply) -> bool {
             effect: FailureEffect::NotApplied | FailureEffect::Applied(_),
             ..
         }
-        | RegisterReply::Stored { .. }
         | RegisterReply::Found { .. } => false,
+        RegisterReply::Stored { maybe_resent, .. } => *maybe_resent,
     }
 }

@@ -60,7 +60,12 @@ impl HistoryBuilder {
         let op = self.begin(session, RegisterOperation::Put, context_from);
         self.end(
             op,
-            RegisterReply::Stored { dot: dot(counter), context: true, receipt_error: None },
+            RegisterReply::Stored {
+                dot: dot(counter),
+                context: true,
+                maybe_resent: false,
+                receipt_error: None,
+            },
         );
         op
     }
@@ -81,7 +86,12 @@ impl HistoryBuilder {
         let op = self.begin(session, RegisterOperation::Delete, context_from);
         self.end(
             op,
-            RegisterReply::Stored { dot: dot(counter), context: true, receipt_error: None },
+            RegisterReply::Stored {
+                dot: dot(counter),
+                context: true,
+                maybe_resent: false,
+                receipt_error: None,
+            },
         );
         op
     }

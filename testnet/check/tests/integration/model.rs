@@ -196,7 +196,12 @@ impl ModelCluster {
                 dots.insert(dot);
                 self.tokens
                     .insert((request.client, request.key), ModelContext { dots, from: request.op });
-                RegisterReply::Stored { dot, context: true, receipt_error: None }
+                RegisterReply::Stored {
+                    dot,
+                    context: true,
+                    maybe_resent: false,
+                    receipt_error: None,
+                }
             }
         }
     }

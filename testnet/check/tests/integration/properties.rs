@@ -269,7 +269,15 @@ fn receipt_error_from_recorder_is_a_violation() {
         let mut history = HistoryBuilder::default();
         let put = history.begin(1, RegisterOperation::Put, None);
         let receipt_error = receipt_error.map(str::to_owned);
-        history.end(put, RegisterReply::Stored { dot: dot(1), context: true, receipt_error });
+        history.end(
+            put,
+            RegisterReply::Stored {
+                dot: dot(1),
+                context: true,
+                maybe_resent: false,
+                receipt_error,
+            },
+        );
         history
     };
     check(&history(None), &[]);
@@ -367,7 +375,12 @@ fn inconsistent_events_are_rejected_with_a_reason() {
             .find_map(|event| checker.observe(event).err())
             .expect("the history is invalid")
     };
-    let stored = RegisterReply::Stored { dot: dot(1), context: true, receipt_error: None };
+    let stored = RegisterReply::Stored {
+        dot: dot(1),
+        context: true,
+        maybe_resent: false,
+        receipt_error: None,
+    };
     assert_eq!(refused(&|h| h.end(1, stored.clone())), InvalidHistory::DuplicateResponse(1));
     assert_eq!(refused(&|h| h.end(2, stored.clone())), InvalidHistory::NotStarted(2));
     let read_is_stored = |history: &mut HistoryBuilder| {

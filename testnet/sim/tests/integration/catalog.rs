@@ -32,7 +32,7 @@ const MINORITY: [NodeId; 2] = [NodeId(4), NodeId(5)];
 const NAME: &str = "carts";
 const HOUR_MS: u64 = 3_600_000;
 
-async fn connect(cluster: &TestCluster, number: u32) -> Client {
+pub async fn connect(cluster: &TestCluster, number: u32) -> Client {
     #[allow(clippy::disallowed_methods, reason = "the clocks of this test are correct")]
     let wall_ms = atoll_node::Clock::wall_ms(cluster.clock(N1));
     let rng = SeededRng::from_seed(number.into());
@@ -248,6 +248,26 @@ fn coordinator_that_has_missed_an_alteration_cannot_acknowledge_a_write() {
         cluster.settle().await;
         stale_client.put("k", "v", None, &via(N3)).await.is_err()
     });
+}
+
+/// The writes reach n3 before its next heartbeat, and n3 is the proposer of some of the keys.
+#[tokio::test(start_paused = true)]
+async fn reconnected_proposer_does_not_apply_a_ttl_that_was_removed() {
+    let cluster = TestCluster::start(3).await;
+    let client = connect(&cluster, 1).await;
+    let spec = BucketSpec { properties: with_ttl(), ..spec(Kind::Strong) };
+    let id = client.create_bucket(spec, &Options::default()).await.expect("all are up").bucket;
+    let stale_client = connect(&cluster, 2).await;
+    let keys: Vec<String> = (0..30).map(|number| format!("k{number}")).collect();
+    let options = via(N3);
+    let put_all = || join_all(keys.iter().map(|key| stale_client.put(key, "v", None, &options)));
+    put_all().await;
+    cluster.isolate(N3);
+    client.alter_bucket(id, unset_ttl(), &via(N1)).await.expect("only n3 is missing");
+    cluster.heal();
+    for (key, put) in keys.iter().zip(put_all().await) {
+        assert!(put.is_err() || is_permanent(&client, key).await, "{key}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

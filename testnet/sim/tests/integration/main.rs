@@ -19,6 +19,7 @@ mod gc;
 mod kv679;
 mod moving;
 mod relays;
+mod resend;
 mod rows;
 mod same_seed;
 mod simulated_cluster;

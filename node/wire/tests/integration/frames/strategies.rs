@@ -201,7 +201,7 @@ pub(super) fn request() -> impl Strategy<Value = Request> {
                         },
                         is_retry: user % 2 == 1,
                         returning: user % 3 == 1,
-                        is_restore: false,
+                        purpose: atoll_wire::WritePurpose::Change,
                         operation,
                     })
                 }

@@ -425,6 +425,7 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
                 .encode(),
             }),
         ),
+        (MessageKind::Resend, Reply::Written(write_response(b"context after a resent put"))),
     ]
 }
 

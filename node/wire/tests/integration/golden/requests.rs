@@ -9,7 +9,7 @@ use atoll_wire::{
     HopLatencyQuery, InternodeBatch, KeyRequest, ListRequest, ManyItem, ManyRequest, MovesQuery,
     Ping, ProposeRequest, RaftRequest, ReadRepairMode, RecallRequest, RegistryChange, RepairQuery,
     RepairRun, ReplicateRequest, Request, ResidualQuery, RootsDigest, ScanRequest, StatusQuery,
-    StrongWrite, TransactRequest, TransactionPart, ViewQuery, WriteRequest,
+    StrongWrite, TransactRequest, TransactionPart, ViewQuery, WritePurpose, WriteRequest,
     bucket::{BucketSpec, Properties},
     changes::{ChangesRequest, ProofRequest},
     feed::{FeedFilter, FeedRequest, FeedScan, MarkerScan},
@@ -87,7 +87,7 @@ pub(super) fn requests() -> Vec<Request> {
             condition: ChangeCondition::Value([0x61; 32]),
             is_retry: true,
             returning: true,
-            is_restore: false,
+            purpose: WritePurpose::Change,
             operation: Bytes::from_static(b"an operation, as it is"),
         }),
         Request::List(ListRequest {
@@ -323,6 +323,7 @@ pub(super) fn requests() -> Vec<Request> {
             limit: 51,
             positions: Intervals { list: vec![Interval::prefix(b"open")], reverse: true }.encode(),
         }),
+        Request::Resend(WriteRequest::put(key.clone(), quorum, "value".into())),
     ]
 }
 
