@@ -251,7 +251,9 @@ impl PlannedWrite<'_> {
         if let Some(folded) = self.fold(&state, before.bytes, &event, now_ms) {
             delta.join(folded);
         }
-        let value_before = self.change.request.returning.then(|| state.read(now_ms));
+        // A batch only counts its rows.
+        let returns_value = self.change.request.returning && counter.is_none();
+        let value_before = returns_value.then(|| state.read(now_ms));
         state.join(delta.clone());
         let returned = value_before.map(|before| build_returned(&before, &state, now_ms));
         if self.change.restored.is_none() {

@@ -470,7 +470,7 @@ impl PendingWrite {
         }
         let decode = |BatchRow { sort_key, context, change: operation }| {
             let key = row_key::with_sort_key(&request.key, &sort_key);
-            let row = WriteRequest { key, context, operation, returning: false, ..request.clone() };
+            let row = WriteRequest { key, context, operation, ..request.clone() };
             PendingWrite::from_request(row, replica, ctx)
         };
         let rows: Vec<PendingWrite> = rows.into_iter().map(decode).collect::<Result<_, _>>()?;

@@ -3,13 +3,18 @@
 
 use std::time::Duration;
 
-use atoll_antientropy::{Kind, ReadValue};
+use atoll_antientropy::{Kind, Operation, ReadValue};
 use atoll_node::{
     HintLimits,
     storage::{Keyspace, RowWrite, Store, memory::MemoryStore, rows},
 };
-use atoll_ring::NodeId;
-use atoll_wire::{ErrorCode, Failure, ListRequest, RepairRun, Reply, Request};
+use atoll_ring::{NodeId, QuorumRequest};
+use atoll_wire::{
+    ErrorCode, Failure, ListRequest, RepairRun, Reply, Request, WriteRequest,
+    bucket::{Layout, Properties},
+    row_batch::{self, BatchRow},
+    row_key,
+};
 use bytes::Bytes;
 use tokio::time::sleep;
 
@@ -257,6 +262,35 @@ async fn increment_on_a_corrupt_replica_returns_the_full_count() {
         .expect("the owners are up");
     let returned = ReadValue::decode(&stored.returned.reading).expect("a valid read value");
     assert_eq!(returned, ReadValue::Counter(42));
+}
+
+/// The elements of a set are added in such batches.
+#[tokio::test(start_paused = true)]
+async fn batch_does_not_count_a_row_as_new_that_its_coordinator_has_lost() {
+    let mut cluster = TestCluster::start(3).await;
+    let layout = Layout { sorted: true, ..Layout::default() };
+    let flags =
+        TestBucket::create_with_layout(&cluster, Kind::Flag, layout, Properties::default()).await;
+    let change = Operation::Enable.encode().into();
+    let row = BatchRow { sort_key: "ann".into(), context: Bytes::new(), change };
+    let key = row_key::batch_of(&row_key::encode(b"k", b""));
+    let batch = WriteRequest {
+        returning: true,
+        operation: row_batch::encode(&[row]),
+        ..WriteRequest::new(key, QuorumRequest::default(), &Operation::Touch)
+    };
+    let added =
+        async || match flags.client().call(NODES[0], Request::Write(batch.clone()), 1000).await {
+            Ok(Reply::Written(stored)) => stored.returned.added,
+            other => panic!("{other:?}"),
+        };
+    assert_eq!(added().await, 1);
+    cluster.settle().await;
+    cluster.crash(NODES[0]);
+    cluster.wipe(NODES[0]);
+    cluster.boot(NODES[0]).await;
+    cluster.settle().await;
+    assert_eq!(added().await, 0);
 }
 
 #[tokio::test(start_paused = true)]

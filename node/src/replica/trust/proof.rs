@@ -1,6 +1,6 @@
 //! The proof that a node's disk was not rolled back before this start.
 //!
-//! With a proof, a node need not wait for unreachable peers in a group, which is the owners of a
+//! With a proof, a node need not synchronize with the peers in a group, which is the owners of a
 //! key or the voters. It counts once it forms a majority with the members that know of no later
 //! start. Any later process that counted, on whichever host, has contacted one of them.
 //!

@@ -11,9 +11,9 @@
 //! the peer's [restart fence](crate::cluster::restart_fence) and returns its promises. Then
 //! `repair/exchange` fetches the records that differ.
 //!
-//! A node with a [proof](super::proof) does not wait for unreachable owners if it has reached a
-//! majority. With `unverified_start = "trust-disk"`, or after an operator has accepted the loss, it
-//! needs neither the proof nor that majority.
+//! A node with a [proof](super::proof) counts as soon as it has announced its start to a majority,
+//! and fetches the records afterwards. With `unverified_start = "trust-disk"`, or after an operator
+//! has accepted the loss, it needs neither the proof nor that majority to skip unreachable owners.
 //!
 //! This state is in memory only. Detected data loss is additionally tracked on disk by
 //! [`super::unverified`], regardless of [`UnverifiedStart`].
@@ -176,7 +176,7 @@ impl Trust {
         done.retain(|owner| *owner != self.cluster.id);
         if missing.is_empty()
             || pending.waiver == Waiver::Unconditional
-            || (pending.waiver == Waiver::WithProof && self.is_proven_among(owners, &missing))
+            || self.counts_by_proof(owners, &missing)
             || mutation::is_on(Mutation::SkipRecovery)
             || (mutation::is_on(Mutation::RecoverFromOne) && !done.is_empty())
         {
@@ -185,6 +185,15 @@ impl Trust {
         let mut quorum = AcceptorRecovery::new(self.cluster.id, owners);
         done.into_iter().for_each(|owner| quorum.copied(owner));
         if quorum.is_complete() { RecoveryStatus::Partial } else { RecoveryStatus::Unconfirmed }
+    }
+
+    /// Returns true if the node has a proof, and a majority of the owners knows of this start and of
+    /// no later one. It then has everything that it acknowledged, and need not compare its records
+    /// with the `unsynchronized` owners first.
+    fn counts_by_proof(&self, owners: PartitionOwners, unsynchronized: &[NodeId]) -> bool {
+        let mut uninformed = unsynchronized.to_vec();
+        uninformed.retain(|owner| !self.cluster.starts.is_acknowledged_by(*owner));
+        self.is_proven_among(owners, &uninformed) && self.waiver() != Waiver::None
     }
 
     /// Returns true if the node may acknowledge writes to the rows as an owner. A later start from

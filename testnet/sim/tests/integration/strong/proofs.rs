@@ -177,3 +177,19 @@ fn unannounced_node_acknowledges_no_write_as_an_owner() {
             && cluster.put(b, "k", "v", &blind(), &w(3)).await.is_err()
     });
 }
+
+/// Under load, the comparison after a start takes seconds, in which the next node can fail.
+#[tokio::test(start_paused = true)]
+async fn owner_with_a_proof_votes_before_it_has_compared_its_records() {
+    let (mut fixture, [a, b, c]) = start().await;
+    fixture.put(a, "ann", ChangeCondition::Absent).await.expect("all are up");
+    fixture.cluster.crash(a);
+    fixture.put(b, "ben", ChangeCondition::None).await.expect("two of three");
+    fixture.drop_requests(&[b, c], |request| {
+        matches!(request, Request::CompareRoots(_) | Request::Compare(_))
+    });
+    fixture.boot(a).await;
+    fixture.cluster.crash(b);
+    fixture.cluster.settle().await;
+    fixture.put(c, "carl", ChangeCondition::None).await.expect("the restarted owner counts");
+}
