@@ -92,7 +92,7 @@ pub(super) async fn write(
     mut request: StrongWrite,
     ctx: RequestContext,
 ) -> Result<Reply, Failure> {
-    gossip::catch_up_after_isolation(&strong.replica, ctx.deadline).await;
+    gossip::catch_up_after_isolation(&strong.replica, ctx.deadline).await?;
     let route = KeyRoute::new(&strong.replica, ctx.bucket, request.write.key.clone())?;
     let proposal = build_proposal(&strong.replica, &route, &request, ctx)?;
     check_space(strong, &route.key, proposal.condition, &proposal.change, ctx).await?;

@@ -17,7 +17,8 @@ use std::{
 
 use atoll_ring::NodeId;
 use atoll_wire::{
-    BucketChange, BucketId, BucketsQuery, BucketsReply, RegistryChange, bucket::Registry,
+    BucketChange, BucketId, BucketsQuery, BucketsReply, ErrorCode, Failure, RegistryChange,
+    bucket::Registry,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
@@ -27,6 +28,7 @@ use tokio::{sync::Semaphore, time::Instant};
 use super::completion::living;
 use crate::{
     cluster::{Cluster, call::Policy},
+    mutation::{self, Mutation},
     replica::LocalReplica,
     threads::Scope,
 };
@@ -198,12 +200,24 @@ pub(crate) fn note_isolation(replica: &LocalReplica) {
 
 /// Fetches a peer's registry if this node has been isolated since it last received one. A strong
 /// write needs this, because replicas cannot reject the TTL of a value that may have been chosen.
-pub(crate) async fn catch_up_after_isolation(replica: &LocalReplica, deadline: Instant) {
-    if replica.buckets.gossip.was_isolated.load(Ordering::Relaxed) {
-        let until = deadline.min(replica.clock.now() + LOOKUP_TIMEOUT);
-        let pull = pull_until(replica, until, |reach| reach > Reach::OnlyItself);
-        Box::pin(Scope::Background.wrap(pull)).await;
+pub(crate) async fn catch_up_after_isolation(
+    replica: &LocalReplica,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    let was_isolated = || replica.buckets.gossip.was_isolated.load(Ordering::Relaxed);
+    if !was_isolated() || mutation::is_on(Mutation::AcceptStaleDefinition) {
+        return Ok(());
     }
+    let until = deadline.min(replica.clock.now() + LOOKUP_TIMEOUT);
+    let pull = pull_until(replica, until, |reach| reach > Reach::OnlyItself);
+    Box::pin(Scope::Background.wrap(pull)).await;
+    // A node that is still isolated fails the write later, and names the missing owners.
+    if was_isolated() && !replica.cluster.failure_detector.misses_all_peers() {
+        let me = replica.cluster.id;
+        let detail = format!("{me} was isolated and has not received the bucket definitions yet");
+        return Err(Failure::refused(ErrorCode::NoOwnerReachable, detail));
+    }
+    Ok(())
 }
 
 /// Fetches and merges the registries of all reachable members.

@@ -250,24 +250,26 @@ fn coordinator_that_has_missed_an_alteration_cannot_acknowledge_a_write() {
     });
 }
 
-/// The writes reach n3 before its next heartbeat, and n3 is the proposer of some of the keys.
-#[tokio::test(start_paused = true)]
-async fn reconnected_proposer_does_not_apply_a_ttl_that_was_removed() {
-    let cluster = TestCluster::start(3).await;
-    let client = connect(&cluster, 1).await;
-    let spec = BucketSpec { properties: with_ttl(), ..spec(Kind::Strong) };
-    let id = client.create_bucket(spec, &Options::default()).await.expect("all are up").bucket;
-    let stale_client = connect(&cluster, 2).await;
-    let keys: Vec<String> = (0..30).map(|number| format!("k{number}")).collect();
-    let options = via(N3);
-    let put_all = || join_all(keys.iter().map(|key| stale_client.put(key, "v", None, &options)));
-    put_all().await;
-    cluster.isolate(N3);
-    client.alter_bucket(id, unset_ttl(), &via(N1)).await.expect("only n3 is missing");
-    cluster.heal();
-    for (key, put) in keys.iter().zip(put_all().await) {
-        assert!(put.is_err() || is_permanent(&client, key).await, "{key}");
-    }
+#[test]
+fn reconnected_proposer_does_not_apply_a_ttl_that_was_removed() {
+    check(Mutation::AcceptStaleDefinition, async || {
+        let cluster = TestCluster::start(3).await;
+        let client = connect(&cluster, 1).await;
+        let spec = BucketSpec { properties: with_ttl(), ..spec(Kind::Strong) };
+        let id = client.create_bucket(spec, &Options::default()).await.expect("all are up").bucket;
+        let stale_client = connect(&cluster, 2).await;
+        let view = client.view();
+        let is_proposed_by_n3 =
+            |key: &String| view.owners(view.partition(id.token(key.as_bytes()))).all()[0] == N3;
+        let key = (0..100).map(|number| format!("k{number}")).find(is_proposed_by_n3).unwrap();
+        stale_client.put(&key, "v", None, &via(N3)).await.expect("all are up");
+        cluster.isolate(N3);
+        client.alter_bucket(id, unset_ttl(), &via(N1)).await.expect("only n3 is missing");
+        drop_requests(&cluster, &cluster.up(), |request| matches!(request, Request::Buckets(_)));
+        cluster.heal();
+        cluster.settle().await;
+        stale_client.put(&key, "v", None, &via(N3)).await.is_err()
+    });
 }
 
 #[tokio::test(start_paused = true)]
