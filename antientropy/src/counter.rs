@@ -300,6 +300,19 @@ impl Counter {
         });
     }
 
+    /// Returns true if this increment has an ID and is the latest one of its writer.
+    pub fn has_counted(&self, increment: &Increment) -> bool {
+        let (source, sequence) = match *increment {
+            Increment::Session { session, sequence, .. }
+            | Increment::Resumed { session, sequence, .. } => {
+                (CounterSource::Client(session), sequence)
+            }
+            Increment::Identified { operation, .. } => (CounterSource::Operation(operation), 1),
+            Increment::Once(_) => return false,
+        };
+        find(&self.sessions, &source).is_some_and(|totals| totals.current.sequence == sequence)
+    }
+
     /// Returns the time of a client session's latest increment.
     pub fn written_ms(&self, session: u128) -> Option<u64> {
         find(&self.sessions, &CounterSource::Client(session)).map(|totals| totals.origin.written_ms)

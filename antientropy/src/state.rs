@@ -220,6 +220,11 @@ impl CrdtState {
         self.store.knows_sessions_since(operation, now_ms.saturating_sub(RETRY_WINDOW_MS / 2))
     }
 
+    /// Returns true if the operation is a retry, because one of its increments has been counted.
+    pub fn has_counted(&self, operation: &Operation) -> bool {
+        self.store.has_counted(operation)
+    }
+
     /// Returns all siblings of a register in dot order, unfiltered. Empty for other kinds.
     pub fn values(&self) -> impl Iterator<Item = (&Dot, &Bytes)> {
         let values = match &self.store {

@@ -146,6 +146,22 @@ impl ValueStore {
         }
     }
 
+    /// Returns true if the operation contains an increment that has been counted.
+    pub fn has_counted(&self, operation: &Operation) -> bool {
+        match (self, operation) {
+            (ValueStore::Counter(counter), Operation::Increment(increment)) => {
+                counter.has_counted(increment)
+            }
+            (ValueStore::Map(stored), Operation::Update(fields)) => {
+                fields.iter().any(|(field, change)| match (stored.get(field), change) {
+                    (Some(store), FieldChange::Change(change)) => store.has_counted(change),
+                    (None, _) | (_, FieldChange::Remove) => false,
+                })
+            }
+            _ => false,
+        }
+    }
+
     /// Returns true if there is a value, even an expired one.
     pub fn is_alive(&self) -> bool {
         match self {

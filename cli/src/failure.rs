@@ -376,7 +376,7 @@ fn advice_for_code(failure: &Failure, request_class: RequestClass) -> (Exit, Str
         ),
         E::Corrupt => (
             Exit::Other,
-            "use another node with --via; `atoll repair status` shows the repair progress",
+            "`atoll status` shows whether data is lost, and `atoll repair status` the repair progress",
         ),
         E::ReadOnly => {
             (Exit::Other, "free disk space on the nodes that `atoll status` lists as read-only")

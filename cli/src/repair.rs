@@ -210,8 +210,9 @@ async fn run_now(client: &Client, args: &RepairRunArgs) -> CliResult<Report> {
         elapsed_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
         unreachable: before.unreachable_messages(),
     };
+    let accepted = if args.accept_loss { "accepted the loss of unrecoverable data; " } else { "" };
     let summary = format!(
-        "compared {compared} of {} partitions in {:.1} s; {repaired} keys repaired",
+        "{accepted}compared {compared} of {} partitions in {:.1} s; {repaired} keys repaired",
         selected.len(),
         elapsed.as_secs_f64()
     );

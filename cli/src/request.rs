@@ -133,8 +133,9 @@ pub struct RequestFlags {
     #[arg(long, value_name = "FILE")]
     pub session: Option<PathBuf>,
 
-    /// Operation ID for idempotent retries, up to 32 hex digits. Attempts with the same ID take
-    /// effect once; a different write to the key with the same ID is rejected
+    /// Operation ID for idempotent retries, up to 32 hex digits. Increments and writes to strong
+    /// keys with the same ID take effect once. So do other puts, unless their value has been
+    /// replaced or deleted
     #[arg(long, value_name = "HEX", value_parser = parse_operation)]
     operation: Option<u128>,
 

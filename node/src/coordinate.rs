@@ -205,3 +205,13 @@ pub(crate) const PLANS_MAX: usize = 4;
 
 /// Time that a request that can no longer succeed waits for in-flight responses before failing.
 const FAILURE_GRACE_PERIOD: Duration = Duration::from_millis(100);
+
+/// Describes the replies of a quorum that was not met, which may be numerous enough but come from
+/// fallbacks or lack an fsync.
+fn describe_count(received: u8, needed: u8, replies: &str) -> String {
+    if received < needed {
+        format!("received only {received} of {needed} required {replies}")
+    } else {
+        format!("received too few of the {replies} that this level requires")
+    }
+}

@@ -28,7 +28,8 @@ found_second
 start d
 for name in a b c; do logs $name 'data directory was lost'; done
 within 30 is_first || fail "the empty cluster did not rejoin the older one"
-has_survived() { admin keys | grep -q k; }
+# A listing fails, because the partitions that d does not own are lost.
+has_survived() { for key in k{1..12}; do admin get "$key"; done | grep -q kept; }
 within 90 has_survived || fail "the data of d was lost: $(cat out)"
 
 found_second
@@ -47,5 +48,5 @@ wait "${pid[a]}"
 wipe a b c
 start a b c
 within 90 has_survived || fail "the data of d was lost: $(cat out)"
-admin keys | grep -q other && fail "data of the second cluster was merged"
+[ "$(admin get other 2>/dev/null)" = new ] && fail "data of the second cluster was merged"
 pass "the older cluster prevailed and its data was neither replaced nor merged"

@@ -198,6 +198,7 @@ async fn call(link: &Link, request: &Request) -> Result<Reply, String> {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     match link.call(Channel::Control, &envelope, request).await {
         Ok((_, reply)) => Ok(reply),

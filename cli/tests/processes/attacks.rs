@@ -71,6 +71,7 @@ impl Attacker {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let call = link.call(Channel::Request, &envelope, request);
         let response = tokio::time::timeout(Duration::from_secs(5), call).await;

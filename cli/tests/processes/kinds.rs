@@ -231,3 +231,24 @@ fn siblings_are_resolved_by_keeping_or_replacing() {
     testnet.ok(&["siblings", "cart", "--replace", "both"]);
     assert_eq!(testnet.ok(&["get", "cart", "--raw"]), "both");
 }
+
+/// Regression test: a node counted the timeout of a request from the moment when it read it.
+#[tokio::test]
+async fn write_that_timed_out_in_a_paused_node_is_not_applied_when_it_resumes() {
+    let testnet = ProcessTestnet::up(3, 25_160);
+    let client = testnet.client().await;
+    let via = |node, timeout_ms| Options {
+        via: Some(NodeId(node)),
+        timeout: Some(Duration::from_millis(timeout_ms)),
+        ..Options::default()
+    };
+    client.put("other", "v", None, &via(1, 20_000)).await.expect("all are up");
+    testnet.ok(&["testnet", "pause", "n1"]);
+    client.put("late", "v", None, &via(1, 300)).await.expect_err("n1 is paused");
+    testnet.ok(&["testnet", "resume", "n1"]);
+    // This put follows the late one on the same connection.
+    client.put("other", "v", None, &via(1, 20_000)).await.expect("all are up");
+    let read = client.get("late", &via(1, 20_000)).await.expect("all are up");
+    assert!(read.values.is_empty(), "{:?}", read.values);
+    client.close().await;
+}

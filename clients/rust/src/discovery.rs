@@ -257,6 +257,7 @@ fn bootstrap_envelope(role: Role) -> Envelope {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     }
 }
 

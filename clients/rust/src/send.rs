@@ -278,6 +278,7 @@ impl Client {
                 may_release: is_movable && !must_wait,
                 traceparent: options.traceparent,
                 definition: Some(bucket.version()),
+                sent_ms: 0,
             };
             let link = match self.link_for(node, options) {
                 Ok(link) => link,

@@ -326,6 +326,7 @@ async fn exchange(link: &Arc<Link>, value: &Bytes, concurrency: u32) {
                 may_release: false,
                 traceparent: None,
                 definition: None,
+                sent_ms: 0,
             };
             link.call(Channel::Request, &envelope, &request).await.expect("the loopback works");
         });

@@ -116,6 +116,7 @@ fn request(value: &Bytes) -> (Envelope, Request) {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let key = Bytes::from_static(b"user:0000000001");
     (envelope, Request::Write(WriteRequest::put(key, QuorumRequest::default(), value.clone())))

@@ -400,5 +400,6 @@ pub(super) fn node_envelope(epoch: Epoch, bucket: BucketId, remaining: Duration)
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     }
 }

@@ -7,8 +7,8 @@
 use std::time::Duration;
 
 use atoll_antientropy::{
-    CausalContext, CausalPart, ChangeError, CrdtState, Digest, DotEvent, DotNote, GcWatermark,
-    Kind, ReadValue, SESSIONS_FREE, WatermarkedState, WriteStamp,
+    CausalContext, CausalPart, ChangeError, CrdtState, Digest, DotEvent, DotNote, ExpiryRule,
+    GcWatermark, Kind, ReadValue, SESSIONS_FREE, WatermarkedState, WriteStamp,
 };
 use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{
@@ -240,8 +240,12 @@ impl PlannedWrite<'_> {
         )?;
         // If the change is rejected after this point, its counter is simply never used.
         let observed = prior.observed.map(|observed| watermark.without_collected(observed, &state));
-        let mut delta =
-            restored.map_or_else(|| self.delta(&state, observed.as_ref(), event, now_ms), Ok)?;
+        // A retry must not set its TTL again, because a later write may have changed it.
+        let repeats_ttl = matches!(self.change.expiry, ExpiryRule::Set(_))
+            && state.has_counted(&self.change.operation);
+        let expiry = if repeats_ttl { ExpiryRule::Keep } else { self.change.expiry };
+        let delta = || self.delta(&state, observed.as_ref(), event, expiry, now_ms);
+        let mut delta = restored.map_or_else(delta, Ok)?;
         if self.route.kind.expires_as_a_whole() {
             self.check_deadline_plan(&state, &delta, has_joined_others, now_ms)?;
         }
@@ -261,8 +265,10 @@ impl PlannedWrite<'_> {
         }
         // A replica that has the change must also have everything the writer's session observed
         // before it. An expiry also covers the values that live siblings replaced, so those
-        // siblings must be included.
-        let is_enough = delta.context().covers(&prior.after) && self.change.expired_by_ms.is_none();
+        // siblings must be included. The first attempt of a retry may not have spread its TTL.
+        let is_enough = delta.context().covers(&prior.after)
+            && self.change.expired_by_ms.is_none()
+            && !repeats_ttl;
         Ok(PreparedWrite {
             state,
             watermark,
@@ -293,6 +299,11 @@ impl PlannedWrite<'_> {
     /// Rechecks that the change may be applied here, as the state may have changed while waiting
     /// for counters.
     pub(super) fn check_preconditions(&self) -> Result<(), Failure> {
+        // The client may have repeated the write elsewhere, and made further changes since.
+        if self.coordinator.clock.now() >= self.ctx.deadline {
+            let detail = "the deadline passed before the write could be started";
+            return Err(Failure::refused(ErrorCode::DeadlinePassed, detail));
+        }
         // Do not create an event for a partition that this node no longer owns.
         fence::check_local_plan(
             &self.coordinator.cluster,
@@ -392,6 +403,7 @@ impl PlannedWrite<'_> {
         state: &CrdtState,
         observed: Option<&CausalContext>,
         event: DotEvent,
+        expiry: ExpiryRule,
         wall_ms: u64,
     ) -> Result<CrdtState, Failure> {
         if let Some(wall_ms) = self.change.expired_by_ms {
@@ -405,9 +417,7 @@ impl PlannedWrite<'_> {
         let stamp = WriteStamp { event, at, wall_ms, operation: self.ctx.operation };
         let operation = &self.change.operation;
         mutation::wrong_delta(state, operation, observed, &stamp)
-            .unwrap_or_else(|| {
-                state.change_with_expiry(operation, observed, &stamp, self.change.expiry)
-            })
+            .unwrap_or_else(|| state.change_with_expiry(operation, observed, &stamp, expiry))
             .map_err(refusal_to_failure)
     }
 

@@ -31,6 +31,7 @@ use tokio::time::Instant;
 use super::{
     Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, STALE_VIEW_REASON,
     deadline_changes::DeadlinePlan,
+    describe_count,
     fallbacks::Fallbacks,
     in_flight::InFlight,
     local_write::{LocalWrite, ReplicaSlot, local_ack},
@@ -752,8 +753,8 @@ impl Replication {
             entry: None,
             released_write: Default::default(),
             detail: format!(
-                "received only {received} of {needed} required acknowledgements{place} {cause}, \
-                 {durable} of {} fsynced{}{}{}",
+                "{}{place} {cause}, {durable} of {} fsynced{}{}{}",
+                describe_count(received, needed, "acknowledgements"),
                 clause.durable,
                 match (self.quorum.sloppy(), clause.owner_acks) {
                     (true, 1..) => format!(

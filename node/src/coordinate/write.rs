@@ -529,10 +529,6 @@ impl<'a> PlannedWrite<'a> {
         changes: Vec<(&PlannedWrite<'a>, PriorRead)>,
     ) -> Result<LocalWrite, Failure> {
         let replica = &self.coordinator.replica;
-        if self.coordinator.clock.now() >= self.ctx.deadline {
-            let detail = "timed out while reading the rows; the batch was not started";
-            return Err(Failure::refused(ErrorCode::DeadlinePassed, detail));
-        }
         self.check_preconditions()?;
         let (counter, now_ms) = (self.take_counter()?, replica.cluster.time.estimate_ms());
         let event =

@@ -208,7 +208,11 @@ pub(crate) fn check_name(
     permissions.check_current(&access)?;
     match access.right(&caller.holder.name, name) {
         Some(_) => Ok(()),
-        None => Err(missing_grant(permissions, caller, Right::Read, name)),
+        None => {
+            let refusal = missing_grant(permissions, caller, Right::Read, name);
+            let detail = format!("{} (or write or manage, to change it)", refusal.detail);
+            Err(Failure { detail, ..refusal })
+        }
     }
 }
 

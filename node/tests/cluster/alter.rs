@@ -180,6 +180,7 @@ async fn send(
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let channel = if role == Role::Node { Channel::Bulk } else { Channel::Control };
     cluster.network.port(from).call(to, channel, envelope, request).await.expect("it is up").1

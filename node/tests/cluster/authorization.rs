@@ -44,6 +44,7 @@ fn envelope(cluster: &TestCluster, epoch: Epoch) -> Envelope {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     }
 }
 

@@ -110,6 +110,7 @@ async fn invalid_request_in_a_batch_does_not_affect_the_others() {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let frames = (0..).zip(&requests).map(|(id, request)| encode_request(id, &envelope, request));
     let frames: Vec<_> = frames.collect::<Result<_, _>>().expect("short");

@@ -161,6 +161,7 @@ impl MeasuredCluster {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let call = self.network.port(CLIENT).call(NodeId(1), Channel::Request, envelope, request);
         call.await.expect("the node is up").1

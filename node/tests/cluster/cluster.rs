@@ -823,6 +823,7 @@ impl TestClient {
             may_release: self.may_release,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let call = self.network.port(CLIENT).call(via, Channel::Request, envelope, request);
         let timeout = Duration::from_millis(timeout_ms.into());

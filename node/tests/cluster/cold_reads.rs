@@ -215,6 +215,7 @@ async fn cached_key_in_a_batch_does_not_wait_for_an_uncached_one() {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let frames = [(0, "cold"), (1, "hot")].map(|(id, key)| {
         let fetch = FetchRequest {

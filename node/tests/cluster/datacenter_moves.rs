@@ -59,6 +59,7 @@ async fn store_on(cluster: &TestCluster, nodes: &[NodeId], key: &str, value: &[u
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let port = cluster.network.port(*node);
         let reply = port.call(*node, Channel::Bulk, envelope, request.clone()).await;

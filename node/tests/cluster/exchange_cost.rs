@@ -102,6 +102,7 @@ async fn create_sorted_bucket(view: &Arc<View>, stores: &[Arc<MemoryStore>]) {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let reply =
         network.port(NodeId(1000)).call(NodeId(1), Channel::Request, envelope, request).await;

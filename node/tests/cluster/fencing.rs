@@ -125,6 +125,7 @@ impl FencingFixture {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let call = self.cluster.network.port(from).call(to, Channel::Request, envelope, request);
         match call.await.expect("the node is up") {
@@ -708,6 +709,7 @@ async fn clients_with_an_old_view_are_served() {
                     may_release: false,
                     traceparent: None,
                     definition: None,
+                    sent_ms: 0,
                 };
                 let (key, quorum) = (Bytes::from_static(b"k"), Default::default());
                 let get = Request::Get(GetRequest {

@@ -137,6 +137,7 @@ async fn send_as_peer(cluster: &TestCluster, to: NodeId, request: Request) -> Re
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     cluster
         .network

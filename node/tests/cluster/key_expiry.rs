@@ -210,6 +210,21 @@ async fn busy_key_stays_small_while_an_owner_is_down() {
     assert!(bytes < 1500, "{bytes}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn retried_increment_does_not_undo_a_later_ttl_change() {
+    let cluster = TestCluster::start(3).await;
+    let bucket = TestBucket::create(&cluster, Kind::Counter).await;
+    let owners = bucket.owners(KEY);
+    let first = Operation::Increment(Increment::Identified { operation: 7, by: 1 });
+    let brief = WriteParams::ttl_ms(4000);
+    let forever = WriteParams::ttl_ms(WriteRequest::NO_EXPIRY);
+    bucket.change(owners[0], KEY, &first, &brief, &w(2)).await.expect("all are up");
+    bucket.change(owners[1], KEY, &once(100), &forever, &w(2)).await.expect("all are up");
+    bucket.change(owners[2], KEY, &first, &brief, &w(2)).await.expect("all are up");
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(bucket.read_value(owners[0], KEY).await, VisibleValue::Number(101));
+}
+
 /// Once a key holds many expired windows, the next write through the other owners removes them,
 /// together with content whose extension is still on its way.
 #[tokio::test(start_paused = true)]
@@ -282,6 +297,7 @@ async fn join_keeps_the_tombstone_of_a_counter_within_its_retry_window() {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let copy = ReplicateRequest::durable(KEY.into(), delayed.clone().into());
         let port = cluster.network.port(*owner);

@@ -206,6 +206,7 @@ fn move_reports(node: &Arc<Node>) -> Vec<MoveReport> {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let caller = Caller {
         holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),

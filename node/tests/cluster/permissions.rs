@@ -64,6 +64,7 @@ pub async fn send_as_in(
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let member = holder.name.parse().ok().filter(|_| role == Role::Node);
     let caller = Caller {

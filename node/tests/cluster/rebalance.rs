@@ -194,6 +194,7 @@ impl RebalanceFixture {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let (partition, after) = (self.partition.0, Bytes::new());
         let (rows, bytes_max) = (atoll_wire::CopyRows::AllRecords, CopyRequest::PAGE_BYTES_MAX);

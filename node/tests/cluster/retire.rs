@@ -74,6 +74,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let (key, state) = (Bytes::from_static(KEY.as_bytes()), unique_state.encode().into());
     let replicate = ReplicateRequest::durable(key, state);
@@ -107,6 +108,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let reply = port.call(leaver, Channel::Control, envelope, Request::Moves(MovesQuery {})).await;
     assert!(matches!(reply, Ok((_, Reply::Failed(_)))), "it reports to a leader that is ahead");

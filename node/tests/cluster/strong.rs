@@ -677,6 +677,7 @@ async fn freeze_during_prepare(
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let call = cluster.network.port(proposer).call(owner, Channel::Request, envelope, prepare);
     assert!(matches!(call.await, Ok((_, Reply::Fetched(fetched))) if fetched.promised.is_none()));

@@ -259,6 +259,7 @@ async fn cancelled_requests_release_their_trace_capacity() {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let caller = Caller {
             holder: CertificateHolder::named("client", Roles::new(&[Role::Client])),

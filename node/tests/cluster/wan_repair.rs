@@ -59,6 +59,7 @@ async fn store_state(
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let request = Request::Replicate(ReplicateRequest::durable(key.into(), state.into()));
     let reply = cluster.network.port(node).call(node, Channel::Bulk, envelope, request).await;

@@ -68,6 +68,7 @@ mod streams;
 pub mod threads;
 pub mod tls;
 mod traffic;
+mod transit;
 mod trust;
 mod validity;
 pub mod volume;

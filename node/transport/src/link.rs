@@ -59,6 +59,8 @@ pub struct Link {
     cluster: ClusterId,
     /// The peer's protocol version.
     peer_protocol: u16,
+    /// The time at which the handshake was complete.
+    established: Instant,
     expires: SystemTime,
     /// The identity in the peer's certificate.
     holder: Option<CertificateHolder>,
@@ -156,6 +158,7 @@ impl Link {
         trust: watch::Receiver<Arc<Trust>>,
         book: &AddressBook,
     ) -> Result<Self, DialError> {
+        let established = Instant::now();
         let trusted = trust.borrow().ids();
         let chain = PeerChain::verify(&connection, Side::Listening, trust).map_err(|error| {
             DialError::Handshake(format!("the node's certificate is not trusted: {error}"))
@@ -205,6 +208,7 @@ impl Link {
                 may_release: false,
                 traceparent: None,
                 definition: None,
+                sent_ms: 0,
             };
             let id = next_id.fetch_add(1, Ordering::Relaxed);
             let frame = encode_request(id, &envelope, &Request::Hello(hello))
@@ -257,6 +261,7 @@ impl Link {
             node: NodeId(hello_reply.node),
             cluster: ClusterId(hello_reply.cluster),
             peer_protocol: hello_reply.protocol,
+            established,
             expires,
             holder,
             relay: None,
@@ -398,7 +403,12 @@ impl Link {
     async fn send(&self, channel: Channel, envelope: &Envelope, request: &Request) -> CallResult {
         request.check_supported(self.peer_protocol)?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let frame = encode_request(id, envelope, request)?;
+        let frame = if request.is_client_write() {
+            let sent_ms = crate::transit::sent_ms(self.established.elapsed());
+            encode_request(id, &Envelope { sent_ms, ..envelope.clone() }, request)?
+        } else {
+            encode_request(id, envelope, request)?
+        };
         let reply = self.pending.register(id)?;
         if channel::is_large(&frame) {
             return Box::pin(self.send_large(channel, envelope.operation, frame, reply)).await;

@@ -28,6 +28,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch},
     task::{JoinHandle, JoinSet},
+    time::Instant,
 };
 
 use crate::{
@@ -51,6 +52,7 @@ use crate::{
     threads::ThreadContext,
     tls::{DIAL_TIMEOUT, gateway},
     traffic::PeerTraffic,
+    transit::TransitMeter,
     trust::{PeerChain, Side, Trust},
     validity::Validity,
 };
@@ -199,6 +201,7 @@ impl Listener {
             relays: Semaphore::new(1),
             node: OnceLock::new(),
             protocol: OnceLock::new(),
+            transit: Mutex::new(TransitMeter::new(Instant::now())),
             node_connections: self.node_connections.clone(),
             traffic: self.traffic.clone(),
             large_frames: LargeFrames::default(),
@@ -230,6 +233,7 @@ struct InboundConnection {
     node: OnceLock<NodeId>,
     /// The protocol version in the caller's hello.
     protocol: OnceLock<u16>,
+    transit: Mutex<TransitMeter>,
     node_connections: Arc<NodeConnections>,
     traffic: Arc<PeerTraffic>,
     /// Closed when the first valid hello arrives.
@@ -468,7 +472,7 @@ impl InboundConnection {
 
     fn dispatch_decoded(
         &self,
-        envelope: atoll_wire::Envelope,
+        mut envelope: atoll_wire::Envelope,
         request: Request,
         channel_class: &mut Option<Channel>,
     ) -> HandlerReply {
@@ -507,6 +511,11 @@ impl InboundConnection {
                 ErrorCode::NotPermitted,
                 "the first message on a channel must be a hello".into(),
             );
+        }
+        if envelope.sent_ms != 0 {
+            let mut transit = self.transit.lock();
+            envelope.remaining_ms =
+                transit.remaining_ms(envelope.sent_ms, envelope.remaining_ms, Instant::now());
         }
         let address = Some(self.connection.remote_address());
         let (holder, node) = (self.holder.clone(), self.node.get().copied());

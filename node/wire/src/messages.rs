@@ -566,6 +566,14 @@ impl Request {
     }
 }
 
+impl Request {
+    /// Returns true if this is a client's request that may change data, or a forwarded one.
+    pub fn is_client_write(&self) -> bool {
+        let rules = self.kind().rules();
+        matches!(rules.admission, Admission::Client(_)) && rules.effect != Effect::Reads
+    }
+}
+
 impl MessageKind {
     /// Returns the first [`PROTOCOL`](crate::PROTOCOL) version that supports this kind. It is never
     /// sent to older peers.

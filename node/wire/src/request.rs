@@ -40,6 +40,9 @@ pub struct Envelope {
     /// The [version number](crate::bucket::PropertiesVersion::number) of the bucket's definition
     /// that the sender has used. `None` if the request does not depend on one.
     pub definition: Option<u64>,
+    /// The age of the connection when a client's write was sent, in milliseconds plus one, or 0 for
+    /// other requests. The transport sets it, and deducts any delay from `remaining_ms`.
+    pub sent_ms: u64,
 }
 
 /// A traffic class with its own stream to each peer, so that one class does not block another.

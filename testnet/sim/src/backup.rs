@@ -206,6 +206,7 @@ impl BackupTransport for SimBackupConnection<'_> {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let port = self.world.borrow().cluster.network.port(self.client.address);
         let call = port.call(node, Channel::Request, envelope, Request::Backup(request));

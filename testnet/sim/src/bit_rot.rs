@@ -446,6 +446,7 @@ impl BitRotScenario {
                 may_release: false,
                 traceparent: None,
                 definition: None,
+                sent_ms: 0,
             };
             cluster.network.port(CLIENT).call(via, Channel::Request, envelope, request)
         };

@@ -138,6 +138,7 @@ pub async fn send_raw(
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         world.cluster.network.port(from).call(via, Channel::Request, envelope, request(key))
     };

@@ -497,6 +497,7 @@ impl SimCluster {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let caller = Caller {
             holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),

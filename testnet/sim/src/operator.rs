@@ -558,6 +558,7 @@ async fn send(
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let port = world.borrow().cluster.network.port(from);
     let call = port.call(to, Channel::Control, envelope, request);

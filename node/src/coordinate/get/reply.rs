@@ -326,8 +326,8 @@ impl QuorumRead {
             entry: None,
             released_write: Default::default(),
             detail: format!(
-                "received only {received} of {needed} required responses{} \
-                 {cause}{owners_suffix}{joint_suffix}{}",
+                "{}{} {cause}{owners_suffix}{joint_suffix}{}",
+                crate::coordinate::describe_count(received, needed, "responses"),
                 shortfall.place(),
                 self.describe_unverified()
             ),

@@ -64,7 +64,9 @@ impl PlannedWrite<'_> {
             return Ok(None);
         }
         let state = self.known_state(prior, local)?;
-        let dot = find(&state.state).filter(|_| state.covers_events(&prior.required_context));
+        // A writer that has read the value replaces it, possibly with another TTL.
+        let dot = find(&state.state).filter(|dot| !self.context.contains(dot));
+        let dot = dot.filter(|_| state.covers_events(&prior.required_context));
         Ok(dot.map(|dot| StoredAttempt { dot, state }))
     }
 

@@ -156,6 +156,7 @@ impl FeedCluster {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let port = self.cluster.network.port(N1);
         port.call(N2, Channel::Request, envelope, request).await.expect("n2 is up").1

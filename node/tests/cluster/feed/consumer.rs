@@ -110,6 +110,7 @@ impl FeedCluster {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let port = self.cluster.network.port(NodeId(2));
         let reply = port.call(NodeId(1), Channel::Request, envelope, request).await;

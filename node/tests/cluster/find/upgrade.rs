@@ -33,6 +33,7 @@ async fn buckets(
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     let holder = CertificateHolder::named("caller", Roles::new(&[role]));
     let caller =

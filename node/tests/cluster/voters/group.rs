@@ -353,6 +353,7 @@ impl RaftGroup {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let call = self.network.port(from).call(id, Channel::Control, envelope, request);
         let answered = tokio::time::timeout(Duration::from_secs(30), call).await;

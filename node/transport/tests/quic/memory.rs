@@ -137,6 +137,7 @@ async fn send(network: &Arc<Network>, request: Request) -> Result<(Epoch, Reply)
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     };
     network.port(ONE).call(TWO, Channel::Request, envelope, request).await
 }

@@ -465,6 +465,7 @@ pub fn envelope(role: Role) -> Envelope {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     }
 }
 

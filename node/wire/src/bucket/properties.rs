@@ -178,17 +178,15 @@ impl Properties {
 
     /// Returns the levels of a request that count only owners because they are named. The request's
     /// `sloppy` exempts every level, and the bucket's only those that the bucket supplies. A named
-    /// `dw` has the effect of a named `w`.
+    /// `dw` also makes `w` count only owners.
     pub fn owner_levels(&self, request: &QuorumRequest) -> OwnerLevels {
         let counts_owners = |requested: Option<ConsistencyLevel>, default| {
             let sloppy = request.sloppy.or(self.sloppy.filter(|_| requested.is_none()));
             sloppy != Some(true) && requested.or(default).is_some_and(ConsistencyLevel::is_named)
         };
-        // The `w` of a request also overrides the scope of the bucket's `dw`.
-        let default_dw = self.dw.filter(|_| request.w.is_none());
         OwnerLevels {
             r: counts_owners(request.r, self.r),
-            w: counts_owners(request.w, self.w) || counts_owners(request.dw, default_dw),
+            w: counts_owners(request.w, self.w) || counts_owners(request.dw, self.dw),
         }
     }
 

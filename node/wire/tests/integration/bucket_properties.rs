@@ -55,7 +55,7 @@ fn named_level_counts_owners_unless_it_is_made_sloppy() {
         (plain, QuorumRequest { dw: quorum, ..omitted }, (0, 2, true)),
         (plain, QuorumRequest { dw: quorum, sloppy: Some(true), ..omitted }, (0, 0, true)),
         (Properties { dw: quorum, ..plain }, omitted, (0, 2, true)),
-        (Properties { dw: quorum, ..plain }, QuorumRequest { w: TWO, ..omitted }, (0, 0, true)),
+        (Properties { dw: quorum, ..plain }, QuorumRequest { w: TWO, ..omitted }, (0, 2, true)),
         (named, omitted, (2, 3, false)),
         (named, QuorumRequest { r: ONE, ..omitted }, (0, 3, true)),
         (named, QuorumRequest { sloppy: Some(true), ..omitted }, (0, 0, true)),

@@ -668,6 +668,7 @@ fn plain_envelope() -> Envelope {
         may_release: false,
         traceparent: None,
         definition: None,
+        sent_ms: 0,
     }
 }
 

@@ -172,6 +172,7 @@ fn envelope() -> Envelope {
         may_release: false,
         traceparent: None,
         definition: Some(526),
+        sent_ms: 527,
     }
 }
 

@@ -55,6 +55,7 @@ pub(super) fn envelope() -> impl Strategy<Value = Envelope> {
             may_release: false,
             traceparent: None,
             definition: epoch.checked_mul(2),
+            sent_ms: epoch / 3,
         },
     )
 }

@@ -89,6 +89,7 @@ impl StrongFixture {
             may_release: false,
             traceparent: None,
             definition: None,
+            sent_ms: 0,
         };
         let call = self.cluster.network.port(from).call(to, Channel::Request, envelope, request);
         call.await.expect("the peer is up").1
