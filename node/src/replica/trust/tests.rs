@@ -233,10 +233,15 @@ async fn replica_with_a_proof_counts_as_documented() {
         (UnverifiedStart::Serve, StartProof::VolatileMark),
         (UnverifiedStart::Serve, StartProof::Witnesses(PEERS.into())),
         (UnverifiedStart::Wait, StartProof::Witnesses(PEERS.into())),
-        (UnverifiedStart::TrustDisk, StartProof::None),
     ] {
         Replica::start(mode, proof).check_column("Restart with a proof", &RESTART).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replica_that_trusts_its_disk_counts_as_documented() {
+    let replica = Replica::start(UnverifiedStart::TrustDisk, StartProof::None);
+    replica.check_column("Restart with trust-disk", &RESTART).await;
 }
 
 #[tokio::test(start_paused = true)]

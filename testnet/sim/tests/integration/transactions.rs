@@ -20,7 +20,7 @@ use atoll_ring::{DatacenterSet, NodeId};
 use atoll_transport::{Caller, CertificateHolder, Handler as _, HandlerReply};
 use atoll_wire::{
     AccessChange, BucketId, BucketsQuery, Envelope, GetRequest, Grant, KeyRequest, ManyItem,
-    ManyRequest, Privilege, Reply, Request, Right, Role, Roles,
+    ManyRequest, MessageKind, Privilege, Reply, Request, Right, Role, Roles,
     bucket::{BucketSpec, Registry, decisions},
     limits::{BUCKETS_MAX, DECISION_BUCKETS_MAX},
 };
@@ -216,10 +216,11 @@ fn anchor_retains_a_commit_for_a_bucket_that_it_does_not_know() {
     check(Mutation::FinishSkipsUnknown, async || {
         let shop = Shop::start(3, &["orders"]).await;
         let ignorant = NodeId(3);
-        shop.cluster.isolate(ignorant);
+        shop.cluster.network.block_requests(MessageKind::Buckets, [ignorant].into());
+        let is_push = |request: &Request| matches!(request, Request::BucketChange(_));
+        crate::strong::fixture::drop_requests(&shop.cluster, &[ignorant], is_push);
         shop.create("stock").await;
         shop.drop_requests(|it| matches!(it, Request::Buckets(_) | Request::BucketChange(_)));
-        shop.cluster.rejoin(ignorant);
         shop.cluster.settle().await;
         let attempt = shop.plan_at(ignorant, &["orders", "stock"]).await;
         shop.send(attempt.proposers[1], &attempt, false).await.expect("two owners know it");
