@@ -187,9 +187,9 @@ impl Trust {
         if quorum.is_complete() { RecoveryStatus::Partial } else { RecoveryStatus::Unconfirmed }
     }
 
-    /// Returns true if the node has a proof, and a majority of the owners knows of this start and of
-    /// no later one. It then has everything that it acknowledged, and need not compare its records
-    /// with the `unsynchronized` owners first.
+    /// Returns true if the node has a proof, and a majority of the owners knows of this start and
+    /// of no later one. It then has everything that it acknowledged, and need not compare its
+    /// records with the `unsynchronized` owners first.
     fn counts_by_proof(&self, owners: PartitionOwners, unsynchronized: &[NodeId]) -> bool {
         let mut uninformed = unsynchronized.to_vec();
         uninformed.retain(|owner| !self.cluster.starts.is_acknowledged_by(*owner));
