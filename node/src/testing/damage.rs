@@ -101,7 +101,7 @@ pub enum DamageError {
 
 /// Corrupts one byte in each of `count` records. The same seed on the same records selects the same
 /// ones. Records that are already corrupt are skipped, because flipping the same bits twice would
-/// restore them.
+/// restore them. So are the records of decision buckets, which no user can read.
 ///
 /// # Errors
 /// See [`DamageError`].
@@ -191,7 +191,9 @@ fn choose(
         let Some((last, _)) = page.last() else { return Ok(chosen.into_sorted_vec()) };
         after = Some(last.clone());
         for (row, value) in page {
-            if StoredRecord::decode(&row, &value).is_err() {
+            let is_internal =
+                rows::bucket_and_key(&row).is_some_and(|(bucket, _)| bucket.holds_decisions());
+            if is_internal || StoredRecord::decode(&row, &value).is_err() {
                 continue;
             }
             chosen.push(CorruptionCandidate { rank: rank(seed, &row), row });

@@ -532,6 +532,7 @@ async fn slow_dropped_buckets_stay_dropped_after_thousands_of_creations() {
     assert!(count_rows(&cluster, down_node, old) > 0);
     cluster.enable_anti_entropy();
     cluster.boot_all(&[N1, N2, down_node]).await;
+    cluster.settle().await;
     let new = create_bucket(&mut cluster, "a", 3).await;
     tokio::time::sleep(Duration::from_secs(30)).await;
 
