@@ -25,11 +25,11 @@ const SEARCHED_SEEDS: u64 = 2000;
 /// the simulation can make such a seed useless. The search then continues with the following seeds,
 /// and the one that it prints should be entered here.
 const FIRST_SEEDS: &[(Mutation, u64)] = &[
-    (Mutation::AcceptDeadSession, 66),
-    (Mutation::IgnoreOwnPromise, 83),
-    (Mutation::ReadUnfinished, 309),
+    (Mutation::AcceptDeadSession, 89),
+    (Mutation::IgnoreOwnPromise, 207),
+    (Mutation::ReadUnfinished, 343),
     (Mutation::TrustOldNotes, 126),
-    (Mutation::VoteAfterDataLoss, 85),
+    (Mutation::VoteAfterDataLoss, 190),
 ];
 
 /// Faults that make two proposers of one key each consider the other dead.
