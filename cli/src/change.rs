@@ -216,12 +216,7 @@ pub fn proposal_error(error: &ProposeError) -> CliError {
     match error {
         ProposeError::Rejected(reason) => unchanged(Exit::Refused, reason),
         ProposeError::Frozen(reason) => {
-            let reason = if reason.contains("frozen") {
-                reason.clone()
-            } else {
-                format!("ring frozen: {reason}")
-            };
-            unchanged(Exit::QuorumNotMet, &reason).hint(
+            unchanged(Exit::QuorumNotMet, &format!("ring frozen: {reason}")).hint(
                 "run `atoll status` to see which voters are unreachable; reads and writes are not \
                  affected",
             )

@@ -289,7 +289,7 @@ fn entry_parser(
                 ExportEntry { key: Row::new(&entry.key, sort).into(), ..entry }
             }
             Ok(_) => return Ok(None),
-            Err(cause) if cause.starts_with("EOF") && !lines.is_terminated() => {
+            Err(_) if !lines.is_terminated() && is_incomplete_json(lines.line()) => {
                 return Err(truncated("in the middle of line"));
             }
             Err(cause) => return Err(lines.error(cause)),
@@ -301,6 +301,11 @@ fn entry_parser(
             data: ImportLine { entry, position, bytes_read },
         }))
     }
+}
+
+/// Returns true if the text ends within a JSON document.
+fn is_incomplete_json(text: &[u8]) -> bool {
+    serde_json::from_slice::<serde::de::IgnoredAny>(text).is_err_and(|error| error.is_eof())
 }
 
 async fn import_batch(

@@ -613,6 +613,7 @@ impl Node {
             unmet: self.request_stats.unmet(),
             reads_behind: self.request_stats.reads_behind(),
             peers: self.cluster.failure_detector.status(|peer| self.replica.hints.count(peer)),
+            peer_diagnoses: self.cluster.failure_detector.diagnoses(),
             datacenters: self.cluster.datacenter_traffic(|target| self.replica.hints.count(target)),
             unconfirmed: self
                 .replica

@@ -5,11 +5,9 @@
 
 use std::{collections::BTreeMap, env, fs, path::Path};
 
-use atoll_cli::{failure::failure, receipt::RequestClass};
-use atoll_client::RequestError;
-use atoll_gateway::http::{GATEWAY_PROBLEMS, status_for_code};
+use atoll_gateway::http::GATEWAY_PROBLEMS;
 use atoll_node::config::SETTINGS;
-use atoll_wire::{ErrorCode, Failure};
+use atoll_wire::{ErrorCode, RetryClass};
 use clap::{Arg, Command};
 
 const REGENERATE: &str = "ATOLL_BLESS=1 cargo test --workspace --bins reference::";
@@ -94,20 +92,23 @@ fn errors_page_is_current() {
     let mut codes: Vec<_> = ErrorCode::ALL.iter().zip(meanings).collect();
     codes.sort_by_key(|(code, _)| code.number());
     let errors = codes.into_iter().map(|(&code, (_, meaning))| {
-        let error = RequestError::Failed(Box::new(Failure::refused(code, "")));
-        let exit = failure(RequestClass::Write, &error).exit as u8;
-        let status = status_for_code(code).as_u16();
+        let retry = match code.retry_class() {
+            RetryClass::Never => "no",
+            RetryClass::Later => "later",
+            RetryClass::OtherNode => "other node",
+        };
         [
             code.number().to_string(),
             format!("`{code}`"),
-            status.to_string(),
-            exit.to_string(),
+            retry.to_owned(),
+            code.http_status().to_string(),
+            (code.exit() as u8).to_string(),
             meaning,
         ]
     });
     let problems =
         GATEWAY_PROBLEMS.iter().map(|(status, title)| [status.to_string(), format!("`{title}`")]);
-    let exits = documented_items("cli/src/exit.rs", "pub enum Exit {")
+    let exits = documented_items("node/wire/src/exit.rs", "pub enum Exit {")
         .into_iter()
         .map(|(variant, meaning)| [variant.split_once(" = ").unwrap().1.to_owned(), meaning]);
     let page = format!(
@@ -115,13 +116,14 @@ fn errors_page_is_current() {
          ## Error codes\n\n\
          The meaning of a code never changes. Codes below 100 are caused by the request, codes\n\
          from 100 by the state of the cluster, and codes from 200 by a problem on one node.\n\
+         The column Retry shows whether the same request can succeed later or on another node.\n\
          A [failed write](../concepts/quorums.md#failed-writes) may still have been applied.\n\n\
          {}\n\
          ## HTTP gateway errors\n\n\
          The [HTTP gateway](../develop/http.md) reports these errors itself.\n\n{}\n\
          ## Exit codes\n\n\
          All executables exit with 0 on success.\n\n{}",
-        table(["Code", "Name", "HTTP status", "Exit code", "Meaning"], errors),
+        table(["Code", "Name", "Retry", "HTTP status", "Exit code", "Meaning"], errors),
         table(["HTTP status", "Title"], problems),
         table(["Exit code", "Meaning"], exits),
     );

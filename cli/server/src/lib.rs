@@ -7,6 +7,7 @@ use std::{ffi::OsString, io::Write as _, process::ExitCode};
 
 use atoll_metrics::MetricDescription;
 use atoll_node::{NodeConfig, NodeRunError};
+use atoll_wire::Exit;
 use clap::{Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
 use tokio::runtime::Runtime;
@@ -128,12 +129,6 @@ impl NodeCommand {
     }
 }
 
-// These exit codes have the same meaning for `atoll`.
-const EXIT_OTHER: u8 = 1;
-const EXIT_REFUSED: u8 = 2;
-const EXIT_STORAGE_FAILED: u8 = 10;
-const EXIT_REMOVED: u8 = 12;
-
 /// Runs a node until it receives SIGTERM or SIGINT, or until it fails. Returns the exit code.
 pub fn run(command: NodeCommand) -> ExitCode {
     let NodeCommand::Run { settings, first_start, faults, timers } = command;
@@ -144,18 +139,18 @@ pub fn run(command: NodeCommand) -> ExitCode {
     }
     let faults = match faults.faults() {
         Ok(faults) => faults,
-        Err(error) => return report(EXIT_REFUSED, &error),
+        Err(error) => return report(Exit::Refused, &error),
     };
     // Every file that the node creates is private to its user.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     abort_on_panic();
     let mut config = match NodeConfig::from_sources(sources) {
         Ok(config) => config,
-        Err(error) => return report(EXIT_REFUSED, &error),
+        Err(error) => return report(Exit::Refused, &error),
     };
     logging::select_format(config.log_format);
     if let Err(error) = logging::init(config.log.as_deref()) {
-        return report(EXIT_REFUSED, &error);
+        return report(Exit::Refused, &error);
     }
     let limit = config.memory_limit.or_else(atoll_transport::memory_limit::detect);
     if limit.is_some_and(|bytes| bytes < FRUGAL_BELOW_BYTES)
@@ -169,7 +164,7 @@ pub fn run(command: NodeCommand) -> ExitCode {
     match supervise::run(config, first_start, faults) {
         Ok(()) => ExitCode::SUCCESS,
         Err(supervise::ServerError::Node(NodeRunError::Superseded)) => {
-            report(EXIT_OTHER, &restart(&[]))
+            report(Exit::Other, &restart(&[]))
         }
         Err(error) => report(error.exit_code(), &error),
     }
@@ -211,13 +206,13 @@ fn abort_on_panic() {
     }));
 }
 
-fn exit_code(error: &NodeRunError) -> u8 {
+fn exit_code(error: &NodeRunError) -> Exit {
     match error {
         // A service manager should keep restarting a node whose network is not up yet.
         NodeRunError::Listen(error)
             if error.source.kind() == std::io::ErrorKind::AddrNotAvailable =>
         {
-            EXIT_OTHER
+            Exit::Other
         }
         NodeRunError::Config(_)
         | NodeRunError::Directory(_)
@@ -225,20 +220,20 @@ fn exit_code(error: &NodeRunError) -> u8 {
         | NodeRunError::Faults { .. }
         | NodeRunError::Listen(_)
         | NodeRunError::Duplicate(_)
-        | NodeRunError::Copied { .. } => EXIT_REFUSED,
-        NodeRunError::Threads(_) | NodeRunError::Superseded => EXIT_OTHER,
-        NodeRunError::Removed { .. } => EXIT_REMOVED,
+        | NodeRunError::Copied { .. } => Exit::Refused,
+        NodeRunError::Threads(_) | NodeRunError::Superseded => Exit::Other,
+        NodeRunError::Removed { .. } => Exit::Removed,
         NodeRunError::Storage(_) | NodeRunError::Engine { .. } | NodeRunError::Isolated(_) => {
-            EXIT_STORAGE_FAILED
+            Exit::StorageFailed
         }
     }
 }
 
 /// Prints an error. Control characters are escaped, because the text may quote a file.
-fn report(code: u8, error: &dyn std::error::Error) -> ExitCode {
+fn report(exit: Exit, error: &dyn std::error::Error) -> ExitCode {
     if logging::is_json() {
         logging::write_json(tracing::Level::ERROR, &error.to_string());
-        return ExitCode::from(code);
+        return ExitCode::from(exit as u8);
     }
     let mut text = String::new();
     for character in error.to_string().chars() {
@@ -249,13 +244,13 @@ fn report(code: u8, error: &dyn std::error::Error) -> ExitCode {
     }
     // A failure to write must not change the exit code.
     let _ = writeln!(std::io::stderr(), "error: {text}");
-    ExitCode::from(code)
+    ExitCode::from(exit as u8)
 }
 
 /// Prints a usage error or the requested help, and returns the exit code.
 pub fn report_usage(error: &clap::Error) -> ExitCode {
     match error.use_stderr() && logging::is_json() {
-        true => report(EXIT_REFUSED, error),
+        true => report(Exit::Refused, error),
         false => error.exit(),
     }
 }

@@ -8,9 +8,10 @@ use std::{
 };
 
 use atoll_node::config::ServerSettings;
+use atoll_wire::Exit;
 use clap::Args;
 
-use crate::{EXIT_OTHER, EXIT_REFUSED, SettingArgs, report};
+use crate::{SettingArgs, report};
 
 /// The timeout for connecting, and again for the response.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -49,10 +50,10 @@ enum ProbeError {
 /// Runs the probe and returns the exit code.
 pub fn run(args: &ProbeArgs) -> ExitCode {
     let mut address = match ServerSettings::from_sources(args.settings.sources()) {
-        Err(error) => return report(EXIT_REFUSED, &error),
+        Err(error) => return report(Exit::Refused, &error),
         Ok(settings) => match settings.monitoring() {
             Some(monitoring) => monitoring.address,
-            None => return report(EXIT_REFUSED, &ProbeError::Disabled),
+            None => return report(Exit::Refused, &ProbeError::Disabled),
         },
     };
     if address.ip().is_unspecified() {
@@ -69,7 +70,7 @@ pub fn run(args: &ProbeArgs) -> ExitCode {
         }),
         Err(error) => ProbeError::Unreachable(address, error),
     };
-    report(EXIT_OTHER, &error)
+    report(Exit::Other, &error)
 }
 
 fn get(address: SocketAddr, path: &str) -> io::Result<String> {

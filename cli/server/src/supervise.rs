@@ -9,9 +9,10 @@ use atoll_gateway::service::{GatewayService, GatewayStartError, ShutdownStage};
 use atoll_node::{
     NodeConfig, NodeMonitor, NodeRunError, NodeState, StoreFaults, config::ServerSettings,
 };
+use atoll_wire::Exit;
 use futures_util::FutureExt as _;
 
-use crate::{EXIT_OTHER, EXIT_REFUSED, Process, ProcessError, embedded};
+use crate::{Process, ProcessError, embedded};
 
 /// The reason why `atolld` cannot start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -41,20 +42,20 @@ impl From<GatewayStartError> for ServerError {
 }
 
 impl ServerError {
-    pub(crate) fn exit_code(&self) -> u8 {
+    pub(crate) fn exit_code(&self) -> Exit {
         match self {
             ServerError::Node(error) => crate::exit_code(error),
             ServerError::Process(ProcessError::Listen { source, .. })
             | ServerError::Gateway(GatewayStartError::Listen { source, .. })
                 if is_temporary(source) =>
             {
-                EXIT_OTHER
+                Exit::Other
             }
             ServerError::Process(ProcessError::Threads(_)) | ServerError::GatewayPanic => {
-                EXIT_OTHER
+                Exit::Other
             }
             ServerError::Settings(_) | ServerError::Process(_) | ServerError::Gateway(_) => {
-                EXIT_REFUSED
+                Exit::Refused
             }
         }
     }

@@ -395,9 +395,12 @@ pub fn report(
         .warnings(access.as_ref().and_then(AccessReport::warning))
 }
 
+/// The last line of an error that has ended a restore before its first change.
+pub const NOTHING_RESTORED: &str = "nothing was restored";
+
 /// Returns an error that states that nothing was restored.
 pub fn refused(message: String) -> CliError {
-    CliError::refused(format!("{message}\n  nothing was restored"))
+    CliError::refused(message).and(NOTHING_RESTORED)
 }
 
 fn restore_error(node: NodeId, error: &RestoreError) -> CliError {

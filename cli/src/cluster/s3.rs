@@ -78,7 +78,8 @@ pub fn backup_location(argument: &Path) -> CliResult<BackupLocation> {
     })?;
     let root = format!("s3://{bucket}");
     let path = format!("{root}/{prefix}").trim_end_matches('/').into();
-    let storage = S3Storage { store, root, chunks: Cache::new(CHUNKS_MAX) };
+    let storage =
+        S3Storage { store, uses_host_role: uses_host_role(), root, chunks: Cache::new(CHUNKS_MAX) };
     Ok(BackupLocation { storage: Arc::new(storage), path })
 }
 
@@ -122,6 +123,7 @@ fn connect(bucket: &str) -> Result<AmazonS3, Box<dyn Error>> {
 #[derive(Debug)]
 struct S3Storage {
     store: AmazonS3,
+    uses_host_role: bool,
     /// The URL of the bucket.
     root: String,
     /// Recently read chunks, by object and number.
@@ -138,10 +140,15 @@ impl S3Storage {
     where
         F: Future<Output = object_store::Result<T>> + Send + 'static,
     {
-        let (request, (sender, result)) =
-            (request(self.store.clone(), self.key(path)?), mpsc::channel());
-        RUNTIME.spawn(async move { drop(sender.send(request.await)) });
-        result.recv().map_err(io::Error::other)?.map_err(|error| match error {
+        if self.uses_host_role {
+            let credentials = self.store.credentials().clone();
+            wait_for(async move { credentials.get_credential().await })?.map_err(|_| {
+                io::Error::other(
+                    "no credentials were found in the AWS_* variables, and the host has no role",
+                )
+            })?;
+        }
+        wait_for(request(self.store.clone(), self.key(path)?))?.map_err(|error| match error {
             object_store::Error::NotFound { .. } => {
                 io::Error::new(io::ErrorKind::NotFound, "the object or its bucket does not exist")
             }
@@ -155,6 +162,28 @@ impl S3Storage {
     }
 }
 
+/// Runs a future on [`RUNTIME`], and blocks until it has completed.
+fn wait_for<F: Future<Output: Send> + Send + 'static>(future: F) -> io::Result<F::Output> {
+    let (sender, result) = mpsc::channel();
+    RUNTIME.spawn(async move { drop(sender.send(future.await)) });
+    result.recv().map_err(io::Error::other)
+}
+
+/// Returns true if requests are signed with the credentials of the host's role, because no variable
+/// names others.
+fn uses_host_role() -> bool {
+    use AmazonS3ConfigKey as Key;
+    let builder = AmazonS3Builder::from_env();
+    let other_sources = [
+        Key::AccessKeyId,
+        Key::WebIdentityTokenFile,
+        Key::ContainerCredentialsRelativeUri,
+        Key::ContainerCredentialsFullUri,
+    ];
+    builder.get_config_value(&Key::SkipSignature).is_none_or(|skips| skips == "false")
+        && other_sources.iter().all(|key| builder.get_config_value(key).is_none())
+}
+
 /// Returns the server's own explanation of a failed request, or else the request and its cause.
 fn describe(error: &object_store::Error) -> String {
     let text = error.to_string();
@@ -164,9 +193,6 @@ fn describe(error: &object_store::Error) -> String {
     };
     if let Some((code, message)) = element("Code").zip(element("Message")) {
         return format!("{code}: {message}");
-    }
-    if text.contains("/latest/api/token") {
-        return "no credentials were found in the AWS_* variables, and the host has no role".into();
     }
     let first: &dyn Error = error;
     let cause = std::iter::successors(Some(first), |error| (*error).source()).last();

@@ -42,6 +42,6 @@ mod transaction;
 pub use discovery::AdvertisedUrl;
 pub use gateway::HttpGateway;
 pub use metrics::cluster_metric_descriptions;
-pub use problem::{GATEWAY_PROBLEMS, status_for_code};
+pub use problem::GATEWAY_PROBLEMS;
 pub use serve::{serve, serve_socket};
 pub use starting::serve_starting;

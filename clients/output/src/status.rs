@@ -13,9 +13,9 @@ use std::{
     time::Duration,
 };
 
-use atoll_client::{Client, NodeId, NodeStatus, View};
+use atoll_client::{Client, NodeId, NodeStatus, RequestError, View};
 use atoll_ring::{DatacenterId, Member, PartitionOwners, Quorum, Replication};
-use atoll_transport::drain::DRAINING;
+use atoll_transport::DownReason;
 use atoll_wire::{
     CaId, Grant, MovesReport, Serial, SparseHistogram, TrustStatus, bucket::Registry,
     feature::TOO_OLD,
@@ -86,6 +86,8 @@ pub struct MemberReport {
     /// The reason why the member is unhealthy, if it is. The failure of another node or of a link
     /// does not make a member unhealthy.
     pub reason: Option<String>,
+    /// True if it has been told to stop.
+    pub is_draining: bool,
     /// True if it serves clients but has no working link to another node.
     pub is_isolated: bool,
     /// The peers that it cannot reach although they are serving requests and are not isolated.
@@ -98,9 +100,8 @@ impl ClusterStatus {
     /// Queries all members concurrently, with `timeout` for each request.
     pub async fn fetch(client: &Arc<Client>, timeout: Duration) -> ClusterStatus {
         let view = client.view();
-        let query_member = async |member: &Member| {
-            client.status(member.id, timeout).await.map_err(|error| error.reason())
-        };
+        let query_member =
+            async |member: &Member| client.status(member.id, timeout).await.map_err(down_reason);
         let responses = join_all(view.members().iter().map(query_member)).await;
         let registry = fetch_registry(client, &responses, timeout);
         let (reports, registry) = join(client.moves(timeout), registry).await;
@@ -149,9 +150,9 @@ impl ClusterStatus {
         let view = client.view();
         let query_member = async |member: &Member| {
             if view.datacenter_id(member.datacenter) != Some(datacenter) {
-                return Err("not queried".to_owned());
+                return Err("not queried".into());
             }
-            client.status(member.id, timeout).await.map_err(|error| error.reason())
+            client.status(member.id, timeout).await.map_err(down_reason)
         };
         let responses = join_all(view.members().iter().map(query_member)).await;
         let (nodes, availability) = diagnose(&view, responses, &BTreeSet::new());
@@ -246,8 +247,7 @@ impl MemberReport {
     /// `isolated`, `recovering`, `degraded` (read-only or clock skew) or `healthy`.
     pub fn condition(&self) -> &'static str {
         match &self.status {
-            Some(status) if status.is_draining => "draining",
-            None if self.reason.as_deref() == Some(DRAINING) => "draining",
+            _ if self.is_draining => "draining",
             None => "unreachable",
             Some(status) if !status.starting_reason.is_empty() => "starting",
             Some(_) if self.is_isolated => "isolated",
@@ -312,11 +312,16 @@ fn describe_open_grant(grant: &Grant) -> String {
     )
 }
 
+/// Returns the reason why a member has not answered a status request.
+fn down_reason(error: RequestError) -> DownReason {
+    if error.is_draining() { DownReason::Draining } else { DownReason::Other(error.reason()) }
+}
+
 /// Fetches the bucket definitions from a serving node. If that fails, the availability covers only
 /// the default bucket.
 async fn fetch_registry(
     client: &Client,
-    responses: &[Result<NodeStatus, String>],
+    responses: &[Result<NodeStatus, DownReason>],
     timeout: Duration,
 ) -> Option<Arc<Registry>> {
     let serving = responses.iter().flatten().filter(|status| status.starting_reason.is_empty());
@@ -329,31 +334,40 @@ async fn fetch_registry(
 /// which are in the order of the view's members.
 fn diagnose(
     view: &View,
-    responses: Vec<Result<NodeStatus, String>>,
+    responses: Vec<Result<NodeStatus, DownReason>>,
     replications: &BTreeSet<Replication>,
 ) -> (Vec<MemberReport>, Availability) {
     let links = Connectivity::new(responses.iter().flatten());
     let statuses = responses.iter().flatten().map(|status| (NodeId(status.node), status));
     let availability = Availability::new(view, replications, &statuses.collect(), &links);
     let owned = ownership(view);
-    let peers = || responses.iter().flatten().flat_map(|status| &status.peers);
-    let too_old = Vec::from_iter(peers().filter(|it| it.reason == TOO_OLD).map(|it| it.node));
+    let mut too_old = BTreeSet::<u32>::new();
     // A lookup can take longer than the status request, but the other nodes know its result.
-    let unresolved: BTreeMap<NodeId, String> = peers()
-        .filter(|peer| peer.reason.starts_with("cannot resolve"))
-        .map(|peer| (NodeId(peer.node), peer.reason.clone()))
-        .collect();
+    let mut unresolved = BTreeMap::new();
+    for NodeStatus { peers, peer_diagnoses, .. } in responses.iter().flatten() {
+        too_old.extend(&peer_diagnoses.too_old);
+        for peer in peers.iter().filter(|peer| peer_diagnoses.unresolved.contains(&peer.node)) {
+            unresolved.insert(NodeId(peer.node), peer.reason.clone());
+        }
+    }
     let reports = view.members().iter().zip(responses).map(|(member, response)| {
         let is_isolated = links.is_isolated(member.id);
+        let is_draining = match &response {
+            Ok(status) => status.is_draining,
+            Err(reason) => *reason == DownReason::Draining,
+        };
         let (reason, status) = match response {
             Ok(status) if too_old.contains(&status.node) => (Some(TOO_OLD.into()), Some(status)),
             Ok(status) => (health_problems(&status, is_isolated), Some(status)),
-            Err(reason) => (Some(unresolved.get(&member.id).cloned().unwrap_or(reason)), None),
+            Err(reason) => {
+                (Some(unresolved.get(&member.id).cloned().unwrap_or(reason.to_string())), None)
+            }
         };
         MemberReport {
             member: member.clone(),
             ownership: owned.get(&member.id).copied().unwrap_or_default(),
             reason,
+            is_draining,
             is_isolated,
             cannot_reach: links.cannot_reach(member.id),
             status,
@@ -437,7 +451,7 @@ pub fn ownership(view: &View) -> BTreeMap<NodeId, Ownership> {
 fn health_problems(status: &NodeStatus, is_isolated: bool) -> Option<String> {
     let mut problems = Vec::new();
     if status.is_draining {
-        problems.push(DRAINING.into());
+        problems.push(DownReason::Draining.to_string());
     }
     if !status.starting_reason.is_empty() {
         problems.push(format!("starting: {}", status.starting_reason));

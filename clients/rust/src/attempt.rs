@@ -23,7 +23,6 @@ use crate::{
     contention::LockOrder,
     idempotency,
     request::{check_limits, invalid_reply},
-    send::is_node_specific,
     stale_buckets::Successors,
     strong::into_indeterminate,
 };
@@ -355,7 +354,7 @@ impl<'a> StrongChange<'a> {
                 }
             }
             (ChangeTarget::Transaction { .. }, Some(code))
-                if is_node_specific(code) && self.rejections < MAX_NODE_REJECTIONS =>
+                if code.is_node_specific() && self.rejections < MAX_NODE_REJECTIONS =>
             {
                 self.rejections += 1;
             }
@@ -393,7 +392,7 @@ pub(crate) fn time_until(deadline: Instant) -> Duration {
 pub(crate) fn is_transient(error: &RequestError) -> bool {
     match error {
         RequestError::Failed(failure) => {
-            is_node_specific(failure.code) || failure.code == ErrorCode::DeadlinePassed
+            failure.code.is_node_specific() || failure.code == ErrorCode::DeadlinePassed
         }
         RequestError::Unreachable { .. } => !error.is_access_denied(),
         RequestError::Throttled | RequestError::TimedOut { .. } | RequestError::Lost { .. } => true,

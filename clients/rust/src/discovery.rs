@@ -13,7 +13,7 @@ use std::{
 };
 
 use atoll_ring::{Address, ClusterId, Epoch, NodeId, View, ViewUpdate};
-use atoll_transport::{DialError, ExpectedPeer, Quic, drain::DRAINING, tls::DIAL_TIMEOUT};
+use atoll_transport::{CallError, DialError, DownReason, ExpectedPeer, Quic, tls::DIAL_TIMEOUT};
 use atoll_wire::{
     BucketId, BucketsQuery, Channel, Envelope, ErrorCode, Reply, Request, Role, ViewQuery,
     bucket::Registry,
@@ -50,7 +50,7 @@ const REPEATED_SEEDS_MAX: usize = 2;
 const VIEW_TIMEOUT_MS: u32 = 2000;
 
 /// The cause of a failed dial and its description.
-pub(crate) type SeedFailure = (ConnectCause, String);
+pub(crate) type SeedFailure = (ConnectCause, DownReason);
 
 /// Dials on behalf of one client.
 #[derive(Clone)]
@@ -109,7 +109,7 @@ impl Dialer {
             let is_repetition = count >= seeds.len();
             let may_change = |seed: &&Address| match failures.get(*seed) {
                 None => is_redial || seeds.len() <= REPEATED_SEEDS_MAX,
-                Some((_, reason)) => reason == DRAINING,
+                Some((_, reason)) => *reason == DownReason::Draining,
             };
             let mut in_turn = seeds.iter().cycle().skip(count).take(seeds.len());
             let next_seed = match is_repetition {
@@ -129,7 +129,7 @@ impl Dialer {
                         Ok(discovered) => return Ok(discovered),
                         Err(failure) => failure,
                     };
-                    if failure.1 == DRAINING {
+                    if failure.1 == DownReason::Draining {
                         next_at = next_at.min(Instant::now() + SEED_DIAL_INTERVAL);
                     }
                     failures.insert(seed, failure);
@@ -171,12 +171,12 @@ impl Dialer {
     async fn dial(&self, seed: &Address) -> Result<Discovered, SeedFailure> {
         let (role, started_at) = (self.role(), Instant::now());
         let link = self.quic.dial(seed, ExpectedPeer::AnyNode, role, self.node_identity).await;
-        let link = link.map_err(|error| (connect_cause(&error), error.to_string()))?;
+        let link = link.map_err(|error| (connect_cause(&error), error.into()))?;
         let dial_time = started_at.elapsed();
         // A host that is not a member yet reports the wildcard, and says so in the next reply.
         if !self.cluster.matches(link.cluster()) && link.cluster() != self.cluster.wildcard() {
             let reason = format!("belongs to cluster {}, not {}", link.cluster(), self.cluster);
-            return Err((ConnectCause::Refused, reason));
+            return Err((ConnectCause::Refused, DownReason::Other(reason)));
         }
         Discovered::fetch(NodeLink::Quic(Arc::new(link)), role, dial_time).await
     }
@@ -297,7 +297,7 @@ pub(crate) async fn fetch_view(link: &NodeLink, role: Role) -> Result<View, Seed
     let request = Request::View(ViewQuery { known_epoch: 0 });
     let call = link.call(Channel::Control, &envelope, &request);
     let limit = Duration::from_millis(u64::from(VIEW_TIMEOUT_MS));
-    let refusal = |reason: String| Err((ConnectCause::Refused, reason));
+    let refusal = |reason: String| Err((ConnectCause::Refused, DownReason::Other(reason)));
     match tokio::time::timeout(limit, call).await {
         Ok(Ok((_, Reply::View(reply)))) => match postcard::from_bytes(&reply.view) {
             Ok(ViewUpdate::View(view)) => Ok(*view),
@@ -308,12 +308,13 @@ pub(crate) async fn fetch_view(link: &NodeLink, role: Role) -> Result<View, Seed
         },
         Ok(Ok((_, Reply::Failed(failure)))) => refusal(failure.to_string()),
         Ok(Ok(_)) => refusal("replied with something other than a view".into()),
-        Ok(Err(error)) if error.to_string() == DRAINING => {
-            Err((ConnectCause::NoResponse, DRAINING.into()))
+        Ok(Err(CallError::Down(DownReason::Draining))) => {
+            Err((ConnectCause::NoResponse, DownReason::Draining))
         }
-        Ok(Err(error)) => refusal(error.to_string()),
+        Ok(Err(error)) => Err((ConnectCause::Refused, error.into())),
         Err(_) => {
-            Err((ConnectCause::Busy, format!("did not send a view within {VIEW_TIMEOUT_MS} ms")))
+            let reason = format!("did not send a view within {VIEW_TIMEOUT_MS} ms");
+            Err((ConnectCause::Busy, DownReason::Other(reason)))
         }
     }
 }
@@ -330,7 +331,7 @@ mod tests {
         let dial = || async {
             starts.borrow_mut().push(Instant::now());
             sleep(DIAL_TIMEOUT).await;
-            Err((ConnectCause::Busy, String::new()))
+            Err((ConnectCause::Busy, DownReason::NoResponse))
         };
         let (answered, lock) = (AtomicBool::new(true), Mutex::new(()));
         let seed = || dial_while_busy(dial, &answered, &lock);

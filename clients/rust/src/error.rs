@@ -4,7 +4,7 @@ use std::fmt;
 
 use atoll_antientropy::Kind;
 use atoll_ring::QuorumError;
-use atoll_transport::{CallError, drain::DRAINING, peers::NOT_CONNECTED_YET};
+use atoll_transport::{CallError, DownReason};
 use atoll_wire::{ErrorCode, Failure, WriteEffect, bucket::ResolveBucketError};
 
 use crate::ProfileError;
@@ -28,7 +28,7 @@ pub enum ConnectError {
     #[error("cannot reach the cluster; tried {}", AttemptList(.tried))]
     Unreachable {
         /// Each address and the reason why it failed.
-        tried: Vec<(String, String)>,
+        tried: Vec<(String, DownReason)>,
         /// The most informative cause among the failures.
         cause: ConnectCause,
     },
@@ -92,7 +92,7 @@ pub enum RequestError {
     #[error("cannot reach {}", AttemptList(.tried))]
     Unreachable {
         /// Each node and the reason why it failed.
-        tried: Vec<(String, String)>,
+        tried: Vec<(String, DownReason)>,
     },
     /// The coordinator did not reply in time. A write may have been applied, or may still be
     /// applied.
@@ -153,8 +153,7 @@ impl RequestError {
     pub(crate) fn after_partial_write(self, progress: &str) -> Self {
         match self {
             RequestError::Failed(mut failure) => {
-                let cause = failure.detail.replace("nothing was changed", "the row was kept");
-                failure.detail = format!("{cause}; {progress}");
+                failure.detail = format!("one row failed ({}); {progress}", failure.detail);
                 failure.effect = WriteEffect::Unknown;
                 RequestError::Failed(failure)
             }
@@ -177,8 +176,8 @@ impl RequestError {
     /// Describes a failed request to a single node without naming the node.
     pub fn reason(&self) -> String {
         match self {
-            RequestError::Unreachable { tried } if tried.len() == 1 => tried[0].1.clone(),
-            RequestError::TimedOut { ms, .. } => format!("{NO_RESPONSE} within {ms} ms"),
+            RequestError::Unreachable { tried } if tried.len() == 1 => tried[0].1.to_string(),
+            RequestError::TimedOut { ms, .. } => format!("no response within {ms} ms"),
             RequestError::Lost { reason, .. } => format!("connection lost: {reason}"),
             other => other.to_string(),
         }
@@ -187,11 +186,9 @@ impl RequestError {
     /// Returns true if the user lacks a grant or the certificate was revoked. A retry cannot
     /// succeed.
     pub fn is_access_denied(&self) -> bool {
-        use atoll_transport::{CloseReason, DialError};
-        let revocations = [DialError::Revoked.to_string(), CloseReason::Revoked.to_string()];
         match self {
             RequestError::Unreachable { tried } => {
-                tried.iter().any(|(_, reason)| revocations.iter().any(|text| reason.contains(text)))
+                tried.iter().any(|(_, reason)| matches!(reason, DownReason::Revoked(_)))
             }
             other => other.code() == Some(ErrorCode::NotPermitted),
         }
@@ -200,7 +197,7 @@ impl RequestError {
     /// Returns true if the request was not sent to a node because that node is draining.
     pub fn is_draining(&self) -> bool {
         matches!(self, RequestError::Unreachable { tried }
-            if tried.iter().any(|(_, reason)| reason == DRAINING))
+            if tried.iter().any(|(_, reason)| *reason == DownReason::Draining))
     }
 
     /// Returns true if the request had no effect, and a node refused it because it is draining or
@@ -281,25 +278,23 @@ impl RequestError {
     }
 }
 
-pub(crate) const NO_RESPONSE: &str = "no response";
-
 /// Describes why a call to a node failed. While the first connection attempt is in progress, a node
 /// that is down cannot be distinguished from a busy one, so both get the same reason.
-pub(crate) fn attempt_reason(error: &CallError) -> String {
+pub(crate) fn attempt_reason(error: CallError) -> DownReason {
     match error {
-        CallError::Down(reason) if reason == NOT_CONNECTED_YET => NO_RESPONSE.into(),
-        other => other.to_string(),
+        CallError::Down(DownReason::NotConnectedYet) => DownReason::NoResponse,
+        other => other.into(),
     }
 }
 
 /// Formats failed attempts, grouping the nodes that failed for the same reason.
-struct AttemptList<'a>(&'a [(String, String)]);
+struct AttemptList<'a>(&'a [(String, DownReason)]);
 
 impl fmt::Display for AttemptList<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut by_reason: Vec<(&str, Vec<&str>)> = Vec::new();
+        let mut by_reason: Vec<(&DownReason, Vec<&str>)> = Vec::new();
         for (node, cause) in self.0 {
-            match by_reason.iter_mut().find(|(reason, _)| reason == cause) {
+            match by_reason.iter_mut().find(|(reason, _)| *reason == cause) {
                 Some((_, nodes)) => nodes.push(node),
                 None => by_reason.push((cause, vec![node])),
             }
@@ -318,15 +313,24 @@ mod tests {
     #[test]
     fn reason_does_not_repeat_the_node_name() {
         let node = || "n2".to_owned();
-        let down = |reason: &str| RequestError::Unreachable {
-            tried: vec![(node(), attempt_reason(&CallError::Down(reason.into())))],
+        let down = |reason| RequestError::Unreachable {
+            tried: vec![(node(), attempt_reason(CallError::Down(reason)))],
         };
-        assert_eq!(down(NOT_CONNECTED_YET).to_string(), "cannot reach n2 (no response)");
-        assert_eq!(down(NOT_CONNECTED_YET).reason(), "no response");
-        assert_eq!(down("closed locally").reason(), "closed locally");
+        assert_eq!(down(DownReason::NotConnectedYet).to_string(), "cannot reach n2 (no response)");
+        assert_eq!(down(DownReason::NotConnectedYet).reason(), "no response");
+        assert_eq!(down("closed locally".into()).reason(), "closed locally");
         let timed_out = RequestError::TimedOut { node: node(), ms: 1000 };
         assert_eq!(timed_out.reason(), "no response within 1000 ms");
         let lost = RequestError::Lost { node: node(), reason: "reset".into() };
         assert_eq!(lost.reason(), "connection lost: reset");
+    }
+
+    #[test]
+    fn access_is_denied_by_the_type_of_the_reason_and_not_by_its_text() {
+        let error = |reason| RequestError::Unreachable { tried: vec![("n2".into(), reason)] };
+        let revoked = DownReason::from(atoll_transport::CloseReason::Revoked);
+        assert!(!error(DownReason::other(&revoked)).is_access_denied());
+        assert!(error(attempt_reason(CallError::Lost(revoked.clone()))).is_access_denied());
+        assert!(error(revoked).is_access_denied());
     }
 }

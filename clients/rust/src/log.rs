@@ -27,7 +27,7 @@ use std::{
 };
 
 use atoll_antientropy::{Increment, Operation};
-use atoll_wire::{limits::ROWS_MAX, row_key::LOG_TRIM_POINT};
+use atoll_wire::{Failure, limits::ROWS_MAX, row_key::LOG_TRIM_POINT};
 use bytes::Bytes;
 use futures_util::future::{try_join, try_join_all};
 use parking_lot::Mutex;
@@ -121,7 +121,7 @@ impl Client {
              would miss entries; remove them with `atoll log trim`",
             String::from_utf8_lossy(key)
         );
-        Err(RequestError::refused(ErrorCode::WrongKind, detail))
+        Err(Failure::refused_with_remedy(ErrorCode::WrongKind, detail).into())
     }
 }
 
@@ -380,7 +380,7 @@ impl Log<'_> {
              log. Inspect the key with `atoll range`, and restore or delete that row",
             self.name
         );
-        RequestError::refused(ErrorCode::WrongKind, detail)
+        Failure::refused_with_remedy(ErrorCode::WrongKind, detail).into()
     }
 }
 

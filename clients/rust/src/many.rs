@@ -27,7 +27,7 @@ use crate::{
     random::Random,
     request::{check_limits, invalid_reply, token_bytes, write_reply},
     retries::combine_attempts,
-    send::{affects_all_requests, is_node_specific},
+    send::affects_all_requests,
     session::counting::with_operation_id,
     stale_buckets::Successors,
 };
@@ -396,7 +396,8 @@ impl Client {
             let retry = self.send_single(bucket, &resumed, options).await;
             return combine_attempts(Err(RequestError::Failed(failure)), retry);
         }
-        let may_retry = failure.effect == WriteEffect::NotApplied && is_node_specific(failure.code);
+        let may_retry =
+            failure.effect == WriteEffect::NotApplied && failure.code.is_node_specific();
         match failover == Failover::Individually && may_retry {
             true => self.send_single(bucket, batched, options).await,
             false => Err(RequestError::Failed(failure)),

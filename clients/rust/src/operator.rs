@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use atoll_ring::NodeId;
+use atoll_transport::DownReason;
 use atoll_wire::{
     BackupPage, BackupRequest, DumpReply, DumpRequest, DumpedRow, FaultList, FaultsReport,
     FaultsRequest, PartitionRepair, RepairQuery, RepairRun, Reply, Request, ResidualQuery,
@@ -73,8 +74,9 @@ impl Client {
         let request = Request::Faults(FaultsRequest { list: list.map(Box::new) });
         let client = match &self.wan_bypass {
             Some(bypass) if self.view().datacenters().len() > 1 => {
-                let failed =
-                    |reason| RequestError::Unreachable { tried: vec![(node.to_string(), reason)] };
+                let failed = |reason| RequestError::Unreachable {
+                    tried: vec![(node.to_string(), DownReason::Other(reason))],
+                };
                 bypass.connect(&self.view(), timeout).await.map_err(failed)?
             }
             _ => self,

@@ -12,14 +12,13 @@ use std::{pin::pin, time::Duration};
 
 use atoll_antientropy::{Kind, Operation};
 use atoll_ring::Epoch;
-use atoll_transport::CallError;
+use atoll_transport::{CallError, DownReason};
 use atoll_wire::{Channel, Envelope, Reply, Request, WriteEffect, WriteRequest, row_key};
 use tokio::time::Instant;
 
 use crate::{
     Client, Options,
     buckets::ResolvedBucket,
-    error::NO_RESPONSE,
     network::NodeLink,
     send::{ATTEMPT_TIME_MIN, NodeResponse, until_silent},
 };
@@ -102,7 +101,7 @@ impl Client {
         match self.send_with_metadata(write.bucket, &first.key, &request, &options).await {
             Ok(response) => Some(CallOutcome::Resent(response)),
             Err(error) if error.effect() == WriteEffect::NotApplied => None,
-            Err(_) => Some(CallOutcome::Direct(Err(CallError::Lost(NO_RESPONSE.into())))),
+            Err(_) => Some(CallOutcome::Direct(Err(CallError::Lost(DownReason::NoResponse)))),
         }
     }
 }

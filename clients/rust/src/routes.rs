@@ -18,8 +18,7 @@ use std::{
 
 use atoll_ring::{Address, NodeId};
 use atoll_transport::{
-    CallError, DialError, Link, Relay,
-    drain::DRAINING,
+    CallError, DialError, DownReason, Link, Relay,
     peers::REPLACE_BEFORE_EXPIRY,
     tls::{DIAL_TIMEOUT, IDLE_TIMEOUT},
 };
@@ -82,7 +81,7 @@ struct RouteState {
     virtual_seeds: Vec<Address>,
     seed_links: BTreeMap<NodeId, SeedLink>,
     /// Each virtual seed and the reason why its last redial failed; empty after a success.
-    seed_failures: Vec<(String, String)>,
+    seed_failures: Vec<(String, DownReason)>,
     /// The time at which a request first waited for each node.
     first_needed: BTreeMap<NodeId, Instant>,
     /// The time at which each node's direct link was last used.
@@ -257,7 +256,7 @@ impl Routes {
     }
 
     /// Returns each virtual seed and the reason why it cannot be used.
-    pub(crate) fn seed_failures(&self) -> Vec<(String, String)> {
+    pub(crate) fn seed_failures(&self) -> Vec<(String, DownReason)> {
         self.state.lock().seed_failures.clone()
     }
 
@@ -560,7 +559,7 @@ impl Routes {
             let Some(relayed) = state.relayed.nodes.get(&node) else { return Err(direct_error) };
             match (&relayed.link, relayed.recent_failure()) {
                 (Some(link), _) if self.is_usable(link) => Ok(NodeLink::Quic(link.clone())),
-                (_, Some(DialError::Draining)) => Err(CallError::Down(DRAINING.into())),
+                (_, Some(DialError::Draining)) => Err(CallError::Down(DownReason::Draining)),
                 _ => Err(direct_error),
             }
         })
@@ -580,7 +579,7 @@ impl Routes {
             return;
         }
         let _ = timeout_at(self.head_start_end(&[node]), self.network.first_up(&[node])).await;
-        if is_connected() || self.link(node).err() == Some(CallError::Down(DRAINING.into())) {
+        if is_connected() || self.link(node).err() == Some(CallError::Down(DownReason::Draining)) {
             return;
         }
         let direct = async {
@@ -601,7 +600,7 @@ impl Routes {
             () = direct => {}
             () = relayed => {}
         }
-        let is_draining = self.any_link(node).err() == Some(CallError::Down(DRAINING.into()));
+        let is_draining = self.any_link(node).err() == Some(CallError::Down(DownReason::Draining));
         if !is_connected() && !is_draining {
             self.network.first_up(&[node]).await;
         }

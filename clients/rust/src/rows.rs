@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Deref};
 use atoll_antientropy::{ContextToken, Kind, Operation, ReadValue};
 use atoll_paxos::ChangeCondition;
 use atoll_wire::{
-    ErrorCode, Receipt, Reply, Request, WriteEffect, WriteRequest,
+    ErrorCode, Failure, Receipt, Reply, Request, WriteEffect, WriteRequest,
     bucket::Definition,
     limits::ROWS_MAX,
     range::{Interval, Intervals, RangeContent, RangeRequest, RangeRow},
@@ -97,7 +97,7 @@ impl Client {
                  (--sort in the CLI, `sort` in HTTP and Python)",
                 bucket.definition().name
             );
-            Err(RequestError::refused(ErrorCode::WrongKind, detail))
+            Err(Failure::refused_with_remedy(ErrorCode::WrongKind, detail).into())
         };
         self.bucket_where(options, check).await.map(drop)
     }

@@ -19,7 +19,7 @@ use std::{borrow::Cow, time::Duration};
 
 use atoll_antientropy::Kind;
 use atoll_ring::{Datacenter, Epoch, NodeId, OwnerSet, Partition, RingBucket, View};
-use atoll_transport::{CallError, tls::DIAL_TIMEOUT};
+use atoll_transport::{CallError, DownReason, tls::DIAL_TIMEOUT};
 use atoll_wire::{
     Channel, Envelope, ErrorCode, Failure, FrameError, GetRequest, ReadResponse, Receipt,
     ReplicaOutcome, ReplicaReport, Reply, Request, Role, ViewQuery, WriteEffect,
@@ -34,7 +34,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     Client, Options, RequestError,
     buckets::ResolvedBucket,
-    error::{NO_RESPONSE, attempt_reason},
+    error::attempt_reason,
     network::NodeLink,
     resend::{CallOutcome, ResendableWrite, is_register_write},
 };
@@ -185,7 +185,7 @@ impl Client {
         let answer =
             self.send_to_connected(bucket, key, request, options, started_at, contacts).await;
         let others_may_succeed = matches!(&answer, Err(RequestError::Failed(failure))
-            if may_resend(request, failure) && is_node_specific(failure.code));
+            if may_resend(request, failure) && failure.code.is_node_specific());
         let is_resent =
             |error: &RequestError| error.is_restarting() || error.as_release().is_some();
         if !others_may_succeed || answer.as_ref().is_err_and(is_resent) || options.via.is_some() {
@@ -283,7 +283,7 @@ impl Client {
             let link = match self.link_for(node, options) {
                 Ok(link) => link,
                 Err(error) => {
-                    tried.push((node.to_string(), attempt_reason(&error)));
+                    tried.push((node.to_string(), attempt_reason(error)));
                     continue;
                 }
             };
@@ -315,7 +315,7 @@ impl Client {
                     answer = link.call(channel, &envelope, request) => answer,
                     () = until_silent(&link, &envelope, probe_after), if is_probed => {
                         self.routes.suspect(&link);
-                        Err(CallError::Lost(NO_RESPONSE.into()))
+                        Err(CallError::Lost(DownReason::NoResponse))
                     }
                 })
             };
@@ -330,7 +330,7 @@ impl Client {
                     self.routes.suspect(&link);
                 }
                 if self.retries.try_withdraw() {
-                    tried.push((node.to_string(), NO_RESPONSE.into()));
+                    tried.push((node.to_string(), DownReason::NoResponse));
                     continue;
                 }
                 // Other nodes timed out too and the retry budget is exhausted, so keep waiting for
@@ -380,7 +380,7 @@ impl Client {
                     // Otherwise the host would get every first attempt and use up the retry budget.
                     let is_failing_host = self.host_node() == Some(node)
                         && accepted
-                        && is_node_specific(failure.code);
+                        && failure.code.is_node_specific();
                     let is_failing = affects_all_requests(&failure, node, &view);
                     if is_failing_host || is_failing {
                         // It rejects requests immediately, so it would always appear least loaded.
@@ -410,7 +410,7 @@ impl Client {
                     let is_free = is_failing || failure.code == ErrorCode::ReadOnly;
                     if is_last
                         || !safe
-                        || !is_node_specific(failure.code)
+                        || !failure.code.is_node_specific()
                         || !(is_free || self.retries.try_withdraw())
                     {
                         return Err(RequestError::Failed(failure));
@@ -431,11 +431,11 @@ impl Client {
                 Ok(Err(error))
                     if error.not_sent() || (repeatable && self.retries.try_withdraw()) =>
                 {
-                    tried.push((node.to_string(), attempt_reason(&error)));
+                    tried.push((node.to_string(), attempt_reason(error)));
                 }
                 Ok(Err(error)) => {
                     let reason = match error {
-                        CallError::Lost(reason) => reason,
+                        CallError::Lost(reason) => reason.to_string(),
                         other => other.to_string(),
                     };
                     return Err(RequestError::Lost { node: node.to_string(), reason });
@@ -523,76 +523,6 @@ fn misses_its_neighbors(receipt: &Receipt, node: NodeId, view: &View) -> bool {
     2 * neighbors.clone().filter(is_missing).count() >= neighbors.count().max(1)
 }
 
-/// Returns true if a failure is specific to the coordinator, so that another node may succeed.
-/// During a network partition, one node may reach a quorum that another cannot.
-pub(crate) fn is_node_specific(code: ErrorCode) -> bool {
-    match code {
-        ErrorCode::NoOwnerReachable
-        | ErrorCode::Overloaded
-        | ErrorCode::StaleView
-        | ErrorCode::Starting
-        | ErrorCode::Removed
-        | ErrorCode::Corrupt
-        | ErrorCode::ReadOnly
-        | ErrorCode::ClockSkew
-        | ErrorCode::SessionNotSatisfied
-        | ErrorCode::StalenessBoundNotMet
-        | ErrorCode::ReadQuorumNotMet
-        | ErrorCode::WriteQuorumNotMet
-        | ErrorCode::Stopping
-        | ErrorCode::Isolated
-        | ErrorCode::BucketsFrozen
-        | ErrorCode::Draining => true,
-        ErrorCode::BadQuorum
-        | ErrorCode::KeyLength
-        | ErrorCode::ValueTooLarge
-        | ErrorCode::ContextMalformed
-        | ErrorCode::ContextOtherKey
-        | ErrorCode::ContextOtherCluster
-        | ErrorCode::UnknownBucket
-        | ErrorCode::NotPermitted
-        | ErrorCode::Malformed
-        | ErrorCode::OtherCluster
-        | ErrorCode::TooManySiblings
-        | ErrorCode::WrongKind
-        | ErrorCode::BadOperation
-        | ErrorCode::OperationIdReused
-        | ErrorCode::TooManyElements
-        | ErrorCode::TooManySessions
-        | ErrorCode::CounterOverflow
-        | ErrorCode::CounterSessionEnded
-        | ErrorCode::NothingToDelete
-        | ErrorCode::BadPage
-        | ErrorCode::BadRange
-        | ErrorCode::UnknownIndex
-        | ErrorCode::UpgradeRequired
-        | ErrorCode::FaultsNotAllowed
-        | ErrorCode::BadFaults
-        | ErrorCode::BadGrant
-        | ErrorCode::BadBucket
-        | ErrorCode::BucketExists
-        | ErrorCode::BucketDropped
-        | ErrorCode::TooManyBuckets
-        | ErrorCode::ConditionNotMet
-        | ErrorCode::NotANumber
-        | ErrorCode::TokenTooOld
-        | ErrorCode::IndexBuilding
-        | ErrorCode::StaleDefinition
-        | ErrorCode::ChangeIncomplete
-        | ErrorCode::PositionLost
-        | ErrorCode::PositionTrimmed
-        | ErrorCode::BadDatacenter
-        | ErrorCode::BadStaleness
-        | ErrorCode::TransactionAborted
-        | ErrorCode::OutcomeForgotten
-        | ErrorCode::DeadlinePassed
-        | ErrorCode::HintsFull
-        | ErrorCode::RingRejected
-        | ErrorCode::RingFrozen
-        | ErrorCode::Internal => false,
-    }
-}
-
 /// The time past a request's timeout for which the client waits for the coordinator to report the
 /// outcome.
 const REPLY_GRACE: Duration = Duration::from_millis(250);
@@ -635,7 +565,9 @@ impl Client {
         let query = || self.query_epoch(deadline.saturating_duration_since(Instant::now()));
         query().or_else(|_| query()).await.map_err(|error| match error {
             RequestError::Unreachable { .. } => error,
-            _ => RequestError::Unreachable { tried: vec![(node.to_string(), error.to_string())] },
+            _ => RequestError::Unreachable {
+                tried: vec![(node.to_string(), DownReason::other(error))],
+            },
         })?;
         let view = self.view();
         if view.member(node).is_some() {
@@ -685,7 +617,7 @@ impl Client {
         request: &Request,
         options: &Options,
         deadline: &mut Instant,
-        tried: &mut Vec<(String, String)>,
+        tried: &mut Vec<(String, DownReason)>,
     ) -> Vec<NodeId> {
         let view = self.view();
         let members = || view.members().iter().map(|member| member.id);
@@ -746,7 +678,7 @@ impl Client {
         let is_up = |node: &NodeId| [&first, &rest, &remote].iter().any(|up| up.contains(node));
         for node in all.iter().filter(|node| !is_up(node)) {
             if let Err(error) = self.routes.link(*node) {
-                tried.push((node.to_string(), attempt_reason(&error)));
+                tried.push((node.to_string(), attempt_reason(error)));
             }
         }
         if first.is_empty() && rest.is_empty() && remote.is_empty() {

@@ -126,8 +126,10 @@ impl Client {
                     let bucket = keys[positions[0]].0;
                     let reason = format!("cannot read `{bucket}`: {SNAPSHOTS_NEED_STRONG_BUCKET}");
                     let entry = u16::try_from(positions[0]).ok();
-                    let failure =
-                        Failure { entry, ..Failure::refused(ErrorCode::WrongKind, reason) };
+                    let failure = Failure {
+                        entry,
+                        ..Failure::refused_with_remedy(ErrorCode::WrongKind, reason)
+                    };
                     return Err(RequestError::Failed(Box::new(failure)));
                 }
             }

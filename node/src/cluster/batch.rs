@@ -13,7 +13,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_ring::NodeId;
-use atoll_transport::CallError;
+use atoll_transport::{CallError, DownReason};
 use atoll_wire::{
     AckLevel, Channel, Envelope, InternodeBatch, Reply, Request,
     frame::{EncodedFrame, encode_request},
@@ -150,7 +150,8 @@ impl Cluster {
                 for frame in batched.decode_frames().unwrap_or_default() {
                     let index = usize::try_from(frame.id).unwrap_or(usize::MAX);
                     if let Some(queued) = requests.get_mut(index).and_then(Option::take) {
-                        let reply = frame.reply().map_err(|e| CallError::Lost(e.to_string()));
+                        let reply =
+                            frame.reply().map_err(|e| CallError::Lost(DownReason::other(e)));
                         // The caller may have been cancelled.
                         let _ = queued.reply_sender.send(reply);
                     }

@@ -12,8 +12,10 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_ring::NodeId;
-use atoll_transport::{CallError, peers::REPLACED};
-use atoll_wire::{ErrorCode, LivenessNews, PeerStatus, ReplicaHealth, Reply};
+use atoll_transport::{CallError, DownReason};
+use atoll_wire::{
+    ErrorCode, LivenessNews, PeerDiagnoses, PeerStatus, ReplicaHealth, Reply, feature::TOO_OLD,
+};
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::Instant};
 
@@ -64,7 +66,20 @@ enum Observation {
 enum Liveness {
     Unknown,
     Up,
-    Down(String),
+    Down(PeerFault),
+}
+
+/// The reason why a peer counts as down.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PeerFault {
+    /// The peer responds, but serves no requests yet.
+    #[error("starting")]
+    Starting,
+    /// The peer's version lacks a feature that the cluster uses.
+    #[error("{TOO_OLD}")]
+    TooOld,
+    #[error(transparent)]
+    Unreachable(DownReason),
 }
 
 impl PeerLiveness {
@@ -177,10 +192,19 @@ impl FailureDetector {
 
     /// Returns true if the node is down for a reason other than that it is starting.
     pub(crate) fn is_unreachable(&self, node: NodeId) -> bool {
+        self.has_fault(node, |fault| *fault != PeerFault::Starting)
+    }
+
+    /// Returns true if the first dial to the node is still in progress.
+    pub(crate) fn is_connecting(&self, node: NodeId) -> bool {
+        self.has_fault(node, |fault| *fault == PeerFault::Unreachable(DownReason::NotConnectedYet))
+    }
+
+    fn has_fault(&self, node: NodeId, is_match: impl Fn(&PeerFault) -> bool) -> bool {
         let peers = self.peers.read();
         peers
             .get(&node)
-            .is_some_and(|peer| matches!(&peer.state, Liveness::Down(reason) if reason != STARTING))
+            .is_some_and(|peer| matches!(&peer.state, Liveness::Down(it) if is_match(it)))
     }
 
     /// Returns true if the node has responded recently.
@@ -240,7 +264,7 @@ impl FailureDetector {
         let peers = self.peers.read();
         let Some(peer) = peers.get(&node) else { return (ReplicaHealth::Unknown, 0) };
         let health = match &peer.state {
-            Liveness::Down(reason) => ReplicaHealth::Down(reason.clone()),
+            Liveness::Down(reason) => ReplicaHealth::Down(reason.to_string()),
             Liveness::Up | Liveness::Unknown if peer.is_unresponsive => ReplicaHealth::Silent,
             Liveness::Up => ReplicaHealth::Up,
             Liveness::Unknown => ReplicaHealth::Unknown,
@@ -295,17 +319,17 @@ impl FailureDetector {
     }
 
     /// Records a failed call to the node.
-    pub(crate) fn record_failure(&self, node: NodeId, reason: &str) {
+    pub(crate) fn record_failure(&self, node: NodeId, reason: PeerFault) {
         let mut peers = self.peers.write();
         let Some(peer) = peers.get_mut(&node) else { return };
         if !matches!(peer.state, Liveness::Down(_)) {
-            tracing::info!(peer = %node, reason, "peer is down");
+            tracing::info!(peer = %node, reason = reason.to_string(), "peer is down");
             peer.probe_requested.notify_one(); // The failure may be that of a single call.
         }
         if peer.state == Liveness::Up {
             peer.news = Some((Observation::Suspected, NEWS_REPEATS));
         }
-        peer.state = Liveness::Down(reason.into());
+        peer.state = Liveness::Down(reason);
     }
 
     /// Records the result of a call. A node that is starting responds but serves no requests, so it
@@ -313,12 +337,12 @@ impl FailureDetector {
     pub(super) fn record_result(&self, node: NodeId, result: &Response) {
         match result {
             Ok((_, Reply::Failed(failure))) if failure.code == ErrorCode::Starting => {
-                self.record_failure(node, STARTING)
+                self.record_failure(node, PeerFault::Starting)
             }
             Ok(_) => self.record_response(node, None),
-            Err(CallError::Lost(reason)) if reason == REPLACED => {}
+            Err(CallError::Lost(DownReason::Replaced)) => {}
             Err(CallError::Down(reason) | CallError::Lost(reason)) => {
-                self.record_failure(node, reason)
+                self.record_failure(node, PeerFault::Unreachable(reason.clone()))
             }
             Err(CallError::Overloaded | CallError::Unsendable(_)) => {}
         }
@@ -336,15 +360,27 @@ impl FailureDetector {
                 reason: match &peer.state {
                     Liveness::Up => String::new(),
                     Liveness::Unknown => "no contact yet".into(),
-                    Liveness::Down(reason) => reason.clone(),
+                    Liveness::Down(reason) => reason.to_string(),
                 },
             })
             .collect()
     }
-}
 
-/// The reason recorded for a node that is down because it is starting.
-pub(crate) const STARTING: &str = "starting";
+    /// Returns the peers that are down for a reason that only other nodes can tell an operator.
+    pub(crate) fn diagnoses(&self) -> PeerDiagnoses {
+        let mut diagnoses = PeerDiagnoses::default();
+        for (node, peer) in self.peers.read().iter() {
+            match peer.state {
+                Liveness::Down(PeerFault::TooOld) => diagnoses.too_old.push(node.0),
+                Liveness::Down(PeerFault::Unreachable(DownReason::Unresolved(_))) => {
+                    diagnoses.unresolved.push(node.0);
+                }
+                _ => {}
+            }
+        }
+        diagnoses
+    }
+}
 
 #[cfg(test)]
 mod tests {

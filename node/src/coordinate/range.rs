@@ -171,17 +171,17 @@ fn validate(request: &RangeRequest, route: &KeyRoute) -> Result<Intervals, Failu
             "bucket `{name}` has no index of the field `{field}`; add it with `atoll bucket alter \
              {name} --index {field}`"
         );
-        return Err(Failure::refused(ErrorCode::WrongKind, detail));
+        return Err(Failure::refused_with_remedy(ErrorCode::WrongKind, detail));
     }
     if request.by_value && route.definition().layout.index.is_none() {
         let detail = format!(
             "bucket `{name}` has no value index; add one with `atoll bucket alter --index`"
         );
-        return Err(Failure::refused(ErrorCode::WrongKind, detail));
+        return Err(Failure::refused_with_remedy(ErrorCode::WrongKind, detail));
     }
     if request.snapshot && route.kind != Kind::Strong {
         let detail = format!("bucket `{name}` has no snapshots; create one with --kind strong");
-        return Err(Failure::refused(ErrorCode::WrongKind, detail));
+        return Err(Failure::refused_with_remedy(ErrorCode::WrongKind, detail));
     }
     for interval in intervals.list.iter_mut().filter(|_| request.by_value) {
         for bound in interval.to.iter_mut().chain([&mut interval.from]) {

@@ -724,6 +724,7 @@ impl Replication {
             (&self.coordinator.cluster, self.replicate(AckLevel::Written, None));
         Failure {
             detail: isolation.detail,
+            reason: Default::default(),
             released_write: released::seal(
                 cluster,
                 &self.route,
@@ -751,6 +752,7 @@ impl Replication {
             needed,
             retry_after_ms: 0,
             entry: None,
+            reason: Default::default(),
             released_write: Default::default(),
             detail: format!(
                 "{}{place} {cause}, {durable} of {} fsynced{}{}{}",

@@ -123,6 +123,7 @@ impl ResponseTracker {
             needed: acks,
             retry_after_ms: 0,
             entry: None,
+            reason: Default::default(),
             released_write: Default::default(),
             detail: format!(
                 "{needed}, but only {reachable} of {owners} owners {verb} \

@@ -30,7 +30,7 @@ use crate::{
     cluster::{
         Cluster,
         call::{CallFailure, Policy},
-        failure_detector::STARTING,
+        failure_detector::PeerFault,
     },
     mutation::{self, Mutation},
     replica::{
@@ -265,7 +265,7 @@ fn apply_reply(
     }
     if cluster.failure_detector.is_down(peer) {
         // Reachable; the next ping determines its state.
-        cluster.failure_detector.record_failure(peer, STARTING);
+        cluster.failure_detector.record_failure(peer, PeerFault::Starting);
     }
     cluster.starts.acknowledge(peer);
     let is_lost = known_start.number >= boot_info.previous.number.max(1)

@@ -16,7 +16,7 @@ use super::Node;
 use crate::{
     cluster::{
         call::{CallFailure, Policy, has_replied},
-        failure_detector::STARTING,
+        failure_detector::PeerFault,
         probe_schedule::{self, PING_INTERVAL},
     },
     membership::startup,
@@ -91,15 +91,17 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
         buckets::gossip::note_isolation(&node.replica);
         let detector = &node.cluster.failure_detector;
         match result {
-            Err(CallFailure::TimedOut) => detector.record_failure(peer, "ping timed out"),
+            Err(CallFailure::TimedOut) => {
+                detector.record_failure(peer, PeerFault::Unreachable("ping timed out".into()))
+            }
             Err(CallFailure::Unreachable(error)) => {
-                detector.record_failure(peer, &error.to_string())
+                detector.record_failure(peer, PeerFault::Unreachable(error.into()))
             }
             Err(failure) if failure.code() == Some(ErrorCode::Starting) => {
-                detector.record_failure(peer, STARTING)
+                detector.record_failure(peer, PeerFault::Starting)
             }
             Ok((_, Reply::Pong(pong))) if pong.protocol < node.replica.buckets.min_protocol() => {
-                detector.record_failure(peer, atoll_wire::feature::TOO_OLD)
+                detector.record_failure(peer, PeerFault::TooOld)
             }
             reply => {
                 let round_trip = node.clock.now() - sent_at;

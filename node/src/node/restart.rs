@@ -20,8 +20,8 @@ use std::{
 };
 
 use atoll_ring::NodeId;
-use atoll_transport::{Drain, peers::NOT_CONNECTED_YET};
-use atoll_wire::{ErrorCode, Failure, ReplicaHealth, Request, Right, Role, StatusQuery};
+use atoll_transport::Drain;
+use atoll_wire::{ErrorCode, Failure, Request, Right, Role, StatusQuery};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout_at};
 
@@ -146,10 +146,7 @@ impl Node {
     /// Waits briefly for the first connection to each peer, so that a distant peer is not mistaken
     /// for one that is down.
     pub(super) async fn wait_for_first_dials(&self) {
-        let is_connecting = |peer: &NodeId| {
-            let (health, _) = self.cluster.failure_detector.health(*peer);
-            matches!(health, ReplicaHealth::Down(reason) if reason == NOT_CONNECTED_YET)
-        };
+        let is_connecting = |peer: &NodeId| self.cluster.failure_detector.is_connecting(*peer);
         while self.clock.now() < self.started + FIRST_DIAL_TIME
             && self.cluster.others().iter().any(is_connecting)
         {

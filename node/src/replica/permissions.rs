@@ -120,7 +120,7 @@ pub(crate) fn check_certificate(permissions: &Permissions, caller: &Caller) -> R
         "the certificate of {name} was revoked; an operator can issue a new one: atoll cluster \
          client-cert DIR --name {name}"
     );
-    Err(Failure::refused(ErrorCode::NotPermitted, detail))
+    Err(Failure::refused_with_remedy(ErrorCode::NotPermitted, detail))
 }
 
 /// Refuses every operator but the one who has restored the cluster, until that one has confirmed
@@ -145,7 +145,7 @@ fn suspension() -> Failure {
     let detail = "access is suspended because the cluster was restored from a backup; the operator \
                   named in the restore must review the grants and run: atoll cluster grants \
                   --confirm";
-    Failure::refused(ErrorCode::NotPermitted, detail)
+    Failure::refused_with_remedy(ErrorCode::NotPermitted, detail)
 }
 
 /// Checks that the caller has a right to a bucket. Nodes always pass, since they act for users that
@@ -408,7 +408,7 @@ fn missing_grant(
         "{name} may not {right} the bucket `{bucket}`; an operator can allow it: atoll cluster \
          grant {name} {right} {quoted}"
     );
-    let refusal = Failure::refused(ErrorCode::NotPermitted, detail);
+    let refusal = Failure::refused_with_remedy(ErrorCode::NotPermitted, detail);
     permissions.audit_denial(caller, right.as_str(), &refusal);
     refusal
 }
@@ -426,7 +426,7 @@ fn hidden_bucket(
         "{user} may not {right} the bucket {bucket}, or it does not exist; an operator can allow \
          it: atoll cluster grant {user} {right} BUCKET"
     );
-    let refusal = Failure::refused(ErrorCode::NotPermitted, detail);
+    let refusal = Failure::refused_with_remedy(ErrorCode::NotPermitted, detail);
     match permissions.buckets.entry(bucket) {
         // The audit log names the bucket.
         Some(entry) => {

@@ -355,7 +355,7 @@ async fn validate_key(
     if !is_strong(replica, *bucket) {
         let detail = "transactions require a strong bucket (`atoll bucket create NAME --kind \
                       strong`); in other buckets each key is written independently";
-        return refuse(ErrorCode::WrongKind, detail);
+        return Err(Failure::refused_with_remedy(ErrorCode::WrongKind, detail));
     }
     if is_repeated {
         let detail =

@@ -32,12 +32,13 @@ use std::{
 };
 
 use atoll_ring::{Address, ClusterId, Epoch, NodeId};
-use atoll_wire::{AccessControl, Channel, Envelope, Failure, FrameError, Reply, Request};
+use atoll_wire::{AccessControl, Channel, Envelope, Failure, Reply, Request};
 use tokio::{sync::watch, time::Instant};
 
 mod address_book;
 pub mod admission;
 pub mod authority;
+mod call_error;
 mod channel;
 mod congestion;
 pub mod drain;
@@ -74,6 +75,7 @@ mod validity;
 pub mod volume;
 
 pub use authority::{Authority, AuthorityError};
+pub use call_error::{CallError, DownReason};
 pub use congestion::CongestionControl;
 pub use drain::Drain;
 pub use endpoints::{BindError, source_address};
@@ -262,31 +264,4 @@ pub struct Caller {
     pub address: Option<SocketAddr>,
     /// The [protocol version](atoll_wire::PROTOCOL) in its hello.
     pub protocol: u16,
-}
-
-/// The reason why a call returned no reply.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CallError {
-    /// There is no connection, for the given reason. Nothing was sent.
-    #[error("{0}")]
-    Down(String),
-    /// The send queue for the node is full. Nothing was sent.
-    #[error("the send queue for the node is full")]
-    Overloaded,
-    /// The message exceeds a size limit or is not supported by the peer. Nothing was sent.
-    #[error("cannot send the request: {0}")]
-    Unsendable(#[from] FrameError),
-    /// The connection failed before the reply arrived. The request may have been executed.
-    #[error("connection lost: {0}")]
-    Lost(String),
-}
-
-impl CallError {
-    /// Returns true if the peer has certainly not received the request.
-    pub fn not_sent(&self) -> bool {
-        match self {
-            CallError::Down(_) | CallError::Overloaded | CallError::Unsendable(_) => true,
-            CallError::Lost(_) => false,
-        }
-    }
 }

@@ -29,7 +29,7 @@ use tokio::{
 };
 
 use crate::{
-    CallError, CertificateHolder, DialError,
+    CallError, CertificateHolder, DialError, DownReason,
     address_book::AddressBook,
     channel::{self, FrameReadError, FrameReader, QUEUE_FRAMES_MAX},
     drain::{DRAINING, highest_dispatched},
@@ -213,9 +213,10 @@ impl Link {
             let id = next_id.fetch_add(1, Ordering::Relaxed);
             let frame = encode_request(id, &envelope, &Request::Hello(hello))
                 .expect("a hello is within all size limits");
-            let reply = pending.register(id).map_err(|error| match pending.is_draining() {
-                true => DialError::Draining,
-                false => DialError::Refused(error.to_string()),
+            let reply = pending.register(id).map_err(|error| match error {
+                CallError::Down(DownReason::Draining) => DialError::Draining,
+                CallError::Down(DownReason::Revoked(_)) => DialError::Revoked,
+                _ => DialError::Refused(error.to_string()),
             })?;
             first_hello.get_or_insert_with(|| frame.clone());
             let _ = queue.try_send((frame, ()));
@@ -230,6 +231,7 @@ impl Link {
                     return Err(DialError::Refused(failure.to_string()));
                 }
                 Ok(_) => return Err(DialError::Refused("unexpected reply to the hello".into())),
+                Err(CallError::Lost(DownReason::Revoked(_))) => return Err(DialError::Revoked),
                 Err(lost) => {
                     // Prefer the peer's reason, such as an expired certificate, if it gave one.
                     return Err(match guard.connection.close_reason() {
@@ -393,7 +395,7 @@ impl Link {
             tokio::select! { biased;
                 result = self.send(channel, envelope, request) => result,
                 _ = entry.receive() => {
-                    Err(CallError::Lost(format!("the relay through {} has closed", carrier.node)))
+                    Err(CallError::Lost(DownReason::Other(format!("the relay through {} has closed", carrier.node))))
                 }
             }
         })
@@ -438,7 +440,7 @@ impl Link {
         match sent {
             // A draining node states whether it has dispatched the request.
             Ok(()) | Err(CloseReason::Draining) => reply.await,
-            Err(reason) => Err(CallError::Lost(reason.to_string())),
+            Err(reason) => Err(CallError::Lost(reason.into())),
         }
     }
 
@@ -579,11 +581,11 @@ fn fail_link(
     let reason = match (connection.close_reason(), error) {
         // The last reader of a channel fails the requests.
         (Some(reason), _) if highest_dispatched(&reason).is_some() => return,
-        (Some(reason), _) => CloseReason::from(reason).to_string(),
-        (None, Some(error)) => error.to_string(),
-        (None, None) => "the peer closed the channel".to_owned(),
+        (Some(reason), _) => CloseReason::from(reason).into(),
+        (None, Some(error)) => DownReason::other(error),
+        (None, None) => "the peer closed the channel".into(),
     };
-    pending.fail_all(&reason);
+    pending.fail_all(reason);
     close(connection, 1, b"channel closed");
 }
 
@@ -603,7 +605,7 @@ impl Link {
         self.connection().stats().udp_rx.datagrams
     }
 
-    /// Makes [`REPLACED`](crate::peers::REPLACED) the reason with which requests are lost.
+    /// Makes [`DownReason::Replaced`] the reason with which requests are lost.
     pub(crate) fn mark_replaced(&self) {
         self.pooled_links().for_each(|pooled| pooled.mark_replaced());
         self.pending.mark_replaced();

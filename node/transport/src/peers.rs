@@ -36,7 +36,7 @@ use tokio::{
 };
 
 use crate::{
-    BoxFuture, ByteCounts, CallError, DialError, ExpectedPeer, Link, Quic, Transport,
+    BoxFuture, ByteCounts, CallError, DialError, DownReason, ExpectedPeer, Link, Quic, Transport,
     rng::SeededRng,
 };
 
@@ -129,24 +129,17 @@ enum LinkDown {
     /// The first dial is in progress.
     Connecting,
     /// The last dial failed or the last link closed for this reason.
-    Failed(String),
+    Failed(DownReason),
 }
 
 impl LinkDown {
-    fn reason(self) -> String {
+    fn reason(self) -> DownReason {
         match self {
-            LinkDown::Idle | LinkDown::Connecting => NOT_CONNECTED_YET.into(),
+            LinkDown::Idle | LinkDown::Connecting => DownReason::NotConnectedYet,
             LinkDown::Failed(reason) => reason,
         }
     }
 }
-
-/// The reason reported for a peer whose first dial is still in progress.
-pub const NOT_CONNECTED_YET: &str = "not connected yet";
-
-/// The reason reported for a request that was lost on a stalled link after the peer had accepted a
-/// new one. It does not indicate that the peer is down.
-pub const REPLACED: &str = "it stalled and was replaced";
 
 /// The number of nodes that [`Peers::first_up`] dials at first, and the interval at which that
 /// number doubles while none of them responds.
@@ -490,14 +483,14 @@ async fn maintain_link(peers: &Weak<Peers>, node: NodeId, control: &Arc<PeerCont
                     let access = strong.access.get().cloned();
                     if access.as_ref().is_some_and(|access| link.is_revoked(&access.borrow())) {
                         link.close();
-                        break REVOKED.to_owned();
+                        break REVOKED.into();
                     }
                     strong.publish(node, control, Ok(link.clone()));
                     // Elsewhere, one busy node would attract too many handshakes.
                     let replaces_stalled = strong.quic.listens() && !strong.is_large();
                     drop(strong);
                     tokio::select! { biased;
-                        close_reason = link.closed() => break close_reason.to_string(),
+                        close_reason = link.closed() => break close_reason.into(),
                         // The next iteration reports the revocation.
                         () = link.revoked(access) => {}
                         replacement = dial_replacement(&link, &dial) => link = replacement,
@@ -506,7 +499,7 @@ async fn maintain_link(peers: &Weak<Peers>, node: NodeId, control: &Arc<PeerCont
                     }
                 }
             }
-            Err(error) => error.to_string(),
+            Err(error) => DownReason::from(error),
         };
         tracing::debug!(%node, address = %control.address(), %reason, "not connected");
         let Some(strong) = peers.upgrade() else { return };

@@ -361,7 +361,7 @@ impl FeedRequest {
                 "bucket `{0}` has no change feed; add one with `atoll bucket alter {0} --feed`",
                 bucket.name
             );
-            return Err(Failure::refused(ErrorCode::WrongKind, detail));
+            return Err(Failure::refused_with_remedy(ErrorCode::WrongKind, detail));
         }
         if !(1..=ROWS_MAX).contains(&usize::from(self.limit)) {
             return bad_range(format!("invalid limit: a page has 1 to {ROWS_MAX} changes"));

@@ -33,6 +33,7 @@ mod batch;
 pub mod bucket;
 pub mod changes;
 pub mod datacenters;
+mod exit;
 pub mod explain;
 pub mod failure;
 pub mod faults;
@@ -75,10 +76,11 @@ pub use backup::{BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupSt
 pub use batch::{BatchReply, InternodeBatch};
 pub use bucket::BucketId;
 pub use datacenters::{DatacenterNodes, DatacenterReceipt, NodeDatacenters, PlacedLevel};
+pub use exit::Exit;
 pub use explain::{
     DatacenterLoss, ExplainReply, ExplainRequest, LatencyEstimate, ReplicaHealth, ReplicaInfo,
 };
-pub use failure::{ErrorCode, Failure, WriteEffect};
+pub use failure::{ErrorCode, Failure, FailureReason, RetryClass, WriteEffect};
 pub use faults::{FaultList, FaultListError, FaultsReport, FaultsRequest};
 pub use feature::Feature;
 pub use frame::{Frame, FrameError};
@@ -101,9 +103,9 @@ pub use receipt::Shortfall;
 pub use relay::{DatacenterTraffic, RelayReply, RelayRequest, RelayedVote};
 pub use reply::{
     BucketChangeReply, BucketsReply, CompareReply, ConsensusResult, DotParts, EntriesReply,
-    FetchReply, Guarantee, HelloReply, NodeStatus, PeerStatus, Pong, ReadResponse, RecallReply,
-    Receipt, RecoveryStatus, RepairStarted, ReplicaOutcome, ReplicaReport, ReplicateReply,
-    ReturnedValue, Staleness, ViewReply, WriteResponse,
+    FetchReply, Guarantee, HelloReply, NodeStatus, PeerDiagnoses, PeerStatus, Pong, ReadResponse,
+    RecallReply, Receipt, RecoveryStatus, RepairStarted, ReplicaOutcome, ReplicaReport,
+    ReplicateReply, ReturnedValue, Staleness, ViewReply, WriteResponse,
 };
 pub use request::{
     AckLevel, BucketChange, BucketsQuery, Channel, CompareRequest, CompareRootsRequest,

@@ -221,6 +221,17 @@ pub struct NodeStatus {
     pub datacenters: Vec<crate::DatacenterTraffic>,
     /// The node's [protocol version](crate::PROTOCOL). Atoll 0.1.0 reports 0.
     pub protocol: u16,
+    /// The causes for which some of `peers` are down.
+    pub peer_diagnoses: PeerDiagnoses,
+}
+
+/// The peers that a node considers down for causes that those peers cannot report themselves.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerDiagnoses {
+    /// The peers whose version lacks a feature that the cluster uses.
+    pub too_old: Vec<u32>,
+    /// The peers whose names cannot be resolved.
+    pub unresolved: Vec<u32>,
 }
 
 /// The status of a peer, as seen by one node.

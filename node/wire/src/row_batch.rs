@@ -50,7 +50,7 @@ pub fn check(rows: &[BatchRow], bucket: &Definition) -> Result<(), Failure> {
              (`atoll tx`)",
             bucket.name
         );
-        return Err(Failure::refused(ErrorCode::WrongKind, detail));
+        return Err(Failure::refused_with_remedy(ErrorCode::WrongKind, detail));
     }
     let size = |row: &BatchRow| row.sort_key.len() + row.context.len() + row.change.len();
     let bytes: usize = rows.iter().map(size).sum();

@@ -113,7 +113,7 @@ pub fn check(record_key: &[u8], bucket: &Definition) -> Result<(), Failure> {
              in the CLI, `sort` in HTTP and Python)",
             bucket.name
         );
-        return Err(Failure::refused(ErrorCode::WrongKind, detail));
+        return Err(Failure::refused_with_remedy(ErrorCode::WrongKind, detail));
     };
     check_key_length(escaped.iter().filter(|byte| **byte != 0).count())?;
     if sort_key.len() > SORT_KEY_BYTES_MAX {

@@ -4,8 +4,8 @@ use atoll_cli::{
     Report,
     cluster::{
         restore::{
-            RestoreArgs, check, check_data, mark_restoring, refused, report, restore,
-            set_aside_existing_data, verify,
+            NOTHING_RESTORED, RestoreArgs, check, check_data, mark_restoring, refused, report,
+            restore, set_aside_existing_data, verify,
         },
         restore_access::AccessSinceBackup,
     },
@@ -72,7 +72,7 @@ pub async fn run(args: &RestoreArgs) -> CliResult<Report> {
         Ok(results)
     };
     let results = restored.await.map_err(|failed: CliError| {
-        let message = failed.message.replace("nothing was restored", "not every node was restored");
+        let message = failed.message.replace(NOTHING_RESTORED, "not every node was restored");
         let retry_hint =
             "retry with --set-aside; no data was removed, and nodes will not start until the \
              restore completes";

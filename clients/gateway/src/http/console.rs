@@ -240,7 +240,7 @@ async fn measure(
         authorize(&gateway, &headers, RequiredAccess::Right(Right::Write))?;
         let accepted = ["n", "r", "w", "strict", "datacenter", "max-staleness"];
         let query = Query::parse(&query.unwrap_or_default(), &accepted);
-        let options = query.map_err(HttpProblem::bad_request)?.options;
+        let options = query?.options;
         Ok::<_, HttpProblem>(document(&gateway.freshness.measure(&gateway.client, options).await?))
     };
     measured.await.into_response()

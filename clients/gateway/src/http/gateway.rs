@@ -202,7 +202,7 @@ impl HttpGateway {
                 | Endpoint::RangeRead
                 | Endpoint::RangeDelete
                 | Endpoint::Changes => rows::query_problem,
-                _ => HttpProblem::bad_request,
+                _ => HttpProblem::from,
             })?;
         if let Some(node) = query.options.via.filter(|it| self.client.view().member(*it).is_none())
         {

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 use crate::http::{
     buckets,
     many::KEYS_MAX,
-    problem::{GATEWAY_PROBLEMS, PROBLEM_JSON, status_for_code},
+    problem::{GATEWAY_PROBLEMS, PROBLEM_JSON},
     query::{PARAMETERS, ParameterFormat, QueryParameter},
     resources::{
         BYTES, BodyKind, HeaderSpec, JSON_IF_REQUESTED, Method, RESOURCES, RequiredAccess,
@@ -375,7 +375,7 @@ fn problem_types() -> Value {
     let gateway_problems =
         GATEWAY_PROBLEMS.iter().map(|(status, title)| json!({"status": status, "title": title}));
     let cluster_problems = ErrorCode::ALL.iter().map(|code| {
-        let status = status_for_code(*code).as_u16();
+        let status = code.http_status();
         json!({"status": status, "title": code.as_str(), "code": code.number()})
     });
     gateway_problems.chain(cluster_problems).collect()

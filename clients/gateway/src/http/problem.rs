@@ -73,6 +73,8 @@ pub(crate) struct HttpProblem {
     receipt: Option<Box<Receipt>>,
     /// True if the bucket's kind or layout does not support the request.
     is_unsupported: bool,
+    /// True if the same request may succeed without any change by the client.
+    is_transient: bool,
     /// Further members that only some types of problem have.
     extensions: Box<Map<String, Value>>,
     headers: HeaderMap,
@@ -104,6 +106,7 @@ impl HttpProblem {
             effect,
             receipt,
             is_unsupported: false,
+            is_transient: is_transient(status),
             extensions,
             headers,
         }
@@ -185,6 +188,11 @@ impl HttpProblem {
             receipt: failure.and_then(|failure| failure.receipt.clone()),
             is_unsupported: code == Some(ErrorCode::WrongKind)
                 || matches!(error, RequestError::OtherKind(_)),
+            is_transient: match error {
+                RequestError::Failed(failure) => failure.code.is_transient(),
+                RequestError::SnapshotConflict => true,
+                _ => is_transient(status),
+            },
             extensions: Box::default(),
             headers: HeaderMap::new(),
         };
@@ -231,14 +239,13 @@ impl HttpProblem {
             Some(WriteEffect::Applied(owners)) => (Some("applied".to_owned()), Some(owners)),
             effect => (effect.map(|effect| effect.to_string()), None),
         };
-        let is_conflict = matches!(self.title, "transaction aborted" | "snapshot conflict");
         let extensions = &self.extensions;
         compact(&object! {
             r#type: format!("urn:atoll:{}", self.title.replace(' ', "-")),
             title: self.title,
             status: self.status.as_u16(),
             detail: &self.detail,
-            transient: is_conflict || matches!(self.status.as_u16(), 408 | 429 | 502..=504),
+            transient: self.is_transient,
             ?code: self.code,
             ?effect: effect,
             ?applied_on: applied_on,
@@ -255,6 +262,11 @@ impl IntoResponse for HttpProblem {
     }
 }
 
+/// Returns true if a problem without an error code is transient.
+fn is_transient(status: StatusCode) -> bool {
+    matches!(status.as_u16(), 408 | 429 | 502..=504)
+}
+
 /// Maps an error to a status: 4xx if the client must act, 5xx if the cluster must.
 fn status(error: &RequestError) -> StatusCode {
     match error {
@@ -269,73 +281,9 @@ fn status(error: &RequestError) -> StatusCode {
         RequestError::Unreachable { .. } => StatusCode::SERVICE_UNAVAILABLE,
         RequestError::TimedOut { .. } => StatusCode::GATEWAY_TIMEOUT,
         RequestError::Lost { .. } | RequestError::InvalidReply { .. } => StatusCode::BAD_GATEWAY,
-        RequestError::Failed(failure) => status_for_code(failure.code),
-    }
-}
-
-/// Returns the HTTP status with which the gateway reports an error code.
-pub fn status_for_code(code: ErrorCode) -> StatusCode {
-    use ErrorCode as E;
-    match code {
-        E::BadQuorum
-        | E::BadDatacenter
-        | E::BadStaleness
-        | E::KeyLength
-        | E::ContextMalformed
-        | E::ContextOtherKey
-        | E::ContextOtherCluster
-        | E::BadOperation
-        | E::BadPage
-        | E::BadRange
-        | E::BadBucket => StatusCode::BAD_REQUEST,
-        E::NotPermitted | E::FaultsNotAllowed => StatusCode::FORBIDDEN,
-        E::UnknownBucket | E::UnknownIndex | E::NothingToDelete => StatusCode::NOT_FOUND,
-        E::BucketDropped | E::PositionLost | E::PositionTrimmed => StatusCode::GONE,
-        E::ValueTooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        E::OperationIdReused => StatusCode::UNPROCESSABLE_ENTITY,
-        E::ConditionNotMet => StatusCode::PRECONDITION_FAILED,
-        E::TooManySiblings
-        | E::WrongKind
-        | E::TooManyElements
-        | E::TooManySessions
-        | E::CounterOverflow
-        | E::CounterSessionEnded
-        | E::BucketExists
-        | E::TooManyBuckets
-        | E::UpgradeRequired
-        | E::TokenTooOld
-        | E::TransactionAborted
-        | E::OutcomeForgotten
-        | E::NotANumber => StatusCode::CONFLICT,
-        E::WriteQuorumNotMet
-        | E::ReadQuorumNotMet
-        | E::NoOwnerReachable
-        | E::Overloaded
-        | E::StaleView
-        | E::HintsFull
-        | E::Starting
-        | E::RingFrozen
-        | E::SessionNotSatisfied
-        | E::StalenessBoundNotMet
-        | E::IndexBuilding
-        | E::StaleDefinition
-        | E::ChangeIncomplete
-        | E::BucketsFrozen
-        | E::Corrupt
-        | E::ReadOnly
-        | E::Stopping
-        | E::Draining
-        | E::Isolated
-        | E::ClockSkew => StatusCode::SERVICE_UNAVAILABLE,
-        E::DeadlinePassed => StatusCode::GATEWAY_TIMEOUT,
-        // internal errors, and errors of requests that the gateway never sends
-        E::Malformed
-        | E::OtherCluster
-        | E::RingRejected
-        | E::Removed
-        | E::BadFaults
-        | E::BadGrant
-        | E::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+        RequestError::Failed(failure) => {
+            StatusCode::from_u16(failure.code.http_status()).expect("the table has valid statuses")
+        }
     }
 }
 

@@ -4,6 +4,7 @@
 //! parameter is rejected, because a misspelled `?stric` would otherwise weaken the request
 //! silently.
 
+use super::problem::HttpProblem;
 use std::time::Duration;
 
 use atoll_client::{ChangeCondition, NodeId, Options, ReadRepairMode};
@@ -277,12 +278,29 @@ const fn parameter(
     QueryParameter { name, format, description }
 }
 
+/// The reason why a query string is invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum QueryError {
+    /// The value of one parameter is invalid.
+    #[error("`{parameter}`: {reason}")]
+    Value { parameter: String, reason: String },
+    /// A parameter is unknown or repeated, or contradicts another.
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<QueryError> for HttpProblem {
+    fn from(error: QueryError) -> Self {
+        HttpProblem::bad_request(error.to_string())
+    }
+}
+
 impl Query {
     /// Parses a query string that may contain the parameters in `accepted`.
     ///
     /// # Errors
     /// Fails if a parameter is unknown, duplicated or invalid, or conflicts with another one.
-    pub(crate) fn parse(text: &str, accepted: &[&str]) -> Result<Query, String> {
+    pub(crate) fn parse(text: &str, accepted: &[&str]) -> Result<Query, QueryError> {
         let mut query = Query::default();
         let mut seen: Vec<String> = Vec::new();
         for part in text.split('&').filter(|part| !part.is_empty()) {
@@ -293,25 +311,30 @@ impl Query {
                     true => "accepted parameters: none".to_owned(),
                     false => format!("accepted parameters: {}", accepted.join(", ")),
                 };
-                return Err(format!("unknown parameter `{name}`; {all}"));
+                return Err(QueryError::Other(format!("unknown parameter `{name}`; {all}")));
             }
             if seen.contains(&name) && name != "eq" {
-                return Err(format!("duplicate parameter `{name}`"));
+                return Err(QueryError::Other(format!("duplicate parameter `{name}`")));
             }
             let value = decoded(value);
-            query.set(&name, &value).map_err(|reason| format!("`{name}`: {reason}"))?;
+            if let Err(reason) = query.set(&name, &value) {
+                return Err(QueryError::Value { parameter: name, reason });
+            }
             seen.push(name);
         }
         let both = |one: &str, other: &str| {
             [one, other].iter().all(|name| seen.iter().any(|seen| seen == name))
         };
         if both("sort", "sort64") {
-            return Err("specify the sort key either in `sort` or in `sort64`, not both".into());
+            let reason = "specify the sort key either in `sort` or in `sort64`, not both";
+            return Err(QueryError::Other(reason.into()));
         }
         if both("if-value", "if-at-least") {
-            return Err("only one condition is allowed: `if-value` or `if-at-least`".into());
+            let reason = "only one condition is allowed: `if-value` or `if-at-least`";
+            return Err(QueryError::Other(reason.into()));
         }
-        Quorum::check(&query.options.quorum).map_err(|error| error.to_string())?;
+        Quorum::check(&query.options.quorum)
+            .map_err(|error| QueryError::Other(error.to_string()))?;
         Ok(query)
     }
 
@@ -454,7 +477,7 @@ mod tests {
     #[test]
     fn unknown_duplicate_and_conflicting_parameters_are_rejected() {
         let check = |query: &str, reason: &str| {
-            let error = Query::parse(query, &names()).expect_err(query);
+            let error = Query::parse(query, &names()).expect_err(query).to_string();
             assert!(error.contains(reason), "{query}: {error}");
         };
         check("stric=1", "unknown parameter `stric`; accepted parameters: n, r");
@@ -469,7 +492,12 @@ mod tests {
         check("limit=0", "from 1 to 1000");
         check("page=", "omit it");
         check("if-value=a&if-at-least=1", "one condition");
-        assert!(Query::parse("r=1", &[]).expect_err("none").contains("accepted parameters: none"));
+        assert!(
+            Query::parse("r=1", &[])
+                .expect_err("none")
+                .to_string()
+                .contains("accepted parameters: none")
+        );
     }
 
     #[test]

@@ -22,6 +22,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 use tokio::time::{Duration, Instant};
 
+use super::query::QueryError;
 use crate::http::{
     idempotency::run_to_completion,
     keys::{WARNING, add_receipt_headers, document, header_value, with_receipt},
@@ -147,13 +148,14 @@ pub(crate) async fn batch(request: &GatewayRequest) -> Result<Response, HttpProb
 
 /// Converts an error in the query string, which starts with the name of the invalid parameter.
 /// An invalid limit, page or cursor gets the code with which a node would refuse it.
-pub(crate) fn query_problem(detail: String) -> HttpProblem {
-    let code = match detail.split_once(':') {
-        Some(("`limit`", _)) => ErrorCode::BadRange,
-        Some(("`page`" | "`cursor`", _)) => ErrorCode::BadPage,
-        _ => return HttpProblem::bad_request(detail),
+pub(crate) fn query_problem(error: QueryError) -> HttpProblem {
+    let QueryError::Value { parameter, .. } = &error else { return error.into() };
+    let code = match parameter.as_str() {
+        "limit" => ErrorCode::BadRange,
+        "page" | "cursor" => ErrorCode::BadPage,
+        _ => return error.into(),
     };
-    HttpProblem::from_error(RequestKind::Read, &Failure::refused(code, detail).into())
+    HttpProblem::from_error(RequestKind::Read, &Failure::refused(code, error.to_string()).into())
 }
 
 fn selected_range(request: &GatewayRequest) -> Result<Range, RequestError> {

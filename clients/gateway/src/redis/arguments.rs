@@ -114,7 +114,7 @@ pub(crate) fn pairs(
 pub fn parse_options(text: &str) -> std::result::Result<Options, String> {
     let argv: Vec<Bytes> = text.split_whitespace().map(|arg| arg.to_owned().into()).collect();
     apply_all_options(Options::default(), &argv)
-        .map_err(|error| error.0.trim_start_matches("ERR ").into())
+        .map_err(|error| error.to_string().trim_start_matches("ERR ").into())
 }
 
 /// Applies `argv` to `options`. Fails if an argument is not an option.

@@ -2,7 +2,7 @@
 
 use crate::{
     quota::{FREE_BYTES, Pool, Reservation, connections::ConnectionHandle},
-    redis::error::{RedisError, RedisResult},
+    redis::error::{ErrorKind, RedisError, RedisResult},
 };
 
 /// The maximum size that one connection buffers or one command loads.
@@ -34,7 +34,8 @@ impl MemoryReservation {
             other => account.reserve(Pool::RedisBytes, bytes).map(|new| *other = Some(new)),
         };
         outcome.map_err(|_| {
-            RedisError::new("OOM the token's share of the gateway's memory is exhausted; try again")
+            ErrorKind::OutOfMemory
+                .constant("the token's share of the gateway's memory is exhausted; try again")
         })
     }
 }

@@ -1,6 +1,9 @@
 //! Error replies. Clients match on the text, so errors that Redis also has use its wording.
 
-use std::{borrow::Cow, fmt::Display};
+use std::{
+    borrow::Cow,
+    fmt::{self, Display, Formatter},
+};
 
 use atoll_client::{ErrorCode, RequestError, WriteEffect};
 
@@ -8,9 +11,64 @@ use crate::redis::budget::RESERVATION_BYTES_MAX;
 
 pub(crate) type RedisResult<T> = std::result::Result<T, RedisError>;
 
-/// An error reply: an upper-case code followed by a message.
+/// An error reply. It is displayed as an upper-case code followed by a message.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct RedisError(pub(crate) Cow<'static, str>);
+pub(crate) struct RedisError {
+    pub(crate) kind: ErrorKind,
+    /// The text that follows the code of the kind.
+    message: Cow<'static, str>,
+}
+
+/// The kinds of errors that the gateway treats differently.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ErrorKind {
+    /// An error that is only passed to the client. Its message includes its code.
+    Plain,
+    UnknownCommand,
+    /// A command has the wrong number of arguments.
+    Arity,
+    NotPermitted,
+    /// Redis would have accepted the command, but Atoll does not.
+    Unsupported,
+    /// Like `Unsupported`, but a strong bucket would accept the command.
+    StrongRequired,
+    /// The command changed nothing and may succeed later.
+    TryAgain,
+    /// Like `TryAgain`, because the disks of the nodes are full.
+    ReadOnly,
+    /// Like `TryAgain`, with a code that no client library retries.
+    Unavailable,
+    /// Like `TryAgain`, because the gateway lacks memory.
+    OutOfMemory,
+    /// A failed write may have been applied. No client library retries this code.
+    Uncertain,
+}
+
+impl ErrorKind {
+    /// Returns the text that precedes the message.
+    fn prefix(self) -> &'static str {
+        match self {
+            ErrorKind::Plain => "",
+            ErrorKind::UnknownCommand | ErrorKind::Arity => "ERR ",
+            ErrorKind::NotPermitted => "NOPERM ",
+            ErrorKind::Unsupported | ErrorKind::StrongRequired => "ERR ATOLL ",
+            ErrorKind::TryAgain | ErrorKind::ReadOnly => "TRYAGAIN ",
+            ErrorKind::Unavailable => "UNAVAILABLE ",
+            ErrorKind::OutOfMemory => "OOM ",
+            ErrorKind::Uncertain => "UNCERTAIN ",
+        }
+    }
+
+    /// Creates an error with a constant message.
+    pub(crate) const fn constant(self, message: &'static str) -> RedisError {
+        RedisError { kind: self, message: Cow::Borrowed(message) }
+    }
+
+    /// Creates an error with a computed message.
+    pub(crate) fn error(self, message: impl Display) -> RedisError {
+        RedisError { kind: self, message: message.to_string().into() }
+    }
+}
 
 impl RedisError {
     pub(crate) const SYNTAX: RedisError = RedisError::new("ERR syntax error");
@@ -22,17 +80,24 @@ impl RedisError {
     pub(crate) const WRONG_TYPE: RedisError =
         RedisError::new("WRONGTYPE Operation against a key holding the wrong kind of value");
 
+    /// Creates an error of the kind [`ErrorKind::Plain`].
     pub(crate) const fn new(text: &'static str) -> RedisError {
-        RedisError(Cow::Borrowed(text))
+        ErrorKind::Plain.constant(text)
     }
 
     pub(crate) fn arity(command: &str) -> RedisError {
-        format!("ERR wrong number of arguments for '{}' command", command.to_lowercase()).into()
+        let command = command.to_lowercase();
+        ErrorKind::Arity.error(format_args!("wrong number of arguments for '{command}' command"))
     }
 
     /// Creates the error for a request that Redis supports but Atoll does not.
     pub(crate) fn unsupported(reason: impl Display) -> RedisError {
-        format!("ERR ATOLL {reason}; see docs/develop/redis.md").into()
+        ErrorKind::Unsupported.error(format_args!("{reason}; see docs/develop/redis.md"))
+    }
+
+    /// Like [`Self::unsupported`], for a request that a strong bucket supports.
+    pub(crate) fn strong_required(reason: impl Display) -> RedisError {
+        RedisError { kind: ErrorKind::StrongRequired, ..RedisError::unsupported(reason) }
     }
 
     pub(crate) fn too_large() -> RedisError {
@@ -42,24 +107,41 @@ impl RedisError {
         ))
     }
 
-    /// Creates the error for a failed write that may have been applied. No client library retries
-    /// this code automatically.
+    /// Creates the error for a failed write that may have been applied.
     pub(crate) fn uncertain(reason: impl Display) -> RedisError {
-        format!("UNCERTAIN {reason}; the write may have been applied: read the key before retrying")
-            .into()
+        ErrorKind::Uncertain.error(format_args!(
+            "{reason}; the write may have been applied: read the key before retrying"
+        ))
     }
 
     /// Converts the error of a step that follows a successful write of the same command.
     pub(crate) fn after_write(self) -> RedisError {
-        if self.is_uncertain() {
-            return self;
+        match self.kind {
+            ErrorKind::Uncertain => self,
+            ErrorKind::TryAgain | ErrorKind::ReadOnly => RedisError::uncertain(self.message),
+            _ => RedisError::uncertain(self),
         }
-        RedisError::uncertain(self.0.trim_start_matches("TRYAGAIN "))
+    }
+
+    /// Appends a suggestion to the message.
+    pub(crate) fn with_advice(self, advice: &str) -> RedisError {
+        self.kind.error(format_args!("{}; {advice}", self.message))
+    }
+
+    /// Returns the length of the displayed text.
+    pub(crate) fn bytes(&self) -> usize {
+        self.kind.prefix().len() + self.message.len()
     }
 
     /// Returns true if the command changed nothing and may succeed later.
     pub(crate) fn is_transient(&self) -> bool {
-        ["TRYAGAIN ", "UNAVAILABLE ", "OOM "].iter().any(|code| self.0.starts_with(code))
+        matches!(
+            self.kind,
+            ErrorKind::TryAgain
+                | ErrorKind::ReadOnly
+                | ErrorKind::Unavailable
+                | ErrorKind::OutOfMemory
+        )
     }
 
     /// Returns the replacement for this error if a write may be pipelined behind its command, or
@@ -69,22 +151,16 @@ impl RedisError {
     /// `TRYAGAIN`, go-redis therefore sends the whole pipeline again, including the writes that
     /// have succeeded. No client library retries `UNAVAILABLE`.
     pub(crate) fn before_pipelined_write(&self) -> Option<RedisError> {
-        let reason = self.0.strip_prefix("TRYAGAIN ")?;
-        Some(format!("UNAVAILABLE {reason}").into())
-    }
-
-    /// Returns true if the nodes have refused to add data because their disks are full.
-    pub(crate) fn is_read_only(&self) -> bool {
-        self.0.starts_with(&format!("TRYAGAIN {}:", ErrorCode::ReadOnly))
+        matches!(self.kind, ErrorKind::TryAgain | ErrorKind::ReadOnly)
+            .then(|| ErrorKind::Unavailable.error(&self.message))
     }
 
     pub(crate) fn is_uncertain(&self) -> bool {
-        self.0.starts_with("UNCERTAIN ")
+        self.kind == ErrorKind::Uncertain
     }
 
-    /// Returns true for [`super::RedisGateway::strong_required_error`].
     pub(crate) fn is_strong_required(&self) -> bool {
-        self.0.starts_with("ERR ATOLL ") && self.0.contains("requires a strong bucket")
+        self.kind == ErrorKind::StrongRequired
     }
 
     pub(crate) fn from_write(error: RequestError) -> RedisError {
@@ -96,26 +172,31 @@ impl RedisError {
 
     /// Converts the error of a request that had no effect.
     pub(crate) fn from_read(error: RequestError) -> RedisError {
-        let code = match &error {
+        let kind = match &error {
             RequestError::Failed(failure) => match failure.code {
-                ErrorCode::NotPermitted => "NOPERM",
-                ErrorCode::TransactionAborted => "TRYAGAIN",
-                // codes below 100 are client errors; the others are cluster failures
-                code if code.number() >= 100 => "TRYAGAIN",
-                _ => "ERR ATOLL",
+                ErrorCode::NotPermitted => ErrorKind::NotPermitted,
+                ErrorCode::ReadOnly => ErrorKind::ReadOnly,
+                code if code.is_transient() => ErrorKind::TryAgain,
+                _ => ErrorKind::Unsupported,
             },
             RequestError::Throttled
             | RequestError::Unreachable { .. }
             | RequestError::TimedOut { .. }
-            | RequestError::Lost { .. } => "TRYAGAIN",
-            _ => "ERR ATOLL",
+            | RequestError::Lost { .. } => ErrorKind::TryAgain,
+            _ => ErrorKind::Unsupported,
         };
-        format!("{code} {error}").into()
+        kind.error(error)
     }
 }
 
 impl From<String> for RedisError {
     fn from(text: String) -> RedisError {
-        RedisError(text.into())
+        RedisError { kind: ErrorKind::Plain, message: text.into() }
+    }
+}
+
+impl Display for RedisError {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.kind.prefix(), self.message)
     }
 }

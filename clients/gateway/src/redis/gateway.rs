@@ -138,7 +138,7 @@ impl RedisGateway {
             None => "add a strong bucket (`atoll bucket create NAME --kind strong`) to --databases"
                 .into(),
         };
-        RedisError::unsupported(format_args!(
+        RedisError::strong_required(format_args!(
             "{command} requires a strong bucket: {remedy}, where a key can hold up to 1 MiB"
         ))
     }

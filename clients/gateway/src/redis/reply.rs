@@ -66,7 +66,7 @@ impl RespReply {
             | RespReply::Integer(_)
             | RespReply::Null
             | RespReply::NullArray => 0,
-            RespReply::Error(error) => error.0.len(),
+            RespReply::Error(error) => error.bytes(),
             RespReply::StatusText(text) => text.len(),
             RespReply::Bulk(bytes)
             | RespReply::Double(bytes)
@@ -90,7 +90,9 @@ impl RespReply {
             RespReply::Status(text) => line(out, '+', text),
             RespReply::StatusText(text) => line(out, '+', text),
             // errors quote arguments, which must not end the line and forge a reply
-            RespReply::Error(error) => line(out, '-', error.0.replace(char::is_control, " ")),
+            RespReply::Error(error) => {
+                line(out, '-', error.to_string().replace(char::is_control, " "))
+            }
             RespReply::Integer(number) => {
                 digit_line(out, b':', number.format_into(&mut NumBuffer::new()))
             }

@@ -51,7 +51,7 @@ use crate::{
     redis::{
         arguments::{integer, keyword},
         commands::CommandCall,
-        error::{RedisError, RedisResult},
+        error::{ErrorKind, RedisError, RedisResult},
         keys::{KeySet, KeySlot},
         reply::RespReply,
     },
@@ -85,7 +85,7 @@ const NO_SCRIPT: RedisError = RedisError::new("NOSCRIPT No matching script. Plea
 const NOT_IN_SCRIPT: RedisError =
     RedisError::new("ERR This Redis command is not allowed from script");
 pub(crate) const BUSY: RedisError =
-    RedisError::new("TRYAGAIN too many scripts are running; the script changed nothing");
+    ErrorKind::TryAgain.constant("too many scripts are running; the script changed nothing");
 
 /// The script state of a gateway.
 #[derive(Default)]
@@ -216,8 +216,8 @@ impl TokenScripts {
         let write_error = if is_read_only || script.declares_writes == Some(false) {
             Some(RedisError::new("ERR Write commands are not allowed from read-only scripts."))
         } else {
-            (!may_write).then_some(RedisError::new(
-                "NOPERM the script writes, but the token has no write permission on this database",
+            (!may_write).then_some(ErrorKind::NotPermitted.constant(
+                "the script writes, but the token has no write permission on this database",
             ))
         };
         let (keys, arguments) = (keys.to_vec(), arguments.to_vec());

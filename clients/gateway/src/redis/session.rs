@@ -21,7 +21,7 @@ use crate::{
         RedisGateway,
         arguments::{apply_leading_options, integer, sets_staleness_bound},
         commands::{CommandAction, CommandCall, TransactionCommand},
-        error::{RedisError, RedisResult},
+        error::{ErrorKind, RedisError, RedisResult},
         gateway::check_database,
         pipeline::PipelineState,
         reply::{RespReply, RespVersion},
@@ -141,8 +141,10 @@ impl<'a> RedisSession<'a> {
     /// Returns the error for a token that cannot be checked. After `LOADING` at any position,
     /// redis-py sends the whole pipeline again, so that code is safe only before the first command.
     fn tokens_unavailable(&self) -> RedisError {
-        let code = if self.login.is_some() { "TRYAGAIN" } else { "LOADING" };
-        format!("{code} {TOKENS_UNAVAILABLE}").into()
+        match self.login {
+            Some(_) => ErrorKind::TryAgain.constant(TOKENS_UNAVAILABLE),
+            None => format!("LOADING {TOKENS_UNAVAILABLE}").into(),
+        }
     }
 
     /// Returns true if the connection's token has been revoked or has expired.
@@ -316,7 +318,7 @@ impl<'a> RedisSession<'a> {
         let outcome = work.await;
         match self.recheck_permission(right) {
             Ok(()) => outcome,
-            Err(denied) if right > Some(Right::Read) => Err(RedisError::uncertain(denied.0)),
+            Err(denied) if right > Some(Right::Read) => Err(RedisError::uncertain(denied)),
             Err(denied) => Err(denied),
         }
     }
@@ -552,9 +554,8 @@ fn leading_alike(calls: &[Arc<CommandCall>]) -> &[Arc<CommandCall>] {
 
 fn not_permitted(grant: &TokenGrant, right: Right, bucket: &str) -> RedisError {
     let remedy = format!("create a token with `atoll serve token create NAME --allow {right}`");
-    format!(
-        "NOPERM token `{}` has no {right} permission on bucket `{bucket}`; {remedy}",
+    ErrorKind::NotPermitted.error(format_args!(
+        "token `{}` has no {right} permission on bucket `{bucket}`; {remedy}",
         grant.name
-    )
-    .into()
+    ))
 }

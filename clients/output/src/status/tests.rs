@@ -11,7 +11,7 @@ const TWO_OF_THREE: &str = "All data is available: every partition has at least 
 /// The status responses of a cluster with 64 partitions and three replicas.
 struct TestCluster {
     view: View,
-    responses: Vec<Result<NodeStatus, String>>,
+    responses: Vec<Result<NodeStatus, DownReason>>,
     bucket_ns: Vec<u8>,
 }
 
@@ -371,7 +371,7 @@ fn stop_is_ok_only_while_the_other_nodes_are_fully_serving() {
     let faults: [(&str, Fault); 7] = [
         ("unreachable", |it| it.kill(2)),
         ("draining", |it| it.status(2).is_draining = true),
-        ("draining", |it| it.responses[1] = Err(DRAINING.into())),
+        ("draining", |it| it.responses[1] = Err(DownReason::Draining)),
         ("starting", |it| it.status(2).starting_reason = "initializing".into()),
         ("recovering", |it| it.status(2).unconfirmed = vec![3]),
         ("recovering", |it| it.status(2).unverified_partitions = 1),
@@ -463,6 +463,6 @@ fn node_that_its_peers_refuse_as_too_old_is_told_to_upgrade() {
     let mut cluster = TestCluster::new(3);
     cluster.cut(&[3], &[1, 2]);
     let reason = atoll_wire::feature::TOO_OLD;
-    cluster.status(1).peers[1].reason = reason.into();
+    cluster.status(1).peer_diagnoses.too_old.push(3);
     assert_eq!(cluster.cluster_status().nodes[2].reason.as_deref(), Some(reason));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use atoll_wire::ErrorCode;
 use tokio::time::Instant;
 
-use crate::{RequestError, random::Random, send::is_node_specific};
+use crate::{RequestError, random::Random};
 
 /// The time without any success after which overload is reported as an error.
 const OVERLOAD_PATIENCE: Duration = Duration::from_secs(60);
@@ -70,7 +70,7 @@ fn is_transient(error: &RequestError) -> bool {
         RequestError::Unreachable { .. } => !error.is_access_denied(),
         other => other
             .code()
-            .is_some_and(|code| is_node_specific(code) || code == ErrorCode::DeadlinePassed),
+            .is_some_and(|code| code.is_node_specific() || code == ErrorCode::DeadlinePassed),
     }
 }
 

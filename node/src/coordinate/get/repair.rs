@@ -6,7 +6,9 @@
 use atoll_antientropy::{CrdtState, WatermarkedState};
 use atoll_ring::{NodeId, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote};
 use atoll_transport::BoxFuture;
-use atoll_wire::{ErrorCode, Failure, ReplicaOutcome, ReplicateRequest, Shortfall, WriteEffect};
+use atoll_wire::{
+    ErrorCode, Failure, FailureReason, ReplicaOutcome, ReplicateRequest, Shortfall, WriteEffect,
+};
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 
@@ -184,6 +186,7 @@ impl QuorumRead {
                     needed,
                     retry_after_ms: 0,
                     entry: None,
+                    reason: FailureReason::BlockingRepair,
                     released_write: Default::default(),
                     detail: format!(
                         "blocking read repair with r={} requires {needed} replicas{}, but only \

@@ -324,6 +324,7 @@ impl QuorumRead {
             needed,
             retry_after_ms: 0,
             entry: None,
+            reason: Default::default(),
             released_write: Default::default(),
             detail: format!(
                 "{}{} {cause}{owners_suffix}{joint_suffix}{}",

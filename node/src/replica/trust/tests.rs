@@ -104,7 +104,12 @@ impl Replica {
                 }
             }
             "reachable" => {
-                cluster.failure_detector.record_failure(last, "no response");
+                cluster.failure_detector.record_failure(
+                    last,
+                    crate::cluster::failure_detector::PeerFault::Unreachable(
+                        atoll_transport::DownReason::NoResponse,
+                    ),
+                );
                 trust.record_synchronized(last, &[], epoch);
             }
             "all" => assert!(trust.record_synchronized(last, &[PARTITION], epoch)),

@@ -8,7 +8,7 @@ use foldhash::HashMap;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use crate::{CallError, drain::DRAINING, peers::REPLACED};
+use crate::{CallError, DownReason};
 
 pub(super) type CallResult = Result<(Epoch, Reply), CallError>;
 
@@ -26,7 +26,7 @@ pub(super) struct PendingRequests {
 #[derive(Default)]
 struct PendingTable {
     by_id: HashMap<u64, oneshot::Sender<CallResult>>,
-    close_reason: Option<String>,
+    close_reason: Option<DownReason>,
     is_draining: bool,
     /// True if no reply has arrived since the latest request, even if its caller has given up.
     has_unanswered: bool,
@@ -37,7 +37,7 @@ struct PendingTable {
 }
 
 fn draining() -> CallError {
-    CallError::Down(DRAINING.into())
+    CallError::Down(DownReason::Draining)
 }
 
 impl PendingRequests {
@@ -77,7 +77,7 @@ impl PendingRequests {
     /// Fails all requests because the peer does not respond.
     pub(super) fn fail_after_silence(&self) {
         self.table.lock().is_silent = true;
-        self.fail_all(&super::CloseReason::IdleTimeout.to_string());
+        self.fail_all(super::CloseReason::IdleTimeout.into());
     }
 
     pub(super) fn is_silent(&self) -> bool {
@@ -87,7 +87,7 @@ impl PendingRequests {
     /// Decodes and delivers a reply.
     pub(super) fn complete(&self, frame: &Frame) {
         self.deliver(frame.id, || {
-            frame.reply().map_err(|error| CallError::Lost(error.to_string()))
+            frame.reply().map_err(|error| CallError::Lost(DownReason::other(error)))
         });
     }
 
@@ -123,27 +123,27 @@ impl PendingRequests {
         self.table.lock().is_replaced = true;
     }
 
-    pub(super) fn fail_all(&self, reason: &str) {
-        let reason = if self.table.lock().is_replaced { REPLACED } else { reason };
-        self.close(reason, |_| CallError::Lost(reason.to_owned()));
+    pub(super) fn fail_all(&self, reason: DownReason) {
+        let reason = if self.table.lock().is_replaced { DownReason::Replaced } else { reason };
+        self.close(reason.clone(), |_| CallError::Lost(reason.clone()));
     }
 
     /// Fails all requests after a draining node has closed the connection.
     pub(super) fn fail_after_drain(&self, highest_dispatched: u64) {
         self.start_draining();
-        self.close(DRAINING, |id| match id > highest_dispatched {
+        self.close(DownReason::Draining, |id| match id > highest_dispatched {
             true => draining(),
             false => CallError::Lost("the node stopped before its reply was received".into()),
         });
     }
 
-    fn close(&self, reason: &str, error: impl Fn(u64) -> CallError) {
+    fn close(&self, reason: DownReason, error: impl Fn(u64) -> CallError) {
         let senders = {
             let mut table = self.table.lock();
             if table.close_reason.is_some() {
                 return; // Keep the first reason.
             }
-            table.close_reason = Some(reason.to_owned());
+            table.close_reason = Some(reason);
             std::mem::take(&mut table.by_id)
         };
         for (id, sender) in senders {
@@ -269,8 +269,8 @@ mod tests {
     async fn close_fails_pending_and_later_requests_with_first_reason() {
         let pending = Arc::new(PendingRequests::default());
         let early = pending.register(1).unwrap();
-        pending.fail_all("first");
-        pending.fail_all("second");
+        pending.fail_all("first".into());
+        pending.fail_all("second".into());
         assert_eq!(early.receive().await, Err(CallError::Lost("first".into())));
         assert_eq!(pending.register(2).err(), Some(CallError::Down("first".into())));
         assert_eq!(pending_count(&pending), 0);

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use atoll_ring::NodeId;
 use atoll_transport::{
-    CallError, CloseReason, DialError, ExpectedPeer, Link, Quic, Relay, drain::DRAINING,
+    CallError, CloseReason, DialError, DownReason, ExpectedPeer, Link, Quic, Relay,
 };
 use atoll_wire::{ALPN, Channel, Reply, Request, Role};
 use bytes::Bytes;
@@ -51,7 +51,7 @@ async fn dismissed_client_sends_nothing_more_and_receives_its_pending_reply() {
 
     server.stub.drain.dismiss_clients();
     assert_eq!(with_timeout(user.closed()).await, CloseReason::Draining);
-    assert_eq!(call(&user, &get(1)).await, Err(CallError::Down(DRAINING.into())));
+    assert_eq!(call(&user, &get(1)).await, Err(CallError::Down(DownReason::Draining)));
     assert!(matches!(dial(&quic, &server).await, Err(DialError::Draining)));
     assert_responsive(&peer).await;
 

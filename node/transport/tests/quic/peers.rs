@@ -212,7 +212,7 @@ async fn responds(peers: &Peers, node: NodeId) -> bool {
 /// Returns the reason why a node is down.
 async fn down_reason(peers: &Peers, node: NodeId) -> String {
     match with_timeout(peers.call(node, Channel::Control, envelope(Role::Node), ping())).await {
-        Err(CallError::Down(reason)) => reason,
+        Err(CallError::Down(reason)) => reason.to_string(),
         other => panic!("{node} is not down: {other:?}"),
     }
 }

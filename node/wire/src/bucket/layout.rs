@@ -130,6 +130,6 @@ impl Definition {
             "bucket `{}` has no sort keys; create a bucket with --sorted to store rows",
             self.name
         );
-        Err(Failure::refused(ErrorCode::WrongKind, detail))
+        Err(Failure::refused_with_remedy(ErrorCode::WrongKind, detail))
     }
 }

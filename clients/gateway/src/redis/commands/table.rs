@@ -22,7 +22,7 @@ use super::{
 };
 use crate::redis::{
     arguments::{integer, keyword, quotable},
-    error::{RedisError, RedisResult},
+    error::{ErrorKind, RedisError, RedisResult},
     keys::CollectionType::{Hash, Set, SortedSet},
     reply::RespReply,
     scripting,
@@ -248,11 +248,10 @@ pub(super) fn find(name: &[u8]) -> RedisResult<&'static CommandSpec> {
             Some((reason, _)) => {
                 RedisError::unsupported(format!("{name} is not supported: {reason}"))
             }
-            None => format!(
-                "ERR unknown command '{}'; see docs/develop/redis.md for the supported commands",
+            None => ErrorKind::UnknownCommand.error(format_args!(
+                "unknown command '{}'; see docs/develop/redis.md for the supported commands",
                 quotable(spelling)
-            )
-            .into(),
+            )),
         }
     })
 }

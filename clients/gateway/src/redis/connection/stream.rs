@@ -204,9 +204,9 @@ impl<'a> ClientStream<'a> {
         if let Err(excess) = self.update_reservation(reply.bytes()) {
             // The connection stays open if possible, or the client would repeat its pipeline.
             self.output_peak = peak;
-            self.update_reservation(0).map_err(|error| RedisError::uncertain(error.0))?;
+            self.update_reservation(0).map_err(RedisError::uncertain)?;
             let has_written = call.is_none_or(CommandCall::writes);
-            let error = if has_written { RedisError::uncertain(excess.0) } else { excess };
+            let error = if has_written { RedisError::uncertain(excess) } else { excess };
             reply = RespReply::Error(error);
         }
         self.encode(&reply, call.is_some_and(CommandCall::is_evaluation));

@@ -16,7 +16,7 @@ use super::{
 use crate::redis::{
     arguments::format_double,
     commands::{CommandAction, CommandCall},
-    error::{RedisError, RedisResult},
+    error::{ErrorKind, RedisError, RedisResult},
     keys::KeySet,
     reply::{RespReply, RespVersion},
 };
@@ -117,14 +117,14 @@ fn parse_command(call: &NativeCall<'_>) -> Result<RedisResult<CommandCall>> {
             "ERR Please specify at least one argument for this redis lib call",
         )));
     }
-    Ok(CommandCall::new(argv, Options::default(), 0).map_err(|error| {
-        if error.0.starts_with("ERR unknown command") {
+    Ok(CommandCall::new(argv, Options::default(), 0).map_err(|error| match error.kind {
+        ErrorKind::UnknownCommand => {
             RedisError::new("ERR Unknown Redis command called from script")
-        } else if error.0.starts_with("ERR wrong number of arguments") {
-            RedisError::new("ERR Wrong number of args calling Redis command from script")
-        } else {
-            error
         }
+        ErrorKind::Arity => {
+            RedisError::new("ERR Wrong number of args calling Redis command from script")
+        }
+        _ => error,
     }))
 }
 
@@ -192,6 +192,6 @@ fn set_repl(call: &NativeCall<'_>) -> Result<MultiValue> {
 fn acl_check_cmd(call: &NativeCall<'_>) -> Result<MultiValue> {
     let command = parse_command(call)?.map_err(|error| raise(call, error))?;
     let write_error = call.run.input.write_error.as_ref();
-    let is_denied = write_error.is_some_and(|error| error.0.starts_with("NOPERM"));
+    let is_denied = write_error.is_some_and(|error| error.kind == ErrorKind::NotPermitted);
     call.returns(!(is_denied && command.writes()))
 }

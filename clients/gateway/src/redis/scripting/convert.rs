@@ -4,9 +4,12 @@ use bytes::Bytes;
 use mlua::{IntoLua, Lua, LuaString, Result, Table, Value};
 
 use super::{limits::stopped, native::as_number, sandbox::ScriptRun};
-use crate::redis::{
-    arguments::format_double,
-    reply::{RespReply, RespVersion},
+use crate::{
+    redis::error::ErrorKind,
+    redis::{
+        arguments::format_double,
+        reply::{RespReply, RespVersion},
+    },
 };
 
 /// The maximum nesting of a script's reply. Replies are encoded and dropped recursively on the
@@ -30,7 +33,12 @@ pub(super) fn to_lua(lua: &Lua, run: &ScriptRun, reply: &RespReply) -> Result<Va
     match reply {
         RespReply::Status(text) => tagged(lua, "ok", *text),
         RespReply::StatusText(text) => tagged(lua, "ok", text.as_str()),
-        RespReply::Error(error) => tagged(lua, "err", &*error.0),
+        RespReply::Error(error) => {
+            if error.kind == ErrorKind::Unsupported {
+                run.last_unsupported.set(Some(error.to_string()));
+            }
+            tagged(lua, "err", error.to_string())
+        }
         RespReply::Integer(number) => Ok(Value::Number(*number as f64)),
         RespReply::Boolean(flag) if is_resp3 => Ok(Value::Boolean(*flag)),
         RespReply::Boolean(flag) => Ok(Value::Integer((*flag).into())),

@@ -87,6 +87,9 @@ pub(super) struct ScriptRun {
     pub(super) random_state: Cell<u64>,
     /// The line of the script that raised the uncaught error.
     error_line: Cell<Option<usize>>,
+    /// The latest error that the script has received for a command that only Redis supports. Within
+    /// Lua an error has no kind, so this identifies it if the script does not catch it.
+    pub(super) last_unsupported: Cell<Option<String>>,
 }
 
 /// The functions that only `sandbox.lua` can call.
@@ -121,6 +124,7 @@ pub(super) fn run(
         protocol: Cell::new(RespVersion::Resp2),
         random_state: Cell::new(rand::random()),
         error_line: Cell::new(None),
+        last_unsupported: Cell::new(None),
     });
     let lua = new_state(StdLib::TABLE | StdLib::STRING | StdLib::MATH);
     let result = lua.as_ref().map_err(Clone::clone).and_then(|lua| evaluate(lua, &run));
@@ -177,12 +181,13 @@ fn evaluate(lua: &Lua, run: &Rc<ScriptRun>) -> Result<RedisResult<RespReply>> {
         Value::String(text) => format!("ERR {}", convert::line(&text)),
         other => format!("ERR {}", other.to_string()?),
     };
+    let is_unsupported = run.last_unsupported.take().as_ref() == Some(&message);
     let digest = &run.input.script.digest;
     let error = RedisError::from(match run.error_line.get() {
         Some(line) => format!("{message} script: {digest}, on {CHUNK_NAME}:{line}."),
         None => message,
     });
-    if error.0.starts_with("ERR ATOLL ") {
+    if is_unsupported {
         // Redis would have continued, so the author does not expect only the earlier writes
         return Err(run.limits.abort(error));
     }

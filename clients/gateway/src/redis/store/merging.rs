@@ -158,7 +158,7 @@ impl DatabaseHandle<'_> {
         let read_value = match after {
             Some(after) => after.value,
             // The coordinator did not return the value.
-            None => self.read(key).await.map_err(|error| RedisError::uncertain(error.0))?.value,
+            None => self.read(key).await.map_err(RedisError::uncertain)?.value,
         };
         if self.hides_collection(key, &read_value, by).await.map_err(RedisError::after_write)? {
             let removal = KeyWrite { operation: layout::remove_counter(), ..write(by) };

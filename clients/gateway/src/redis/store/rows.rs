@@ -476,7 +476,7 @@ impl KeyRows<'_> {
     /// Ends the head's generation, which hides its elements, and tries to delete them.
     async fn delete_generation(&self, head: &Head) -> RedisResult<()> {
         self.change_one(&head.raise(head.generation.next()), Ttl::Forever).await?;
-        if let Err(RedisError(cause)) = self.purge().await {
+        if let Err(cause) = self.purge().await {
             tracing::debug!("a sweep will purge a deleted collection: {cause}");
         }
         Ok(())

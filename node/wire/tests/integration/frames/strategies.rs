@@ -626,6 +626,7 @@ fn status() -> BoxedStrategy<NodeStatus> {
             gc_blockers: Vec::new(),
             quarantined_ranges: counts[5],
             is_draining: counts[5] % 2 == 1,
+            peer_diagnoses: Default::default(),
             datacenters: Vec::new(),
             unconfirmed: vec![ids.1; (counts[0] % 3) as usize],
             waits_for: vec![ids.0; (counts[1] % 3) as usize],
@@ -648,6 +649,7 @@ fn failure() -> impl Strategy<Value = Failure> {
             detail,
             receipt: receipt.map(Box::new),
             entry: u16::from(needed).pow(2).checked_sub(128 * 128),
+            reason: Default::default(),
             released_write: Bytes::new(),
         },
     )

@@ -441,6 +441,7 @@ pub(super) fn failures() -> Vec<(&'static str, Failure)> {
                 needed: 2,
                 retry_after_ms: 250,
                 entry: Some(7),
+                reason: Default::default(),
                 released_write: Default::default(),
                 detail: "1 of 2".into(),
                 receipt: Some(Box::new(receipt())),
@@ -766,6 +767,7 @@ fn status() -> NodeStatus {
         gc_blockers: gc_blockers(),
         quarantined_ranges: 77,
         is_draining: true,
+        peer_diagnoses: atoll_wire::PeerDiagnoses { too_old: vec![2], unresolved: vec![3] },
         datacenters: vec![atoll_wire::DatacenterTraffic {
             datacenter: "us".parse().unwrap(),
             bytes_sent: 70_000,

@@ -71,7 +71,7 @@ fn background_rows<'a>(
 pub(crate) async fn run(client: &Client, databases: &[String]) {
     loop {
         for name in databases {
-            if let Err(RedisError(cause)) = sweep(client, name).await {
+            if let Err(cause) = sweep(client, name).await {
                 tracing::warn!(
                     "cannot delete all expired collections of bucket `{name}`: {cause}; the \
                      gateway tries again in an hour"

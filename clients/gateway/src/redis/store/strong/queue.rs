@@ -34,7 +34,7 @@ use crate::quota::{Quotas, connections::ConnectionHandle};
 use crate::redis::{
     RedisGateway,
     commands::CommandCall,
-    error::{RedisError, RedisResult},
+    error::{ErrorKind, RedisError, RedisResult},
     reply::RespReply,
     store::{DatabaseHandle, history::ConnectionHistory, now_ms},
 };
@@ -61,9 +61,8 @@ const COMBINED_WAIT_MAX: Duration = Duration::from_millis(20);
 /// The number of consecutive rounds that find their keys changing, after which a read locks them.
 const TORN_READS_MAX: u32 = 2;
 
-const CONTENDED: RedisError = RedisError::new(
-    "TRYAGAIN timed out waiting for other commands on these keys; nothing was changed",
-);
+const CONTENDED: RedisError = ErrorKind::TryAgain
+    .constant("timed out waiting for other commands on these keys; nothing was changed");
 
 const MANY_KEYS_ADVICE: &str = "if this many keys need more time, use fewer, or raise the client's \
                                 socket timeout and then the limit, as with `ATOLL.USE timeout 30s`";
@@ -162,7 +161,7 @@ impl DatabaseHandle<'_> {
         };
         let has_many_keys = name.keys.len() > SMALL_TRANSACTION_KEYS_MAX;
         let add_advice = |error: RedisError| match has_many_keys && error.is_transient() {
-            true => format!("{}; {MANY_KEYS_ADVICE}", error.0).into(),
+            true => error.with_advice(MANY_KEYS_ADVICE),
             false => error,
         };
         let (outcome, receiver) = oneshot::channel();
@@ -273,7 +272,7 @@ impl QueueTask {
                 }
                 // waiting for disk space would block the removals in the queue
                 Err(RoundFailure::Error { error, .. })
-                    if error.is_transient() && !error.is_read_only() =>
+                    if error.is_transient() && error.kind != ErrorKind::ReadOnly =>
                 {
                     self.fail_older(retry_time, &error);
                     if self.jobs.is_empty() {

@@ -21,7 +21,7 @@ use crate::redis::{
     arguments::keyword,
     budget::RESERVATION_BYTES_MAX,
     commands::CommandCall,
-    error::{RedisError, RedisResult},
+    error::{ErrorKind, RedisError, RedisResult},
     keys::{KeySet, KeySlot, RedisEntry},
     reply::RespReply,
     scripting,
@@ -37,9 +37,8 @@ const RUN_TIME_MAX: Duration = Duration::from_millis(50);
 /// The time for which a round runs commands before it lets other tasks run.
 const TIME_SLICE: Duration = Duration::from_millis(1);
 
-const TOO_SLOW: RedisError = RedisError::new(
-    "ERR ATOLL the transaction exceeded the time limit of a command; nothing was changed",
-);
+const TOO_SLOW: RedisError = ErrorKind::Unsupported
+    .constant("the transaction exceeded the time limit of a command; nothing was changed");
 
 /// The maximum number of elements in the keys of a round. Commands such as COPY multiply elements
 /// after the loaded ones have been charged to the memory budget.
