@@ -75,15 +75,15 @@ impl DeadlineNeeds {
 impl PlannedWrite<'_> {
     /// Returns true if the request itself sets or removes the deadline.
     pub(super) fn names_deadline(&self) -> bool {
-        matches!(self.change.expiry, ExpiryRule::Set(_) | ExpiryRule::Initial(_))
+        matches!(self.change.expiry(), ExpiryRule::Set(_) | ExpiryRule::Initial(_))
     }
 
     /// Returns true if the write sets the deadline of all of the key's content, known or not.
     /// Enabling a flag or an element instead replaces it, as a put does.
     fn sets_deadline_blindly(&self) -> bool {
-        matches!(self.change.expiry, ExpiryRule::Set(_))
+        matches!(self.change.expiry(), ExpiryRule::Set(_))
             && self.context.is_empty()
-            && self.change.operation != Operation::Enable
+            && self.change.operation() != Some(&Operation::Enable)
     }
 
     /// Plans a deadline change at once if the local copy shows that the write is one. This saves
@@ -100,7 +100,7 @@ impl PlannedWrite<'_> {
 
     /// Returns the local copy if the plan requires its deadline to be verified, and it has one.
     pub(super) async fn expiring_local_state(&self) -> Result<Option<CrdtState>, Failure> {
-        if self.deadline_plan == DeadlinePlan::Ordinary || self.change.operation.only_removes() {
+        if self.deadline_plan == DeadlinePlan::Ordinary || self.change.only_removes() {
             return Ok(None);
         }
         Ok(self.local_state().await?.filter(|local| local.first_deadline_ms().is_some()))
@@ -139,7 +139,7 @@ impl PlannedWrite<'_> {
         has_read: bool,
         now_ms: u64,
     ) -> Result<(), Failure> {
-        if self.change.expired_by_ms.is_some() {
+        if self.change.is_expiry() {
             return Ok(());
         }
         if self.deadline_plan == DeadlinePlan::Change {
@@ -157,10 +157,9 @@ impl PlannedWrite<'_> {
         {
             return self.require(DeadlinePlan::Change);
         }
-        let inherits_deadline = !has_read && self.change.expiry == ExpiryRule::Keep;
+        let inherits_deadline = !has_read && self.change.expiry() == ExpiryRule::Keep;
         if state.first_deadline_ms().is_some()
-            && !self.change.operation.only_removes()
-            && self.change.restored.is_none()
+            && self.change.operation().is_some_and(|operation| !operation.only_removes())
             && (inherits_deadline || state.has_excess_expired_content(now_ms))
         {
             return self.require(DeadlinePlan::Verify);

@@ -37,14 +37,14 @@ impl PlannedWrite<'_> {
     pub(super) async fn forward(&self) -> Result<ForwardOutcome, Failure> {
         let PlannedWrite { coordinator, change, ctx, route, quorum, .. } = self;
         let ctx = *ctx;
-        if change.expired_by_ms.is_some() {
+        if change.is_expiry() {
             // Another node would treat the request as an unconditional delete.
             let detail = "only an owner can delete expired values";
             return Err(Failure::refused(ErrorCode::NoOwnerReachable, detail));
         }
         let is_owner = route.owners(route.bucket_n()).contains(coordinator.cluster.id);
         let local_slot = route.first_owner_near(coordinator.cluster.id);
-        if change.request.hops >= HOPS_MAX {
+        if change.request().hops >= HOPS_MAX {
             if let Some(owner) = local_slot.filter(|_| quorum.sloppy() && !is_owner) {
                 return Ok(ForwardOutcome::CoordinateLocally(owner));
             }
@@ -52,15 +52,15 @@ impl PlannedWrite<'_> {
             return Err(Failure::refused(ErrorCode::NoOwnerReachable, detail));
         }
         let view = &route.view;
-        let named = change.request.quorum.datacenter.and_then(|name| view.datacenter_id(name));
+        let named = change.request().quorum.datacenter.and_then(|name| view.datacenter_id(name));
         let home = named.or(view.datacenter_of(coordinator.cluster.id));
         // The next coordinator would otherwise substitute its own datacenter.
         let datacenter = home.and_then(|id| view.datacenter_name(id));
         let datacenter = datacenter.filter(|_| view.datacenters().len() > 1);
         let request = WriteRequest {
-            hops: change.request.hops + 1,
-            quorum: QuorumRequest { datacenter, ..change.request.quorum },
-            ..change.request.clone()
+            hops: change.request().hops + 1,
+            quorum: QuorumRequest { datacenter, ..change.request().quorum },
+            ..change.request().clone()
         }
         .into_request();
         let mut attempts = ForwardAttempts::default();
@@ -99,7 +99,7 @@ impl PlannedWrite<'_> {
                 if fallback == coordinator.cluster.id {
                     let Some(owner) = local_slot else { continue };
                     if let Err(failure) =
-                        coordinator.replica.check_change_allowed(change.frees_space())
+                        coordinator.replica.check_change_allowed(change.is_allowed_on_full_disk())
                     {
                         attempts.refused(failure);
                     } else if !coordinator.replica.hints.has_capacity(owner, change.bytes()) {

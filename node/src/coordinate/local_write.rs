@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use atoll_antientropy::{
     CausalContext, CausalPart, ChangeError, CrdtState, Digest, DotEvent, DotNote, ExpiryRule,
-    GcWatermark, Kind, ReadValue, SESSIONS_FREE, WatermarkedState, WriteStamp,
+    GcWatermark, Kind, Operation, ReadValue, SESSIONS_FREE, WatermarkedState, WriteStamp,
 };
 use atoll_ring::{NodeId, Quorum};
 use atoll_wire::{
@@ -133,9 +133,8 @@ impl PlannedWrite<'_> {
 
     /// Returns true if the local copy of the counter session that the change resumes may be
     /// outdated: it lacks the session, or other replicas may have collected it.
-    pub(super) fn is_session_doubtful(&self) -> Result<bool, Failure> {
-        let (operation, now_ms) =
-            (&self.change.operation, self.coordinator.cluster.time.estimate_ms());
+    pub(super) fn is_session_doubtful(&self, operation: &Operation) -> Result<bool, Failure> {
+        let now_ms = self.coordinator.cluster.time.estimate_ms();
         let local = self.read_local_copy(|part| part.for_change(operation, None, 0))?;
         Ok(local.is_none_or(|local| !local.state.has_recent_sessions(operation, now_ms)))
     }
@@ -170,9 +169,11 @@ impl PlannedWrite<'_> {
     pub(super) fn read_for_change(&self, prior: &PriorRead) -> Result<Option<PriorCopy>, Failure> {
         self.read_local_copy(|part| match prior.others {
             Some(_) => None, // The other replicas' state must be joined with the full record.
-            None => {
-                part.for_change(&self.change.operation, prior.observed.as_ref(), self.ctx.operation)
-            }
+            None => part.for_change(
+                self.change.operation()?,
+                prior.observed.as_ref(),
+                self.ctx.operation,
+            ),
         })
     }
 
@@ -224,14 +225,17 @@ impl PlannedWrite<'_> {
             false => time.estimate_ms(),
         };
         if prior.is_deadline_unverified
-            && self.change.operation.resumes_session()
+            && self.change.operation().is_some_and(Operation::resumes_session)
             && state.has_expired_content(now_ms)
         {
             // Continuing the session would discard its increments, which may have been extended.
             return Err(refusal_to_failure(ChangeError::SessionEnded));
         }
-        let restored = self.change.restored.as_ref().map(|source| self.reissue(source));
-        let (restored, last_counter) = restored.transpose()?.unzip();
+        let reissued = match self.change {
+            PendingWrite::Restore { state, .. } => Some(self.reissue(state)?),
+            _ => None,
+        };
+        let (restored, last_counter) = reissued.unzip();
         let (event, note) = self.next_event(
             counter.or(last_counter).map_or_else(|| self.take_counter(), Ok)?,
             note.as_ref().and_then(LocalNote::dot),
@@ -241,9 +245,9 @@ impl PlannedWrite<'_> {
         // If the change is rejected after this point, its counter is simply never used.
         let observed = prior.observed.map(|observed| watermark.without_collected(observed, &state));
         // A retry must not set its TTL again, because a later write may have changed it.
-        let repeats_ttl = matches!(self.change.expiry, ExpiryRule::Set(_))
-            && state.has_counted(&self.change.operation);
-        let expiry = if repeats_ttl { ExpiryRule::Keep } else { self.change.expiry };
+        let repeats_ttl = matches!(self.change.expiry(), ExpiryRule::Set(_))
+            && self.change.operation().is_some_and(|operation| state.has_counted(operation));
+        let expiry = if repeats_ttl { ExpiryRule::Keep } else { self.change.expiry() };
         let delta = || self.delta(&state, observed.as_ref(), event, expiry, now_ms);
         let mut delta = restored.map_or_else(delta, Ok)?;
         if self.route.kind.expires_as_a_whole() {
@@ -256,19 +260,18 @@ impl PlannedWrite<'_> {
             delta.join(folded);
         }
         // A batch only counts its rows.
-        let returns_value = self.change.request.returning && counter.is_none();
+        let returns_value = self.change.request().returning && counter.is_none();
         let value_before = returns_value.then(|| state.read(now_ms));
         state.join(delta.clone());
         let returned = value_before.map(|before| build_returned(&before, &state, now_ms));
-        if self.change.restored.is_none() {
+        if !matches!(self.change, PendingWrite::Restore { .. }) {
             self.check_limits(&before, &state, now_ms)?;
         }
         // A replica that has the change must also have everything the writer's session observed
         // before it. An expiry also covers the values that live siblings replaced, so those
         // siblings must be included. The first attempt of a retry may not have spread its TTL.
-        let is_enough = delta.context().covers(&prior.after)
-            && self.change.expired_by_ms.is_none()
-            && !repeats_ttl;
+        let is_enough =
+            delta.context().covers(&prior.after) && !self.change.is_expiry() && !repeats_ttl;
         Ok(PreparedWrite {
             state,
             watermark,
@@ -313,17 +316,18 @@ impl PlannedWrite<'_> {
         self.coordinator.replica.buckets.active(self.route.bucket)?; // Nor for a dropped bucket.
         // If only other replicas stored the event, this node's next event after a clean shutdown
         // could cover and thereby erase it.
-        self.coordinator.replica.check_change_allowed(self.change.frees_space())
+        self.coordinator.replica.check_change_allowed(self.change.is_allowed_on_full_disk())
     }
 
     /// Checks the user's quota for the sessions that this change would add to a nearly full
     /// counter.
     fn check_session_quota(&self, state: &CrdtState) -> Result<(), Failure> {
-        let (coordinator, user) = (self.coordinator, self.change.request.user);
-        let reserved_sessions = state.reserved_sessions_needed(&self.change.operation);
+        let Some(operation) = self.change.operation() else { return Ok(()) };
+        let user = self.change.request().user;
+        let reserved_sessions = state.reserved_sessions_needed(operation);
         if reserved_sessions == 0
             || user == 0
-            || coordinator.session_quotas.take(user, &self.route.row, reserved_sessions)
+            || self.coordinator.session_quotas.take(user, &self.route.row, reserved_sessions)
         {
             return Ok(());
         }
@@ -406,16 +410,16 @@ impl PlannedWrite<'_> {
         expiry: ExpiryRule,
         wall_ms: u64,
     ) -> Result<CrdtState, Failure> {
-        if let Some(wall_ms) = self.change.expired_by_ms {
+        if let PendingWrite::Expiry { expired_by_ms, .. } = self.change {
             let nothing = || Failure::refused(ErrorCode::NothingToDelete, "no value has expired");
             return match mutation::is_on(Mutation::ExpireAll) && state.kind() == Kind::Register {
                 true => Ok(CrdtState::delete(state.context(), event)),
-                false => state.expire(wall_ms, &event).ok_or_else(nothing),
+                false => state.expire(*expired_by_ms, &event).ok_or_else(nothing),
             };
         }
         let at = self.coordinator.cluster.time.stamp();
         let stamp = WriteStamp { event, at, wall_ms, operation: self.ctx.operation };
-        let operation = &self.change.operation;
+        let operation = self.change.operation().expect("a restore brings its own delta");
         mutation::wrong_delta(state, operation, observed, &stamp)
             .unwrap_or_else(|| state.change_with_expiry(operation, observed, &stamp, expiry))
             .map_err(refusal_to_failure)
@@ -434,7 +438,7 @@ impl PlannedWrite<'_> {
     ) -> Option<CrdtState> {
         if bytes < FOLD_BYTES_MIN
             || !matches!(state.kind(), Kind::Counter | Kind::Map)
-            || self.change.operation.only_removes()
+            || self.change.only_removes()
             || self.coordinator.cluster.time.may_have_stepped()
         {
             return None;

@@ -52,7 +52,7 @@ pub(super) struct PriorRead {
 impl PlannedWrite<'_> {
     /// Reads from other replicas if the change requires it.
     pub(super) async fn read_before(&self) -> Result<PriorRead, Failure> {
-        if self.change.expired_by_ms.is_some() {
+        if self.change.is_expiry() {
             let others = match self.route.kind.expires_as_a_whole() {
                 true => {
                     let all = self.quorum.read_of_all();
@@ -62,7 +62,8 @@ impl PlannedWrite<'_> {
             };
             return Ok(PriorRead { others, ..PriorRead::default() });
         }
-        if self.change.expiry == ExpiryRule::Keep && self.deadline_plan == DeadlinePlan::Ordinary {
+        if self.change.expiry() == ExpiryRule::Keep && self.deadline_plan == DeadlinePlan::Ordinary
+        {
             return self.read_for_operation(false).await;
         }
         Box::pin(self.read_for_expiring_key()).await
@@ -80,7 +81,7 @@ impl PlannedWrite<'_> {
     async fn read_for_expiring_key(&self) -> Result<PriorRead, Failure> {
         self.anticipate_deadline_change().await?;
         let local = self.expiring_local_state().await?;
-        let has_deadline = self.change.expiry != ExpiryRule::Keep || local.is_some();
+        let has_deadline = self.change.expiry() != ExpiryRule::Keep || local.is_some();
         let mut prior = self.read_for_operation(has_deadline).await?;
         let now_ms = self.coordinator.cluster.time.estimate_ms();
         if local.is_some_and(|local| local.has_excess_expired_content(now_ms)) {
@@ -92,7 +93,10 @@ impl PlannedWrite<'_> {
     /// Reads what the operation depends on. That includes the key's deadline if the write sets or
     /// inherits one.
     async fn read_for_operation(&self, has_deadline: bool) -> Result<PriorRead, Failure> {
-        let (operation, kind) = (&self.change.operation, self.route.kind);
+        let Some(operation) = self.change.operation() else {
+            return Ok(PriorRead::default()); // A restore installs its state regardless.
+        };
+        let kind = self.route.kind;
         let removes_data = operation.removes_observed(kind);
         let changes_deadline = self.deadline_plan == DeadlinePlan::Change && self.names_deadline();
         let after = self.session.clone().unwrap_or_default();
@@ -119,7 +123,7 @@ impl PlannedWrite<'_> {
         let reads_deadline = has_deadline && self.context.is_empty() && quorum.r() > 1;
         let needs_quorum = (reads_deadline && self.names_deadline())
             || (operation.resumes_session()
-                && self.read_in_order(|| self.is_session_doubtful()).await??);
+                && self.read_in_order(|| self.is_session_doubtful(operation)).await??);
         let mut others = if needs_quorum && quorum.r() > 1 {
             Some(self.read_unrepaired(quorum, required_context.clone()).await?)
         } else if reads_deadline {
@@ -150,7 +154,7 @@ impl PlannedWrite<'_> {
         &self,
         required_context: CausalContext,
     ) -> Result<WatermarkedState, Failure> {
-        let requested = &self.change.request.quorum;
+        let requested = &self.change.request().quorum;
         let is_r_explicit = requested.r.is_some();
         let quorum = if self.deadline_plan == DeadlinePlan::Change {
             // Earlier writes had the requested w, which may be lower than that of this one.
@@ -164,7 +168,7 @@ impl PlannedWrite<'_> {
         let joined = joined.map_err(|failure| self.prior_read_failure(failure))?;
         // Evaluate at time 0, so that expired values count: they still use space and can be
         // deleted.
-        if matches!(self.change.operation, Operation::Clear) && !joined.state.has_value(0) {
+        if self.change.operation() == Some(&Operation::Clear) && !joined.state.has_value(0) {
             let detail = "the key has no value";
             return Err(Failure::refused(ErrorCode::NothingToDelete, detail));
         }
@@ -243,7 +247,7 @@ impl PlannedWrite<'_> {
     /// counter that starts again from zero.
     pub(super) fn returns_corrupt_copy(&self) -> bool {
         let trust = &self.coordinator.replica.trust;
-        self.change.request.returning
+        self.change.request().returning
             && matches!(
                 trust.status(Rows::Key(&self.route.row), Purpose::Read),
                 RecoveryStatus::Corrupt | RecoveryStatus::Recovering

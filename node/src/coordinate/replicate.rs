@@ -139,8 +139,8 @@ impl Replication {
         tracker: ResponseTracker,
         fallbacks: Fallbacks,
     ) -> Box<Self> {
-        let requested_quorum = write.change.request.quorum;
-        let has_client = write.change.expired_by_ms.is_none();
+        let requested_quorum = write.change.request().quorum;
+        let has_client = !write.change.is_expiry();
         let deadline_plan = write.deadline_plan;
         let PlannedWrite { coordinator, ctx, route, quorum, slot, context, session, .. } = write;
         let LocalWrite { event, deltas, on_disk, returned } = local_write;

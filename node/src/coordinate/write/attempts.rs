@@ -25,7 +25,7 @@ pub(super) struct StoredAttempt {
 impl PlannedWrite<'_> {
     /// Completes the first attempt of a resent put, or cancels it and writes the value again.
     pub(super) async fn apply_resent(&mut self) -> Result<LocalWrite, Failure> {
-        let is_put = matches!(self.change.operation, Operation::Put { .. });
+        let is_put = matches!(self.change.operation(), Some(Operation::Put { .. }));
         if !is_put || self.route.kind != Kind::Register || self.ctx.operation == 0 {
             let detail = "only a put with an operation ID into a register can be resent";
             return Err(Failure::refused(ErrorCode::BadOperation, detail));
@@ -56,11 +56,11 @@ impl PlannedWrite<'_> {
         prior: &PriorRead,
         local: Option<&PriorCopy>,
     ) -> Result<Option<StoredAttempt>, Failure> {
-        let find =
-            |state: &CrdtState| state.stored_attempt(&self.change.operation, self.ctx.operation);
+        let Some(operation) = self.change.operation() else { return Ok(None) };
+        let find = |state: &CrdtState| state.stored_attempt(operation, self.ctx.operation);
         let is_in_local = local.is_some_and(|local| find(&local.state).is_some());
         let is_in_others = prior.others.as_ref().is_some_and(|it| find(&it.state).is_some());
-        if !(is_in_local || is_in_others) || self.change.request.returning {
+        if !(is_in_local || is_in_others) || self.change.request().returning {
             return Ok(None);
         }
         let state = self.known_state(prior, local)?;

@@ -14,19 +14,16 @@
 //! The tag is a MAC of the bucket, the key and the rest, so a client cannot forge a state. It can
 //! replay one, which has the effect of a delayed message between replicas.
 
-use atoll_antientropy::{Actor, DotEvent, ExpiryRule, Operation};
+use atoll_antientropy::{Actor, DotEvent};
 use atoll_ring::NodeId;
-use atoll_wire::{
-    AckLevel, ErrorCode, Failure, ReplicateRequest, Reply, ReturnedValue, WriteRequest,
-};
+use atoll_wire::{AckLevel, ErrorCode, Failure, ReplicateRequest, Reply, ReturnedValue};
 use bytes::Bytes;
 
-use super::{PendingWrite, PlannedWrite};
+use super::PlannedWrite;
 use crate::{
     cluster::Cluster,
     coordinate::local_write::{LocalWrite, ReplicaSlot},
-    replica::{self, LocalReplica, deltas::Deltas, route::KeyRoute},
-    request::RequestContext,
+    replica::{self, deltas::Deltas, route::KeyRoute},
 };
 
 /// The request without its state, the lower bound of its event, the size of the state, and the
@@ -74,32 +71,12 @@ fn tag(cluster: &Cluster, route: &KeyRoute, body: &[u8]) -> blake3::Hash {
     hasher.update(blake3::hash(&route.row).as_bytes()).update(body).finalize()
 }
 
-impl PendingWrite {
-    /// Wraps a released write. Its first coordinator has validated it and resolved its expiry.
-    pub(super) fn from_released(
-        request: WriteRequest,
-        _: &LocalReplica,
-        _: RequestContext,
-    ) -> Result<Self, Failure> {
-        // The disk space is checked when the state is stored.
-        let (operation, expiry) = (Operation::Clear, ExpiryRule::Keep);
-        Ok(PendingWrite {
-            request,
-            operation,
-            expiry,
-            expired_by_ms: None,
-            rows: Vec::new(),
-            restored: None,
-        })
-    }
-}
-
 impl PlannedWrite<'_> {
     /// Marks the node that has released this write as unresponsive, so that the write is not
     /// forwarded back to it.
     pub(super) fn avoid_isolated_node(&self) {
         let cluster = &self.coordinator.cluster;
-        if let Some((_, event, _)) = open(cluster, &self.route, &self.change.request.operation) {
+        if let Some((_, event, _)) = open(cluster, &self.route, &self.change.request().operation) {
             cluster.failure_detector.mark_unresponsive(NodeId(event.actor.node));
         }
     }
@@ -112,7 +89,7 @@ impl PlannedWrite<'_> {
             Failure::refused(ErrorCode::BadOperation, detail)
         };
         let (request, event, returned) =
-            open(&replica.cluster, route, &self.change.request.operation).ok_or_else(invalid)?;
+            open(&replica.cluster, route, &self.change.request().operation).ok_or_else(invalid)?;
         let deltas =
             Deltas::decode(replica, route.bucket, &route.row, &request).ok_or_else(invalid)?;
         self.store_as_replica(event, deltas, returned).await
