@@ -45,7 +45,6 @@ use crate::{
     mutation::{self, Mutation},
     replica::{
         LocalReplica, buckets,
-        strong::is_strong,
         trust::{Purpose, Rows},
     },
     request::failed,
@@ -248,7 +247,7 @@ impl Backups {
         let (snapshot, mut status) = (self.snapshot(backup)?, BackupStatus::default());
         for row in &snapshot.quarantined {
             if let Some(partition) = rows::partition_of_data(row)
-                && is_strong(&self.replica, buckets::bucket_of_row(row))
+                && self.replica.buckets.is_strong(buckets::bucket_of_row(row))
             {
                 status.mark_incomplete(partition.0);
             }

@@ -207,3 +207,22 @@ impl Cluster {
         self.batches.close();
     }
 }
+
+#[cfg(test)]
+impl Cluster {
+    /// Creates the state of a node that is alone on its network, for unit tests.
+    pub(crate) fn unconnected(id: NodeId, view: View, disk: Arc<CommitQueue>) -> Arc<Cluster> {
+        let cluster = Cluster::open(
+            id,
+            1,
+            Arc::new(view),
+            ClusterSecret([3; 32]),
+            atoll_transport::memory::Network::new().port(id),
+            disk,
+            Arc::new(crate::SimulatedClock::starting_at(0)),
+            Duration::from_secs(1),
+            Arc::default(),
+        );
+        Arc::new(cluster.expect("the store is intact"))
+    }
+}

@@ -361,9 +361,9 @@ impl Node {
         self.tasks.spawn(rebalance::clean::cleanup_loop(self.rebalance.clone()));
         self.tasks.spawn(crate::replica::index_builder::build_loop(self.replica.clone()));
         let purge = buckets::purge::purge_loop(self.replica.clone());
-        let feeds = feed::maintenance::maintain(self.replica.clone());
-        self.tasks.spawn(async {
-            futures_util::future::join(purge, feeds).await;
+        let replica = self.replica.clone();
+        self.tasks.spawn(async move {
+            futures_util::future::join(purge, feed::maintenance::maintain(&replica.indexes)).await;
         });
         if let Some(period) = self.collector.period {
             self.tasks.spawn(gc::sweep::sweep_loop(self.collector.clone(), period));
@@ -601,7 +601,7 @@ impl Node {
             hints_refused: self.replica.hints.refused(),
             disk_reads: self.replica.disk.read_counts().pooled,
             blocking_reads: self.replica.disk.read_counts().blocking,
-            corrupt_records: self.replica.corrupt_count(),
+            corrupt_records: self.replica.trust.corrupt_count(),
             repaired: self.coordinator.repair_count(),
             exchanged: self.repair.exchanged(),
             compared_ms_ago: self.repair.compared_ms_ago(),

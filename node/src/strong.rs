@@ -47,8 +47,9 @@ use crate::{
     clock::Clock,
     cluster::Cluster,
     mutation::{self, Mutation},
-    replica::{LocalReplica, route::KeyRoute, strong::StrongState, trust::WAIT_ADVICE},
+    replica::{LocalReplica, route::KeyRoute, trust::WAIT_ADVICE},
     request::{RequestContext, hedge::HedgePolicy, micros, stats::RequestStats, trace::Traces},
+    storage::strong_state::StrongState,
     tasks::Tasks,
 };
 

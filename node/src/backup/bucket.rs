@@ -32,10 +32,9 @@ use super::{
 };
 use crate::{
     mutation::{self, Mutation},
-    replica::strong::StrongState,
     storage::{
         Keyspace, Store as _, StoreError, engine::EngineStore, guard::RowRange,
-        record::StoredRecord, rows, scan_rows,
+        record::StoredRecord, rows, scan_rows, strong_state::StrongState,
     },
 };
 

@@ -22,8 +22,7 @@ use super::{
     set::BackupSet,
 };
 use crate::{
-    replica::strong::StrongState,
-    storage::{Keyspace, Store, StoreError, record::StoredRecord, rows},
+    storage::{Keyspace, Store, StoreError, record::StoredRecord, rows, strong_state::StrongState},
     strong::decisions::is_key_list,
 };
 

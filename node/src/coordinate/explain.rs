@@ -37,7 +37,7 @@ fn build_explanation(
     ctx: RequestContext,
     is_recovering: impl Fn(NodeId) -> bool,
 ) -> Result<ExplainReply, Failure> {
-    let route = KeyRoute::new(&coordinator.replica, ctx.bucket, request.key.clone())?;
+    let route = KeyRoute::new(&coordinator.replica.buckets, ctx.bucket, request.key.clone())?;
     let mut requested = request.quorum;
     let properties = &route.definition().properties;
     let max_staleness_ms = properties.staleness_bound(request.max_staleness_ms, &requested);

@@ -19,7 +19,7 @@ use crate::{
     mutation::{self, Mutation},
     replica::{
         feed::{earliest_now_ms, notifications::POLL_INTERVAL},
-        index_builder::building_failure,
+        index::building_failure,
     },
     request::{RequestContext, failed},
 };
@@ -67,8 +67,8 @@ async fn try_changes(
     let total = ctx.deadline.saturating_duration_since(started);
     let wait = Duration::from_millis(request.wait_ms.into()).min(total - total / 16);
     let (pass_time, mut give_up_at) = (total - wait, started + (total - wait) / 2);
-    let waiter =
-        (request.wait_ms > 0).then(|| replica.feed.notifications.enter(ctx.bucket, &filter));
+    let waiter = (request.wait_ms > 0)
+        .then(|| replica.indexes.feed.notifications.enter(ctx.bucket, &filter));
     let mut waiter = waiter.transpose()?;
     let may_wait = waiter.is_some() && cursor.as_ref().is_some_and(|cursor| cursor.caught_up);
     loop {

@@ -78,7 +78,7 @@ async fn bucket_with_index(
     until: Instant,
 ) -> Result<Arc<RegistryEntry>, Failure> {
     if !replica.buckets.active(ctx.bucket)?.definition.layout.indexes.contains_key(index) {
-        Box::pin(Scope::Background.wrap(gossip::pull_all(replica, until))).await;
+        Box::pin(Scope::Background.wrap(gossip::pull_all(&replica.buckets, until))).await;
     }
     replica.buckets.active(ctx.bucket)
 }

@@ -98,8 +98,10 @@ impl PlannedWrite<'_> {
             {
                 if fallback == coordinator.cluster.id {
                     let Some(owner) = local_slot else { continue };
-                    if let Err(failure) =
-                        coordinator.replica.check_change_allowed(change.is_allowed_on_full_disk())
+                    if let Err(failure) = coordinator
+                        .replica
+                        .disk_space
+                        .check_change_allowed(change.is_allowed_on_full_disk())
                     {
                         attempts.refused(failure);
                     } else if !coordinator.replica.hints.has_capacity(owner, change.bytes()) {

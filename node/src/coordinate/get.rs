@@ -66,7 +66,6 @@ use crate::{
     replica::{
         self, KeyState, fence,
         route::KeyRoute,
-        strong::is_strong,
         trust::{Purpose, Rows},
         watermarks::KeyWatermark,
     },
@@ -115,11 +114,11 @@ pub(super) async fn try_get(
 ) -> Result<ReadResponse, Failure> {
     let is_bounded = get.max_staleness_ms.is_some_and(|ms| ms != NO_STALENESS_BOUND);
     let is_relaxed = is_bounded || get.downgrade_after_ms.is_some();
-    if !is_relaxed && is_strong(&coordinator.replica, ctx.bucket) {
+    if !is_relaxed && coordinator.replica.buckets.is_strong(ctx.bucket) {
         return Box::pin(strong::read::get(&coordinator.strong, get, ctx)).await;
     }
     loop {
-        let route = KeyRoute::new(&coordinator.replica, ctx.bucket, get.key.clone())?;
+        let route = KeyRoute::new(&coordinator.replica.buckets, ctx.bucket, get.key.clone())?;
         let (planned, location) = (route.view.clone(), (route.partition, route.on_ring()));
         let bound =
             route.definition().properties.staleness_bound(get.max_staleness_ms, &get.quorum);
@@ -543,7 +542,7 @@ impl QuorumRead {
         }
         self.known_context.join(response.watermark.context());
         if let Some(state) =
-            self.coordinator.replica.decode_state(self.route.bucket, &response.state)
+            self.coordinator.replica.buckets.decode_state(self.route.bucket, &response.state)
         {
             self.known_context.join(state.context());
         }

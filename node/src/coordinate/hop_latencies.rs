@@ -93,7 +93,7 @@ pub(crate) async fn handle_probe(
     probe: &LatencyProbe,
 ) -> Result<LatencyProbeReply, Failure> {
     if let Some(level) = probe.commit {
-        replica.check_change_allowed(false)?;
+        replica.disk_space.check_change_allowed(false)?;
         let row = Bytes::from_static(rows::PROBE);
         let delete = RowWrite { space: Keyspace::Meta, row, value: None };
         let committed = replica.disk.write(vec![delete], level).done().await;

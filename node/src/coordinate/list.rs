@@ -177,8 +177,11 @@ async fn list_partition(
     ctx: RequestContext,
 ) -> Result<PartitionPage, Failure> {
     // All keys of a partition have the same owners.
-    let route =
-        KeyRoute::for_partition(&coordinator.replica, ctx.bucket, Partition(cursor.partition))?;
+    let route = KeyRoute::for_partition(
+        &coordinator.replica.buckets,
+        ctx.bucket,
+        Partition(cursor.partition),
+    )?;
     let bound = route.definition().properties.staleness_bound(list.max_staleness_ms, &list.quorum);
     let Some(bound_ms) = bound else {
         let quorum = super::quorum(&level(list.quorum, &route), &route)?;

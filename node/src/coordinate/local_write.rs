@@ -316,7 +316,10 @@ impl PlannedWrite<'_> {
         self.coordinator.replica.buckets.active(self.route.bucket)?; // Nor for a dropped bucket.
         // If only other replicas stored the event, this node's next event after a clean shutdown
         // could cover and thereby erase it.
-        self.coordinator.replica.check_change_allowed(self.change.is_allowed_on_full_disk())
+        self.coordinator
+            .replica
+            .disk_space
+            .check_change_allowed(self.change.is_allowed_on_full_disk())
     }
 
     /// Checks the user's quota for the sessions that this change would add to a nearly full

@@ -166,7 +166,7 @@ pub(crate) fn handle_request(
     bucket: BucketId,
     request: &ProofRequest,
 ) -> Result<ProofReply, Failure> {
-    let route = KeyRoute::for_partition(replica, bucket, Partition(request.partition))?;
+    let route = KeyRoute::for_partition(&replica.buckets, bucket, Partition(request.partition))?;
     if !route.view.partitions().contains(route.partition) {
         return Err(Failure::refused(ErrorCode::Malformed, "the partition does not exist"));
     }

@@ -48,15 +48,15 @@ use crate::{
     mutation::{self, Mutation},
     replica::{
         freshness::Rows,
-        index_builder::building_failure,
+        index::building_failure,
         range_scan::{OwnerPage, OwnerScan},
         route::KeyRoute,
-        strong::StrongState,
         transfer::send_row,
     },
     request::{
         HOP_TIMEOUT, RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, micros, trace::TraceHandle,
     },
+    storage::strong_state::StrongState,
     strong,
 };
 
@@ -95,7 +95,7 @@ async fn try_range(
     request: &RangeRequest,
     ctx: RequestContext,
 ) -> Result<RangeReply, Failure> {
-    let route = KeyRoute::for_range(&coordinator.replica, ctx.bucket, request.key.clone())?;
+    let route = KeyRoute::for_range(&coordinator.replica.buckets, ctx.bucket, request.key.clone())?;
     let mut scope = PageToken::scope(route.view.cluster(), ctx.bucket);
     // A position in one value index means nothing in another.
     let index = scanned_index(request, &route).unwrap_or(0).to_le_bytes();

@@ -841,7 +841,7 @@ impl Replication {
             return;
         }
         if let Err(failure) =
-            self.coordinator.replica.check_change_allowed(self.deltas.only_removes())
+            self.coordinator.replica.disk_space.check_change_allowed(self.deltas.only_removes())
         {
             if failure.code == ErrorCode::ReadOnly {
                 self.record_hint(owner, false); // A hint needs disk space like any other write.

@@ -51,7 +51,6 @@ use crate::{
     replica::{
         self, PriorCopy, deltas,
         route::{KeyRoute, check_value},
-        strong::is_strong,
     },
     request::{RequestContext, failed},
     storage::commit::DiskTimeout,
@@ -72,7 +71,7 @@ pub(crate) async fn write(
 ) -> Reply {
     let started_at = coordinator.clock.now();
     let is_batch = deltas::is_batch(ctx.bucket, &request.key);
-    if !is_batch && is_strong(&coordinator.replica, ctx.bucket) {
+    if !is_batch && coordinator.replica.buckets.is_strong(ctx.bucket) {
         return Box::pin(strong::write::handle_write(&coordinator.strong, request.into(), ctx))
             .await;
     }
@@ -97,7 +96,7 @@ pub(crate) async fn write(
 /// Deletes the expired values of a key that this node owns, replicating it like any other delete.
 /// Returns true if there were expired values and the delete is fsynced.
 pub(crate) async fn expire(coordinator: &Arc<Coordinator>, bucket: BucketId, key: Bytes) -> bool {
-    if is_strong(&coordinator.replica, bucket) {
+    if coordinator.replica.buckets.is_strong(bucket) {
         return Box::pin(strong::expiry::expire(&coordinator.strong, bucket, key)).await;
     }
     let Some(expired_by_ms) = coordinator.cluster.time.majority_past_ms() else { return false };
@@ -220,8 +219,11 @@ impl<'a> PlannedWrite<'a> {
         deadline_needs: &'a Mutex<DeadlineNeeds>,
         ctx: RequestContext,
     ) -> Result<Self, Failure> {
-        let route =
-            KeyRoute::unchecked(&coordinator.replica, ctx.bucket, change.request().key.clone())?;
+        let route = KeyRoute::unchecked(
+            &coordinator.replica.buckets,
+            ctx.bucket,
+            change.request().key.clone(),
+        )?;
         route.check_staging(matches!(change, PendingWrite::Restore { .. }))?;
         check(&route, change)?;
         let deadline_plan = deadline_needs.lock().next_plan;
@@ -292,7 +294,7 @@ impl<'a> PlannedWrite<'a> {
         if self.change.needs_time(self.route.kind) {
             coordinator.cluster.time.now_ms()?;
         }
-        coordinator.replica.check_change_allowed(self.change.is_allowed_on_full_disk())
+        coordinator.replica.disk_space.check_change_allowed(self.change.is_allowed_on_full_disk())
     }
 
     /// Forwards a write that this node cannot accept. Returns `failure` if no other node accepts

@@ -108,7 +108,7 @@ fn reports(collector: &GarbageCollector) -> MutexGuard<'_, HandoffReports> {
     let replica = &collector.replica;
     let losses = LossCounters {
         continuity: replica.watermarks.continuity(replica),
-        corrupt_rows: replica.corrupt_count(),
+        corrupt_rows: replica.trust.corrupt_count(),
         has_lost_data: replica.trust.has_lost_data(),
     };
     let mut reports = collector.reports.lock();

@@ -86,7 +86,7 @@ async fn catch_up(
     let mut compared = exchange::compare_fully(&collector.repair, peer, &to_compare).await;
     higher.retain(|shard, _| compared.contains(&shard.partition));
     // A tombstone that the comparison has not found has a marker by now.
-    if !markers::adopt(&collector.replica, peer, &higher).await {
+    if !markers::adopt(&collector.replica.indexes, peer, &higher).await {
         return Err(GcStepError::NoResponse(peer));
     }
     let (after, _) = call_member(collector, peer, request).await?;

@@ -70,7 +70,7 @@ struct DueKey {
 
 impl Expirer<'_> {
     async fn pass(&mut self) -> Result<(), StoreError> {
-        let (cluster, index) = (&self.collector.cluster, &self.collector.replica.lifetimes);
+        let (cluster, index) = (&self.collector.cluster, &self.collector.replica.indexes.lifetimes);
         let is_retry_due = |(since, count): &mut (Instant, u32)| {
             cluster.clock.now() >= *since + (RETRY_DELAY_PER_KEY * *count).min(RETRY_DELAY_MAX)
         };
@@ -155,7 +155,7 @@ async fn delete(collector: &GarbageCollector, due: DueKey) -> Result<bool, Store
     let (replica, DueKey { partition, row, end_ms }) = (&collector.replica, due);
     let Some((bucket, key)) = rows::bucket_and_key(&row) else { return Ok(true) };
     // The rows of a dropped bucket are purged together with their index rows.
-    if !lifetimes::check_entry(replica, &row, Lifetime::Expires(end_ms))?
+    if !lifetimes::check_entry(&replica.indexes, &row, Lifetime::Expires(end_ms))?
         || replica.buckets.is_dropped(bucket)
     {
         return Ok(true);
@@ -166,10 +166,12 @@ async fn delete(collector: &GarbageCollector, due: DueKey) -> Result<bool, Store
     let is_deleted = write::expire(&collector.coordinator, bucket, key).await;
     match is_deleted {
         true => collector.state.lock().expired += 1,
-        false => replica.lifetimes.note_failed_expiry(partition, end_ms),
+        false => replica.indexes.lifetimes.note_failed_expiry(partition, end_ms),
     }
     if !is_deleted && let Some(past_ms) = replica.cluster.time.majority_past_ms() {
-        replica.disk.in_partition(&row, || entries::note_expiry(replica, &row, past_ms)).await?;
+        let read_record = || crate::replica::read(replica, &row);
+        let note_expiry = || entries::note_expiry(&replica.indexes, &row, past_ms, read_record);
+        replica.disk.in_partition(&row, note_expiry).await?;
     }
     Ok(is_deleted)
 }

@@ -74,7 +74,7 @@ async fn rebuild(collector: &GarbageCollector, partition: Partition) -> Result<(
         }
         replica.disk.prefetch_digests(indexed.clone()).await;
         for row in &indexed {
-            Scope::Partition(partition).run(|| lifetimes::rewrite_entry(replica, row))?;
+            Scope::Partition(partition).run(|| lifetimes::rewrite_entry(&replica.indexes, row))?;
         }
     }
     Ok(())

@@ -7,7 +7,8 @@ use atoll_wire::{BucketId, Reply, ResidualQuery, ResidualReport, RowKind};
 use bytes::Bytes;
 
 use crate::{
-    replica::{self, LocalCopy, LocalReplica, buckets::bucket_of_row, watermarks::KeyWatermark},
+    replica::buckets::placement::row_of,
+    replica::{LocalCopy, LocalReplica, buckets::bucket_of_row, watermarks::KeyWatermark},
     request::failed,
     storage::{Keyspace, RowScan, StoreError, feed_rows::FeedRowKind, lifetime_rows, rows},
     threads::Scope,
@@ -24,7 +25,7 @@ pub(crate) async fn handle_query(
     let residuals = if request.key.is_empty() {
         bucket_residuals(&replica, bucket).await
     } else {
-        let (partition, row) = replica::row_of(&replica.cluster, bucket, &request.key);
+        let (partition, row) = row_of(&replica.cluster, bucket, &request.key);
         replica.disk.prefetch([row.clone()]).await;
         Scope::Partition(partition).run(|| key_residuals(&replica, &row))
     };
@@ -41,7 +42,7 @@ async fn bucket_residuals(
     for partition in replica.cluster.view().partitions().all() {
         trees.built(partition).await; // Until then, its tombstones are not counted.
         let prefix = lifetime_rows::expiries(partition, b"");
-        let from_ms = replica.lifetimes.earliest_expiry_ms(partition);
+        let from_ms = replica.indexes.lifetimes.earliest_expiry_ms(partition);
         let mut after = Some(lifetime_rows::expiries(partition, &from_ms.to_be_bytes()));
         while pages_left > 0 && after.as_ref().is_some_and(is_due) {
             let scan = RowScan::new(Keyspace::Lifetimes, &prefix, after);

@@ -30,7 +30,7 @@ use crate::{
         buckets::bucket_of_row,
         lifetimes,
         strong::horizon,
-        watermarks::{KeyWatermark, owns, shard_of, shard_of_bucket, shards_of},
+        watermarks::{KeyWatermark, owns, shard_of, shards_of},
     },
     storage::{Keyspace, RowScan, StoreError, lifetime_rows},
     threads::Scope,
@@ -143,8 +143,8 @@ impl GcSweeper<'_> {
         let (collector, replica) = (self.collector, &self.collector.replica);
         let (waiting, is_raised) = waiting_shards(collector, partition);
         let mut required = ShardWatermarks::new();
-        for bucket in replica.lifetimes.buckets_with_tombstones(partition) {
-            let is_skipped = shard_of_bucket(replica, partition, bucket).is_some_and(|shard| {
+        for bucket in replica.indexes.lifetimes.buckets_with_tombstones(partition) {
+            let is_skipped = replica.buckets.shard_of(partition, bucket).is_some_and(|shard| {
                 // The other owners collect what a raise covers, even if more must wait for a round.
                 let is_deferred = waiting.contains(&shard)
                     || self.postponed.lock().contains_key(&(partition, bucket));
@@ -174,7 +174,7 @@ impl GcSweeper<'_> {
         // rate of the sweep rise with its backlog.
         let mut pages = replica.disk.pages(RowScan::new(Keyspace::Lifetimes, &prefix, None));
         let (mut has_remaining, mut postponed) = (false, 0u32);
-        replica.lifetimes.begin_tombstone_scan(partition, bucket);
+        replica.indexes.lifetimes.begin_tombstone_scan(partition, bucket);
         while let Some(page) = pages.next().await? {
             let entries = page.iter().filter_map(|(entry, _)| lifetime_rows::decode(entry));
             let data_rows: Vec<Bytes> = entries.map(|(row, _)| row).collect();
@@ -193,7 +193,7 @@ impl GcSweeper<'_> {
             }
         }
         if has_remaining {
-            replica.lifetimes.note_tombstones(partition, bucket);
+            replica.indexes.lifetimes.note_tombstones(partition, bucket);
         }
         if postponed > 0 {
             let rows = postponed.saturating_mul(collector.cluster.view().partitions().count());
@@ -210,7 +210,7 @@ async fn discover_buckets(replica: &LocalReplica, partition: Partition) -> Resul
     let scan = RowScan::new(Keyspace::Lifetimes, &prefix, None);
     let entries = replica.disk.skip_scan(scan, prefix.len() + size_of::<BucketId>()).await?;
     for (row, _) in entries.iter().filter_map(|entry| lifetime_rows::decode(entry)) {
-        replica.lifetimes.note_tombstones(partition, bucket_of_row(&row));
+        replica.indexes.lifetimes.note_tombstones(partition, bucket_of_row(&row));
     }
     Ok(())
 }
@@ -226,7 +226,7 @@ fn collect(
     promises: &Mutex<RecentPromises>,
 ) -> Result<SweepOutcome, StoreError> {
     // The rows of a dropped bucket are purged together with their index rows.
-    if !lifetimes::check_entry(replica, row, Lifetime::Tombstone)?
+    if !lifetimes::check_entry(&replica.indexes, row, Lifetime::Tombstone)?
         || replica.buckets.is_dropped(bucket_of_row(row))
     {
         return Ok(SweepOutcome::Done);

@@ -18,7 +18,7 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_antientropy::Actor;
-use atoll_ring::{NodeId, View};
+use atoll_ring::{NodeId, Partition, View};
 use atoll_transport::{CallError, HandlerReply};
 use atoll_wire::{
     AckLevel, BucketsQuery, Message, NodeStart, Ping, RecallReply, RecallRequest, Reply,
@@ -33,6 +33,7 @@ use crate::{
         failure_detector::PeerFault,
     },
     mutation::{self, Mutation},
+    replica::feed::{self, DataLoss},
     replica::{
         LocalReplica,
         buckets::gossip,
@@ -283,7 +284,9 @@ fn apply_reply(
 fn mark_all_unverified(replica: &LocalReplica, reason: &str) -> Vec<RowWrite> {
     let mut writes =
         replica.trust.record_data_loss(reason, replica.lifecycle.boot_info.is_restored);
-    crate::replica::feed::record_data_loss(replica);
+    let has_watermarks = !replica.watermarks.between(Partition(0), Partition(u16::MAX)).is_empty();
+    let loss = if has_watermarks { DataLoss::Partial } else { DataLoss::Wipe };
+    feed::record_data_loss(&replica.indexes, loss);
     writes.push(replica.paxos.record_data_loss());
     let loss_marker = Bytes::from_static(rows::LOST);
     writes.push(RowWrite { space: Keyspace::Meta, row: loss_marker, value: None });
@@ -310,7 +313,7 @@ fn duplicate_process_error(node: NodeId, peer: NodeId) -> StoreError {
 async fn learn_buckets(replica: &LocalReplica, others: &[NodeId]) {
     let query = BucketsQuery { known_digest: replica.buckets.digest(), tokens: None, name: None };
     for (peer, reply) in call_all(&replica.cluster, others, query).await {
-        gossip::merge_registry(replica, peer, &reply).await;
+        gossip::merge_registry(&replica.buckets, peer, &reply).await;
     }
 }
 

@@ -131,7 +131,7 @@ impl Handler for Node {
                     it.staleness_bound(get.max_staleness_ms, &get.quorum).is_some()
                 })
                 || self.view().replication(buckets.on_ring(envelope.bucket)).wider().n == 1)
-            && !replica::strong::is_strong(&self.replica, envelope.bucket)
+            && !self.replica.buckets.is_strong(envelope.bucket)
             && self.reads_inline()
     }
 
@@ -324,7 +324,8 @@ impl Node {
             }),
             Request::IndexScan(args) => HandlerReply::defer(async move {
                 catch_up::wait_briefly(&self.cluster, envelope.epoch, ctx.deadline).await;
-                let scanned = replica::secondary_index::scan(&self.replica, ctx.bucket, &args);
+                let scanned =
+                    replica::secondary_index::scan(&self.replica.indexes, ctx.bucket, &args);
                 scanned.await.map_or_else(failed, Reply::IndexScanned)
             }),
             Request::Batch(args) => replica::batch::handle_batch(&self.replica, &args),
@@ -343,15 +344,15 @@ impl Node {
             // The change feed.
             Request::FeedScan(args) => HandlerReply::defer(async move {
                 let sender = caller.node.unwrap_or(me);
-                let scanned = feed::scan::scan(&self.replica, sender, ctx.bucket, &args);
+                let scanned = feed::scan::scan(&self.replica.indexes, sender, ctx.bucket, &args);
                 scanned.await.map_or_else(failed, Reply::FeedScanned)
             }),
             Request::FeedNotify(filter) => {
-                self.replica.feed.notifications.wake(ctx.bucket, filter);
+                self.replica.indexes.feed.notifications.wake(ctx.bucket, filter);
                 Reply::FeedNotified(Default::default()).into()
             }
             Request::Markers(args) => HandlerReply::defer(async move {
-                let scanned = feed::markers::scan(&self.replica, ctx.bucket, &args);
+                let scanned = feed::markers::scan(&self.replica.indexes, ctx.bucket, &args);
                 scanned.await.map_or_else(failed, Reply::Markers)
             }),
 
@@ -424,9 +425,19 @@ impl Node {
             {
                 return Err(self.cluster.isolation_failure());
             }
+            // A starting node may not have the revocations that it has missed yet.
+            Request::Buckets(query)
+                if query.tokens.is_some() && self.replica.lifecycle.actor().is_none() =>
+            {
+                return Err(Failure::refused(ErrorCode::Starting, "the node is starting"));
+            }
             Request::Buckets(query) => {
-                let listed =
-                    buckets::handlers::list(&self.replica, &self.permissions, &query, &caller);
+                let listed = buckets::handlers::list(
+                    &self.replica.buckets,
+                    &self.permissions,
+                    &query,
+                    &caller,
+                );
                 Reply::Buckets(listed?).into()
             }
             Request::BucketChange(args) if strong::catalog::orders(&args.change) => {
@@ -438,8 +449,13 @@ impl Node {
                 })
             }
             Request::BucketChange(args) => {
-                let (replica, permissions) = (self.replica.clone(), self.permissions.clone());
-                let change = buckets::handlers::change(replica, permissions, caller, args, ctx);
+                let change = buckets::handlers::change(
+                    self.replica.buckets.clone(),
+                    self.permissions.clone(),
+                    caller,
+                    args,
+                    ctx,
+                );
                 HandlerReply::defer(change)
             }
 
@@ -575,7 +591,7 @@ impl Node {
         ctx: RequestContext,
     ) -> Result<(), Failure> {
         let lacking =
-            buckets::gossip::look_up_version(&self.replica, bucket, version, ctx.deadline);
+            buckets::gossip::look_up_version(&self.replica.buckets, bucket, version, ctx.deadline);
         let is_cut_off = match lacking.await {
             None => false,
             Some(reach) if self.replica.buckets.is_unknown(bucket) => reach < Reach::Majority,
@@ -617,7 +633,7 @@ impl Node {
             Request::Replicate(ReplicateRequest { hint_for: Some(owner), .. }) => NodeId(*owner),
             _ => self.cluster.id,
         };
-        matches!(request.scope(), MessageScope::Key(key) if self.replica.is_behind(envelope, owner, key))
+        matches!(request.scope(), MessageScope::Key(key) if self.replica.buckets.is_behind(envelope, owner, key))
     }
 
     /// Records what an incoming request reveals about a peer: its liveness, address and epoch.
@@ -672,7 +688,7 @@ impl Node {
                 ?partition,
                 "data loss accepted: the remaining data is treated as complete"
             );
-            feed::accept_loss(&self.replica);
+            feed::accept_loss(&self.replica.indexes);
             self.replica.trust.accept_loss(partition.map(Partition));
             let _ = send.send(Reply::RepairRun(self.repair.run(partition.map(Partition))));
         });
@@ -692,7 +708,7 @@ impl Node {
         let sender = NodeId(ping.node);
         if caller.node == Some(sender) {
             self.cluster.starts.record(sender, ping.start);
-            buckets::gossip::on_peer_digest(&self.replica, sender, ping.buckets);
+            buckets::gossip::on_peer_digest(&self.replica.buckets, sender, ping.buckets);
             heartbeat::on_news(self, &ping.news);
             if ping.needs_gc {
                 self.collector.request_round();

@@ -88,7 +88,7 @@ impl Node {
         self.restart.refuses_requests.store(true, Ordering::SeqCst);
         self.membership.log.stop_campaigning();
         self.replica.watches.drain();
-        self.replica.feed.notifications.wake_all();
+        self.replica.indexes.feed.notifications.wake_all();
         self.restart.connections.dismiss_clients();
         tracing::info!(requests = self.tasks.accepted(), "draining");
 

@@ -26,7 +26,6 @@ use crate::{
         buckets::bucket_of_row,
         fence,
         record_writes::removal_writes,
-        strong::is_strong,
         transfer::send_row,
         trust::{Purpose, Rows},
     },
@@ -169,7 +168,8 @@ fn may_have_orphans(replica: &LocalReplica, partition: Partition) -> bool {
 /// separately.
 fn is_orphan(replica: &LocalReplica, partition: Partition, row: &Bytes) -> bool {
     let bucket = bucket_of_row(row);
-    !replica.buckets.is_dropped(bucket) && !fence::stores_bucket(replica, partition, bucket)
+    !replica.buckets.is_dropped(bucket)
+        && !fence::stores_bucket(&replica.buckets, partition, bucket)
 }
 
 /// Counts a partition's orphaned rows from their digests, plus its orphaned quarantined keys.
@@ -262,9 +262,10 @@ async fn hand_off_partition(
             let bucket = bucket_of_row(&row);
             let class =
                 rebalance.cluster.view().class_of(rebalance.replica.buckets.on_ring(bucket));
-            let has_owners = || !rebalance.replica.owners_of(partition, bucket).all().is_empty();
+            let has_owners =
+                || !rebalance.replica.buckets.owners_of(partition, bucket).all().is_empty();
             // A decision bucket loses its owners only after all buckets that depended on it.
-            match is_strong(&rebalance.replica, bucket)
+            match rebalance.replica.buckets.is_strong(bucket)
                 && (has_owners() || bucket.holds_decisions())
             {
                 true => strong.push((row, digest)),
@@ -356,7 +357,8 @@ async fn send(
     let is_durable =
         send_row(&rebalance.replica, owner, replicate, terms).await.is_ok_and(|ack| ack.durable);
     // An acknowledgement does not count if the node is no longer an owner.
-    if is_durable && fence::node_stores_bucket(&rebalance.replica, owner, partition, bucket) {
+    if is_durable && fence::node_stores_bucket(&rebalance.replica.buckets, owner, partition, bucket)
+    {
         delete_orphans(&rebalance.replica, partition, &[(row, digest)]).await?;
         return Ok(true);
     }

@@ -328,8 +328,12 @@ async fn adopt_watermarks(
     if mutation::is_on(Mutation::CopyWithoutWatermark) {
         return Ok(());
     }
-    if !crate::replica::feed::markers::adopt_horizons(&rebalance.replica, source, job.partition)
-        .await
+    if !crate::replica::feed::markers::adopt_horizons(
+        &rebalance.replica.indexes,
+        source,
+        job.partition,
+    )
+    .await
     {
         return Err(CopyInterruption::WaitFor(source));
     }

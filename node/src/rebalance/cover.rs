@@ -33,7 +33,8 @@ pub(crate) async fn covers(
     let (flags, buckets) = compare(replica, partition, rows).await?;
     replica.disk.synced().done().await?;
     // Check ownership last, so that it still holds for everything in the reply.
-    if let Some(bucket) = buckets.iter().find(|it| !fence::stores_bucket(replica, partition, **it))
+    if let Some(bucket) =
+        buckets.iter().find(|it| !fence::stores_bucket(&replica.buckets, partition, **it))
     {
         let me = replica.cluster.id;
         let detail = format!("{me} is not an owner of bucket {bucket} in partition {partition}");
@@ -53,7 +54,7 @@ async fn compare(
     let (mut bytes, mut work) = (0, replica.pacer.begin().await);
     let is_owned = |row: &Bytes| {
         rows::partition_of_data(row) == Some(partition)
-            && fence::stores_bucket(replica, partition, bucket_of_row(row))
+            && fence::stores_bucket(&replica.buckets, partition, bucket_of_row(row))
     };
     for batch in rows.chunks(BATCH_ROWS) {
         let owned: Vec<Bytes> = batch.iter().map(|(row, _)| row.clone()).filter(is_owned).collect();

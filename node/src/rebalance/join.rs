@@ -8,15 +8,18 @@ use bytes::Bytes;
 use super::{copy::CopyInterruption, job::CopyJob};
 use crate::{
     mutation::{self, Mutation},
+    replica::buckets::placement::is_valid_row,
     replica::{
         self, LocalReplica,
         buckets::bucket_of_row,
         fence,
         record_writes::record_writes,
-        strong::{StrongState, moves, owner},
+        strong::{moves, owner},
         watermarks::KeyWatermark,
     },
-    storage::{Keyspace, RowWrite, commit::CommitTicket, record::StoredRecord},
+    storage::{
+        Keyspace, RowWrite, commit::CommitTicket, record::StoredRecord, strong_state::StrongState,
+    },
 };
 
 /// Joins rows of a page in one step of the partition's scope, so a late page from a finished
@@ -39,7 +42,7 @@ pub(super) fn join(
         tracing::warn!(%source, partition = %job.partition, "the source sent invalid rows");
         CopyInterruption::WaitFor(source)
     };
-    replica.check_writable().map_err(|_| retry_later())?;
+    replica.disk_space.check_writable().map_err(|_| retry_later())?;
     let usable = page.iter().filter(|dumped| !(dumped.unverified && job.is_rebuild()));
     let states = usable.filter_map(|dumped| Some((&dumped.row, dumped.state.as_ref()?)));
     let mut incoming = Vec::with_capacity(page.len());
@@ -48,12 +51,12 @@ pub(super) fn join(
         if replica.buckets.is_dropped(bucket) {
             continue; // The source does not know of the drop yet.
         }
-        if !replica::is_valid_row(&replica.cluster, job.partition, row)
-            || !fence::stores_bucket(replica, job.partition, bucket)
+        if !is_valid_row(&replica.cluster, job.partition, row)
+            || !fence::stores_bucket(&replica.buckets, job.partition, bucket)
         {
             return Err(invalid_rows());
         }
-        incoming.push((row, replica.decode_state(bucket, state).ok_or_else(invalid_rows)?));
+        incoming.push((row, replica.buckets.decode_state(bucket, state).ok_or_else(invalid_rows)?));
     }
     // A second state of a key would not see the first, which is not queued yet.
     incoming.sort_by_key(|(row, _)| *row);

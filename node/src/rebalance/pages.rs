@@ -170,7 +170,7 @@ async fn join_page(
     page: &[DumpedRow],
 ) -> Result<(), CopyInterruption> {
     if page.iter().any(|dumped| replica.buckets.is_unknown(bucket_of_row(&dumped.row))) {
-        gossip::pull(replica, source, replica.clock.now() + CALL_TIMEOUT).await;
+        gossip::pull(&replica.buckets, source, replica.clock.now() + CALL_TIMEOUT).await;
     }
     let storage_failed = |_| CopyInterruption::WaitFor(replica.cluster.id);
     let mut ticket = None;

@@ -40,7 +40,7 @@ pub(super) async fn retain_safe_moves(
         copied.iter().flat_map(|(partition, _)| removed_owners(*partition)).collect();
     peers.remove(&rebalance.cluster.id);
     let until = rebalance.clock.now() + RESPONSE_TIMEOUT;
-    let pulls = peers.iter().map(|peer| gossip::pull(&rebalance.replica, *peer, until));
+    let pulls = peers.iter().map(|peer| gossip::pull(&rebalance.replica.buckets, *peer, until));
     let pulled = join_all(pulls.collect::<Vec<_>>()).await;
     let silent: Vec<NodeId> =
         peers.into_iter().zip(pulled).filter_map(|(peer, ok)| (!ok).then_some(peer)).collect();

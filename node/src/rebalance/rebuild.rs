@@ -80,7 +80,10 @@ async fn stream_from(
     if !job.is_required(replica) || finished.lock().contains(&(partition, source)) {
         return Err(CopyInterruption::Cancelled);
     }
-    replica.check_writable().map_err(|_| CopyInterruption::WaitFor(replica.cluster.id))?;
+    replica
+        .disk_space
+        .check_writable()
+        .map_err(|_| CopyInterruption::WaitFor(replica.cluster.id))?;
     replica.trees.resized(partition).await;
     if replica.trees.keys(partition) == 0
         || is_most_of_partition(replica, &differing_ranges(replica, &job, source).await?)

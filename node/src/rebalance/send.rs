@@ -24,7 +24,7 @@ use crate::{
         self, LocalCopy, LocalReplica,
         buckets::bucket_of_row,
         fence,
-        strong::{is_strong, moves},
+        strong::moves,
         trust::{Purpose, Rows},
     },
     storage::{Keyspace, RowScan, StoreError, rows},
@@ -322,17 +322,17 @@ impl<'a> CopyPage<'a> {
     fn should_send(&self, bucket: BucketId) -> bool {
         let CopyPage { replica, peer, partition, .. } = *self;
         let is_source = if self.request.session == CopyRequest::REBUILD_SESSION {
-            fence::stores_bucket(replica, partition, bucket)
-        } else if is_strong(replica, bucket) {
+            fence::stores_bucket(&replica.buckets, partition, bucket)
+        } else if replica.buckets.is_strong(bucket) {
             let (view, bucket) = (replica.cluster.view(), replica.buckets.on_ring(bucket));
             let sources = moves::sources(&view, peer, partition, bucket);
             sources.contains(&replica.cluster.id) || (self.is_seed && !sources.is_empty())
         } else {
-            replica.owners_of(partition, bucket).is_joint()
+            replica.buckets.owners_of(partition, bucket).is_joint()
                 || mutation::is_on(Mutation::SkipBarrier)
         };
         is_source
             && !replica.buckets.is_dropped(bucket)
-            && fence::node_stores_bucket(replica, peer, partition, bucket)
+            && fence::node_stores_bucket(&replica.buckets, peer, partition, bucket)
     }
 }

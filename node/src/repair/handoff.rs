@@ -205,7 +205,7 @@ async fn deliver_all(
             }
             Delivery::Corrupt => {
                 tracing::warn!(%target, "dropping a corrupt hint");
-                replica.count_corrupt();
+                replica.trust.count_corrupt();
                 disk.in_partition(&rows::data_of_hint(&row), || hints.discard(&row, &value))
                     .await?;
             }
@@ -265,7 +265,7 @@ async fn deliver_one(
     match (to, hinted_datacenter(target)) {
         (HintDestination::Target, Some(id)) => datacenter::send(replica, id, &hint, timeout).await,
         (HintDestination::Target, None)
-            if fence::node_stores_bucket(replica, target, partition, bucket) =>
+            if fence::node_stores_bucket(&replica.buckets, target, partition, bucket) =>
         {
             send(replica, target, &hint, timeout).await
         }
@@ -289,7 +289,7 @@ async fn send_to_others(
 ) -> Delivery {
     let view = replica.cluster.view();
     let partition = view.partition(hint.bucket.token(&hint.write.key));
-    let mut owners = replica.owners_of(partition, hint.bucket).all();
+    let mut owners = replica.buckets.owners_of(partition, hint.bucket).all();
     owners.sort_by_key(|owner| replica.cluster.is_remote(*owner));
     let mut missing = if hinted_datacenter(target).is_some() { 1 } else { owners.len().min(2) };
     let is_up =

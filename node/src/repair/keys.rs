@@ -24,8 +24,8 @@ use super::{
 };
 use crate::{
     cluster::call::Policy,
+    replica::buckets::placement::is_valid_row,
     replica::{
-        self,
         buckets::{bucket_of_row, gossip},
         trees::{LEVEL_MAX, TreeName},
     },
@@ -231,7 +231,7 @@ impl MerkleExchange<'_> {
                 unmatched.missing.iter().map(|index| sent[*index as usize].clone()).collect();
             for (bucket, key) in unmatched.keys {
                 let row = rows::data(tree.partition, BucketId(bucket), &key);
-                if !replica::is_valid_row(&self.repair.cluster, tree.partition, &row) {
+                if !is_valid_row(&self.repair.cluster, tree.partition, &row) {
                     return Err(ExchangeError::InvalidResponse);
                 }
                 rows.push(row);
@@ -269,7 +269,12 @@ impl MerkleExchange<'_> {
         if rows.iter().all(is_known) {
             return true;
         }
-        gossip::pull(&self.repair.replica, self.peer, self.repair.clock.now() + CALL_TIMEOUT).await;
+        gossip::pull(
+            &self.repair.replica.buckets,
+            self.peer,
+            self.repair.clock.now() + CALL_TIMEOUT,
+        )
+        .await;
         rows.iter().all(is_known)
     }
 

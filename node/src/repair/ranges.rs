@@ -42,7 +42,7 @@ use crate::{
         self, LocalReplica,
         buckets::{bucket_of_row, gossip},
         fence,
-        strong::{is_strong, owner},
+        strong::owner,
         trust::{Purpose, Rows},
     },
     storage::{
@@ -148,7 +148,7 @@ async fn verify_range(
                         let exists = replica::read(replica, row)?.is_some();
                         match exists
                             && range.loss == RangeLoss::Records
-                            && is_strong(replica, bucket_of_row(row))
+                            && replica.buckets.is_strong(bucket_of_row(row))
                         {
                             true => owner::raise_promise(replica, row, promise),
                             false => Ok(()),
@@ -337,7 +337,7 @@ impl RangeRepairPass<'_> {
             let is_unknown =
                 |scanned: &ScannedRow| replica.buckets.is_unknown(bucket_of_row(&scanned.row));
             if *node != replica.cluster.id && listed.iter().any(is_unknown) {
-                gossip::pull(replica, *node, replica.clock.now() + FETCH_TIMEOUT).await;
+                gossip::pull(&replica.buckets, *node, replica.clock.now() + FETCH_TIMEOUT).await;
                 if listed.iter().any(is_unknown) && !self.is_accepted {
                     return Ok(None);
                 }
@@ -349,7 +349,8 @@ impl RangeRepairPass<'_> {
         // An intact owner says nothing about the buckets that are pinned to other datacenters.
         let registry = replica.buckets.registry();
         let in_use = registry.in_use(&view);
-        let owned = in_use.filter(|(id, _)| fence::stores_bucket(replica, self.partition, *id));
+        let owned =
+            in_use.filter(|(id, _)| fence::stores_bucket(&replica.buckets, self.partition, *id));
         // The owners that an alteration adds may not have the bucket yet.
         let replication_of = |bucket| view.replication_in(self.partition, bucket).narrower();
         let owned: BTreeSet<Replication> =
@@ -385,7 +386,8 @@ impl RangeRepairPass<'_> {
         if owned.iter().all(|replication| replication.n > damaged_copies) {
             damaged_copies = 0;
         }
-        let strong_rows = digests.into_keys().filter(|row| is_strong(replica, bucket_of_row(row)));
+        let strong_rows =
+            digests.into_keys().filter(|row| replica.buckets.is_strong(bucket_of_row(row)));
         Ok(Some(RepairedPage { last, damaged_copies, strong_rows: strong_rows.collect() }))
     }
 
@@ -410,7 +412,7 @@ impl RangeRepairPass<'_> {
     fn stores_row(&self, row: &Bytes) -> bool {
         let bucket = bucket_of_row(row);
         self.replica.buckets.active(bucket).is_ok()
-            && fence::stores_bucket(self.replica, self.partition, bucket)
+            && fence::stores_bucket(&self.replica.buckets, self.partition, bucket)
     }
 }
 
@@ -459,7 +461,7 @@ pub(crate) async fn handle_scan(
     let recovery_status = replica.trust.status(Rows::Partition(partition), Purpose::Repair);
     let mut digests = BTreeMap::new();
     if limit > 0 {
-        let (view, corruption) = (replica.cluster.view(), replica.corruption_generation());
+        let (view, corruption) = (replica.cluster.view(), replica.trust.corruption_generation());
         let damaged = replica.trust.quarantined_keys_after(partition, &page.after, limit);
         let scan =
             RowScan::new(Keyspace::Data, &partition.0.to_be_bytes(), Some(page.after.clone()));
@@ -472,7 +474,7 @@ pub(crate) async fn handle_scan(
             let detail = format!("{} does not own partition {partition}", replica.cluster.id);
             return Err(Failure::refused(ErrorCode::StaleView, detail));
         }
-        if corruption != replica.corruption_generation() {
+        if corruption != replica.trust.corruption_generation() {
             return Err(replica::verifying(&replica.cluster));
         }
         if let Some(next) = stored.next {

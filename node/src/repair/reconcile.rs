@@ -252,7 +252,7 @@ impl MerkleExchange<'_> {
     ) -> Result<(KeyRepairOutcome, usize), ExchangeError> {
         let (bucket, key) = rows::bucket_and_key(&row).expect("an exchange finds only data rows");
         let replica = &self.repair.replica;
-        let Some(kind) = replica.kind_of(bucket) else {
+        let Some(kind) = replica.buckets.kind_of(bucket) else {
             return Ok((KeyRepairOutcome::Deferred, 0));
         };
         let summary = replica.disk.in_partition(&row, || replica.trees.summary(&row)).await?;

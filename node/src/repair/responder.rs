@@ -168,7 +168,7 @@ async fn compare_entries(
 /// Returns a value that changes whenever keys may have left a tree without being deleted: through
 /// a change of owners or through corruption.
 fn continuity(replica: &LocalReplica, name: TreeName) -> (Epoch, u64) {
-    (replica.cluster.view().last_changed(name.partition), replica.corruption_generation())
+    (replica.cluster.view().last_changed(name.partition), replica.trust.corruption_generation())
 }
 
 /// Checks that a tree which was read without a lock has lost no keys in the meantime.

@@ -32,7 +32,7 @@ use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use crate::{
     repair::AntiEntropy,
-    replica::{self, LocalCopy, LocalReplica, record_writes::correct_digest, strong::is_strong},
+    replica::{self, LocalCopy, LocalReplica, record_writes::correct_digest},
     storage::{Keyspace, RowScan, Store as _, StoreError, meta, rows, summary::RecordSummary},
     strong::transact::release_tombstone,
     threads::Scope,
@@ -257,7 +257,7 @@ async fn read_digests(repair: &AntiEntropy, scan: RowScan) -> Result<ScrubBatch,
     for (digest_row, summary) in &page.rows {
         if RecordSummary::read(summary).lifetime == Lifetime::PermanentTombstone
             && let Some((bucket, key)) = rows::bucket_and_key(&rows::data_of_digest(digest_row))
-            && is_strong(replica, bucket)
+            && replica.buckets.is_strong(bucket)
         {
             // After a failure, another owner's scrub or the next one tries again.
             drop(Box::pin(release_tombstone(&repair.strong, bucket, key)).await);
@@ -332,11 +332,11 @@ async fn check_records(replica: &LocalReplica, keys: &[Bytes]) -> Result<u64, St
 fn check_record(replica: &LocalReplica, row: &Bytes) -> Result<u64, StoreError> {
     let Some(record) = replica::read(replica, row)? else { return Ok(0) };
     if correct_digest(replica, row, record.summary(), AckLevel::Written)? {
-        replica.count_corrupt();
+        replica.trust.count_corrupt();
     }
-    replica::lifetimes::rewrite_entry(replica, row)?;
-    replica::feed::entries::repair(replica, row)?;
-    replica::value_index::rewrite_entries(replica, row, &record.state);
+    replica::lifetimes::rewrite_entry(&replica.indexes, row)?;
+    replica::feed::entries::repair(&replica.indexes, row)?;
+    replica::value_index::rewrite_entries(&replica.indexes, row, &record.state);
     Ok((row.len() + record.bytes.len()) as u64)
 }
 
@@ -345,7 +345,7 @@ async fn read_hints(replica: &LocalReplica, scan: RowScan) -> Result<ScrubBatch,
     let page = replica.disk.read_page(scan).await?;
     for (row, value) in &page.rows {
         if let LocalCopy::Corrupt = LocalCopy::decode(row, Some(value.clone())) {
-            replica.count_corrupt();
+            replica.trust.count_corrupt();
             let scope = rows::partition_of_hint(row).map_or(Scope::Node, Scope::Partition);
             scope.run(|| replica.hints.discard(row, value))?;
         }

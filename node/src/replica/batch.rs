@@ -89,7 +89,7 @@ fn execute(
     request: &Request,
     ctx: RequestContext,
 ) -> ItemOutcome {
-    let can_serve = |key| replica.can_serve_now(envelope, replica.cluster.id, key);
+    let can_serve = |key| replica.buckets.can_serve_now(envelope, replica.cluster.id, key);
     match request {
         Request::Fetch(request) if can_serve(&request.key) => {
             match fetch(replica, envelope, request, ctx) {

@@ -40,11 +40,12 @@ use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 
 use crate::{
-    cluster::access_barrier::AccessBarrier,
+    cluster::{Cluster, access_barrier::AccessBarrier},
     mutation::{self, Mutation},
     storage::{
         Keyspace, RowWrite, StoreError,
         commit::{CommitQueue, CommitTicket},
+        disk_space::DiskSpace,
         meta, rows,
     },
     threads::{ReadMostly, Scope},
@@ -54,10 +55,14 @@ pub(crate) mod builds;
 pub(crate) mod completion;
 pub(crate) mod gossip;
 pub(crate) mod handlers;
+pub(crate) mod placement;
 pub(crate) mod purge;
 
 /// A node's bucket registry and access state.
 pub(crate) struct BucketCatalog {
+    pub(crate) cluster: Arc<Cluster>,
+    /// Decides whether a bucket may be changed and an index may be built.
+    pub(crate) disk_space: Arc<DiskSpace>,
     disk: Arc<CommitQueue>,
     state: ReadMostly<CatalogState>,
     /// The registry's grants and revocations.
@@ -73,7 +78,7 @@ pub(crate) struct BucketCatalog {
     /// The registry's minimum protocol version, as last queued for disk.
     min_protocol: AtomicU16,
     /// Notified when a bucket is dropped.
-    dropped: Notify,
+    pub(crate) dropped: Notify,
     /// Notified when a bucket changes while any has a change feed.
     pub(crate) feed_changed: Notify,
     pub(crate) builds: builds::IndexBuilds,
@@ -128,10 +133,9 @@ fn has_strong(registry: &Registry) -> bool {
 }
 
 impl BucketCatalog {
-    /// Loads the stored registry. `replicas` is the replication factor that the cluster was created
-    /// with.
-    pub(crate) fn open(disk: Arc<CommitQueue>, replicas: u8) -> Result<Self, StoreError> {
-        let mut registry = Registry::new(replicas);
+    /// Loads the stored registry.
+    pub(crate) fn open(cluster: Arc<Cluster>, disk: Arc<CommitQueue>) -> Result<Self, StoreError> {
+        let mut registry = Registry::new(cluster.view().bucket_n());
         for (row, value) in disk.scan(Keyspace::Meta, rows::BUCKET, None, usize::MAX)? {
             let value = meta::open(&row, &value)?;
             let entry = RegistryEntry::decode(&value).map_err(|error| {
@@ -175,6 +179,8 @@ impl BucketCatalog {
         });
         let (barrier, is_access_stale) = (OnceLock::new(), AtomicBool::new(false));
         Ok(BucketCatalog {
+            cluster,
+            disk_space: Arc::new(DiskSpace::new(disk.clone())),
             disk,
             state,
             access,
@@ -214,6 +220,14 @@ impl BucketCatalog {
         let detail = "this node has lost data and serves users only after another node has sent \
                       it the current grants and revocations";
         Err(Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::Starting, detail) })
+    }
+
+    /// Returns the dropped buckets, including those whose entries have been removed.
+    pub(crate) fn dropped_buckets(&self) -> BTreeSet<BucketId> {
+        self.read(|CatalogState { registry, .. }| {
+            let dropped = registry.entries().filter(|(_, entry)| entry.dropped).map(|(id, _)| id);
+            dropped.chain(registry.retired().keys().copied()).collect()
+        })
     }
 
     /// Records that a peer has the same registry as this node.

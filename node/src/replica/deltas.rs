@@ -13,7 +13,7 @@ use atoll_wire::{
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{LocalReplica, join, row_of};
+use super::{LocalReplica, buckets::placement::row_of, join};
 use crate::storage::{Keyspace, StoreError, commit::CommitTicket, rows};
 
 /// The states of one write, each with its data row key.
@@ -53,10 +53,10 @@ impl Deltas {
     ) -> Option<Self> {
         let (watermark, is_batch) = (request.watermark.clone(), is_batch(bucket, &request.key));
         let rows = if is_batch {
-            let decode = |(row, state)| Some((row, replica.decode_state(bucket, &state)?));
+            let decode = |(row, state)| Some((row, replica.buckets.decode_state(bucket, &state)?));
             batch_rows(bucket, row, request)?.into_iter().map(decode).collect::<Option<_>>()?
         } else {
-            SmallVec::from([(row.clone(), replica.decode_state(bucket, &request.state)?)])
+            SmallVec::from([(row.clone(), replica.buckets.decode_state(bucket, &request.state)?)])
         };
         Some(Deltas { rows, watermark, is_batch })
     }
@@ -95,7 +95,7 @@ impl Deltas {
         if !self.is_batch {
             return join_row(self.rows.remove(0), self.watermark);
         }
-        replica.check_change_allowed(self.only_removes())?;
+        replica.disk_space.check_change_allowed(self.only_removes())?;
         replica.disk.in_one_commit(|| {
             for row in self.rows {
                 drop(join_row(row, self.watermark.clone())?);

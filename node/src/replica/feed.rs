@@ -13,7 +13,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use atoll_ring::{MemberState, NodeId, Partition, View};
+use atoll_ring::{MemberState, NodeId, View};
 use atoll_wire::{
     AckLevel, BucketId,
     bucket::IndexKind,
@@ -23,13 +23,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::{
-    LocalReplica,
-    buckets::builds::{ALL_PARTITIONS, IndexBuilds},
-};
+use super::buckets::builds::{ALL_PARTITIONS, IndexBuilds};
 use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
+    replica::index::Indexes,
     storage::{Keyspace, StoreError, commit::CommitQueue, feed_rows, meta},
 };
 
@@ -239,9 +237,12 @@ impl FeedIndex {
 
     /// Renames the index, sets all horizons to now and schedules a repair, because the node has
     /// lost entries or markers.
-    fn reset(&self, state: &mut IndexState, builds: &IndexBuilds, is_wiped: bool) {
+    fn reset(&self, state: &mut IndexState, builds: &IndexBuilds, loss: DataLoss) {
         state.stored.names = vec![random_name(state.end().index.into())];
-        let time = if is_wiped { &mut state.stored.wiped_ms } else { &mut state.stored.loss_ms };
+        let time = match loss {
+            DataLoss::Partial => &mut state.stored.loss_ms,
+            DataLoss::Wipe => &mut state.stored.wiped_ms,
+        };
         *time = self.latest_now_ms();
         builds.restart(|(_, kind)| kind == IndexKind::Feed, ALL_PARTITIONS);
         self.save(state);
@@ -256,7 +257,7 @@ impl FeedIndex {
             let mut state = self.state.lock();
             if damage != state.stored.handled_damage {
                 state.stored.handled_damage = damage;
-                self.reset(&mut state, builds, false);
+                self.reset(&mut state, builds, DataLoss::Partial);
             }
             state.checked_at = count;
         }
@@ -275,22 +276,30 @@ pub(crate) fn earliest_now_ms(cluster: &Cluster) -> Option<u64> {
     cluster.time.majority_past_ms()
 }
 
+/// The extent of a loss of data.
+#[derive(Clone, Copy)]
+pub(crate) enum DataLoss {
+    /// Some GC watermarks remain.
+    Partial,
+    /// No GC watermark remains, as after the loss of a whole disk.
+    Wipe,
+}
+
 /// Resets the index after this node has lost data.
-pub(crate) fn record_data_loss(replica: &LocalReplica) {
-    let is_wiped = replica.watermarks.between(Partition(0), Partition(u16::MAX)).is_empty();
-    replica.feed.reset(&mut replica.feed.state.lock(), &replica.buckets.builds, is_wiped);
+pub(crate) fn record_data_loss(indexes: &Indexes, loss: DataLoss) {
+    indexes.feed.reset(&mut indexes.feed.state.lock(), &indexes.buckets.builds, loss);
 }
 
 /// Sets all horizons to now, because rows may have disappeared without a delete.
-pub(crate) fn accept_loss(replica: &LocalReplica) {
-    for (bucket, _) in replica.buckets.with_feed() {
-        replica.feed.raise_horizon(bucket, replica.feed.latest_now_ms());
+pub(crate) fn accept_loss(indexes: &Indexes) {
+    for (bucket, _) in indexes.buckets.with_feed() {
+        indexes.feed.raise_horizon(bucket, indexes.feed.latest_now_ms());
     }
 }
 
 /// Sets a bucket's horizon to now if the new view abandons a majority of a partition's owners. They
 /// may have held the only copies of a row that a consumer has received.
-pub(crate) fn follow_view(replica: &LocalReplica, before: &View, next: &View) {
+pub(crate) fn follow_view(indexes: &Indexes, before: &View, next: &View) {
     let is_dead = |view: &View, node: NodeId| {
         view.member(node).is_some_and(|member| member.state == MemberState::Dead)
     };
@@ -300,10 +309,10 @@ pub(crate) fn follow_view(replica: &LocalReplica, before: &View, next: &View) {
     let is_lost = |owners: &[NodeId]| {
         2 * owners.iter().filter(|owner| is_dead(next, **owner)).count() > owners.len()
     };
-    for (bucket, entry) in replica.buckets.with_feed() {
+    for (bucket, entry) in indexes.buckets.with_feed() {
         let owners = |partition| next.bucket_owners(partition, bucket.on_ring(&entry.definition));
         if next.partitions().all().any(|at| owners(at).lists().any(|list| is_lost(list))) {
-            replica.feed.raise_horizon(bucket, replica.feed.latest_now_ms());
+            indexes.feed.raise_horizon(bucket, indexes.feed.latest_now_ms());
         }
     }
 }

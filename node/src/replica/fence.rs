@@ -11,10 +11,10 @@
 use atoll_ring::{DatacenterSet, Epoch, MemberState, NodeId, Partition};
 use atoll_wire::{BucketId, ErrorCode, Failure};
 
+use super::buckets::BucketCatalog;
 use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
-    replica::LocalReplica,
 };
 
 /// Rejects a request that another node planned before the partition last changed. Only clients may
@@ -70,37 +70,36 @@ pub(crate) fn check_not_ahead(cluster: &Cluster, planned: Epoch) -> Result<(), F
 /// Returns true if this node is an old or new owner of the bucket's keys in the partition,
 /// according to its current view.
 pub(crate) fn stores_bucket(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     partition: Partition,
     bucket: BucketId,
 ) -> bool {
-    node_stores_bucket(replica, replica.cluster.id, partition, bucket)
+    node_stores_bucket(catalog, catalog.cluster.id, partition, bucket)
 }
 
 /// Returns true if `owner` is among the partition's first N owners in a datacenter that stores the
 /// bucket, where N is the bucket's replication factor.
 pub(crate) fn node_stores_bucket(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     owner: NodeId,
     partition: Partition,
     bucket: BucketId,
 ) -> bool {
-    let mut bucket = replica.buckets.on_ring(bucket);
+    let mut bucket = catalog.on_ring(bucket);
     if mutation::is_on(Mutation::StoreOutsidePinnedDatacenters) {
         bucket.initial.datacenters = DatacenterSet::ALL;
     }
-    replica.cluster.with_view(|view| view.bucket_owners(partition, bucket).contains(owner))
+    catalog.cluster.with_view(|view| view.bucket_owners(partition, bucket).contains(owner))
 }
 
 /// Rejects data of a bucket that is pinned to datacenters other than this node's. The error is
 /// retryable if the pin has been altered, because the sender may have another view.
 fn require_datacenter(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     partition: Partition,
     bucket: BucketId,
 ) -> Result<(), Failure> {
-    let (me, view, bucket) =
-        (replica.cluster.id, replica.cluster.view(), replica.buckets.on_ring(bucket));
+    let (me, view, bucket) = (catalog.cluster.id, catalog.cluster.view(), catalog.on_ring(bucket));
     let stored = view.replication_in(partition, bucket).wider();
     if !stored.is_pinned()
         || view.datacenter_of(me).is_some_and(|own| stored.datacenters.contains(own))
@@ -118,16 +117,16 @@ fn require_datacenter(
 /// Rejects an owner-only operation on a node that is not an owner. The sender has a different view;
 /// the epochs on the request and reply show which is newer.
 pub(crate) fn require_ownership(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     partition: Partition,
     bucket: BucketId,
 ) -> Result<(), Failure> {
-    match stores_bucket(replica, partition, bucket) || mutation::is_on(Mutation::SkipFence) {
+    match stores_bucket(catalog, partition, bucket) || mutation::is_on(Mutation::SkipFence) {
         true => Ok(()),
         false => {
-            require_datacenter(replica, partition, bucket)?;
-            let (me, epoch) = (replica.cluster.id, replica.cluster.view().epoch());
-            let copies = replica.owners_of(partition, bucket).max_len();
+            require_datacenter(catalog, partition, bucket)?;
+            let (me, epoch) = (catalog.cluster.id, catalog.cluster.view().epoch());
+            let copies = catalog.owners_of(partition, bucket).max_len();
             Err(stale(format!(
                 "{me} is not among the first {copies} owners of partition {partition} at epoch \
                  {epoch}"
@@ -139,16 +138,16 @@ pub(crate) fn require_ownership(
 /// Rejects a hint for a node that is not an owner, or of a bucket that this node's datacenter must
 /// not store. If the sender's view is newer, the first error is retryable.
 pub(crate) fn require_hint_target(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     owner: NodeId,
     partition: Partition,
     bucket: BucketId,
     planned: Epoch,
 ) -> Result<(), Failure> {
-    require_datacenter(replica, partition, bucket)?;
-    let epoch = replica.cluster.view().epoch();
+    require_datacenter(catalog, partition, bucket)?;
+    let epoch = catalog.cluster.view().epoch();
     let detail = format!("{owner} does not own the key (partition {partition}) at epoch {epoch}");
-    match node_stores_bucket(replica, owner, partition, bucket) {
+    match node_stores_bucket(catalog, owner, partition, bucket) {
         true => Ok(()),
         false if planned > epoch => Err(stale(detail)),
         false => Err(Failure::refused(ErrorCode::Malformed, detail)),

@@ -8,10 +8,8 @@ use atoll_wire::{Envelope, Failure, FetchReply, FetchRequest, RecoveryStatus, Re
 use bytes::Bytes;
 
 use super::{
-    KeyState, LocalReplica, check_still_valid, corrupt, fence, joined_hints, key_state,
-    local_copy::key_state_if_different,
-    row_of,
-    strong::{self, owner},
+    KeyState, LocalReplica, buckets::placement::row_of, check_still_valid, corrupt, fence,
+    joined_hints, key_state, local_copy::key_state_if_different, strong::owner,
     watermarks::KeyWatermark,
 };
 use crate::request::{RequestContext, failed};
@@ -53,10 +51,10 @@ pub(super) fn fetch(
     let refused = fence::check_remote_plan(&replica.cluster, partition, planned).and_then(|()| {
         match fetch.hints {
             true => Ok(()),
-            false => fence::require_ownership(replica, partition, envelope.bucket),
+            false => fence::require_ownership(&replica.buckets, partition, envelope.bucket),
         }
     });
-    let refused = refused.and_then(|()| match strong::is_strong(replica, envelope.bucket) {
+    let refused = refused.and_then(|()| match replica.buckets.is_strong(envelope.bucket) {
         true => fence::check_not_ahead(&replica.cluster, planned),
         false => Ok(()),
     });

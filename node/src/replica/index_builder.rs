@@ -7,10 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_ring::Partition;
-use atoll_wire::{
-    AckLevel, ErrorCode, Failure,
-    bucket::{BuildState, IndexBuild, IndexKind, REPORTED_BUILDS_MAX},
-};
+use atoll_wire::{AckLevel, bucket::IndexKind};
 use bytes::Bytes;
 
 use super::{
@@ -66,7 +63,7 @@ fn must_wait(replica: &LocalReplica, (bucket, kind): IndexId, build: &Build) -> 
     build.definition.is_some()
         && build.stage != Stage::Start
         && (replica.disk_space.check().is_err()
-            || (kind == IndexKind::Feed && is_last && replica.feed.is_too_new(bucket)))
+            || (kind == IndexKind::Feed && is_last && replica.indexes.feed.is_too_new(bucket)))
 }
 
 /// Processes one page, and moves `build` past it.
@@ -79,7 +76,7 @@ async fn step(replica: &LocalReplica, id: IndexId, build: &mut Build) -> Result<
         (Stage::Start, _) => {
             tracing::info!(%bucket, ?kind, is_wanted, "the definition of an index has changed");
             if kind == IndexKind::Feed {
-                replica.feed.begin(bucket, is_wanted);
+                replica.indexes.feed.begin(bucket, is_wanted);
             }
             build.stage = Stage::Sweep;
             return Ok(());
@@ -103,7 +100,7 @@ async fn step(replica: &LocalReplica, id: IndexId, build: &mut Build) -> Result<
         fill(replica, kind, names.collect()).await?;
     } else if kind == IndexKind::Feed && is_wanted {
         // The delete markers cannot be derived from the records, so they must stay.
-        feed::maintenance::check_rows(replica, &page.rows).await?;
+        feed::maintenance::check_rows(&replica.indexes, &page.rows).await?;
     } else if !page.rows.is_empty() {
         let removals = names.map(|row| RowWrite { space, row, value: None }).collect();
         drop(scope_of(space, &prefix).run(|| replica.disk.write(removals, AckLevel::Written)));
@@ -128,12 +125,12 @@ async fn fill(replica: &LocalReplica, kind: IndexKind, rows: Vec<Bytes>) -> Resu
     let index: fn(&LocalReplica, &Bytes) -> Result<(), StoreError> = match kind {
         IndexKind::Feed => {
             replica.disk.prefetch_digests(rows.iter().cloned()).await;
-            feed::entries::repair
+            |replica, row| feed::entries::repair(&replica.indexes, row)
         }
         IndexKind::Values | IndexKind::Secondary(_) => {
             let records = rows.iter().map(|row| (Keyspace::Data, row.clone()));
             replica.disk.prefetch_uncached(records.collect()).await;
-            value_index::repair
+            rewrite_value_entries
         }
     };
     for row in &rows {
@@ -142,31 +139,10 @@ async fn fill(replica: &LocalReplica, kind: IndexKind, rows: Vec<Bytes>) -> Resu
     Ok(())
 }
 
-/// Returns the progress of the unfinished builds.
-pub(crate) fn report(replica: &LocalReplica) -> Vec<IndexBuild> {
-    let count = replica.cluster.view().partitions().count();
-    let describe = |((bucket, index), build): (IndexId, Build)| {
-        let state = match build.definition {
-            None => BuildState::Removing,
-            Some(_) if replica.disk_space.check().is_err() => BuildState::DiskFull,
-            Some(_) => BuildState::Building,
-        };
-        let percent = (100 * build.remaining.start / count) as u8;
-        IndexBuild { bucket, index, state, percent, rows: build.rows }
-    };
-    replica
-        .buckets
-        .builds
-        .unfinished()
-        .into_iter()
-        .take(REPORTED_BUILDS_MAX)
-        .map(describe)
-        .collect()
-}
-
-/// Returns the error of a scan or a request that needs an index which is not complete.
-pub(crate) fn building_failure() -> Failure {
-    let detail = "too few owners have finished building the bucket's change feed or index; \
-                  try again later (`atoll bucket list` shows the progress)";
-    Failure { retry_after_ms: 1000, ..Failure::refused(ErrorCode::IndexBuilding, detail) }
+/// Writes the entries of the record in a data row, if there is one, to the indexes by value.
+fn rewrite_value_entries(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreError> {
+    if let Some(record) = super::read(replica, row)? {
+        value_index::rewrite_entries(&replica.indexes, row, &record.state);
+    }
+    Ok(())
 }

@@ -64,7 +64,7 @@ fn join_with_watermark(
     let bucket = buckets::bucket_of_row(row);
     // A peer that has missed the drop must not bring the bucket's data back.
     replica.buckets.active(bucket)?;
-    fence::require_ownership(replica, partition, bucket)?;
+    fence::require_ownership(&replica.buckets, partition, bucket)?;
     let watermark = watermark_of(replica, row);
     if !watermark.is_irrelevant_to(&incoming) {
         let local = read(replica, row)?;
@@ -108,7 +108,7 @@ fn join_with_watermark(
             (note, Some(summary), local)
         }
     };
-    replica.check_change_allowed(only_removes)?;
+    replica.disk_space.check_change_allowed(only_removes)?;
     Ok(store(replica, row, note.as_ref(), before, &state, delta, ack))
 }
 
@@ -133,7 +133,7 @@ fn join_across_watermarks(
             replica.count_collected();
         }
     } else if joined != local {
-        replica.check_change_allowed(is_removal(row, &joined))?;
+        replica.disk_space.check_change_allowed(is_removal(row, &joined))?;
         return Ok(store(replica, row, note.as_ref(), before, &joined, None, ack));
     }
     Ok(replica.disk.all_queued(ack))

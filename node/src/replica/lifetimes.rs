@@ -16,8 +16,9 @@ use atoll_wire::{AckLevel, BucketId};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::{LocalReplica, buckets::bucket_of_row};
+use super::buckets::bucket_of_row;
 use crate::{
+    replica::index::Indexes,
     storage::{RowWrite, StoreError, lifetime_rows, rows},
     threads::Scope,
 };
@@ -140,24 +141,24 @@ impl LifetimeIndex {
 /// Returns true if a record has the lifetime that an index row states. Otherwise deletes the row,
 /// which is left over from corruption or has been deleted since it was read.
 pub(crate) fn check_entry(
-    replica: &LocalReplica,
+    indexes: &Indexes,
     row: &Bytes,
     lifetime: Lifetime,
 ) -> Result<bool, StoreError> {
-    let is_current = replica.trees.summary(row)?.is_some_and(|stored| stored.lifetime == lifetime);
+    let is_current = indexes.trees.summary(row)?.is_some_and(|stored| stored.lifetime == lifetime);
     if !is_current && let Some(entry) = lifetime_rows::entry(row, lifetime) {
-        drop(replica.disk.write(vec![lifetime_rows::removal(entry)], AckLevel::Written));
+        drop(indexes.disk.write(vec![lifetime_rows::removal(entry)], AckLevel::Written));
     }
     Ok(is_current)
 }
 
 /// Writes a record's index row again, if it needs one. That is cheaper than checking for it.
-pub(crate) fn rewrite_entry(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreError> {
-    let summary = replica.trees.summary(row)?;
+pub(crate) fn rewrite_entry(indexes: &Indexes, row: &Bytes) -> Result<(), StoreError> {
+    let summary = indexes.trees.summary(row)?;
     if let Some(write) =
-        summary.and_then(|stored| replica.lifetimes.insertion(row, stored.lifetime))
+        summary.and_then(|stored| indexes.lifetimes.insertion(row, stored.lifetime))
     {
-        drop(replica.disk.write(vec![write], AckLevel::Written));
+        drop(indexes.disk.write(vec![write], AckLevel::Written));
     }
     Ok(())
 }

@@ -13,7 +13,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use super::{fence, strong::is_strong, trust::Purpose};
+use super::{fence, trust::Purpose};
 use crate::{
     mutation::{self, Mutation},
     replica::{self, LocalReplica},
@@ -51,16 +51,16 @@ pub(crate) async fn scan(
     }
     let check_ownership = || {
         fence::check_remote_plan(&replica.cluster, partition, envelope.epoch)?;
-        fence::require_ownership(replica, partition, bucket)
+        fence::require_ownership(&replica.buckets, partition, bucket)
     };
     // The page is read without a lock, so the node's condition is sampled before the read. Repairs
     // only improve it, and new corruption makes the scan start again.
     for _ in 0..SCAN_ATTEMPTS_MAX {
         check_ownership()?;
-        let corruption = replica.corruption_generation();
+        let corruption = replica.trust.corruption_generation();
         let reply = scan_page(replica, partition, bucket, scan).await?;
         check_ownership()?;
-        if corruption == replica.corruption_generation() {
+        if corruption == replica.trust.corruption_generation() {
             return Ok(reply);
         }
     }
@@ -95,7 +95,7 @@ async fn scan_page(
     };
     let quarantined = status.damaged_keys.iter().map(|row| (row.clone(), UNKNOWN));
     let mut described: Vec<_> = page.rows.into_iter().map(describe).collect();
-    if is_strong(replica, bucket) {
+    if replica.buckets.is_strong(bucket) {
         find_unmarked_intents(replica, partition, &mut described).await;
     }
     let mut found: BTreeMap<Bytes, (bool, Digest)> = described

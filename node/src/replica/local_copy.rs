@@ -1,22 +1,25 @@
 //! Reads the local copy of a key, and quarantines it if it is corrupt.
 
 use atoll_antientropy::{CausalPart, CrdtState, Digest};
-use atoll_wire::{BucketId, RecoveryStatus};
+use atoll_wire::{AckLevel, BucketId, RecoveryStatus};
 use bytes::Bytes;
 
 use super::{
-    LocalReplica, buckets,
-    record_writes::removal_writes,
-    row_of,
-    strong::{self, owner},
-    trust::{self, Purpose, Rows},
+    LocalReplica,
+    buckets::{self, placement::row_of},
+    record_writes::{index_writes, removal_writes},
+    strong::owner,
+    trust::{Purpose, Rows, affects},
+    value_index,
 };
 use crate::{
     mutation::{self, Mutation},
     storage::{
         Keyspace, StoreError,
         causal_cache::CausalSummary,
+        guard::RangeLoss,
         record::{LocalNote, StoredRecord},
+        rows,
         summary::RecordSummary,
     },
 };
@@ -36,14 +39,14 @@ pub(crate) enum LocalCopy {
 }
 
 /// Reads the local record of a key. A corrupt record is quarantined and from then on reads as
-/// missing; [`trust::Trust::is_quarantined`] reports that data may have been lost.
+/// missing; [`super::trust::Trust::is_quarantined`] reports that data may have been lost.
 pub(crate) fn read(
     replica: &LocalReplica,
     row: &Bytes,
 ) -> Result<Option<StoredRecord>, StoreError> {
     let value = replica.disk.get(Keyspace::Data, row)?;
     let has_digest = value.is_none() && replica.trees.summary(row)?.is_some();
-    if trust::verify_digest(replica, row)? {
+    if verify_digest(replica, row)? {
         return read(replica, row); // The record and its digest now agree.
     }
     match LocalCopy::decode(row, value.clone()) {
@@ -58,6 +61,52 @@ pub(crate) fn read(
     }
 }
 
+/// Makes a record and its digest agree if either is in a range that has not been verified yet, and
+/// quarantines the key if the digest shows that the record is stale. Returns true if it may have
+/// changed the rows.
+///
+/// This must happen before the record is overwritten, which would destroy the evidence.
+pub(crate) fn verify_digest(replica: &LocalReplica, row: &Bytes) -> Result<bool, StoreError> {
+    let partition = rows::partition_of_data(row);
+    let covering = || replica.disk.guard().ranges_in(partition, |range| range.rows.contains(row));
+    if !covering().iter().any(|range| range.loss.is_local()) {
+        return Ok(false);
+    }
+    let local = LocalCopy::decode(row, replica.disk.get(Keyspace::Data, row)?);
+    let digest = replica.trees.summary(row)?;
+    let (ranges, copies) = (covering(), replica.trust.copies(Rows::Key(row)));
+    let trusts_record = !ranges.iter().any(|range| affects(range, copies));
+    let trusts_digest = !ranges.iter().any(|range| match range.loss {
+        RangeLoss::Records => false,
+        RangeLoss::Digests => true,
+        RangeLoss::Keys { .. } => affects(range, copies),
+    });
+    match (local, digest) {
+        (LocalCopy::Present(record), _) if Some(record.summary()) == digest => return Ok(false),
+        // The row was deleted, and the deletion of the record was lost.
+        (LocalCopy::Present(_), None) if trusts_digest && !trusts_record => {
+            super::remove(replica, row)?
+        }
+        (LocalCopy::Missing, Some(_)) if trusts_record => super::remove(replica, row)?,
+        (LocalCopy::Present(record), _) => {
+            let writes = || {
+                let mut writes = index_writes(replica, row, digest, Some(record.summary()));
+                value_index::update(&replica.indexes, row, None, Some(&record.state), &mut writes);
+                writes
+            };
+            if trusts_digest && !trusts_record {
+                replica.trust.count_corrupt();
+                replica.trust.quarantine_key(row, Bytes::new(), writes)?;
+            } else {
+                drop(replica.disk.write(writes(), AckLevel::Written));
+            }
+        }
+        // The caller quarantines it.
+        (LocalCopy::Missing | LocalCopy::Corrupt, _) => return Ok(false),
+    }
+    Ok(true)
+}
+
 /// Quarantines a corrupt record: keeps its bytes for inspection, marks the key as unverified and
 /// removes it from the Merkle tree.
 pub(crate) fn quarantine_record(
@@ -66,13 +115,13 @@ pub(crate) fn quarantine_record(
     corrupt_bytes: Bytes,
 ) -> Result<(), StoreError> {
     let before = replica.trees.summary(row)?;
-    replica.count_corrupt();
+    replica.trust.count_corrupt();
     tracing::warn!(row = %row.escape_ascii(), "corrupt record quarantined; refetching it from the other owners");
     replica.trust.quarantine_key(row, corrupt_bytes, || {
         replica.watermarks.record_corruption();
         removal_writes(replica, row, before)
     })?;
-    if strong::is_strong(replica, buckets::bucket_of_row(row)) {
+    if replica.buckets.is_strong(buckets::bucket_of_row(row)) {
         owner::reset_lost_promise(replica, row);
     }
     Ok(())
@@ -102,7 +151,7 @@ pub(crate) fn read_prior(
     row: &Bytes,
     from_causal_part: impl FnOnce(CausalPart) -> Option<CrdtState>,
 ) -> Result<Option<PriorCopy>, StoreError> {
-    super::feed::entries::preload(replica, row)?;
+    super::feed::entries::preload(&replica.indexes, row)?;
     // An index by value needs the previous value, which must be loaded before the first change.
     if !replica.buckets.is_indexed(buckets::bucket_of_row(row))
         && let Some(CausalSummary { note, part, summary, bytes }) = replica.disk.causal_summary(row)
@@ -186,7 +235,7 @@ pub(crate) fn joined_hints(
 ) -> Result<KeyState, StoreError> {
     let (partition, row) = row_of(&replica.cluster, bucket, key);
     let mut joined: Option<CrdtState> = None;
-    for owner in replica.owners_of(partition, bucket).all() {
+    for owner in replica.buckets.owners_of(partition, bucket).all() {
         match replica.hints.read(owner, &row)? {
             LocalCopy::Missing => {}
             LocalCopy::Present(StoredRecord { state: hint, .. }) => match &mut joined {

@@ -19,7 +19,7 @@ use bytes::Bytes;
 
 use super::{
     LocalReplica, deltas, fence,
-    index_builder::building_failure,
+    index::building_failure,
     route::KeyRoute,
     trust::{Purpose, ScanStatus},
     value_index,
@@ -57,7 +57,7 @@ pub(crate) async fn handle_scan(
     request: &RangeScan,
 ) -> Reply {
     let page = async {
-        let route = KeyRoute::for_range(replica, envelope.bucket, request.key.clone())?;
+        let route = KeyRoute::for_range(&replica.buckets, envelope.bucket, request.key.clone())?;
         let intervals = Intervals::decode(&request.intervals)
             .ok_or_else(|| Failure::refused(ErrorCode::Malformed, "the intervals are malformed"))?;
         OwnerScan { replica, route: &route, request, intervals: &intervals }
@@ -92,9 +92,9 @@ impl OwnerScan<'_> {
         for _ in 0..ATTEMPTS_MAX {
             self.check_plan(planned)?;
             let index_run = self.index_run()?;
-            let (corruption, before) = (replica.corruption_generation(), watermark());
+            let (corruption, before) = (replica.trust.corruption_generation(), watermark());
             let mut page = self.read().await?;
-            if corruption != replica.corruption_generation()
+            if corruption != replica.trust.corruption_generation()
                 || before != watermark()
                 || index_run != self.index_run()?
             {
@@ -133,7 +133,7 @@ impl OwnerScan<'_> {
             fence::check_not_ahead(&replica.cluster, planned)?;
         }
         replica.buckets.active(route.bucket)?; // A purge may have removed some of the rows.
-        fence::require_ownership(replica, route.partition, route.bucket)
+        fence::require_ownership(&replica.buckets, route.partition, route.bucket)
     }
 
     /// Reads the page. Repairs only improve the node's condition, so it is sampled first.
@@ -177,7 +177,7 @@ impl OwnerScan<'_> {
         // The position of a damaged row in the index is unknown.
         let is_affected = |range: &RangeInclusive<u16>| range.contains(&route.partition.0);
         if request.by_value
-            && (value_index::rebuild_requests(replica)?.iter().any(is_affected)
+            && (value_index::rebuild_requests(&replica.indexes)?.iter().any(is_affected)
                 || !status.damaged_keys.is_empty())
         {
             return Ok(RecoveryStatus::Corrupt);
@@ -302,7 +302,7 @@ impl OwnerScan<'_> {
     /// Reads the record of an index entry, and deletes the entry if it is stale.
     fn read_entry(&self, entry: &Bytes, row: &Bytes) -> Result<OwnerRow, StoreError> {
         let record = super::read(self.replica, row)?.filter(|record| {
-            value_index::entries(self.replica, row, &record.state).contains(entry)
+            value_index::entries(&self.replica.indexes, row, &record.state).contains(entry)
         });
         if record.is_none() {
             let removal = value_index::removal(entry.clone());

@@ -50,7 +50,7 @@ pub(crate) fn record_writes(
     let EncodedRecord { value, summary, bytes } =
         StoredRecord::build(row, note, state, may_compress);
     let mut writes = index_writes(replica, row, before, Some(summary));
-    value_index::update(replica, row, before, Some(state), &mut writes);
+    value_index::update(&replica.indexes, row, before, Some(state), &mut writes);
     writes.push(RowWrite { space: Keyspace::Data, row: row.clone(), value: Some(value) });
     let is_omitted = mutation::is_on(Mutation::LogOwnWritesOnly) && note.is_none();
     // The record of a strong key may hold a value that is never chosen.
@@ -58,7 +58,7 @@ pub(crate) fn record_writes(
         change_log::append(replica, row, summary.digest, delta);
     }
     #[cfg(feature = "mutations")]
-    if feed::mutations::hides(replica, row, note.is_some(), state) {
+    if feed::mutations::hides(&replica.indexes, row, note.is_some(), state) {
         writes.retain(|write| write.space != Keyspace::Feed);
     }
     RecordWrites { writes, summary, bytes }
@@ -71,7 +71,7 @@ pub(crate) fn removal_writes(
     before: Option<RecordSummary>,
 ) -> Vec<RowWrite> {
     let mut writes = index_writes(replica, row, before, None);
-    value_index::update(replica, row, before, None, &mut writes);
+    value_index::update(&replica.indexes, row, before, None, &mut writes);
     writes.push(RowWrite { space: Keyspace::Data, row: row.clone(), value: None });
     writes
 }
@@ -112,7 +112,7 @@ pub(crate) fn index_writes(
     let value = after.map(|summary| summary.encode());
     writes.push(RowWrite { space: Keyspace::Digests, row: digest_row, value });
     let lifetime = |summary: Option<RecordSummary>| summary.map(|summary| summary.lifetime);
-    replica.lifetimes.update(row, lifetime(before), lifetime(after), &mut writes);
-    feed::entries::update(replica, row, before, after, &mut writes);
+    replica.indexes.lifetimes.update(row, lifetime(before), lifetime(after), &mut writes);
+    feed::entries::update(&replica.indexes, row, before, after, &mut writes);
     writes
 }

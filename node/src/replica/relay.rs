@@ -23,7 +23,7 @@ use futures_util::{
 };
 use tokio::time::timeout_at;
 
-use super::{LocalReplica, fence, row_of, strong, watermarks};
+use super::{LocalReplica, buckets::placement::row_of, fence, watermarks};
 use crate::{
     cluster::{
         call::{self, CallFailure, Policy, Terms},
@@ -47,7 +47,7 @@ pub(crate) async fn relay(
     forward_to.sort_unstable();
     forward_to.dedup();
     forward_to.retain(|owner| *owner != me);
-    if forward_to.iter().any(|owner| replica.is_behind(&envelope, *owner, &write.key)) {
+    if forward_to.iter().any(|owner| replica.buckets.is_behind(&envelope, *owner, &write.key)) {
         catch_up::wait_briefly(&cluster, envelope.epoch, reply_at).await;
     }
     let (partition, row) = row_of(&cluster, envelope.bucket, &write.key);
@@ -78,7 +78,7 @@ fn check(
     partition: Partition,
 ) -> Result<(), Failure> {
     replica.buckets.active(envelope.bucket)?;
-    if write.hint_for.is_some() || strong::is_strong(replica, envelope.bucket) {
+    if write.hint_for.is_some() || replica.buckets.is_strong(envelope.bucket) {
         let detail = "hints for fallbacks and writes to strong keys cannot be relayed";
         return Err(Failure::refused(ErrorCode::Malformed, detail));
     }
@@ -156,7 +156,8 @@ impl RelayedWrite {
             votes.extend(self.missing().map(|owner| (owner, forged(owner))));
         }
         let has_room = |owner| self.replica.hints.has_capacity(owner, self.write.state.len());
-        let stores_hints = self.replica.check_writable().is_ok() && self.missing().all(has_room);
+        let stores_hints =
+            self.replica.disk_space.check_writable().is_ok() && self.missing().all(has_room);
         RelayReply { votes, stores_hints }
     }
 
@@ -183,10 +184,10 @@ impl RelayedWrite {
                 return;
             };
             let is_allowed = || {
-                fence::node_stores_bucket(&replica, owner, partition, bucket)
+                fence::node_stores_bucket(&replica.buckets, owner, partition, bucket)
                     && !write.event.is_some_and(is_collected)
                     && !replica.disk.is_half_full()
-                    && replica.check_change_allowed(deltas.only_removes()).is_ok()
+                    && replica.disk_space.check_change_allowed(deltas.only_removes()).is_ok()
             };
             // Without the hint, anti-entropy repairs the owner.
             drop(deltas.load_and_hint(&replica, owner, &row, is_allowed).await);

@@ -10,10 +10,12 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
-    LocalReplica, buckets, check_still_valid,
+    LocalReplica,
+    buckets::{self, placement::row_of},
+    check_still_valid,
     deltas::{self, Deltas},
     failures::disk_timeout,
-    fence, hints_full, overloaded, read, row_of,
+    fence, hints_full, overloaded, read,
     strong::owner,
     trust::{Purpose, Rows},
     watermarks,
@@ -131,7 +133,13 @@ pub(super) fn accept_write(
         }
         None => incoming.join(replica, replicate.ack)?,
         Some(owner) => {
-            fence::require_hint_target(replica, owner, partition, envelope.bucket, planned)?;
+            fence::require_hint_target(
+                &replica.buckets,
+                owner,
+                partition,
+                envelope.bucket,
+                planned,
+            )?;
             fence::require_not_leaving(&replica.cluster)?;
             if incoming.is_batch && !replica.hints.has_capacity(owner, replicate.state.len()) {
                 return Err(hints_full(&replica.cluster, owner));
@@ -216,7 +224,7 @@ fn store_hint(
 ) -> Result<CommitTicket, Failure> {
     replica.buckets.active(buckets::bucket_of_row(row))?;
     // A hint needs disk space like any other write.
-    replica.check_change_allowed(incoming.only_removes())?;
+    replica.disk_space.check_change_allowed(incoming.only_removes())?;
     let commit = incoming.hint(replica, owner);
     commit?.ok_or_else(|| hints_full(&replica.cluster, owner))
 }

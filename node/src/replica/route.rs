@@ -12,13 +12,13 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
+use super::buckets::BucketCatalog;
 use crate::{
     cluster::{
         Cluster,
         call::{Policy, Terms},
     },
     mutation::{self, Mutation},
-    replica::LocalReplica,
     request::{RequestContext, trace::TraceHandle},
     storage::rows,
     threads::Scope,
@@ -43,23 +43,23 @@ impl KeyRoute {
     /// Resolves a key's placement. Fails if the key length is invalid or the bucket is unknown or
     /// dropped.
     pub(crate) fn new(
-        replica: &LocalReplica,
+        catalog: &BucketCatalog,
         bucket: BucketId,
         key: Bytes,
     ) -> Result<Self, Failure> {
-        let route = KeyRoute::unchecked(replica, bucket, key)?;
+        let route = KeyRoute::unchecked(catalog, bucket, key)?;
         row_key::check(&route.key, route.definition())?;
         Ok(route)
     }
 
     /// Resolves the placement of a range, whose key is that of the row with the empty sort key.
     pub(crate) fn for_range(
-        replica: &LocalReplica,
+        catalog: &BucketCatalog,
         bucket: BucketId,
         key: Bytes,
     ) -> Result<Self, Failure> {
-        replica.buckets.active(bucket)?.definition.require_sorted()?;
-        let route = KeyRoute::new(replica, bucket, key)?;
+        catalog.active(bucket)?.definition.require_sorted()?;
+        let route = KeyRoute::new(catalog, bucket, key)?;
         if route.key != row_key::with_sort_key(&route.key, b"") {
             return Err(Failure::refused(ErrorCode::BadRange, "the key of a range has a sort key"));
         }
@@ -74,12 +74,12 @@ impl KeyRoute {
 
     /// Like [`KeyRoute::new`], for a key that names no record, such as the address of a batch.
     pub(crate) fn unchecked(
-        replica: &LocalReplica,
+        catalog: &BucketCatalog,
         bucket: BucketId,
         key: Bytes,
     ) -> Result<Self, Failure> {
-        let view = replica.cluster.view();
-        let entry = replica.buckets.active(bucket)?;
+        let view = catalog.cluster.view();
+        let entry = catalog.active(bucket)?;
         let kind = entry.definition.kind;
         let token = bucket.token(&key);
         let partition = view.partition(token);
@@ -92,17 +92,17 @@ impl KeyRoute {
             key,
             row,
             entry,
-            local_id: replica.cluster.id,
+            local_id: catalog.cluster.id,
         })
     }
 
     /// Returns the placement shared by all of a bucket's keys in one partition.
     pub(crate) fn for_partition(
-        replica: &LocalReplica,
+        catalog: &BucketCatalog,
         bucket: BucketId,
         partition: Partition,
     ) -> Result<Self, Failure> {
-        let route = KeyRoute::unchecked(replica, bucket, Bytes::new())?;
+        let route = KeyRoute::unchecked(catalog, bucket, Bytes::new())?;
         Ok(KeyRoute { partition, row: Bytes::new(), ..route })
     }
 

@@ -20,15 +20,14 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
-    LocalReplica,
-    index_builder::building_failure,
-    strong::StrongState,
+    index::building_failure,
     trust::{Purpose, Rows},
     value_index,
 };
 use crate::{
     mutation::{self, Mutation},
-    storage::{Keyspace, RowScan, ScanDirection, rows},
+    replica::index::Indexes,
+    storage::{Keyspace, RowScan, ScanDirection, rows, strong_state::StrongState},
 };
 
 /// Returns the common prefix of the entries of an index.
@@ -81,7 +80,7 @@ fn pending_value(state: &CrdtState) -> Option<Bytes> {
 /// # Errors
 /// The index is missing or being built, corruption was found meanwhile, or the storage failed.
 pub(crate) async fn scan(
-    replica: &LocalReplica,
+    indexes: &Indexes,
     bucket: BucketId,
     request: &IndexScan,
 ) -> Result<IndexScanReply, Failure> {
@@ -89,9 +88,9 @@ pub(crate) async fn scan(
         .ok_or_else(|| Failure::refused(ErrorCode::Malformed, "the intervals are malformed"))?;
     // The entries are read without a lock. Repairs only improve the node's condition, so it is
     // sampled first, and new corruption invalidates the scan.
-    let corruption = replica.corruption_generation();
-    let run = complete_run(replica, bucket, request.index)?;
-    let (epoch, statuses) = (replica.cluster.view().epoch().0, statuses(replica, bucket));
+    let corruption = indexes.trust.corruption_generation();
+    let run = complete_run(indexes, bucket, request.index)?;
+    let (epoch, statuses) = (indexes.cluster.view().epoch().0, statuses(indexes, bucket));
 
     let (prefix, reverse) = (prefix(bucket, request.index), positions.reverse);
     let entry = |position: &Bytes| Bytes::from([&prefix[..], position].concat());
@@ -101,9 +100,9 @@ pub(crate) async fn scan(
     let direction = if reverse { ScanDirection::Reverse } else { ScanDirection::Forward };
     let scan = RowScan::new(Keyspace::SecondaryIndex, &prefix, None);
     let scan = RowScan { rows_max, direction, cached_only: true, ..scan };
-    let mut page = replica.disk.read_intervals(scan, Intervals { list, reverse }).await?;
+    let mut page = indexes.disk.read_intervals(scan, Intervals { list, reverse }).await?;
     if (corruption, run)
-        != (replica.corruption_generation(), complete_run(replica, bucket, request.index)?)
+        != (indexes.trust.corruption_generation(), complete_run(indexes, bucket, request.index)?)
     {
         return Err(building_failure());
     }
@@ -118,26 +117,26 @@ pub(crate) async fn scan(
 }
 
 /// Checks that the index is complete, and returns a number that changes if it is built again.
-fn complete_run(replica: &LocalReplica, bucket: BucketId, index: u64) -> Result<u64, Failure> {
+fn complete_run(indexes: &Indexes, bucket: BucketId, index: u64) -> Result<u64, Failure> {
     // A request for a rebuild precedes the restart of the build, so it is read first.
-    if replica.disk.guard().damage_count() > 0
-        && value_index::rebuild_requests(replica)?.iter().any(rows::is_every_partition)
+    if indexes.disk.guard().damage_count() > 0
+        && value_index::rebuild_requests(indexes)?.iter().any(rows::is_every_partition)
         && !mutation::is_on(Mutation::IndexSkipsDamage)
     {
         return Err(building_failure());
     }
     let id = (bucket, IndexKind::Secondary(index));
-    replica.buckets.builds.complete_run(id, Some(index), None).ok_or_else(building_failure)
+    indexes.buckets.builds.complete_run(id, Some(index), None).ok_or_else(building_failure)
 }
 
 /// Returns this node's status in each partition, or nothing if it counts in all of them.
-fn statuses(replica: &LocalReplica, bucket: BucketId) -> Vec<RecoveryStatus> {
-    if replica.trust.counts(Rows::All, Purpose::Read) {
+fn statuses(indexes: &Indexes, bucket: BucketId) -> Vec<RecoveryStatus> {
+    if indexes.trust.counts(Rows::All, Purpose::Read) {
         return Vec::new();
     }
     let status_in = |partition: Partition| {
         let records = rows::data(partition, bucket, b"");
-        let status = replica.trust.before_scan(partition, bucket, &records, Purpose::Scan);
+        let status = indexes.trust.before_scan(partition, bucket, &records, Purpose::Scan);
         // The position of a damaged record in the index is unknown.
         match status.damaged_keys.is_empty() {
             _ if mutation::is_on(Mutation::IndexSkipsDamage) => status.of_page(|_| false),
@@ -145,5 +144,5 @@ fn statuses(replica: &LocalReplica, bucket: BucketId) -> Vec<RecoveryStatus> {
             false => RecoveryStatus::Corrupt,
         }
     };
-    replica.cluster.view().partitions().all().map(status_in).collect()
+    indexes.cluster.view().partitions().all().map(status_in).collect()
 }

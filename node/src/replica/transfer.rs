@@ -71,8 +71,8 @@ pub(crate) async fn fetch_row(
         OwnerCopy::TooLarge(reply.omitted_bytes as usize)
     } else {
         let state = match reply.exists {
-            true => replica.decode_state(bucket, &reply.state),
-            false => replica.kind_of(bucket).map(CrdtState::unknown),
+            true => replica.buckets.decode_state(bucket, &reply.state),
+            false => replica.buckets.kind_of(bucket).map(CrdtState::unknown),
         };
         state.map_or(OwnerCopy::Invalid, |state| {
             OwnerCopy::State(WatermarkedState { state, watermark })

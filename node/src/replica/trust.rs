@@ -24,7 +24,7 @@ use std::{
     collections::BTreeSet,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -56,7 +56,7 @@ use loss::LossTracker;
 use proof::ProofState;
 pub(crate) use proof::StartProof;
 use quarantine::Quarantine;
-pub(super) use quarantine::verify_digest;
+pub(crate) use quarantine::affects;
 use recovery::StartupRecovery;
 use unverified::UnverifiedState;
 use view_confirmation::ViewConfirmation;
@@ -226,6 +226,7 @@ pub(crate) struct Trust {
     unverified: ReadMostly<UnverifiedState>,
     quarantine: Quarantine,
     has_lost_data: AtomicBool,
+    corrupt_records: AtomicU64,
     /// A comparison that starts sooner than this after a loss does not end the recovery.
     pub(crate) recovery_delay: Duration,
 }
@@ -275,11 +276,27 @@ impl Trust {
             unverified: ReadMostly::new(UnverifiedState::load(&disk, cluster.clock.now())?),
             quarantine: Quarantine::load(&disk)?,
             has_lost_data: AtomicBool::new(false),
+            corrupt_records: AtomicU64::new(0),
             recovery_delay,
             cluster,
             disk,
             buckets,
         })
+    }
+
+    pub(crate) fn count_corrupt(&self) {
+        self.corrupt_records.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Returns the number of corrupt records found since the start.
+    pub(crate) fn corrupt_count(&self) -> u64 {
+        self.corrupt_records.load(Ordering::Relaxed)
+    }
+
+    /// Returns a number that increases whenever corruption is found. If it is equal before and
+    /// after a read without a lock, then nothing was quarantined in between.
+    pub(crate) fn corruption_generation(&self) -> u64 {
+        self.corrupt_count() + self.disk.guard().damage_count()
     }
 
     /// Returns `Verified` if the replica counts for these rows and this purpose, and otherwise the
@@ -302,7 +319,7 @@ impl Trust {
     /// partition and the bucket. It is taken first, because a repair may finish during the scan.
     /// The caller must start again if [new corruption] is found.
     ///
-    /// [new corruption]: super::LocalReplica::corruption_generation
+    /// [new corruption]: Trust::corruption_generation
     pub(crate) fn before_scan(
         &self,
         partition: Partition,
@@ -380,7 +397,7 @@ impl Trust {
 
     /// Returns the N that all of the rows have, or else 0. While it changes, this is the smaller
     /// one, because the additional owners may not have the rows.
-    fn copies(&self, rows: Rows<'_>) -> u8 {
+    pub(crate) fn copies(&self, rows: Rows<'_>) -> u8 {
         let Some((partition, bucket)) = self.location(rows) else { return 0 };
         self.cluster.with_view(|view| view.replication_in(partition, bucket).narrower().n)
     }

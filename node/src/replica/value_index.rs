@@ -16,17 +16,20 @@ use atoll_antientropy::{CrdtState, Lifetime};
 use atoll_wire::{AckLevel, row_key};
 use bytes::Bytes;
 
-use super::{LocalCopy, LocalReplica, buckets::bucket_of_row, secondary_index};
-use crate::storage::{Keyspace, RowWrite, StoreError, rows, summary::RecordSummary};
+use super::{buckets::bucket_of_row, secondary_index};
+use crate::{
+    replica::index::Indexes,
+    storage::{Keyspace, RowWrite, StoreError, record::StoredRecord, rows, summary::RecordSummary},
+};
 
 /// Returns the index entries of a record. Expired values keep theirs until they are deleted.
-pub(super) fn entries(replica: &LocalReplica, row: &Bytes, state: &CrdtState) -> Vec<Bytes> {
+pub(super) fn entries(indexes: &Indexes, row: &Bytes, state: &CrdtState) -> Vec<Bytes> {
     let build = || {
         let (bucket, key) = rows::bucket_and_key(row)?;
         let (_, sort_key) = row_key::decode(&key)?;
         let prefix = &row[..row.len() - sort_key.len()];
         let values =
-            replica.buckets.entry(bucket)?.definition.layout.indexed_values(&state.read(0));
+            indexes.buckets.entry(bucket)?.definition.layout.indexed_values(&state.read(0));
         let entry = |value: &Bytes| [prefix, &row_key::encode(value, &sort_key)].concat().into();
         Some(values.iter().map(entry).collect())
     };
@@ -34,10 +37,10 @@ pub(super) fn entries(replica: &LocalReplica, row: &Bytes, state: &CrdtState) ->
 }
 
 /// Returns the entries of a record in the value index and in the secondary indexes.
-fn all_entries(replica: &LocalReplica, row: &Bytes, state: &CrdtState) -> Vec<(Keyspace, Bytes)> {
-    let Some(bucket) = replica.buckets.entry(bucket_of_row(row)) else { return Vec::new() };
+fn all_entries(indexes: &Indexes, row: &Bytes, state: &CrdtState) -> Vec<(Keyspace, Bytes)> {
+    let Some(bucket) = indexes.buckets.entry(bucket_of_row(row)) else { return Vec::new() };
     let layout = &bucket.definition.layout;
-    let by_value = layout.index.iter().flat_map(|_| entries(replica, row, state));
+    let by_value = layout.index.iter().flat_map(|_| entries(indexes, row, state));
     let secondary = secondary_index::entries(layout, row, state).into_iter();
     let secondary = secondary.map(|entry| (Keyspace::SecondaryIndex, entry));
     by_value.map(|entry| (Keyspace::ValueIndex, entry)).chain(secondary).collect()
@@ -46,23 +49,23 @@ fn all_entries(replica: &LocalReplica, row: &Bytes, state: &CrdtState) -> Vec<(K
 /// Appends the writes of the value index and the secondary indexes for a record that is about to be
 /// replaced by `after` or removed.
 pub(super) fn update(
-    replica: &LocalReplica,
+    indexes: &Indexes,
     row: &Bytes,
     before: Option<RecordSummary>,
     after: Option<&CrdtState>,
     writes: &mut Vec<RowWrite>,
 ) {
     // The purge of a removed index deletes its entries without reading the records.
-    if !replica.buckets.is_indexed(bucket_of_row(row)) {
+    if !indexes.buckets.is_indexed(bucket_of_row(row)) {
         return;
     }
-    let current = after.map(|state| all_entries(replica, row, state)).unwrap_or_default();
+    let current = after.map(|state| all_entries(indexes, row, state)).unwrap_or_default();
     // A read error stops the node before it commits anything.
     if before.is_some_and(|before| before.lifetime != Lifetime::Tombstone)
-        && let Ok(value) = replica.disk.get(Keyspace::Data, row)
-        && let Some(record) = LocalCopy::decode(row, value).record()
+        && let Ok(Some(value)) = indexes.disk.get(Keyspace::Data, row)
+        && let Ok(record) = StoredRecord::decode(row, &value)
     {
-        let mut previous = all_entries(replica, row, &record.state);
+        let mut previous = all_entries(indexes, row, &record.state);
         previous.retain(|entry| !current.contains(entry));
         writes.extend(previous.into_iter().map(|(space, row)| RowWrite {
             space,
@@ -75,25 +78,17 @@ pub(super) fn update(
 }
 
 /// Writes the entries of a record again, which is cheaper than checking for them.
-pub(crate) fn rewrite_entries(replica: &LocalReplica, row: &Bytes, state: &CrdtState) {
+pub(crate) fn rewrite_entries(indexes: &Indexes, row: &Bytes, state: &CrdtState) {
     let mut writes = Vec::new();
-    update(replica, row, None, Some(state), &mut writes);
+    update(indexes, row, None, Some(state), &mut writes);
     if !writes.is_empty() {
-        drop(replica.disk.write(writes, AckLevel::Written));
+        drop(indexes.disk.write(writes, AckLevel::Written));
     }
 }
 
-/// Writes the entries of the record in a data row, if there is one.
-pub(super) fn repair(replica: &LocalReplica, row: &Bytes) -> Result<(), StoreError> {
-    super::read(replica, row)?.inspect(|record| rewrite_entries(replica, row, &record.state));
-    Ok(())
-}
-
 /// Returns the ranges of partitions whose entries may be missing because of corruption.
-pub(super) fn rebuild_requests(
-    replica: &LocalReplica,
-) -> Result<Vec<RangeInclusive<u16>>, StoreError> {
-    let requests = replica.disk.scan(Keyspace::Meta, rows::REINDEX, None, usize::MAX)?;
+pub(super) fn rebuild_requests(indexes: &Indexes) -> Result<Vec<RangeInclusive<u16>>, StoreError> {
+    let requests = indexes.disk.scan(Keyspace::Meta, rows::REINDEX, None, usize::MAX)?;
     Ok(requests.iter().filter_map(|(row, _)| rows::partitions_of_reindex(row)).collect())
 }
 

@@ -179,21 +179,7 @@ pub(crate) fn is_fenced(replica: &LocalReplica, row: &Bytes, event: &Dot) -> boo
 
 /// Returns the shard of a row, or `None` if its bucket is unknown.
 pub(crate) fn shard_of(replica: &LocalReplica, row: &Bytes) -> Option<Shard> {
-    shard_of_bucket(replica, rows::partition_of_data(row)?, bucket_of_row(row))
-}
-
-/// Like [`shard_of`], for all of a bucket's keys in a partition.
-pub(crate) fn shard_of_bucket(
-    replica: &LocalReplica,
-    partition: Partition,
-    bucket: BucketId,
-) -> Option<Shard> {
-    let definition = &replica.buckets.entry(bucket)?.definition;
-    let (mut bucket, kind) = (bucket.on_ring(definition), definition.kind);
-    if mutation::is_on(Mutation::SharedShard) {
-        bucket = replica.cluster.view().replication(bucket).to.into();
-    }
-    Some(replica.cluster.with_view(|view| Shard::new(view, partition, bucket, kind)))
+    replica.buckets.shard_of(rows::partition_of_data(row)?, bucket_of_row(row))
 }
 
 /// Passes watermarks and fences on to the shards of the buckets that are first altered in `next`,

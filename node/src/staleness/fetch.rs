@@ -80,7 +80,7 @@ async fn fetch(
     let (replica, cluster) = (&collector.replica, &collector.replica.cluster);
     let ((bucket, key), partition) = (rows::bucket_and_key(row)?, rows::partition_of_data(row)?);
     if replica.buckets.is_unknown(bucket) {
-        gossip::pull(replica, peer, replica.clock.now() + FETCH_TIMEOUT).await;
+        gossip::pull(&replica.buckets, peer, replica.clock.now() + FETCH_TIMEOUT).await;
     }
     if replica.buckets.is_dropped(bucket) {
         return Some(());

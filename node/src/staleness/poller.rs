@@ -29,8 +29,9 @@ use crate::{
     gc::catch_up::{self, CompareMode},
     mutation::{self, Mutation},
     repair::exchange,
+    replica::buckets::placement::row_of,
     replica::{
-        self, LocalReplica, change_log,
+        LocalReplica, change_log,
         freshness::{POLL_INTERVAL_MAX, POLL_INTERVAL_MIN, PeerFreshness, PeerVotes},
         trust::{Purpose, Rows},
     },
@@ -255,7 +256,7 @@ impl Poller {
             votes.open_gaps(|partition| has_gap || reply.excluded.contains(partition));
         }
         for change in changes {
-            let (_, row) = replica::row_of(&replica.cluster, change.bucket, &change.key);
+            let (_, row) = row_of(&replica.cluster, change.bucket, &change.key);
             if votes.add_pending(&row, change.fingerprint, poll.number) {
                 self.waiting_rows.push_back(row);
             }

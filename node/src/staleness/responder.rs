@@ -61,7 +61,7 @@ pub(crate) fn handle_poll(
 /// Returns a change in its wire form if the peer owns its key.
 fn select(replica: &LocalReplica, peer: NodeId, change: &LoggedChange) -> Option<KeyChange> {
     let (bucket, key) = rows::bucket_and_key(&change.row)?;
-    fence::node_stores_bucket(replica, peer, rows::partition_of_data(&change.row)?, bucket)
+    fence::node_stores_bucket(&replica.buckets, peer, rows::partition_of_data(&change.row)?, bucket)
         .then_some(KeyChange { bucket, key, fingerprint: change.fingerprint })
 }
 

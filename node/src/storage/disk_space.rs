@@ -116,6 +116,32 @@ impl DiskSpace {
         }
     }
 
+    /// Checks that storage is working and the disk has free space.
+    ///
+    /// # Errors
+    /// Returns the rejection to send. Nothing was changed.
+    pub(crate) fn check_writable(&self) -> Result<(), Failure> {
+        self.disk
+            .check_writable()
+            .map_err(|error| Failure::refused(ErrorCode::Stopping, error.to_string()))?;
+        self.check()
+    }
+
+    /// Like `check_writable`, but lets a change that only removes data use the reserved space.
+    /// Otherwise a full disk could never be emptied.
+    ///
+    /// # Errors
+    /// See [`check_writable`](DiskSpace::check_writable).
+    pub(crate) fn check_change_allowed(&self, only_removes: bool) -> Result<(), Failure> {
+        match self.check_writable() {
+            Err(failure) if failure.code == ErrorCode::ReadOnly && only_removes => {
+                self.record_removal();
+                Ok(())
+            }
+            outcome => outcome,
+        }
+    }
+
     /// Returns true if the reserve has room for a removal that rewrites a value of this size.
     pub(crate) fn has_room_for_rewrite(&self, bytes: usize) -> bool {
         let floor_bytes = self.usage.read().rewrite_floor_bytes;

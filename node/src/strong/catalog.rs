@@ -98,14 +98,15 @@ pub(crate) async fn change(
     replica.cluster.check_peers(ctx.may_release).await?;
     let now = replica.clock.now();
     let step_time = ctx.deadline.saturating_duration_since(now) / RESPONSE_TIMEOUT_DIVISOR;
-    let reach = gossip::pull_until(replica, now + step_time, |it| it == Reach::Majority).await;
+    let reach =
+        gossip::pull_until(&replica.buckets, now + step_time, |it| it == Reach::Majority).await;
 
     let turn = timeout_at(ctx.deadline, strong.catalog.turn.acquire()).await.map_err(|_| {
         let detail = "timed out while waiting for other changes of buckets; nothing was changed";
         Failure::refused(ErrorCode::DeadlinePassed, detail)
     })?;
     permissions::check_bucket_change(permissions, caller, change, replica.cluster.id)?;
-    replica.check_change_allowed(adds_no_data(change))?;
+    replica.disk_space.check_change_allowed(adds_no_data(change))?;
     if let Some(feature) = change.feature() {
         check_members_support(replica, feature, ctx.deadline).await?;
     }
@@ -125,9 +126,14 @@ pub(crate) async fn change(
     let commit = replica.buckets.adopt(&draft.registry);
     drop(turn);
 
-    let reply =
-        handlers::commit_and_push(replica, draft.bucket, draft.changed, commit, ctx.deadline)
-            .await?;
+    let reply = handlers::commit_and_push(
+        &replica.buckets,
+        draft.bucket,
+        draft.changed,
+        commit,
+        ctx.deadline,
+    )
+    .await?;
     await_completion(replica, change, &draft, &reply, ctx.deadline).await?;
     Ok(reply)
 }
@@ -167,7 +173,7 @@ async fn await_completion(
     let missing =
         completion::living(&replica.cluster.view(), reply.missing.iter().copied().map(NodeId));
     if let Some(replaced) = &draft.replaced {
-        handlers::check_complete(replica, replaced, reply)?;
+        handlers::check_complete(&replica.buckets, replaced, reply)?;
     }
     if draft.changed
         && missing.len() >= reply.acknowledged.len()
@@ -276,7 +282,7 @@ impl Draft {
             false => self.predecessor(agreed),
         };
         let Some(previous) = previous else { return Ok(()) };
-        let (_, missing) = gossip::push_all(replica, deadline).await;
+        let (_, missing) = gossip::push_all(&replica.buckets, deadline).await;
         let missing = completion::living(&view, missing.into_iter().map(NodeId));
         if completion::is_complete(&view, previous, &missing) {
             return Ok(());

@@ -32,9 +32,9 @@ use super::{
 };
 use crate::{
     mutation::{self, Mutation},
-    replica::{LocalReplica, route::KeyRoute, strong::StrongState},
+    replica::{LocalReplica, route::KeyRoute},
     request::RequestContext,
-    storage::{Keyspace, RowScan, record::StoredRecord, rows},
+    storage::{Keyspace, RowScan, record::StoredRecord, rows, strong_state::StrongState},
 };
 
 /// The prefix of a key list after [`RESERVED_KEY_PREFIX`]. The transaction's ID follows, and then
@@ -121,7 +121,7 @@ pub(crate) async fn resolve_outgrown(
                 let Ok(stored) = StoredRecord::decode(&row, &value) else { continue };
                 let record = StrongState(stored.state).record()?;
                 let Some(intent) = record.intent() else { continue };
-                let route = KeyRoute::new(replica, bucket, row.slice(prefix.len()..))?;
+                let route = KeyRoute::new(&replica.buckets, bucket, row.slice(prefix.len()..))?;
                 if is_outgrown(replica, &route, &intent.anchor) {
                     let ctx = background_context(&strong.cluster, &route);
                     Box::pin(intents::resolve_intent(strong, &route, intent, false, ctx)).await?;
@@ -168,7 +168,7 @@ fn witnesses_in(replica: &LocalReplica, anchor: &OwnerList, keys: &[&Bytes]) -> 
     let datacenter = anchor.majority_datacenter()?;
     let survives = |address: &&Bytes| {
         let route = KeyAddress::decode(address)
-            .and_then(|KeyAddress { bucket, key }| KeyRoute::new(replica, bucket, key));
+            .and_then(|KeyAddress { bucket, key }| KeyRoute::new(&replica.buckets, bucket, key));
         // A bucket that this node does not know may be stored anywhere.
         let Ok(route) = route else { return true };
         route

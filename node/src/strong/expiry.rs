@@ -19,12 +19,9 @@ use bytes::Bytes;
 use super::{StrongCoordinator, intents, proposer, read, transact::background_context};
 use crate::{
     cluster::Cluster,
-    replica::{
-        LocalReplica,
-        route::KeyRoute,
-        strong::{StrongState, owner},
-    },
+    replica::{LocalReplica, route::KeyRoute, strong::owner},
     request::RequestContext,
+    storage::strong_state::StrongState,
 };
 
 /// Returns true if the record has a value whose expiry time has passed.
@@ -81,7 +78,7 @@ pub(crate) async fn expire(strong: &Arc<StrongCoordinator>, bucket: BucketId, ke
     if is_postponed(&strong.cluster, &key) {
         return false;
     }
-    let Ok(route) = KeyRoute::new(&strong.replica, bucket, key) else { return false };
+    let Ok(route) = KeyRoute::new(&strong.replica.buckets, bucket, key) else { return false };
     let expire = async {
         let local = async || {
             strong.replica.disk.prefetch([route.row.clone()]).await;

@@ -23,8 +23,9 @@ use super::{
 };
 use crate::{
     mutation::{self, Mutation},
-    replica::{route::KeyRoute, strong::StrongState},
+    replica::route::KeyRoute,
     request::{RequestContext, trace::TraceHandle},
+    storage::strong_state::StrongState,
 };
 
 /// The time that an operation waits for a transaction before it tries to abort it; see
@@ -151,7 +152,7 @@ async fn status_at_anchor(
     let record = read_address(strong, &anchor, ctx).await.map_err(explain_anchor_failure)?;
     let status = record.transaction_status(intent.id, intent.since);
     if status == TransactionStatus::Committed {
-        let route = KeyRoute::new(&strong.replica, anchor.bucket, anchor.key)?;
+        let route = KeyRoute::new(&strong.replica.buckets, anchor.bucket, anchor.key)?;
         decisions::await_witness(strong, &route, intent.id, ctx).await?;
     }
     Ok(status)

@@ -43,10 +43,10 @@ use crate::{
     replica::{
         LocalReplica, fence,
         route::KeyRoute,
-        strong::{StrongState, horizon, min_revision, owner},
+        strong::{horizon, min_revision, owner},
     },
     request::{HOP_TIMEOUT, RequestContext, trace::TraceHandle},
-    storage::{commit::CommitTicket, summary::RecordSummary},
+    storage::{commit::CommitTicket, strong_state::StrongState, summary::RecordSummary},
 };
 
 /// The initial and maximum backoff of a proposer whose ballot was rejected. Both grow with the
@@ -115,7 +115,7 @@ pub(crate) fn complete_unfinished_round(
     key: Bytes,
     promised: Ballot,
 ) {
-    let Ok(route) = KeyRoute::new(&strong.replica, bucket, key) else { return };
+    let Ok(route) = KeyRoute::new(&strong.replica.buckets, bucket, key) else { return };
     if check_can_propose(&strong.replica, &route).is_err() {
         return;
     }
@@ -129,11 +129,11 @@ pub(crate) fn complete_unfinished_round(
 
 /// Checks that this node may act as the proposer for a key.
 pub(super) fn check_can_propose(replica: &LocalReplica, route: &KeyRoute) -> Result<(), Failure> {
-    fence::require_ownership(replica, route.partition, route.bucket)?;
+    fence::require_ownership(&replica.buckets, route.partition, route.bucket)?;
     if !owner::may_vote(replica, &route.row) {
         return Err(owner::unverified_failure(replica, &route.row));
     }
-    replica.check_change_allowed(true) // Writes that add data were already rejected earlier.
+    replica.disk_space.check_change_allowed(true) // Writes that add data were already rejected earlier.
 }
 
 /// Runs rounds for a key until no requests are pending.
@@ -218,7 +218,7 @@ impl<'a> ProposerRound<'a> {
                 Err(AttemptError::Retry) => {}
             }
             let (cluster, StrongKeyId { bucket, key, .. }) = (&self.strong.cluster, self.key_id);
-            let route = KeyRoute::new(&self.strong.replica, *bucket, key.clone());
+            let route = KeyRoute::new(&self.strong.replica.buckets, *bucket, key.clone());
             let round_trip =
                 route.map_or(Duration::ZERO, |route| super::majority_round_trip(cluster, &route));
             let (min, max) = (INITIAL_BACKOFF.max(round_trip), MAX_BACKOFF.max(2 * round_trip));
@@ -259,7 +259,7 @@ impl<'a> ProposerRound<'a> {
     {
         let (strong, key_id) = (self.strong, self.key_id);
         let load = || {
-            let route = KeyRoute::new(&strong.replica, key_id.bucket, key_id.key.clone())?;
+            let route = KeyRoute::new(&strong.replica.buckets, key_id.bucket, key_id.key.clone())?;
             check_can_propose(&strong.replica, &route)?;
             Ok::<_, Failure>((route, owner::load_for_voting(&strong.replica, &key_id.row)?))
         };

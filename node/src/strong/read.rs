@@ -35,9 +35,10 @@ use crate::{
     replica::{
         LocalReplica, fence,
         route::KeyRoute,
-        strong::{StrongState, horizon, owner},
+        strong::{horizon, owner},
     },
     request::{READ_RESPONSE_TIMEOUT_MAX, RESPONSE_TIMEOUT_DIVISOR, RequestContext},
+    storage::strong_state::StrongState,
 };
 
 /// The number of read attempts after which the read forces a new Paxos round.
@@ -166,7 +167,7 @@ async fn read_newest(
 ) -> Result<(MajorityRead<'_>, StrongState), Failure> {
     let (mut round_trips, mut backoff) = (0, Backoff::default());
     for attempt in 1.. {
-        let route = KeyRoute::new(&strong.replica, ctx.bucket, key.clone())?;
+        let route = KeyRoute::new(&strong.replica.buckets, ctx.bucket, key.clone())?;
         let mut read = MajorityRead::start(strong, route, ctx, started_at, attempt);
         let record = read.run().await?;
         round_trips += read.round_trips;
@@ -231,7 +232,7 @@ pub(crate) async fn get_after_round(
     request: GetRequest,
     ctx: RequestContext,
 ) -> Result<ReadResponse, Failure> {
-    let route = KeyRoute::new(&strong.replica, ctx.bucket, request.key.clone())?;
+    let route = KeyRoute::new(&strong.replica.buckets, ctx.bucket, request.key.clone())?;
     proposer::check_can_propose(&strong.replica, &route)?;
     proposer::decide(&strong, &route, None, ctx).await?;
     get(&strong, request, ctx).await

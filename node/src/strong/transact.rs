@@ -40,9 +40,10 @@ use crate::{
     replica::{
         buckets::gossip,
         route::KeyRoute,
-        strong::{StrongState, is_strong, owner, steps::PaxosCounters},
+        strong::{owner, steps::PaxosCounters},
     },
     request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
+    storage::strong_state::StrongState,
     threads::Scope,
 };
 
@@ -160,8 +161,11 @@ async fn try_transact(
         decisions::add_key_lists(&strong.replica, id, &anchor.address, &mut others, is_large)?;
     let (anchor, others) = (&anchor, &others[..]);
     if !is_retry {
-        let route =
-            KeyRoute::new(&strong.replica, anchor.address.bucket, anchor.address.key.clone())?;
+        let route = KeyRoute::new(
+            &strong.replica.buckets,
+            anchor.address.bucket,
+            anchor.address.key.clone(),
+        )?;
         write::check_context(&strong.replica, &route, since, ErrorCode::TransactionAborted, ctx)?;
     }
     if !others.is_empty() && !mutation::is_on(Mutation::AnchorAtDamagedKey) {
@@ -258,7 +262,7 @@ async fn check_anchor(
 ) -> Result<(), Failure> {
     let ctx = RequestContext { bucket: *bucket, ..ctx };
     let is_doubtful = async {
-        let route = KeyRoute::new(&strong.replica, ctx.bucket, key.clone())?;
+        let route = KeyRoute::new(&strong.replica.buckets, ctx.bucket, key.clone())?;
         if !has_responsive_majority(&strong.cluster, &route) {
             return Ok(true);
         }
@@ -351,8 +355,8 @@ async fn validate_key(
 ) -> Result<(), Failure> {
     let (replica, KeyAddress { bucket, key }) = (&strong.replica, &part.address);
     let refuse = |code, detail: &str| Err(Failure::refused(code, detail));
-    let route = KeyRoute::new(replica, *bucket, key.clone())?;
-    if !is_strong(replica, *bucket) {
+    let route = KeyRoute::new(&replica.buckets, *bucket, key.clone())?;
+    if !replica.buckets.is_strong(*bucket) {
         let detail = "transactions require a strong bucket (`atoll bucket create NAME --kind \
                       strong`); in other buckets each key is written independently";
         return Err(Failure::refused_with_remedy(ErrorCode::WrongKind, detail));
@@ -624,7 +628,7 @@ pub(crate) async fn release_tombstone(
     bucket: BucketId,
     key: Bytes,
 ) -> Result<(), Failure> {
-    let route = KeyRoute::new(&strong.replica, bucket, key)?;
+    let route = KeyRoute::new(&strong.replica.buckets, bucket, key)?;
     let ctx = background_context(&strong.cluster, &route);
     let release = async {
         let local = local_record(strong, &route, ctx).await?;
@@ -648,7 +652,7 @@ async fn context_for(
     ctx: RequestContext,
 ) -> RequestContext {
     if bucket != ctx.bucket {
-        Box::pin(gossip::look_up(&strong.replica, bucket, ctx.deadline)).await;
+        Box::pin(gossip::look_up(&strong.replica.buckets, bucket, ctx.deadline)).await;
     }
     RequestContext { bucket, ..ctx }
 }

@@ -15,11 +15,9 @@ use crate::{
         Cluster,
         call::{CallFailure, Policy},
     },
-    replica::{
-        route::KeyRoute,
-        strong::{StrongState, horizon},
-    },
+    replica::{route::KeyRoute, strong::horizon},
     request::RequestContext,
+    storage::strong_state::StrongState,
 };
 
 /// The time, beyond a round trip, for which a preempted attempt waits for the remaining owners.
@@ -173,7 +171,7 @@ pub(super) fn request_vote(
                         OwnerVote::Promised(Some(StrongState::empty()), horizon)
                     }
                     (None, RecoveryStatus::Verified) => {
-                        match strong.replica.decode_state(bucket, &fetched.state) {
+                        match strong.replica.buckets.decode_state(bucket, &fetched.state) {
                             Some(state) => make_vote(Some(StrongState(state)), horizon),
                             None => OwnerVote::Refused(ReplicaOutcome::Corrupt),
                         }

@@ -30,10 +30,7 @@ use crate::{
     replica::{
         LocalReplica, fence,
         route::KeyRoute,
-        strong::{
-            is_strong,
-            watches::{REREAD_DELAY, revision},
-        },
+        strong::watches::{REREAD_DELAY, revision},
     },
     request::{RequestContext, failed},
 };
@@ -78,14 +75,14 @@ async fn try_wait_for_newer(
     after_revision: u64,
     ctx: RequestContext,
 ) -> Result<ReadResponse, Failure> {
-    if !is_strong(&strong.replica, ctx.bucket) {
+    if !strong.replica.buckets.is_strong(ctx.bucket) {
         strong.replica.buckets.active(ctx.bucket)?;
         let detail = "only keys in strong buckets can be watched, because writes to other buckets \
                       have no total order";
         return Err(Failure::refused(ErrorCode::WrongKind, detail));
     }
     super::reject_quorum_options(&get.quorum)?;
-    let route = KeyRoute::new(&strong.replica, ctx.bucket, get.key.clone())?;
+    let route = KeyRoute::new(&strong.replica.buckets, ctx.bucket, get.key.clone())?;
     let _permit = strong.replica.watches.enter()?;
     let (latest, poll_trigger) =
         strong.replica.watches.join(&route.row, after_revision, strong.clock.now())?;
@@ -210,8 +207,8 @@ fn expires_ms(response: &ReadResponse) -> Option<u64> {
 /// Returns true if this node is an owner of the key and every possible proposer can reach it.
 fn receives_changes(replica: &LocalReplica, bucket: BucketId, key: &Bytes) -> bool {
     let is_responsive = |owner| replica.cluster.failure_detector.rank(owner).0 == 0;
-    KeyRoute::new(replica, bucket, key.clone()).is_ok_and(|route| {
-        fence::require_ownership(replica, route.partition, bucket).is_ok()
+    KeyRoute::new(&replica.buckets, bucket, key.clone()).is_ok_and(|route| {
+        fence::require_ownership(&replica.buckets, route.partition, bucket).is_ok()
             && route.owners(route.bucket_n()).all().into_iter().all(is_responsive)
     })
 }

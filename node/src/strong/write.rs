@@ -40,9 +40,10 @@ use crate::{
         LocalReplica,
         buckets::gossip,
         route::{KeyRoute, check_value},
-        strong::{StrongState, horizon, is_strong, owner::supports_removals, steps::PaxosCounters},
+        strong::{horizon, owner::supports_removals, steps::PaxosCounters},
     },
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed},
+    storage::strong_state::StrongState,
 };
 
 /// The maximum number of times a request is forwarded. The second hop is for a node that has just
@@ -63,7 +64,7 @@ pub(crate) async fn handle_write(
     ctx: RequestContext,
 ) -> Reply {
     let started_at = strong.clock.now();
-    let outcome = match is_strong(&strong.replica, ctx.bucket) {
+    let outcome = match strong.replica.buckets.is_strong(ctx.bucket) {
         true => {
             let write = pin!(write(strong, request, ctx));
             strong.cluster.unless_isolated(ctx, WriteEffect::Unknown, write).await
@@ -92,8 +93,8 @@ pub(super) async fn write(
     mut request: StrongWrite,
     ctx: RequestContext,
 ) -> Result<Reply, Failure> {
-    gossip::catch_up_after_isolation(&strong.replica, ctx.deadline).await?;
-    let route = KeyRoute::new(&strong.replica, ctx.bucket, request.write.key.clone())?;
+    gossip::catch_up_after_isolation(&strong.replica.buckets, ctx.deadline).await?;
+    let route = KeyRoute::new(&strong.replica.buckets, ctx.bucket, request.write.key.clone())?;
     let proposal = build_proposal(&strong.replica, &route, &request, ctx)?;
     check_space(strong, &route.key, proposal.condition, &proposal.change, ctx).await?;
     let is_first = !request.write.is_retry && request.phase == TransactionPhase::Standalone;
@@ -304,7 +305,9 @@ pub(super) async fn check_space(
         ValueChange::Put(value) => supports_removals(key, value.len()),
         ValueChange::Add(_) | ValueChange::Restore(_) => false,
     };
-    let Err(refusal) = strong.replica.check_change_allowed(is_removal) else { return Ok(()) };
+    let Err(refusal) = strong.replica.disk_space.check_change_allowed(is_removal) else {
+        return Ok(());
+    };
     if refusal.code == ErrorCode::ReadOnly
         && let (ValueChange::Put(new), ChangeCondition::Revision(expected)) = (change, condition)
         && let Ok(agreed) = Box::pin(read::agreed_record(strong, key.clone(), ctx)).await
@@ -327,7 +330,7 @@ fn decode_restore(
     route: &KeyRoute,
     state: &Bytes,
 ) -> Result<ValueChange, Failure> {
-    let record = StrongState(replica.decode_restored(route.bucket, state)?).record()?;
+    let record = StrongState(replica.buckets.decode_restored(route.bucket, state)?).record()?;
     if !record.has_valid_steps(MinRevision::REVISION_MAX) {
         let detail = "the restored record has an invalid revision";
         return Err(Failure::refused(ErrorCode::Malformed, detail));

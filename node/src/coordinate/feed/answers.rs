@@ -215,7 +215,7 @@ async fn scan_member(
 ) -> Result<Option<(NodeId, (FeedScanReply, Vec<FeedEntry>))>, Failure> {
     let (cluster, ctx) = (&pass.coordinator.cluster, pass.ctx);
     let reply = if node == cluster.id {
-        scan(&pass.coordinator.replica, node, ctx.bucket, &request).await?
+        scan(&pass.coordinator.replica.indexes, node, ctx.bucket, &request).await?
     } else {
         // Without an operation ID, the scans of an idle consumer do not slow down background work.
         let terms = Policy::BULK_IN_VIEW.until(deadline).bucket(ctx.bucket);

@@ -24,10 +24,10 @@ use crate::{
     mutation::{self, Mutation},
     replica::{
         route::KeyRoute,
-        strong::StrongState,
         transfer::{OwnerCopy, fetch_row},
     },
     request::RequestContext,
+    storage::strong_state::StrongState,
     strong,
 };
 
@@ -43,7 +43,7 @@ pub(super) async fn read(
 ) -> Result<FeedRow, Failure> {
     let mut backoff = Backoff::default();
     loop {
-        let route = KeyRoute::new(&coordinator.replica, ctx.bucket, row.key.clone())?;
+        let route = KeyRoute::new(&coordinator.replica.buckets, ctx.bucket, row.key.clone())?;
         let read = RowRead { coordinator, route, ctx };
         if let Some((node, _)) = row.reporters.first()
             && mutation::is_on(Mutation::FeedOwnersState)

@@ -25,7 +25,7 @@ use crate::{
     coordinate::{self, scan_quorum::is_counted},
     flow::Backoff,
     mutation::{self, Mutation},
-    replica::{index_builder::building_failure, route::KeyRoute, secondary_index},
+    replica::{index::building_failure, route::KeyRoute, secondary_index},
     request::micros,
 };
 
@@ -100,7 +100,7 @@ impl Query<'_> {
     ) -> Result<Receipt, Failure> {
         let (cluster, started) = (&self.coordinator.cluster, self.coordinator.clock.now());
         let (replica, bucket) = (&self.coordinator.replica, self.ctx.bucket);
-        let mut route = KeyRoute::for_partition(replica, bucket, Partition(0))?;
+        let mut route = KeyRoute::for_partition(&replica.buckets, bucket, Partition(0))?;
         let mut pending = FuturesUnordered::new();
         for node in members_to_scan(&route, &coordinate::quorum(&self.quorum, &route)?) {
             let is_up = node == cluster.id || !cluster.failure_detector.is_down(node);
@@ -120,7 +120,7 @@ impl Query<'_> {
             responses.add(node, result, micros(started, cluster.clock.now()));
             // The partitions before the gap stay complete for as long as the view is the same.
             if route.epoch() != cluster.view().epoch() {
-                route = KeyRoute::for_partition(replica, bucket, Partition(0))?;
+                route = KeyRoute::for_partition(&replica.buckets, bucket, Partition(0))?;
             }
             gap = self.find_gap(&mut route, responses)?;
         }
@@ -158,7 +158,8 @@ impl Query<'_> {
     ) -> Result<IndexScanReply, CallFailure> {
         let Query { coordinator, ctx, .. } = *self;
         if node == coordinator.cluster.id {
-            let scanned = secondary_index::scan(&coordinator.replica, ctx.bucket, scan).await;
+            let scanned =
+                secondary_index::scan(&coordinator.replica.indexes, ctx.bucket, scan).await;
             return scanned.map_err(|failure| CallFailure::Refused(Box::new(failure)));
         }
         let mut terms = Policy::REQUEST_IN_VIEW.until(ctx.deadline).bucket(ctx.bucket);

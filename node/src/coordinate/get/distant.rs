@@ -137,7 +137,7 @@ impl QuorumRead {
         let mut states = self.responses.iter().rev().map(|(_, response)| &response.state);
         let found = states
             .find(|state| !state.is_empty() && bytes.is_none_or(|bytes| state.len() == bytes))?;
-        let state = self.coordinator.replica.decode_state(self.route.bucket, found)?;
+        let state = self.coordinator.replica.buckets.decode_state(self.route.bucket, found)?;
         Some(EncodedState { state, bytes: found.clone() })
     }
 }

@@ -133,11 +133,13 @@ impl QuorumRead {
                 None => self
                     .coordinator
                     .replica
+                    .buckets
                     .decode_state(self.route.bucket, &response.state)
                     .ok_or_else(|| {
-                    let detail = format!("{} returned an invalid state for the key", target.node());
-                    Failure::refused(ErrorCode::Internal, detail)
-                })?,
+                        let detail =
+                            format!("{} returned an invalid state for the key", target.node());
+                        Failure::refused(ErrorCode::Internal, detail)
+                    })?,
             };
             let replica_state = WatermarkedState { state, watermark: response.watermark.clone() };
             match &mut joined {

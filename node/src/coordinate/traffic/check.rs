@@ -51,7 +51,7 @@ struct OpenCheck {
 pub(super) async fn run(coordinator: Arc<Coordinator>, samples: Vec<SampledRead>) {
     let open = |sample: SampledRead| {
         let CompletedRead { bucket, key, .. } = sample.read.clone();
-        let route = KeyRoute::unchecked(&coordinator.replica, bucket, key).ok()?;
+        let route = KeyRoute::unchecked(&coordinator.replica.buckets, bucket, key).ok()?;
         let owners = route.owners(route.bucket_n()).all();
         Some(OpenCheck {
             sample,
@@ -199,7 +199,7 @@ pub(crate) async fn handle_request(
 /// Finds the writes that a read has missed. Returns `None` if the record cannot be read.
 async fn check(coordinator: &Coordinator, read: CompletedRead) -> Option<ReadFinding> {
     let (replica, me) = (&*coordinator.replica, coordinator.cluster.id);
-    let route = KeyRoute::unchecked(replica, read.bucket, read.key).ok()?;
+    let route = KeyRoute::unchecked(&replica.buckets, read.bucket, read.key).ok()?;
     let observed = match read.context.is_empty() {
         true => Default::default(),
         false => ContextToken::from(read.context).peek().ok()?,

@@ -49,7 +49,7 @@ impl PendingWrite {
     ) -> Result<Self, Failure> {
         match request.purpose {
             WritePurpose::Restore => {
-                let state = replica.decode_restored(ctx.bucket, &request.operation)?;
+                let state = replica.buckets.decode_restored(ctx.bucket, &request.operation)?;
                 Ok(PendingWrite::Restore { request, state })
             }
             _ if request.is_retry => Ok(PendingWrite::Released(request)),

@@ -25,11 +25,10 @@ use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::Instant};
 
-use super::completion::living;
+use super::{BucketCatalog, completion::living};
 use crate::{
     cluster::{Cluster, call::Policy},
     mutation::{self, Mutation},
-    replica::LocalReplica,
     threads::Scope,
 };
 
@@ -112,14 +111,14 @@ impl BucketGossip {
 
 /// Pushes the registry to all other members. Returns the nodes that stored it durably and those
 /// that may not have.
-pub(crate) async fn push_all(replica: &LocalReplica, deadline: Instant) -> (Vec<u32>, Vec<u32>) {
-    let registry: Bytes = replica.buckets.registry().encode().into();
-    let until = deadline.min(replica.clock.now() + RESPONSE_TIMEOUT);
-    let pushes = replica
+pub(crate) async fn push_all(catalog: &BucketCatalog, deadline: Instant) -> (Vec<u32>, Vec<u32>) {
+    let registry: Bytes = catalog.registry().encode().into();
+    let until = deadline.min(catalog.cluster.clock.now() + RESPONSE_TIMEOUT);
+    let pushes = catalog
         .cluster
         .others()
         .into_iter()
-        .map(|peer| push_to(&replica.cluster, peer, registry.clone(), until));
+        .map(|peer| push_to(&catalog.cluster, peer, registry.clone(), until));
     let (acknowledged, missing): (Vec<_>, Vec<_>) =
         join_all(pushes).await.into_iter().partition(|(_, is_stored)| *is_stored);
     let ids = |peers: Vec<(NodeId, bool)>| peers.into_iter().map(|(peer, _)| peer.0).collect();
@@ -140,28 +139,28 @@ async fn push_to(
 }
 
 /// Handles a peer's registry digest, and fetches its registry if the digest differs.
-pub(crate) fn on_peer_digest(replica: &Arc<LocalReplica>, peer: NodeId, digest: u64) {
-    if digest == replica.buckets.digest() {
-        return replica.buckets.note_in_sync(peer);
+pub(crate) fn on_peer_digest(catalog: &Arc<BucketCatalog>, peer: NodeId, digest: u64) {
+    if digest == catalog.digest() {
+        return catalog.note_in_sync(peer);
     }
-    let gossip = &replica.buckets.gossip;
+    let gossip = &catalog.gossip;
     if !gossip.pulling.lock().insert(peer) {
         return;
     }
-    let task_replica = replica.clone();
-    replica.cluster.tasks.spawn(async move {
-        pull(&task_replica, peer, task_replica.clock.now() + RESPONSE_TIMEOUT).await;
-        let gossip = &task_replica.buckets.gossip;
+    let task_catalog = catalog.clone();
+    catalog.cluster.tasks.spawn(async move {
+        pull(&task_catalog, peer, task_catalog.cluster.clock.now() + RESPONSE_TIMEOUT).await;
+        let gossip = &task_catalog.gossip;
         gossip.pulling.lock().remove(&peer);
     });
 }
 
 /// Fetches and merges a peer's registry. Returns true once the result is durable, or false on
 /// failure.
-pub(crate) async fn pull(replica: &LocalReplica, peer: NodeId, until: Instant) -> bool {
-    let query = BucketsQuery { known_digest: replica.buckets.digest(), tokens: None, name: None };
-    match replica.cluster.call(peer, query, Policy::GOSSIP.until(until)).await {
-        Ok(reply) => merge_registry(replica, peer, &reply).await,
+pub(crate) async fn pull(catalog: &BucketCatalog, peer: NodeId, until: Instant) -> bool {
+    let query = BucketsQuery { known_digest: catalog.digest(), tokens: None, name: None };
+    match catalog.cluster.call(peer, query, Policy::GOSSIP.until(until)).await {
+        Ok(reply) => merge_registry(catalog, peer, &reply).await,
         Err(_) => false,
     }
 }
@@ -169,19 +168,19 @@ pub(crate) async fn pull(replica: &LocalReplica, peer: NodeId, until: Instant) -
 /// Merges the registry in a peer's reply. Returns true once the result is durable, or false on
 /// failure.
 pub(crate) async fn merge_registry(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     peer: NodeId,
     reply: &BucketsReply,
 ) -> bool {
     if reply.registry.is_empty() {
-        replica.buckets.is_access_stale.store(false, Ordering::Relaxed);
-        replica.buckets.gossip.was_isolated.store(false, Ordering::Relaxed);
+        catalog.is_access_stale.store(false, Ordering::Relaxed);
+        catalog.gossip.was_isolated.store(false, Ordering::Relaxed);
         return true;
     }
-    match Registry::decode(&reply.registry, replica.cluster.view().bucket_n()) {
+    match Registry::decode(&reply.registry, catalog.cluster.view().bucket_n()) {
         Ok(registry) => {
-            let commit = replica.buckets.join(&registry);
-            replica.buckets.gossip.was_isolated.store(false, Ordering::Relaxed);
+            let commit = catalog.join(&registry);
+            catalog.gossip.was_isolated.store(false, Ordering::Relaxed);
             commit.done().await.is_ok()
         }
         Err(error) => {
@@ -192,28 +191,28 @@ pub(crate) async fn merge_registry(
 }
 
 /// Records that this node may be missing alterations, if none of its peers responds.
-pub(crate) fn note_isolation(replica: &LocalReplica) {
-    if replica.cluster.failure_detector.misses_all_peers() {
-        replica.buckets.gossip.was_isolated.store(true, Ordering::Relaxed);
+pub(crate) fn note_isolation(catalog: &BucketCatalog) {
+    if catalog.cluster.failure_detector.misses_all_peers() {
+        catalog.gossip.was_isolated.store(true, Ordering::Relaxed);
     }
 }
 
 /// Fetches a peer's registry if this node has been isolated since it last received one. A strong
 /// write needs this, because replicas cannot reject the TTL of a value that may have been chosen.
 pub(crate) async fn catch_up_after_isolation(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     deadline: Instant,
 ) -> Result<(), Failure> {
-    let was_isolated = || replica.buckets.gossip.was_isolated.load(Ordering::Relaxed);
+    let was_isolated = || catalog.gossip.was_isolated.load(Ordering::Relaxed);
     if !was_isolated() || mutation::is_on(Mutation::AcceptStaleDefinition) {
         return Ok(());
     }
-    let until = deadline.min(replica.clock.now() + LOOKUP_TIMEOUT);
-    let pull = pull_until(replica, until, |reach| reach > Reach::OnlyItself);
+    let until = deadline.min(catalog.cluster.clock.now() + LOOKUP_TIMEOUT);
+    let pull = pull_until(catalog, until, |reach| reach > Reach::OnlyItself);
     Box::pin(Scope::Background.wrap(pull)).await;
     // A node that is still isolated fails the write later, and names the missing owners.
-    if was_isolated() && !replica.cluster.failure_detector.misses_all_peers() {
-        let me = replica.cluster.id;
+    if was_isolated() && !catalog.cluster.failure_detector.misses_all_peers() {
+        let me = catalog.cluster.id;
         let detail = format!("{me} was isolated and has not received the bucket definitions yet");
         return Err(Failure::refused(ErrorCode::NoOwnerReachable, detail));
     }
@@ -221,21 +220,21 @@ pub(crate) async fn catch_up_after_isolation(
 }
 
 /// Fetches and merges the registries of all reachable members.
-pub(crate) async fn pull_all(replica: &LocalReplica, until: Instant) {
-    pull_until(replica, until, |_| false).await;
+pub(crate) async fn pull_all(catalog: &BucketCatalog, until: Instant) {
+    pull_until(catalog, until, |_| false).await;
 }
 
 /// Fetches and merges the registries of the reachable members until `is_enough`. Members that were
 /// declared dead do not count toward the reach.
 pub(crate) async fn pull_until(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     until: Instant,
     is_enough: impl Fn(Reach) -> bool,
 ) -> Reach {
-    let mut others = replica.cluster.others();
-    let voters = living(&replica.cluster.view(), others.iter().copied());
-    others.retain(|peer| !replica.cluster.failure_detector.is_down(*peer));
-    let pull_from = |peer| async move { pull(replica, peer, until).await.then_some(peer) };
+    let mut others = catalog.cluster.others();
+    let voters = living(&catalog.cluster.view(), others.iter().copied());
+    others.retain(|peer| !catalog.cluster.failure_detector.is_down(*peer));
+    let pull_from = |peer| async move { pull(catalog, peer, until).await.then_some(peer) };
     let mut pulls: FuturesUnordered<_> = others.into_iter().map(pull_from).collect();
     let mut responses = 0;
     loop {
@@ -254,29 +253,29 @@ pub(crate) async fn pull_until(
 
 /// Queries the peers for an unknown bucket, unless that was done recently. Waits only briefly, and
 /// never past the deadline. A decision bucket is defined by its ID, so a client must not choose it.
-pub(crate) async fn look_up(replica: &LocalReplica, bucket: BucketId, deadline: Instant) {
-    look_up_version(replica, bucket, None, deadline).await;
+pub(crate) async fn look_up(catalog: &BucketCatalog, bucket: BucketId, deadline: Instant) {
+    look_up_version(catalog, bucket, None, deadline).await;
 }
 
 /// Like [`look_up`], and also if this node's definition is older than `version`. If the definition
 /// remains missing, returns the members that lack it too.
 pub(crate) async fn look_up_version(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     bucket: BucketId,
     version: Option<u64>,
     deadline: Instant,
 ) -> Option<Reach> {
-    let is_known = || replica.buckets.compare(bucket, version).is_some_and(|own| own.is_ge());
+    let is_known = || catalog.compare(bucket, version).is_some_and(|own| own.is_ge());
     if is_known()
         || (bucket.holds_decisions()
-            && replica.buckets.define_decision_bucket(bucket, &replica.cluster.view()))
+            && catalog.define_decision_bucket(bucket, &catalog.cluster.view()))
     {
         return None;
     }
-    let gossip = &replica.buckets.gossip;
-    let recent_failure = || gossip.recent_failure((bucket, version), replica.clock.now());
+    let gossip = &catalog.gossip;
+    let recent_failure = || gossip.recent_failure((bucket, version), catalog.cluster.clock.now());
     let is_unnecessary = || is_known() || recent_failure().is_some();
-    let until = deadline.min(replica.clock.now() + LOOKUP_TIMEOUT);
+    let until = deadline.min(catalog.cluster.clock.now() + LOOKUP_TIMEOUT);
     let lookup = async {
         let Ok(_permit) = gossip.waiting.try_acquire() else { return };
         if is_unnecessary() {
@@ -286,9 +285,9 @@ pub(crate) async fn look_up_version(
         if is_unnecessary() {
             return; // The previous round already covered this bucket.
         }
-        let reach = Scope::Background.wrap(pull_until(replica, until, |_| is_known())).await;
+        let reach = Scope::Background.wrap(pull_until(catalog, until, |_| is_known())).await;
         if !is_known() {
-            gossip.record_failure((bucket, version), reach, replica.clock.now());
+            gossip.record_failure((bucket, version), reach, catalog.cluster.clock.now());
             tokio::time::sleep(LOOKUP_ROUND_DELAY).await;
         }
     };

@@ -13,18 +13,22 @@ use atoll_wire::{
     AccessChange, BucketChange, BucketChangeReply, BucketId, BucketsQuery, BucketsReply, ErrorCode,
     Failure, Feature, GrantError, RegistryChange, Reply, Role, TokenChange, TokenCreator,
     TokenError, WriteEffect,
-    bucket::{BucketChangeError, DEFAULT_BUCKET, Definition, DefinitionError, IndexKind, Registry},
+    bucket::{
+        BucketChangeError, BuildState, DEFAULT_BUCKET, Definition, DefinitionError, IndexBuild,
+        IndexKind, REPORTED_BUILDS_MAX, Registry,
+    },
 };
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{completion, gossip};
+use super::{
+    BucketCatalog,
+    builds::{Build, IndexId},
+    completion, gossip,
+};
 use crate::{
     audit::AuditLog,
-    replica::{
-        LocalReplica, index_builder,
-        permissions::{self, Permissions},
-    },
+    replica::permissions::{self, Permissions},
     request::{RequestContext, failed},
     storage::commit::CommitTicket,
 };
@@ -32,21 +36,21 @@ use crate::{
 /// Returns the registry. Users receive only their own grants, and the buckets on which they have a
 /// right.
 pub(crate) fn list(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     permissions: &Permissions,
     query: &BucketsQuery,
     caller: &Caller,
 ) -> Result<BucketsReply, Failure> {
     if query.tokens.is_some() {
-        check_tokens_are_current(replica)?;
+        catalog.check_access_is_current()?;
     }
     if let Some(name) = &query.name {
         permissions::check_name(permissions, caller, name)?;
     }
     let is_visible = permissions::visible_names(permissions, caller);
     let mut reply = BucketsReply {
-        digest: replica.buckets.digest(),
-        time_ms: replica.cluster.time.now_ms().ok(),
+        digest: catalog.digest(),
+        time_ms: catalog.cluster.time.now_ms().ok(),
         builds: Vec::new(),
         hides_default: !is_visible(DEFAULT_BUCKET),
         registry: Bytes::new(),
@@ -55,14 +59,14 @@ pub(crate) fn list(
         return Ok(reply);
     }
     if let Some(hashes) = &query.tokens {
-        let access = replica.buckets.access().borrow().clone();
-        let mut registry = Registry::new(replica.cluster.view().bucket_n());
+        let access = catalog.access().borrow().clone();
+        let mut registry = Registry::new(catalog.cluster.view().bucket_n());
         registry.set_access(access.for_tokens(hashes));
         return Ok(BucketsReply { registry: registry.encode().into(), ..reply });
     }
-    let mut registry = replica.buckets.registry();
+    let mut registry = catalog.registry();
     if query.known_digest == 0 {
-        reply.builds = index_builder::report(replica);
+        reply.builds = report_builds(catalog);
     }
     if caller.protocol < Feature::SECONDARY_INDEXES.protocol {
         reply.builds.retain(|build| !matches!(build.index, IndexKind::Secondary(_)));
@@ -77,24 +81,31 @@ pub(crate) fn list(
     Ok(BucketsReply { registry: registry.encode().into(), ..reply })
 }
 
-/// Fails while the node is starting, because it may not have the revocations that it missed yet.
-fn check_tokens_are_current(replica: &LocalReplica) -> Result<(), Failure> {
-    if replica.lifecycle.actor().is_none() {
-        return Err(Failure::refused(ErrorCode::Starting, "the node is starting"));
-    }
-    replica.buckets.check_access_is_current()
+/// Returns the progress of the unfinished builds.
+fn report_builds(catalog: &BucketCatalog) -> Vec<IndexBuild> {
+    let count = catalog.cluster.view().partitions().count();
+    let describe = |((bucket, index), build): (IndexId, Build)| {
+        let state = match build.definition {
+            None => BuildState::Removing,
+            Some(_) if catalog.disk_space.check().is_err() => BuildState::DiskFull,
+            Some(_) => BuildState::Building,
+        };
+        let percent = (100 * build.remaining.start / count) as u8;
+        IndexBuild { bucket, index, state, percent, rows: build.rows }
+    };
+    catalog.builds.unfinished().into_iter().take(REPORTED_BUILDS_MAX).map(describe).collect()
 }
 
 /// Applies a change that needs no consensus, or merges another node's registry.
 pub(crate) async fn change(
-    replica: Arc<LocalReplica>,
+    catalog: Arc<BucketCatalog>,
     permissions: Arc<Permissions>,
     caller: Caller,
     request: BucketChange,
     ctx: RequestContext,
 ) -> Reply {
     // The other nodes would not learn of the change, and this one may have missed theirs.
-    if let Err(release) = replica.cluster.check_peers(ctx.may_release).await {
+    if let Err(release) = catalog.cluster.check_peers(ctx.may_release).await {
         return failed(release);
     }
     let deadline = ctx.deadline;
@@ -105,11 +116,11 @@ pub(crate) async fn change(
     if needs_newest_state {
         // The change depends on the newest version of a grant or a token, which only a peer may
         // have.
-        let now = replica.clock.now();
+        let now = catalog.cluster.clock.now();
         let limit = gossip::RESPONSE_TIMEOUT.min(deadline.saturating_duration_since(now) / 3);
-        gossip::pull_all(&replica, now + limit).await;
+        gossip::pull_all(&catalog, now + limit).await;
     }
-    let me = replica.cluster.id;
+    let me = catalog.cluster.id;
     if let Err(refusal) =
         permissions::check_bucket_change(&permissions, &caller, &request.change, me)
     {
@@ -117,15 +128,15 @@ pub(crate) async fn change(
     }
     let result = match &request.change {
         RegistryChange::Join => {
-            merge_registry(&replica, permissions.audit(), &caller, &request.registry).await
+            merge_registry(&catalog, permissions.audit(), &caller, &request.registry).await
         }
         RegistryChange::Access(change) => {
-            apply_access_change(&replica, change, request.requested_ms, deadline).await
+            apply_access_change(&catalog, change, request.requested_ms, deadline).await
         }
         RegistryChange::Token(change) => {
-            apply_token_change(&replica, change, &caller, request.requested_ms, deadline).await
+            apply_token_change(&catalog, change, &caller, request.requested_ms, deadline).await
         }
-        RegistryChange::Drop(bucket) => drop_bucket(&replica, *bucket, deadline).await,
+        RegistryChange::Drop(bucket) => drop_bucket(&catalog, *bucket, deadline).await,
         RegistryChange::Create(_)
         | RegistryChange::Alter(..)
         | RegistryChange::Stage(_)
@@ -135,41 +146,41 @@ pub(crate) async fn change(
 }
 
 async fn merge_registry(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     audit: Option<&AuditLog>,
     caller: &Caller,
     registry: &Bytes,
 ) -> Result<BucketChangeReply, Failure> {
-    let registry = Registry::decode(registry, replica.cluster.view().bucket_n())
+    let registry = Registry::decode(registry, catalog.cluster.view().bucket_n())
         .map_err(|error| Failure::refused(ErrorCode::Malformed, error.to_string()))?;
-    let (before, access) = (replica.buckets.digest(), replica.buckets.access().borrow().clone());
-    let commit = replica.buckets.join(&registry);
+    let (before, access) = (catalog.digest(), catalog.access().borrow().clone());
+    let commit = catalog.join(&registry);
     if let Some(log) = audit
-        && *replica.buckets.access().borrow() != access
+        && *catalog.access().borrow() != access
     {
         log.record_gossip(&caller.holder, caller.address, "push grants and revocations");
     }
     commit.done().await?;
     Ok(BucketChangeReply {
         bucket: BucketId([0; 16]),
-        changed: before != replica.buckets.digest(),
-        acknowledged: vec![replica.cluster.id.0],
+        changed: before != catalog.digest(),
+        acknowledged: vec![catalog.cluster.id.0],
         missing: Vec::new(),
     })
 }
 
 async fn drop_bucket(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     bucket: BucketId,
     deadline: Instant,
 ) -> Result<BucketChangeReply, Failure> {
-    replica.check_change_allowed(true)?;
-    let entry = replica.buckets.entry(bucket);
-    let result = replica.buckets.change(|registry| registry.drop_bucket(bucket));
+    catalog.disk_space.check_change_allowed(true)?;
+    let entry = catalog.entry(bucket);
+    let result = catalog.change(|registry| registry.drop_bucket(bucket));
     let (changed, commit) = result.map_err(|refused| failure(&refused))?;
-    let reply = commit_and_push(replica, bucket, changed, commit, deadline).await?;
+    let reply = commit_and_push(catalog, bucket, changed, commit, deadline).await?;
     if let Some(entry) = entry.filter(|entry| !entry.is_staged) {
-        check_complete(replica, &entry.definition, &reply)?;
+        check_complete(catalog, &entry.definition, &reply)?;
     }
     Ok(reply)
 }
@@ -177,11 +188,11 @@ async fn drop_bucket(
 /// Fails if the members that lack a stored change could still acknowledge writes under the
 /// definition that it has replaced.
 pub(crate) fn check_complete(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     replaced: &Definition,
     reply: &BucketChangeReply,
 ) -> Result<(), Failure> {
-    let view = replica.cluster.view();
+    let view = catalog.cluster.view();
     let missing = completion::living(&view, reply.missing.iter().copied().map(NodeId));
     if completion::is_complete(&view, replaced, &missing) {
         return Ok(());
@@ -206,21 +217,21 @@ pub(crate) fn describe_missing(missing: &[NodeId]) -> String {
 }
 
 async fn apply_access_change(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     change: &AccessChange,
     requested_ms: u64,
     deadline: Instant,
 ) -> Result<BucketChangeReply, Failure> {
-    let me = replica.cluster.id.0;
-    let at_ms = if requested_ms > 0 { requested_ms } else { replica.cluster.time.estimate_ms() };
-    let result = replica.buckets.change_access(|access| access.apply_change(change, me, at_ms));
+    let me = catalog.cluster.id.0;
+    let at_ms = if requested_ms > 0 { requested_ms } else { catalog.cluster.time.estimate_ms() };
+    let result = catalog.change_access(|access| access.apply_change(change, me, at_ms));
     let refused = |reason: GrantError| Failure::refused(ErrorCode::BadGrant, reason.to_string());
     let (changed, commit) = result.map_err(refused)?;
-    commit_and_push(replica, BucketId([0; 16]), changed, commit, deadline).await
+    commit_and_push(catalog, BucketId([0; 16]), changed, commit, deadline).await
 }
 
 async fn apply_token_change(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     change: &TokenChange,
     caller: &Caller,
     requested_ms: u64,
@@ -237,28 +248,28 @@ async fn apply_token_change(
     // Creating a token may permanently remove expired ones, so both clocks must agree on expiry.
     let now_ms = match change {
         TokenChange::Create(..) if requested_ms > 0 => {
-            replica.cluster.time.estimate_ms().min(requested_ms)
+            catalog.cluster.time.estimate_ms().min(requested_ms)
         }
-        _ => replica.cluster.time.estimate_ms(),
+        _ => catalog.cluster.time.estimate_ms(),
     };
     let result =
-        replica.buckets.change_access(|access| access.apply_token_change(change, &creator, now_ms));
+        catalog.change_access(|access| access.apply_token_change(change, &creator, now_ms));
     let refused = |reason: TokenError| Failure::refused(ErrorCode::BadGrant, reason.to_string());
     let (changed, commit) = result.map_err(refused)?;
-    commit_and_push(replica, BucketId([0; 16]), changed, commit, deadline).await
+    commit_and_push(catalog, BucketId([0; 16]), changed, commit, deadline).await
 }
 
 /// Waits until a change is durable, then pushes the registry to all reachable nodes.
 pub(crate) async fn commit_and_push(
-    replica: &LocalReplica,
+    catalog: &BucketCatalog,
     bucket: BucketId,
     changed: bool,
     commit: CommitTicket,
     deadline: Instant,
 ) -> Result<BucketChangeReply, Failure> {
     commit.done().await?;
-    let (mut acknowledged, missing) = gossip::push_all(replica, deadline).await;
-    acknowledged.push(replica.cluster.id.0);
+    let (mut acknowledged, missing) = gossip::push_all(catalog, deadline).await;
+    acknowledged.push(catalog.cluster.id.0);
     acknowledged.sort_unstable();
     Ok(BucketChangeReply { bucket, changed, acknowledged, missing })
 }

@@ -11,7 +11,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use atoll_wire::{AckLevel, BucketId};
 
-use super::{CatalogState, bucket_of_row, builds::ALL_PARTITIONS};
+use super::{bucket_of_row, builds::ALL_PARTITIONS};
 use crate::{
     replica::{self, LocalReplica},
     storage::{Keyspace, RowScan, StoreError, meta, rows},
@@ -61,11 +61,7 @@ async fn unpurged_buckets(
     replica: &LocalReplica,
     damage_count: u64,
 ) -> Result<BTreeSet<BucketId>, StoreError> {
-    let mut buckets: BTreeSet<BucketId> =
-        replica.buckets.read(|CatalogState { registry, .. }| {
-            let dropped = registry.entries().filter(|(_, entry)| entry.dropped).map(|(id, _)| id);
-            dropped.chain(registry.retired().keys().copied()).collect()
-        });
+    let mut buckets = replica.buckets.dropped_buckets();
     if buckets.is_empty() {
         return Ok(buckets);
     }

@@ -9,7 +9,8 @@ use parking_lot::Mutex;
 
 use crate::{
     mutation::{self, Mutation},
-    replica::{LocalReplica, buckets::bucket_of_row},
+    replica::buckets::bucket_of_row,
+    replica::index::Indexes,
     storage::rows,
 };
 
@@ -21,18 +22,18 @@ const WINDOW_MS: u64 = 1000;
 
 /// Returns true if the enabled mutation hides a new state from consumers. A cursor that is a time
 /// or a dot has already passed such a state when it arrives.
-pub(crate) fn hides(replica: &LocalReplica, row: &Bytes, is_own: bool, state: &CrdtState) -> bool {
-    if !replica.buckets.has_feed(bucket_of_row(row)) {
+pub(crate) fn hides(indexes: &Indexes, row: &Bytes, is_own: bool, state: &CrdtState) -> bool {
+    if !indexes.buckets.has_feed(bucket_of_row(row)) {
         return false;
     }
     if mutation::is_on(Mutation::FeedConfidenceWindow) {
         let ReadValue::Register(siblings) = state.read(0) else { return false };
         let newest = siblings.iter().map(|sibling| sibling.written_ms).max();
         return newest
-            .is_some_and(|written_ms| written_ms + WINDOW_MS < replica.cluster.time.estimate_ms());
+            .is_some_and(|written_ms| written_ms + WINDOW_MS < indexes.cluster.time.estimate_ms());
     }
     if mutation::is_on(Mutation::FeedHighestDot) && !state.context().is_empty() {
-        let (mut all, mut is_passed) = (replica.feed.highest_dots.lock(), true);
+        let (mut all, mut is_passed) = (indexes.feed.highest_dots.lock(), true);
         for interval in state.context().iter() {
             let highest = all.entry((rows::partition_of_data(row), interval.actor)).or_default();
             is_passed &= interval.hi <= *highest;

@@ -9,9 +9,9 @@ use atoll_wire::{
 };
 
 use crate::{
+    replica::index::Indexes,
     replica::{
-        LocalReplica,
-        index_builder::building_failure,
+        index::building_failure,
         trust::{Purpose, Rows},
     },
     storage::{
@@ -29,29 +29,34 @@ const PAGES_MAX: usize = 16;
 /// # Errors
 /// The bucket is not active, the index is missing or being built, or the storage failed.
 pub(crate) async fn scan(
-    replica: &LocalReplica,
+    indexes: &Indexes,
     coordinator: NodeId,
     bucket: BucketId,
     request: &FeedScan,
 ) -> Result<FeedScanReply, Failure> {
-    let run = complete_run(replica, bucket)?;
-    let (feed, view) = (&replica.feed, replica.cluster.view());
+    let run = complete_run(indexes, bucket)?;
+    let (feed, view) = (&indexes.feed, indexes.cluster.view());
     if request.subscribe {
-        feed.notifications.subscribe(bucket, &request.filter, coordinator, replica.clock.now());
+        feed.notifications.subscribe(
+            bucket,
+            &request.filter,
+            coordinator,
+            indexes.cluster.clock.now(),
+        );
     }
     // A recovery that ends during the scan may have added entries that the scan does not see.
     let mut reply = FeedScanReply { epoch: view.epoch().0, ..FeedScanReply::default() };
-    if !replica.trust.counts(Rows::All, Purpose::Feed) {
+    if !indexes.trust.counts(Rows::All, Purpose::Feed) {
         let existing = request.filter.each_partition().filter(|at| view.partitions().contains(*at));
         existing
-            .filter(|at| !replica.trust.counts(Rows::Bucket(*at, bucket), Purpose::Feed))
+            .filter(|at| !indexes.trust.counts(Rows::Bucket(*at, bucket), Purpose::Feed))
             .for_each(|partition| reply.set_unverified(partition));
     }
     reply.end = feed.next_position();
     reply.index_end = reply.end.stamp;
     threads::wait_for_steps(); // An entry with a lower stamp may not be queued yet.
     if request.limit > 0 {
-        let (entries, cut) = read_entries(replica, bucket, request).await?;
+        let (entries, cut) = read_entries(indexes, bucket, request).await?;
         reply.end.stamp = cut.map_or(reply.end.stamp, |cut| cut.min(reply.end.stamp));
         (reply.entries, reply.is_cut) = (FeedEntry::encode_all(&entries), cut.is_some());
         if reply.is_cut || !entries.is_empty() {
@@ -59,8 +64,8 @@ pub(crate) async fn scan(
         }
     }
     // A crash must not move an entry back to a place that the consumer has passed.
-    replica.disk.synced().done().await?;
-    if complete_run(replica, bucket)? != run {
+    indexes.disk.synced().done().await?;
+    if complete_run(indexes, bucket)? != run {
         return Err(building_failure());
     }
     reply.horizon_ms = feed.horizon_ms(bucket);
@@ -68,10 +73,10 @@ pub(crate) async fn scan(
 }
 
 /// Checks that the bucket's index is complete, and returns a number that changes if it is not.
-fn complete_run(replica: &LocalReplica, bucket: BucketId) -> Result<u64, Failure> {
-    let (builds, kind) = (&replica.buckets.builds, IndexKind::Feed);
-    replica.feed.check(builds)?;
-    let definition = replica.buckets.active(bucket)?.definition.layout.index_hash(kind);
+fn complete_run(indexes: &Indexes, bucket: BucketId) -> Result<u64, Failure> {
+    let (builds, kind) = (&indexes.buckets.builds, IndexKind::Feed);
+    indexes.feed.check(builds)?;
+    let definition = indexes.buckets.active(bucket)?.definition.layout.index_hash(kind);
     builds.complete_run((bucket, kind), definition, None).ok_or_else(building_failure)
 }
 
@@ -80,12 +85,12 @@ fn complete_run(replica: &LocalReplica, bucket: BucketId) -> Result<u64, Failure
 /// It also returns the entries that were written since the scan began. Otherwise it would miss a
 /// record whose entry has just moved there.
 async fn read_entries(
-    replica: &LocalReplica,
+    indexes: &Indexes,
     bucket: BucketId,
     request: &FeedScan,
 ) -> Result<(Vec<FeedEntry>, Option<FeedStamp>), StoreError> {
     let (prefix, limit) = (FeedRowKind::Entry.row(bucket, b""), ROWS_MAX.min(request.limit.into()));
-    let known = request.after.filter(|position| replica.feed.recognizes(position));
+    let known = request.after.filter(|position| indexes.feed.recognizes(position));
     let (mut stamp, mut entries) = (known.unwrap_or_default().stamp, Vec::<FeedEntry>::new());
     for number in 0..PAGES_MAX {
         let after = FeedRowKind::Entry.row(bucket, &feed_rows::encode_stamp(stamp));
@@ -93,7 +98,7 @@ async fn read_entries(
         if number == 0 {
             scan.rows_max = limit + 1;
         }
-        let page = replica.disk.read_page(scan).await?;
+        let page = indexes.disk.read_page(scan).await?;
         let decoded =
             page.rows.iter().filter_map(|(row, value)| feed_rows::decode_entry(row, value));
         for (_, entry) in decoded.filter(|(at, entry)| request.filter.matches(*at, &entry.key)) {

@@ -16,6 +16,7 @@ use crate::{
         watermarks::{KeyWatermark, owns},
     },
     storage::record::{LocalNote, StoredRecord},
+    storage::strong_state::StrongState,
 };
 
 /// Returns the horizon in a watermark.
@@ -58,5 +59,5 @@ pub(crate) fn watermark_to_remove(record: &StoredRecord) -> Option<GcWatermark> 
 /// Returns true if a row has a promise, but has never accepted a record.
 pub(crate) fn holds_only_promise(record: &StoredRecord) -> bool {
     matches!(record.note, Some(LocalNote::Promise(_)))
-        && super::owner::is_absent(&super::StrongState(record.state.clone()))
+        && super::owner::is_absent(&StrongState(record.state.clone()))
 }

@@ -53,12 +53,12 @@ pub(crate) fn for_key(replica: &LocalReplica, route: &KeyRoute) -> Result<u64, F
 /// instead.
 pub(crate) async fn before_accepting_loss(replica: &LocalReplica, deadline: Instant) {
     let now = replica.clock.now();
-    gossip::pull_all(replica, now + deadline.saturating_duration_since(now) / 3).await;
+    gossip::pull_all(&replica.buckets, now + deadline.saturating_duration_since(now) / 3).await;
     let is_covered = replica.paxos.mark_covered();
     if !is_covered || replica.paxos.highest_step() > replica.buckets.min_revision() {
         raise_after_loss(replica, ACCEPTED_LOSS_GAP);
     }
-    gossip::push_all(replica, now + deadline.saturating_duration_since(now) * 2 / 3).await;
+    gossip::push_all(&replica.buckets, now + deadline.saturating_duration_since(now) * 2 / 3).await;
 }
 
 /// Raises the minimum revision in the registry change that creates a bucket, if its name was used
@@ -134,7 +134,7 @@ pub(crate) async fn maintain(replica: Arc<LocalReplica>) {
 /// with its data. Returns true if one of them responded, or if there are none.
 async fn pull_from_any(replica: &LocalReplica) -> bool {
     let (others, until) = (replica.cluster.others(), replica.clock.now() + PERIOD);
-    let pulls = others.iter().map(|peer| gossip::pull(replica, *peer, until));
+    let pulls = others.iter().map(|peer| gossip::pull(&replica.buckets, *peer, until));
     futures_util::future::join_all(pulls).await.contains(&true) || others.is_empty()
 }
 

@@ -16,7 +16,6 @@
 use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, RingBucket, View};
 use bytes::Bytes;
 
-use super::is_strong;
 use crate::{
     mutation::{self, Mutation},
     replica::{self, LocalReplica, buckets::bucket_of_row},
@@ -96,7 +95,7 @@ pub(crate) async fn clear_regained_partitions(
                 let row = rows::data_of_digest(&digest_row);
                 let id = bucket_of_row(&row);
                 let bucket = replica.buckets.on_ring(id);
-                if !is_strong(replica, id) || !is_new(partition, bucket) {
+                if !replica.buckets.is_strong(id) || !is_new(partition, bucket) {
                     continue;
                 }
                 match owns(&view, partition, bucket) {

@@ -9,7 +9,7 @@ use atoll_ring::Partition;
 use atoll_wire::{AckLevel, ErrorCode, Failure, RESERVED_KEY_PREFIX, RecoveryStatus, row_key};
 use bytes::Bytes;
 
-use super::{StrongState, horizon};
+use super::horizon;
 use crate::{
     mutation::{self, Mutation},
     replica::{
@@ -19,7 +19,8 @@ use crate::{
         watermarks::KeyWatermark,
     },
     storage::{
-        RowWrite, StoreError, commit::CommitTicket, record::LocalNote, rows, summary::RecordSummary,
+        RowWrite, StoreError, commit::CommitTicket, record::LocalNote, rows,
+        strong_state::StrongState, summary::RecordSummary,
     },
 };
 
@@ -73,7 +74,7 @@ pub(crate) fn recover(
 /// Returns true if the row holds a strong key's record that was copied and not accepted.
 pub(crate) fn holds_copy(replica: &LocalReplica, row: &Bytes) -> bool {
     let is_copy = |local: PriorCopy| matches!(local.note, Some(LocalNote::Copied(_)));
-    super::is_strong(replica, buckets::bucket_of_row(row))
+    replica.buckets.is_strong(buckets::bucket_of_row(row))
         && replica::read_prior(replica, row, |_| Some(StrongState::empty().0))
             .map_or(true, |own| own.is_some_and(is_copy))
 }
@@ -146,14 +147,16 @@ fn check_space(
     old: &StrongState,
     new: &StrongState,
 ) -> Result<(), Failure> {
-    if replica.check_writable().is_ok() {
+    if replica.disk_space.check_writable().is_ok() {
         return Ok(());
     }
     let (new, (_, key)) = (new.record()?, rows::bucket_and_key(row).expect("a data row key"));
     let bytes = new.value.as_ref().map_or(0, Bytes::len);
     let is_removal =
         supports_removals(&key, bytes) || new.adds_no_data(old.record().unwrap_or_default());
-    replica.check_change_allowed(is_removal && replica.disk_space.has_room_for_rewrite(bytes))
+    replica
+        .disk_space
+        .check_change_allowed(is_removal && replica.disk_space.has_room_for_rewrite(bytes))
 }
 
 /// Returns true if removals write values of this size to the key: it is the trim point of a log, or
@@ -238,7 +241,7 @@ pub(crate) fn promise(
         return Ok(Err(refused.promised));
     }
     // Allowed on a full disk: a promise is small, and deletes need it.
-    replica.check_change_allowed(true)?;
+    replica.disk_space.check_change_allowed(true)?;
     Ok(Ok(store(replica, row, summary, &acceptor, AckLevel::Durable)))
 }
 
@@ -352,7 +355,7 @@ fn check_ownership(replica: &LocalReplica, row: &Bytes) -> Result<(), Failure> {
     let partition = rows::partition_of_data(row).expect("a data row key contains its partition");
     let bucket = buckets::bucket_of_row(row);
     replica.buckets.active(bucket)?;
-    fence::require_ownership(replica, partition, bucket)
+    fence::require_ownership(&replica.buckets, partition, bucket)
 }
 
 /// Returns the error for an owner that may not vote. The other owners may still form a majority.

@@ -11,6 +11,7 @@ use tokio::task::JoinHandle;
 
 use super::*;
 use crate::{
+    cluster::Cluster,
     storage::{Store as _, journal, memory::MemoryStore, rows},
     testing::faulty_store::{FaultyStore, StoreFaults},
 };
@@ -48,7 +49,9 @@ impl TreeFixture {
         let (disk, writer) =
             CommitQueue::on_task(counted, Duration::from_millis(1), None).expect("the store opens");
         let disk = Arc::new(disk);
-        let buckets = Arc::new(BucketCatalog::open(disk.clone(), 2).expect("the store opens"));
+        let cluster = Cluster::unconnected(me, view(&[1, 2]), disk.clone());
+        let buckets =
+            Arc::new(BucketCatalog::open(cluster, disk.clone()).expect("the store opens"));
         let trees = MerkleTrees::open(disk, buckets, &ClusterSecret([3; 32]), &view(&[1, 2]), me);
         let trees = Arc::new(trees.expect("the store opens"));
         TreeFixture { store: store.clone(), counters, trees, tasks: vec![writer] }

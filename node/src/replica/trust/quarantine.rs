@@ -22,10 +22,7 @@ use tokio::sync::{Notify, futures::Notified};
 use super::{Check, Rows, Trust};
 use crate::{
     mutation::{self, Mutation},
-    replica::{
-        self, LocalCopy, LocalReplica, buckets::bucket_of_row, record_writes::index_writes,
-        value_index,
-    },
+    replica::buckets::bucket_of_row,
     storage::{
         Keyspace, RowWrite, StoreError,
         commit::{CommitQueue, scope_of},
@@ -302,7 +299,7 @@ impl Trust {
 }
 
 /// Returns true if a range may hide keys of buckets with this replication factor.
-fn affects(range: &DamagedRange, copies: u8) -> bool {
+pub(crate) fn affects(range: &DamagedRange, copies: u8) -> bool {
     range.loss.copies().is_some_and(|max_copies| copies <= max_copies)
         && !mutation::is_on(Mutation::DamagedRangeIsAbsent)
 }
@@ -312,52 +309,6 @@ fn key_rows(row: &Bytes, corrupt_bytes: Option<Bytes>) -> Vec<RowWrite> {
     let marker = meta::write(rows::quarantined(row), &[]);
     let marker = RowWrite { value: marker.value.filter(|_| corrupt_bytes.is_some()), ..marker };
     vec![marker, RowWrite { space: Keyspace::Quarantine, row: row.clone(), value: corrupt_bytes }]
-}
-
-/// Makes a record and its digest agree if either is in a range that has not been verified yet, and
-/// quarantines the key if the digest shows that the record is stale. Returns true if it may have
-/// changed the rows.
-///
-/// This must happen before the record is overwritten, which would destroy the evidence.
-pub(crate) fn verify_digest(replica: &LocalReplica, row: &Bytes) -> Result<bool, StoreError> {
-    let partition = rows::partition_of_data(row);
-    let covering = || replica.disk.guard().ranges_in(partition, |range| range.rows.contains(row));
-    if !covering().iter().any(|range| range.loss.is_local()) {
-        return Ok(false);
-    }
-    let local = LocalCopy::decode(row, replica.disk.get(Keyspace::Data, row)?);
-    let digest = replica.trees.summary(row)?;
-    let (ranges, copies) = (covering(), replica.trust.copies(Rows::Key(row)));
-    let trusts_record = !ranges.iter().any(|range| affects(range, copies));
-    let trusts_digest = !ranges.iter().any(|range| match range.loss {
-        RangeLoss::Records => false,
-        RangeLoss::Digests => true,
-        RangeLoss::Keys { .. } => affects(range, copies),
-    });
-    match (local, digest) {
-        (LocalCopy::Present(record), _) if Some(record.summary()) == digest => return Ok(false),
-        // The row was deleted, and the deletion of the record was lost.
-        (LocalCopy::Present(_), None) if trusts_digest && !trusts_record => {
-            replica::remove(replica, row)?
-        }
-        (LocalCopy::Missing, Some(_)) if trusts_record => replica::remove(replica, row)?,
-        (LocalCopy::Present(record), _) => {
-            let writes = || {
-                let mut writes = index_writes(replica, row, digest, Some(record.summary()));
-                value_index::update(replica, row, None, Some(&record.state), &mut writes);
-                writes
-            };
-            if trusts_digest && !trusts_record {
-                replica.count_corrupt();
-                replica.trust.quarantine_key(row, Bytes::new(), writes)?;
-            } else {
-                drop(replica.disk.write(writes(), AckLevel::Written));
-            }
-        }
-        // The caller quarantines it.
-        (LocalCopy::Missing | LocalCopy::Corrupt, _) => return Ok(false),
-    }
-    Ok(true)
 }
 
 #[cfg(test)]

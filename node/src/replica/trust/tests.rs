@@ -2,21 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use atoll_antientropy::{ClusterSecret, Kind};
+use atoll_antientropy::Kind;
 use atoll_ring::{
     ClusterId, ConsistencyLevel, Member, MemberState, Partitions, Quorum, QuorumRequest,
 };
-use atoll_transport::memory::Network;
 use atoll_wire::{
     RecoveryStatus::{Unconfirmed, Verified},
     bucket::BucketSpec,
 };
 
 use super::*;
-use crate::{
-    clock::SimulatedClock,
-    storage::{guard::RangeLoss, memory::MemoryStore},
-};
+use crate::storage::{guard::RangeLoss, memory::MemoryStore};
 
 /// With five owners, a majority of them differs from all.
 const N: u8 = 5;
@@ -45,19 +41,9 @@ pub(super) fn open(store: &Arc<MemoryStore>, mode: UnverifiedStart, proof: Start
     let (disk, _) = CommitQueue::on_task(store.clone(), Duration::from_millis(2), None)
         .expect("the disk opens");
     let disk = Arc::new(disk);
-    let cluster = Cluster::open(
-        ME,
-        1,
-        Arc::new(view),
-        ClusterSecret([3; 32]),
-        Network::new().port(ME),
-        disk.clone(),
-        Arc::new(SimulatedClock::starting_at(0)),
-        Duration::from_secs(1),
-        Arc::default(),
-    );
-    let cluster = Arc::new(cluster.expect("the store is intact"));
-    let buckets = Arc::new(BucketCatalog::open(disk.clone(), N).expect("the store is intact"));
+    let cluster = Cluster::unconnected(ME, view, disk.clone());
+    let buckets =
+        Arc::new(BucketCatalog::open(cluster.clone(), disk.clone()).expect("the store is intact"));
     Trust::open(cluster, disk, buckets, mode, proof, Duration::ZERO).expect("the store is intact")
 }
 
