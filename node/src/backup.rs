@@ -42,11 +42,9 @@ use tokio::{
 };
 
 use crate::{
+    catalog,
     mutation::{self, Mutation},
-    replica::{
-        LocalReplica, buckets,
-        trust::{Purpose, Rows},
-    },
+    replica::LocalReplica,
     request::failed,
     storage::{
         Keyspace, RowScan, Store, StoreError, StoreReadError,
@@ -55,6 +53,7 @@ use crate::{
         meta, rows, scan_rows,
     },
     threads::Scope,
+    trust::{Purpose, Rows},
 };
 
 pub mod bucket;
@@ -247,7 +246,7 @@ impl Backups {
         let (snapshot, mut status) = (self.snapshot(backup)?, BackupStatus::default());
         for row in &snapshot.quarantined {
             if let Some(partition) = rows::partition_of_data(row)
-                && self.replica.buckets.is_strong(buckets::bucket_of_row(row))
+                && self.replica.buckets.is_strong(catalog::bucket_of_row(row))
             {
                 status.mark_incomplete(partition.0);
             }

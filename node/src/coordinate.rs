@@ -23,10 +23,11 @@ use tokio::{
 };
 
 use crate::{
+    catalog::{permissions::Permissions, route::KeyRoute},
     clock::Clock,
     cluster::Cluster,
     mutation::{self, Mutation},
-    replica::{LocalReplica, permissions::Permissions, route::KeyRoute},
+    replica::LocalReplica,
     request::{
         hedge::HedgePolicy, peer_latency::PeerLatencies, stats::RequestStats, trace::Traces,
     },

@@ -24,7 +24,10 @@
 //!   repair                 anti-entropy, hinted handoff, scrubbing
 //!   backup, coordinate     snapshots and restore; quorum reads and writes
 //!   membership, strong     the Raft log and startup checks; the Paxos proposer
-//!   replica                the local data, its indexes, and the Paxos acceptor
+//!   replica                the local records and hints, and the Paxos acceptor
+//!   index                  the change feed, and the indexes by value and by lifetime
+//!   trees, trust           the Merkle trees; whether this replica counts toward a quorum
+//!   catalog                buckets and grants, and the placement of keys
 //!   cluster, flow, testing the view, peer state and transport; flow control; fault injection
 //!   listen, request, storage, tasks
 //!   audit, clock, config, mutation, fast_paths, threads
@@ -36,6 +39,7 @@
 
 pub mod audit;
 pub mod backup;
+mod catalog;
 pub mod clock;
 mod cluster;
 pub mod config;
@@ -43,6 +47,7 @@ mod coordinate;
 pub mod fast_paths;
 mod flow;
 mod gc;
+mod index;
 mod listen;
 pub mod membership;
 pub mod mutation;
@@ -58,6 +63,8 @@ mod strong;
 mod tasks;
 pub mod testing;
 mod threads;
+mod trees;
+mod trust;
 
 pub use clock::{Clock, SimulatedClock, SkewedClock, SystemClock};
 pub use config::{
@@ -65,12 +72,13 @@ pub use config::{
     UnverifiedStart,
 };
 pub use coordinate::READ_REPAIRS_MAX;
+pub use index::feed::notifications::FEED_WAITERS_MAX;
 pub use listen::advertised as advertised_address;
 pub use membership::{
     FixedMembers, LogStatus, MembershipLog, MembershipProposeError, startup::DATA_LOSS_MESSAGE,
 };
 pub use node::{LocalNode, Node, NodeMonitor, NodeParts, NodeState, metric_descriptions};
-pub use replica::{feed::notifications::FEED_WAITERS_MAX, lifecycle::DiskHistory};
+pub use replica::lifecycle::DiskHistory;
 pub use request::{load_shedding::IN_FLIGHT_LIMIT_MIN, trace::TRACES_MAX};
 pub use run::{
     NodeRunError,

@@ -17,16 +17,18 @@ use atoll_wire::{ErrorCode, Failure, ProposeReply, ProposeRequest, Reply, Role, 
 use bytes::Bytes;
 
 use crate::{
+    catalog::BucketCatalog,
     clock::Clock,
     cluster::{
         Cluster,
         call::{CallFailure, Policy},
         catch_up,
     },
-    replica::{LocalReplica, buckets::BucketCatalog, lifecycle::Lifecycle, trust::Trust},
+    replica::{LocalReplica, lifecycle::Lifecycle},
     request::failed,
     storage::{RowWrite, StoreError, commit::CommitQueue},
     tasks::Tasks,
+    trust::Trust,
 };
 
 pub(crate) mod bootstrap;

@@ -27,6 +27,7 @@ use tokio::{
 use crate::{
     audit::AuditLog,
     backup::Backups,
+    catalog::permissions::Permissions,
     clock::Clock,
     cluster::{Cluster, probe_schedule},
     config::{HintLimits, UnverifiedStart},
@@ -36,6 +37,7 @@ use crate::{
         self, GarbageCollector,
         catch_up::{self, CompareMode},
     },
+    index::feed,
     membership::{
         Membership, MembershipLog,
         bootstrap::{self, Contact, Inquiry},
@@ -44,11 +46,9 @@ use crate::{
     rebalance::{self, Rebalance, rebalancer},
     repair::{self, AntiEntropy, handoff, quarantine, scrub},
     replica::{
-        LocalReplica, buckets, feed,
+        LocalReplica,
         lifecycle::{DiskHistory, Lifecycle},
-        permissions::Permissions,
         strong::min_revision,
-        trees::TreeName,
     },
     request::{
         bucket_activity::BucketActivity, fair_share::FairShares, hedge::HedgePolicy,
@@ -61,6 +61,7 @@ use crate::{
     tasks::Tasks,
     testing::{faults::ActiveFaults, faulty_store::StoreFaults},
     threads::Scope,
+    trees::TreeName,
 };
 
 mod access;
@@ -360,7 +361,7 @@ impl Node {
         self.tasks.spawn(rebalance::copy::copy_loop(self.rebalance.clone()));
         self.tasks.spawn(rebalance::clean::cleanup_loop(self.rebalance.clone()));
         self.tasks.spawn(crate::replica::index_builder::build_loop(self.replica.clone()));
-        let purge = buckets::purge::purge_loop(self.replica.clone());
+        let purge = crate::replica::purge::purge_loop(self.replica.clone());
         let replica = self.replica.clone();
         self.tasks.spawn(async move {
             futures_util::future::join(purge, feed::maintenance::maintain(&replica.indexes)).await;

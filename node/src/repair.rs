@@ -1,6 +1,6 @@
 //! Merkle anti-entropy: owners find and repair their differences in the background.
 //!
-//! Every node keeps a tree per owned partition ([`crate::replica::trees`]). Pings carry the sum of
+//! Every node keeps a tree per owned partition ([`crate::trees`]). Pings carry the sum of
 //! the roots that two nodes share, so replicas that are in sync incur no extra cost. When the sums
 //! differ, one of the two starts an [`exchange`]. It descends ([`descent`]) to the differing
 //! [`keys`], waits for in-flight writes to arrive, and repairs the remaining keys in both
@@ -32,12 +32,10 @@ use crate::{
     clock::{Clock, sleep_until},
     cluster::Cluster,
     flow::Backoff,
-    replica::{
-        LocalReplica,
-        trees::TreeName,
-        trust::{Purpose, Rows},
-    },
+    replica::LocalReplica,
     strong::StrongCoordinator,
+    trees::TreeName,
+    trust::{Purpose, Rows},
 };
 
 pub(crate) mod descent;

@@ -8,40 +8,30 @@
 //! ([`crate::repair::quarantine`]). A node whose disk is nearly full joins nothing new, but still
 //! acknowledges states that it already has.
 //!
-//! Requests planned before the partition last changed are rejected ([`crate::replica::fence`]). So
+//! Requests planned before the partition last changed are rejected ([`crate::catalog::fence`]). So
 //! are owner-only operations on other nodes: a node never creates a row in a partition that it does
 //! not own.
 
 pub(crate) mod batch;
-pub(crate) mod buckets;
 pub(crate) mod change_log;
 pub(crate) mod deltas;
 mod failures;
-pub(crate) mod feed;
-pub(crate) mod fence;
 mod fetch_handler;
 pub(crate) mod freshness;
 pub(crate) mod hints;
-pub(crate) mod index;
 pub(crate) mod index_builder;
 mod joins;
 pub(crate) mod lifecycle;
-pub(crate) mod lifetimes;
 pub(crate) mod listing;
 pub(crate) mod local_copy;
-pub(crate) mod permissions;
+pub(crate) mod purge;
 pub(crate) mod range_scan;
 pub(crate) mod record_writes;
 pub(crate) mod relay;
 mod replicate_handler;
 pub(crate) mod reservations;
-pub(crate) mod route;
-pub(crate) mod secondary_index;
 pub(crate) mod strong;
 pub(crate) mod transfer;
-pub(crate) mod trees;
-pub(crate) mod trust;
-pub(crate) mod value_index;
 pub(crate) mod watermarks;
 
 use std::{
@@ -55,13 +45,11 @@ use std::{
 
 use atoll_ring::{Epoch, Partition};
 use atoll_wire::Failure;
-use buckets::BucketCatalog;
 use failures::disk_timeout;
 pub(crate) use failures::{corrupt, hints_full, overloaded, verifying};
 use fetch_handler::fetch;
 pub(crate) use fetch_handler::handle_fetch;
 use hints::Hints;
-use index::Indexes;
 pub(crate) use joins::{join, remove, restore, store};
 use lifecycle::Lifecycle;
 pub(crate) use local_copy::{
@@ -72,17 +60,20 @@ use replicate_handler::{AcceptedWrite, accept_write};
 pub(crate) use replicate_handler::{ack_trace_event, replicate};
 use strong::{steps::PaxosCounters, watches::Watches};
 use tokio::time::Instant;
-use trees::MerkleTrees;
-use trust::Trust;
 use watermarks::WatermarkStore;
 
 use crate::{
+    catalog::BucketCatalog,
+    catalog::fence,
     clock::Clock,
     cluster::Cluster,
     config::{HintLimits, UnverifiedStart},
     flow::Pacer,
+    index::Indexes,
     request::trace::Traces,
     storage::{StoreError, commit::CommitQueue, disk_space::DiskSpace},
+    trees::MerkleTrees,
+    trust::Trust,
 };
 
 /// The data that this node stores, and the indexes that must change together with it.

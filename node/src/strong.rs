@@ -33,7 +33,7 @@
 //! majority. Before it votes again, it gets a new voter ID in the ring
 //! ([`crate::membership::identity`]), which gives its partitions a new *partition epoch* so that no
 //! earlier ballot can continue. It must also have synchronized with the other owners
-//! ([`crate::replica::trust`]).
+//! ([`crate::trust`]).
 
 use std::{sync::Arc, time::Duration};
 
@@ -44,13 +44,15 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
+    catalog::route::KeyRoute,
     clock::Clock,
     cluster::Cluster,
     mutation::{self, Mutation},
-    replica::{LocalReplica, route::KeyRoute, trust::WAIT_ADVICE},
+    replica::LocalReplica,
     request::{RequestContext, hedge::HedgePolicy, micros, stats::RequestStats, trace::Traces},
     storage::strong_state::StrongState,
     tasks::Tasks,
+    trust::WAIT_ADVICE,
 };
 
 pub(crate) mod catalog;

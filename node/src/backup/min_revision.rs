@@ -29,8 +29,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{restore::RestoreError, set::BackupSet, storage::BackupLocation};
 use crate::{
+    catalog::read_min_revision,
     config::NodeConfig,
-    replica::{buckets::read_min_revision, strong::steps::RESTORED},
+    replica::strong::steps::RESTORED,
     storage::{commit::CommitQueue, meta, rows},
 };
 

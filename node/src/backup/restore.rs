@@ -290,7 +290,7 @@ impl<'a> RestorePlan<'a> {
         store.sync()?;
         let store: Arc<dyn Store> = Arc::new(store);
         let (disk, writer) = CommitQueue::on_thread(store, Some(directory.mark()?))?;
-        directory.raise_format(crate::replica::buckets::read_min_protocol(&disk)?)?;
+        directory.raise_format(crate::catalog::read_min_protocol(&disk)?)?;
         let epoch = match scope {
             RestoreScope::OneNode => store_view(&disk, view, &[]).await,
             RestoreScope::Cluster => self.restart_membership(&disk).await,

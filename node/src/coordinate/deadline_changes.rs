@@ -24,7 +24,7 @@ use super::{
     local_write::ReplicaSlot, proof::strict_quorum, read_before_write::PriorRead,
     write::PlannedWrite,
 };
-use crate::{cluster::time::ClusterTime, replica::route::KeyRoute};
+use crate::{catalog::route::KeyRoute, cluster::time::ClusterTime};
 
 /// The precautions that a write takes for the deadline of its key. Each includes the previous one.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]

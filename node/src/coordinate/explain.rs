@@ -8,12 +8,10 @@ use atoll_wire::{
 };
 
 use crate::{
+    catalog::route::KeyRoute,
     coordinate::{Coordinator, fallbacks::Fallbacks, proof::bounded_quorum, quorum},
-    replica::{
-        route::KeyRoute,
-        trust::{Purpose, Rows},
-    },
     request::{RequestContext, failed},
+    trust::{Purpose, Rows},
 };
 
 /// Describes the placement of a key as seen by this node.

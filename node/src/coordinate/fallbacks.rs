@@ -13,9 +13,9 @@ use std::{collections::VecDeque, sync::Arc};
 use atoll_ring::{DATACENTERS_MAX, NodeId, Partition, Quorum, RingBucket, View};
 
 use crate::{
+    catalog::route::KeyRoute,
     cluster::Cluster,
     mutation::{self, Mutation},
-    replica::route::KeyRoute,
 };
 
 /// Maximum number of fallbacks per request and datacenter. It covers the number of owners that can

@@ -16,11 +16,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Coordinator, paging};
 use crate::{
-    mutation::{self, Mutation},
-    replica::{
+    index::{
+        building_failure,
         feed::{earliest_now_ms, notifications::POLL_INTERVAL},
-        index::building_failure,
     },
+    mutation::{self, Mutation},
     request::{RequestContext, failed},
 };
 

@@ -24,8 +24,10 @@ use tokio::time::Instant;
 
 use super::{Coordinator, get::try_get, paging::read_rows};
 use crate::{
+    catalog::gossip,
+    index::secondary_index,
     mutation::{self, Mutation},
-    replica::{LocalReplica, buckets::gossip, secondary_index},
+    replica::LocalReplica,
     request::{RequestContext, failed},
     strong::reject_quorum_options,
     threads::Scope,

@@ -13,8 +13,9 @@ use atoll_wire::{ErrorCode, Failure, Reply, Request, TraceEvent, WriteEffect, Wr
 
 use super::{fallbacks::Fallbacks, write::PlannedWrite};
 use crate::{
+    catalog::route::KeyRoute,
     cluster::call::{CallFailure, Policy},
-    replica::{self, LocalReplica, route::KeyRoute},
+    replica::{self, LocalReplica},
     request::RequestContext,
 };
 

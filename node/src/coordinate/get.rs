@@ -15,7 +15,7 @@
 //! discarded and the read restarts.
 //!
 //! An owner that is still synchronizing after a restart counts as a fallback
-//! ([`crate::replica::trust`]). An owner with unverified data may have lost part of the key. Its
+//! ([`crate::trust`]). An owner with unverified data may have lost part of the key. Its
 //! state is joined, but its response does not count, and another replica is queried instead.
 //! Regardless of data loss, the read succeeds once every node that may hold data for the key has
 //! responded.
@@ -61,17 +61,14 @@ use super::{
     in_flight::InFlight, replanning_exhausted,
 };
 use crate::{
+    catalog::{fence, route::KeyRoute},
     fast_paths,
     mutation::{self, Mutation},
-    replica::{
-        self, KeyState, fence,
-        route::KeyRoute,
-        trust::{Purpose, Rows},
-        watermarks::KeyWatermark,
-    },
+    replica::{self, KeyState, watermarks::KeyWatermark},
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, hedge, micros, peer_latency::Hop},
     storage::{record::StoredRecord, reply_cache::CachedReply},
     strong,
+    trust::{Purpose, Rows},
 };
 mod bounded;
 mod distant;

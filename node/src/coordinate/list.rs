@@ -35,8 +35,9 @@ use super::{
     scan_quorum::{ScanResponse, all_owners_responded, is_counted, scan_quorum},
 };
 use crate::{
+    catalog::route::KeyRoute,
     cluster::call::Policy,
-    replica::{LocalReplica, freshness::Rows, listing::scan, route::KeyRoute},
+    replica::{LocalReplica, freshness::Rows, listing::scan},
     request::{RequestContext, failed},
     storage::rows,
     strong,

@@ -23,12 +23,12 @@ use super::{
     write::{PendingWrite, PlannedWrite},
 };
 use crate::{
+    catalog::fence,
     membership::startup,
     mutation::{self, Mutation},
     replica::{
         self, PriorCopy, change_log,
         deltas::Deltas,
-        fence,
         freshness::Rows,
         watermarks::{self, KeyWatermark},
     },

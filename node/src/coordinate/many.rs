@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 
 use super::{Coordinator, get::get, write::write};
 use crate::{
-    replica::permissions,
+    catalog::permissions,
     request::{
         RequestContext, failed,
         trace::{TraceGuard, TraceHandle},

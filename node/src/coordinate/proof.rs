@@ -22,15 +22,15 @@ use tokio::time::timeout;
 
 use super::is_distant;
 use crate::{
+    catalog::route::KeyRoute,
     cluster::call::Policy,
     mutation::{self, Mutation},
     replica::{
         LocalReplica,
         freshness::{self, Rows},
-        route::KeyRoute,
-        trust::{self, Purpose},
     },
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext},
+    trust::{self, Purpose},
 };
 
 /// A read with a valid staleness bound.

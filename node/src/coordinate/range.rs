@@ -44,13 +44,13 @@ use super::{
     scan_quorum::{ScanResponse, is_counted, scan_quorum},
 };
 use crate::{
+    catalog::route::KeyRoute,
     cluster::call::{CallFailure, Policy},
+    index::building_failure,
     mutation::{self, Mutation},
     replica::{
         freshness::Rows,
-        index::building_failure,
         range_scan::{OwnerPage, OwnerScan},
-        route::KeyRoute,
         transfer::send_row,
     },
     request::{

@@ -24,8 +24,8 @@ use super::{
     write::PlannedWrite,
 };
 use crate::{
-    replica::trust::{Purpose, Rows},
     request::RequestContext,
+    trust::{Purpose, Rows},
 };
 
 /// The input to the local write in addition to the local copy.

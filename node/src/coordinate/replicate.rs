@@ -44,11 +44,13 @@ use super::{
     write::{PlannedWrite, released},
 };
 use crate::{
+    catalog::{fence, route::KeyRoute},
     cluster::restart_fence::FenceMark,
     mutation::{self, Mutation},
-    replica::{self, deltas::Deltas, fence, route::KeyRoute, trust::WAIT_ADVICE},
+    replica::{self, deltas::Deltas},
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, peer_latency::Hop},
     storage::commit::CommitTicket,
+    trust::WAIT_ADVICE,
 };
 mod remote;
 

@@ -12,9 +12,9 @@ use tokio::time::Instant;
 
 use super::{fallbacks::Fallbacks, write::PlannedWrite};
 use crate::{
+    catalog::route::KeyRoute,
     cluster::Cluster,
     mutation::{self, Mutation},
-    replica::route::KeyRoute,
     request::micros,
 };
 

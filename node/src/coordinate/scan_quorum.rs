@@ -14,8 +14,10 @@ use tokio::time::Instant;
 
 use super::proof::Proof;
 use crate::{
+    catalog::route::KeyRoute,
     mutation::{self, Mutation},
-    replica::{LocalReplica, route::KeyRoute, trust::WAIT_ADVICE},
+    replica::LocalReplica,
+    trust::WAIT_ADVICE,
 };
 
 /// Time after which another owner is scanned in addition to one that has not responded. The failure

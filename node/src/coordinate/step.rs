@@ -13,16 +13,14 @@ use tokio::sync::oneshot;
 
 use super::Coordinator;
 use crate::{
+    catalog::route::KeyRoute,
     cluster::{
         call::{CallFailure, Policy, Terms},
         catch_up,
     },
-    replica::{
-        route::KeyRoute,
-        trust::{Purpose, Rows},
-    },
     request::{RequestContext, peer_latency::Hop},
     storage::commit::CommitTicket,
+    trust::{Purpose, Rows},
 };
 
 /// One replica's response to a write.

@@ -30,7 +30,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use self::acknowledgements::Acknowledgements;
 use super::Coordinator;
 use crate::{
-    replica::route::KeyRoute,
+    catalog::route::KeyRoute,
     request::RequestContext,
     threads::{PerThread, Scope},
 };

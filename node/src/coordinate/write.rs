@@ -47,11 +47,9 @@ use super::{
     response_tracker::ResponseTracker,
 };
 use crate::{
+    catalog::route::{KeyRoute, check_value},
     mutation::{self, Mutation},
-    replica::{
-        self, PriorCopy, deltas,
-        route::{KeyRoute, check_value},
-    },
+    replica::{self, PriorCopy, deltas},
     request::{RequestContext, failed},
     storage::commit::DiskTimeout,
     strong,

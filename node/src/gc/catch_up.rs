@@ -16,9 +16,10 @@ use super::{
     step_request,
 };
 use crate::{
+    index::feed::markers,
     mutation::{self, Mutation},
     repair::exchange,
-    replica::{feed::markers, watermarks::owns},
+    replica::watermarks::owns,
 };
 
 /// Selects the partitions to compare.

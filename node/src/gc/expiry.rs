@@ -1,4 +1,4 @@
-//! Deletes expired values, which it finds in the [lifetime index](crate::replica::lifetimes).
+//! Deletes expired values, which it finds in the [lifetime index](crate::index::lifetimes).
 //!
 //! A partition's expiry rows form a queue in time order. A scan resumes where the last one ended
 //! and stops at the first row that is not due, so its cost depends only on the number of values
@@ -16,8 +16,9 @@ use tokio::time::Instant;
 use super::{GarbageCollector, PASSES_PER_PERIOD};
 use crate::{
     coordinate::write,
+    index::{feed::entries, lifetimes},
     mutation::{self, Mutation},
-    replica::{self, LocalReplica, feed::entries, lifetimes},
+    replica::{self, LocalReplica},
     storage::{Keyspace, RowScan, StoreError, lifetime_rows, rows},
     threads::Scope,
 };

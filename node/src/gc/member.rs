@@ -22,11 +22,11 @@ use crate::{
     replica::{
         LocalReplica,
         strong::horizon,
-        trust::{Purpose, Rows},
         watermarks::{datacenters_of, owns, shards_of},
     },
     request::failed,
     storage::StoreError,
+    trust::{Purpose, Rows},
 };
 
 /// A member's state for the current round.

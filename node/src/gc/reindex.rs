@@ -1,5 +1,5 @@
-//! Rebuilds the [lifetime index](crate::replica::lifetimes) after corruption, and restarts the
-//! builds of the [value indexes](crate::replica::value_index) and the secondary indexes.
+//! Rebuilds the [lifetime index](crate::index::lifetimes) after corruption, and restarts the
+//! builds of the [value indexes](crate::index::value_index) and the secondary indexes.
 //!
 //! The storage guard records the affected partitions in a metadata row, which is deleted when they
 //! are done. A rebuild only adds the missing index rows. The sweeps delete stale ones.
@@ -12,7 +12,8 @@ use bytes::Bytes;
 
 use super::GarbageCollector;
 use crate::{
-    replica::{buckets::builds::ALL_PARTITIONS, lifetimes},
+    catalog::builds::ALL_PARTITIONS,
+    index::lifetimes,
     storage::{
         Keyspace, RowScan, RowWrite, StoreError, lifetime_rows, rows, summary::RecordSummary,
     },

@@ -7,8 +7,8 @@ use atoll_wire::{BucketId, Reply, ResidualQuery, ResidualReport, RowKind};
 use bytes::Bytes;
 
 use crate::{
-    replica::buckets::placement::row_of,
-    replica::{LocalCopy, LocalReplica, buckets::bucket_of_row, watermarks::KeyWatermark},
+    catalog::{bucket_of_row, placement::row_of},
+    replica::{LocalCopy, LocalReplica, watermarks::KeyWatermark},
     request::failed,
     storage::{Keyspace, RowScan, StoreError, feed_rows::FeedRowKind, lifetime_rows, rows},
     threads::Scope,

@@ -1,7 +1,7 @@
 //! The sweep: removes the tombstones that the GC watermark covers, and records the watermarks that
 //! the others need.
 //!
-//! It finds them in the [lifetime index](crate::replica::lifetimes), one bucket of a partition at a
+//! It finds them in the [lifetime index](crate::index::lifetimes), one bucket of a partition at a
 //! time. A tombstone is usually read twice: once to propose a watermark, and once after a round has
 //! raised it. While a shard waits for a round, its tombstones are read only after a raise.
 //!
@@ -24,11 +24,11 @@ use tokio::time::Instant;
 
 use super::{GarbageCollector, PASSES_PER_PERIOD};
 use crate::{
+    catalog::bucket_of_row,
+    index::lifetimes,
     mutation::{self, Mutation},
     replica::{
         self, LocalReplica,
-        buckets::bucket_of_row,
-        lifetimes,
         strong::horizon,
         watermarks::{KeyWatermark, owns, shard_of, shards_of},
     },

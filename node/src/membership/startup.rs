@@ -1,6 +1,6 @@
 //! Startup: the node announces its start to the other members and chooses its incarnation.
 //!
-//! The announcement is the first step of [recovery](crate::replica::trust). The node waits up to
+//! The announcement is the first step of [recovery](crate::trust). The node waits up to
 //! half a second for unreachable peers and announces itself to them when they appear.
 //!
 //! The replies also keep dots unique. A node may continue its incarnation only from the data
@@ -27,19 +27,18 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use crate::{
+    catalog::gossip,
     cluster::{
         Cluster,
         call::{CallFailure, Policy},
         failure_detector::PeerFault,
     },
+    index::feed::{self, DataLoss},
     mutation::{self, Mutation},
-    replica::feed::{self, DataLoss},
     replica::{
         LocalReplica,
-        buckets::gossip,
         lifecycle::{BootInfo, DiskHistory},
         reservations::{CounterReservations, first_counter},
-        trust::StartProof,
     },
     request::failed,
     storage::{
@@ -49,6 +48,7 @@ use crate::{
         volatile_mark::VolatileMark,
     },
     threads::{self, Scope},
+    trust::StartProof,
 };
 
 /// The log message for a detected data loss.

@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use super::{Node, requests::Incoming};
 use crate::{
     audit,
+    catalog::permissions,
     mutation::{self, Mutation},
-    replica::permissions,
     request::failed,
     storage::StoreError,
     threads::Scope,

@@ -16,7 +16,7 @@ use atoll_wire::{
 use tokio::time::Instant;
 
 use super::Node;
-use crate::{replica::permissions, request::bucket_activity::WINDOW, storage::Store as _};
+use crate::{catalog::permissions, request::bucket_activity::WINDOW, storage::Store as _};
 
 /// The interval at which the node checks what it is waiting for.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -14,13 +14,13 @@ use tokio::time::{Instant, timeout};
 
 use super::Node;
 use crate::{
+    catalog,
     cluster::{
         call::{CallFailure, Policy, has_replied},
         failure_detector::PeerFault,
         probe_schedule::{self, PING_INTERVAL},
     },
     membership::startup,
-    replica::buckets,
 };
 
 /// Interval between pings to a peer that is down. It is shorter so that the peer's return is
@@ -88,7 +88,7 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
         if has_replied(&result) || (matches!(result, Err(CallFailure::TimedOut)) && was_up) {
             node.cluster.probe_schedule.record_ping(node.clock.now() - sent_at >= PING_TIMEOUT / 2);
         }
-        buckets::gossip::note_isolation(&node.replica.buckets);
+        catalog::gossip::note_isolation(&node.replica.buckets);
         let detector = &node.cluster.failure_detector;
         match result {
             Err(CallFailure::TimedOut) => {
@@ -111,7 +111,7 @@ pub(super) async fn heartbeat_loop(node: Arc<Node>, peer: NodeId) {
                     node.cluster.time.record_sample(peer, pong.wall_ms, pong.time_ms, round_trip);
                     node.replica.paxos.observe_peer_min_round(pong.min_round);
                     node.repair.on_peer_roots(peer, pong.roots, epoch);
-                    buckets::gossip::on_peer_digest(&node.replica.buckets, peer, pong.buckets);
+                    catalog::gossip::on_peer_digest(&node.replica.buckets, peer, pong.buckets);
                     on_news(&node, &pong.news);
                 }
                 startup::announce_to(&node.replica, peer).await;
@@ -139,7 +139,7 @@ async fn suspect_if_overdue<T>(node: &Node, peer: NodeId, mut call: BoxFuture<T>
         Ok(reply) => return reply,
         Err(_) => node.cluster.failure_detector.suspect(peer),
     }
-    buckets::gossip::note_isolation(&node.replica.buckets);
+    catalog::gossip::note_isolation(&node.replica.buckets);
     call.await
 }
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use self::events::Observation;
 pub(super) use self::series::History;
 use super::Node;
-use crate::{replica::permissions, storage::meta, threads::Scope};
+use crate::{catalog::permissions, storage::meta, threads::Scope};
 
 /// The interval between two checks for events.
 const TICK_MS: u64 = 1000;

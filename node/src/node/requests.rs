@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     backup,
+    catalog::{self, gossip::Reach, permissions},
     cluster::{
         authorization::{self, AuthorizationDecision},
         catch_up,
@@ -32,16 +33,12 @@ use crate::{
     },
     fast_paths,
     gc::{member, residual},
+    index::feed,
+    index::secondary_index,
     membership::{self, bootstrap::Inquiry, duplicate, startup},
     rebalance::{self, covers, send_page},
     repair::{dump, ranges, responder},
-    replica::{
-        self,
-        buckets::{self, gossip::Reach},
-        feed, permissions,
-        relay::relay,
-        strong::min_revision,
-    },
+    replica::{self, relay::relay, strong::min_revision},
     request::{
         RequestContext, failed,
         fair_share::{self, UserPermit},
@@ -324,8 +321,7 @@ impl Node {
             }),
             Request::IndexScan(args) => HandlerReply::defer(async move {
                 catch_up::wait_briefly(&self.cluster, envelope.epoch, ctx.deadline).await;
-                let scanned =
-                    replica::secondary_index::scan(&self.replica.indexes, ctx.bucket, &args);
+                let scanned = secondary_index::scan(&self.replica.indexes, ctx.bucket, &args);
                 scanned.await.map_or_else(failed, Reply::IndexScanned)
             }),
             Request::Batch(args) => replica::batch::handle_batch(&self.replica, &args),
@@ -432,7 +428,7 @@ impl Node {
                 return Err(Failure::refused(ErrorCode::Starting, "the node is starting"));
             }
             Request::Buckets(query) => {
-                let listed = buckets::handlers::list(
+                let listed = catalog::handlers::list(
                     &self.replica.buckets,
                     &self.permissions,
                     &query,
@@ -449,7 +445,7 @@ impl Node {
                 })
             }
             Request::BucketChange(args) => {
-                let change = buckets::handlers::change(
+                let change = catalog::handlers::change(
                     self.replica.buckets.clone(),
                     self.permissions.clone(),
                     caller,
@@ -591,7 +587,7 @@ impl Node {
         ctx: RequestContext,
     ) -> Result<(), Failure> {
         let lacking =
-            buckets::gossip::look_up_version(&self.replica.buckets, bucket, version, ctx.deadline);
+            catalog::gossip::look_up_version(&self.replica.buckets, bucket, version, ctx.deadline);
         let is_cut_off = match lacking.await {
             None => false,
             Some(reach) if self.replica.buckets.is_unknown(bucket) => reach < Reach::Majority,
@@ -708,7 +704,7 @@ impl Node {
         let sender = NodeId(ping.node);
         if caller.node == Some(sender) {
             self.cluster.starts.record(sender, ping.start);
-            buckets::gossip::on_peer_digest(&self.replica.buckets, sender, ping.buckets);
+            catalog::gossip::on_peer_digest(&self.replica.buckets, sender, ping.buckets);
             heartbeat::on_news(self, &ping.news);
             if ping.needs_gc {
                 self.collector.request_round();
@@ -769,7 +765,7 @@ impl Node {
 }
 
 /// Returns true if the node must fetch or define the envelope's bucket, given the
-/// [comparison](buckets::BucketCatalog::compare) of its own definition.
+/// [comparison](catalog::BucketCatalog::compare) of its own definition.
 fn must_look_up(envelope: &Envelope, own: Option<Ordering>) -> bool {
     own.is_none_or(Ordering::is_lt) && !names_decision_bucket(envelope)
 }

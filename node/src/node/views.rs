@@ -140,7 +140,7 @@ impl Node {
             });
         }
         min_revision::follow_view(&self.replica, &before, &next);
-        crate::replica::feed::follow_view(&self.replica.indexes, &before, &next);
+        crate::index::feed::follow_view(&self.replica.indexes, &before, &next);
         let members: Vec<_> =
             next.members().iter().map(|member| (member.id, member.address.clone())).collect();
         self.cluster.set_addresses(&members);

@@ -18,20 +18,15 @@ use futures_util::{
 };
 
 use crate::{
+    catalog::{bucket_of_row, fence},
     cluster::call::Policy,
     mutation::{self, Mutation},
     rebalance::{Rebalance, distance},
-    replica::{
-        LocalCopy, LocalReplica,
-        buckets::bucket_of_row,
-        fence,
-        record_writes::removal_writes,
-        transfer::send_row,
-        trust::{Purpose, Rows},
-    },
+    replica::{LocalCopy, LocalReplica, record_writes::removal_writes, transfer::send_row},
     storage::{Keyspace, RowScan, StoreError, rows, summary::RecordSummary},
     testing::faulty_store::MoveStep,
     threads::Scope,
+    trust::{Purpose, Rows},
 };
 
 /// Maximum number of rows per request, and maximum total size of their keys.

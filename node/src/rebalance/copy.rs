@@ -39,13 +39,11 @@ use crate::{
     gc::catch_up::{self, CompareMode},
     mutation::{self, Mutation},
     repair::{exchange::compare_fully, scrub},
-    replica::{
-        LocalReplica,
-        trust::{Purpose, Rows},
-    },
+    replica::LocalReplica,
     storage::rows,
     strong::decisions::resolve_outgrown,
     testing::faulty_store::MoveStep,
+    trust::{Purpose, Rows},
 };
 
 /// Maximum number of token ranges of one partition that are copied concurrently.
@@ -328,7 +326,7 @@ async fn adopt_watermarks(
     if mutation::is_on(Mutation::CopyWithoutWatermark) {
         return Ok(());
     }
-    if !crate::replica::feed::markers::adopt_horizons(
+    if !crate::index::feed::markers::adopt_horizons(
         &rebalance.replica.indexes,
         source,
         job.partition,

@@ -7,7 +7,8 @@ use atoll_wire::{BucketId, CoverageReply, CoverageRequest, ErrorCode, Failure};
 use bytes::Bytes;
 
 use crate::{
-    replica::{self, LocalReplica, buckets::bucket_of_row, fence},
+    catalog::{bucket_of_row, fence},
+    replica::{self, LocalReplica},
     storage::{StoreError, rows},
     threads::Scope,
 };

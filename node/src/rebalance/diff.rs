@@ -15,7 +15,8 @@ use crate::{
         descent::{ComparedTree, Descent},
         exchange::ExchangeError,
     },
-    replica::{LocalReplica, trees::TreeName},
+    replica::LocalReplica,
+    trees::TreeName,
 };
 
 /// Maximum number of differing cells to descend into. If more differ, they are copied entirely, as

@@ -7,11 +7,8 @@ use atoll_wire::CopyRequest;
 
 use crate::{
     mutation::{self, Mutation},
-    replica::{
-        LocalReplica,
-        strong::moves,
-        trust::{Purpose, Rows},
-    },
+    replica::{LocalReplica, strong::moves},
+    trust::{Purpose, Rows},
 };
 
 /// A partition copy that a node must perform.

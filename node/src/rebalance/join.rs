@@ -7,12 +7,10 @@ use bytes::Bytes;
 
 use super::{copy::CopyInterruption, job::CopyJob};
 use crate::{
+    catalog::{bucket_of_row, fence, placement::is_valid_row},
     mutation::{self, Mutation},
-    replica::buckets::placement::is_valid_row,
     replica::{
         self, LocalReplica,
-        buckets::bucket_of_row,
-        fence,
         record_writes::record_writes,
         strong::{moves, owner},
         watermarks::KeyWatermark,

@@ -18,11 +18,9 @@ use bytes::Bytes;
 
 use super::{Rebalance, copy::CopyInterruption, job::CopyJob, join::join};
 use crate::{
+    catalog::{bucket_of_row, gossip},
     cluster::call::Policy,
-    replica::{
-        LocalReplica,
-        buckets::{bucket_of_row, gossip},
-    },
+    replica::LocalReplica,
     storage::{Keyspace, RowWrite, meta, rows},
     testing::faulty_store::MoveStep,
     threads::Scope,

@@ -13,8 +13,8 @@ use futures_util::future::join_all;
 
 use super::Rebalance;
 use crate::{
+    catalog::gossip,
     mutation::{self, Mutation},
-    replica::buckets::gossip,
 };
 
 /// Timeout for fetching a registry.

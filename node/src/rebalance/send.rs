@@ -19,16 +19,12 @@ use bytes::Bytes;
 
 use super::{Rebalance, end_of_bucket, job::CopyJob, pages::page_bytes_max};
 use crate::{
+    catalog::{bucket_of_row, fence},
     mutation::{self, Mutation},
-    replica::{
-        self, LocalCopy, LocalReplica,
-        buckets::bucket_of_row,
-        fence,
-        strong::moves,
-        trust::{Purpose, Rows},
-    },
+    replica::{self, LocalCopy, LocalReplica, strong::moves},
     storage::{Keyspace, RowScan, StoreError, rows},
     threads::Scope,
+    trust::{Purpose, Rows},
 };
 
 /// The minimum number of records read concurrently, and the maximum when they are small.

@@ -12,10 +12,7 @@ use atoll_wire::{CompareRequest, CompareRootsRequest};
 use futures_util::stream::{self, StreamExt as _, TryStreamExt as _};
 
 use super::exchange::ExchangeError;
-use crate::{
-    cluster::call::Policy,
-    replica::{LocalReplica, trees::TreeName},
-};
+use crate::{cluster::call::Policy, replica::LocalReplica, trees::TreeName};
 
 /// Tree cells per request. The peer cannot serve clients while it processes them.
 const CELLS_PER_CALL: usize = 256;

@@ -14,12 +14,10 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use crate::{
-    replica::{
-        LocalReplica,
-        trust::{Purpose, Rows},
-    },
+    replica::LocalReplica,
     request::failed,
     storage::{Keyspace, RowScan, StoreError, guard::RowRange, record::StoredRecord, rows},
+    trust::{Purpose, Rows},
 };
 
 /// Maximum page size, unless a single row is larger.

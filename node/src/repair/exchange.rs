@@ -31,9 +31,9 @@ use super::{
 use crate::{
     cluster::{Cluster, call::CallFailure},
     flow::Window,
-    replica::trees::TreeName,
     storage::StoreError,
     threads,
+    trees::TreeName,
 };
 
 /// Timeout for one request to the peer.

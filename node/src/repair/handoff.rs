@@ -17,12 +17,13 @@ use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::Instant;
 
 use crate::{
+    catalog::{bucket_of_row, fence},
     clock::sleep_until,
     cluster::call::{CallFailure, Policy},
     flow::{Backoff, Window},
     mutation::{self, Mutation},
     repair::AntiEntropy,
-    replica::{LocalCopy, LocalReplica, buckets::bucket_of_row, fence, transfer::send_row},
+    replica::{LocalCopy, LocalReplica, transfer::send_row},
     storage::{Keyspace, RowScan, StoreError, rows},
     threads::Scope,
 };

@@ -23,13 +23,10 @@ use super::{
     exchange::{CALL_TIMEOUT, ExchangeError, MerkleExchange},
 };
 use crate::{
+    catalog::{bucket_of_row, gossip, placement::is_valid_row},
     cluster::call::Policy,
-    replica::buckets::placement::is_valid_row,
-    replica::{
-        buckets::{bucket_of_row, gossip},
-        trees::{LEVEL_MAX, TreeName},
-    },
     storage::rows,
+    trees::{LEVEL_MAX, TreeName},
 };
 
 /// Maximum number of leaf cells per request, and of keys in those cells.

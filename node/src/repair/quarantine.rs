@@ -13,7 +13,7 @@
 //!   lost.
 //! - **At least one of them is verified.** Otherwise the key's value is unknown and "not found"
 //!   would be a guess. The key then stays quarantined and reads fail with the reason until an
-//!   operator accepts the loss ([`crate::replica::trust::Trust::accept_loss`]).
+//!   operator accepts the loss ([`crate::trust::Trust::accept_loss`]).
 //! - The fetch started **after the deadline of any write** that counted the lost copy, whose other
 //!   copies may have been in flight until then. The data is therefore restored immediately, but the
 //!   key is released only after a minute.

@@ -35,16 +35,11 @@ use tokio::time::Instant;
 
 use super::quarantine::{self, FETCH_TIMEOUT, OwnerComparison, RETRY_DELAY, RETRY_DELAY_MAX};
 use crate::{
+    catalog::{bucket_of_row, fence, gossip},
     clock::sleep_until,
     cluster::call::Policy,
     flow::Backoff,
-    replica::{
-        self, LocalReplica,
-        buckets::{bucket_of_row, gossip},
-        fence,
-        strong::owner,
-        trust::{Purpose, Rows},
-    },
+    replica::{self, LocalReplica, strong::owner},
     storage::{
         Keyspace, RowScan, StoreError,
         guard::{DamagedRange, RangeLoss, RowRange},
@@ -52,6 +47,7 @@ use crate::{
         rows,
     },
     threads,
+    trust::{Purpose, Rows},
 };
 
 /// Interval at which the store is polled for corruption found by its background work.

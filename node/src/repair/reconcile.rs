@@ -33,12 +33,12 @@ use crate::{
         record_writes::correct_digest,
         strong::owner,
         transfer::{FetchedRow, OwnerCopy, fetch_row, send_row},
-        trees::TreeName,
         watermarks::KeyWatermark,
     },
     storage::{rows, summary::RecordSummary},
     strong::proposer,
     threads::Scope,
+    trees::TreeName,
 };
 
 /// The bytes that a key reserves before any size is known, and at least.

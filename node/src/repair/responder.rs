@@ -22,15 +22,13 @@ use bytes::Bytes;
 
 use super::AntiEntropy;
 use crate::{
+    catalog,
     cluster::Cluster,
-    replica::{
-        LocalReplica, buckets,
-        trees::{LEVEL_MAX, TreeName},
-        trust::{Purpose, Rows},
-        verifying,
-    },
+    replica::{LocalReplica, verifying},
     storage::rows,
     threads::Scope,
+    trees::{LEVEL_MAX, TreeName},
+    trust::{Purpose, Rows},
 };
 
 /// Handles one request of an exchange.
@@ -189,7 +187,7 @@ fn hidden(replica: &LocalReplica, name: TreeName, width: HashWidth) -> Result<Ve
     }
     let mut hidden = Vec::new();
     for row in replica.trust.quarantined_keys(name.partition) {
-        if !replica.trees.contains(name, buckets::bucket_of_row(&row)) {
+        if !replica.trees.contains(name, catalog::bucket_of_row(&row)) {
             continue;
         }
         let summary = Scope::Partition(name.partition).run(|| replica.trees.summary(&row))?;

@@ -31,6 +31,9 @@ use atoll_wire::{AckLevel, range::Interval};
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use crate::{
+    index::feed,
+    index::lifetimes,
+    index::value_index,
     repair::AntiEntropy,
     replica::{self, LocalCopy, LocalReplica, record_writes::correct_digest},
     storage::{Keyspace, RowScan, Store as _, StoreError, meta, rows, summary::RecordSummary},
@@ -334,9 +337,9 @@ fn check_record(replica: &LocalReplica, row: &Bytes) -> Result<u64, StoreError> 
     if correct_digest(replica, row, record.summary(), AckLevel::Written)? {
         replica.trust.count_corrupt();
     }
-    replica::lifetimes::rewrite_entry(&replica.indexes, row)?;
-    replica::feed::entries::repair(&replica.indexes, row)?;
-    replica::value_index::rewrite_entries(&replica.indexes, row, &record.state);
+    lifetimes::rewrite_entry(&replica.indexes, row)?;
+    feed::entries::repair(&replica.indexes, row)?;
+    value_index::rewrite_entries(&replica.indexes, row, &record.state);
     Ok((row.len() + record.bytes.len()) as u64)
 }
 

@@ -19,7 +19,7 @@ use atoll_wire::RootsDigest;
 use tokio::time::Instant;
 
 use super::{AntiEntropy, handoff};
-use crate::replica::trees::TreeName;
+use crate::trees::TreeName;
 
 /// The minimum duration of an outage that may leave a backlog.
 const OUTAGE_MIN: Duration = Duration::from_secs(3);

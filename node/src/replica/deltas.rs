@@ -13,8 +13,11 @@ use atoll_wire::{
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{LocalReplica, buckets::placement::row_of, join};
-use crate::storage::{Keyspace, StoreError, commit::CommitTicket, rows};
+use super::{LocalReplica, join};
+use crate::{
+    catalog::placement::row_of,
+    storage::{Keyspace, StoreError, commit::CommitTicket, rows},
+};
 
 /// The states of one write, each with its data row key.
 #[derive(Clone)]

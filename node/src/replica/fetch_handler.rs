@@ -8,11 +8,13 @@ use atoll_wire::{Envelope, Failure, FetchReply, FetchRequest, RecoveryStatus, Re
 use bytes::Bytes;
 
 use super::{
-    KeyState, LocalReplica, buckets::placement::row_of, check_still_valid, corrupt, fence,
-    joined_hints, key_state, local_copy::key_state_if_different, strong::owner,
-    watermarks::KeyWatermark,
+    KeyState, LocalReplica, check_still_valid, corrupt, joined_hints, key_state,
+    local_copy::key_state_if_different, strong::owner, watermarks::KeyWatermark,
 };
-use crate::request::{RequestContext, failed};
+use crate::{
+    catalog::{fence, placement::row_of},
+    request::{RequestContext, failed},
+};
 
 /// Handles a fetch request. A record that is not cached is loaded first.
 pub(crate) fn handle_fetch(

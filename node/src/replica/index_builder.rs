@@ -10,17 +10,17 @@ use atoll_ring::Partition;
 use atoll_wire::{AckLevel, bucket::IndexKind};
 use bytes::Bytes;
 
-use super::{
-    LocalReplica,
-    buckets::builds::{Build, IndexId, Stage},
-    feed, secondary_index, value_index,
-};
-use crate::storage::{
-    Keyspace, RowScan, RowWrite,
-    ScanDirection::{Forward, Reverse},
-    StoreError,
-    commit::scope_of,
-    rows,
+use super::LocalReplica;
+use crate::{
+    catalog::builds::{Build, IndexId, Stage},
+    index::{feed, secondary_index, value_index},
+    storage::{
+        Keyspace, RowScan, RowWrite,
+        ScanDirection::{Forward, Reverse},
+        StoreError,
+        commit::scope_of,
+        rows,
+    },
 };
 
 /// The delay before builds that cannot proceed are tried again.

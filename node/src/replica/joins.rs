@@ -5,14 +5,15 @@ use atoll_wire::{AckLevel, ErrorCode, Failure};
 use bytes::Bytes;
 
 use super::{
-    LocalReplica, PriorCopy, buckets, change_log,
+    LocalReplica, PriorCopy, change_log,
     deltas::is_removal,
-    fence, read, read_prior,
+    read, read_prior,
     record_writes::{RecordWrites, record_writes, removal_writes},
     strong::owner,
     watermarks::KeyWatermark,
 };
 use crate::{
+    catalog::{self, fence},
     mutation::{self, Mutation},
     storage::{
         StoreError,
@@ -61,7 +62,7 @@ fn join_with_watermark(
         };
     }
     let partition = rows::partition_of_data(row).expect("a data row key contains its partition");
-    let bucket = buckets::bucket_of_row(row);
+    let bucket = catalog::bucket_of_row(row);
     // A peer that has missed the drop must not bring the bucket's data back.
     replica.buckets.active(bucket)?;
     fence::require_ownership(&replica.buckets, partition, bucket)?;

@@ -16,9 +16,10 @@ use parking_lot::Mutex;
 use crate::{
     cluster::Cluster,
     mutation::{self, Mutation},
-    replica::{reservations::CounterReservations, trust::StartProof},
+    replica::reservations::CounterReservations,
     storage::{StoreError, commit::CommitQueue, meta, rows},
     threads::{ReadMostly, Scope},
+    trust::StartProof,
 };
 
 /// The known history of a node's data directory before any peer has been contacted.

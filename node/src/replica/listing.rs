@@ -13,8 +13,8 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use super::{fence, trust::Purpose};
 use crate::{
+    catalog::fence,
     mutation::{self, Mutation},
     replica::{self, LocalReplica},
     storage::{
@@ -24,6 +24,7 @@ use crate::{
         rows,
     },
     threads::Scope,
+    trust::Purpose,
 };
 
 /// Maximum number of reads of one page. A read is repeated if corruption was found meanwhile.

@@ -6,13 +6,13 @@ use bytes::Bytes;
 
 use super::{
     LocalReplica,
-    buckets::{self, placement::row_of},
     record_writes::{index_writes, removal_writes},
     strong::owner,
-    trust::{Purpose, Rows, affects},
-    value_index,
 };
 use crate::{
+    catalog::{self, placement::row_of},
+    index::feed,
+    index::value_index,
     mutation::{self, Mutation},
     storage::{
         Keyspace, StoreError,
@@ -22,6 +22,7 @@ use crate::{
         rows,
         summary::RecordSummary,
     },
+    trust::{Purpose, Rows, affects},
 };
 
 /// The local copy of a key.
@@ -121,7 +122,7 @@ pub(crate) fn quarantine_record(
         replica.watermarks.record_corruption();
         removal_writes(replica, row, before)
     })?;
-    if replica.buckets.is_strong(buckets::bucket_of_row(row)) {
+    if replica.buckets.is_strong(catalog::bucket_of_row(row)) {
         owner::reset_lost_promise(replica, row);
     }
     Ok(())
@@ -151,9 +152,9 @@ pub(crate) fn read_prior(
     row: &Bytes,
     from_causal_part: impl FnOnce(CausalPart) -> Option<CrdtState>,
 ) -> Result<Option<PriorCopy>, StoreError> {
-    super::feed::entries::preload(&replica.indexes, row)?;
+    feed::entries::preload(&replica.indexes, row)?;
     // An index by value needs the previous value, which must be loaded before the first change.
-    if !replica.buckets.is_indexed(buckets::bucket_of_row(row))
+    if !replica.buckets.is_indexed(catalog::bucket_of_row(row))
         && let Some(CausalSummary { note, part, summary, bytes }) = replica.disk.causal_summary(row)
         && let Some(state) = from_causal_part(part)
     {

@@ -17,15 +17,10 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use super::{
-    LocalReplica, deltas, fence,
-    index::building_failure,
-    route::KeyRoute,
-    trust::{Purpose, ScanStatus},
-    value_index,
-    watermarks::KeyWatermark,
-};
+use super::{LocalReplica, deltas, watermarks::KeyWatermark};
 use crate::{
+    catalog::{fence, route::KeyRoute},
+    index::{building_failure, value_index},
     mutation::{self, Mutation},
     request::failed,
     storage::{
@@ -33,6 +28,7 @@ use crate::{
         guard::RowRange,
         record::{self, RecordHead},
     },
+    trust::{Purpose, ScanStatus},
 };
 
 /// Maximum number of times that one scan reads its rows.

@@ -7,8 +7,10 @@ use atoll_antientropy::{CrdtState, Digest, Kind};
 use atoll_wire::{AckLevel, bucket::Compression};
 use bytes::Bytes;
 
-use super::{LocalReplica, buckets::bucket_of_row, change_log, feed, value_index};
+use super::{LocalReplica, change_log};
 use crate::{
+    catalog::bucket_of_row,
+    index::{feed, value_index},
     mutation::{self, Mutation},
     storage::{
         Keyspace, RowWrite, StoreError,

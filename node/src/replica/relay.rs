@@ -23,8 +23,9 @@ use futures_util::{
 };
 use tokio::time::timeout_at;
 
-use super::{LocalReplica, buckets::placement::row_of, fence, watermarks};
+use super::{LocalReplica, watermarks};
 use crate::{
+    catalog::{fence, placement::row_of},
     cluster::{
         call::{self, CallFailure, Policy, Terms},
         catch_up,

@@ -10,19 +10,18 @@ use atoll_wire::{
 use bytes::Bytes;
 
 use super::{
-    LocalReplica,
-    buckets::{self, placement::row_of},
-    check_still_valid,
+    LocalReplica, check_still_valid,
     deltas::{self, Deltas},
     failures::disk_timeout,
-    fence, hints_full, overloaded, read,
+    hints_full, overloaded, read,
     strong::owner,
-    trust::{Purpose, Rows},
     watermarks,
 };
 use crate::{
+    catalog::{self, fence, placement::row_of},
     request::{RequestContext, failed},
     storage::{StoreError, commit::CommitTicket},
+    trust::{Purpose, Rows},
 };
 
 /// The size of the states that are handled at once while the process is close to its memory limit.
@@ -222,7 +221,7 @@ fn store_hint(
     incoming: &Deltas,
     owner: NodeId,
 ) -> Result<CommitTicket, Failure> {
-    replica.buckets.active(buckets::bucket_of_row(row))?;
+    replica.buckets.active(catalog::bucket_of_row(row))?;
     // A hint needs disk space like any other write.
     replica.disk_space.check_change_allowed(incoming.only_removes())?;
     let commit = incoming.hint(replica, owner);

@@ -22,8 +22,8 @@ use bytes::Bytes;
 
 use super::LocalReplica;
 use crate::{
+    catalog::bucket_of_row,
     mutation::{self, Mutation},
-    replica::buckets::bucket_of_row,
     storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows},
     threads::{self, ReadMostly},
 };

@@ -11,11 +11,11 @@ use bytes::Bytes;
 
 use super::VoteCollector;
 use crate::{
+    catalog::gossip,
     cluster::call::Policy,
     mutation::{self, Mutation},
     replica::{
         self,
-        buckets::gossip,
         freshness::{POLL_INTERVAL_MAX, PeerFreshness},
         transfer::{OwnerCopy, fetch_row},
     },

@@ -24,18 +24,18 @@ use tokio::time::Instant;
 
 use super::{VoteCollector, fetch};
 use crate::{
+    catalog::placement::row_of,
     cluster::call::Policy,
     flow::Backoff,
     gc::catch_up::{self, CompareMode},
     mutation::{self, Mutation},
     repair::exchange,
-    replica::buckets::placement::row_of,
     replica::{
         LocalReplica, change_log,
         freshness::{POLL_INTERVAL_MAX, POLL_INTERVAL_MIN, PeerFreshness, PeerVotes},
-        trust::{Purpose, Rows},
     },
     threads::Scope,
+    trust::{Purpose, Rows},
 };
 
 /// The timeout of one poll.

@@ -15,15 +15,15 @@ use atoll_wire::{
 
 use super::VoteCollector;
 use crate::{
+    catalog::fence,
     mutation::{self, Mutation},
     replica::{
         LocalReplica,
         change_log::{self, LogPage, LoggedChange},
-        fence,
-        trust::{Purpose, Rows},
     },
     storage::rows,
     threads,
+    trust::{Purpose, Rows},
 };
 
 /// Handles a poll. A member receives only the keys that it owns.

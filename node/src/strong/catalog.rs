@@ -37,19 +37,16 @@ use tokio::{
 
 use super::{StrongCoordinator, read, write};
 use crate::{
+    catalog::{
+        completion,
+        gossip::{self, Reach},
+        handlers,
+        permissions::{self, Permissions},
+    },
     cluster::call::Policy,
     flow::Backoff,
     mutation::{self, Mutation},
-    replica::{
-        LocalReplica,
-        buckets::{
-            completion,
-            gossip::{self, Reach},
-            handlers,
-        },
-        permissions::{self, Permissions},
-        strong::min_revision,
-    },
+    replica::{LocalReplica, strong::min_revision},
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, trace::TraceHandle},
 };
 

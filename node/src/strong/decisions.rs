@@ -31,8 +31,9 @@ use super::{
     transact::{Participant, background_context},
 };
 use crate::{
+    catalog::route::KeyRoute,
     mutation::{self, Mutation},
-    replica::{LocalReplica, route::KeyRoute},
+    replica::LocalReplica,
     request::RequestContext,
     storage::{Keyspace, RowScan, record::StoredRecord, rows, strong_state::StrongState},
 };

@@ -18,8 +18,9 @@ use bytes::Bytes;
 
 use super::{StrongCoordinator, intents, proposer, read, transact::background_context};
 use crate::{
+    catalog::route::KeyRoute,
     cluster::Cluster,
-    replica::{LocalReplica, route::KeyRoute, strong::owner},
+    replica::{LocalReplica, strong::owner},
     request::RequestContext,
     storage::strong_state::StrongState,
 };

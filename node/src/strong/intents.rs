@@ -22,8 +22,8 @@ use super::{
     write::ABORTED_DETAIL,
 };
 use crate::{
+    catalog::route::KeyRoute,
     mutation::{self, Mutation},
-    replica::route::KeyRoute,
     request::{RequestContext, trace::TraceHandle},
     storage::strong_state::StrongState,
 };

@@ -37,12 +37,12 @@ use super::{
     votes::{OwnerVote, PendingVotes, Preemption, drain_votes, suspect_awaited},
 };
 use crate::{
+    catalog::{fence, route::KeyRoute},
     cluster::{Cluster, restart_fence::FenceMark},
     flow::Backoff,
     mutation::{self, Mutation},
     replica::{
-        LocalReplica, fence,
-        route::KeyRoute,
+        LocalReplica,
         strong::{horizon, min_revision, owner},
     },
     request::{HOP_TIMEOUT, RequestContext, trace::TraceHandle},

@@ -26,6 +26,7 @@ use super::{
     write,
 };
 use crate::{
+    catalog::{fence, route::KeyRoute},
     cluster::{
         call::{CallFailure, Policy},
         restart_fence::FenceMark,
@@ -33,8 +34,7 @@ use crate::{
     flow::Backoff,
     mutation::{self, Mutation},
     replica::{
-        LocalReplica, fence,
-        route::KeyRoute,
+        LocalReplica,
         strong::{horizon, owner},
     },
     request::{READ_RESPONSE_TIMEOUT_MAX, RESPONSE_TIMEOUT_DIVISOR, RequestContext},

@@ -35,13 +35,10 @@ use futures_util::{
 
 use super::{StrongCoordinator, decisions, intents, proposer, proposers::Deferral, read, write};
 use crate::{
+    catalog::{gossip, route::KeyRoute},
     cluster::Cluster,
     mutation::{self, Mutation},
-    replica::{
-        buckets::gossip,
-        route::KeyRoute,
-        strong::{owner, steps::PaxosCounters},
-    },
+    replica::strong::{owner, steps::PaxosCounters},
     request::{HOP_TIMEOUT, RequestContext, failed, trace::TraceHandle},
     storage::strong_state::StrongState,
     threads::Scope,

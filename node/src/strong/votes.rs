@@ -11,11 +11,12 @@ use tokio::time::Instant;
 
 use super::{ReplicaReports, StrongCoordinator};
 use crate::{
+    catalog::route::KeyRoute,
     cluster::{
         Cluster,
         call::{CallFailure, Policy},
     },
-    replica::{route::KeyRoute, strong::horizon},
+    replica::strong::horizon,
     request::RequestContext,
     storage::strong_state::StrongState,
 };

@@ -26,10 +26,10 @@ use tokio::{
 
 use super::{StrongCoordinator, read};
 use crate::{
+    catalog::{fence, route::KeyRoute},
     mutation::{self, Mutation},
     replica::{
-        LocalReplica, fence,
-        route::KeyRoute,
+        LocalReplica,
         strong::watches::{REREAD_DELAY, revision},
     },
     request::{RequestContext, failed},

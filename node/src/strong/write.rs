@@ -31,6 +31,10 @@ use super::{
     read, reject_quorum_options, transact,
 };
 use crate::{
+    catalog::{
+        gossip,
+        route::{KeyRoute, check_value},
+    },
     cluster::{
         Cluster,
         call::{CallFailure, Policy},
@@ -38,8 +42,6 @@ use crate::{
     mutation::{self, Mutation},
     replica::{
         LocalReplica,
-        buckets::gossip,
-        route::{KeyRoute, check_value},
         strong::{horizon, owner::supports_removals, steps::PaxosCounters},
     },
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed},

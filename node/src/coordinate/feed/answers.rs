@@ -18,8 +18,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::FeedPass;
 use crate::{
     cluster::call::{CallFailure, Policy},
+    index::feed::scan::scan,
     mutation::{self, Mutation},
-    replica::feed::scan::scan,
 };
 
 /// The time, in addition to two round trips, for which a pass waits for a member that it does not

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use super::{ChangedRow, unavailable};
 use crate::{
+    catalog::route::KeyRoute,
     cluster::call::Policy,
     coordinate::{
         self, Coordinator,
@@ -22,10 +23,7 @@ use crate::{
     },
     flow::Backoff,
     mutation::{self, Mutation},
-    replica::{
-        route::KeyRoute,
-        transfer::{OwnerCopy, fetch_row},
-    },
+    replica::transfer::{OwnerCopy, fetch_row},
     request::RequestContext,
     storage::strong_state::StrongState,
     strong,

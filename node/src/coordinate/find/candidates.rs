@@ -21,11 +21,12 @@ use tokio::time::{sleep, timeout_at};
 
 use super::Query;
 use crate::{
+    catalog::route::KeyRoute,
     cluster::call::{CallFailure, Policy},
     coordinate::{self, scan_quorum::is_counted},
     flow::Backoff,
+    index::{building_failure, secondary_index},
     mutation::{self, Mutation},
-    replica::{index::building_failure, route::KeyRoute, secondary_index},
     request::micros,
 };
 

@@ -12,12 +12,13 @@ use tokio::time::{timeout, timeout_at};
 
 use super::{ReadOptions, ReadTarget, read};
 use crate::{
+    catalog::route::KeyRoute,
     cluster::call::Policy,
     coordinate::{
         Coordinator,
         proof::{BoundedRead, strict_quorum},
     },
-    replica::{freshness::Rows, route::KeyRoute},
+    replica::freshness::Rows,
     request::RequestContext,
 };
 

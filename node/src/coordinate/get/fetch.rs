@@ -12,10 +12,10 @@ use bytes::Bytes;
 
 use super::{QuorumRead, ReadTarget};
 use crate::{
+    catalog::route::KeyRoute,
     cluster::call::{CallFailure, Policy},
     coordinate::{Coordinator, is_distant},
     fast_paths,
-    replica::route::KeyRoute,
     request::{RequestContext, peer_latency::Hop},
 };
 

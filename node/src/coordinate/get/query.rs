@@ -17,11 +17,11 @@ use super::{
     replica_selection,
 };
 use crate::{
+    catalog::route::KeyRoute,
     coordinate::{
         Coordinator, fallbacks::Fallbacks, is_distant, response_tracker::may_still_respond,
     },
     mutation::{self, Mutation},
-    replica::route::KeyRoute,
     request::{READ_RESPONSE_TIMEOUT_MAX, RESPONSE_TIMEOUT_DIVISOR, RequestContext},
 };
 

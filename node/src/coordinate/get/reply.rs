@@ -13,9 +13,10 @@ use smallvec::SmallVec;
 
 use super::{QuorumRead, ReadTarget, encoded};
 use crate::{
+    catalog::route::KeyRoute,
     coordinate::{Coordinator, STALE_VIEW_REASON, response_tracker::JOINT_QUORUM_SUFFIX},
-    replica::{route::KeyRoute, trust::WAIT_ADVICE},
     storage::reply_cache::CachedReply,
+    trust::WAIT_ADVICE,
 };
 
 /// Returns what a state shows to a session that has observed `required`, and its expiry time.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use atoll_antientropy::DotInterval;
 use atoll_ring::Partition;
 
-use crate::{replica::route::KeyRoute, threads::Striped};
+use crate::{catalog::route::KeyRoute, threads::Striped};
 
 /// The number of acknowledgements in each of the 32 stripes.
 const STRIPE_ENTRIES_MAX: usize = 4096;

@@ -23,9 +23,10 @@ use parking_lot::Mutex;
 
 use super::SampledRead;
 use crate::{
+    catalog::route::KeyRoute,
     cluster::call::Policy,
     coordinate::Coordinator,
-    replica::{self, LocalReplica, route::KeyRoute, watermarks::KeyWatermark},
+    replica::{self, LocalReplica, watermarks::KeyWatermark},
     storage::StoreError,
 };
 

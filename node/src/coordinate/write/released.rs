@@ -21,9 +21,10 @@ use bytes::Bytes;
 
 use super::PlannedWrite;
 use crate::{
+    catalog::route::KeyRoute,
     cluster::Cluster,
     coordinate::local_write::{LocalWrite, ReplicaSlot},
-    replica::{self, deltas::Deltas, route::KeyRoute},
+    replica::{self, deltas::Deltas},
 };
 
 /// The request without its state, the lower bound of its event, the size of the state, and the

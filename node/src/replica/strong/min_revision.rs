@@ -23,8 +23,9 @@ use tokio::time::Instant;
 
 use super::owner;
 use crate::{
+    catalog::{gossip, route::KeyRoute},
     mutation::{self, Mutation},
-    replica::{LocalReplica, buckets::gossip, route::KeyRoute},
+    replica::LocalReplica,
 };
 
 /// The interval at which [`maintain`] runs.

@@ -17,8 +17,9 @@ use atoll_ring::{MemberState, NodeId, Partition, PartitionOwners, RingBucket, Vi
 use bytes::Bytes;
 
 use crate::{
+    catalog::bucket_of_row,
     mutation::{self, Mutation},
-    replica::{self, LocalReplica, buckets::bucket_of_row},
+    replica::{self, LocalReplica},
     storage::{Keyspace, RowScan, StoreError, rows},
 };
 

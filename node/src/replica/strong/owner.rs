@@ -11,17 +11,16 @@ use bytes::Bytes;
 
 use super::horizon;
 use crate::{
+    catalog::{self, fence},
     mutation::{self, Mutation},
     replica::{
-        self, LocalReplica, PriorCopy, buckets, fence,
-        record_writes::record_writes,
-        trust::{Purpose, Rows},
-        watermarks::KeyWatermark,
+        self, LocalReplica, PriorCopy, record_writes::record_writes, watermarks::KeyWatermark,
     },
     storage::{
         RowWrite, StoreError, commit::CommitTicket, record::LocalNote, rows,
         strong_state::StrongState, summary::RecordSummary,
     },
+    trust::{Purpose, Rows},
 };
 
 /// The outcome of offering a record to the acceptor.
@@ -74,7 +73,7 @@ pub(crate) fn recover(
 /// Returns true if the row holds a strong key's record that was copied and not accepted.
 pub(crate) fn holds_copy(replica: &LocalReplica, row: &Bytes) -> bool {
     let is_copy = |local: PriorCopy| matches!(local.note, Some(LocalNote::Copied(_)));
-    replica.buckets.is_strong(buckets::bucket_of_row(row))
+    replica.buckets.is_strong(catalog::bucket_of_row(row))
         && replica::read_prior(replica, row, |_| Some(StrongState::empty().0))
             .map_or(true, |own| own.is_some_and(is_copy))
 }
@@ -353,7 +352,7 @@ fn store(
 /// Checks that this node owns the key and that its bucket is active.
 fn check_ownership(replica: &LocalReplica, row: &Bytes) -> Result<(), Failure> {
     let partition = rows::partition_of_data(row).expect("a data row key contains its partition");
-    let bucket = buckets::bucket_of_row(row);
+    let bucket = catalog::bucket_of_row(row);
     replica.buckets.active(bucket)?;
     fence::require_ownership(&replica.buckets, partition, bucket)
 }

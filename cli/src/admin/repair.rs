@@ -1,0 +1,410 @@
+//! `atoll repair`: shows the anti-entropy status and triggers repairs.
+//!
+//! Owners compare their data continuously in the background. `status` reports the progress, and
+//! `run` schedules a comparison with top priority and waits for it. A partition is in sync once one
+//! owner has compared itself with all the others and repaired any differences.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io::IsTerminal as _,
+    time::{Duration, Instant},
+};
+
+use atoll_client::{Client, ErrorCode, NodeId, PartitionRepair, View};
+use atoll_ring::Partition;
+use clap::{Args, Subcommand};
+use serde::Serialize;
+
+use crate::{CliError, CliResult, Context, Exit, Report, cells, admin::{change::{NODE_TIMEOUT, watch::{PRINT_INTERVAL, ProgressLine}}, debug::check_partition, residual}, terminal::{failure::operator_error, output::{self, OutputFormat}}, object};
+
+/// Show anti-entropy status or run a repair.
+#[derive(Subcommand)]
+pub enum RepairCommand {
+    /// Show when each partition was last in sync and how many keys were repaired
+    Status(RepairStatusArgs),
+    /// Run anti-entropy now and wait for it to finish
+    Run(RepairRunArgs),
+}
+
+/// The arguments of `atoll repair status`.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  atoll repair status
+  atoll repair status --all           list every partition
+  atoll repair status -o json
+
+Counts are since the start of each node. Exits with 5 if a node is unreachable. Requires an operator
+certificate, which testnet profiles include.")]
+pub struct RepairStatusArgs {
+    /// List every partition, not only those with repaired or pending keys
+    #[arg(long)]
+    all: bool,
+}
+
+/// The arguments of `atoll repair run`.
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  atoll repair run                    repair all partitions on all nodes
+  atoll repair run 307                repair one partition (see `atoll ring lookup KEY`)
+  atoll repair run 307 --accept-loss  make keys readable again whose replicas are all corrupt
+  atoll repair run --accept-loss      serve what remains after a restore or a loss of nodes
+
+Running a repair is optional: every partition is compared automatically about every ten seconds.
+Exits with 5 if some partitions could not be compared on all their owners. Requires an operator
+certificate, which testnet profiles include.")]
+pub struct RepairRunArgs {
+    /// Partition number, starting at 0 [default: all partitions]
+    partition: Option<u32>,
+
+    /// Accept data loss and treat the remaining data as authoritative. Applies to keys whose
+    /// replicas are all corrupt, emptied or dead, and to strong keys that have lost a majority.
+    /// These keys become available again, and data held only by the lost replicas is lost
+    /// permanently. Restarted nodes stop waiting for unreachable nodes to verify their disks
+    #[arg(long)]
+    accept_loss: bool,
+
+    /// Maximum time to wait for the repair; restored nodes first verify their data for a minute
+    #[arg(long, value_name = "DURATION", default_value = "3m", value_parser = humantime::parse_duration)]
+    timeout: Duration,
+}
+
+/// The interval between progress requests.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A healthy cluster compares every partition within this time.
+const RECENT_MS: u64 = 12_000;
+
+#[derive(Serialize)]
+struct PartitionDocument {
+    partition: u16,
+    owners: Vec<String>,
+    /// Milliseconds since all owners were last in sync, or `None` if they have not been since
+    /// startup.
+    agreed_ms_ago: Option<u64>,
+    keys_repaired: u64,
+    bytes: u64,
+    backlog: u64,
+    /// The owners whose data for this partition is unverified.
+    unverified: Vec<String>,
+}
+
+/// Runs the command.
+pub async fn run(command: RepairCommand, cx: &Context) -> CliResult<Report> {
+    let client = cx.connect().await?;
+    match command {
+        RepairCommand::Status(args) => status(&client, &args, cx.format).await,
+        RepairCommand::Run(args) => run_now(&client, &args).await,
+    }
+}
+
+async fn status(
+    client: &Client,
+    args: &RepairStatusArgs,
+    format: OutputFormat,
+) -> CliResult<Report> {
+    let view = client.view();
+    let nodes: Vec<NodeId> = view.members().iter().map(|member| member.id).collect();
+    let report = RepairSnapshot::fetch(client, &nodes).await?;
+    let all: Vec<Partition> = view.partitions().all().collect();
+    let lag = report.lag_ms(&all);
+    let documents: Vec<PartitionDocument> =
+        all.iter().map(|partition| report.document(&view, *partition)).collect();
+    let sum = |extract: fn(&PartitionDocument) -> u64| documents.iter().map(extract).sum::<u64>();
+    let (keys, bytes, backlog) =
+        (sum(|entry| entry.keys_repaired), sum(|entry| entry.bytes), sum(|entry| entry.backlog));
+    let unreachable = report.unreachable_messages();
+    let responding: Vec<NodeId> = report.by_node.keys().copied().collect();
+    let gc_warning = residual::gc_delay_warning(client, &responding).await;
+    let document = object! {
+        schema: "atoll.repair/v1",
+        cluster: view.cluster().to_string(),
+        // every partition was in sync within this time; null if some have not been since startup
+        lag_ms: lag,
+        keys_repaired: keys,
+        bytes,
+        backlog,
+        unreachable: &unreachable,
+        ?gc_warning: gc_warning.as_ref(),
+        partitions: &documents,
+    };
+    let lists_all = args.all || format == OutputFormat::Plain;
+    let listed: Vec<_> =
+        documents.iter().filter(|entry| lists_all || entry.has_repairs()).collect();
+    let unreachable_nodes = report.unreachable.keys().map(NodeId::to_string).collect();
+    let mut footer = state_lines(&documents, &unreachable_nodes);
+    footer.push(summary_line(lag, keys, backlog));
+    footer.extend(gc_warning.clone());
+    let footer = footer.join("\n");
+    let headings =
+        ["PARTITION", "OWNERS", "LAST IN SYNC", "REPAIRED", "BYTES", "BACKLOG", "UNVERIFIED"];
+    Ok(Report::table(&document, &headings, listed.into_iter().map(row), &footer)
+        .without_empty_table()
+        .warnings(unreachable.iter().filter(|_| format == OutputFormat::Table))
+        .exit_unless(unreachable.is_empty(), Exit::Degraded))
+}
+
+async fn run_now(client: &Client, args: &RepairRunArgs) -> CliResult<Report> {
+    let view = client.view();
+    let single = args.partition.map(|number| check_partition(&view, number)).transpose()?;
+    let (selected, nodes): (Vec<Partition>, Vec<NodeId>) = match single {
+        Some(partition) => (vec![partition], view.owners(partition).all()),
+        None => {
+            (view.partitions().all().collect(), view.members().iter().map(|it| it.id).collect())
+        }
+    };
+    let before = RepairSnapshot::fetch(client, &nodes).await?;
+    let started_at = Instant::now();
+    for node in before.by_node.keys() {
+        let number = single.map(|partition| partition.0);
+        let started = client.repair_run(*node, number, args.accept_loss, NODE_TIMEOUT).await;
+        started.map_err(|error| operator_error("repair", &error))?;
+    }
+    let has_unreachable_owner = |partition: &Partition| {
+        let owners = view.owners(*partition).all();
+        owners.iter().any(|owner| before.unreachable.contains_key(owner))
+    };
+    let comparable: Vec<Partition> =
+        selected.iter().copied().filter(|partition| !has_unreachable_owner(partition)).collect();
+    let mut progress = ProgressLine::default();
+    let (compared, repaired) = loop {
+        let polled_at = started_at.elapsed();
+        let report = RepairSnapshot::fetch(client, &nodes).await?;
+        let since = u64::try_from(polled_at.as_millis()).unwrap_or(u64::MAX);
+        let is_compared = |partition: &&Partition| {
+            report.in_sync_ms_ago(**partition).is_some_and(|ms| ms <= since)
+        };
+        let compared = comparable.iter().filter(is_compared).count();
+        let repaired =
+            report.keys_repaired(&selected).saturating_sub(before.keys_repaired(&selected));
+        if std::io::stderr().is_terminal() || polled_at >= PRINT_INTERVAL {
+            let all = comparable.len();
+            progress.update(&format!(
+                "compared {compared} of {all} partitions, {repaired} keys repaired"
+            ));
+        }
+        if compared == comparable.len() || started_at.elapsed() >= args.timeout {
+            break (compared, repaired);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    };
+    progress.clear();
+    let elapsed = started_at.elapsed();
+    let document = object! {
+        schema: "atoll.repair-run/v1",
+        partitions: selected.len(),
+        compared,
+        keys_repaired: repaired,
+        elapsed_ms: u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX),
+        unreachable: before.unreachable_messages(),
+    };
+    let accepted = if args.accept_loss { "accepted the loss of unrecoverable data; " } else { "" };
+    let summary = format!(
+        "{accepted}compared {compared} of {} partitions in {:.1} s; {repaired} keys repaired",
+        selected.len(),
+        elapsed.as_secs_f64()
+    );
+    let remaining = selected.len() - compared;
+    let reason = match before.unreachable.is_empty() {
+        true => format!("within {}", humantime::format_duration(args.timeout)),
+        false => format!("with all their owners: {}", before.unreachable_messages().join("; ")),
+    };
+    let message = format!("{remaining} partitions could not be compared {reason}");
+    let incomplete = if args.accept_loss && compared == comparable.len() {
+        CliError::new(Exit::Degraded, format!("the running nodes accepted the loss, but {message}"))
+            .hint("start the unreachable nodes, or remove them with `atoll cluster leave --dead`")
+    } else {
+        CliError::new(Exit::Degraded, message)
+            .hint("run `atoll status` to see which nodes are down or recovering, then retry")
+    };
+    Ok(Report::new(&document, &summary, &summary).failing((remaining > 0).then_some(incomplete)))
+}
+
+/// The repair status reported by each node.
+struct RepairSnapshot {
+    by_node: BTreeMap<NodeId, BTreeMap<u16, PartitionRepair>>,
+    /// The nodes that did not respond, with the error.
+    unreachable: BTreeMap<NodeId, String>,
+}
+
+impl RepairSnapshot {
+    async fn fetch(client: &Client, nodes: &[NodeId]) -> CliResult<RepairSnapshot> {
+        let mut report = RepairSnapshot { by_node: BTreeMap::new(), unreachable: BTreeMap::new() };
+        for node in nodes {
+            match client.repair_status(*node, NODE_TIMEOUT).await {
+                Ok(entries) => {
+                    let entries = entries.into_iter().map(|entry| (entry.partition, entry));
+                    report.by_node.insert(*node, entries.collect());
+                }
+                Err(error) if error.code() == Some(ErrorCode::NotPermitted) => {
+                    return Err(operator_error("repair", &error));
+                }
+                Err(error) => drop(report.unreachable.insert(*node, error.reason())),
+            }
+        }
+        if report.by_node.is_empty() {
+            let message =
+                format!("no node responded: {}", report.unreachable_messages().join("; "));
+            return Err(CliError::new(Exit::CannotConnect, message).hint("atoll status"));
+        }
+        Ok(report)
+    }
+
+    fn entries(&self, partition: Partition) -> impl Iterator<Item = (NodeId, &PartitionRepair)> {
+        self.by_node.iter().filter_map(move |(node, entries)| {
+            entries.get(&partition.0).map(|entry| (*node, entry))
+        })
+    }
+
+    /// Returns the time since an owner last found all other owners in sync with it.
+    fn in_sync_ms_ago(&self, partition: Partition) -> Option<u64> {
+        let min = self.entries(partition).map(|(_, entry)| entry.in_sync_ms_ago).min();
+        min.filter(|ms| *ms != u64::MAX)
+    }
+
+    /// Returns the longest time since any of `partitions` was in sync.
+    fn lag_ms(&self, partitions: &[Partition]) -> Option<u64> {
+        let lags = partitions.iter().map(|partition| self.in_sync_ms_ago(*partition));
+        lags.collect::<Option<Vec<u64>>>()?.into_iter().max()
+    }
+
+    fn keys_repaired(&self, partitions: &[Partition]) -> u64 {
+        let repaired_in = |partition: &Partition| {
+            self.entries(*partition).map(|(_, entry)| entry.keys_repaired).sum::<u64>()
+        };
+        partitions.iter().map(repaired_in).sum()
+    }
+
+    fn unreachable_messages(&self) -> Vec<String> {
+        self.unreachable
+            .iter()
+            .map(|(node, reason)| format!("{node} is unreachable: {reason}"))
+            .collect()
+    }
+
+    fn document(&self, view: &View, partition: Partition) -> PartitionDocument {
+        let entries: Vec<(NodeId, &PartitionRepair)> = self.entries(partition).collect();
+        let sum = |extract: fn(&PartitionRepair) -> u64| {
+            entries.iter().map(|(_, entry)| extract(entry)).sum()
+        };
+        let recovering = entries.iter().filter(|(_, entry)| entry.unverified);
+        PartitionDocument {
+            partition: partition.0,
+            owners: view.owners(partition).all().iter().map(NodeId::to_string).collect(),
+            agreed_ms_ago: self.in_sync_ms_ago(partition),
+            keys_repaired: sum(|entry| entry.keys_repaired),
+            bytes: sum(|entry| entry.bytes),
+            backlog: sum(|entry| u64::from(entry.backlog)),
+            unverified: recovering.map(|(node, _)| node.to_string()).collect(),
+        }
+    }
+}
+
+impl PartitionDocument {
+    /// Returns true if keys were repaired or are waiting for repair.
+    fn has_repairs(&self) -> bool {
+        self.keys_repaired > 0 || self.backlog > 0
+    }
+}
+
+/// Summarizes the partitions in one line per state.
+fn state_lines(documents: &[PartitionDocument], unreachable: &BTreeSet<String>) -> Vec<String> {
+    const LIST_ALL: &str = "(list with --all)";
+    let (blocked, rest): (Vec<_>, Vec<_>) = documents
+        .iter()
+        .partition(|entry| entry.owners.iter().any(|owner| unreachable.contains(owner)));
+    let (unverified, rest): (Vec<_>, Vec<_>) =
+        rest.into_iter().partition(|entry| !entry.unverified.is_empty());
+    let (in_sync, overdue): (Vec<_>, Vec<_>) =
+        rest.into_iter().partition(|entry| entry.agreed_ms_ago.is_some_and(|ms| ms <= RECENT_MS));
+    let subject = |entries: &[&PartitionDocument], singular, plural| match entries.len() {
+        1 => format!("1 partition {singular}"),
+        count => format!("{count} partitions {plural}"),
+    };
+    let mut lines = Vec::new();
+    if let Some(oldest) = in_sync.iter().filter_map(|entry| entry.agreed_ms_ago).max() {
+        let (subject, age) = (subject(&in_sync, "was", "were"), seconds(oldest));
+        lines.push(format!("{subject} in sync when last compared (within {age})"));
+    }
+    if !blocked.is_empty() {
+        let subject = subject(&blocked, "cannot", "cannot");
+        let verb = if unreachable.len() == 1 { "is" } else { "are" };
+        let nodes = output::list(unreachable);
+        lines.push(format!("{subject} be compared because {nodes} {verb} unreachable {LIST_ALL}"));
+    }
+    if !unverified.is_empty() {
+        let subject = subject(&unverified, "is", "are");
+        let nodes =
+            output::list(BTreeSet::from_iter(unverified.iter().flat_map(|it| &it.unverified)));
+        lines.push(format!("{subject} unverified on {nodes} {LIST_ALL}"));
+    }
+    if !overdue.is_empty() {
+        let (subject, age) = (subject(&overdue, "has", "have"), seconds(RECENT_MS));
+        lines.push(format!("{subject} not been found in sync in the last {age} {LIST_ALL}"));
+    }
+    lines
+}
+
+fn row(entry: &PartitionDocument) -> Vec<String> {
+    cells![
+        entry.partition,
+        entry.owners.join(","),
+        entry.agreed_ms_ago.map_or("not yet".into(), |ms| format!("{} ago", seconds(ms))),
+        entry.keys_repaired,
+        entry.bytes,
+        entry.backlog,
+        entry.unverified.join(","),
+    ]
+}
+
+fn summary_line(lag_ms: Option<u64>, keys_repaired: u64, backlog: u64) -> String {
+    let lag = match lag_ms {
+        Some(ms) => format!("every partition compared within {}", seconds(ms)),
+        None => "some partitions have not been compared on all their owners yet".into(),
+    };
+    let waiting = if backlog > 0 { format!(", {backlog} pending") } else { String::new() };
+    format!("{lag}; {keys_repaired} keys repaired since the nodes started{waiting}")
+}
+
+/// Formats whole seconds, rounded up so that the reported bound holds.
+fn seconds(ms: u64) -> String {
+    format!("{} s", ms.div_ceil(1000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn partition(owner: &str, agreed_ms_ago: Option<u64>) -> PartitionDocument {
+        PartitionDocument {
+            partition: 0,
+            owners: vec!["n1".into(), owner.into()],
+            agreed_ms_ago,
+            keys_repaired: 0,
+            bytes: 0,
+            backlog: 0,
+            unverified: Vec::new(),
+        }
+    }
+
+    /// A partition with an unreachable owner is not in sync, however recently it was compared.
+    #[test]
+    fn partitions_are_summarized_by_state() {
+        let documents = [
+            partition("n2", Some(100)),
+            partition("n2", Some(30_000)),
+            partition("n3", Some(3500)),
+            partition("n3", Some(30_000)),
+            partition("n3", None),
+            PartitionDocument { unverified: vec!["n3".into()], ..partition("n3", Some(100)) },
+        ];
+        let expected = [
+            "1 partition was in sync when last compared (within 4 s)",
+            "2 partitions cannot be compared because n2 is unreachable (list with --all)",
+            "1 partition is unverified on n3 (list with --all)",
+            "2 partitions have not been found in sync in the last 12 s (list with --all)",
+        ];
+        assert_eq!(state_lines(&documents, &["n2".to_owned()].into()), expected);
+    }
+}

@@ -1,0 +1,366 @@
+//! `atoll export`: lists a bucket, reads its keys in batches and writes them as JSON Lines.
+//!
+//! A checkpoint line follows the keys of each page of the listing. The output itself therefore
+//! records how far an export has come, and `--resume` truncates it to its last checkpoint.
+
+use std::{
+    fs::{File, OpenOptions},
+    io,
+    io::{Seek as _, SeekFrom},
+    os::fd::AsFd as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use atoll_client::{
+    BulkClient, ReadRepairMode,
+    export::{ExportEntry, ExportHeader, ExportLine, ExportParser},
+};
+use atoll_output::key::{page_text, parse_page};
+use bytes::Bytes;
+use clap::Args as ClapArgs;
+use futures_util::FutureExt as _;
+use tokio::sync::mpsc;
+
+use crate::{CliError, CliResult, Context, Exit, Report, terminal::{failure::read_error, output::{self, OutputFormat}, stdio}, name::RowName, object, data::{pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, unblocked}, transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress}}};
+
+/// Write all keys of a bucket as JSON Lines.
+///
+/// The export keeps siblings and expiry times, and works for buckets of any kind and size. It is
+/// not a snapshot: each key has the value that it had when it was read. Reads are strict and need
+/// at least a majority in each datacenter unless -r or --sloppy is given. A key that cannot be read
+/// stops the export.
+#[derive(ClapArgs)]
+#[command(after_help = "\
+Examples:
+  atoll export carts.jsonl --bucket carts
+  atoll export carts.jsonl --bucket carts --resume     continue after a failure or a kill
+  atoll export --bucket carts | gzip > carts.jsonl.gz
+  atoll export --bucket carts | atoll import --bucket copies
+
+If the export goes to stdout, the summary goes to stderr.")]
+pub struct ExportArgs {
+    /// File to create, or - for stdout
+    #[arg(default_value = "-")]
+    file: PathBuf,
+
+    /// Bucket name, or NAME@ID if several buckets have that name
+    #[arg(long, value_name = "NAME", default_value = "default")]
+    bucket: String,
+
+    /// Continue the export in FILE from its last checkpoint, or start it if FILE does not exist
+    #[arg(long)]
+    resume: bool,
+
+    /// Export only the keys after this checkpoint of an interrupted export
+    #[arg(long, value_name = "CHECKPOINT", value_parser = parse_page, conflicts_with = "resume")]
+    #[arg(allow_hyphen_values = true)]
+    after: Option<Bytes>,
+
+    #[command(flatten)]
+    flags: TransferFlags,
+}
+
+/// The part of an export that has been written.
+#[derive(Default)]
+struct ExportPosition {
+    keys: u64,
+    bytes: u64,
+    /// The page at which the listing continues, or `None` at its beginning.
+    page: Option<Bytes>,
+    is_complete: bool,
+}
+
+enum ListedItem {
+    Key(Bytes),
+    /// The end of a page, with the next page and the share of the partitions that are listed.
+    PageEnd(Bytes, f64),
+}
+
+/// The lines for one batch of keys, up to the first key that could not be read.
+#[derive(Default)]
+struct EncodedBatch {
+    lines: Vec<u8>,
+    keys: u64,
+    /// The number of listed keys that were deleted or had expired when they were read.
+    vanished: u64,
+    page_end: Option<(Bytes, f64)>,
+    error: Option<CliError>,
+}
+
+/// The destination of an export.
+struct ExportOutput {
+    file: Arc<File>,
+    /// `None` for stdout.
+    path: Option<PathBuf>,
+}
+
+/// Runs the command.
+pub async fn run(args: ExportArgs, cx: &Context) -> CliResult<Report> {
+    let path = Some(args.file).filter(|path| path.as_os_str() != "-");
+    if args.resume && path.is_none() {
+        return Err(CliError::refused("--resume needs a file")
+            .hint("for stdout, pass the last checkpoint in the output to --after"));
+    }
+    let client = args.flags.connect(cx).await?;
+    let bulk = args.flags.open(client, &args.bucket, ReadRepairMode::Async).await?;
+    let (id, definition) = bulk.bucket();
+    let header = ExportHeader {
+        bucket: definition.name.to_string(),
+        bucket_id: id.to_string(),
+        kind: definition.kind,
+        sorted: definition.layout.sorted,
+        index: definition.layout.index.clone(),
+        indexes: definition.layout.indexes.clone(),
+        feed: definition.layout.feed,
+        datacenters: crate::terminal::output::strings(definition.pin(&bulk.client().view()).names()),
+        taken_ms: bulk.client().time().now_ms(),
+    };
+    let (bucket, kind) = (header.bucket.clone(), atoll_client::public_kind(definition));
+    let (output, mut position) = {
+        let header = header.clone();
+        unblocked(move || ExportOutput::open(path, args.resume, &header)).await?
+    };
+    position.page = position.page.or(args.after);
+    let (resumed_keys, mut progress) = (position.keys, TransferProgress::start("exported"));
+    let exported = match position.is_complete {
+        true => Ok(0),
+        false => export(&bulk, header, &output, &mut position, &mut progress).await,
+    };
+    let seconds = progress.finish();
+    let vanished = exported.map_err(|error| incomplete(error, &output, &position))?;
+    let ExportPosition { keys, bytes, .. } = position;
+    let document = object! {
+        schema: "atoll.export-summary/v1",
+        bucket: &bucket, kind, keys, bytes, resumed_keys, vanished, seconds,
+    };
+    let summary = format!("exported {keys} keys of `{bucket}` ({bytes} bytes)");
+    match (&output.path, cx.format) {
+        (Some(_), _) => return Ok(Report::new(&document, keys, summary)),
+        (None, OutputFormat::Json) => eprint!("{}", output::json_text(&document)),
+        (None, _) => eprintln!("{summary}"),
+    }
+    Ok(Report::default())
+}
+
+/// Writes everything after `position`, and advances it. Returns the number of vanished keys.
+async fn export(
+    bulk: &Arc<BulkClient>,
+    header: ExportHeader,
+    output: &ExportOutput,
+    position: &mut ExportPosition,
+    progress: &mut TransferProgress,
+) -> CliResult<u64> {
+    if position.bytes == 0 {
+        position.bytes += output.write_line(ExportLine::Header(header)).await?;
+    }
+    let (resumed_keys, mut vanished, mut share) = (position.keys, 0, None);
+    let input = list_keys(bulk.clone(), position.page.clone());
+    let mut pipeline =
+        Pipeline::new(bulk, input, Box::new(|bulk, items| read_batch(bulk, items).boxed()));
+    while let Some(batch) = pipeline.next().await {
+        position.bytes += output.write(batch.lines).await?;
+        position.keys += batch.keys;
+        vanished += batch.vanished;
+        if let Some((page, listed)) = batch.page_end {
+            (position.page, share) = (Some(page), Some(listed));
+        }
+        batch.error.map_or(Ok(()), Err)?;
+        progress.update(position.keys - resumed_keys, share);
+    }
+    pipeline.finish()?;
+    position.bytes += output.write_line(ExportLine::End { keys: Some(position.keys) }).await?;
+    output.sync()?;
+    Ok(vanished)
+}
+
+/// Lists the keys from `page` on, one page ahead of the reads.
+fn list_keys(bulk: Arc<BulkClient>, mut page: Option<Bytes>) -> PipelineInput<ListedItem> {
+    let (sender, receiver) = mpsc::channel(1);
+    tokio::spawn(async move {
+        loop {
+            let listed = bulk.keys(page.take().as_ref()).await.map_err(read_error).map(|listed| {
+                page = listed.next;
+                let share = f64::from(listed.partitions_done) / f64::from(listed.partitions);
+                let end = page.clone().map(|page| ListedItem::PageEnd(page, share));
+                let items = listed.keys.into_iter().map(ListedItem::Key).chain(end);
+                items.map(|data| PipelineItem { exclusive_key: None, bytes: 0, data }).collect()
+            });
+            if sender.send(listed).await.is_err() || page.is_none() {
+                return;
+            }
+        }
+    });
+    receiver
+}
+
+async fn read_batch(bulk: Arc<BulkClient>, items: Vec<ListedItem>) -> EncodedBatch {
+    let keys = items.iter().filter_map(|item| match item {
+        ListedItem::Key(key) => Some(key.clone()),
+        ListedItem::PageEnd(..) => None,
+    });
+    let mut reads = bulk.read(&keys.collect::<Vec<_>>()).await.into_iter();
+    let mut batch = EncodedBatch::default();
+    let is_sorted = bulk.bucket().0.is_sorted();
+    for item in items {
+        match item {
+            ListedItem::PageEnd(page, share) => {
+                ExportLine::Checkpoint(page_text(&page)).encode(&mut batch.lines);
+                batch.page_end = Some((page, share));
+            }
+            ListedItem::Key(key) => match reads.next().expect("one outcome per key") {
+                Ok(read) => match ExportEntry::from_read(key, &read.value, read.expires_ms) {
+                    Some(entry) => {
+                        entry_line(entry, is_sorted).encode(&mut batch.lines);
+                        batch.keys += 1;
+                    }
+                    None => batch.vanished += 1,
+                },
+                Err(error) => {
+                    let (failed, key) =
+                        (read_error(error), RowName::from_record_key(&key, is_sorted));
+                    let message = format!("cannot read `{key}`: {}", failed.message);
+                    batch.error = Some(CliError { message, ..failed });
+                    break;
+                }
+            },
+        }
+    }
+    batch
+}
+
+/// Returns the line for an entry whose key is a record key.
+fn entry_line(entry: ExportEntry, is_sorted: bool) -> ExportLine {
+    let RowName { key, sort } = RowName::from_record_key(&entry.key, is_sorted);
+    match sort {
+        Some(sort) => ExportLine::Row(ExportEntry { key: key.bytes(), ..entry }, sort.bytes()),
+        None => ExportLine::Entry(entry),
+    }
+}
+
+/// Adds to an error how far the export came and how to continue it.
+fn incomplete(error: CliError, output: &ExportOutput, position: &ExportPosition) -> CliError {
+    let next_step = match (&output.path, &position.page) {
+        (Some(_), _) => "to continue, repeat the command with --resume".to_owned(),
+        (None, Some(page)) => format!("to export the rest, pass --after {}", page_text(page)),
+        (None, None) => "then repeat the command".to_owned(),
+    };
+    let hint = error.hint.as_ref().map_or(next_step.clone(), |it| format!("{it}\n  {next_step}"));
+    error.and(format!("the export is incomplete after {} keys", position.keys)).hint(hint)
+}
+
+impl ExportOutput {
+    /// Opens the destination, and returns the position from which the export continues.
+    fn open(
+        path: Option<PathBuf>,
+        resumes: bool,
+        header: &ExportHeader,
+    ) -> CliResult<(ExportOutput, ExportPosition)> {
+        let Some(path) = path else {
+            let stdout = io::stdout().as_fd().try_clone_to_owned();
+            let stdout =
+                stdout.map_err(|error| CliError::refused(format!("no stdout: {error}")))?;
+            let output = ExportOutput { file: Arc::new(stdout.into()), path: None };
+            return Ok((output, ExportPosition::default()));
+        };
+        let name = path.display();
+        let failed = |error: io::Error| CliError::refused(format!("cannot open {name}: {error}"));
+        let mut options = OpenOptions::new();
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, crate::admin::pki::files::SECRET);
+        let mut file =
+            options.read(resumes).write(true).create(true).open(&path).map_err(failed)?;
+        let metadata = file.metadata().map_err(failed)?;
+        if metadata.is_file() && matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock)) {
+            return Err(CliError::refused(format!("another export is writing {name}")));
+        }
+        let mut position = ExportPosition::default();
+        if metadata.len() > 0 {
+            if !resumes {
+                return Err(CliError::refused(format!("{name} already exists"))
+                    .hint("remove it, or pass --resume to continue an interrupted export"));
+            }
+            position = last_checkpoint(file.try_clone().map_err(failed)?, &path, header)?;
+            file.set_len(position.bytes).map_err(failed)?;
+            file.seek(SeekFrom::End(0)).map_err(failed)?;
+        }
+        Ok((ExportOutput { file: Arc::new(file), path: Some(path) }, position))
+    }
+
+    async fn write_line(&self, line: ExportLine) -> CliResult<u64> {
+        let mut bytes = Vec::new();
+        line.encode(&mut bytes);
+        self.write(bytes).await
+    }
+
+    /// Writes the bytes and returns their number.
+    async fn write(&self, bytes: Vec<u8>) -> CliResult<u64> {
+        let (file, length) = (self.file.clone(), bytes.len() as u64);
+        let written = unblocked(move || stdio::write_to(file.as_fd(), &mut &bytes[..], None)).await;
+        written.map(|()| length).map_err(|error| self.write_error(&error))
+    }
+
+    /// Makes a regular file and its directory entry durable.
+    fn sync(&self) -> CliResult<()> {
+        let sync = || {
+            if !self.file.metadata()?.is_file() {
+                return Ok(());
+            }
+            self.file.sync_all()?;
+            let directory = self.path.as_deref().map(crate::admin::pki::files::parent_dir);
+            directory.map_or(Ok(()), |directory| File::open(directory)?.sync_all())
+        };
+        sync().map_err(|error| self.write_error(&error))
+    }
+
+    fn write_error(&self, error: &io::Error) -> CliError {
+        let name = self.path.as_deref().unwrap_or(Path::new("stdout")).display();
+        let hint = match error.kind() {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
+                "free some space on the destination's file system"
+            }
+            _ => "check the destination",
+        };
+        CliError::new(Exit::Other, format!("cannot write to {name}: {error}")).hint(hint)
+    }
+}
+
+/// Returns the position after the last checkpoint that only valid lines precede. Every line is
+/// parsed, because a power failure can leave gaps in a file that was not synced.
+fn last_checkpoint(file: File, path: &Path, expected: &ExportHeader) -> CliResult<ExportPosition> {
+    let (mut lines, mut parser) = (LineReader::new(file, LINE_BYTES_MAX), ExportParser::default());
+    let mut position = ExportPosition::default();
+    let mut progress = TransferProgress::start("checked");
+    let refuse = |cause: String| {
+        CliError::unchanged(format!("cannot resume the export in {}: {cause}", path.display()))
+    };
+    while !position.is_complete && lines.advance()? {
+        let parsed = parser.parse(lines.line()).ok().filter(|_| lines.is_terminated());
+        match parsed {
+            Some(Some(ExportLine::Header(header))) if header.bucket_id != expected.bucket_id => {
+                let ExportHeader { bucket, bucket_id, .. } = header;
+                return Err(refuse(format!("it is an export of the bucket {bucket}@{bucket_id}")));
+            }
+            Some(Some(ExportLine::Header(_))) => {}
+            Some(Some(ExportLine::Checkpoint(token))) => {
+                position.page = Some(parse_page(&token).map_err(refuse)?);
+                progress.update(parser.entries(), None);
+            }
+            Some(Some(ExportLine::End { .. })) => position.is_complete = true,
+            Some(Some(ExportLine::Entry(_) | ExportLine::Row(..)) | None) => continue,
+            None if position.bytes > 0 || is_start_of_header(&lines) => break,
+            None => return Err(refuse("it does not begin with the header of an export".into())),
+        }
+        (position.keys, position.bytes) = (parser.entries(), lines.bytes_read());
+    }
+    progress.finish();
+    if position.is_complete && lines.advance()? {
+        return Err(refuse(format!("line {} follows the end of the export", lines.number())));
+    }
+    Ok(position)
+}
+
+/// Returns true if the current line is a header that was written only in part.
+fn is_start_of_header(lines: &LineReader) -> bool {
+    let start = br#"{"schema":"atoll.export/"#;
+    !lines.is_terminated() && lines.line().iter().zip(start).all(|(actual, byte)| actual == byte)
+}

@@ -1,0 +1,235 @@
+//! Formats the result of a read for each kind of value.
+
+use atoll_client::{Kind, NodeId, ReadReply, ReadValue, Sibling};
+use atoll_output::{key, reading::format_timestamp};
+use data_encoding::{BASE64, DecodeError};
+
+use crate::{CliError, CliResult, Exit, Report, terminal::{causality, output::{self, OutputFormat}, receipt::{self, OutputOptions, RequestClass}, stdio::is_terminal_control}, cells, name::{ByteName, RowName}};
+
+/// Returns the result of a read, which has exit code 3 if the key has no value.
+pub fn report(
+    schema: &'static str,
+    name: &RowName,
+    read: &ReadReply,
+    options: &OutputOptions,
+) -> Report {
+    let format = options.format;
+    // a large value is rendered only in the format that is printed
+    let (plain, table) = match format {
+        OutputFormat::Json => Default::default(),
+        OutputFormat::Plain => (terminated(lines(&read.value)), String::new()),
+        OutputFormat::Table => (String::new(), table(&read.value, options.verbose)),
+    };
+    let expiry = read.expires_ms.filter(|_| format == OutputFormat::Table);
+    let shows_clock = options.verbose && format != OutputFormat::Json;
+    let clock = if shows_clock { causality::clock_lines(read) } else { Vec::new() };
+    let report = Report::verbatim(&key::read(schema, name, read), plain, table)
+        .notes(expiry.map(|end_ms| format!("expires {}", format_timestamp(end_ms))))
+        .notes(clock.into_iter().map(output::dim))
+        .notes(receipt::notes(RequestClass::Read, &read.receipt, options));
+    // an empty counter reads as 0 and an empty flag as off, so they always have a value
+    if matches!(read.value, ReadValue::Counter(_) | ReadValue::Flag(_)) || !read.value.is_absent() {
+        return report;
+    }
+    let reason = match &read.value {
+        ReadValue::Strong { revision: 1.., .. } => "deleted or expired",
+        ReadValue::Strong { .. } => "never written, or deleted and garbage-collected",
+        ReadValue::Set(_) => "the set is empty",
+        _ if read.context.is_some() => "deleted or expired",
+        _ => "never written, or deleted and garbage-collected",
+    };
+    report.failing(Some(match format {
+        OutputFormat::Json => CliError::silent(Exit::NotFound),
+        _ => CliError::new(Exit::NotFound, format!("`{name}` has no value ({reason})")),
+    }))
+}
+
+/// Joins lines, each with a newline.
+pub fn terminated(lines: impl IntoIterator<Item = String>) -> String {
+    lines.into_iter().map(|line| line + "\n").collect()
+}
+
+/// Fails if the value is not of the kind that the command expects.
+pub fn require_kind(kind: Kind, actual_kind: Kind) -> CliResult<()> {
+    if actual_kind == kind {
+        return Ok(());
+    }
+    let message =
+        format!("the bucket's kind is `{actual_kind}`, but this command requires `{kind}`");
+    Err(CliError::refused(message)
+        .hint("use `atoll get KEY`, which reads any kind, or select another bucket with --bucket"))
+}
+
+/// Formats a complete value on one line.
+pub fn single_line(read_value: &ReadValue) -> String {
+    match read_value {
+        ReadValue::Register(_) | ReadValue::Lww(_) | ReadValue::Strong { .. } => {
+            byte_values(read_value).map(encode_line).collect::<Vec<_>>().join(" | ")
+        }
+        ReadValue::Map(_) => {
+            output::list(paths(read_value).iter().map(|[path, value]| format!("{path}={value}")))
+        }
+        ReadValue::Set(elements) => {
+            output::list(elements.iter().map(|element| ByteName::from(element).in_list()))
+        }
+        other => lines(other).join(", "),
+    }
+}
+
+/// Formats the value as tab-separated lines.
+fn lines(read_value: &ReadValue) -> Vec<String> {
+    let sibling_line =
+        |sibling: &Sibling| format!("{}\t{}", sibling.dot, encode_line(&sibling.value));
+    match read_value {
+        ReadValue::Register(siblings) => siblings.iter().map(sibling_line).collect(),
+        ReadValue::Lww(value) => value.iter().map(sibling_line).collect(),
+        ReadValue::Counter(value) => vec![value.to_string()],
+        ReadValue::Set(elements) => {
+            elements.iter().map(|element| ByteName::from(element).to_string()).collect()
+        }
+        ReadValue::Flag(on) => vec![on_off(*on).into()],
+        ReadValue::Max(value) => value.iter().map(ToString::to_string).collect(),
+        ReadValue::Strong { revision, value, .. } => {
+            value.iter().map(|value| format!("{revision}\t{}", encode_line(value))).collect()
+        }
+        ReadValue::Map(_) => {
+            paths(read_value).into_iter().map(|[path, value]| format!("{path}\t{value}")).collect()
+        }
+    }
+}
+
+/// Returns the byte strings of a register, a last-write-wins value or a strong key.
+fn byte_values(read_value: &ReadValue) -> impl Iterator<Item = &[u8]> {
+    let strong = match read_value {
+        ReadValue::Strong { value, .. } => value.as_deref(),
+        _ => None,
+    };
+    causality::versions(read_value).iter().map(|sibling| &sibling.value[..]).chain(strong)
+}
+
+fn table(read_value: &ReadValue, with_versions: bool) -> String {
+    match read_value {
+        ReadValue::Register(siblings) if siblings.len() > 1 => {
+            let (table, count) = (siblings_table(siblings, with_versions), siblings.len());
+            format!("{table}{count} siblings, written concurrently; a put replaces them all\n")
+        }
+        ReadValue::Register(_) | ReadValue::Lww(_) | ReadValue::Strong { .. } => {
+            terminated(byte_values(read_value).map(display_value))
+        }
+        ReadValue::Map(fields) if !fields.is_empty() => {
+            let rows: Vec<Vec<String>> = paths(read_value).into_iter().map(Vec::from).collect();
+            output::render(OutputFormat::Table, &["FIELD", "VALUE"], &rows)
+        }
+        other => terminated(lines(other)),
+    }
+}
+
+/// Formats the siblings, numbered from 1, with their coordinator and write time. `with_versions`
+/// adds the dot of each sibling and the siblings that are concurrent with it.
+pub fn siblings_table(siblings: &[Sibling], with_versions: bool) -> String {
+    let headings = ["#", "VALUE", "NODE", "WRITTEN", "CONCURRENT WITH", "DOT"];
+    let columns = if with_versions { headings.len() } else { headings.len() - 2 };
+    let row = |(number, sibling): (usize, &Sibling)| {
+        let mut row = cells![
+            number,
+            display_value(&sibling.value),
+            NodeId(sibling.dot.actor.node),
+            format_timestamp(sibling.written_ms),
+            causality::concurrent_with(number, siblings.len()),
+            sibling.dot
+        ];
+        row.truncate(columns);
+        row
+    };
+    let rows: Vec<Vec<String>> = (1..).zip(siblings).map(row).collect();
+    output::render(OutputFormat::Table, &headings[..columns], &rows)
+}
+
+/// Returns the path and value of each leaf of a map.
+fn paths(read_value: &ReadValue) -> Vec<[String; 2]> {
+    let mut leaves = Vec::new();
+    collect_leaves(read_value, "", &mut leaves);
+    leaves
+}
+
+fn collect_leaves(read_value: &ReadValue, path: &str, leaves: &mut Vec<[String; 2]>) {
+    let ReadValue::Map(fields) = read_value else {
+        let values = match read_value {
+            ReadValue::Register(_) | ReadValue::Lww(_) => {
+                byte_values(read_value).map(encode_line).collect()
+            }
+            other => lines(other),
+        };
+        leaves.push([path.to_owned(), values.join(", ")]);
+        return;
+    };
+    for (field, read_value) in fields {
+        let separator = if path.is_empty() { "" } else { "/" };
+        let name = ByteName::from(&field.name).in_path();
+        collect_leaves(read_value, &format!("{path}{separator}{name}:{}", field.kind), leaves);
+    }
+}
+
+fn on_off(on: bool) -> &'static str {
+    if on { "on" } else { "off" }
+}
+
+/// Formats a value for display: unchanged if it is printable text, otherwise in base64.
+pub fn display_value(value: &[u8]) -> String {
+    match std::str::from_utf8(value) {
+        Ok(text) if !text.contains(|c: char| is_terminal_control(c) && c != '\n' && c != '\t') => {
+            text.into()
+        }
+        _ => format!("{BASE64_PREFIX}{}", BASE64.encode(value)),
+    }
+}
+
+/// Encodes a value for line-based output. The result contains no newline or tab, and starts with
+/// `base64:` only if it is base64.
+pub fn encode_line(value: &[u8]) -> String {
+    match std::str::from_utf8(value) {
+        Ok(text) if !text.contains(is_terminal_control) && !text.starts_with(BASE64_PREFIX) => {
+            text.into()
+        }
+        _ => format!("{BASE64_PREFIX}{}", BASE64.encode(value)),
+    }
+}
+
+/// Decodes a value produced by [`encode_line`].
+///
+/// # Errors
+/// Fails if the line starts with `base64:` but is not valid base64.
+pub fn decode_line(line: &[u8]) -> Result<Vec<u8>, DecodeError> {
+    match line.strip_prefix(BASE64_PREFIX.as_bytes()) {
+        Some(text) => BASE64.decode(text),
+        None => Ok(line.to_vec()),
+    }
+}
+
+/// The prefix of a base64-encoded value.
+const BASE64_PREFIX: &str = "base64:";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `mput -` must read back the exact bytes that `mget -o plain` prints.
+    #[test]
+    fn line_encoding_round_trips_without_control_characters() {
+        let values: [&[u8]; 7] = [
+            b"",
+            b"plain",
+            "\u{e4}\u{1f30d}".as_bytes(),
+            b"a\tb\n",
+            b"\x1b[2J",
+            b"\xff\0",
+            b"base64:aGk=",
+        ];
+        for value in values {
+            let line = encode_line(value);
+            assert!(!line.contains(is_terminal_control), "{line:?}");
+            assert_eq!(decode_line(line.as_bytes()).as_deref(), Ok(value), "{line:?}");
+        }
+        assert!(decode_line(b"base64:a").is_err());
+    }
+}

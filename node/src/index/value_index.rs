@@ -1,0 +1,98 @@
+//! The value index, which orders the rows of each key of an indexed bucket by their values.
+//!
+//! ```text
+//! partition u16 | bucket 16 bytes | escaped key | 00 01 | escaped value | 00 01 | sort key
+//! ```
+//!
+//! The entries are in [`Keyspace::ValueIndex`], have empty values and are never replicated. They
+//! are written in the commit of their record. Corruption can leave a stale entry, which the first
+//! scan that meets it deletes, or lose entries, which [`super::index_builder`] then restores.
+//!
+//! The same writes maintain the [secondary indexes](secondary_index).
+
+use std::ops::RangeInclusive;
+
+use atoll_antientropy::{CrdtState, Lifetime};
+use atoll_wire::{AckLevel, row_key};
+use bytes::Bytes;
+
+use super::secondary_index;
+use crate::{
+    catalog::bucket_of_row,
+    index::Indexes,
+    storage::{Keyspace, RowWrite, StoreError, record::StoredRecord, rows, summary::RecordSummary},
+};
+
+/// Returns the index entries of a record. Expired values keep theirs until they are deleted.
+pub(crate) fn entries(indexes: &Indexes, row: &Bytes, state: &CrdtState) -> Vec<Bytes> {
+    let build = || {
+        let (bucket, key) = rows::bucket_and_key(row)?;
+        let (_, sort_key) = row_key::decode(&key)?;
+        let prefix = &row[..row.len() - sort_key.len()];
+        let values =
+            indexes.buckets.entry(bucket)?.definition.layout.indexed_values(&state.read(0));
+        let entry = |value: &Bytes| [prefix, &row_key::encode(value, &sort_key)].concat().into();
+        Some(values.iter().map(entry).collect())
+    };
+    build().unwrap_or_default()
+}
+
+/// Returns the entries of a record in the value index and in the secondary indexes.
+fn all_entries(indexes: &Indexes, row: &Bytes, state: &CrdtState) -> Vec<(Keyspace, Bytes)> {
+    let Some(bucket) = indexes.buckets.entry(bucket_of_row(row)) else { return Vec::new() };
+    let layout = &bucket.definition.layout;
+    let by_value = layout.index.iter().flat_map(|_| entries(indexes, row, state));
+    let secondary = secondary_index::entries(layout, row, state).into_iter();
+    let secondary = secondary.map(|entry| (Keyspace::SecondaryIndex, entry));
+    by_value.map(|entry| (Keyspace::ValueIndex, entry)).chain(secondary).collect()
+}
+
+/// Appends the writes of the value index and the secondary indexes for a record that is about to be
+/// replaced by `after` or removed.
+pub(crate) fn update(
+    indexes: &Indexes,
+    row: &Bytes,
+    before: Option<RecordSummary>,
+    after: Option<&CrdtState>,
+    writes: &mut Vec<RowWrite>,
+) {
+    // The purge of a removed index deletes its entries without reading the records.
+    if !indexes.buckets.is_indexed(bucket_of_row(row)) {
+        return;
+    }
+    let current = after.map(|state| all_entries(indexes, row, state)).unwrap_or_default();
+    // A read error stops the node before it commits anything.
+    if before.is_some_and(|before| before.lifetime != Lifetime::Tombstone)
+        && let Ok(Some(value)) = indexes.disk.get(Keyspace::Data, row)
+        && let Ok(record) = StoredRecord::decode(row, &value)
+    {
+        let mut previous = all_entries(indexes, row, &record.state);
+        previous.retain(|entry| !current.contains(entry));
+        writes.extend(previous.into_iter().map(|(space, row)| RowWrite {
+            space,
+            row,
+            value: None,
+        }));
+    }
+    let insertion = |(space, row)| RowWrite { space, row, value: Some(Bytes::new()) };
+    writes.extend(current.into_iter().map(insertion));
+}
+
+/// Writes the entries of a record again, which is cheaper than checking for them.
+pub(crate) fn rewrite_entries(indexes: &Indexes, row: &Bytes, state: &CrdtState) {
+    let mut writes = Vec::new();
+    update(indexes, row, None, Some(state), &mut writes);
+    if !writes.is_empty() {
+        drop(indexes.disk.write(writes, AckLevel::Written));
+    }
+}
+
+/// Returns the ranges of partitions whose entries may be missing because of corruption.
+pub(crate) fn rebuild_requests(indexes: &Indexes) -> Result<Vec<RangeInclusive<u16>>, StoreError> {
+    let requests = indexes.disk.scan(Keyspace::Meta, rows::REINDEX, None, usize::MAX)?;
+    Ok(requests.iter().filter_map(|(row, _)| rows::partitions_of_reindex(row)).collect())
+}
+
+pub(crate) fn removal(row: Bytes) -> RowWrite {
+    RowWrite { space: Keyspace::ValueIndex, row, value: None }
+}
