@@ -7,12 +7,14 @@ use atoll_node::run::founding;
 
 use crate::{
     CliError, CliResult, Report,
-    change::NODE_TIMEOUT,
-    cluster::removals::cluster_dir,
-    output::OutputFormat,
-    pki::credentials::SHARED_NODE_DIR,
-    receipt::{self, RequestClass},
+    admin::{
+        change::NODE_TIMEOUT, cluster::removals::cluster_dir, pki::credentials::SHARED_NODE_DIR,
+    },
     request,
+    terminal::{
+        output::OutputFormat,
+        receipt::{self, RequestClass},
+    },
 };
 
 /// The context in which a command runs. A command connects through it and returns a [`Report`];

@@ -4,7 +4,7 @@ use std::{fmt, process::ExitCode};
 
 pub use atoll_wire::Exit;
 
-use crate::stdio::sanitize;
+use crate::terminal::stdio::sanitize;
 
 /// An error to report to the user: the exit code, the message and a suggested next step.
 #[derive(Debug)]
@@ -69,7 +69,7 @@ impl CliError {
                 eprintln!("  \x1b[1mhint\x1b[0m: {}", sanitize(hint));
             }
         }
-        crate::stdio::flush();
+        crate::terminal::stdio::flush();
         ExitCode::from(self.exit as u8)
     }
 }

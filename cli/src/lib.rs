@@ -3,14 +3,12 @@
 //! The server and the test tools are separate executables, which [`program`] runs for `atoll node`,
 //! `atoll testnet`, `atoll bench` and `atoll tune`. The tools use this library for their output.
 //!
-//! Each command has its own module. It connects through a [`Context`] and returns a [`Report`],
-//! from which the JSON, the table and the plain lines are derived. Only commands with unbounded or
-//! interactive output print by themselves.
+//! Each command has its own module in `data` or [`admin`]. It connects through a [`Context`] and
+//! returns a [`Report`], from which [`terminal`] derives the JSON, the table and the plain lines.
+//! Only commands with unbounded or interactive output print by themselves.
 //!
-//! The commands share [`request`] (profiles and request options), [`receipt`] (replica responses),
-//! [`failure`] (error messages for failed requests), `steps` (trace output), [`output`] (tables),
-//! [`stdio`] (safe printing) and [`exit`] (exit codes). JSON documents that the HTTP gateway also
-//! returns are defined in the crate `atoll-output`.
+//! The commands also share [`request`] (profiles and request options) and [`exit`] (errors). JSON
+//! documents that the HTTP gateway also returns are defined in the crate `atoll-output`.
 
 use std::process::ExitCode;
 
@@ -18,63 +16,26 @@ use clap::{CommandFactory as _, Subcommand};
 use futures_util::FutureExt as _;
 
 #[macro_use]
-pub mod stdio; // must come first: its macros replace the panicking ones from std
+pub mod terminal; // must come first: its macros replace the panicking ones from std
 
-mod batch;
-mod bucket;
-mod causality;
-pub mod change;
-pub mod cluster;
-mod console;
+pub mod admin;
 mod context;
-mod debug;
-mod del;
+mod data;
 pub mod exit;
-mod explain;
-mod export;
-pub mod failure;
-mod feed;
-mod find;
-mod get;
-mod import;
-pub mod interrupt;
-mod keys;
-mod kinds;
-mod lock;
-mod log;
-mod many;
-mod only_if;
-pub mod output;
-mod pipeline;
-pub mod pki;
 pub mod program;
-mod put;
-mod range;
-mod reading;
-pub mod receipt;
-mod repair;
-mod report;
 pub mod request;
-mod residual;
-pub mod ring;
-mod serve;
-mod session_client;
-pub mod shell;
-mod siblings;
-mod statements;
-mod status;
-mod steps;
-mod supervisor;
-mod top;
-mod transfer;
-mod tx;
-mod watch;
 
+use admin::{bucket, cluster, console, debug, repair, ring, serve, status, top};
 pub use atoll_output::{expiry, name, object};
 pub use context::Context;
+use data::{
+    batch, del, explain, export, feed, find, get, import, keys, kinds, lock, log, many, put, range,
+    siblings, supervisor, tx, watch,
+};
+use terminal::{output::OutputFormat, shell};
+
 pub use exit::{CliError, CliResult, Exit};
-use output::OutputFormat;
-pub use report::Report;
+pub use terminal::report::Report;
 
 /// Command-line client for Atoll, a distributed key-value store with tunable consistency.
 #[derive(clap::Parser)]

@@ -11,7 +11,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Subcommand, parser::ValueSo
 use rustix::fs::{Access, access};
 use tokio::runtime::Builder;
 
-use crate::{Cli, CliError, CliResult, Exit, stdio};
+use crate::{Cli, CliError, CliResult, Exit, terminal::stdio};
 
 const SERVER: &str = "atolld";
 const TOOLS: &str = "atoll-tools";

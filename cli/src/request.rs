@@ -24,10 +24,9 @@ use clap::{
 
 use crate::{
     CliError, CliResult, Context, Exit,
+    admin::pki::{FileError, state_dir::StateDirError},
     expiry::CertificateExpiry,
-    output,
-    pki::{FileError, state_dir::StateDirError},
-    receipt::OutputOptions,
+    terminal::{output, receipt::OutputOptions},
 };
 
 /// The quorum options of every command that reads or writes.
@@ -268,7 +267,7 @@ impl From<FileError> for CliError {
 
 /// Loads the profile of the selected cluster, and applies the variables that override it.
 pub fn profile(cluster: Option<&str>) -> CliResult<Profile> {
-    let path = crate::pki::state_dir::resolve(cluster)?;
+    let path = crate::admin::pki::state_dir::resolve(cluster)?;
     let mut profile = Profile::load(&path).map_err(CliError::refused)?;
     let variable = |name| env::var(name).ok().filter(|text| !text.is_empty());
     if let Some(name) = variable("ATOLL_DATACENTER") {

@@ -11,8 +11,8 @@ use std::{
 };
 
 use atoll_cli::{
+    admin::pki::credentials::{CA, CA_KEY, NODE_CERTIFICATE, NODE_KEY},
     exit::{CliError, CliResult},
-    pki::credentials::{CA, CA_KEY, NODE_CERTIFICATE, NODE_KEY},
 };
 use atoll_ring::NodeId;
 use atoll_transport::{Authority, Identity, renewal::RELOAD_INTERVAL};

@@ -7,7 +7,7 @@
 use atoll_cli::{
     Context, Report,
     exit::{CliError, CliResult},
-    interrupt::Interrupt,
+    terminal::interrupt::Interrupt,
 };
 use atolld::FaultArgs;
 use clap::{Args, Subcommand};

@@ -8,12 +8,12 @@
 use std::time::Duration;
 
 use atoll_cli::{
-    exit::CliResult,
-    pki::{
+    admin::pki::{
         FileError,
         credentials::{self, CA, CA_KEY, CLUSTER_SECRET, NodeCredentials, VIEW},
         files,
     },
+    exit::CliResult,
 };
 use atoll_transport::{Authority, IssuedCertificate, holder::EMBEDDED_GATEWAY, issued::REGISTER};
 use atoll_wire::Role;

@@ -24,8 +24,8 @@
 extern crate atoll_cli; // `print!` and its relatives, which do not panic on a closed stream
 
 use atoll_cli::{
+    admin::pki::{files, state_dir},
     exit::{CliError, Exit},
-    pki::{files, state_dir},
 };
 
 mod certificates;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use atoll_cli::{exit::CliResult, pki::credentials as pki_credentials};
+use atoll_cli::{admin::pki::credentials as pki_credentials, exit::CliResult};
 use atoll_ring::{Address, Datacenter, Member, NodeId, View};
 
 use crate::{

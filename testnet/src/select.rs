@@ -13,7 +13,7 @@ use std::{
 
 use atoll_cli::{
     exit::{CliError, CliResult},
-    output::list,
+    terminal::output::list,
 };
 use atoll_ring::{Datacenter, NodeId};
 use rand::{SeedableRng as _, rngs::SmallRng, seq::SliceRandom as _};

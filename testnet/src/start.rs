@@ -307,7 +307,7 @@ pub(crate) async fn start_all(
         if wanted.iter().all(|node| gone.contains(node)) {
             let message = format!(
                 "{} {} no longer in the ring and cannot rejoin with the same node ID",
-                atoll_cli::output::list(&wanted),
+                atoll_cli::terminal::output::list(&wanted),
                 if wanted.len() == 1 { "is" } else { "are" }
             );
             return Err(CliError::new(Exit::Removed, message).hint("atoll testnet add"));

@@ -9,7 +9,7 @@ use std::{ops::Range, path::Path};
 
 use atoll_cli::{
     exit::{CliError, CliResult, Exit},
-    output::warning,
+    terminal::output::warning,
 };
 use atoll_ring::ClusterId;
 use atoll_transport::volume;

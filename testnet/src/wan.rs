@@ -6,7 +6,7 @@
 
 use std::{fmt, path::PathBuf, str::FromStr};
 
-use atoll_cli::output::list;
+use atoll_cli::terminal::output::list;
 use atoll_ring::{Datacenter, Replicas};
 use atoll_wire::faults::{SimulatedWan, WanLink, WanNode};
 use serde::{Deserialize, Serialize};

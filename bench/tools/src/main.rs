@@ -9,8 +9,10 @@ extern crate atoll_cli; // `print!` and its relatives, which do not panic on a c
 use std::process::ExitCode;
 
 use atoll_cli::{
-    Cli, Context, Report, cluster::restore::RestoreArgs, exit, failure, output, program, receipt,
-    request, shell, stdio,
+    Cli, Context, Report,
+    admin::cluster::restore::RestoreArgs,
+    exit, program, request,
+    terminal::{failure, output, receipt, shell, stdio},
 };
 use atoll_testnet::commands::{self as testnet, TestnetCommand};
 use clap::{Args as _, Subcommand};

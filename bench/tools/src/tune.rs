@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use atoll_bench::{ReportSummary, TuneReport, TuneSettings};
-use atoll_cli::interrupt::Interrupt;
+use atoll_cli::terminal::interrupt::Interrupt;
 use atoll_client::{Options, bucket::DEFAULT_BUCKET};
 use atoll_ring::Datacenter;
 use clap::Args as ClapArgs;

@@ -20,7 +20,21 @@ use atoll_ring::{Datacenter, TopologyChange};
 use atoll_wire::{Grant, Privilege};
 use clap::{Args, Subcommand};
 
-use crate::{CliError, CliResult, Context, Report, cells, admin::{change::{confirm, watch}, residual::DeletedDataStats}, terminal::{failure::read_error, output::{self, OutputFormat}}, data::get::repair_mode_parser, object, request::{LevelParser, name_parser}};
+use crate::{
+    CliError, CliResult, Context, Report,
+    admin::{
+        change::{confirm, watch},
+        residual::DeletedDataStats,
+    },
+    cells,
+    data::get::repair_mode_parser,
+    object,
+    request::{LevelParser, name_parser},
+    terminal::{
+        failure::read_error,
+        output::{self, OutputFormat},
+    },
+};
 
 mod builds;
 mod replication;

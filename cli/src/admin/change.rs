@@ -21,7 +21,14 @@ use followers::Followers;
 use plan::CostEstimate;
 use tokio::task::JoinSet;
 
-use crate::{CliError, CliResult, Exit, Report, terminal::{failure::operator_required, output::OutputFormat, receipt::{self, RequestClass}}, object};
+use crate::{
+    CliError, CliResult, Exit, Report, object,
+    terminal::{
+        failure::operator_required,
+        output::OutputFormat,
+        receipt::{self, RequestClass},
+    },
+};
 
 pub mod change_request;
 pub mod datacenters;

@@ -22,7 +22,22 @@ use atoll_wire::{Principal, Role};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use futures_util::FutureExt as _;
 
-use crate::{CliError, CliResult, Context, Report, cells, admin::{change::change_request::{ChangeOptions, LeaveArgs, NodeAlterArgs, RebalanceArgs}, pki::{ClusterDir, ClusterSpec, ValidityDays, cluster::{CLIENT, OPERATOR}, credentials::PROFILE}, ring::with_datacenters}, expiry::CertificateExpiry, object, terminal::output};
+use crate::{
+    CliError, CliResult, Context, Report,
+    admin::{
+        change::change_request::{ChangeOptions, LeaveArgs, NodeAlterArgs, RebalanceArgs},
+        pki::{
+            ClusterDir, ClusterSpec, ValidityDays,
+            cluster::{CLIENT, OPERATOR},
+            credentials::PROFILE,
+        },
+        ring::with_datacenters,
+    },
+    cells,
+    expiry::CertificateExpiry,
+    object,
+    terminal::output,
+};
 
 mod access;
 mod backup;

@@ -10,7 +10,12 @@ use atoll_gateway::tokens;
 use atoll_wire::Right;
 use clap::Args as ClapArgs;
 
-use crate::{CliResult, Context, Report, terminal::failure::read_error, object, admin::pki::state_dir::{GATEWAY_URL_FILE, StateDir}};
+use crate::{
+    CliResult, Context, Report,
+    admin::pki::state_dir::{GATEWAY_URL_FILE, StateDir},
+    object,
+    terminal::failure::read_error,
+};
 
 /// Open the web console in a browser.
 ///

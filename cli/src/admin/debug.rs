@@ -12,7 +12,14 @@ use clap::{Args, Subcommand};
 use data_encoding::BASE64;
 use serde::Serialize;
 
-use crate::{CliError, CliResult, Context, Report, cells, terminal::failure::operator_error, name::RowName, object, admin::residual::{self, ResidualsArgs}};
+use crate::{
+    CliError, CliResult, Context, Report,
+    admin::residual::{self, ResidualsArgs},
+    cells,
+    name::RowName,
+    object,
+    terminal::failure::operator_error,
+};
 
 /// Inspect the data stored on individual nodes.
 #[derive(Subcommand)]

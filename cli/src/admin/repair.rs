@@ -15,7 +15,22 @@ use atoll_ring::Partition;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 
-use crate::{CliError, CliResult, Context, Exit, Report, cells, admin::{change::{NODE_TIMEOUT, watch::{PRINT_INTERVAL, ProgressLine}}, debug::check_partition, residual}, terminal::{failure::operator_error, output::{self, OutputFormat}}, object};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    admin::{
+        change::{
+            NODE_TIMEOUT,
+            watch::{PRINT_INTERVAL, ProgressLine},
+        },
+        debug::check_partition,
+        residual,
+    },
+    cells, object,
+    terminal::{
+        failure::operator_error,
+        output::{self, OutputFormat},
+    },
+};
 
 /// Show anti-entropy status or run a repair.
 #[derive(Subcommand)]

@@ -10,7 +10,14 @@ use clap::Args;
 use futures_util::future::join_all;
 use serde::Serialize;
 
-use crate::{CliError, CliResult, Exit, Report, cells, admin::change::NODE_TIMEOUT, terminal::failure::{operator_error, read_error}, name::RowName, object};
+use crate::{
+    CliError, CliResult, Exit, Report,
+    admin::change::NODE_TIMEOUT,
+    cells,
+    name::RowName,
+    object,
+    terminal::failure::{operator_error, read_error},
+};
 
 /// The arguments of `atoll debug residuals`.
 #[derive(Args)]

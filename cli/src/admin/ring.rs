@@ -10,7 +10,12 @@ use atoll_output::ring;
 use atoll_ring::{Member, NodeId, Partition, Token, View};
 use clap::Subcommand;
 
-use crate::{CliResult, Context, Report, cells, terminal::{failure::read_error, output}, name::RowName, object};
+use crate::{
+    CliResult, Context, Report, cells,
+    name::RowName,
+    object,
+    terminal::{failure::read_error, output},
+};
 
 mod history;
 mod moves;

@@ -8,7 +8,13 @@ use atoll_output::{
 };
 use atoll_ring::{Member, MemberState};
 
-use crate::{CliResult, Context, Exit, Report, cells, expiry::CertificateExpiry, terminal::output::{self, OutputFormat}, admin::ring::with_datacenters};
+use crate::{
+    CliResult, Context, Exit, Report,
+    admin::ring::with_datacenters,
+    cells,
+    expiry::CertificateExpiry,
+    terminal::output::{self, OutputFormat},
+};
 
 const TIMEOUT: Duration = Duration::from_secs(1);
 

@@ -7,7 +7,14 @@ use atoll_output::top::{CellStyle, ClusterActivity};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use crate::{CliError, CliResult, Context, Exit, Report, terminal::{failure::read_error, output::{self, OutputFormat}, stdio}};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    terminal::{
+        failure::read_error,
+        output::{self, OutputFormat},
+        stdio,
+    },
+};
 
 /// The arguments of `atoll top`.
 #[derive(Args)]

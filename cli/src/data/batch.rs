@@ -6,7 +6,21 @@ use atoll_client::{Increment, Operation, RowChange, Ttl};
 use atoll_output::{options::parse_ttl, rows};
 use clap::{Args, Subcommand};
 
-use crate::{CliError, CliResult, Context, Report, terminal::{failure::read_error, output, receipt::{self, RequestClass}}, data::{kinds::map::{self, FieldUpdate}, session_client::SessionClient, statements}, name::ByteName, request::RequestFlags};
+use crate::{
+    CliError, CliResult, Context, Report,
+    data::{
+        kinds::map::{self, FieldUpdate},
+        session_client::SessionClient,
+        statements,
+    },
+    name::ByteName,
+    request::RequestFlags,
+    terminal::{
+        failure::read_error,
+        output,
+        receipt::{self, RequestClass},
+    },
+};
 
 /// The arguments of `atoll batch`.
 #[derive(Args)]

@@ -5,7 +5,23 @@ use atoll_output::{options::parse_context, rows};
 use atoll_wire::limits::ROWS_MAX;
 use clap::Args as ClapArgs;
 
-use crate::{CliError, CliResult, Context, Exit, Report, terminal::{failure::read_error, output, receipt::{self, RequestClass}}, name::{ByteName, RowName}, data::{only_if::{ConditionFlags, FencingFlags}, put, range::BoundFlags, session_client::SessionClient, transfer::TransferProgress}, request::RequestFlags};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    data::{
+        only_if::{ConditionFlags, FencingFlags},
+        put,
+        range::BoundFlags,
+        session_client::SessionClient,
+        transfer::TransferProgress,
+    },
+    name::{ByteName, RowName},
+    request::RequestFlags,
+    terminal::{
+        failure::read_error,
+        output,
+        receipt::{self, RequestClass},
+    },
+};
 
 /// Delete a key.
 ///

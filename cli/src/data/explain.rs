@@ -13,7 +13,16 @@ use atoll_output::{
 use atoll_ring::Quorum;
 use clap::Args as ClapArgs;
 
-use crate::{CliError, CliResult, Context, Report, cells, terminal::{failure::read_error, output::{self, OutputFormat}, reading::terminated}, name::RowName, request::QuorumFlags};
+use crate::{
+    CliError, CliResult, Context, Report, cells,
+    name::RowName,
+    request::QuorumFlags,
+    terminal::{
+        failure::read_error,
+        output::{self, OutputFormat},
+        reading::terminated,
+    },
+};
 
 /// Show the replicas, quorum and fault tolerance for a key.
 ///

@@ -22,7 +22,20 @@ use clap::Args as ClapArgs;
 use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 
-use crate::{CliError, CliResult, Context, Exit, Report, terminal::{failure::read_error, output::{self, OutputFormat}, stdio}, name::RowName, object, data::{pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, unblocked}, transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress}}};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    data::{
+        pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, unblocked},
+        transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress},
+    },
+    name::RowName,
+    object,
+    terminal::{
+        failure::read_error,
+        output::{self, OutputFormat},
+        stdio,
+    },
+};
 
 /// Write all keys of a bucket as JSON Lines.
 ///
@@ -113,7 +126,9 @@ pub async fn run(args: ExportArgs, cx: &Context) -> CliResult<Report> {
         index: definition.layout.index.clone(),
         indexes: definition.layout.indexes.clone(),
         feed: definition.layout.feed,
-        datacenters: crate::terminal::output::strings(definition.pin(&bulk.client().view()).names()),
+        datacenters: crate::terminal::output::strings(
+            definition.pin(&bulk.client().view()).names(),
+        ),
         taken_ms: bulk.client().time().now_ms(),
     };
     let (bucket, kind) = (header.bucket.clone(), atoll_client::public_kind(definition));

@@ -16,7 +16,19 @@ use clap::Args as ClapArgs;
 use indicatif::ProgressBar;
 use rustix::fs::Access;
 
-use crate::{CliError, CliResult, Context, Report, terminal::{failure::check_retry, output::{self, OutputFormat}, reading, receipt::{self, RequestClass}, stdio}, name::ByteName, data::pipeline::unblocked, admin::pki::files};
+use crate::{
+    CliError, CliResult, Context, Report,
+    admin::pki::files,
+    data::pipeline::unblocked,
+    name::ByteName,
+    terminal::{
+        failure::check_retry,
+        output::{self, OutputFormat},
+        reading,
+        receipt::{self, RequestClass},
+        stdio,
+    },
+};
 
 /// Print the rows of a bucket that have changed.
 ///

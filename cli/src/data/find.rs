@@ -9,7 +9,17 @@ use atoll_wire::limits::ROWS_MAX;
 use bytes::Bytes;
 use clap::Args;
 
-use crate::{CliResult, Context, Report, terminal::{failure::failure, output::{self, OutputFormat}, reading, receipt, stdio}, data::{get::repair_mode_parser, range::BoundFlags, session_client::SessionClient}, name::ByteName, request::RequestFlags};
+use crate::{
+    CliResult, Context, Report,
+    data::{get::repair_mode_parser, range::BoundFlags, session_client::SessionClient},
+    name::ByteName,
+    request::RequestFlags,
+    terminal::{
+        failure::failure,
+        output::{self, OutputFormat},
+        reading, receipt, stdio,
+    },
+};
 
 /// The arguments of `atoll find`.
 #[derive(Args)]

@@ -3,7 +3,13 @@
 use atoll_client::{ReadRepairMode, ReadReply};
 use clap::{Args as ClapArgs, builder::TypedValueParser};
 
-use crate::{CliError, CliResult, Context, Exit, Report, terminal::{causality, failure::read_error, reading, stdio}, name::RowName, data::{only_if::FencingFlags, session_client::SessionClient}, request::{RequestFlags, StalenessFlags, name_parser}};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    data::{only_if::FencingFlags, session_client::SessionClient},
+    name::RowName,
+    request::{RequestFlags, StalenessFlags, name_parser},
+    terminal::{causality, failure::read_error, reading, stdio},
+};
 
 /// Read the current values of a key.
 ///

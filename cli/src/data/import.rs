@@ -25,7 +25,16 @@ use saved_position::{InputPosition, PositionFile};
 use serde::Serialize;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::{CliError, CliResult, Context, Exit, Report, terminal::{failure::read_error, output}, name::RowName, object, data::{pipeline::{LineReader, Pipeline, PipelineItem, unblocked}, transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress}}};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    data::{
+        pipeline::{LineReader, Pipeline, PipelineItem, unblocked},
+        transfer::{LINE_BYTES_MAX, TransferFlags, TransferProgress},
+    },
+    name::RowName,
+    object,
+    terminal::{failure::read_error, output},
+};
 
 /// Checking that the bucket is empty scans every partition, which pays only for a large input.
 const EMPTY_CHECK_BYTES_MIN: u64 = 1 << 20;

@@ -9,7 +9,16 @@ use bytes::Bytes;
 use clap::Args as ClapArgs;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::{CliError, CliResult, Context, Report, terminal::{failure::read_error, output::{self, OutputFormat}, stdio}, name::ByteName, request::RequestFlags};
+use crate::{
+    CliError, CliResult, Context, Report,
+    name::ByteName,
+    request::RequestFlags,
+    terminal::{
+        failure::read_error,
+        output::{self, OutputFormat},
+        stdio,
+    },
+};
 
 /// List the keys of a bucket.
 ///

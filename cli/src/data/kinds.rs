@@ -14,7 +14,13 @@ use atoll_client::{ContextToken, Kind, Operation, Options, Ttl};
 use atoll_output::options::{parse_context, parse_ttl};
 use clap::{Args, Subcommand};
 
-use crate::{CliResult, Context, Report, name::RowName, data::{only_if::FencingFlags, put, session_client::SessionClient}, terminal::{output, reading}, request::{RequestFlags, StalenessFlags}};
+use crate::{
+    CliResult, Context, Report,
+    data::{only_if::FencingFlags, put, session_client::SessionClient},
+    name::RowName,
+    request::{RequestFlags, StalenessFlags},
+    terminal::{output, reading},
+};
 
 pub mod map;
 pub mod set;

@@ -7,7 +7,17 @@ use clap::{Args as ClapArgs, Subcommand};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::{CliError, CliResult, Context, Exit, Report, name::ByteName, object, terminal::{output, receipt::{self, RequestClass}, shell}, data::supervisor::{JobDeadline, JobEvent, SupervisedJob, Supervisor}};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    data::supervisor::{JobDeadline, JobEvent, SupervisedJob, Supervisor},
+    name::ByteName,
+    object,
+    terminal::{
+        output,
+        receipt::{self, RequestClass},
+        shell,
+    },
+};
 
 /// Run a command while holding a distributed lock.
 ///

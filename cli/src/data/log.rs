@@ -4,7 +4,17 @@ use atoll_client::{Log, LogEntry, RequestError};
 use atoll_output::{log, options::parse_operation};
 use clap::{Args, Subcommand};
 
-use crate::{CliError, CliResult, Context, Report, terminal::{failure::check_retry, output::{self, OutputFormat}, reading, receipt::{self, RequestClass}, stdio}, request::read_value};
+use crate::{
+    CliError, CliResult, Context, Report,
+    request::read_value,
+    terminal::{
+        failure::check_retry,
+        output::{self, OutputFormat},
+        reading,
+        receipt::{self, RequestClass},
+        stdio,
+    },
+};
 
 /// Append to and read totally ordered logs.
 ///

@@ -17,7 +17,20 @@ use futures_util::FutureExt as _;
 use lines::InputPair;
 use report::KeyReport;
 
-use crate::{CliError, CliResult, Context, Exit, Report, terminal::{failure::read_error, output::OutputFormat, reading, receipt::{self, RequestClass}, stdio}, name::{ByteName, RowName}, object, data::pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, input_from}, request::{RequestFlags, StalenessFlags}};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    data::pipeline::{LineReader, Pipeline, PipelineInput, PipelineItem, input_from},
+    name::{ByteName, RowName},
+    object,
+    request::{RequestFlags, StalenessFlags},
+    terminal::{
+        failure::read_error,
+        output::OutputFormat,
+        reading,
+        receipt::{self, RequestClass},
+        stdio,
+    },
+};
 
 /// The maximum length of a line of input, far above that of the largest value in base64.
 const LINE_BYTES_MAX: usize = 16 << 20;

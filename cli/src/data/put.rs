@@ -10,7 +10,16 @@ use atoll_output::{
 use atoll_wire::limits::VALUE_BYTES_MAX;
 use clap::Args as ClapArgs;
 
-use crate::{CliError, CliResult, Context, Report, name::RowName, data::{only_if::{ConditionFlags, FencingFlags}, session_client::SessionClient}, terminal::receipt::{self, OutputOptions, RequestClass}, request::{RequestFlags, read_value}};
+use crate::{
+    CliError, CliResult, Context, Report,
+    data::{
+        only_if::{ConditionFlags, FencingFlags},
+        session_client::SessionClient,
+    },
+    name::RowName,
+    request::{RequestFlags, read_value},
+    terminal::receipt::{self, OutputOptions, RequestClass},
+};
 
 /// Write a value.
 ///

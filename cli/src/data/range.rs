@@ -9,7 +9,17 @@ use atoll_wire::limits::ROWS_MAX;
 use bytes::Bytes;
 use clap::Args;
 
-use crate::{CliResult, Context, Report, terminal::{failure::read_error, output::{self, OutputFormat}, reading, receipt, stdio}, data::{get::repair_mode_parser, session_client::SessionClient, transfer::TransferProgress}, name::ByteName, request::{RequestFlags, StalenessFlags}};
+use crate::{
+    CliResult, Context, Report,
+    data::{get::repair_mode_parser, session_client::SessionClient, transfer::TransferProgress},
+    name::ByteName,
+    request::{RequestFlags, StalenessFlags},
+    terminal::{
+        failure::read_error,
+        output::{self, OutputFormat},
+        reading, receipt, stdio,
+    },
+};
 
 /// The arguments of `atoll range`.
 #[derive(Args)]

@@ -15,7 +15,16 @@ use atoll_client::{
     bucket::{DEFAULT_BUCKET, Definition},
 };
 
-use crate::{CliError, CliResult, Context, Exit, Report, terminal::{failure::read_error, output, receipt::{self, OutputOptions, RequestClass}}, name::{ByteName, RowName}, request::RequestFlags};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    name::{ByteName, RowName},
+    request::RequestFlags,
+    terminal::{
+        failure::read_error,
+        output,
+        receipt::{self, OutputOptions, RequestClass},
+    },
+};
 
 /// A client with the request options of one command.
 pub struct SessionClient {

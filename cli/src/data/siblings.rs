@@ -3,7 +3,18 @@
 use atoll_client::{Operation, ReadReply, ReadValue, Sibling};
 use clap::Args as ClapArgs;
 
-use crate::{CliError, CliResult, Context, Exit, Report, terminal::{causality, output::OutputFormat, reading, receipt::{self, OutputOptions, RequestClass}}, name::RowName, data::{put, session_client::SessionClient}, request::RequestFlags};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    data::{put, session_client::SessionClient},
+    name::RowName,
+    request::RequestFlags,
+    terminal::{
+        causality,
+        output::OutputFormat,
+        reading,
+        receipt::{self, OutputOptions, RequestClass},
+    },
+};
 
 /// The arguments of `atoll siblings`.
 #[derive(ClapArgs)]

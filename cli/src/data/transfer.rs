@@ -11,7 +11,11 @@ use atoll_client::{BulkClient, Client, ConsistencyLevel, Kind, Options, ReadRepa
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::{CliResult, Context, terminal::failure::read_error, request::{QuorumFlags, check_timeout}};
+use crate::{
+    CliResult, Context,
+    request::{QuorumFlags, check_timeout},
+    terminal::failure::read_error,
+};
 
 /// The maximum length of a line: the largest state, if JSON escapes each byte in six characters.
 pub const LINE_BYTES_MAX: usize = 128 << 20;

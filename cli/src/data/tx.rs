@@ -12,7 +12,16 @@ use atoll_output::{
 use clap::{Args as ClapArgs, Subcommand};
 use serde::Serialize;
 
-use crate::{CliError, CliResult, Context, Report, name::RowName, object, data::{only_if::ConditionFlags, statements}, terminal::{reading, receipt::{self, RequestClass}}};
+use crate::{
+    CliError, CliResult, Context, Report,
+    data::{only_if::ConditionFlags, statements},
+    name::RowName,
+    object,
+    terminal::{
+        reading,
+        receipt::{self, RequestClass},
+    },
+};
 
 /// Update or read several strong keys atomically.
 ///

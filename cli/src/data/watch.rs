@@ -8,7 +8,18 @@ use clap::Args as ClapArgs;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{io::AsyncWriteExt as _, process::ChildStdin};
 
-use crate::{CliError, CliResult, Context, Exit, Report, terminal::{failure::check_retry, output::{self, OutputFormat}, reading, receipt::{self, RequestClass}, shell, stdio}, name::{ByteName, RowName}, data::supervisor::Supervisor};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    data::supervisor::Supervisor,
+    name::{ByteName, RowName},
+    terminal::{
+        failure::check_retry,
+        output::{self, OutputFormat},
+        reading,
+        receipt::{self, RequestClass},
+        shell, stdio,
+    },
+};
 
 /// Watch strong keys for changes.
 ///

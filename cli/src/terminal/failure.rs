@@ -9,7 +9,14 @@ use atoll_client::{
 };
 use atoll_wire::FailureReason;
 
-use crate::{CliError, CliResult, Exit, terminal::{output, receipt::{RequestClass, line, names}, steps}};
+use crate::{
+    CliError, CliResult, Exit,
+    terminal::{
+        output,
+        receipt::{RequestClass, line, names},
+        steps,
+    },
+};
 
 /// Converts a failed request into a user-facing error.
 pub fn failure(request_class: RequestClass, error: &RequestError) -> CliError {

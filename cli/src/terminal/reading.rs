@@ -4,7 +4,16 @@ use atoll_client::{Kind, NodeId, ReadReply, ReadValue, Sibling};
 use atoll_output::{key, reading::format_timestamp};
 use data_encoding::{BASE64, DecodeError};
 
-use crate::{CliError, CliResult, Exit, Report, terminal::{causality, output::{self, OutputFormat}, receipt::{self, OutputOptions, RequestClass}, stdio::is_terminal_control}, cells, name::{ByteName, RowName}};
+use crate::{
+    CliError, CliResult, Exit, Report, cells,
+    name::{ByteName, RowName},
+    terminal::{
+        causality,
+        output::{self, OutputFormat},
+        receipt::{self, OutputOptions, RequestClass},
+        stdio::is_terminal_control,
+    },
+};
 
 /// Returns the result of a read, which has exit code 3 if the key has no value.
 pub fn report(

@@ -11,7 +11,10 @@ use atoll_client::{
 };
 use atoll_output::receipt::{ballot, is_response};
 
-use crate::terminal::{output::{self, OutputFormat}, steps};
+use crate::terminal::{
+    output::{self, OutputFormat},
+    steps,
+};
 
 mod datacenters;
 

@@ -4,7 +4,13 @@ use std::fmt::Display;
 
 use serde::Serialize;
 
-use crate::{CliError, CliResult, Exit, terminal::{output::{self, OutputFormat}, stdio}};
+use crate::{
+    CliError, CliResult, Exit,
+    terminal::{
+        output::{self, OutputFormat},
+        stdio,
+    },
+};
 
 /// The result of a command. The default prints nothing, for a command that has streamed its output.
 ///

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_cli::pki::{
+use atoll_cli::admin::pki::{
     ClusterDir, ClusterSpec, ValidityDays,
     cluster::{CLIENT, OPERATOR},
     credentials::{self, CA, CA_KEY, CLUSTER_SECRET, NODE_CERTIFICATE, USER_KEY, VIEW},

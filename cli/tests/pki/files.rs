@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
-use atoll_cli::pki::files::{SECRET, create_private_dir, parent_dir, read, remove, write};
+use atoll_cli::admin::pki::files::{SECRET, create_private_dir, parent_dir, read, remove, write};
 
 /// This holds even if the file existed with wider permissions.
 #[test]

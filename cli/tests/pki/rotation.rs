@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use atoll_cli::pki::{
+use atoll_cli::admin::pki::{
     ClusterDir, ClusterError,
     credentials::{self, CA, CA_KEY},
     files::{self, SECRET},

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use atoll_cli::pki::state_dir::{SPEC_FILE, StateDir, StateDirError};
+use atoll_cli::admin::pki::state_dir::{SPEC_FILE, StateDir, StateDirError};
 
 fn state_dir_with(names: &[&str]) -> (tempfile::TempDir, StateDir) {
     let dir = tempfile::tempdir().unwrap();

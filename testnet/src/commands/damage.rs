@@ -6,7 +6,7 @@ use atoll_cli::{
     Report,
     exit::{CliError, CliResult, Exit},
     name::RowName,
-    output::{cells, object},
+    terminal::output::{cells, object},
 };
 use atoll_client::NodeId;
 use atoll_node::testing::damage::{self, DamageError};

@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use atoll_cli::{Report, exit::CliResult, output::object};
+use atoll_cli::{Report, exit::CliResult, terminal::output::object};
 use clap::Args;
 
 use super::TestnetNameArg;
@@ -92,7 +92,7 @@ fn variables(
 }
 
 fn list(items: impl Iterator<Item = impl ToString>) -> String {
-    atoll_cli::output::strings(items).join(" ")
+    atoll_cli::terminal::output::strings(items).join(" ")
 }
 
 /// Quotes any string as a single POSIX shell argument.

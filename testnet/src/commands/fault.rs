@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use atoll_cli::{
     Report,
     exit::{CliError, CliResult},
-    output::OutputFormat,
+    terminal::output::OutputFormat,
 };
 use atoll_wire::FaultList;
 use clap::{Args, Subcommand};

@@ -7,10 +7,12 @@ use std::sync::Arc;
 
 use atoll_cli::{
     Context, Report,
-    change::{self, CommitOptions, NODE_TIMEOUT, StalePlanPolicy, change_request},
+    admin::change::{self, CommitOptions, NODE_TIMEOUT, StalePlanPolicy, change_request},
     exit::{CliError, CliResult, Exit},
-    interrupt::Interrupt,
-    output::{OutputFormat, object},
+    terminal::{
+        interrupt::Interrupt,
+        output::{OutputFormat, object},
+    },
 };
 use atoll_client::{Client, NodeId, Profile};
 use atoll_ring::{Datacenter, MemberState, RebalancePlan, TopologyChange};

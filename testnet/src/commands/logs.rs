@@ -6,8 +6,10 @@
 use atoll_cli::{
     Report,
     exit::CliResult,
-    output::{self, OutputFormat, object, unless_empty},
-    stdio,
+    terminal::{
+        output::{self, OutputFormat, object, unless_empty},
+        stdio,
+    },
 };
 use clap::Args;
 

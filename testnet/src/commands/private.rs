@@ -8,8 +8,10 @@ use std::{env, io, thread};
 use atoll_cli::{
     Report,
     exit::CliResult,
-    interrupt::Interrupt,
-    output::{OutputFormat, object},
+    terminal::{
+        interrupt::Interrupt,
+        output::{OutputFormat, object},
+    },
 };
 use atoll_wire::Right;
 use tokio::sync::oneshot;

@@ -2,7 +2,7 @@
 
 use atoll_cli::{
     Report,
-    cluster::{
+    admin::cluster::{
         restore::{
             NOTHING_RESTORED, RestoreArgs, check, check_data, mark_restoring, refused, report,
             restore, set_aside_existing_data, verify,

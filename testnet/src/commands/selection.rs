@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use atoll_cli::{
     Report,
+    admin::ring,
     exit::{CliError, CliResult},
     name::ByteName,
-    output::object,
     request::connect_as,
-    ring,
+    terminal::output::object,
 };
 use atoll_client::{NodeId, Profile};
 use clap::Args;

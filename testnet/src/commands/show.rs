@@ -3,7 +3,7 @@
 use atoll_cli::{
     Report,
     exit::CliResult,
-    output::{OutputFormat, cells, object},
+    terminal::output::{OutputFormat, cells, object},
 };
 
 use super::selection::SelectedNodes;

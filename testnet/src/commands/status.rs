@@ -7,8 +7,10 @@ use std::time::Duration;
 use atoll_cli::{
     Report,
     exit::{CliResult, Exit},
-    output::{self, OutputFormat, object},
-    stdio,
+    terminal::{
+        output::{self, OutputFormat, object},
+        stdio,
+    },
 };
 use atoll_output::status::{ownership, status_document};
 use clap::Args;

@@ -15,10 +15,12 @@ use std::{
 
 use atoll_cli::{
     exit::{CliError, CliResult, Exit},
-    interrupt::Interrupt,
-    output::OutputFormat,
-    receipt::{self, RequestClass},
     request::cannot_connect,
+    terminal::{
+        interrupt::Interrupt,
+        output::OutputFormat,
+        receipt::{self, RequestClass},
+    },
 };
 use atoll_client::{Client, NodeId, Profile};
 use atoll_transport::volume;

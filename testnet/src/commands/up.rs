@@ -6,9 +6,11 @@ use std::{env, path::PathBuf, time::Duration};
 use atoll_cli::{
     Report,
     exit::CliResult,
-    interrupt::Interrupt,
-    output::{self, OutputFormat, object},
-    receipt,
+    terminal::{
+        interrupt::Interrupt,
+        output::{self, OutputFormat, object},
+        receipt,
+    },
 };
 use atoll_client::NodeId;
 use serde::Serialize;

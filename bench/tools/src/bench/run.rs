@@ -9,7 +9,7 @@ use atoll_bench::{
     Arrivals, LoadPace, OUTSTANDING_MAX_DEFAULT, OpenLoop, Probing, ReadCoordinator, Requests,
     RunSettings, Transfers, parse::count, run_with_faults,
 };
-use atoll_cli::interrupt::Interrupt;
+use atoll_cli::terminal::interrupt::Interrupt;
 use atoll_client::bucket::DEFAULT_BUCKET;
 use atoll_output::options::parse_max_staleness;
 use clap::{Args, ValueEnum};

@@ -3,7 +3,7 @@
 use std::{path::PathBuf, str::FromStr, time::Duration};
 
 use atoll_bench::{RunSettings, SweepSettings, parse::count};
-use atoll_cli::interrupt::Interrupt;
+use atoll_cli::terminal::interrupt::Interrupt;
 use atoll_client::{ConsistencyLevel, QuorumRequest};
 use atoll_output::options::parse_max_staleness;
 use clap::Args;

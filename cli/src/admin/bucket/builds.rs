@@ -10,7 +10,11 @@ use atoll_output::buckets::{self, BuildDocument};
 use tokio::time::sleep;
 
 use super::REQUEST_TIMEOUT;
-use crate::{CliError, CliResult, Exit, admin::change::watch::ProgressLine, terminal::{failure::read_error, output}};
+use crate::{
+    CliError, CliResult, Exit,
+    admin::change::watch::ProgressLine,
+    terminal::{failure::read_error, output},
+};
 
 /// The interval between two queries of the nodes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -7,7 +7,12 @@ use atoll_ring::{Alteration, Datacenter, TopologyChange};
 use clap::Args;
 
 use super::{BucketAlterArgs, REQUEST_TIMEOUT};
-use crate::{CliError, CliResult, Context, Report, admin::change::{CommitOptions, change_request::ChangeOptions, rejected, watch}, terminal::failure::read_error, object};
+use crate::{
+    CliError, CliResult, Context, Report,
+    admin::change::{CommitOptions, change_request::ChangeOptions, rejected, watch},
+    object,
+    terminal::failure::read_error,
+};
 
 /// The arguments of `atoll bucket alter` that change the replication.
 #[derive(Args)]

@@ -12,7 +12,10 @@ use atoll_ring::{MemberState, NodeShare, RebalancePlan, Transition};
 use serde::Serialize;
 
 use super::{AffectedNodes, datacenters, followers::Followers, is_reachable};
-use crate::{cells, object, terminal::output::{self, OutputFormat}};
+use crate::{
+    cells, object,
+    terminal::output::{self, OutputFormat},
+};
 
 /// The rate at which one node sends or receives partitions.
 struct TransferRate {

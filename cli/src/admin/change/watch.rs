@@ -9,7 +9,11 @@ use atoll_output::ring::frozen;
 use atoll_ring::{MemberState, Partition, TopologyChange, Transition};
 use tokio::time::{Instant, sleep};
 
-use crate::{CliError, CliResult, Exit, admin::change::{AffectedNodes, NODE_TIMEOUT, datacenters, statuses}, terminal::output};
+use crate::{
+    CliError, CliResult, Exit,
+    admin::change::{AffectedNodes, NODE_TIMEOUT, datacenters, statuses},
+    terminal::output,
+};
 
 /// The interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

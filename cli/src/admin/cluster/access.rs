@@ -24,7 +24,21 @@ use clap::{Args, ValueHint};
 use futures_util::future::join_all;
 
 use super::removals;
-use crate::{CliError, CliResult, Context, Exit, Report, cells, admin::{change::statuses, pki::{ClusterDir, cluster::OPERATOR, credentials::PROFILE}}, expiry::CertificateExpiry, terminal::{failure::read_error, output::{self, OutputFormat}}, object, request::profile};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    admin::{
+        change::statuses,
+        pki::{ClusterDir, cluster::OPERATOR, credentials::PROFILE},
+    },
+    cells,
+    expiry::CertificateExpiry,
+    object,
+    request::profile,
+    terminal::{
+        failure::read_error,
+        output::{self, OutputFormat},
+    },
+};
 
 /// The timeout of a request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);

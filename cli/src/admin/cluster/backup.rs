@@ -27,8 +27,18 @@ use atoll_wire::{BackupPage, BackupRequest, BackupStep};
 use clap::{Args, ValueHint};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use super::{s3::backup_location, series::{self, BackupSeries}};
-use crate::{CliError, CliResult, Context, Exit, Report, cells, admin::change::{self, plan::format_bytes}, object, terminal::output::{self, OutputFormat}, data::pipeline::unblocked};
+use super::{
+    s3::backup_location,
+    series::{self, BackupSeries},
+};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    admin::change::{self, plan::format_bytes},
+    cells,
+    data::pipeline::unblocked,
+    object,
+    terminal::output::{self, OutputFormat},
+};
 
 /// The arguments of `atoll cluster backup`.
 #[derive(Args)]

@@ -16,7 +16,15 @@ use atoll_ring::{Address, Epoch, Member, MembershipCommand, MembershipEntry};
 use clap::{ArgAction, ArgGroup, Args, ValueHint};
 
 use super::{NodeArg, access::connect_for_dir, removals};
-use crate::{CliError, CliResult, Context, Report, cells, admin::{change::{NODE_TIMEOUT, rejected}, pki::{ClusterDir, ValidityDays, files::parent_dir}}, object, terminal::output};
+use crate::{
+    CliError, CliResult, Context, Report,
+    admin::{
+        change::{NODE_TIMEOUT, rejected},
+        pki::{ClusterDir, ValidityDays, files::parent_dir},
+    },
+    cells, object,
+    terminal::output,
+};
 
 /// The arguments of `atoll cluster credentials`.
 #[derive(Args)]

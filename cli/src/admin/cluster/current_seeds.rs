@@ -11,7 +11,15 @@ use atoll_client::{Client, ConnectCause, ConnectError, Profile};
 use atoll_ring::{Address, MemberState};
 
 use super::access::fetch_access;
-use crate::{CliError, CliResult, Context, admin::{change::NODE_TIMEOUT, pki::{ClusterDir, credentials}}, terminal::output, request};
+use crate::{
+    CliError, CliResult, Context,
+    admin::{
+        change::NODE_TIMEOUT,
+        pki::{ClusterDir, credentials},
+    },
+    request,
+    terminal::output,
+};
 
 /// The result of connecting with a new certificate.
 #[derive(PartialEq, Eq)]

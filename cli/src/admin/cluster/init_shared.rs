@@ -5,7 +5,15 @@ use std::num::NonZeroU32;
 use atoll_ring::{Partitions, REPLICAS_MAX, ReplicaCounts};
 
 use super::{InitArgs, absolute, expires_in};
-use crate::{CliError, CliResult, Report, object, admin::pki::{ClusterDir, SharedSpec, ValidityDays, cluster::{CLIENT, OPERATOR}, credentials::{PROFILE, SHARED_NODE_DIR}}};
+use crate::{
+    CliError, CliResult, Report,
+    admin::pki::{
+        ClusterDir, SharedSpec, ValidityDays,
+        cluster::{CLIENT, OPERATOR},
+        credentials::{PROFILE, SHARED_NODE_DIR},
+    },
+    object,
+};
 
 /// Runs the command.
 pub(super) fn run(args: InitArgs) -> CliResult<Report> {

@@ -7,7 +7,10 @@ use atoll_output::status::{ClusterStatus, StopCheck};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use crate::{CliError, CliResult, Context, Exit, Report, terminal::{output, stdio::sanitize}};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    terminal::{output, stdio::sanitize},
+};
 
 /// The timeout of each request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);

@@ -6,7 +6,11 @@
 use atoll_client::NodeId;
 use atoll_ring::{Address, MembershipCommand};
 
-use crate::{CliError, CliResult, Context, Report, admin::change::{confirm, is_reachable, propose, statuses}, object};
+use crate::{
+    CliError, CliResult, Context, Report,
+    admin::change::{confirm, is_reachable, propose, statuses},
+    object,
+};
 
 /// Records the new address of a stopped node. `yes` skips the confirmation.
 pub async fn run(node: NodeId, address: Address, yes: bool, cx: &Context) -> CliResult<Report> {

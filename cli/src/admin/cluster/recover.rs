@@ -20,7 +20,12 @@ use atoll_output::ring::{frozen, frozen_message};
 use clap::{Args, ValueHint};
 
 use super::{removals, restore_access::AccessReport};
-use crate::{CliError, CliResult, Context, Exit, Report, admin::change::{NODE_TIMEOUT, prompt, statuses}, object, terminal::output};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    admin::change::{NODE_TIMEOUT, prompt, statuses},
+    object,
+    terminal::output,
+};
 
 /// The arguments of `atoll cluster recover`.
 #[derive(Args)]

@@ -17,7 +17,7 @@ use atoll_transport::{
 };
 use atoll_wire::{AccessControl, Role};
 
-use crate::{terminal::output, admin::pki::cluster::OPERATOR};
+use crate::{admin::pki::cluster::OPERATOR, terminal::output};
 
 /// Returns the cluster directory that contains a user's or a node's file, if any.
 pub fn cluster_dir(file: &Path) -> Option<PathBuf> {

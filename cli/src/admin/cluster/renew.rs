@@ -10,8 +10,18 @@ use atoll_wire::{AccessControl, Role};
 use clap::{Args, ValueHint};
 use serde::Serialize;
 
-use super::{access, removals, rotate::{self, RotationStep}};
-use crate::{CliError, CliResult, Context, Report, cells, expiry::CertificateExpiry, object, terminal::output, admin::pki::{ClusterDir, RenewedCertificate, ValidityDays, credentials::SHARED_NODE_DIR}};
+use super::{
+    access, removals,
+    rotate::{self, RotationStep},
+};
+use crate::{
+    CliError, CliResult, Context, Report,
+    admin::pki::{ClusterDir, RenewedCertificate, ValidityDays, credentials::SHARED_NODE_DIR},
+    cells,
+    expiry::CertificateExpiry,
+    object,
+    terminal::output,
+};
 
 /// The arguments of `atoll cluster renew`.
 #[derive(Args)]

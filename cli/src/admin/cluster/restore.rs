@@ -30,8 +30,20 @@ use atoll_node::{
 use atoll_wire::AccessControl;
 use clap::{Args, ValueHint};
 
-use super::{access::merged_access, restore_access::{AccessArgs, AccessReport, AccessSinceBackup}, restore_bucket::{self, BucketRestoreArgs}};
-use crate::{CliError, CliResult, Context, Report, admin::{change::{NODE_TIMEOUT, is_reachable, plan::format_bytes, statuses}, pki::credentials::user_profile}, object, terminal::output, program};
+use super::{
+    access::merged_access,
+    restore_access::{AccessArgs, AccessReport, AccessSinceBackup},
+    restore_bucket::{self, BucketRestoreArgs},
+};
+use crate::{
+    CliError, CliResult, Context, Report,
+    admin::{
+        change::{NODE_TIMEOUT, is_reachable, plan::format_bytes, statuses},
+        pki::credentials::user_profile,
+    },
+    object, program,
+    terminal::output,
+};
 
 /// The arguments of `atoll cluster restore`.
 #[derive(Args)]

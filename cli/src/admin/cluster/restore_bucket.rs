@@ -23,7 +23,14 @@ use futures_util::{StreamExt as _, stream};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::restore::refused;
-use crate::{CliError, CliResult, Context, Exit, Report, admin::bucket::describe_propagation, terminal::{failure::read_error, output}, name::RowName, object, data::{pipeline::unblocked, transfer::TransferProgress}};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    admin::bucket::describe_propagation,
+    data::{pipeline::unblocked, transfer::TransferProgress},
+    name::RowName,
+    object,
+    terminal::{failure::read_error, output},
+};
 
 /// The options of `atoll cluster restore` that restore one bucket.
 #[derive(Args)]

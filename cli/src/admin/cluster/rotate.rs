@@ -17,7 +17,15 @@ use clap::ValueEnum;
 use tokio::time::{Instant, sleep};
 
 use super::{access, renew};
-use crate::{CliError, CliResult, Context, Report, admin::{change::statuses, pki::{ClusterDir, RenewedCertificate, ValidityDays, rotation::RotationState}}, object, terminal::output};
+use crate::{
+    CliError, CliResult, Context, Report,
+    admin::{
+        change::statuses,
+        pki::{ClusterDir, RenewedCertificate, ValidityDays, rotation::RotationState},
+    },
+    object,
+    terminal::output,
+};
 
 /// The time for which a step waits until files that were just copied are loaded.
 const LOAD_TIMEOUT: Duration = RELOAD_INTERVAL.saturating_mul(4);

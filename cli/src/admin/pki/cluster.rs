@@ -39,7 +39,15 @@ use atoll_ring::{
 use atoll_transport::{Authority, AuthorityError, IssuedCertificate, issued::REGISTER, volume};
 use atoll_wire::{CertificateSelector, Role};
 
-use crate::admin::pki::{ClusterError, SharedSpec, credentials::{self, CA, CA_KEY, CLUSTER_SECRET, ISSUER_CERTIFICATE, ISSUER_KEY, NODE_CERTIFICATE, NODE_KEY, NodeCredentials, SHARED_NODE_DIR, USER_CERTIFICATE, USER_KEY, VIEW}, files::{self, FileError}, systemd};
+use crate::admin::pki::{
+    ClusterError, SharedSpec,
+    credentials::{
+        self, CA, CA_KEY, CLUSTER_SECRET, ISSUER_CERTIFICATE, ISSUER_KEY, NODE_CERTIFICATE,
+        NODE_KEY, NodeCredentials, SHARED_NODE_DIR, USER_CERTIFICATE, USER_KEY, VIEW,
+    },
+    files::{self, FileError},
+    systemd,
+};
 
 /// The directory that holds a cluster's authority and credentials.
 #[derive(Debug)]

@@ -3,7 +3,10 @@
 use atoll_ring::ViewError;
 use atoll_transport::AuthorityError;
 
-use crate::{CliError, admin::pki::{FileError, WriteCredentialsError}};
+use crate::{
+    CliError,
+    admin::pki::{FileError, WriteCredentialsError},
+};
 
 /// An error from an operation on a cluster directory. Nothing was changed, except with
 /// [`ClusterError::Write`], where the certificates before the failed one have been signed.

@@ -14,7 +14,11 @@ use std::time::Duration;
 use atoll_transport::{Authority, AuthorityError, authority::bundle_ids};
 use atoll_wire::CaId;
 
-use crate::admin::pki::{ClusterDir, ClusterError, RenewedCertificate, credentials::{CA, CA_KEY, USER_CERTIFICATE}, files::{self, PUBLIC, SECRET}};
+use crate::admin::pki::{
+    ClusterDir, ClusterError, RenewedCertificate,
+    credentials::{CA, CA_KEY, USER_CERTIFICATE},
+    files::{self, PUBLIC, SECRET},
+};
 
 /// The key and certificate of a CA that has been added but does not sign yet.
 pub const NEXT_CA_KEY: &str = "ca-next.key";

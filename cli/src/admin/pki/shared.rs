@@ -14,7 +14,11 @@ use std::{fmt::Write as _, path::Path, time::Duration};
 use atoll_ring::{Address, Partitions, ReplicaCounts};
 use atoll_transport::Authority;
 
-use crate::admin::pki::{ValidityDays, WriteCredentialsError, credentials::{self, NODE}, files::{self, PUBLIC}};
+use crate::admin::pki::{
+    ValidityDays, WriteCredentialsError,
+    credentials::{self, NODE},
+    files::{self, PUBLIC},
+};
 
 /// The parameters of a cluster that its hosts found. Each `None` leaves a setting at its default.
 #[derive(Clone, Debug)]

@@ -8,10 +8,10 @@ use crate::admin::pki::files::{self, FileError, PUBLIC};
 pub(super) const UNITS_DIR: &str = "systemd";
 
 const UNITS: [(&str, &str); 4] = [
-    ("atolld.service", include_str!("../../server/deploy/systemd/atolld.service")),
-    ("atoll-gateway.service", include_str!("../../server/deploy/systemd/atoll-gateway.service")),
-    ("atoll-backup.service", include_str!("../../server/deploy/systemd/atoll-backup.service")),
-    ("atoll-backup.timer", include_str!("../../server/deploy/systemd/atoll-backup.timer")),
+    ("atolld.service", include_str!("../../../server/deploy/systemd/atolld.service")),
+    ("atoll-gateway.service", include_str!("../../../server/deploy/systemd/atoll-gateway.service")),
+    ("atoll-backup.service", include_str!("../../../server/deploy/systemd/atoll-backup.service")),
+    ("atoll-backup.timer", include_str!("../../../server/deploy/systemd/atoll-backup.timer")),
 ];
 
 /// Writes the units of a node, a separate gateway and the backups into a cluster directory.

@@ -6,7 +6,12 @@ use atoll_client::{Client, NodeId};
 use atoll_ring::{Epoch, MembershipEntry};
 use clap::Args;
 
-use crate::{CliResult, Context, Report, cells, admin::change::{self, NODE_TIMEOUT}, object, terminal::output};
+use crate::{
+    CliResult, Context, Report,
+    admin::change::{self, NODE_TIMEOUT},
+    cells, object,
+    terminal::output,
+};
 
 /// The arguments of `atoll ring history`.
 #[derive(Args)]

@@ -6,7 +6,16 @@ use atoll_output::moves::{MoveDocument, MovesDocument};
 use atoll_ring::{MembershipCommand, Rejected, TopologyChange};
 use clap::Args;
 
-use crate::{CliResult, Context, Report, cells, admin::change::{self, NODE_TIMEOUT, change_request::ChangeOptions, confirm, plan as plan_output, propose, rejected, watch::{self, remaining_moves}}, object};
+use crate::{
+    CliResult, Context, Report,
+    admin::change::{
+        self, NODE_TIMEOUT,
+        change_request::ChangeOptions,
+        confirm, plan as plan_output, propose, rejected,
+        watch::{self, remaining_moves},
+    },
+    cells, object,
+};
 
 /// The arguments of `atoll ring moves`.
 #[derive(Args)]

@@ -11,7 +11,16 @@ use atoll_transport::{small_file, small_file::VIEW_BYTES_MAX};
 use clap::{Args, ValueHint};
 use serde::{Deserialize, Serialize};
 
-use crate::{CliError, CliResult, Context, Report, admin::change::{self, CommitOptions, StalePlanPolicy, check_dead, datacenters, followers::Followers, plan::{self as plan_output, CostEstimate}, rejected, statuses}, terminal::output::{self, OutputFormat}};
+use crate::{
+    CliError, CliResult, Context, Report,
+    admin::change::{
+        self, CommitOptions, StalePlanPolicy, check_dead, datacenters,
+        followers::Followers,
+        plan::{self as plan_output, CostEstimate},
+        rejected, statuses,
+    },
+    terminal::output::{self, OutputFormat},
+};
 
 /// The arguments of `atoll ring commit`.
 #[derive(Args)]

@@ -11,7 +11,11 @@ use atolld::{MonitoringAddress, MonitoringListen, Process, ProcessError, ServerS
 use tokio::time::{Instant, sleep};
 
 use super::{HTTP_DEFAULT, ServeArgs};
-use crate::{CliError, CliResult, Context, Exit, Report, terminal::{failure::read_error, output}, object, request::{cannot_connect, warn_if_distant}};
+use crate::{
+    CliError, CliResult, Context, Exit, Report, object,
+    request::{cannot_connect, warn_if_distant},
+    terminal::{failure::read_error, output},
+};
 
 /// The delay between attempts, and the interval at which an unchanged cause is logged again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);

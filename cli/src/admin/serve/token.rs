@@ -10,7 +10,13 @@ use atoll_gateway::{
 use atoll_wire::{ApiToken, BucketPattern, Right, TokenSpec};
 use clap::{Args, Subcommand};
 
-use crate::{CliError, CliResult, Context, Exit, Report, cells, admin::cluster::removals, terminal::{failure::read_error, output}, object, request::name_parser};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    admin::cluster::removals,
+    cells, object,
+    request::name_parser,
+    terminal::{failure::read_error, output},
+};
 
 /// The last millisecond of the year 9999, after which a time cannot be printed.
 const UNTIL_MS_MAX: u64 = 253_402_300_799_999;

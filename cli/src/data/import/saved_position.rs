@@ -11,7 +11,11 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{terminal::output, data::pipeline::unblocked, admin::pki::{files, state_dir::StateDir}};
+use crate::{
+    admin::pki::{files, state_dir::StateDir},
+    data::pipeline::unblocked,
+    terminal::output,
+};
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 

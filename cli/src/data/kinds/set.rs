@@ -4,7 +4,17 @@ use atoll_client::{Kind, Operation, RangeContent, ReadValue, public_kind};
 use clap::{Args, Subcommand};
 
 use super::ExpiryFlags;
-use crate::{CliError, CliResult, Context, Exit, Report, name::{ByteName, RowName}, object, data::{range::{self, BoundFlags, PageFlags}, session_client::SessionClient}, terminal::reading, request::{RequestFlags, StalenessFlags}};
+use crate::{
+    CliError, CliResult, Context, Exit, Report,
+    data::{
+        range::{self, BoundFlags, PageFlags},
+        session_client::SessionClient,
+    },
+    name::{ByteName, RowName},
+    object,
+    request::{RequestFlags, StalenessFlags},
+    terminal::reading,
+};
 
 /// Read and update add-wins sets.
 #[derive(Subcommand)]

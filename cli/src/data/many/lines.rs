@@ -7,7 +7,10 @@ use atoll_client::{ExportEntry, ExportSibling, ExportValue, Kind, ReadReply, Rea
 use atoll_output::reading::format_timestamp;
 use bytes::Bytes;
 
-use crate::{name::{ByteName, RowName}, terminal::reading};
+use crate::{
+    name::{ByteName, RowName},
+    terminal::reading,
+};
 
 const EXPIRES_PREFIX: &str = "expires=";
 

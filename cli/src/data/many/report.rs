@@ -5,7 +5,14 @@ use std::mem::take;
 use atoll_client::{Receipt, RequestError};
 use serde::Serialize;
 
-use crate::{CliError, CliResult, Exit, name::RowName, terminal::{output::{self, OutputFormat}, receipt::{self, OutputOptions, RequestClass}}};
+use crate::{
+    CliError, CliResult, Exit,
+    name::RowName,
+    terminal::{
+        output::{self, OutputFormat},
+        receipt::{self, OutputOptions, RequestClass},
+    },
+};
 
 /// The number of table rows whose columns are aligned together.
 const ALIGNED_ROWS: usize = 1000;

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use atoll_check::{CheckResult, ViolationContext};
-use atoll_cli::output::{self, OutputFormat, object};
+use atoll_cli::terminal::output::{self, OutputFormat, object};
 use serde::Serialize;
 
 use crate::convergence::FinalState;

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use atoll_cli::{
     Report,
-    output::{self, OutputFormat, object},
+    terminal::output::{self, OutputFormat, object},
 };
 use atoll_client::NodeId;
 use atoll_wire::faults::{FaultWindow, LinkFault};

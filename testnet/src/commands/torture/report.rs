@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use atoll_check::{CheckResult, Property, ViolationContext};
 use atoll_cli::{
     exit::Exit,
-    output::{self, OutputFormat, object},
+    terminal::output::{self, OutputFormat, object},
 };
 use atoll_client::NodeId;
 use serde::Serialize;
