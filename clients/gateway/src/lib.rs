@@ -6,7 +6,6 @@
 //! protocols. [`service`] starts and drains them, either in `atoll serve` or [`embedded`] in a
 //! node.
 
-mod clock;
 pub mod embedded;
 pub mod http;
 pub mod listener;

@@ -17,6 +17,7 @@
 
 mod arguments;
 mod budget;
+mod clock;
 mod commands;
 mod connection;
 mod error;
@@ -33,5 +34,5 @@ mod session;
 mod store;
 
 pub use arguments::parse_options;
-pub use gateway::{DEFAULT_DATABASE, RedisGateway, serve};
+pub use gateway::{DEFAULT_DATABASE, RedisGateway, serve, serve_socket};
 pub use loading::serve_loading;

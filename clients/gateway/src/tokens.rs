@@ -18,7 +18,6 @@ use data_encoding::BASE64URL_NOPAD;
 use futures_util::future::join_all;
 
 pub use self::store::{REFRESH_INTERVAL, STALE_MAX, TokenStore};
-use crate::clock::now_ms;
 
 mod store;
 
@@ -94,8 +93,8 @@ impl TokenGrant {
             && self.creator_rights.iter().any(|(granted, pattern)| covers(*granted, pattern))
     }
 
-    fn is_expired(&self) -> bool {
-        self.until_ms.is_some_and(|until_ms| until_ms <= now_ms())
+    fn is_expired(&self, now_ms: u64) -> bool {
+        self.until_ms.is_some_and(|until_ms| until_ms <= now_ms)
     }
 }
 

@@ -29,7 +29,6 @@ use axum::{
 };
 
 use crate::{
-    clock,
     http::{
         gateway::HttpGateway,
         guard,
@@ -177,7 +176,7 @@ async fn access(
 ) -> Result<Response, HttpProblem> {
     let grant = authorize(&gateway, &headers, RequiredAccess::Token)?;
     let write = grant.is_some_and(|grant| grant.allows(Right::Write, &bucket));
-    Ok(document(&object! { write, now_ms: clock::now_ms() }))
+    Ok(document(&object! { write, now_ms: gateway.client.time().now_ms() }))
 }
 
 async fn isolate(

@@ -75,10 +75,11 @@ pub fn serve(
     )
 }
 
-/// Serves one connection that was not accepted by a listener, e.g. an in-memory one.
+/// Serves one connection that was not accepted by a listener, e.g. an in-memory one. It has quotas
+/// of its own.
 pub fn serve_socket(gateway: Arc<HttpGateway>, socket: Box<dyn Socket>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let slot = Quotas::of_process().admit([127, 0, 0, 1].into()).await;
+        let slot = Quotas::admit_alone().await;
         let signals = gateway.signals();
         serve_connection(socket, slot.handle(), gateway.router(), signals).await;
     })

@@ -112,6 +112,11 @@ struct ConnectionIdentity {
 pub(crate) struct BusyGuard(ConnectionHandle);
 
 impl Quotas {
+    /// Registers a connection that shares its quotas with no other.
+    pub(crate) async fn admit_alone() -> ConnectionSlot {
+        Quotas::new(1).admit([127, 0, 0, 1].into()).await
+    }
+
     /// Registers a new connection. At the limit, it evicts another and waits until that has closed.
     pub(crate) async fn admit(self: &Arc<Self>, address: IpAddr) -> ConnectionSlot {
         let table = &self.connections;

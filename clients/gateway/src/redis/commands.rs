@@ -55,7 +55,8 @@ pub(crate) enum CommandAction {
     /// A connection command that requires no token.
     Unauthenticated(SessionHandler),
     Session(SessionHandler),
-    Stateless(fn(&[Bytes]) -> RedisResult<RespReply>),
+    /// A function of its arguments and of the cluster time in milliseconds.
+    Stateless(fn(&[Bytes], i64) -> RedisResult<RespReply>),
     /// Reads or writes the keys in its arguments. A failed command edits none of them.
     Data(KeyAccess, KeyPositions, DataHandler),
     Listing(ListingCommand),
@@ -231,7 +232,7 @@ impl CommandCall {
                 check_input_elements(elements.sum())?;
                 run(keys, self.arguments())
             }
-            CommandAction::Stateless(run) => run(self.arguments()),
+            CommandAction::Stateless(run) => run(self.arguments(), keys.now_ms),
             _ => unreachable!("{} is neither queued nor sent to a store", self.command.name),
         }
     }

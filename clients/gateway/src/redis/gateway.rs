@@ -16,8 +16,10 @@ use parking_lot::Mutex;
 use tokio::{net::TcpListener, sync::watch, task::JoinSet, time::sleep};
 
 use crate::{
-    listener::{CLOSE_GRACE, accept},
+    listener::{CLOSE_GRACE, Socket, accept},
+    quota::Quotas,
     redis::{
+        clock::TimeReports,
         connection,
         error::RedisError,
         scripting::ScriptEngine,
@@ -50,6 +52,7 @@ pub struct RedisGateway {
     pub(crate) queues: StrongQueues,
     pub(crate) purges: sweep::PurgeQueue,
     pub(crate) scripts: ScriptEngine,
+    pub(crate) time_reports: TimeReports,
     pub(crate) started: Instant,
     pub(crate) connections_total: AtomicUsize,
     pub(crate) commands_total: AtomicUsize,
@@ -85,6 +88,7 @@ impl RedisGateway {
             queues: StrongQueues::default(),
             purges: sweep::PurgeQueue::default(),
             scripts: ScriptEngine::default(),
+            time_reports: TimeReports::default(),
             started: Instant::now(),
             connections_total: AtomicUsize::new(0),
             commands_total: AtomicUsize::new(0),
@@ -99,9 +103,9 @@ impl RedisGateway {
         self.this.upgrade().expect("the gateway exists only in an Arc")
     }
 
-    /// Deletes expired collections. Never returns.
-    async fn maintain(&self) {
-        sweep::run(&self.client, &self.databases).await;
+    /// Deletes expired collections. Never returns. [`serve`] runs this itself.
+    pub fn maintain(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move { sweep::run(&self.client, &self.databases).await })
     }
 
     /// Succeeds if at least one database allows the quorum in `options`. Otherwise returns the
@@ -162,8 +166,8 @@ pub fn serve(
         let _ = connection::serve(&shared, socket, handle).await;
     };
     Box::pin(async move {
-        let (mut maintenance, maintained) = (JoinSet::new(), gateway.clone()); // aborted on drop
-        maintenance.spawn(async move { maintained.maintain().await });
+        let mut maintenance = JoinSet::new(); // aborted on drop
+        maintenance.spawn(gateway.clone().maintain());
         let (port_closed, mut is_port_closed) = watch::channel(false);
         maintenance.spawn(async move {
             let _ = is_port_closed.changed().await;
@@ -171,6 +175,15 @@ pub fn serve(
             gateway.closing.send_replace(true);
         });
         accept(listener, tls, &port_closed, stop, serve).await;
+    })
+}
+
+/// Serves one connection that was not accepted by a listener, e.g. an in-memory one. It has quotas
+/// of its own.
+pub fn serve_socket(gateway: Arc<RedisGateway>, socket: Box<dyn Socket>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let slot = Quotas::admit_alone().await;
+        let _ = connection::serve(&gateway, socket, slot.handle()).await;
     })
 }
 

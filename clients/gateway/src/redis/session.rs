@@ -15,6 +15,7 @@ use atoll_wire::Right;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
+use super::clock::now_ms;
 use crate::{
     quota::connections::ConnectionHandle,
     redis::{
@@ -358,7 +359,7 @@ impl<'a> RedisSession<'a> {
             CommandAction::Unauthenticated(run) | CommandAction::Session(run) => {
                 run(self, call.arguments())
             }
-            CommandAction::Stateless(run) => run(call.arguments()),
+            CommandAction::Stateless(run) => run(call.arguments(), now_ms(&self.gateway.client)),
             CommandAction::Data(..) => {
                 self.run_leading(&[Arc::new(call)]).await.pop().expect("at least one command runs")
             }

@@ -24,8 +24,8 @@ use parking_lot::Mutex;
 use rows::{LoadBudget, StoredRows};
 use tokio::time::Instant;
 
+use super::clock::now_ms;
 use crate::{
-    clock,
     quota::connections::ConnectionHandle,
     redis::{
         RedisGateway,
@@ -46,11 +46,6 @@ const STRONG_FAN_OUT_MAX: usize = 64;
 
 /// The maximum number of pipelined reads that share one request outside a strong bucket.
 const SHARED_READS_MAX: usize = 32;
-
-/// Returns the cluster time as a Unix timestamp in milliseconds.
-pub(crate) fn now_ms() -> i64 {
-    i64::try_from(clock::now_ms()).unwrap_or(i64::MAX)
-}
 
 /// A database, together with the options of the current command.
 pub(crate) struct DatabaseHandle<'a> {
@@ -130,8 +125,8 @@ impl<'a> DatabaseHandle<'a> {
         selection: &Selection,
         is_for_write: bool,
     ) -> RedisResult<LoadedKeys<'a>> {
-        clock::ensure_recent(&self.gateway.client).await;
-        let now_ms = now_ms();
+        self.gateway.time_reports.ensure_recent(&self.gateway.client).await;
+        let now_ms = now_ms(&self.gateway.client);
         let (mut slots, mut reads, mut rows) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let budget = Mutex::new(LoadBudget::new(MemoryReservation::new(self.connection)));
         let fan_out = if self.kind == Kind::Strong { STRONG_FAN_OUT_MAX } else { FAN_OUT_MAX };

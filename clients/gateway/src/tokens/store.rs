@@ -29,7 +29,6 @@ use tokio::{
 };
 
 use super::{TOKEN_PREFIX, TokenGrant, generate_token, replicate};
-use crate::clock::{self, now_ms};
 
 /// The interval at which a gateway asks the cluster whether its tokens have changed.
 pub const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
@@ -59,6 +58,9 @@ const REFRESH_WAIT: Duration = Duration::from_millis(100);
 trait TokenSource: Send + Sync {
     fn members(&self) -> Vec<NodeId>;
 
+    /// Returns the cluster time in milliseconds since 1970.
+    fn now_ms(&self) -> u64;
+
     /// See [`Client::look_up_tokens`].
     fn look_up<'a>(
         &'a self,
@@ -71,6 +73,10 @@ trait TokenSource: Send + Sync {
 }
 
 impl TokenSource for Client {
+    fn now_ms(&self) -> u64 {
+        self.time().now_ms()
+    }
+
     fn members(&self) -> Vec<NodeId> {
         self.view().members().iter().map(|member| member.id).collect()
     }
@@ -145,7 +151,6 @@ impl TokenStore {
     /// Starts following the tokens of a cluster, until all clones are dropped. Must be called
     /// inside a Tokio runtime.
     pub fn start(client: Arc<Client>) -> TokenStore {
-        clock::follow(&client);
         TokenStore::with_source(client)
     }
 
@@ -231,7 +236,7 @@ impl TokenStore {
         cache
             .grants
             .get(hash)
-            .filter(|grant| !cache.is_unavailable() && !grant.is_expired())
+            .filter(|grant| !cache.is_unavailable() && !grant.is_expired(self.0.source.now_ms()))
             .cloned()
     }
 
@@ -280,7 +285,7 @@ async fn run_rounds(shared: Weak<Shared>, wake: Arc<Notify>) {
             if refreshed.is_ok() {
                 cache.refreshed_at = Instant::now();
             }
-            cache.grants.values().any(|grant| grant.is_expired())
+            cache.grants.values().any(|grant| grant.is_expired(shared.source.now_ms()))
         });
         outcome.send_replace(Some(refreshed.is_ok()));
         let is_unavailable = shared.cache.read().is_unavailable();
@@ -388,7 +393,7 @@ impl Shared {
         if !change(&mut cache) {
             return;
         }
-        let (access, now_ms) = (&cache.access, now_ms());
+        let (access, now_ms) = (&cache.access, self.source.now_ms());
         let valid =
             access.tokens().iter().filter(|(_, token)| access.is_token_valid(token, now_ms));
         let grants: BTreeMap<_, _> = valid

@@ -104,7 +104,8 @@ impl HistoryCache {
         let mut clocks: Vec<u64> = clocks.into_iter().flatten().collect();
         clocks.sort_unstable();
         let mut state = self.state.lock();
-        state.now_ms = clocks.get(clocks.len() / 2).copied().unwrap_or_else(crate::clock::now_ms);
+        state.now_ms =
+            clocks.get(clocks.len() / 2).copied().unwrap_or_else(|| client.time().now_ms());
         state.fetched_at[resolution] = Some(Instant::now());
         state.forget_former_members(members);
     }

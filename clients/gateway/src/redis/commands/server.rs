@@ -17,7 +17,6 @@ use crate::redis::{
     glob::Glob,
     reply::RespReply,
     session::RedisSession,
-    store::now_ms,
 };
 
 /// The reported Redis version, which clients use to select their handshake and commands.
@@ -31,8 +30,7 @@ pub(super) fn ping(args: &[Bytes]) -> RedisResult<RespReply> {
     }
 }
 
-pub(super) fn time(_: &[Bytes]) -> RedisResult<RespReply> {
-    let now_ms = now_ms();
+pub(super) fn time(_: &[Bytes], now_ms: i64) -> RedisResult<RespReply> {
     Ok(RespReply::array([now_ms / 1000, now_ms % 1000 * 1000].map(RespReply::text)))
 }
 

@@ -209,10 +209,10 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     other("WAIT", 3, Session(client::wait)),
     other("ATOLL.USE", -1, Session(client::use_options)),
     other("ATOLL.RECEIPT", 1, Session(client::receipt)),
-    other("PING", -1, Stateless(server::ping)),
-    other("ECHO", 2, Stateless(|a| Ok(RespReply::from(&a[0])))),
+    other("PING", -1, Stateless(|a, _| server::ping(a))),
+    other("ECHO", 2, Stateless(|a, _| Ok(RespReply::from(&a[0])))),
     other("TIME", 1, Stateless(server::time)),
-    other("COMMAND", -1, Stateless(server::command)),
+    other("COMMAND", -1, Stateless(|a, _| server::command(a))),
     other("INFO", -1, Session(server::info)),
     other("CONFIG", -2, Session(server::config)),
 ];

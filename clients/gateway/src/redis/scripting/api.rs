@@ -75,10 +75,6 @@ fn command(call: &NativeCall<'_>) -> Result<RedisResult<RespReply>> {
             key[..key.len().min(QUOTED_BYTES_MAX)].escape_ascii()
         ))));
     }
-    if command.command.name == "TIME" {
-        let parts = [keys.now_ms / 1000, keys.now_ms % 1000 * 1000];
-        return Ok(Ok(RespReply::array(parts.map(RespReply::text))));
-    }
     if !command.writes() {
         return Ok(command.run(&mut keys));
     }

@@ -164,7 +164,10 @@ impl DatabaseHandle<'_> {
             let removal = KeyWrite { operation: layout::remove_counter(), ..write(by) };
             return self.write(&removal).await.map(|_| None).map_err(RedisError::uncertain);
         }
-        let slot = KeySlot::new(layout::entry_from_value(&read_value, None), super::now_ms());
+        let slot = KeySlot::new(
+            layout::entry_from_value(&read_value, None),
+            super::now_ms(&self.gateway.client),
+        );
         let Ok(Some(Ok(sum))) = slot.string().map(|string| string.map(|sum| integer::<i128>(sum)))
         else {
             return Ok(None);

@@ -131,7 +131,7 @@ impl KeyRows<'_> {
                 page.next = next.next;
             }
             page.rows.retain(|row| row.value.as_ref().is_some_and(|value| !value.is_absent()));
-            let mut head = Head::take_from(&mut page.rows, now_ms());
+            let mut head = Head::take_from(&mut page.rows, now_ms(self.client));
             if head.generation <= generation {
                 head.generation = generation; // An owner may have missed the change.
                 let remaining = page.next.clone().map(|next| range.page(Some(next)));
@@ -173,7 +173,10 @@ impl KeyRows<'_> {
     }
 
     async fn head(&self) -> RedisResult<Head> {
-        Ok(Head::take_from(&mut self.first(Range::rows([HEAD, TRIM_POINT]), 2).await?, now_ms()))
+        Ok(Head::take_from(
+            &mut self.first(Range::rows([HEAD, TRIM_POINT]), 2).await?,
+            now_ms(self.client),
+        ))
     }
 
     /// Reads the head and, if they fit in one batch with it, all elements without their values.
@@ -392,7 +395,7 @@ impl KeyRows<'_> {
         for _ in 0..CORRECTIONS_MAX {
             let current = self.head().await?.expires_ms;
             // A head that has just expired must not make the rows permanent.
-            let has_passed = written.is_some_and(|end| end <= now_ms().unsigned_abs());
+            let has_passed = written.is_some_and(|end| end <= now_ms(self.client).unsigned_abs());
             if current == written || (current.is_none() && has_passed) {
                 break;
             }
@@ -411,7 +414,7 @@ impl KeyRows<'_> {
         rows_expire: bool,
     ) -> RedisResult<bool> {
         let old = head.deadline_ms();
-        let has_expired = || old.is_some_and(|old| old <= now_ms());
+        let has_expired = || old.is_some_and(|old| old <= now_ms(self.client));
         let mut rows_still_expire = false;
         if rows_expire && !has_expired() {
             self.change_all(&[head.change_large_deadline(old, true)], Ttl::Forever).await?;
@@ -528,7 +531,7 @@ impl KeyRows<'_> {
         let read = read.map_err(RedisError::from_read)?;
         let (value, context, expires_ms) = (Some(read.value), read.context, read.expires_ms);
         let row = RowValue { sort_key: TRIM_POINT.into(), value, context, expires_ms };
-        Ok(Head::take_from(&mut vec![row], now_ms()))
+        Ok(Head::take_from(&mut vec![row], now_ms(self.client)))
     }
 
     /// Returns a handle whose writes count only owners, and whose reads before a removal overlap
@@ -630,7 +633,8 @@ impl KeyRows<'_> {
     /// Applies the bucket's time to live, if any, and returns the expiry time for inserted rows.
     async fn expiry_of_new_rows(&self, head: Head, exists: bool) -> RedisResult<Option<u64>> {
         let Some(ttl) = self.bucket_ttl else { return Ok(head.expires_ms) };
-        let end = now_ms().saturating_add(ttl.as_millis().try_into().unwrap_or(i64::MAX));
+        let end =
+            now_ms(self.client).saturating_add(ttl.as_millis().try_into().unwrap_or(i64::MAX));
         if exists && head.deadline_ms().is_none_or(|old| old >= end) {
             return Ok(head.expires_ms);
         }

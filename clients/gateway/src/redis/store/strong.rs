@@ -128,7 +128,7 @@ impl DatabaseHandle<'_> {
         let addresses = Vec::from_iter(names.iter().map(|name| (bucket, name.clone())));
         let options = Options { timeout: Some(self.time_left() / 2), ..self.options.clone() };
         let reads = self.gateway.client.read_locked(&addresses, &options).await.ok()?;
-        let now_ms = now_ms();
+        let now_ms = now_ms(&self.gateway.client);
         let mut memory = LoadBudget::new(MemoryReservation::new(self.connection));
         let mut slots = BTreeMap::new();
         for (name, read) in names.iter().zip(&reads) {

@@ -32,7 +32,8 @@ impl FakeCluster {
             is_operator: false,
         };
         nodes.iter().try_for_each(|node| {
-            let applied = self.nodes.lock()[*node].0.apply_token_change(change, &ann, now_ms());
+            let applied =
+                self.nodes.lock()[*node].0.apply_token_change(change, &ann, self.now_ms());
             applied.map(drop).map_err(|error| error.to_string())
         })
     }
@@ -61,6 +62,10 @@ impl FakeCluster {
 }
 
 impl TokenSource for FakeCluster {
+    fn now_ms(&self) -> u64 {
+        atoll_client::ClusterTime::default().now_ms()
+    }
+
     fn members(&self) -> Vec<NodeId> {
         (0..3).map(NodeId).collect()
     }

@@ -210,7 +210,9 @@ impl Loader<'_> {
     /// Reads the head and begins a scan of the intervals.
     async fn open(&mut self, intervals: &[Interval], limit: usize) -> RedisResult<RowScan> {
         let (mut head, mut scan) = self.rows.open(intervals, limit).await?;
-        let wait_ms = head.reset_ms.map(|reset| reset.saturating_sub(now_ms().unsigned_abs()));
+        let wait_ms = head
+            .reset_ms
+            .map(|reset| reset.saturating_sub(now_ms(self.rows.client).unsigned_abs()));
         if let Some(wait_ms) = wait_ms.filter(|ms| self.is_for_write && *ms < RESET_MARGIN_MS) {
             tokio::time::sleep(Duration::from_millis(wait_ms + 1)).await;
             self.rows.generation = Generation::FIRST;

@@ -250,7 +250,11 @@ impl QueueTask {
                     if !committed.has_written {
                         continue;
                     }
-                    pacer.after_write(Instant::now(), now_ms(), started.elapsed())
+                    pacer.after_write(
+                        Instant::now(),
+                        now_ms(&self.gateway.client),
+                        started.elapsed(),
+                    )
                 }
                 Err(RoundFailure::Abandoned) => continue,
                 Err(RoundFailure::Error { error, jobs }) if error.is_uncertain() => {

@@ -91,7 +91,7 @@ impl Round<'_> {
         self,
         known: Option<KnownValue>,
     ) -> Result<CommittedRound, RoundFailure> {
-        crate::clock::ensure_recent(&self.store.gateway.client).await;
+        self.store.gateway.time_reports.ensure_recent(&self.store.gateway.client).await;
         if self.jobs[0].job.calls.first().is_some_and(|call| overwrites(call)) {
             let mut keys = self.key_set(None);
             if let Some(replies) = self.execute(&mut keys, None).await? {
@@ -141,7 +141,7 @@ impl Round<'_> {
 
     /// Returns the keys without reading them. The first one has the given entry.
     fn key_set(&self, mut entry: Option<RedisEntry>) -> KeySet<'static> {
-        let now_ms = now_ms();
+        let now_ms = now_ms(&self.store.gateway.client);
         let slot = |key: &Bytes| (key.clone(), KeySlot::new(entry.take(), now_ms));
         KeySet { slots: self.keys.iter().map(slot).collect(), now_ms, non_strong_gateway: None }
     }
