@@ -5,15 +5,10 @@
 
 use std::time::Duration;
 
+use atoll_node_tests::cluster::{RequestOptions, TestCluster, blind, r, values, w};
 use atoll_wire::limits::VALUE_BYTES_MAX;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use peak_alloc::PeakAlloc;
-
-#[path = "cluster/cluster.rs"]
-#[expect(dead_code, reason = "shared with the tests of the cluster, which need more of it")]
-mod cluster;
-
-use cluster::{RequestOptions, TestCluster, blind, r, values, w};
 
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;

@@ -136,6 +136,8 @@ fn delete_is_an_event_and_removes_only_observed_values() {
     assert!(a.state.is_tombstone() && a.read().is_absent());
 }
 
+/// A retried put with the same operation ID appears once.
+///
 /// A client retries a put after a timeout, and both attempts are applied.
 #[test]
 fn retried_put_is_returned_once() {
@@ -199,6 +201,7 @@ fn expiry_filters_reads_only() {
     assert_ne!(digest(None, "tea"), digest(Some(1), "tea"));
 }
 
+/// The latest `lww` timestamp wins, and a skewed clock does not affect it.
 #[test]
 fn latest_lww_put_or_delete_wins() {
     let (mut a, mut b) = replica_pair(Kind::Lww);
@@ -263,6 +266,8 @@ fn repeated_reset_reaches_replica_that_missed_the_first() {
     assert!(b.read().is_absent());
 }
 
+/// Plain increments use one entry per coordinator.
+///
 /// Other operations in between do not break the chain.
 #[test]
 fn increments_without_a_session_form_one_chain_per_coordinator() {
@@ -340,6 +345,7 @@ fn a_max_keeps_its_greatest_value() {
 
 // --- Flags and sets ------------------------------------------------------------------------------
 
+/// Turning a flag on wins over turning it off concurrently.
 #[test]
 fn enabling_wins_over_a_concurrent_disabling() {
     let (mut a, mut b) = replica_pair(Kind::Flag);
@@ -369,6 +375,8 @@ fn removing_an_element_spares_a_concurrent_addition_of_it() {
     assert_eq!(a.state, b.state);
 }
 
+/// A set addition wins over a concurrent removal.
+///
 /// An element is added everywhere, then re-added and removed at one node, and the second addition
 /// is lost. A removal that listed only the coordinator's live dots would leave the first addition
 /// on the other replicas, although the client had seen it and they acknowledged the removal.

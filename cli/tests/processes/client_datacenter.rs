@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use crate::{
-    http::HttpTestClient,
-    redis::RedisGatewayProcess,
+    gateways::RedisGatewayProcess,
+    gateways::http_client,
     testnet::{ProcessTestnet, until},
 };
 
@@ -32,7 +32,7 @@ fn requests_stay_in_the_datacenter_that_they_name() {
     assert!(unknown.code == 2 && unknown.stderr.contains("eu, us"), "{unknown:?}");
     let unknown = testnet.run(&["serve", "--http", "127.0.0.1:0", "--datacenter", "mars"]);
     assert!(unknown.code == 2 && unknown.stderr.contains("eu, us"), "{unknown:?}");
-    let http = HttpTestClient::for_testnet(&testnet);
+    let http = http_client(&testnet);
     let status = |query| http.status_code(&format!("/v1/buckets/default/keys/k?{query}"));
     assert_eq!(["r=local-quorum&datacenter=us", "datacenter=mars"].map(status), [200, 400]);
     testnet.ok(&["bucket", "create", "pinned", "--kind", "register", "--datacenters", "us"]);

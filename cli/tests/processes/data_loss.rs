@@ -49,6 +49,7 @@ fn assert_all_readable_via(testnet: &ProcessTestnet, node: &str) {
     }
 }
 
+/// A node detects data loss and never reuses a dot.
 #[test]
 fn wiped_node_restarts_with_a_new_incarnation_and_loses_nothing() {
     let testnet = ProcessTestnet::up(3, 24_200);
@@ -194,6 +195,8 @@ fn rolled_back_data_directory_gets_a_new_incarnation() {
     assert_all_readable_via(&testnet, "n2");
 }
 
+/// Crashes and clean restarts stay available while an owner is down.
+///
 /// Emptying the runtime directory stands in for the power failure.
 #[test]
 fn strong_keys_wait_for_a_dead_owner_only_after_a_power_failure() {

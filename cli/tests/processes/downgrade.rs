@@ -3,9 +3,12 @@
 use serde_json::Value;
 
 use crate::{
-    http::HttpTestClient, redis::RedisGatewayProcess, rows::CommandBucket, testnet::ProcessTestnet,
+    gateways::RedisGatewayProcess, gateways::http_client, rows::CommandBucket,
+    testnet::ProcessTestnet,
 };
 
+/// Every interface reports a downgrade.
+///
 /// A read from all replicas is downgraded only once one of them is down. The time is so long that
 /// it never passes.
 #[test]
@@ -14,7 +17,7 @@ fn command_line_http_and_redis_report_a_downgrade() {
     let redis = RedisGatewayProcess::open(&testnet, &["register"]);
     let keys = CommandBucket::create(&testnet, "register", "register");
     let rows = CommandBucket::create(&testnet, "rows", "register --sorted");
-    let (http, mut redis) = (HttpTestClient::for_testnet(&testnet), redis.client());
+    let (http, mut redis) = (http_client(&testnet), redis.client());
     for (bucket, put) in [(&keys, "put k v"), (&rows, "put k v --sort 1")] {
         assert_eq!(bucket.run(&format!("{put} -w all --timeout 30s")).code, 0);
     }

@@ -28,6 +28,8 @@ int fsync(int fd) {
 }
 "#;
 
+/// Acknowledged writes survive a power failure of all nodes.
+///
 /// Removing the sync before the acknowledgement, anywhere between the store and the system call,
 /// makes this fail.
 #[test]

@@ -15,6 +15,8 @@ use crate::testnet::{CommandOutput, ProcessTestnet};
 /// A limit far above the duration of any step, even on a busy machine.
 const WAIT_LIMIT: Duration = Duration::from_secs(60);
 
+/// A node stops after a storage error.
+///
 /// The disk of n2 fails at its n-th write or fsync, for a sample of the fifty values that the
 /// in-process test covers. Each time, the process exits with code 10 and reports the cause and the
 /// next step. No write through the other nodes fails, and every acknowledged write remains
@@ -186,7 +188,7 @@ fn node_with_full_disk_is_read_only_until_space_is_freed() {
     testnet.until_output(&["explain", "m"], |output| {
         output.stdout.contains("unavailable: too many nodes are read-only")
     });
-    let gateway = crate::http::HttpTestClient::for_testnet(&testnet);
+    let gateway = crate::gateways::http_client(&testnet);
     crate::testnet::until("the gateway is ready but reports that writes have no majority", || {
         gateway.metric("atoll_cluster_partitions_without_write_majority") == Some(1024)
             && gateway.status_code("/readyz") == 200

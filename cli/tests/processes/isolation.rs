@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use crate::{
-    redis::RedisGatewayProcess,
+    gateways::RedisGatewayProcess,
     testnet::{ProcessTestnet, TIMEOUT, until},
 };
 

@@ -139,6 +139,8 @@ async fn operation_on_the_wrong_kind_is_rejected() {
     client.close().await;
 }
 
+/// Counters do not depend on client files.
+///
 /// Regression test: increments were lost after the client's state directory, which held its running
 /// totals, was restored from a backup or cloned. Increments now need no local state, so the
 /// directory may be rolled back, shared, missing or read-only.
@@ -251,4 +253,12 @@ async fn write_that_timed_out_in_a_paused_node_is_not_applied_when_it_resumes() 
     let read = client.get("late", &via(1, 20_000)).await.expect("all are up");
     assert!(read.values.is_empty(), "{:?}", read.values);
     client.close().await;
+}
+
+#[test]
+fn increment_prints_the_new_sum() {
+    let testnet = ProcessTestnet::shared(3);
+    testnet.create_bucket("sums", "counter");
+    let output = testnet.ok(&["counter", "incr", "b", "4", "--bucket", "sums", "-o", "table"]);
+    assert!(output.ends_with(": now 4\n"), "{output}");
 }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::{
-    http::HttpTestClient,
+    gateways::http_client,
     testnet::{CommandOutput, ProcessTestnet, until},
 };
 
@@ -44,7 +44,7 @@ fn minority_rejects_strict_writes_until_the_partition_heals() {
 #[test]
 fn client_avoids_an_isolated_coordinator() {
     let testnet = ProcessTestnet::up_with_faults(3, 31_600);
-    let gateway = HttpTestClient::for_testnet(&testnet);
+    let gateway = http_client(&testnet);
     testnet.ok(&["testnet", "fault", "add", "partition", "n1"]);
     let via_n1 = ["put", "k", "v", "--blind", "--strict", "--via", "n1"];
     until("n1 detects that it is isolated", || testnet.run(&via_n1).code == 6);

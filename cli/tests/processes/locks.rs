@@ -32,6 +32,8 @@ fn holder(testnet: &ProcessTestnet, key: &str) -> Option<u64> {
     Some(token.parse().expect("a number"))
 }
 
+/// A lock has one holder and survives that holder's failure.
+///
 /// Twelve processes increment a number in a file with a read, a delay and a write, while a node is
 /// killed. No increment may be lost, and the fencing tokens must increase.
 #[test]
@@ -61,6 +63,8 @@ fn lock_provides_mutual_exclusion_and_increasing_tokens() {
     );
 }
 
+/// A lock has one holder and survives that holder's failure.
+///
 /// The next holder gets a greater token without waiting. Also checks that a client without `--wait`
 /// is rejected, and that breaking a lock terminates its command.
 #[test]
@@ -89,6 +93,9 @@ fn lock_of_a_killed_holder_expires_after_its_ttl() {
     assert_eq!(broken.wait().expect("the command can be awaited").code(), Some(14));
 }
 
+/// A lock covers its command's process group under signals and job control, and waiters are served
+/// in order.
+///
 /// Also checks the exit codes for a signal and for a command that cannot be executed.
 #[test]
 fn lock_is_held_until_the_process_group_has_ended() {
@@ -109,6 +116,9 @@ fn lock_is_held_until_the_process_group_has_ended() {
     assert_eq!(testnet.run(&lock(&["/dev/null"])).code, 126);
 }
 
+/// A lock covers its command's process group under signals and job control, and waiters are served
+/// in order.
+///
 /// The second of four waiters is cancelled.
 #[test]
 fn waiters_are_served_in_order() {

@@ -1,8 +1,8 @@
 //! End-to-end tests with real processes, sockets and disks.
 //!
 //! A test that stops nodes or changes the cluster has a testnet of its own; the others share one.
-//! Prefer `node/tests/cluster`, which runs on virtual time. These tests need all executables to be
-//! up to date, so run them with `cargo test --workspace --test processes [FILTER]`.
+//! Prefer `node/tests` and `clients/tests`, which run on virtual time. `cargo test --workspace`
+//! skips this target; run it with `cargo test --workspace --test processes [FILTER]`.
 
 mod alterations;
 mod attacks;
@@ -10,15 +10,10 @@ mod backup;
 mod buckets;
 mod client_datacenter;
 mod cluster;
-mod command_count;
 mod concurrent_clients;
 mod damage;
 mod data_loss;
 mod downgrade;
-mod dump;
-mod executables;
-mod explain;
-mod export;
 mod failing_disk;
 mod faults;
 mod files;
@@ -37,7 +32,6 @@ mod locks;
 mod names;
 mod node_faults;
 mod outage;
-mod output;
 mod positions;
 mod redis;
 mod refusals;
@@ -50,12 +44,13 @@ mod rows;
 mod scenarios;
 mod selectors;
 mod sets;
-mod shell;
 mod simulated_wan;
 mod start;
-mod testnet;
+#[path = "../support/mod.rs"]
+mod support;
 mod testnet_status;
 mod top;
 mod torture;
 mod transactions;
-mod tune;
+
+use support::{gateways, testnet};

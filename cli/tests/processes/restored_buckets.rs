@@ -43,6 +43,8 @@ impl Shell {
     }
 }
 
+/// A restored bucket equals the one in the backup, and appears completely or not at all.
+///
 /// Regression test: the keys were written as by a client, so the first one above a limit ended the
 /// restore.
 #[test]
@@ -87,6 +89,7 @@ fn every_kind_is_restored_with_its_properties_and_keys_above_the_limits() {
     assert!(shell.ok("changes --bucket lww2").contains("longer-than-the-limit"));
 }
 
+/// A restored bucket equals the one in the backup, and appears completely or not at all.
 #[test]
 fn logs_tokens_revisions_and_operation_ids_survive_and_no_position_is_reused() {
     let shell = Shell(ProcessTestnet::up_with_partitions(1, 30_930, 16));
@@ -130,6 +133,7 @@ fn logs_tokens_revisions_and_operation_ids_survive_and_no_position_is_reused() {
     assert_eq!([old_token, renamed_token, renamed_token + 1].map(put), [8, 0, 8]);
 }
 
+/// A restored bucket equals the one in the backup, and appears completely or not at all.
 #[test]
 fn interrupted_restore_leaves_the_bucket_unchanged_and_can_be_repeated() {
     let shell = Shell(ProcessTestnet::up_with_faults(1, 30_960));

@@ -91,6 +91,8 @@ fn series_keeps_the_newest_backups_and_nodes_record_the_time() {
     assert_eq!(last_backup(), recorded);
 }
 
+/// A restart does not rely on the page cache, and new directories are durable.
+///
 /// The name of a directory is durable only after its parent has been synced.
 #[test]
 fn every_new_directory_is_synced_in_its_parent() {

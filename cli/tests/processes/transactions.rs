@@ -371,3 +371,12 @@ fn terminate(mut worker: Child) {
     kill_process_group(group, Signal::TERM).expect("the process is running");
     worker.wait().expect("the command can be awaited");
 }
+
+/// Regression test: token 0 bypassed fencing.
+#[test]
+fn fencing_token_zero_is_refused() {
+    let testnet = ProcessTestnet::shared(1);
+    testnet.create_bucket("wiki", "strong");
+    let put = testnet.run(&["put", "page", "x", "--bucket", "wiki", "--fencing-token", "0"]);
+    assert_eq!(put.code, 2, "{put:?}");
+}

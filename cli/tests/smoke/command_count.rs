@@ -18,7 +18,11 @@ fn collect(path: &[&str], commands: &mut Vec<String>) {
     if section("Usage:").any(|usage| !usage.ends_with("<COMMAND>")) {
         commands.push(path.join(" "));
     }
-    let names = section("Commands:").filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    // The top level has several headings.
+    let listed = help.lines().take_while(|line| *line != "Options:");
+    let listed = listed.skip_while(|line| !path.is_empty() && *line != "Commands:");
+    let listed = listed.take_while(|line| path.is_empty() || !line.is_empty());
+    let names = listed.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     for name in names.filter(|name| !["", "help"].contains(name)) {
         collect(&[path, &[name]].concat(), commands);
     }

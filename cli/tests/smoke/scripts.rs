@@ -3,8 +3,10 @@
 
 use std::thread;
 
-use super::{RedisGatewayProcess, token};
-use crate::testnet::ProcessTestnet;
+use crate::{
+    gateways::{RedisGatewayProcess, token},
+    testnet::ProcessTestnet,
+};
 
 /// Inline commands cannot contain spaces, and these scripts do not need any.
 const TRANSFER: &str = "redis.call('set',KEYS[1],redis.call('get',KEYS[1])-1);\

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use atoll_client::{
     BucketChangeReply, ChangeCondition, Client, ConsistencyLevel, ErrorCode, Kind, Options,
-    RequestError, TransportSettings, Ttl, WriteEffect,
+    RequestError, Ttl, WriteEffect,
 };
+use atoll_client_tests::connect;
 use atoll_node::mutation::Mutation;
+use atoll_node_tests::{lossy::drop_requests, mutations::check};
 use atoll_ring::NodeId;
-use atoll_transport::rng::SeededRng;
 use atoll_wire::{
     BucketId, RegistryChange, RepairRun, Request,
     bucket::{BucketProperty, BucketSpec, Properties, PropertyUpdate},
@@ -19,10 +20,7 @@ use atoll_wire::{
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use crate::{
-    cluster::TestCluster,
-    strong::{check, fixture::drop_requests},
-};
+use crate::cluster::TestCluster;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -31,15 +29,6 @@ const MINORITY: [NodeId; 2] = [NodeId(4), NodeId(5)];
 
 const NAME: &str = "carts";
 const HOUR_MS: u64 = 3_600_000;
-
-pub async fn connect(cluster: &TestCluster, number: u32) -> Client {
-    #[allow(clippy::disallowed_methods, reason = "the clocks of this test are correct")]
-    let wall_ms = atoll_node::Clock::wall_ms(cluster.clock(N1));
-    let rng = SeededRng::from_seed(number.into());
-    let settings = TransportSettings { seed: N1, remote_failover: true, wall_ms, rng };
-    let port = cluster.network.port(NodeId(2000 + number));
-    Client::connect_over(port, settings).await.expect("n1 is up")
-}
 
 /// Starts a cluster, and creates a bucket of the kind `lww` with these properties.
 async fn start(nodes: u32, properties: Properties) -> (TestCluster, Client, BucketId) {

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use atoll_antientropy::{CrdtState, Kind};
 use atoll_client::{ContextToken, Options};
+use atoll_client_tests::connect;
 use atoll_node::mutation::Mutation;
+use atoll_node_tests::mutations::check;
 use atoll_ring::{NodeId, QuorumRequest};
 use atoll_wire::{ErrorCode, Failure, Reply, Request, WriteEffect, WriteRequest, WriteResponse};
 use bytes::Bytes;
@@ -16,9 +18,7 @@ use tokio::time::sleep;
 
 use crate::{
     bucket::{TestBucket, VisibleValue, WriteParams, put},
-    catalog::connect,
     cluster::{SLOPPY, TestCluster, texts},
-    strong::check,
 };
 
 const KEY: &str = "seat";
@@ -71,6 +71,7 @@ impl Fixture {
     }
 }
 
+/// A put whose coordinator fails takes effect once.
 #[test]
 fn first_attempt_that_only_its_coordinator_stored_does_not_reappear() {
     check(Mutation::KeepFirstAttempt, async || {
@@ -96,6 +97,7 @@ fn first_attempt_that_arrives_after_the_value_was_replaced_has_no_effect() {
     });
 }
 
+/// A put whose coordinator fails takes effect once.
 #[test]
 fn put_that_another_client_has_replaced_is_not_repeated() {
     check(Mutation::ResendAnyPut, async || {

@@ -15,6 +15,7 @@ use atoll_node::{
     mutation::Mutation,
     storage::{DiskCapacity, Keyspace},
 };
+use atoll_node_tests::{lossy::drop_requests, mutations::check};
 use atoll_paxos::TransactionPhase;
 use atoll_ring::{DatacenterSet, NodeId};
 use atoll_transport::{Caller, CertificateHolder, Handler as _, HandlerReply};
@@ -28,10 +29,7 @@ use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
 use self::fixture::{Attempt, Shop, in_bucket, is_finish};
-use crate::{
-    cluster::TestCluster,
-    strong::{OVER_DEDUP_LIMIT, check, fixture::drop_requests},
-};
+use crate::cluster::TestCluster;
 
 mod fixture;
 mod large;
@@ -41,6 +39,7 @@ mod snapshots;
 const N1: NodeId = NodeId(1);
 const US_BUCKETS: [&str; 2] = ["orders@us", "stock@us"];
 
+/// Transactions across buckets survive drops, a lost datacenter and restores.
 #[test]
 fn committed_transaction_survives_the_drop_of_its_first_bucket() {
     check(Mutation::AnchorInUserBucket, async || {
@@ -51,6 +50,7 @@ fn committed_transaction_survives_the_drop_of_its_first_bucket() {
     });
 }
 
+/// Transactions across buckets survive drops, a lost datacenter and restores.
 #[test]
 fn committed_transaction_survives_the_loss_of_the_datacenter_of_a_pinned_bucket() {
     check(Mutation::DecideInNarrowestPin, async || {
@@ -128,6 +128,8 @@ async fn retry_learns_its_outcome_if_an_alteration_preceded_the_first_use_of_its
     );
 }
 
+/// Transactions across buckets survive alterations.
+///
 /// The finishing steps are lost until the anchor's proposer has given up.
 #[test]
 fn committed_transaction_survives_the_loss_of_a_datacenter_that_its_buckets_have_outgrown() {
@@ -164,6 +166,7 @@ fn retry_does_not_commit_in_a_decision_bucket_that_its_buckets_have_outgrown() {
     });
 }
 
+/// Transactions across buckets survive alterations.
 #[tokio::test(start_paused = true)]
 async fn no_transfer_fails_while_the_buckets_move_to_another_datacenter() {
     let mut shop = Shop::start_datacenters(&US_BUCKETS).await;
@@ -218,14 +221,14 @@ fn anchor_retains_a_commit_for_a_bucket_that_it_does_not_know() {
         let ignorant = NodeId(3);
         shop.cluster.network.block_requests(MessageKind::Buckets, [ignorant].into());
         let is_push = |request: &Request| matches!(request, Request::BucketChange(_));
-        crate::strong::fixture::drop_requests(&shop.cluster, &[ignorant], is_push);
+        atoll_node_tests::lossy::drop_requests(&shop.cluster, &[ignorant], is_push);
         shop.create("stock").await;
         shop.drop_requests(|it| matches!(it, Request::Buckets(_) | Request::BucketChange(_)));
         shop.cluster.settle().await;
         let attempt = shop.plan_at(ignorant, &["orders", "stock"]).await;
         shop.send(attempt.proposers[1], &attempt, false).await.expect("two owners know it");
         sleep(Duration::from_secs(5)).await;
-        shop.reuse_anchor(&attempt, "orders", OVER_DEDUP_LIMIT).await;
+        shop.reuse_anchor(&attempt, "orders", atoll_paxos::DedupLimits::IN_RECORD + 5).await;
         shop.has_increment(&attempt, 1).await
     });
 }
@@ -245,6 +248,7 @@ fn anchor_drops_a_commit_record_that_names_a_dropped_bucket() {
     });
 }
 
+/// A transaction stores no key outside its pin.
 #[test]
 fn keys_of_a_pinned_bucket_are_not_stored_in_other_datacenters() {
     check(Mutation::CommitNamesPinnedKeys, async || {
@@ -272,7 +276,7 @@ fn key_list_passes_the_commit_on_to_its_keys() {
         let attempt = shop.plan(&["users", "stock"]).await;
         shop.send(N1, &attempt, false).await.expect("all nodes are up");
         sleep(Duration::from_secs(1)).await;
-        shop.reuse_anchor(&attempt, "stock", OVER_DEDUP_LIMIT).await;
+        shop.reuse_anchor(&attempt, "stock", atoll_paxos::DedupLimits::IN_RECORD + 5).await;
         shop.has_increment(&attempt, 0).await
     });
 }
@@ -337,6 +341,7 @@ async fn send_as_ann(shop: &Shop, via: NodeId, attempt: &Attempt, request: Reque
     }
 }
 
+/// A transaction needs a grant on each bucket.
 #[test]
 fn entry_that_only_checks_needs_the_right_to_write_its_bucket() {
     check(Mutation::CheckFirstBucketOnly, async || {
@@ -428,6 +433,7 @@ async fn decision_buckets_have_their_own_limit() {
     }
 }
 
+/// Transactions across buckets survive drops, a lost datacenter and restores.
 #[test]
 fn restored_bucket_has_its_part_of_an_unfinished_transaction() {
     check(Mutation::RestoreIgnoresForeignAnchor, async || {

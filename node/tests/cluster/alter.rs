@@ -258,6 +258,7 @@ async fn under_load(
     tokio::join!(join_all((0..12).map(write_and_read)), change);
 }
 
+/// No request fails, and the rows end up on exactly the new owners.
 #[tokio::test(start_paused = true)]
 async fn n_goes_through_1_3_5_3_without_a_failed_request() {
     let mut cluster = start(5, 1, 1).await;
@@ -273,6 +274,7 @@ async fn n_goes_through_1_3_5_3_without_a_failed_request() {
     }
 }
 
+/// No request fails, and the rows end up on exactly the new owners.
 #[tokio::test(start_paused = true)]
 async fn pin_goes_through_eu_all_us_without_a_failed_request() {
     let mut cluster = TestCluster::start_datacenters("eu=3,us=3", "3", RTT).await;
@@ -305,6 +307,8 @@ pub async fn former_datacenter_keeps_no_row() {
     assert_eq!(Vec::from_iter(holders(&cluster, &cluster.row(KEY))), cluster.nodes_in("us"));
 }
 
+/// No acknowledged write is lost.
+///
 /// Two of three owners have the write. Without a copy, a majority of five could miss it.
 #[tokio::test(start_paused = true)]
 pub async fn new_owners_receive_a_write_that_the_first_owner_missed() {
@@ -314,6 +318,8 @@ pub async fn new_owners_receive_a_write_that_the_first_owner_missed() {
     assert_eq!(holders(&cluster, &cluster.row(KEY)).len(), 5);
 }
 
+/// No acknowledged write is lost.
+///
 /// The former owners do not hand off their rows, so that only the copy can deliver the write.
 #[tokio::test(start_paused = true)]
 pub async fn remaining_owner_receives_a_write_that_it_missed() {
@@ -630,6 +636,8 @@ pub async fn recovery_from_data_loss_restarts_when_a_bucket_is_added_to_a_partit
     assert_eq!(unverified.map(|it| it.partition).collect::<Vec<_>>(), moving);
 }
 
+/// Deleted values are not resurrected.
+///
 /// Without GC after the alteration, only an inherited watermark can reject the old state. New
 /// owners adopt a watermark only if GC is enabled.
 #[tokio::test(start_paused = true)]
@@ -675,6 +683,8 @@ pub async fn watermark_of_other_buckets_does_not_erase_a_live_value() {
     cluster.assert_converged(KEY, &["v"]).await;
 }
 
+/// No acknowledged write is lost.
+///
 /// A node in `eu` holds the only copy of a write, as a hint, when the bucket leaves `eu`. The node
 /// is then absent while `us` collects a tombstone that contains a later dot of it.
 #[tokio::test(start_paused = true)]
@@ -714,6 +724,8 @@ pub async fn hint_in_a_former_datacenter_survives_gc() {
     assert_eq!(holders(&cluster, &cluster.row(other)), BTreeSet::new());
 }
 
+/// No acknowledged write is lost.
+///
 /// The record's digest is intact, so the comparison of the trees does not reveal the damage.
 #[tokio::test(start_paused = true)]
 pub async fn remaining_owner_repairs_its_corrupt_record() {

@@ -124,6 +124,8 @@ async fn node_certificate_without_membership_grants_no_access() {
     assert_eq!(values(&found), ["v"]);
 }
 
+/// A forged dot does not block other nodes.
+///
 /// Regression test: a forged tombstone with the maximum counter stopped each coordinator at its
 /// next put, even after a restart. Such a counter is now rejected. A large but plausible one forces
 /// the victim to take a new incarnation and affects no other node.
@@ -182,6 +184,8 @@ impl Handler for Impostor {
     }
 }
 
+/// A node certificate without membership gives no access.
+///
 /// An unknown peer could supply an arbitrary view. A node requests one only if no member has been
 /// reachable for a while, because all members may have been replaced while it was down.
 #[tokio::test(start_paused = true)]

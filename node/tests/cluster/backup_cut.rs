@@ -196,6 +196,8 @@ async fn restored_store_has_the_records_of_the_snapshot_but_not_its_incarnation(
     assert!(has(&restored, rows::LOST) && has(&restored, rows::VIEW));
 }
 
+/// A backup is a consistent snapshot.
+///
 /// Each worker moves one unit along a chain of its own accounts, while one disk is slow and the
 /// backup client reaches the nodes at different times.
 #[tokio::test(start_paused = true)]
@@ -271,6 +273,7 @@ async fn majority_without_the_newest_copy_does_not_serve_an_older_one() {
     bucket.assert_value(N[1], "key", "new").await;
 }
 
+/// A backup is a consistent snapshot.
 #[tokio::test(start_paused = true)]
 async fn backup_is_refused_if_too_few_owners_are_included() {
     let mut cluster = TestCluster::start(3).await;
@@ -333,6 +336,8 @@ async fn backup_needs_a_strong_majority_across_datacenters_and_restores_their_la
     }
 }
 
+/// A backup is a consistent snapshot.
+///
 /// One node always receives `Pause` after the others have resumed and applied further commits.
 #[tokio::test(start_paused = true)]
 async fn backup_fails_if_the_pauses_never_overlap() {

@@ -114,6 +114,7 @@ impl EngineFixture {
     }
 }
 
+/// An incremental backup is complete by itself, and inherits no corruption.
 #[tokio::test(start_paused = true)]
 async fn small_change_copies_few_bytes_and_each_backup_restores_by_itself() {
     let fixture = EngineFixture::start(1).await;
@@ -131,6 +132,7 @@ async fn small_change_copies_few_bytes_and_each_backup_restores_by_itself() {
     fixture.assert_restores("tuesday", &fixture.rows()).await;
 }
 
+/// An incremental backup is complete by itself, and inherits no corruption.
 #[tokio::test(start_paused = true)]
 async fn corrupt_or_missing_piece_of_the_previous_backup_is_copied_again() {
     let fixture = EngineFixture::start(1).await;

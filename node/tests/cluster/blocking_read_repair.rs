@@ -28,6 +28,8 @@ async fn write_to_one_owner(cluster: &TestCluster) -> Vec<NodeId> {
     owners
 }
 
+/// Reads with asynchronous repair update stale owners but are not monotonic.
+///
 /// A read returns a value that only one owner has, and that owner then fails permanently. After a
 /// blocking read, the next read with r=2 still returns it. Without repair it does not, and with
 /// asynchronous repair it depends on how far the repair got.
@@ -124,6 +126,8 @@ async fn receipt_of_a_blocking_read_lists_the_repaired_owners() {
     }
 }
 
+/// Strict reads with blocking repair are monotonic.
+///
 /// An owner has applied the value but not yet fsynced it. A blocking read waits for that commit,
 /// whether it is local or remote. A normal read does not, so its value may be lost immediately
 /// afterwards.

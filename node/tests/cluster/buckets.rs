@@ -256,6 +256,8 @@ async fn bucket_with_n2_is_stored_only_on_the_first_two_owners() {
     }
 }
 
+/// Only the first N owners store a bucket.
+///
 /// When the owners of a partition are reordered, rows move to the first N owners of their bucket.
 #[tokio::test(start_paused = true)]
 async fn rows_move_when_owners_are_reordered() {
@@ -330,6 +332,8 @@ async fn adopt(cluster: &mut TestCluster, command: MembershipCommand) {
     cluster.settle().await;
 }
 
+/// Conflicting buckets with one name never share data.
+///
 /// The two sides of a network partition have created different buckets with the same name, as an
 /// earlier release permitted. After healing, all nodes agree that the name refers to the smaller
 /// ID. The other bucket is accessible by its ID, and no data is mixed.
@@ -455,6 +459,8 @@ async fn first_request_fetches_a_missed_bucket_definition() {
     assert!(registry_of(&cluster, N5).await.entry(bucket).is_some());
 }
 
+/// A dropped bucket does not reappear.
+///
 /// The recreated bucket is empty on every node, including one that was down during the drop and
 /// returns with all the old data. No old rows remain on any disk.
 #[tokio::test(start_paused = true)]
@@ -508,6 +514,8 @@ async fn dropped_bucket_stays_empty_after_being_recreated() {
     assert_trees(&cluster);
 }
 
+/// A dropped bucket does not reappear.
+///
 /// The bucket limit applies only to live buckets. A node that was down throughout still has the
 /// first bucket, of which the others retain only the ID.
 #[tokio::test(start_paused = true)]

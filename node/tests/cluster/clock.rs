@@ -47,6 +47,8 @@ async fn assert_live(cluster: &TestCluster, buckets: &[TestBucket], is_live: boo
     }
 }
 
+/// Expired values are hidden, and one wrong clock has no effect.
+///
 /// The wrong node is restarted in half of the runs, also while a third node is down.
 #[tokio::test(start_paused = true)]
 async fn ttl_lasts_as_long_as_requested_with_one_wrong_clock() {
@@ -81,6 +83,8 @@ async fn ttl_lasts_as_long_as_requested_with_one_wrong_clock() {
     }
 }
 
+/// Expired values are hidden, and one wrong clock has no effect.
+///
 /// All nodes restart, and two with different clocks return first.
 #[tokio::test(start_paused = true)]
 async fn node_without_a_confirmed_time_refuses_only_what_depends_on_it() {

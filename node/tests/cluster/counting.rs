@@ -31,6 +31,8 @@ async fn change_with_id(
     bucket.change(via, key, operation, &params, options).await
 }
 
+/// Counters do not depend on client files.
+///
 /// Regression test: a client's running total was rolled back, and its increments were acknowledged
 /// but lost. Clients now need no state. Hundreds of one-shot clients, using every node and spanning
 /// crashes, are all counted, and the counter stores one entry per coordinator and crash instead of
@@ -83,6 +85,8 @@ async fn increment_with_an_operation_id_counts_once() {
     }
 }
 
+/// One operation ID identifies one write.
+///
 /// Regression test: two puts with the same operation ID both succeeded, but readers saw only the
 /// first because the second was treated as a retry. Every coordinator that has the first put now
 /// rejects the second, even after a restart. The first can still be retried, and the ID can be
@@ -175,6 +179,8 @@ fn state_bytes(cluster: &TestCluster, bucket: &TestBucket, node: NodeId) -> usiz
     bucket.state(cluster, node, KEY).expect("the key was written").encode().len()
 }
 
+/// An increment with an operation ID counts once.
+///
 /// Each ID is retried ten minutes later through another node.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
@@ -228,6 +234,8 @@ async fn retry_counts_once_after_a_step_of_all_clocks() {
     check_retry_after_clock_step(Kind::Counter, false).await;
 }
 
+/// An increment with an operation ID counts once.
+///
 /// Regression test: a restarted node did not know of the step, and forgot the IDs at once.
 #[tokio::test(start_paused = true)]
 async fn retry_counts_once_after_a_step_of_all_clocks_and_a_restart() {

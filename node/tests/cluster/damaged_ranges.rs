@@ -111,6 +111,7 @@ async fn assert_readable(cluster: &TestCluster, keys: &[String], options: &Reque
     }
 }
 
+/// A corrupt range is repaired and never reads as absent.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn damage_to_any_space_is_repaired_whether_found_running_or_at_startup() {
@@ -156,6 +157,8 @@ async fn rows_of_a_former_owner_are_cleaned_up_after_their_digests_were_lost() {
     assert_eq!(left_behind, [(false, 0); 2]);
 }
 
+/// A corrupt range is repaired and never reads as absent.
+///
 /// Each range overlaps one on each other replica, and no key is lost everywhere.
 #[tokio::test(start_paused = true)]
 async fn different_ranges_on_all_replicas_are_repaired() {
@@ -343,6 +346,7 @@ pub async fn key_stays_quarantined_if_its_quarantine_row_is_lost() {
     }
 }
 
+/// Corrupt metadata is restored from its mirror.
 #[tokio::test(start_paused = true)]
 pub async fn loss_of_both_metadata_copies_is_treated_as_data_loss() {
     for is_running in [false, true] {

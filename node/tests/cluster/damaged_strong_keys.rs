@@ -10,6 +10,7 @@ use crate::{
     strong::{self, StrongBucket},
 };
 
+/// A corrupt range is repaired and never reads as absent.
 #[tokio::test(start_paused = true)]
 async fn lost_strong_key_is_not_absent_for_reads_or_conditions() {
     for damaged in [&NODES[..1], &NODES[..2], &NODES] {

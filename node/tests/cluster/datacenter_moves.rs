@@ -195,6 +195,8 @@ async fn new_datacenter_receives_one_copy_and_no_pinned_rows() {
     }
 }
 
+/// Adding or removing a datacenter loses no write.
+///
 /// Cleanup is paused, because it would also hand off the keys, but only after the move.
 #[tokio::test(start_paused = true)]
 async fn remaining_owners_hold_every_write_when_a_datacenter_is_removed_and_added_again() {

@@ -36,6 +36,7 @@ async fn read_that_meets_its_level_in_time_is_not_downgraded() {
     assert!(matches!(found.receipt.guarantee(), Guarantee::Strict { .. }), "{:?}", found.receipt);
 }
 
+/// A read is downgraded only if it allows that, and says so.
 #[tokio::test(start_paused = true)]
 async fn slow_read_returns_the_responses_that_it_has_at_the_given_time() {
     let cluster = start([5, 100]).await;
@@ -80,6 +81,7 @@ async fn read_without_a_quorum_is_downgraded_instead_of_failing() {
     }
 }
 
+/// A read is downgraded only if it allows that, and says so.
 #[tokio::test(start_paused = true)]
 async fn strong_buckets_sessions_and_blocking_repair_refuse_a_downgrade() {
     let cluster = TestCluster::start(3).await;

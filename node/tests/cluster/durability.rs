@@ -63,6 +63,8 @@ async fn writes_survive_rolling_owner_crashes() {
     }
 }
 
+/// `dw` determines the number of synced copies.
+///
 /// With dw=0 a write is acknowledged before it is synced, and the receipt shows this. With a higher
 /// dw the write survives a power loss.
 #[tokio::test(start_paused = true)]

@@ -126,6 +126,8 @@ async fn divergent_owners_converge() {
     }
 }
 
+/// Owners converge without reads.
+///
 /// The deleted value is not resurrected on the other owners, and the tombstones are counted.
 #[tokio::test(start_paused = true)]
 async fn missed_delete_is_propagated() {
@@ -167,6 +169,8 @@ async fn wiped_node_recovers_all_its_data() {
     assert_trees(&cluster);
 }
 
+/// Anti-entropy completes under load.
+///
 /// Under continuous writes, every partition is confirmed in sync within 12 s, and an idle key is
 /// still repaired.
 #[tokio::test(start_paused = true)]

@@ -36,6 +36,8 @@ async fn assert_visible(cluster: &TestCluster, bucket: &TestBucket, expected: &[
     }
 }
 
+/// Expired values are hidden, and one wrong clock has no effect.
+///
 /// After expiry the value and its context are still stored, and a write with that context replaces
 /// it.
 #[tokio::test(start_paused = true)]
@@ -102,6 +104,8 @@ async fn value_replaced_by_an_expired_value_is_not_resurrected() {
     }
 }
 
+/// Expired values are hidden, and one wrong clock has no effect.
+///
 /// A node whose clock is an hour ahead hides no value early. Its records are unchanged, and repair
 /// removes nothing.
 #[tokio::test(start_paused = true)]

@@ -62,6 +62,7 @@ async fn every_node_explains_the_same_route() {
     assert_eq!(sent() - before, client_messages, "no messages are sent between nodes");
 }
 
+/// `atoll explain` reports the correct failure tolerance.
 #[tokio::test(start_paused = true)]
 async fn reported_tolerances_match_behavior_as_owners_fail() {
     let mut cluster = TestCluster::start(5).await;
@@ -138,6 +139,8 @@ async fn explain_reports_both_owner_sets_during_a_move() {
     assert_eq!((tolerance.read, tolerance.write, tolerance.loss.running), (Some(1), Some(1), 1));
 }
 
+/// `atoll explain` reports the measured latencies.
+///
 /// The expected latency is that of the second fastest of three owners, with links of 4 ms and 30
 /// ms.
 #[tokio::test(start_paused = true)]
@@ -244,6 +247,8 @@ async fn explain_applies_the_bucket_defaults() {
     assert!(!explanation.quorum.sloppy());
 }
 
+/// `atoll explain` reports the measured latencies.
+///
 /// Regression test: samples never aged, so a prediction described links that no longer existed.
 #[tokio::test(start_paused = true)]
 async fn old_samples_expire_and_probes_replace_them() {

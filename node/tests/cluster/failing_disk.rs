@@ -16,6 +16,7 @@ use crate::cluster::{DEFAULT, RequestOptions, TestCluster, blind, r, replica_out
 /// The node whose disk fails.
 const BROKEN: NodeId = NodeId(1);
 
+/// A node stops after a storage error.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn acknowledged_writes_survive_a_failure_of_the_nth_write() {
@@ -24,6 +25,8 @@ async fn acknowledged_writes_survive_a_failure_of_the_nth_write() {
     }
 }
 
+/// A node stops after a storage error.
+///
 /// This fails if writes are acknowledged before the sync.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]

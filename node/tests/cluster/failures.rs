@@ -33,6 +33,8 @@ async fn not_applied_means_nothing_was_stored() {
     cluster.put(owners[0], "k", "v", &blind(), &w(1)).await.expect("one is enough for w=1");
 }
 
+/// `applied on k` counts the synced copies.
+///
 /// Two owners become unreachable without being detected. The write is fsynced locally, and the
 /// error reports the number of durable replicas by the deadline.
 #[tokio::test(start_paused = true)]
@@ -59,6 +61,10 @@ async fn timed_out_write_reports_the_number_of_durable_replicas() {
     );
 }
 
+/// A write that may have been applied is reported as `unknown`.
+///
+/// `not applied` means that no replica stored the write.
+///
 /// The quorum fails before any fsync is confirmed. The write is still in progress, so it must not
 /// be reported as not applied.
 #[tokio::test(start_paused = true)]

@@ -17,9 +17,9 @@ use crate::{
     cluster::{DEFAULT, blind, incompressible_text, w},
 };
 
-mod builds;
+pub mod builds;
 pub(crate) mod consumer;
-mod faults;
+pub mod faults;
 
 use consumer::{
     Consumer, FeedCluster, GC_TIME, RETENTION, all_rows, change_bucket, create_bucket, one_key,

@@ -309,6 +309,8 @@ async fn replica_paused_past_the_deadline_does_not_acknowledge() {
     }
 }
 
+/// A request that was planned with a stale view is planned again.
+///
 /// The coordinator has the old view, and needs the acknowledgement of a leaving owner that already
 /// has the new one. It receives "stale view", fetches the view and reaches a quorum in both owner
 /// sets. The write keeps its original dot.
@@ -453,6 +455,8 @@ async fn acknowledgements_are_counted_against_the_view_at_reply_time() {
     assert!(failure.detail.contains("its new owners"), "{}", failure.detail);
 }
 
+/// A request that was planned with a stale view is planned again.
+///
 /// A coordinator creates its dot, is paused, and resumes two epochs later as a non-owner. Its
 /// earlier messages are rejected. It sends the same write to the current owners, and its own copy
 /// does not count.
@@ -513,6 +517,8 @@ async fn fallback_that_becomes_an_owner_stores_the_key() {
     assert_eq!(fixture.values_at(joining), ["2"]);
 }
 
+/// Requests need both quorums during a move.
+///
 /// The "not found" of an empty joining owner counts only in the new owner set.
 #[tokio::test(start_paused = true)]
 async fn read_during_a_move_needs_a_quorum_in_both_owner_sets() {
@@ -571,6 +577,8 @@ async fn read_queries_other_owners_in_both_sets_if_one_is_unresponsive() {
     assert!(start.elapsed() < ms(300), "expected a single timeout, not two: {:?}", start.elapsed());
 }
 
+/// Requests need both quorums during a move.
+///
 /// An acknowledgement from a joining owner cannot replace one from an old owner, or vice versa.
 #[tokio::test(start_paused = true)]
 async fn write_during_a_move_needs_a_quorum_in_both_owner_sets() {
@@ -688,6 +696,8 @@ async fn write_is_forwarded_to_an_owner_that_is_not_leaving() {
     }
 }
 
+/// A request that was planned with a stale view is planned again.
+///
 /// Nodes do the planning, so the client's epoch does not matter.
 #[tokio::test(start_paused = true)]
 async fn clients_with_an_old_view_are_served() {

@@ -22,11 +22,12 @@ use crate::{
 };
 
 mod fixture;
-mod rules;
+pub mod rules;
 mod upgrade;
 
 use fixture::{Fixture, INDEX, N1, N2, N3, RANKS, describe, query, ranking, start};
 
+/// An incomplete index never counts.
 #[tokio::test(start_paused = true)]
 async fn build_resumes_after_a_crash_and_lists_every_row() {
     const COUNT: u64 = 1000;
@@ -109,6 +110,7 @@ async fn rows_expire_by_the_cluster_time_although_the_coordinator_has_a_wrong_cl
     }
 }
 
+/// A query shows no row that has stopped matching.
 #[tokio::test(start_paused = true)]
 async fn expired_and_deleted_rows_are_not_shown_and_lose_their_entries() {
     for kind in [Kind::Register, Kind::Lww, Kind::Strong] {

@@ -217,6 +217,8 @@ async fn strong_values_shrink_whichever_owner_was_full_first() {
     }
 }
 
+/// Full disks accept every removal and keep a part of their reserve.
+///
 /// Each shortened value is a new copy on the disk, which the in-memory store never reclaims.
 #[tokio::test(start_paused = true)]
 async fn rewrites_leave_a_part_of_the_reserve_for_deletes() {

@@ -28,9 +28,7 @@ use crate::{
     cluster::{RequestOptions, TestCluster, blind, r, sloppy_w, values, w},
 };
 
-#[path = "gc/absent.rs"]
 pub mod absent;
-#[path = "gc/index.rs"]
 mod index;
 
 const KEY: &str = "k";
@@ -200,6 +198,8 @@ fn first_changes() -> [(Kind, Operation); 5] {
     ]
 }
 
+/// The same holds after garbage collection.
+///
 /// For every kind, a deleted key leaves no row. Data from a disk that predates the delete is never
 /// returned and is removed again.
 #[tokio::test(start_paused = true)]
@@ -404,6 +404,8 @@ pub async fn tombstone_partly_below_the_watermark_is_not_collected() {
     assert!(cluster.state(owners[1], KEY).is_some_and(|state| state.is_tombstone()));
 }
 
+/// Garbage collection and expiry preserve live values.
+///
 /// The only copy of an acknowledged value is an undeliverable hint, and a tombstone contains a
 /// later dot of the same coordinator.
 #[tokio::test(start_paused = true)]
@@ -440,6 +442,8 @@ pub async fn value_stored_only_in_a_hint_survives_gc() {
     assert!(blocker.starts_with(&fallback.to_string()), "{blocker}");
 }
 
+/// The same holds after garbage collection.
+///
 /// The old state arrives after a restart of all nodes, and again after the key was rewritten.
 #[tokio::test(start_paused = true)]
 pub async fn stale_state_does_not_resurrect_a_collected_key() {
@@ -474,6 +478,8 @@ pub async fn change_below_the_gc_watermark_is_rejected() {
     cluster.assert_converged(KEY, &["v"]).await;
 }
 
+/// The same holds after garbage collection.
+///
 /// A session and an old context keep working when only the GC watermarks cover their dots.
 #[tokio::test(start_paused = true)]
 async fn session_keeps_working_after_its_tombstones_are_collected() {
@@ -523,6 +529,8 @@ async fn wiped_owners_recover_live_values_and_the_gc_watermark() {
     cluster.assert_converged(live_key, &["v"]).await;
 }
 
+/// The same holds after garbage collection.
+///
 /// The only owner of a partition hands it off and later gets it back. The watermark moves with the
 /// records.
 #[tokio::test(start_paused = true)]
@@ -611,6 +619,8 @@ async fn corrupt_hint_is_removed_after_its_key_is_deleted() {
     }
 }
 
+/// Garbage collection and expiry preserve live values.
+///
 /// Between owners with equal watermarks, a missing record is data loss to be repaired, not a delete
 /// to be propagated.
 #[tokio::test(start_paused = true)]
@@ -687,6 +697,7 @@ async fn values_expire_although_the_first_owner_is_read_only() {
     assert_no_rows(&cluster);
 }
 
+/// Garbage collection and expiry preserve live values.
 #[tokio::test(start_paused = true)]
 pub async fn expiry_does_not_delete_a_live_sibling() {
     let cluster = start_with_gc(3).await;
@@ -762,6 +773,8 @@ async fn tombstone_with_a_future_timestamp_is_not_collected() {
     assert_no_rows(&cluster);
 }
 
+/// Garbage collection and expiry preserve live values.
+///
 /// The first owner's clock is a day ahead, first while it is connected to the others and then after
 /// an isolated restart.
 #[tokio::test(start_paused = true)]

@@ -26,6 +26,8 @@ fn value() -> String {
     "v".repeat(1000)
 }
 
+/// A hint that counted toward W is durable and is not discarded.
+///
 /// A full fallback does not acknowledge, so the next one is tried, as the receipt shows. If all are
 /// full, the owner's replica slot stays empty. If the coordinator is full too, the receipt reports
 /// the owner as unhinted. Delivering the stored hints frees the space again.
@@ -401,6 +403,8 @@ async fn undecodable_hint_does_not_block_writes_on_its_fallback() {
 /// Writes to only one owner, so that no hints are stored for the others.
 const FIRST_OWNER: RequestOptions = RequestOptions { n: Some(1), ..SLOPPY };
 
+/// A hint that counted toward W is durable and is not discarded.
+///
 /// Owners are down for longer than the hint timeout. Their hints are sent to the live owners and
 /// removed only after two have fsynced them. The third gets the data through repair when it
 /// returns.

@@ -74,6 +74,7 @@ async fn saved_history_is_ignored_if_it_is_corrupt_or_from_another_node() {
     }
 }
 
+/// A new cluster is closed, and hides the names of buckets.
 #[tokio::test(start_paused = true)]
 async fn events_of_a_bucket_reach_only_users_with_a_right_on_it() {
     let (cluster, via) = (cluster_without_grants().await, NodeId(1));

@@ -92,6 +92,8 @@ async fn resume(
     bucket.client().call(via, Request::Write(resumed), 750).await.expect("a quorum is up")
 }
 
+/// An isolated node fails no request, and no write is applied twice.
+///
 /// With only the inbound links cut, the other owners already have the write.
 #[tokio::test(start_paused = true)]
 async fn released_write_is_applied_once_however_often_it_is_resumed() {

@@ -107,6 +107,8 @@ async fn prepared_bucket(cluster: &TestCluster, kind: Kind) -> TestBucket {
     bucket
 }
 
+/// Every kind converges through hints, repair and moves.
+///
 /// Each kind is written through three coordinators. Every node returns the same value, and all
 /// owners store the same state.
 #[tokio::test(start_paused = true)]
@@ -126,6 +128,8 @@ async fn every_kind_converges_on_all_owners() {
     }
 }
 
+/// Every kind converges through hints, repair and moves.
+///
 /// A hint alone delivers a missed change, including a removal.
 #[tokio::test(start_paused = true)]
 async fn hinted_handoff_works_for_every_kind() {
@@ -241,6 +245,8 @@ async fn hint_is_not_dropped_if_the_receiving_record_is_corrupt() {
     }
 }
 
+/// Every kind converges through hints, repair and moves.
+///
 /// The keys are written before, during and after the move.
 #[tokio::test(start_paused = true)]
 async fn every_kind_moves_with_its_partition() {
@@ -290,6 +296,8 @@ async fn every_kind_moves_with_its_partition() {
     }
 }
 
+/// A removal without a context reads first or is not applied.
+///
 /// A removal without a context first performs a strict read of enough owners to see every
 /// acknowledged write, and has no effect if that read fails. A removal with a context needs no such
 /// read.
@@ -329,6 +337,8 @@ async fn removal_without_a_context_fails_if_its_read_quorum_is_not_met() {
     }
 }
 
+/// A set addition wins over a concurrent removal.
+///
 /// The two sides of a network partition add and remove the same elements. After healing, all owners
 /// keep the elements that were added concurrently with the removal and drop those that it covered.
 #[tokio::test(start_paused = true)]
@@ -426,6 +436,8 @@ async fn retried_session_increments_count_exactly_once() {
     bucket.assert_converged(&cluster, KEY, &VisibleValue::Number(1000)).await;
 }
 
+/// An increment in an in-memory session counts once.
+///
 /// This holds even if the coordinator of the first increment is permanently lost.
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
@@ -449,6 +461,8 @@ async fn increment_with_unknown_outcome_is_included_in_the_next_one() {
     assert_eq!(visible_value(&found), VisibleValue::Number(42));
 }
 
+/// A retried put with the same operation ID appears once.
+///
 /// A put that is retried through another coordinator is returned once, whereas two separate puts of
 /// the same value are siblings.
 #[tokio::test(start_paused = true)]
@@ -498,6 +512,8 @@ async fn retried_put_is_returned_once() {
     }
 }
 
+/// The latest `lww` timestamp wins, and a skewed clock does not affect it.
+///
 /// A node whose clock is off by an hour reports it, and takes its timestamps from the cluster time,
 /// also while it is isolated.
 #[tokio::test(start_paused = true)]

@@ -203,6 +203,8 @@ async fn listing_queries_another_owner_when_one_is_silent() {
     }
 }
 
+/// A listing returns each key once.
+///
 /// The listing merges the states of the queried owners, like a read with the same r.
 #[tokio::test(start_paused = true)]
 async fn listing_merges_divergent_owners() {
@@ -290,6 +292,8 @@ async fn listing_includes_keys_with_a_corrupt_record() {
     }
 }
 
+/// A listing returns each key once.
+///
 /// No key is missing or duplicated during a move, or after the former owner has removed its data.
 #[tokio::test(start_paused = true)]
 async fn listing_is_complete_during_a_partition_move() {

@@ -1,9 +1,8 @@
 //! Cluster tests on a single thread: real nodes with an in-memory network and disks, running in
 //! virtual time.
 //!
-//! `cluster` builds a cluster and acts as its client. Each other module tests one area of
-//! user-visible behavior; randomized histories are covered by `testnet/sim`. A crash discards
-//! everything that was not synced, so the tests verify real durability.
+//! The library of this package builds a cluster and acts as its client. Each module here tests one
+//! area of user-visible behavior; randomized histories are covered by `testnet/sim`.
 
 mod alter;
 mod authorization;
@@ -14,11 +13,9 @@ mod backup_incremental;
 mod backup_verify;
 mod batches;
 mod blocking_read_repair;
-mod bucket;
 mod buckets;
 mod change_cost;
 mod clock;
-mod cluster;
 mod cold_reads;
 mod coordinators;
 mod counting;
@@ -37,6 +34,7 @@ mod expiry;
 mod explain;
 mod failing_disk;
 mod failures;
+mod fast_paths;
 mod feed;
 mod fencing;
 mod find;
@@ -55,6 +53,7 @@ mod list;
 mod load_shedding;
 mod many;
 mod move_cost;
+mod mutations;
 mod permissions;
 mod quarantine;
 mod quorums;
@@ -98,6 +97,8 @@ mod wan_hints;
 mod wan_repair;
 mod wan_rules;
 mod wan_writes;
+
+use atoll_node_tests::{bucket, cluster};
 
 /// The server's allocator, so that the cost tests match production.
 #[global_allocator]

@@ -144,6 +144,7 @@ fn strict(number: usize) -> atoll_ring::Quorum {
     atoll_ring::Quorum::new(&options.quorum(), 3).expect("a valid quorum")
 }
 
+/// Each key of a batch has its own outcome.
 #[tokio::test(start_paused = true)]
 async fn invalid_request_does_not_affect_the_other_keys() {
     let cluster = TestCluster::start(5).await;

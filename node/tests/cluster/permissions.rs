@@ -146,6 +146,8 @@ pub fn write_request(key: &str) -> atoll_wire::WriteRequest {
     atoll_wire::WriteRequest::new(Bytes::copy_from_slice(key.as_bytes()), DEFAULT.quorum(), &put)
 }
 
+/// Users are limited to their grants and quotas.
+///
 /// Regression test: any user could read and delete all data. Every way of accessing a key now
 /// requires a grant, which may have been added through any node. The rejection names the missing
 /// grant and is identical for a key that does not exist.
@@ -195,6 +197,8 @@ async fn user_can_do_only_what_was_granted() {
     assert_eq!(crate::cluster::values(&found), ["v"]);
 }
 
+/// Users are limited to their grants and quotas.
+///
 /// Regression test: one user blocked a counter for all others by creating 10,000 sessions in 70 s.
 /// The last free sessions are now divided among users, including those whose requests are
 /// forwarded. Only nodes are trusted to state which user a request belongs to.
@@ -258,6 +262,8 @@ async fn removed_grant_propagates_to_a_disconnected_node_and_persists() {
     send_as(&cluster, N1, &ann(), get("k")).await.expect_err("it is on the disk");
 }
 
+/// Users are limited to their grants and quotas.
+///
 /// Regression test: one user created 1,022 buckets in six seconds, after which no more could be
 /// created. Creation now requires a grant, and each user has a quota.
 #[tokio::test(start_paused = true)]

@@ -119,6 +119,8 @@ async fn one_undamaged_copy_is_enough() {
     }
 }
 
+/// A record that is corrupt on all owners fails with `corrupt`.
+///
 /// The error gives the next step and never becomes "not found", regardless of time or restarts.
 /// Restoring a copy from a backup does not clear it, because later writes may be missing. Only an
 /// operator can accept the loss.
@@ -241,6 +243,8 @@ async fn repeated_corruption_restarts_the_recovery_of_a_key() {
     cluster.assert_converged("k", &["v"]).await;
 }
 
+/// The unverified state is durable and ends after a full comparison.
+///
 /// The first copy of a write is corrupted after it was counted, while the other copies are still in
 /// flight. An immediate comparison finds nothing. If that verified the key, a read of this owner
 /// would miss the write once it is acknowledged.

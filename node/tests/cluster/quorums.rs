@@ -79,6 +79,8 @@ async fn inconsistent_quorum_settings_are_rejected() {
     assert!(values(&cluster.get(via, "k", &DEFAULT).await.expect("the owners are up")).is_empty());
 }
 
+/// Only the first `n` owners take part.
+///
 /// The other owners never receive the key.
 #[tokio::test(start_paused = true)]
 async fn write_with_n1_goes_only_to_the_first_owner() {

@@ -363,6 +363,8 @@ async fn a_bootstrap_resumes_after_a_crash() {
     ring.assert_converged().await;
 }
 
+/// Moves survive crashes at every step.
+///
 /// The move still completes, and rows that were already fsynced are not sent again.
 #[tokio::test(start_paused = true)]
 async fn a_bootstrapping_node_may_crash_at_every_step() {
@@ -429,6 +431,8 @@ async fn node_that_was_rolled_back_during_a_move_recovers_from_all_old_owners() 
     assert_eq!(ring.cluster.state(target, &key), ring.cluster.state(owner, &key));
 }
 
+/// Moves survive crashes at every step.
+///
 /// The target reports that it is waiting for the source, and resumes when the source returns.
 #[tokio::test(start_paused = true)]
 async fn a_streaming_source_may_crash() {
@@ -609,6 +613,8 @@ async fn page_that_arrives_after_a_cancelled_move_is_discarded() {
     ring.assert_converged().await;
 }
 
+/// Moves survive crashes at every step.
+///
 /// Data that only a former owner has is fsynced on an owner before it is deleted.
 #[tokio::test(start_paused = true)]
 async fn orphaned_row_is_sent_to_an_owner_before_it_is_deleted() {

@@ -64,6 +64,8 @@ async fn read_succeeds_with_two_verified_owners() {
     assert_eq!(cluster.state(LOST, "k"), cluster.state(OTHER, "k"));
 }
 
+/// A recovering owner counts toward W but not R.
+///
 /// Its data is valid even if incomplete, so a write that only it has is returned.
 #[tokio::test(start_paused = true)]
 async fn values_of_a_recovering_owner_are_merged_into_the_result() {
@@ -125,6 +127,7 @@ async fn blocking_read_does_not_count_a_recovering_owner() {
     assert_eq!(values(&found), ["v"]);
 }
 
+/// The unverified state is durable and ends after a full comparison.
 #[tokio::test(start_paused = true)]
 async fn unverified_state_persists_across_a_restart() {
     let mut cluster = cluster_with_recovering_node().await;
@@ -137,6 +140,8 @@ async fn unverified_state_persists_across_a_restart() {
     cluster.get(OTHER, "k", &r(2)).await.expect_err("only one reply counts");
 }
 
+/// The unverified state is durable and ends after a full comparison.
+///
 /// A wiped node does not count until it has been compared with every other owner. Its peers can
 /// then be wiped in sequence without losing any acknowledged write.
 #[tokio::test(start_paused = true)]

@@ -58,6 +58,7 @@ fn ann_is_staff() -> Grant {
     Grant { grantee: "ann".parse().expect("a user"), privilege: granted }
 }
 
+/// A revoked user receives no later data.
 #[tokio::test(start_paused = true)]
 async fn waiting_watch_fails_only_if_its_user_loses_access() {
     let ungrant = AccessChange::Ungrant;
@@ -128,6 +129,7 @@ async fn gossip_access(
     send_as(cluster, node, &operator(), Request::BucketChange(join)).await.expect("the node is up");
 }
 
+/// A revoked user receives no later data.
 #[tokio::test(start_paused = true)]
 async fn node_that_missed_a_revocation_does_not_pass_on_later_data() {
     for reads_first in [true, false] {
@@ -200,6 +202,7 @@ async fn only_operators_are_served_until_restored_grants_are_confirmed() {
     assert_eq!(code(send_as(&cluster, N3, &ann(), get("k")).await), None);
 }
 
+/// A restore readmits no operator but its own.
 #[tokio::test(start_paused = true)]
 async fn only_the_restoring_operator_is_served_until_restored_grants_are_confirmed() {
     let cluster = TestCluster::start(3).await;

@@ -111,6 +111,7 @@ async fn unresponsive_owner_gets_a_hint() {
     assert!(cluster.on_disk(owners[2], "k").is_some());
 }
 
+/// Reads with asynchronous repair update stale owners but are not monotonic.
 #[tokio::test(start_paused = true)]
 async fn read_repair_updates_owners_that_were_behind() {
     let mut cluster = TestCluster::start(3).await;

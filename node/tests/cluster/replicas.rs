@@ -131,6 +131,8 @@ fn keys() -> Vec<String> {
     (0..KEYS).map(|number| format!("k{number}")).collect()
 }
 
+/// Reads stay correct when the replica count is lowered and raised.
+///
 /// Regression test: when the replica count went from five to three and back, the two added owners
 /// counted immediately without copying, because their replica slots had no previous holder. A read
 /// with r=1 missed a write acknowledged with w=5. A new slot now copies from all owners of the
@@ -143,6 +145,8 @@ async fn added_owners_copy_their_data_before_they_count() {
     }
 }
 
+/// Reads stay correct when the replica count is lowered and raised.
+///
 /// Interleaves other changes, each of which reorders the owners.
 #[tokio::test(start_paused = true)]
 async fn an_owner_that_enters_a_quorum_has_copied_first() {

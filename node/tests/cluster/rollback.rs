@@ -65,6 +65,7 @@ async fn boot_until_ready(cluster: &mut TestCluster, nodes: &[NodeId]) {
     sleep(Duration::from_millis(600)).await; // Wait for the peers' next heartbeat.
 }
 
+/// A rollback cannot cause two decisions.
 #[tokio::test(start_paused = true)]
 async fn older_copy_does_not_decide_twice_while_the_other_holder_is_away() {
     let (mut cluster, strong) = start(3, Serve).await;
@@ -128,6 +129,7 @@ async fn cleanly_stopped_node_votes_if_it_reaches_its_witness() {
     assert!(cluster.status(N1).await.recovery_reason.contains("n2 knows of a later start"));
 }
 
+/// One rolled-back disk causes no stale read.
 #[tokio::test(start_paused = true)]
 async fn restored_copy_that_is_started_twice_shows_no_older_value() {
     for mode in [Serve, Wait] {
@@ -158,6 +160,7 @@ async fn restored_copy_that_is_started_twice_shows_no_older_value() {
     }
 }
 
+/// One rolled-back disk causes no stale read.
 #[tokio::test(start_paused = true)]
 async fn disk_that_loses_its_last_commits_shows_no_older_value() {
     for mode in [Serve, Wait] {
@@ -243,6 +246,8 @@ async fn waiting_node_serves_after_the_operator_accepts_the_loss() {
     assert_eq!(cluster.status(N1).await.waits_for, [0; 0]);
 }
 
+/// One rolled-back disk causes no stale read.
+///
 /// The next event after a clean stop covers all counters since the previous one. On an older copy,
 /// that would erase the events of the lost start.
 #[tokio::test(start_paused = true)]

@@ -20,7 +20,7 @@ use crate::{
 };
 
 mod fixture;
-mod rules;
+pub mod rules;
 
 use fixture::{Rows, all, all_strong};
 
@@ -37,6 +37,7 @@ fn numbered(numbers: std::ops::Range<u32>, value: &str) -> String {
     Vec::from_iter(numbers.map(|number| format!("{number:05}={value}"))).join(" ")
 }
 
+/// Rows come once and in order.
 #[tokio::test(start_paused = true)]
 async fn pages_of_every_size_return_the_selected_rows_in_both_directions() {
     for kind in [Kind::Register, Kind::Strong] {

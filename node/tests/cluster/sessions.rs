@@ -40,6 +40,8 @@ fn number(value: &VisibleValue) -> i64 {
     }
 }
 
+/// A session reads its own writes and never reads older data.
+///
 /// Owners are paused in rotation while a writer and a reader, each in a session, switch between
 /// nodes with R = W = 1. Their reads never go back in time, whereas reads without a session do.
 #[tokio::test(start_paused = true)]
@@ -100,6 +102,8 @@ async fn session_reads_are_monotonic_while_owners_are_paused() {
     }
 }
 
+/// A session reads its own writes and never reads older data.
+///
 /// The only owner with the write is queried even though r=1 would not require it.
 #[tokio::test(start_paused = true)]
 async fn session_read_queries_more_owners_until_its_context_is_covered() {
@@ -130,6 +134,8 @@ async fn session_read_queries_more_owners_until_its_context_is_covered() {
     assert_eq!(elements, VisibleValue::elements(&["x"]));
 }
 
+/// A session reads its own writes and never reads older data.
+///
 /// The only owner with the session's last write is unreachable. The error names it, and the session
 /// works again when it returns. Reads without a session return the older value throughout.
 #[tokio::test(start_paused = true)]
@@ -245,6 +251,8 @@ async fn session_read_result_survives_a_power_loss_of_all_nodes() {
     }
 }
 
+/// A session observes its own deletes.
+///
 /// Removing, clearing and disabling each have their own dot.
 #[tokio::test(start_paused = true)]
 async fn session_reads_its_own_removals() {
@@ -283,6 +291,8 @@ async fn session_reads_its_own_removals() {
     }
 }
 
+/// Session writes follow earlier reads and writes.
+///
 /// A session's write is ordered after everything that it has observed, on any coordinator, so a
 /// read of that coordinator's copy returns both.
 #[tokio::test(start_paused = true)]

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::cluster::{DEFAULT, TestCluster, blind, r, values, w};
 
+/// A put without a context creates a sibling.
 #[tokio::test(start_paused = true)]
 async fn blind_puts_make_siblings_and_a_context_removes_what_it_saw() {
     let cluster = TestCluster::start(5).await;
@@ -22,6 +23,8 @@ async fn blind_puts_make_siblings_and_a_context_removes_what_it_saw() {
     assert_eq!(values(&found), ["c", "merged"]);
 }
 
+/// A write replaces exactly what its context covers.
+///
 /// A put's context covers the put and its request's context, but not a sibling that the writer has
 /// not read.
 #[tokio::test(start_paused = true)]
@@ -35,6 +38,8 @@ async fn context_of_a_put_does_not_cover_unread_siblings() {
     assert_eq!(values(&found), ["ours again", "theirs"]);
 }
 
+/// A write replaces exactly what its context covers.
+///
 /// A concurrent value survives, and a deleted key still has a context.
 #[tokio::test(start_paused = true)]
 async fn delete_removes_only_what_its_context_covers() {
@@ -85,6 +90,8 @@ async fn invalid_contexts_are_rejected_with_specific_errors() {
     assert_eq!(values(&cluster.get(via, "k", &r(3)).await.expect("the owners are up")), ["v"]);
 }
 
+/// A removal without a context reads first or is not applied.
+///
 /// It reads enough owners to see every write acknowledged at the same w, and deletes what it finds.
 /// It has no effect if too few owners are reachable or the key does not exist.
 #[tokio::test(start_paused = true)]

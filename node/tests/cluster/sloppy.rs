@@ -61,6 +61,8 @@ async fn sloppy_write_succeeds_with_two_owners_down() {
     cluster.assert_converged("k", &["v"]).await;
 }
 
+/// A hint that counted toward W is durable and is not discarded.
+///
 /// The owner and the fallbacks lose power right after acknowledging. That owner stays down, and the
 /// others get the write from the fallbacks alone.
 #[tokio::test(start_paused = true)]
@@ -218,6 +220,8 @@ async fn unresponsive_fallback_is_replaced_by_the_next_one() {
     }
 }
 
+/// A fallback without a hint does not count toward R.
+///
 /// A fallback without a hint cannot know whether the key exists, so its reply is not a "not found".
 /// A hint counts even if it contains a delete.
 #[tokio::test(start_paused = true)]
@@ -314,6 +318,8 @@ async fn owner_and_its_fallback_count_as_one_replica() {
     }
 }
 
+/// Only the first `n` owners take part.
+///
 /// An owner that a smaller n excludes is not used as a fallback. Writes with different n still
 /// converge.
 #[tokio::test(start_paused = true)]

@@ -147,6 +147,7 @@ pub async fn key_with_a_pending_change_keeps_its_older_vote() {
     assert!(assert_never_stale(&cluster, READER, 200, acknowledged).await > 0);
 }
 
+/// Delays and clock drift do not extend the bound.
 #[tokio::test(start_paused = true)]
 pub async fn delayed_reply_proves_only_the_time_of_its_poll() {
     let cluster = start_polling(200).await;
@@ -169,6 +170,7 @@ pub async fn peer_restart_requires_a_comparison() {
     assert_eq!(assert_never_stale(&cluster, READER, 200, acknowledged).await, 50);
 }
 
+/// The bound holds after data loss and ring changes.
 #[tokio::test(start_paused = true)]
 pub async fn peer_that_lost_its_disk_gives_no_vote() {
     let mut cluster = start_polling(200).await;
@@ -200,6 +202,7 @@ pub async fn comparison_with_a_peer_that_lost_its_disk_after_the_poll_does_not_c
     assert_eq!(assert_never_stale(&cluster, READER, 8000, acknowledged).await, 0);
 }
 
+/// Delays and clock drift do not extend the bound.
 #[tokio::test(start_paused = true)]
 pub async fn clock_that_is_one_percent_slow_does_not_extend_the_bound() {
     let cluster = start_polling(120_000).await;
@@ -229,6 +232,7 @@ async fn replace_third_owner(cluster: &TestCluster, nodes: &[NodeId]) {
     }
 }
 
+/// The bound holds after data loss and ring changes.
 #[tokio::test(start_paused = true)]
 pub async fn former_owner_with_an_outdated_view_gets_no_votes() {
     let cluster = TestCluster::start(4).await;
@@ -268,6 +272,7 @@ async fn corrupt_record_is_not_served_as_absent_and_voids_the_votes() {
     assert_eq!(values(&found), ["v"]);
 }
 
+/// A read that cannot meet its bound fails.
 #[tokio::test(start_paused = true)]
 async fn isolated_replica_serves_until_the_bound_passes_and_then_reports_its_age() {
     let cluster = start_polling(2000).await;

@@ -41,6 +41,8 @@ fn set_clocks(cluster: &TestCluster, day: i64) {
     }
 }
 
+/// A node detects data loss and never reuses a dot.
+///
 /// A wiped node takes a new incarnation each time, reports why its data is unverified, and uses
 /// distinct dots in each incarnation.
 #[tokio::test(start_paused = true)]
@@ -104,6 +106,8 @@ async fn power_loss_causes_no_new_incarnation_or_recovery() {
     }
 }
 
+/// An isolated node serves after data loss without losing writes.
+///
 /// A wiped node serves immediately, even with no reachable peer and no Raft majority. Its writes
 /// are merged with the others' data when they return. It cannot know whether it is still an owner,
 /// so it counts as a fallback: a strict write is stored but not acknowledged.
@@ -133,6 +137,8 @@ async fn wiped_node_serves_as_a_fallback_while_isolated() {
     cluster.put(N1, "k", "owner", &blind(), &w(1)).await.expect("the view is confirmed");
 }
 
+/// A node detects data loss and never reuses a dot.
+///
 /// A complete older copy of the data directory looks intact, but the peers remember a later start.
 /// The node's next write does not erase what it wrote after the copy was taken.
 #[tokio::test(start_paused = true)]
@@ -175,6 +181,8 @@ async fn rollback_is_detected_after_the_peers_restart() {
     assert_eq!(incarnation(&cluster, N2).await, 0);
 }
 
+/// A node detects data loss and never reuses a dot.
+///
 /// No peer is needed to detect it. Once the node has handled the loss, the next start keeps its
 /// incarnation.
 #[tokio::test(start_paused = true)]
@@ -200,6 +208,8 @@ async fn truncated_wal_is_detected_by_the_durable_mark_alone() {
     assert_eq!(after.unverified_partitions, 64, "a restart does not end the recovery");
 }
 
+/// An isolated node serves after data loss without losing writes.
+///
 /// Regression test: a node restored from a backup served before reaching its peers and reused dots.
 /// A new value took the dot of an acknowledged one, which then vanished on all owners. An isolated
 /// node now writes under a new incarnation, and detects the data loss when it reaches its peers.
@@ -363,6 +373,8 @@ async fn a_context_from_before_a_restore_of_all_erases_nothing() {
     }
 }
 
+/// Contexts from lost history erase nothing.
+///
 /// As above, but without help from the clocks. The coordinator sees that the context contains its
 /// own dots that it has not issued, and rejects it. (Previously the node stopped permanently.)
 #[tokio::test(start_paused = true)]

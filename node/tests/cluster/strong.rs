@@ -215,6 +215,7 @@ async fn every_node_sees_the_latest_value() {
     assert_eq!(bucket.get(N[2], KEY).await.expect("the owners are up"), (deleted.0, None));
 }
 
+/// A write is applied only if its condition is met.
 #[tokio::test(start_paused = true)]
 async fn unmet_condition_changes_nothing_and_returns_the_revision() {
     let cluster = TestCluster::start(3).await;
@@ -340,6 +341,7 @@ async fn an_owner_that_was_away_is_repaired() {
     assert!(states[0].is_some() && states.iter().all(|state| *state == states[0]), "{states:?}");
 }
 
+/// An owner that has lost data does not vote.
 #[tokio::test(start_paused = true)]
 async fn wiped_owner_cannot_vote_until_it_has_synchronized() {
     let mut cluster = TestCluster::start(3).await;
@@ -362,6 +364,8 @@ async fn wiped_owner_cannot_vote_until_it_has_synchronized() {
     bucket.assert_value(N[2], KEY, "ben").await;
 }
 
+/// A majority that has lost data decides nothing.
+///
 /// Two wiped owners cannot confirm each other, so no node reports an older value as the latest
 /// until an operator accepts the loss.
 #[tokio::test(start_paused = true)]
@@ -471,6 +475,8 @@ async fn corrupt_record_costs_only_one_vote() {
     bucket.assert_value(N[1], KEY, "carl").await;
 }
 
+/// Newly discovered corruption does not count as a vote.
+///
 /// Of the two live owners, one has missed the latest change and the other has an undetected corrupt
 /// record. An owner that detects the corruption while handling a read, a prepare or an accept must
 /// not vote in that request.
@@ -531,6 +537,8 @@ async fn joining_owner_restarts_its_copy_in_a_new_partition_epoch() {
     }
 }
 
+/// Quorum options are rejected.
+///
 /// Quorum settings have no meaning for strong keys.
 #[tokio::test(start_paused = true)]
 async fn quorum_settings_and_set_operations_are_rejected() {
@@ -709,6 +717,8 @@ async fn preempted_write_does_not_wait_for_a_silent_owner() {
     }
 }
 
+/// A rejected ballot and a silent owner do not block a read.
+///
 /// The second owner missed the last write and rejects its write-back, and the third is silent.
 #[tokio::test(start_paused = true)]
 async fn preempted_read_does_not_wait_for_a_silent_owner() {

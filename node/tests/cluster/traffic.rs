@@ -50,6 +50,7 @@ async fn counts(cluster: &TestCluster, node: NodeId) -> TrafficCounts {
     }
 }
 
+/// A sampled read counts as stale only if it missed an acknowledged write.
 #[tokio::test(start_paused = true)]
 async fn missed_write_is_counted_with_its_age_despite_a_wrong_clock() {
     let cluster = start().await;
@@ -84,6 +85,8 @@ async fn check_does_not_load_a_recently_written_record() {
     assert_eq!(disk.read_counts().pooled, before);
 }
 
+/// A sampled read counts as stale only if it missed an acknowledged write.
+///
 /// The read misses a write that the writer has stored, but has not acknowledged yet.
 #[tokio::test(start_paused = true)]
 async fn read_that_is_concurrent_with_a_write_is_not_stale() {

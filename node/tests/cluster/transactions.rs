@@ -122,6 +122,8 @@ async fn transactions_from_two_datacenters_are_atomic_and_visible_in_both() {
     }
 }
 
+/// Transactions are atomic.
+///
 /// The new values are immediately visible through every node, and a retry returns the same result.
 #[tokio::test(start_paused = true)]
 async fn all_keys_change_or_none() {
@@ -190,6 +192,8 @@ async fn invalid_transaction_is_rejected_without_effect() {
     assert_eq!(bucket.get(N[0], "a").await.expect("the owners are up").0, 0);
 }
 
+/// A failed coordinator blocks no key.
+///
 /// The coordinator crashes at various points. Later writers make progress, and all readers and
 /// writers see either all changes or none.
 #[tokio::test(start_paused = true)]
@@ -332,6 +336,8 @@ async fn scrub_makes_the_keys_of_an_interrupted_delete_collectable() {
     assert_eq!(pinned(""), 0);
 }
 
+/// Conflicting transactions make progress.
+///
 /// Conflicting transfers in both directions between a few accounts all complete, and the total is
 /// preserved.
 #[tokio::test(start_paused = true)]

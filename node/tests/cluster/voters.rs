@@ -97,6 +97,8 @@ async fn new_leader_is_elected_when_the_leader_crashes() {
     assert_eq!(group.propose(first, &register(3)).await, Ok(Epoch(4)));
 }
 
+/// Data remains available without a Raft majority.
+///
 /// Proposals are rejected with the reason, while reads and writes continue. When a majority is
 /// restored the ring can change again, and the rejected proposals have had no effect.
 #[tokio::test(start_paused = true)]
@@ -486,6 +488,8 @@ async fn log_restarts_only_when_all_voters_are_reachable() {
     group.propose_until_accepted(wiped[0], &register(2)).await;
 }
 
+/// One rolled-back disk causes no stale read.
+///
 /// A follower loses an entry that only it and the leader had. The epoch of that entry must not be
 /// given to another change, whether the leader is reachable at the follower's start or not.
 #[tokio::test(start_paused = true)]
@@ -520,6 +524,8 @@ async fn rolled_back_voter_does_not_lose_a_committed_entry() {
     }
 }
 
+/// An isolated voter does not depose the leader, and a draining leader has a successor.
+///
 /// Without the handover, the followers would wait for the leader's lease and an election timeout.
 #[tokio::test(start_paused = true)]
 async fn draining_leader_has_a_successor_before_it_stops() {

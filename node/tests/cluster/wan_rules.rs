@@ -49,6 +49,8 @@ pub async fn cluster_with_hints(nodes: &str, keys: &[String]) -> TestCluster {
     cluster
 }
 
+/// Only copies in a datacenter count toward its quorum.
+///
 /// Every remote node is isolated in turn from the rest of its datacenter, or from all nodes.
 #[tokio::test(start_paused = true)]
 pub async fn relay_returns_only_the_votes_that_it_has_received() {
@@ -72,6 +74,7 @@ pub async fn relay_returns_only_the_votes_that_it_has_received() {
     assert!(us.iter().all(|owner| cluster.on_disk(*owner, "direct").is_some()));
 }
 
+/// Only copies in a datacenter count toward its quorum.
 #[tokio::test(start_paused = true)]
 pub async fn fallback_takes_only_a_slot_of_its_own_datacenter() {
     let mut cluster = TestCluster::start_datacenters("eu=5,us=4", "3", RTT).await;

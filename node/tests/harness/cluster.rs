@@ -35,11 +35,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::task::JoinHandle;
 
-// The simulator's tests include this file by its path.
-#[path = "cluster/datacenters.rs"]
 mod datacenters;
 
-#[allow(unused_imports, reason = "not every crate that includes this file uses them")]
 pub use datacenters::{at, datacenter};
 
 /// A simulated cluster of nodes n1 to nN, with three replicas by default.
@@ -83,6 +80,36 @@ pub struct TestCluster {
     /// The round-trip time between datacenters.
     wan_rtt: Duration,
     operations: Arc<AtomicU64>,
+}
+
+/// The settings with which a [`TestCluster`] starts.
+pub struct ClusterSpec {
+    /// The datacenter of each node.
+    pub datacenters: Vec<Datacenter>,
+    pub replicas: ReplicaCounts,
+    pub partitions: u32,
+    /// The round-trip time between datacenters.
+    pub wan_rtt: Duration,
+    pub hint_limits: HintLimits,
+    /// See [`TestCluster::gc_period`].
+    pub gc_period: Option<Duration>,
+    /// The time on all wall clocks, in milliseconds since 1970.
+    pub wall_ms: u64,
+}
+
+impl ClusterSpec {
+    /// Returns the settings of most tests, for one datacenter.
+    pub fn new(nodes: u32, replicas: u8) -> ClusterSpec {
+        ClusterSpec {
+            datacenters: vec![Datacenter::default(); nodes as usize],
+            replicas: replicas.into(),
+            partitions: 64,
+            wan_rtt: Duration::ZERO,
+            hint_limits: HintLimits::default(),
+            gc_period: None,
+            wall_ms: 1_000_000,
+        }
+    }
 }
 
 /// The client's ID on the network, which no node uses.
@@ -196,17 +223,12 @@ impl TestCluster {
         copies: u8,
         hint_limits: HintLimits,
     ) -> TestCluster {
-        let datacenters = vec![Datacenter::default(); nodes as usize];
-        TestCluster::start_in(&datacenters, &copies.into(), Duration::ZERO, hint_limits).await
+        TestCluster::start_as(ClusterSpec { hint_limits, ..ClusterSpec::new(nodes, copies) }).await
     }
 
-    /// Starts one node for each item of `datacenters`.
-    async fn start_in(
-        datacenters: &[Datacenter],
-        replicas: &ReplicaCounts,
-        wan_rtt: Duration,
-        hint_limits: HintLimits,
-    ) -> TestCluster {
+    /// Starts a cluster with any settings.
+    pub async fn start_as(spec: ClusterSpec) -> TestCluster {
+        let ClusterSpec { datacenters, replicas, wan_rtt, hint_limits, gc_period, .. } = spec;
         let address: SocketAddr = "127.0.0.1:1".parse().expect("an address");
         let nodes = u32::try_from(datacenters.len()).expect("a small cluster");
         let members: Vec<Member> = (1..=nodes)
@@ -221,7 +243,7 @@ impl TestCluster {
                 state: MemberState::Active,
             })
             .collect();
-        let partitions = Partitions::new(64).expect("a power of two");
+        let partitions = Partitions::new(spec.partitions).expect("a power of two");
         let replicas = replicas.for_new_cluster(&members).expect("a count for each datacenter");
         let (view, _) = View::create_with(ClusterId([7; 16]), partitions, &replicas, members)
             .expect("a valid view");
@@ -239,7 +261,7 @@ impl TestCluster {
             bucket_replicas: BTreeMap::new(),
             wiped: BTreeSet::new(),
             clocks: (1..=nodes)
-                .map(|id| (NodeId(id), Arc::new(SimulatedClock::starting_at(1_000_000))))
+                .map(|id| (NodeId(id), Arc::new(SimulatedClock::starting_at(spec.wall_ms))))
                 .collect(),
             running: BTreeMap::new(),
             starts: 0,
@@ -248,7 +270,7 @@ impl TestCluster {
             hint_limits,
             scrub_period: SCRUB_PERIOD,
             unverified_start: UnverifiedStart::Serve,
-            gc_period: None,
+            gc_period,
             staleness_samples: 0,
         };
         for id in 1..=nodes {

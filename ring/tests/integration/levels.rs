@@ -96,6 +96,7 @@ fn documented_table() -> [(QuorumRequest, [(QuorumRequest, bool); 4]); 3] {
     ]
 }
 
+/// The documented levels overlap, also during moves.
 #[test]
 fn documented_table_is_exact_for_equal_datacenters_and_safe_for_others() {
     for shape in SHAPES {
@@ -135,6 +136,8 @@ fn consistency_matches_enumeration_for_every_pair_of_levels() {
     }
 }
 
+/// The documented levels overlap, also during moves.
+///
 /// A request under the joint owners overlaps the requests before, during and after the move.
 #[test]
 fn documented_table_holds_during_moves() {

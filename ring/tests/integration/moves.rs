@@ -226,6 +226,7 @@ fn check_finds_violation(rules: MoveRules, histories: &[ViewHistory]) -> Vec<Mov
     steps
 }
 
+/// Requests need both quorums during a move.
 #[test]
 fn single_move_never_hides_an_acked_write() {
     for replicas in 1..=3 {
@@ -234,6 +235,7 @@ fn single_move_never_hides_an_acked_write() {
     check("one move", 4, &single_moves(4), false);
 }
 
+/// Requests need both quorums during a move.
 #[test]
 fn consecutive_moves_never_hide_an_acked_write() {
     check("two moves", 1, &double_moves(1, all_targets), true);
@@ -270,6 +272,8 @@ fn removing_then_adding_replicas_never_hides_an_acked_write() {
     check("one less and one more", 4, &shrink_then_grow(4, 3), false);
 }
 
+/// The data of a dead owner is rebuilt from the others.
+///
 /// A write stored only on the lost disk is lost. A write with other copies stays visible and
 /// reaches the new owners.
 #[test]

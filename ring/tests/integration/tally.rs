@@ -269,6 +269,8 @@ fn always_overlap(writes: &[BTreeSet<NodeId>], reads: &[BTreeSet<NodeId>]) -> bo
     writes.iter().all(|write| reads.iter().all(|read| !write.is_disjoint(read)))
 }
 
+/// A strict read with R + W > N observes every acknowledged write.
+///
 /// If w acks come from the first nw owners and r responses from the first nr owners, a read sees
 /// every earlier acked write exactly if w + r > max(nw, nr). Checks all 371 settings with up to
 /// five replicas.

@@ -98,6 +98,8 @@ fn tolerance_accounts_for_both_owner_sets_during_a_move() {
     check(&[4, 5, 6], &[], Some(1), Some(1), 3);
 }
 
+/// `atoll explain` reports the correct failure tolerance.
+///
 /// Compares with simulating every set of failures, for all settings with up to four owners, one or
 /// two owner sets, and up to two fallbacks.
 #[test]
@@ -287,6 +289,8 @@ fn common_settings_have_the_expected_consistency() {
     );
 }
 
+/// `atoll explain` reports the correct consistency.
+///
 /// For every pair of read and write settings, the result is strict exactly if all possible quorums
 /// share an owner. The same is checked for the copies that survive a power failure.
 #[test]

@@ -73,6 +73,7 @@ impl Site {
     }
 }
 
+/// A new cluster is closed, and hides the names of buckets.
 #[test]
 fn user_without_a_grant_sees_neither_data_nor_bucket_names() {
     let site = Site::new(27_700, 1);

@@ -66,7 +66,8 @@ fn gateway_waits_for_its_cluster_and_reloads_its_files() {
     symlink("old", path("current")).expect("writable");
     let profile = path("current/profile.toml");
     let token = testnet.ok(&["serve", "token", "create", "app"]);
-    let client = HttpTestClient { address: http.into(), token: token.trim().into() };
+    let client =
+        HttpTestClient { endpoint: Endpoint::Tcp(http.into()), token: token.trim().into() };
     testnet.ok(&["testnet", "down"]);
 
     let mut stopped = GatewayProcess::start(&testnet, "stopped.log", &["--http", other]);
@@ -112,7 +113,7 @@ fn only_trusted_gateways_are_listed_for_discovery() {
     let testnet = ProcessTestnet::up_with_partitions(1, 20_700, 8);
     let path = |name: &str| testnet.dir().join(name).to_str().expect("UTF-8").to_owned();
     testnet.ok(&["cluster", "client-cert", &path(""), "--name", "app", "--out", &path("app")]);
-    let own = HttpTestClient::for_testnet(&testnet);
+    let own = http_client(&testnet);
     let listed = || {
         let list = own.get("/v1/gateways").assert_status(200).json();
         let gateways = list["gateways"].as_array().expect("a list").iter();
@@ -141,34 +142,9 @@ fn private_testnet_ends_with_its_input_and_leaves_nothing() {
     let started: Value = serde_json::from_str(&line).expect("JSON");
     let field = |name: &str| started[name].as_str().expect("text").to_owned();
     let address = field("http").replace("http://", "");
-    let client = HttpTestClient { address: address.clone(), token: field("token") };
+    let client = HttpTestClient { endpoint: Endpoint::Tcp(address.clone()), token: field("token") };
     client.put("/v1/buckets/new", br#"{"kind": "lww"}"#).assert_status(201);
     drop(up.stdin.take());
     assert!(up.wait().expect("a child").success());
     assert!(TcpStream::connect(address).is_err() && !PathBuf::from(field("state_dir")).exists());
-}
-
-/// Regression test: the first request after a change was checked against the previous definition.
-#[test]
-fn first_request_after_a_change_of_its_bucket_uses_the_new_definition() {
-    let testnet = ProcessTestnet::up_with_partitions(3, 29_170, 16);
-    testnet.ok(&["bucket", "create", "reborn", "--kind", "lww", "--n", "1"]);
-    let gateway = HttpTestClient::for_testnet(&testnet);
-    let recreate = |options: &[&str]| {
-        testnet.ok(&["bucket", "drop", "reborn", "--yes"]);
-        testnet.ok(&[&["bucket", "create", "reborn", "--kind"], options].concat());
-    };
-    let key = "/v1/buckets/reborn/keys/k?timeout=10s";
-    gateway.put(key, b"v").assert_status(200);
-    recreate(&["lww", "--value-bytes-max", "1"]);
-    gateway.put(&format!("{key}&w=3"), b"v").assert_status(200);
-    recreate(&["strong"]);
-    gateway.put(key, b"large").assert_status(200);
-    recreate(&["register"]);
-    gateway.put(key, b"v").assert_status(200);
-    recreate(&["set"]);
-    let batch = br#"{"change": [{"key": "a", "add": ["x"]}, {"key": "b", "add": ["y"]}]}"#;
-    let reply = gateway.request("POST", "/v1/buckets/reborn/many?timeout=10s", &[], batch).json();
-    let changed = reply["changed"].as_array().expect("one outcome per key");
-    assert!(changed.iter().all(|outcome| outcome["receipt"]["needed"] == 2), "{reply}");
 }

@@ -9,23 +9,32 @@ use super::*;
 
 const LOGS: &str = "/v1/buckets/journal/logs/";
 
-impl HttpTestClient {
+/// The requests for logs.
+trait LogClient {
+    fn append(&self, log: &str, headers: Headers<'_>, value: &str) -> u64;
+    /// Returns the offsets and values of a page.
+    fn page(&self, log_and_query: &str) -> Vec<(u64, String)>;
+    fn follow(&self, log: &str, last_id: &str) -> Box<dyn Iterator<Item = Value>>;
+}
+
+impl LogClient for HttpTestClient {
     fn append(&self, log: &str, headers: Headers<'_>, value: &str) -> u64 {
         let response = self.request("POST", &format!("{LOGS}{log}"), headers, value.as_bytes());
         response.assert_status(200).json()["number"].as_u64().expect("an offset")
     }
 
-    /// Returns the offsets and values of a page.
     fn page(&self, log_and_query: &str) -> Vec<(u64, String)> {
         let page = self.get(&format!("{LOGS}{log_and_query}")).assert_status(200).json();
         page["entries"].as_array().expect("entries").iter().map(offset_and_value).collect()
     }
 
-    fn follow(&self, log: &str, last_id: &str) -> impl Iterator<Item = Value> + use<> {
+    fn follow(&self, log: &str, last_id: &str) -> Box<dyn Iterator<Item = Value>> {
         let headers = [("Accept", "text/event-stream"), ("Last-Event-ID", last_id)];
         let lines =
             BufReader::new(self.send("GET", &format!("{LOGS}{log}"), &headers, b"")).lines();
-        lines.filter_map(|line| serde_json::from_str(line.ok()?.strip_prefix("data: ")?).ok())
+        Box::new(
+            lines.filter_map(|line| serde_json::from_str(line.ok()?.strip_prefix("data: ")?).ok()),
+        )
     }
 }
 
@@ -40,8 +49,8 @@ fn logs_and_watches_miss_nothing_with_read_access_only() {
     let bucket =
         ["bucket", "create", "journal", "--kind", "strong", "--sorted", "--timeout", "30s"];
     testnet.ok(&[&bucket[..], &["--value-bytes-max", "1000"]].concat());
-    let gateway = HttpTestClient::for_testnet(&testnet);
-    let reader = gateway.reader(&testnet, "reader");
+    let gateway = http_client(&testnet);
+    let reader = gateway.with_token(&token(&testnet, &["reader", "--allow", "read"]));
     concurrent_appends_are_seen_in_one_order(&testnet, &gateway, &reader);
     retried_append_adds_one_entry(&gateway);
     pages_resume_and_trim(&gateway, &reader);

@@ -1,12 +1,12 @@
 //! The console's Top page, and the trace context of HTTP requests.
 
-use super::{HttpTestClient, KEYS};
+use super::{HttpTestClient, KEYS, http_client};
 use crate::testnet::{ProcessTestnet, until};
 
 #[test]
 fn traceparent_is_logged_and_the_console_shows_only_readable_buckets() {
     let testnet = ProcessTestnet::up_with(1, 32_600, &[("ATOLL_SLOW_REQUEST_THRESHOLD", "0s")]);
-    let gateway = HttpTestClient::for_testnet(&testnet);
+    let gateway = http_client(&testnet);
     let context = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
     for (key, header) in [("traced", context), ("untraced", "00-invalid")] {
         let headers = [("traceparent", header)];
@@ -23,7 +23,7 @@ fn traceparent_is_logged_and_the_console_shows_only_readable_buckets() {
     assert!(tables(&gateway).contains("untraced"));
     testnet.create_bucket("other", "register");
     let token = testnet.ok(&["serve", "token", "create", "narrow", "--buckets", "other"]);
-    let narrow = HttpTestClient { address: gateway.address.clone(), token: token.trim().into() };
+    let narrow = gateway.with_token(&token);
     until("the gateway knows the new token", || narrow.get("/v1/ring").status == 200);
     let visible = tables(&narrow);
     assert!(!visible.contains("untraced") && !visible.contains("default"), "{visible}");

@@ -3,6 +3,7 @@
 use super::{RedisGatewayProcess, is_purged, repeat};
 use crate::testnet::{ProcessTestnet, until};
 
+/// Full disks accept every removal and keep a part of their reserve.
 #[test]
 #[ignore = "slow"]
 fn full_disks_accept_every_removal_and_no_new_data() {

@@ -1,18 +1,19 @@
 //! Rows, ranges and batches over HTTP.
 
-use serde_json::{Value, json};
-
-use super::HttpTestClient;
-use crate::{
-    rows::CommandBucket,
-    testnet::{ProcessTestnet, until},
+use atoll_client::{
+    Kind,
+    bucket::{BucketSpec, Layout},
 };
+use atoll_client_tests::{VirtualCluster, bucket_spec, token_spec};
+use atoll_wire::Right;
+use serde_json::{Value, json};
 
 #[test]
 fn rows_are_addressed_by_sort_key_and_mistakes_have_their_error_codes() {
-    let testnet = ProcessTestnet::shared(3);
-    CommandBucket::create(testnet, "http-rows", "register --sorted --index value");
-    let gateway = HttpTestClient::for_testnet(testnet);
+    let cluster = VirtualCluster::start(3);
+    let layout = Layout { index: Some("value".into()), ..Layout::sorted() };
+    cluster.create(BucketSpec { layout, ..bucket_spec("http-rows", Kind::Register) });
+    let gateway = cluster.http();
     let url = |path: &str| format!("/v1/buckets/http-rows/{path}");
     let batch = |change: Value| {
         gateway.request(
@@ -58,7 +59,7 @@ fn rows_are_addressed_by_sort_key_and_mistakes_have_their_error_codes() {
     assert_eq!(gateway.get("/v1/buckets/default/keys/k?sort=a").json()["code"], 15);
     assert_eq!(batch(json!([])).json()["code"], 18);
     gateway.request("GET", &url("rows/k"), &[("Atoll-Session", "new")], b"").assert_status(400);
-    let reader = gateway.reader(testnet, "rows-reader");
+    let reader = gateway.with_token(&cluster.token("rows-reader", Right::Read));
     reader.request("DELETE", &url("rows/k?all"), &[], b"").assert_status(403);
 
     assert_eq!(reader.get(&url("rows/k?count")).json()["count"], 2);
@@ -68,20 +69,20 @@ fn rows_are_addressed_by_sort_key_and_mistakes_have_their_error_codes() {
 
 #[test]
 fn feed_and_index_are_added_and_removed_and_their_builds_are_shown() {
-    let testnet = ProcessTestnet::shared(3);
-    let scores = CommandBucket::create(testnet, "http-builds", "lww --sorted");
-    scores.plain("batch k -e 'put ann 3' -e 'put bob 1'");
-    let create = "serve token create builder --allow manage --buckets http-builds";
-    let token = testnet.ok(&create.split(' ').collect::<Vec<_>>()).trim().to_owned();
-    let gateway = HttpTestClient { token, ..HttpTestClient::for_testnet(testnet) };
-    until("the gateway knows the new token", || gateway.get("/v1/ring").status == 200);
+    let cluster = VirtualCluster::start(3);
+    cluster
+        .create(BucketSpec { layout: Layout::sorted(), ..bucket_spec("http-builds", Kind::Lww) });
+    let token = cluster.create_token(token_spec("builder", Right::Manage, "http-builds"));
+    let gateway = cluster.http().with_token(&token);
     let url = |path: &str| format!("/v1/buckets/http-builds{path}");
+    gateway.put(&url("/keys/k?sort=ann"), b"3").assert_status(200);
+    gateway.put(&url("/keys/k?sort=bob"), b"1").assert_status(200);
     let alter = |body: Value| gateway.request("POST", &url(""), &[], body.to_string().as_bytes());
     gateway.get(&url("/changes")).assert_problem(409, "wrong kind");
     alter(json!({"index": "score"})).assert_status(400);
 
     alter(json!({"feed": true, "index": "value"})).assert_status(200);
-    until("the builds have finished", || {
+    cluster.until("the builds have finished", || {
         let builds = gateway.get(&url("")).assert_status(200).json()["builds"].clone();
         assert!(builds.is_null() || builds[0]["state"].is_string(), "{builds}");
         builds.is_null()
@@ -100,11 +101,9 @@ fn feed_and_index_are_added_and_removed_and_their_builds_are_shown() {
 
 #[test]
 fn secondary_index_is_defined_and_queried_and_mistakes_have_their_error_codes() {
-    let testnet = ProcessTestnet::shared(3);
-    let create = "serve token create indexer --allow manage --buckets http-indexes";
-    let token = testnet.ok(&create.split(' ').collect::<Vec<_>>()).trim().to_owned();
-    let gateway = HttpTestClient { token, ..HttpTestClient::for_testnet(testnet) };
-    until("the gateway knows the new token", || gateway.get("/v1/ring").status == 200);
+    let cluster = VirtualCluster::start(3);
+    let token = cluster.create_token(token_spec("indexer", Right::Manage, "http-indexes"));
+    let gateway = cluster.http().with_token(&token);
     let url = |path: &str| format!("/v1/buckets/http-indexes{path}");
     let send =
         |method, body: Value| gateway.request(method, &url(""), &[], body.to_string().as_bytes());
@@ -115,8 +114,10 @@ fn secondary_index_is_defined_and_queried_and_mistakes_have_their_error_codes() 
     send("PUT", json!({"kind": "map", "properties": properties})).assert_status(200);
     assert_eq!(gateway.get(&url("")).json()["indexes"], indexes);
     for (key, city) in [("ann", "Kiel"), ("bob", "Bonn")] {
-        let address = format!(r#"address:lww={{"country": "de", "city": "{city}"}}"#);
-        testnet.ok(&["map", "update", key, &address, "--bucket", "http-indexes"]);
+        let address = json!({"country": "de", "city": city}).to_string();
+        let update = json!({"update": [{"field": "address", "kind": "lww", "put": address}]});
+        let path = url(&format!("/keys/{key}"));
+        gateway.request("POST", &path, &[], update.to_string().as_bytes()).assert_status(200);
     }
     let keys = |query: &str| {
         let page =

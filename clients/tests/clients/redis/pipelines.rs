@@ -1,77 +1,69 @@
 //! The order and the errors of pipelined commands in the default database.
 
-use std::{sync::Barrier, thread};
+use std::time::Duration;
 
-use super::{RedisGatewayProcess, RedisTestClient};
-use crate::testnet::{ProcessTestnet, until};
+use atoll_client::NodeId;
+use atoll_client_tests::{RedisEndpoint, VirtualCluster};
 
-/// Sends the commands as one pipeline and returns their replies.
-fn run(client: &mut RedisTestClient, lines: &[String]) -> Vec<String> {
-    client.send(lines.iter().map(String::as_str));
-    lines.iter().map(|_| client.reply()).collect()
-}
+use super::run_concurrently;
 
 /// Regression test: commands on different keys ran concurrently, so that each client could read
 /// before the other had written. The longer pipelines are combined into transactions.
 #[test]
 fn one_of_two_clients_that_write_and_then_read_sees_the_other() {
-    let testnet = ProcessTestnet::up_with_faults(3, 19_740);
-    let gateways = [(); 2].map(|()| RedisGatewayProcess::open(&testnet, &[]));
-    testnet.ok(&["testnet", "fault", "add", "slow", "10ms+-8ms"]);
-    let barrier = Barrier::new(2);
-    let misses = |side: usize| {
-        let mut client = gateways[side].client();
-        let turn = |turn: usize| {
+    let cluster = VirtualCluster::start(3);
+    let gateways = [(); 2].map(|()| cluster.redis(&[]));
+    cluster.with_nodes(async |nodes| {
+        for (from, to, ms) in [(1, 2, 2), (2, 1, 18), (1, 3, 14), (3, 1, 5), (2, 3, 9), (3, 2, 11)]
+        {
+            nodes.network.set_delay(NodeId(from), NodeId(to), Duration::from_millis(ms));
+        }
+    });
+    let mut clients = gateways.each_ref().map(RedisEndpoint::client);
+    for turn in 0..20 {
+        let pipelines = [0, 1].map(|side| {
             let mut lines =
                 vec![format!("SET {side}:{turn} 1"), format!("GET {}:{turn}", 1 - side)];
             lines.extend((0..turn % 2 * 3).map(|key| format!("SET {side}:{turn}:{key} 1")));
-            barrier.wait();
-            run(&mut client, &lines)[1] != "1"
-        };
-        Vec::from_iter((0..20).map(turn))
-    };
-    let [first, second] = thread::scope(|scope| {
-        let misses = &misses;
-        [0, 1].map(|side| scope.spawn(move || misses(side))).map(|it| it.join().expect("replies"))
-    });
-    assert!(!first.iter().zip(&second).any(|(a, b)| *a && *b), "{first:?}, {second:?}");
+            lines
+        });
+        let replies = run_concurrently(&mut clients, &pipelines);
+        assert!(replies.iter().any(|replies| replies[1] == "1"), "turn {turn}: {replies:?}");
+    }
 }
 
 /// A writer increments the keys in ascending order, and a reader reads them in descending order.
 #[test]
 fn pipelined_reads_never_see_a_later_write_without_the_earlier_ones() {
-    let testnet = ProcessTestnet::shared(3);
-    let gateways = [(); 2].map(|()| RedisGatewayProcess::open(testnet, &[]));
+    let cluster = VirtualCluster::start(3);
+    let gateways = [(); 2].map(|()| cluster.redis(&[]));
     let writes = Vec::from_iter((0..80).map(|key| format!("INCR ordered{key}")));
     let reads = Vec::from_iter((0..80).rev().map(|key| format!("GET ordered{key}")));
-    thread::scope(|scope| {
-        let writer = scope.spawn(|| {
-            let mut client = gateways[0].client();
-            for sum in 1..=8 {
-                assert_eq!(run(&mut client, &writes), vec![format!(":{sum}"); writes.len()]);
-            }
-        });
-        let mut client = gateways[1].client();
-        while !writer.is_finished() {
+    let [mut writer, mut reader] = gateways.each_ref().map(RedisEndpoint::client);
+    for sum in 1..=8 {
+        writer.send(writes.iter().map(String::as_str));
+        for _ in 0..3 {
+            cluster.sleep(Duration::from_millis(sum));
+            reader.send(reads.iter().map(String::as_str));
+            let replies = Vec::from_iter(reads.iter().map(|_| reader.reply()));
             let number = |reply: &String| if reply == "$-1" { Ok(0) } else { reply.parse::<u8>() };
-            let replies = run(&mut client, &reads);
             let sums: Result<Vec<_>, _> = replies.iter().map(number).collect();
             assert!(sums.is_ok_and(|sums| sums.is_sorted()), "{replies:?}");
         }
-    });
+        assert!(writes.iter().all(|_| writer.reply() == format!(":{sum}")));
+    }
 }
 
 /// Regression test: go-redis repeated a whole pipeline after `TRYAGAIN` for its first command.
 #[test]
 fn unavailable_key_fails_only_its_commands_with_a_code_that_no_client_retries() {
-    let testnet = ProcessTestnet::up(5, 19_760);
-    let gateway = RedisGatewayProcess::open(&testnet, &[]);
+    let cluster = VirtualCluster::start(5);
+    let gateway = cluster.redis(&[]);
     let mut client = gateway.client();
-    testnet.ok(&["testnet", "kill", "n4"]);
-    testnet.ok(&["testnet", "kill", "n5"]);
+    cluster.with_nodes(async |nodes| nodes.crash_all(&[NodeId(4), NodeId(5)]));
     let (mut down, mut healthy) = (Vec::new(), Vec::new());
     let mut keys = 0..;
-    until("both kinds of keys are found", || {
+    cluster.until("both kinds of keys are found", || {
         // The anchor of a transaction is its smallest key, so the unavailable ones come first.
         let prefix = if down.is_empty() { "a" } else { "b" };
         let key = format!("{prefix}{}", keys.next().expect("the range is unbounded"));
@@ -98,7 +90,8 @@ fn unavailable_key_fails_only_its_commands_with_a_code_that_no_client_retries() 
 /// Regression test: the gateway closed the connection, after which clients repeat the pipeline.
 #[test]
 fn command_or_reply_above_a_limit_fails_without_affecting_its_pipeline() {
-    let gateway = RedisGatewayProcess::open(ProcessTestnet::shared(1), &[]);
+    let cluster = VirtualCluster::start(1);
+    let gateway = cluster.redis(&[]);
     let large = "v".repeat(1 << 20);
     gateway.client().check(&[
         ("INCR limited", ":1"),

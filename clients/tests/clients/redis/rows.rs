@@ -1,14 +1,14 @@
 //! Tests of `map` databases, which store the elements of collections as rows.
 
-use std::{collections::BTreeSet, thread};
+use std::{collections::BTreeSet, time::Duration};
 
+use atoll_client::NodeId;
+use atoll_client_tests::{RedisTestClient, VirtualCluster, map_database, repeat};
+use atoll_node::UnverifiedStart;
+use atoll_wire::bucket::PropertyUpdate;
 use rand::{SeedableRng as _, rngs::SmallRng, seq::IndexedRandom as _};
 
-use super::{
-    RedisGatewayProcess, RedisTestClient, create_map_database, is_purged, repeat, stored_keys,
-    stored_rows,
-};
-use crate::testnet::{ProcessTestnet, until};
+use super::{is_purged, run_concurrently, stored_keys, stored_rows};
 
 /// A strong database loads whole values, so a difference reveals a wrong selection of rows.
 #[test]
@@ -25,7 +25,8 @@ fn commands_on_rows_agree_with_commands_on_whole_values() {
         ZINTER 2 z s,ZDIFF 2 z s,ZINTERCARD 2 z s,SET {any} i,INCR {any},GET k,DEL k {any},TYPE k,\
         EXPIREAT k 4000000000,EXPIRETIME k,PERSIST k";
     let templates: Vec<&str> = templates.split(',').collect();
-    let gateway = RedisGatewayProcess::open(ProcessTestnet::shared(1), &["map", "strong"]);
+    let cluster = VirtualCluster::start(1);
+    let gateway = cluster.redis(&["map", "strong"]);
     let (mut rows, mut whole) = (gateway.client(), gateway.client());
     whole.check(&[("SELECT 1", "+OK")]);
     let rng = &mut SmallRng::seed_from_u64(1);
@@ -51,8 +52,8 @@ fn commands_on_rows_agree_with_commands_on_whole_values() {
 
 #[test]
 fn collection_of_several_pages_is_read_in_parts_and_listed_once() {
-    let testnet = ProcessTestnet::up_with_partitions(1, 19_690, 4);
-    let gateway = RedisGatewayProcess::open(&testnet, &["redis-large"]);
+    let cluster = VirtualCluster::start(1);
+    let gateway = cluster.redis(&["redis-large"]);
     let mut client = gateway.client();
     client.check(&[
         (&format!("ZADD z{}", repeat(" # m#", 0..2100)), ":2100"),
@@ -78,23 +79,21 @@ fn collection_of_several_pages_is_read_in_parts_and_listed_once() {
     assert_eq!(BTreeSet::from_iter(scan(&mut client, "SCAN #", "1")).len(), 81);
     client.check(&[("ZREMRANGEBYRANK z 0 -1051", ":1050"), ("ZRANGE z 0 0", "*1 m1050")]);
     client.check(&[("FLUSHDB", "+OK"), ("RANDOMKEY", "$-1")]);
-    assert_eq!(stored_keys(&testnet, "redis-large"), "z");
-    assert!(is_purged(&testnet, "redis-large", "z"));
+    assert_eq!(stored_keys(&cluster, "redis-large"), ["z"]);
+    assert!(is_purged(&cluster, "redis-large", "z"));
 }
 
 #[test]
 fn concurrent_writers_of_an_expired_large_set_keep_only_their_own_members() {
-    let gateway = RedisGatewayProcess::open(ProcessTestnet::shared(3), &["map"]);
+    let cluster = VirtualCluster::start(3);
+    let gateway = cluster.redis(&["map"]);
     let mut client = gateway.client();
     client.check(&[(&format!("SADD purged{}", repeat(" old#", 0..1100)), ":1100")]);
     client.check(&[("PEXPIRE purged 1", ":1")]);
-    until("the set has expired", || client.command("SISMEMBER purged old7") == ":0");
-    thread::scope(|scope| {
-        for line in ["SADD purged a", "SADD purged b", "SADD purged old7"] {
-            let mut writer = gateway.client();
-            scope.spawn(move || writer.check(&[(line, ":1")]));
-        }
-    });
+    cluster.until("the set has expired", || client.command("SISMEMBER purged old7") == ":0");
+    let additions = ["a", "b", "old7"].map(|member| vec![format!("SADD purged {member}")]);
+    let mut writers = [(); 3].map(|()| gateway.client());
+    assert_eq!(run_concurrently(&mut writers, &additions), [[":1"]; 3]);
     client.check(&[("SMEMBERS purged", "*3 a b old7"), ("TTL purged", ":-1")]);
 }
 
@@ -103,8 +102,8 @@ fn concurrent_writers_of_an_expired_large_set_keep_only_their_own_members() {
 #[test]
 #[ignore = "slow"]
 fn write_after_a_large_collection_expired_leaves_its_elements_to_a_purge() {
-    let testnet = ProcessTestnet::up_with_partitions(3, 19_710, 4);
-    let gateway = RedisGatewayProcess::open(&testnet, &["map"]);
+    let cluster = VirtualCluster::start(3);
+    let gateway = cluster.redis(&["map"]);
     let mut client = gateway.client();
     // The key, its type, the first write and its reply, and a read and its reply.
     let cases = [
@@ -121,31 +120,32 @@ fn write_after_a_large_collection_expired_leaves_its_elements_to_a_purge() {
         client.check(&[(&format!("{command} {key}{elements}"), ":1000")]);
         client.check(&[(&format!("PEXPIRE {key} 1"), ":1")]);
     }
-    until("the keys have expired", || client.command("DBSIZE") == ":0");
-    testnet.ok(&["testnet", "kill", "n2"]);
-    testnet.ok(&["testnet", "kill", "n3"]);
+    cluster.until("the keys have expired", || client.command("DBSIZE") == ":0");
+    cluster.with_nodes(async |nodes| nodes.crash_all(&[NodeId(2), NodeId(3)]));
     client.check(&[("ATOLL.USE via n1 r 1 w 1 timeout 30s", "+OK")]);
     for (_, _, write, written, read, expected) in cases {
         client.check(&[(write, written), (read, expected)]);
     }
-    testnet.ok(&["testnet", "start", "n2"]);
-    testnet.ok(&["testnet", "start", "n3"]);
-    testnet.until_healthy();
-    let _sweeper = RedisGatewayProcess::serve(&testnet, "map");
+    cluster.with_nodes(async |nodes| {
+        nodes.boot_all(&[NodeId(2), NodeId(3)]).await;
+        nodes.settle().await;
+    });
+    let _sweeper = cluster.serve_redis(&["map"]);
     for (key, _, _, _, read, expected) in cases {
-        until("the old elements are deleted", || stored_rows(&testnet, "map", key).len() <= 2);
+        cluster
+            .until("the old elements are deleted", || stored_rows(&cluster, "map", key).len() <= 2);
         client.check(&[(read, expected)]);
     }
     client.check(&[("DEL a b c d e", ":5"), ("DBSIZE", ":0"), ("DEL a", ":0")]);
-    until("the repeated DEL has started a purge", || is_purged(&testnet, "map", "a"));
+    cluster.until("the repeated DEL has started a purge", || is_purged(&cluster, "map", "a"));
 }
 
 /// No sweep runs during the test, so the writes must start the purges.
 #[test]
 fn key_can_hold_one_large_collection_after_another() {
-    let testnet = ProcessTestnet::shared(1);
-    create_map_database(testnet, "reused");
-    let gateway = RedisGatewayProcess::serve(testnet, "reused");
+    let cluster = VirtualCluster::start(1);
+    cluster.create(map_database("reused"));
+    let gateway = cluster.serve_redis(&["reused"]);
     let mut client = gateway.client();
     for (round, ending) in ["PEXPIRE k 1", "DEL k", "PEXPIRE k 1"].into_iter().enumerate() {
         let members = repeat(&format!(" # {round}-#"), 0..1000);
@@ -158,19 +158,19 @@ fn key_can_hold_one_large_collection_after_another() {
             ("ZRANGE k 0 1", &format!("*2 {round}-0 {round}-1")),
             (ending, ":1"),
         ]);
-        until("the key has ended", || client.command("EXISTS k") == ":0");
+        cluster.until("the key has ended", || client.command("EXISTS k") == ":0");
     }
     client.check(&[("SET k text EX 9999", "+OK"), ("DEL k", ":1"), ("ZCARD k", ":0")]);
-    until("the elements are deleted", || is_purged(testnet, "reused", "k"));
+    cluster.until("the elements are deleted", || is_purged(&cluster, "reused", "k"));
 }
 
 /// The nodes expire the rows of such a set. The next collection must not be stored among their
 /// tombstones, and the copy of the deadline that ensures this must follow PERSIST.
 #[test]
 fn deadline_of_a_set_that_grows_large_is_copied_to_its_trim_point() {
-    let testnet = ProcessTestnet::shared(1);
-    create_map_database(testnet, "grown");
-    let gateway = RedisGatewayProcess::serve(testnet, "grown");
+    let cluster = VirtualCluster::start(1);
+    cluster.create(map_database("grown"));
+    let gateway = cluster.serve_redis(&["grown"]);
     let mut client = gateway.client();
     for key in ["kept", "ended"] {
         let members = format!("SADD {key}{}", repeat(" #", 0..1000));
@@ -178,14 +178,15 @@ fn deadline_of_a_set_that_grows_large_is_copied_to_its_trim_point() {
         client.check(&[(&members, ":1000"), (&format!("TTL {key}"), ":9…")]);
     }
     client.check(&[("PERSIST kept", ":1"), ("TTL kept", ":-1"), ("SCARD kept", ":1001")]);
-    assert!(stored_rows(testnet, "grown", "kept").iter().all(|row| row.sort_key[0] == b'e'));
-    let rows = stored_rows(testnet, "grown", "ended");
+    assert!(stored_rows(&cluster, "grown", "kept").iter().all(|row| row.sort_key[0] == b'e'));
+    let rows = stored_rows(&cluster, "grown", "ended");
     assert!(rows.iter().any(|row| row.sort_key == "atoll/generation"));
 }
 
 #[test]
 fn strong_database_is_recommended_only_for_a_collection_that_fits_in_it() {
-    let gateway = RedisGatewayProcess::open(ProcessTestnet::shared(1), &["map", "strong"]);
+    let cluster = VirtualCluster::start(1);
+    let gateway = cluster.redis(&["map", "strong"]);
     let half = "v".repeat(1 << 19);
     gateway.client().check(&[
         (&format!("HSET wide a {half}"), ":1"),
@@ -197,39 +198,39 @@ fn strong_database_is_recommended_only_for_a_collection_that_fits_in_it() {
 
 #[test]
 fn grown_set_loses_the_expiry_of_its_rows_and_is_swept_after_its_deadline() {
-    let testnet = ProcessTestnet::shared(1);
-    create_map_database(testnet, "swept");
-    let gateway = RedisGatewayProcess::serve(testnet, "swept");
+    let cluster = VirtualCluster::start(1);
+    cluster.create(map_database("swept"));
+    let gateway = cluster.serve_redis(&["swept"]);
     let mut client = gateway.client();
     let expiry_times = || -> BTreeSet<_> {
-        stored_rows(testnet, "swept", "s").iter().map(|row| row.expires_ms).collect()
+        stored_rows(&cluster, "swept", "s").iter().map(|row| row.expires_ms).collect()
     };
     client.check(&[("SADD s a", ":1"), ("PEXPIREAT s 4000000000000", ":1")]);
     client.check(&[(&format!("SADD s{}", repeat(" #", 0..1010)), ":1010")]);
-    let mut lasting = stored_rows(testnet, "swept", "s");
+    let mut lasting = stored_rows(&cluster, "swept", "s");
     lasting.retain(|row| row.expires_ms != Some(4_000_000_000_000));
     assert_eq!(Vec::from_iter(lasting.iter().map(|row| &row.sort_key)), ["atoll/generation"]);
     client.check(&[("EXPIREAT s 4100000000", ":1"), ("EXPIRETIME s", ":4100000000")]);
     assert_eq!(expiry_times(), [None].into());
     client.check(&[("PEXPIRE s 1", ":1")]);
-    until("the set has expired", || client.command("DBSIZE") == ":0");
-    let _sweeper = RedisGatewayProcess::serve(testnet, "swept");
-    until("the rows are deleted", || is_purged(testnet, "swept", "s"));
+    cluster.until("the set has expired", || client.command("DBSIZE") == ":0");
+    let _sweeper = cluster.serve_redis(&["swept"]);
+    cluster.until("the rows are deleted", || is_purged(&cluster, "swept", "s"));
     client.check(&[("SADD s 7", ":1"), ("SMEMBERS s", "*1 7")]);
     assert_eq!(expiry_times(), [None].into(), "the trim point must outlive the new element");
 }
 
 #[test]
 fn ttl_of_the_bucket_applies_to_a_whole_collection() {
-    let testnet = ProcessTestnet::shared(1);
-    create_map_database(testnet, "idle-hashes");
-    testnet.ok(&["bucket", "alter", "idle-hashes", "--ttl", "9999s"]);
-    let gateway = RedisGatewayProcess::serve(testnet, "idle-hashes");
+    let cluster = VirtualCluster::start(1);
+    cluster.create(map_database("idle-hashes"));
+    cluster.set_default_ttl("idle-hashes", Duration::from_secs(9999));
+    let gateway = cluster.serve_redis(&["idle-hashes"]);
     let mut client = gateway.client();
     client.check(&[("HSET h a 1", ":1"), ("TTL h", ":9…"), ("EXPIRE h 500", ":1")]);
     client.check(&[("HINCRBY h b 1", ":1"), ("TTL h", ":9…")]);
     let expiry_times = || -> Vec<_> {
-        stored_rows(testnet, "idle-hashes", "h").iter().map(|row| row.expires_ms).collect()
+        stored_rows(&cluster, "idle-hashes", "h").iter().map(|row| row.expires_ms).collect()
     };
     assert_eq!(expiry_times(), [client.command("PEXPIRETIME h")[1..].parse().ok(); 3]);
     client.check(&[("PERSIST h", ":1"), ("HSET h c 1", ":1"), ("TTL h", ":-1")]);
@@ -238,12 +239,12 @@ fn ttl_of_the_bucket_applies_to_a_whole_collection() {
 
 #[test]
 fn writes_on_both_sides_of_a_partition_merge_and_are_visible_to_their_connection() {
-    let testnet = ProcessTestnet::up_with_faults(3, 19_700);
-    let gateway = RedisGatewayProcess::open(&testnet, &["map"]);
+    let cluster = VirtualCluster::start(3);
+    let gateway = cluster.redis(&["map"]);
     let (mut ann, mut ben) = (gateway.client(), gateway.client());
     ann.check(&[("ATOLL.USE w all", "+OK"), ("SADD s a b", ":2"), ("HSET h n 10 f 1", ":2")]);
     // If n2 also acknowledged a write, the read via n3 would need two owners.
-    testnet.ok(&["testnet", "fault", "add", "partition", "n1", "n2", "n3"]);
+    cluster.with_nodes(async |nodes| [1, 2].map(|node| nodes.isolate(NodeId(node))));
     ann.check(&[
         ("ATOLL.USE via n1 r 1 w 1", "+OK"),
         ("SADD s a c", ":1"),
@@ -262,9 +263,9 @@ fn writes_on_both_sides_of_a_partition_merge_and_are_visible_to_their_connection
         ("SADD text a", ":1"),
         ("SADD mixed a", ":1"),
     ]);
-    testnet.ok(&["testnet", "heal"]);
+    cluster.with_nodes(async |nodes| nodes.heal());
     ann.check(&[("ATOLL.USE via n1 r all w all", "+OK")]);
-    until("all owners answer", || ann.command("EXISTS s") == ":1");
+    cluster.until("all owners answer", || ann.command("EXISTS s") == ":1");
     ann.check(&[
         ("SMEMBERS s", "*2 a c"),
         ("HGETALL h", "*4 g 2 n 13"),
@@ -274,15 +275,6 @@ fn writes_on_both_sides_of_a_partition_merge_and_are_visible_to_their_connection
         ("DEL text mixed", ":2"),
         ("EXISTS text mixed", ":0"),
     ]);
-}
-
-#[test]
-fn map_bucket_without_the_index_is_rejected() {
-    let testnet = ProcessTestnet::shared(1);
-    testnet.create_bucket("unsorted-map", "map");
-    super::token(testnet, &["unsorted-map"]);
-    let output = testnet.run(&["serve", "--redis", "127.0.0.1:0", "--databases", "unsorted-map"]);
-    assert!(output.code != 0 && output.stderr.contains("--sorted --index z"), "{output:?}");
 }
 
 /// Returns the items of all pages. `#` in the command stands for the cursor.
@@ -303,11 +295,17 @@ fn scan(client: &mut RedisTestClient, command: &str, start: &str) -> Vec<String>
 /// The gateway learns of an alteration only when it next refreshes its buckets.
 #[test]
 fn sorted_set_does_not_read_as_empty_when_the_index_is_replaced() {
-    let testnet = ProcessTestnet::up_with_partitions(1, 32_620, 4);
-    let gateway = RedisGatewayProcess::open(&testnet, &["redis-large"]);
+    let cluster = VirtualCluster::start(1);
+    let gateway = cluster.redis(&["redis-large"]);
     let mut client = gateway.client();
     client.check(&[("ZADD z 1 a 2 b", ":2"), ("ZRANGEBYSCORE z 0 9", "*2 a b")]);
-    testnet.ok(&["bucket", "alter", "redis-large", "--index", "other", "--wait"]);
+    let index = Some("other".into());
+    cluster.alter_bucket("redis-large", PropertyUpdate { index, ..PropertyUpdate::default() });
+    cluster.until("the index is built", || {
+        cluster
+            .with_client(async |client| client.index_builds(Duration::from_secs(1)).await)
+            .is_empty()
+    });
     for command in ["ZRANGEBYSCORE z 0 9", "ZRANGE z 0 0", "ZRANK z b", "ZCOUNT z 0 9"] {
         let reply = client.command(command);
         assert!(reply.contains("--index z"), "{command}: {reply}");
@@ -317,29 +315,26 @@ fn sorted_set_does_not_read_as_empty_when_the_index_is_replaced() {
 /// After the power failure, neither of the two nodes that return counts as an owner.
 #[test]
 fn only_changes_of_an_expiry_need_owners_that_count() {
-    let testnet = ProcessTestnet::up_with_partitions(3, 20_450, 4);
-    create_map_database(&testnet, "plain");
-    create_map_database(&testnet, "idle");
-    testnet.ok(&["bucket", "alter", "idle", "--ttl", "1h"]);
-    let gateway = RedisGatewayProcess::serve(&testnet, "plain,idle");
+    let cluster = VirtualCluster::start(3);
+    cluster.create(map_database("plain"));
+    cluster.create(map_database("idle"));
+    cluster.set_default_ttl("idle", Duration::from_hours(1));
+    let gateway = cluster.serve_redis(&["plain", "idle"]);
     let mut client = gateway.client();
     let large = format!("SADD large{}", repeat(" #", 0..1100));
     for select in ["SELECT 0", "SELECT 1"] {
         client.check(&[(select, "+OK"), ("SET s v EX 999", "+OK"), ("HSET h a 1", ":1")]);
         client.check(&[("EXPIRE h 999", ":1"), (large.as_str(), ":1100")]);
     }
-    testnet.ok(&["testnet", "kill", "n1", "n2", "n3"]);
-    for node in [1, 2] {
-        let settings = std::fs::read_to_string(testnet.node_config(node)).expect("it exists");
-        let others = settings.lines().filter(|line| !line.starts_with("unverified_start"));
-        let lines: Vec<&str> = ["unverified_start = \"wait\""].into_iter().chain(others).collect();
-        std::fs::write(testnet.node_config(node), lines.join("\n")).expect("it is writable");
-    }
-    testnet.ok(&["testnet", "start", "n1", "n2"]);
+    cluster.with_nodes(async |nodes| {
+        nodes.lose_power(&nodes.up());
+        nodes.unverified_start = UnverifiedStart::Wait;
+        nodes.boot_all(&[NodeId(1), NodeId(2)]).await;
+    });
     // The first gateway may not have noticed yet that its connection to n3 is broken.
-    let gateway = RedisGatewayProcess::serve(&testnet, "plain,idle");
+    let gateway = cluster.serve_redis(&["plain", "idle"]);
     let mut client = gateway.client();
-    until("both nodes serve", || client.command("HLEN h") == ":1");
+    cluster.until("both nodes serve", || client.command("HLEN h") == ":1");
     for select in ["SELECT 0", "SELECT 1"] {
         client.check(&[(select, "+OK")]);
         for change in ["EXPIRE s 5", "PERSIST h", "EXPIRE large 5"] {

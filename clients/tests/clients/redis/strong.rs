@@ -1,51 +1,26 @@
-//! Tests of the default database: pipelines, large transactions and expiry. `.ci/redis-faults`
-//! tests it with failing nodes and skewed clocks.
+//! Tests of the default database: concurrent commands, large transactions and expiry.
 
-use std::{net::Shutdown, thread};
+use std::time::Duration;
 
-use super::{RedisGatewayProcess, repeat, token};
-use crate::testnet::{ProcessTestnet, until};
+use atoll_client_tests::{RedisEndpoint, VirtualCluster, repeat};
+use atoll_wire::Right;
 
-/// Regression test: no reply was sent until all commands of a read from the socket had run.
-#[test]
-fn replies_precede_a_blocked_command_and_a_closed_connection_stops_its_pipeline() {
-    let testnet = ProcessTestnet::up_with_faults(3, 19_640);
-    let gateway = RedisGatewayProcess::open(&testnet, &[]);
-    let (mut ann, mut ben) = (gateway.client(), gateway.client());
-    ann.check(&[("SET n 0", "+OK")]);
-    testnet.ok(&["testnet", "fault", "add", "isolate", "n3"]);
-    ann.send(["ATOLL.WITH via n1 GET n", "PING", "ATOLL.WITH via n3 INCR n"]);
-    ann.send(["ATOLL.WITH via n1 INCR n"; 1000]);
-    assert_eq!([ann.reply(), ann.reply()], ["0", "+PONG"]);
-    // an unread reply makes the kernel reset the connection, as after a client's timeout
-    ben.send(["PING", "ATOLL.WITH via n3 INCR gone"]);
-    ben.send(["INCR gone"; 200]);
-    ben.0.get_ref().peek(&mut [0]).expect("a reply");
-    drop(ben);
-    testnet.ok(&["testnet", "heal"]);
-    ann.0.get_ref().shutdown(Shutdown::Write).expect("a socket");
-    assert!((1..=1001).all(|sum| ann.reply() == format!(":{sum}")));
-    gateway.client().check(&[("EXISTS gone", ":0")]);
-}
+use super::{run_concurrently, stored_value};
 
 #[test]
 fn combined_increments_of_two_gateways_return_distinct_sums() {
-    let testnet = ProcessTestnet::shared(3);
-    let gateways = [(); 2].map(|()| RedisGatewayProcess::open(testnet, &[]));
-    let count = |gateway: &RedisGatewayProcess| {
-        let mut client = gateway.client();
-        let mut sums: Vec<usize> = Vec::new();
-        for _ in 0..10 {
-            client.send(["INCR hot"; 10]);
-            sums.extend((0..10).map(|_| client.reply()[1..].parse::<usize>().expect("a sum")));
+    let cluster = VirtualCluster::start(3);
+    let gateways = [(); 2].map(|()| cluster.redis(&[]));
+    let mut clients = Vec::from_iter(gateways.iter().cycle().take(8).map(RedisEndpoint::client));
+    let mut sums = Vec::new();
+    for _ in 0..10 {
+        for replies in run_concurrently(&mut clients, &vec![vec!["INCR hot".into(); 10]; 8]) {
+            let own =
+                Vec::from_iter(replies.iter().map(|it| it[1..].parse::<usize>().expect("a sum")));
+            assert!(own.is_sorted());
+            sums.extend(own);
         }
-        assert!(sums.is_sorted());
-        sums
-    };
-    let mut sums: Vec<usize> = thread::scope(|scope| {
-        let clients = gateways.iter().cycle().take(8).map(|gateway| scope.spawn(|| count(gateway)));
-        Vec::from_iter(clients).into_iter().flat_map(|sums| sums.join().expect("sums")).collect()
-    });
+    }
     sums.sort_unstable();
     assert!(sums.into_iter().eq(1..=800));
 }
@@ -53,8 +28,8 @@ fn combined_increments_of_two_gateways_return_distinct_sums() {
 /// Regression test: more than 100 keys, more than 1,000 commands and SELECT were rejected.
 #[test]
 fn transactions_accept_many_keys_many_commands_and_connection_commands() {
-    let testnet = ProcessTestnet::shared(1);
-    let gateway = RedisGatewayProcess::open(testnet, &["redis", "strong"]);
+    let cluster = VirtualCluster::start(1);
+    let gateway = cluster.redis(&["redis", "strong"]);
     let mut client = gateway.client();
     let each = |text: &str| -> String {
         (0..150).map(|number| text.replace('#', &number.to_string())).collect()
@@ -96,33 +71,31 @@ fn transactions_accept_many_keys_many_commands_and_connection_commands() {
     ]);
 }
 
+/// Redis commands are atomic, and pipelines take effect in order.
+///
 /// Regression test: commands with more than 100 keys were divided, so concurrent ones left a
 /// mixture of their values, and a reader saw one even without that.
 #[test]
 fn commands_on_many_keys_are_atomic_across_gateways() {
-    let testnet = ProcessTestnet::up(3, 19_790);
-    let gateways = [(); 3].map(|()| RedisGatewayProcess::open(&testnet, &[]));
+    let cluster = VirtualCluster::start(3);
+    let gateways = [(); 3].map(|()| cluster.redis(&[]));
     let keys = repeat(" k#", 0..150);
-    thread::scope(|scope| {
-        let write = |gateway: &RedisGatewayProcess, value: &str| {
-            let mut client = gateway.client();
-            for turn in 0..4 {
-                let pairs = repeat(&format!(" k# {value}{turn}"), 0..150);
-                client.check(&[(&format!("MSET{pairs}"), "+OK")]);
-            }
-            client.check(&[("FLUSHDB", "+OK")]);
-        };
-        let [first, second, third] = &gateways;
-        let writers =
-            [scope.spawn(move || write(first, "a")), scope.spawn(move || write(second, "b"))];
-        let mut client = third.client();
-        while !writers.iter().all(|writer| writer.is_finished()) {
-            let reply = client.command(&format!("MGET{keys}"));
+    let [first, second, mut reader] = gateways.each_ref().map(RedisEndpoint::client);
+    let mut writers = [("a", first), ("b", second)];
+    for turn in 0..5 {
+        for (value, writer) in &mut writers {
+            let set = format!("MSET{}", repeat(&format!(" k# {value}{turn}"), 0..150));
+            writer.send([if turn < 4 { &set } else { "FLUSHDB" }]);
+        }
+        for _ in 0..4 {
+            cluster.sleep(Duration::from_millis(2));
+            let reply = reader.command(&format!("MGET{keys}"));
             let values = Vec::from_iter(reply.split(' ').skip(1));
             assert!(values.len() == 150 && values.iter().all(|it| *it == values[0]), "{reply}");
         }
-    });
-    gateways[2].client().check(&[(&format!("EXISTS{keys}"), ":0")]);
+        writers.iter_mut().for_each(|(_, writer)| assert_eq!(writer.reply(), "+OK"));
+    }
+    reader.check(&[(&format!("EXISTS{keys}"), ":0")]);
 }
 
 /// Regression test: a collection was limited to 1,000 elements. Together, the copies exceed the
@@ -130,9 +103,9 @@ fn commands_on_many_keys_are_atomic_across_gateways() {
 #[test]
 #[ignore = "slow"]
 fn collection_is_limited_only_by_its_bytes() {
-    let testnet = ProcessTestnet::shared(1);
-    testnet.create_bucket("boards", "strong");
-    let gateway = RedisGatewayProcess::serve(testnet, "boards");
+    let cluster = VirtualCluster::start(1);
+    cluster.create_bucket("boards", "strong");
+    let gateway = cluster.serve_redis(&["boards"]);
     let mut client = gateway.client();
     client.check(&[
         (&format!("ZADD board{}", repeat(" # player#", 1..30_001)), ":30000"),
@@ -156,24 +129,25 @@ fn collection_is_limited_only_by_its_bytes() {
 /// delayed PERSIST could revive it.
 #[test]
 fn expired_value_is_deleted_before_a_reader_sees_it_missing() {
-    let testnet = ProcessTestnet::shared(1);
-    let reader = token(testnet, &["expiry-reader", "--allow", "read"]);
-    let gateway = RedisGatewayProcess::open(testnet, &["strong"]);
+    let cluster = VirtualCluster::start(1);
+    let reader = cluster.token("expiry-reader", Right::Read);
+    let gateway = cluster.redis(&["strong"]);
     let (mut writer, mut client) = (gateway.client(), gateway.unauthenticated_client());
     client.check(&[(&format!("AUTH {reader}"), "+OK")]);
     for (read, missing) in
         [("TTL brief", ":-2"), ("MGET brief x", "*2 $-1 $-1"), ("KEYS brief", "*0")]
     {
         writer.check(&[("SET brief v PX 1", "+OK")]);
-        until("the key has expired", || client.command(read) == missing);
-        assert_ne!(testnet.run(&["get", "brief", "--bucket", "strong"]).code, 0, "{read}");
+        cluster.until("the key has expired", || client.command(read) == missing);
+        assert_eq!(stored_value(&cluster, "strong", "brief"), None, "{read}");
     }
 }
 
 /// django-redis repeats a failed script as GET and SET after any valid error reply.
 #[test]
 fn rejected_script_is_an_invalid_reply_only_for_redis_py() {
-    let gateway = RedisGatewayProcess::open(ProcessTestnet::shared(1), &["map"]);
+    let cluster = VirtualCluster::start(1);
+    let gateway = cluster.redis(&["map"]);
     let mut client = gateway.client();
     client.check(&[("CLIENT SETINFO LIB-NAME redis-py", "+OK")]);
     client.check(&[("EVAL return 0", "?ERR ATOLL EVAL…"), ("SETNX k v", "-ERR ATOLL SETNX…")]);

@@ -3,7 +3,8 @@
 
 use std::{cmp::Reverse, sync::Arc, time::Duration};
 
-use atoll_client::{Client, Kind, Options, ReadValue, TransportSettings};
+use atoll_client::{Client, Kind, Options, ReadValue};
+use atoll_client_tests::connect;
 use atoll_node::{
     backup::{
         cut::{BackupTransport, ConsistentCut},
@@ -11,9 +12,9 @@ use atoll_node::{
     },
     storage::{Keyspace, Store as _, record::StoredRecord, rows},
 };
+use atoll_node_tests::lossy::drop_requests;
 use atoll_paxos::{ChangeCondition, RegisterRecord, Stamp, TransactionPhase};
 use atoll_ring::{Alteration, NodeId, Replication, TopologyChange, View};
-use atoll_transport::rng::SeededRng;
 use atoll_wire::{
     BackupPage, BackupRequest, BucketId, Failure, Reply, Request, TransactRequest, TransactionPart,
     bucket::{BucketSpec, Layout, Properties, decisions},
@@ -21,7 +22,7 @@ use atoll_wire::{
 use bytes::Bytes;
 use tempfile::TempDir;
 
-use crate::{bucket::once, cluster::TestCluster, strong::fixture::drop_requests};
+use crate::{bucket::once, cluster::TestCluster};
 
 pub struct Shop {
     pub cluster: TestCluster,
@@ -53,15 +54,6 @@ pub fn in_bucket(name: &str) -> Options {
 
 pub fn is_finish(request: &Request) -> bool {
     matches!(request, Request::StrongWrite(it) if matches!(it.phase, TransactionPhase::Finish { .. }))
-}
-
-async fn connect(cluster: &TestCluster, number: u32) -> Client {
-    #[allow(clippy::disallowed_methods, reason = "the clocks of this test are correct")]
-    let wall_ms = atoll_node::Clock::wall_ms(cluster.clock(NodeId(1)));
-    let rng = SeededRng::from_seed(number.into());
-    let settings = TransportSettings { seed: NodeId(1), remote_failover: true, wall_ms, rng };
-    let port = cluster.network.port(NodeId(2000 + number));
-    Client::connect_over(port, settings).await.expect("n1 is up")
 }
 
 impl Shop {

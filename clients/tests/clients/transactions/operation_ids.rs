@@ -54,6 +54,8 @@ async fn step_clocks(shop: &Shop, by_ms: i64) {
     sleep(Duration::from_secs(20)).await;
 }
 
+/// An operation ID outlasts a step of the clocks.
+///
 /// Regression test: the step made the shard expire, and the retry was applied again.
 #[tokio::test(start_paused = true)]
 async fn retry_is_applied_once_after_a_step_of_all_clocks() {
@@ -71,6 +73,8 @@ async fn retry_is_applied_once_after_a_step_of_all_clocks() {
     }
 }
 
+/// An operation ID outlasts a step of the clocks.
+///
 /// Regression test: the first write after the step removed all other entries of the shard.
 #[tokio::test(start_paused = true)]
 async fn clients_with_the_times_before_and_after_a_step_keep_each_others_ids() {

@@ -201,6 +201,7 @@ fn with_description(description: impl std::fmt::Debug, check: impl FnOnce()) {
     assert!(catch_unwind(AssertUnwindSafe(check)).is_ok(), "{description:?}");
 }
 
+/// A corrupt file affects only the rows concerned.
 #[test]
 fn flipped_bit_costs_at_most_one_value() {
     let store = TestStore::filled(1);
@@ -224,6 +225,7 @@ fn flipped_bit_costs_at_most_one_value() {
     assert!(damaged_rows > 20, "only {damaged_rows} faults hit a live value");
 }
 
+/// A corrupt file affects only the rows concerned.
 #[test]
 fn bad_sector_costs_only_the_rows_in_it() {
     let store = TestStore::filled(2).closed();
@@ -276,6 +278,7 @@ fn truncated_or_missing_file_costs_only_its_own_rows() {
     }
 }
 
+/// A corrupt file affects only the rows concerned.
 #[test]
 fn many_faults_never_become_silent_during_further_use() {
     let histories =

@@ -226,6 +226,8 @@ fn io_error_stops_writes_and_loses_no_synced_batch() {
     }
 }
 
+/// A restart does not rely on the page cache, and new directories are durable.
+///
 /// Regression test: the restart adopted values that a failed sync had left only in the page cache.
 #[test]
 fn rows_found_by_a_restart_after_a_failed_sync_outlast_the_page_cache() {

@@ -27,6 +27,7 @@ fn register_is_linearizable_in_random_histories() {
     assert_eq!(first_failure(None, histories), None);
 }
 
+/// A key is linearizable in random histories.
 #[test]
 fn checker_detects_every_injected_bug() {
     for bug in RegisterBug::ALL {

@@ -15,11 +15,13 @@ fn violations(clocks: Clocks, bug: Option<LockBug>) -> impl Iterator<Item = Lock
     (0..HISTORIES).flat_map(move |seed| LockModel::new(seed, clocks, bug).run())
 }
 
+/// Locks and fencing tokens are safe in random histories.
 #[test]
 fn lock_has_one_holder_if_clock_rates_are_similar() {
     assert_eq!(violations(Clocks::Similar, None).next(), None);
 }
 
+/// Locks and fencing tokens are safe in random histories.
 #[test]
 fn fencing_tokens_prevent_lost_updates_with_divergent_clocks() {
     let mut violations: Vec<LockViolation> = violations(Clocks::Divergent, None).collect();
@@ -27,6 +29,7 @@ fn fencing_tokens_prevent_lost_updates_with_divergent_clocks() {
     assert_eq!(violations, [LockViolation::TwoHolders]);
 }
 
+/// Locks and fencing tokens are safe in random histories.
 #[test]
 fn each_lock_bug_causes_the_expected_violation() {
     for (bug, expected) in [

@@ -374,6 +374,7 @@ fn assert_unsafe(rule: RecoveryRule, n: usize) {
 const SAFE_SEEDS: u64 = 1500;
 const UNSAFE_SEEDS: u64 = 20_000;
 
+/// A rollback cannot cause two decisions.
 #[test]
 fn wait_is_safe_with_rollbacks() {
     assert_safe(RecoveryRule::Wait, true);

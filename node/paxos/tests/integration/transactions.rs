@@ -27,6 +27,7 @@ fn transactions_are_serializable_in_random_histories() {
     assert_eq!(first_failure(None, 0..histories), None);
 }
 
+/// Transactions are serializable in random histories.
 #[test]
 fn checker_detects_every_injected_transaction_bug() {
     for bug in TransactionBug::ALL {

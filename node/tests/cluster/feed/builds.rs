@@ -187,6 +187,7 @@ async fn added_feed_delivers_the_existing_rows_as_soon_as_it_is_built() {
     }
 }
 
+/// An incomplete feed or value index never counts.
 #[tokio::test(start_paused = true)]
 pub async fn owner_that_is_building_does_not_count() {
     let feed = ranking().await;
@@ -233,6 +234,7 @@ async fn build_and_purge_do_not_interrupt_the_feed_of_another_bucket() {
     assert_eq!(consumer.delivered, 2, "nothing is repeated");
 }
 
+/// An incomplete feed or value index never counts.
 #[tokio::test(start_paused = true)]
 pub async fn index_that_returns_is_built_again() {
     let feed = ranking().await;
@@ -316,6 +318,7 @@ async fn drop_ends_a_build_and_purges_its_entries() {
     assert_eq!([Keyspace::ValueIndex, Keyspace::Feed].map(|it| feed.rows(it)), [0, 0]);
 }
 
+/// A feed that returns refuses its old cursors.
 #[tokio::test(start_paused = true)]
 pub async fn cursor_of_a_feed_that_was_removed_and_added_again_is_refused() {
     let feed = FeedCluster::start().await;
@@ -368,6 +371,7 @@ async fn node_that_was_down_builds_when_it_returns_and_cursors_stay_valid() {
     assert_eq!(consumer.catch_up(&feed).await, ROWS[1..]);
 }
 
+/// An incomplete feed or value index never counts.
 #[tokio::test(start_paused = true)]
 async fn build_resumes_after_a_crash_where_it_had_stopped() {
     const COUNT: u64 = 5000;
@@ -397,6 +401,8 @@ async fn build_resumes_after_a_crash_where_it_had_stopped() {
     assert!(feed.ranked(N1, 1).await.unwrap().starts_with("4999 4998 "));
 }
 
+/// An incomplete feed or value index never counts.
+///
 /// The node learns the definition only after it has dealt with the loss of its metadata.
 #[tokio::test(start_paused = true)]
 pub async fn build_is_not_forgotten_with_the_definition() {

@@ -59,6 +59,8 @@ async fn clock_that_goes_back_across_a_restart_hides_no_change() {
     assert_eq!(consumer.catch_up(&feed).await, ["k=v"]);
 }
 
+/// Every row and change is delivered.
+///
 /// The late write has an earlier time and a lower dot than one that the consumer has received.
 #[tokio::test(start_paused = true)]
 pub async fn write_that_spreads_late_is_delivered() {
@@ -79,6 +81,7 @@ pub async fn write_that_spreads_late_is_delivered() {
     assert_eq!(consumer.catch_up(&feed).await[0], "late=v");
 }
 
+/// A row never goes backwards.
 #[tokio::test(start_paused = true)]
 pub async fn write_on_one_owner_is_stored_on_a_majority_before_it_is_delivered() {
     let mut feed = FeedCluster::start().await;
@@ -115,6 +118,7 @@ pub async fn transaction_that_commits_on_another_key_is_delivered() {
     assert_eq!(consumer.catch_up(&feed).await, ["a=v", "b=v"]);
 }
 
+/// A cursor that may have missed a delete is refused.
 #[tokio::test(start_paused = true)]
 pub async fn collected_delete_is_delivered_until_the_retention_ends() {
     for kind in [Kind::Lww, Kind::Strong] {
@@ -161,6 +165,8 @@ pub async fn consumer_that_never_catches_up_keeps_its_position() {
     }
 }
 
+/// A consumer within the retention keeps its position.
+///
 /// The scan lasts four retentions, and rows that it has delivered are deleted meanwhile.
 #[tokio::test(start_paused = true)]
 async fn long_first_scan_keeps_its_position_and_misses_no_delete() {
@@ -221,6 +227,7 @@ pub async fn cursor_in_the_middle_of_a_backlog_expires() {
     assert_eq!(consumer.refusal(&feed).await, ErrorCode::PositionLost);
 }
 
+/// A cursor that may have missed a delete is refused.
 #[tokio::test(start_paused = true)]
 pub async fn rows_markers_and_the_horizon_move_with_their_partition() {
     let mut feed = FeedCluster::with(3, 1, Kind::Register, false).await;
@@ -310,6 +317,7 @@ async fn corrupt_index_is_repaired_from_the_records() {
     assert_eq!(feed.follow().await.rows(), ["a=new", "b=new"]);
 }
 
+/// A cursor that may have missed a delete is refused.
 #[tokio::test(start_paused = true)]
 async fn cursor_is_refused_after_all_disks_return_to_an_older_state() {
     let mut feed = FeedCluster::start().await;

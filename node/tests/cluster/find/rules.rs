@@ -27,6 +27,7 @@ use crate::{
     feed::consumer::GC_TIME,
 };
 
+/// A query shows no row that has stopped matching.
 #[tokio::test(start_paused = true)]
 pub async fn stale_owner_does_not_bring_back_a_row_that_has_stopped_matching() {
     let test = ranking().await;
@@ -41,6 +42,8 @@ pub async fn stale_owner_does_not_bring_back_a_row_that_has_stopped_matching() {
     assert_eq!(test.find_all(N3, 3).await.unwrap(), "cy=3 ann=4", "misplaced row");
 }
 
+/// A query finds every acknowledged write.
+///
 /// The entries are so long that a reply ends after about 500. That of n3 begins beyond the end of
 /// the others.
 #[tokio::test(start_paused = true)]
@@ -60,6 +63,8 @@ pub async fn reply_that_ends_early_hides_no_row() {
     assert!(found == keys.join(" "), "missed row: {} were found", found.split(' ').count());
 }
 
+/// A query finds every acknowledged write.
+///
 /// Each partition of n3 moves to the node that does not own it yet, so n1 and n4 are among the old
 /// or the new owners of every partition. Only n2 and n3 have the row.
 #[tokio::test(start_paused = true)]
@@ -83,6 +88,8 @@ pub async fn moving_partition_needs_a_quorum_of_its_old_owners() {
     assert_eq!(test.find_all(N1, 2).await.unwrap(), format!("{key}=v"), "missed row");
 }
 
+/// A query finds every acknowledged write.
+///
 /// The commit does not name `b`, which therefore keeps its intent as if its notification were late.
 #[tokio::test(start_paused = true)]
 pub async fn value_in_an_intent_is_found_once_its_transaction_has_committed() {
@@ -99,6 +106,8 @@ pub async fn value_in_an_intent_is_found_once_its_transaction_has_committed() {
     assert_eq!(test.find(N1, all).await.unwrap(), "a=v b=v");
 }
 
+/// A query finds every acknowledged write.
+///
 /// Each write is acknowledged, but n2 and n3 have one each. An index of both fields would list
 /// neither owner's record under the values of their join.
 #[tokio::test(start_paused = true)]
@@ -117,6 +126,7 @@ pub async fn map_is_found_although_no_responding_owner_has_all_its_fields() {
     assert_eq!(test.find(N2, in_oslo).await.unwrap(), "ann", "missed row");
 }
 
+/// An incomplete index never counts.
 #[tokio::test(start_paused = true)]
 pub async fn member_whose_full_disk_pauses_the_build_does_not_count() {
     let test = start(3, 3, Kind::Lww).await;
@@ -133,6 +143,7 @@ pub async fn member_whose_full_disk_pauses_the_build_does_not_count() {
     assert_eq!(test.find_all(N2, 3).await.unwrap(), RANKS);
 }
 
+/// An incomplete index never counts.
 #[tokio::test(start_paused = true)]
 pub async fn index_that_is_dropped_and_added_is_built_again() {
     let test = ranking().await;
@@ -145,6 +156,8 @@ pub async fn index_that_is_dropped_and_added_is_built_again() {
     assert_eq!(test.rows(Keyspace::SecondaryIndex), 3 * 4);
 }
 
+/// Corruption hides no row.
+///
 /// The record is corrupt before the build, so n2 cannot index it, and n3 has missed its write.
 #[tokio::test(start_paused = true)]
 pub async fn owner_of_a_quarantined_record_does_not_count() {
@@ -164,6 +177,7 @@ pub async fn owner_of_a_quarantined_record_does_not_count() {
     assert_eq!(test.find_all(N3, 2).await.unwrap(), "ann=1");
 }
 
+/// Corruption hides no row.
 #[tokio::test(start_paused = true)]
 pub async fn member_with_a_corrupt_index_does_not_count_until_it_has_built_it_again() {
     let mut test = Fixture::start().await;

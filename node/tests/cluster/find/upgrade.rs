@@ -55,6 +55,7 @@ async fn min_protocol(test: &Fixture, node: NodeId) -> u16 {
     Registry::decode(&reply.registry, 3).expect("a valid registry").min_protocol()
 }
 
+/// The first index needs every member, and excludes older nodes.
 #[tokio::test(start_paused = true)]
 async fn first_index_is_refused_while_a_member_is_down_and_later_ones_are_not() {
     let mut test = start(3, 3, Kind::Lww).await;
@@ -90,6 +91,7 @@ async fn minimum_protocol_spreads_and_outlasts_the_index_a_restart_and_a_lost_di
     assert_eq!(min_protocol(&test, N3).await, NEW);
 }
 
+/// The first index needs every member, and excludes older nodes.
 #[tokio::test(start_paused = true)]
 async fn older_node_is_refused_once_an_index_exists() {
     let test = start(3, 3, Kind::Lww).await;

@@ -1,12 +1,10 @@
-//! Checks that each rule of bucket alterations is tested: a mutation that violates it fails a node
+//! Checks that each rule of bucket alterations is tested: a mutation that violates it fails a
 //! test that otherwise passes.
 
-use std::panic::catch_unwind;
+use atoll_node::mutation::Mutation;
+use atoll_node_tests::mutations::assert_detected;
 
-use atoll_node::mutation::{self, Mutation};
-
-#[path = "../../../../node/tests/cluster/alter.rs"]
-mod scenarios;
+use crate::alter as scenarios;
 
 #[test]
 fn each_alteration_mutation_is_detected() {
@@ -31,10 +29,5 @@ fn each_alteration_mutation_is_detected() {
         (Mutation::SoleOwnerSkipsScrub, scenarios::remaining_owner_repairs_its_corrupt_record),
         (Mutation::KeepUnpinnedRows, scenarios::former_datacenter_keeps_no_row),
     ];
-    let is_undetected = |(bug, scenario): &(Mutation, fn())| {
-        mutation::set(Some(*bug));
-        catch_unwind(scenario).is_ok()
-    };
-    let missed: Vec<_> = table.into_iter().filter(is_undetected).map(|(bug, _)| bug).collect();
-    assert_eq!(missed, []);
+    assert_detected(table);
 }

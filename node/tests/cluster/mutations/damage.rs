@@ -1,12 +1,10 @@
 //! Checks that each rule for corrupt data is tested: a mutation that violates it fails a test that
 //! otherwise passes.
 
-use std::panic::catch_unwind;
+use atoll_node::mutation::Mutation;
+use atoll_node_tests::mutations::assert_detected;
 
-use atoll_node::mutation::{self, Mutation};
-
-#[path = "../../../../node/tests/cluster/damaged_ranges.rs"]
-mod scenarios;
+use crate::damaged_ranges as scenarios;
 
 #[test]
 fn each_mutation_is_detected() {
@@ -27,10 +25,5 @@ fn each_mutation_is_detected() {
             scenarios::loss_of_both_metadata_copies_is_treated_as_data_loss,
         ),
     ];
-    let is_undetected = |(bug, scenario): &(Mutation, fn())| {
-        mutation::set(Some(*bug));
-        catch_unwind(scenario).is_ok()
-    };
-    let missed: Vec<_> = table.into_iter().filter(is_undetected).map(|(bug, _)| bug).collect();
-    assert_eq!(missed, []);
+    assert_detected(table);
 }

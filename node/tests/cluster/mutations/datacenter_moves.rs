@@ -6,10 +6,11 @@ use std::time::Duration;
 use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent, Kind, Operation, ReadValue};
 use atoll_node::{
     RECOVERY_DELAY, UnverifiedStart,
-    mutation::{self, Mutation},
+    mutation::Mutation,
     storage::{Keyspace, rows},
     testing::faulty_store::MoveStep,
 };
+use atoll_node_tests::mutations::check;
 use atoll_ring::{
     ConsistencyLevel::{self, LocalQuorum, Quorum},
     NodeId, QuorumRequest, Token,
@@ -32,15 +33,6 @@ const KEY: &str = "k";
 
 /// Time for a wiped node to wait out its recovery delay and compare with its peers.
 const RECOVERY_TIME: Duration = RECOVERY_DELAY.saturating_add(Duration::from_secs(20));
-
-fn check(bug: Mutation, scenario: impl AsyncFn() -> bool) {
-    for bug in [None, Some(bug)] {
-        mutation::set(bug);
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
-        assert_eq!(runtime.block_on(scenario()), bug.is_none(), "with {bug:?}");
-    }
-}
 
 /// Starts a cluster in which every node owns every partition.
 async fn start(nodes: &str) -> TestCluster {

@@ -1,16 +1,10 @@
 //! Checks that each rule of the change feed and of index builds is tested: a mutation that violates
-//! it fails a node test that otherwise passes.
+//! it fails a test that otherwise passes.
 
-use std::panic::catch_unwind;
+use atoll_node::mutation::Mutation;
+use atoll_node_tests::mutations::assert_detected;
 
-use atoll_node::mutation::{self, Mutation};
-
-#[path = "../../../../node/tests/cluster/feed/builds.rs"]
-mod builds;
-#[path = "../../../../node/tests/cluster/feed/consumer.rs"]
-pub(crate) mod consumer;
-#[path = "../../../../node/tests/cluster/feed/faults.rs"]
-mod scenarios;
+use crate::feed::{builds, faults as scenarios};
 
 type Scenario = fn();
 
@@ -49,13 +43,8 @@ fn each_feed_mutation_is_detected() {
             builds::cursor_of_a_feed_that_was_removed_and_added_again_is_refused,
         ),
     ];
-    let mut missed = Vec::new();
-    for (mutations, scenario) in table {
-        for bug in mutations {
-            mutation::set(Some(*bug));
-            missed.extend(catch_unwind(scenario).is_ok().then_some(*bug));
-        }
-    }
-    mutation::set(None);
-    assert_eq!(missed, []);
+    let each = |(bugs, scenario): (&'static [Mutation], Scenario)| {
+        bugs.iter().map(move |bug| (*bug, scenario))
+    };
+    assert_detected(table.into_iter().flat_map(each));
 }

@@ -1,15 +1,12 @@
-//! Checks that each rule of secondary indexes is tested: a mutation that violates it fails a node
+//! Checks that each rule of secondary indexes is tested: a mutation that violates it fails a
 //! test that otherwise passes, with a wrong result of a query.
 
-use std::panic::catch_unwind;
+use atoll_node::mutation::Mutation;
+use atoll_node_tests::mutations::failure_with;
 
-use atoll_node::mutation::{self, Mutation};
+use crate::find::rules;
 
-#[path = "../../../../node/tests/cluster/find/fixture.rs"]
-mod fixture;
-#[path = "../../../../node/tests/cluster/find/rules.rs"]
-mod rules;
-
+/// The tests in `rules` detect nine mutations.
 #[test]
 fn each_query_mutation_is_detected() {
     use Mutation::*;
@@ -34,11 +31,8 @@ fn each_query_mutation_is_detected() {
             PlaceNotRechecked => "misplaced row",
             _ => "missed row",
         };
-        mutation::set(Some(*bug));
-        let message = catch_unwind(scenario).err().and_then(|it| it.downcast::<String>().ok());
-        message.is_none_or(|message| !message.contains(symptom))
+        failure_with(*bug, *scenario).is_none_or(|message| !message.contains(symptom))
     };
     let missed: Vec<_> = table.into_iter().filter(is_undetected).map(|(bug, _)| bug).collect();
-    mutation::set(None);
     assert_eq!(missed, []);
 }

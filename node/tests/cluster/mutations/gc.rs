@@ -1,12 +1,10 @@
-//! Checks that each tombstone GC rule is tested: a mutation that violates it fails a node test that
+//! Checks that each tombstone GC rule is tested: a mutation that violates it fails a test that
 //! otherwise passes.
 
-use std::panic::catch_unwind;
+use atoll_node::mutation::Mutation;
+use atoll_node_tests::mutations::assert_detected;
 
-use atoll_node::mutation::{self, Mutation};
-
-#[path = "../../../../node/tests/cluster/gc.rs"]
-mod scenarios;
+use crate::gc as scenarios;
 
 #[test]
 fn each_gc_mutation_is_detected() {
@@ -47,10 +45,5 @@ fn each_gc_mutation_is_detected() {
         (Mutation::CollectWithoutFence, scenarios::change_below_the_gc_watermark_is_rejected),
         (Mutation::WatermarkAgainstOwners, scenarios::silently_lost_record_is_repaired),
     ];
-    let is_undetected = |(bug, scenario): &(Mutation, fn())| {
-        mutation::set(Some(*bug));
-        catch_unwind(scenario).is_ok()
-    };
-    let missed: Vec<_> = table.into_iter().filter(is_undetected).map(|(bug, _)| bug).collect();
-    assert_eq!(missed, []);
+    assert_detected(table);
 }

@@ -287,6 +287,8 @@ async fn write_is_lost_if_the_local_write_is_not_fenced() {
     mutation::set(None);
 }
 
+/// A recovering node does not count with an outdated view or copy.
+///
 /// The mutation trusts the initial view after a disk loss, although the node is no longer an owner.
 #[tokio::test(start_paused = true)]
 async fn write_is_lost_if_a_wiped_node_trusts_its_initial_view() {
@@ -296,6 +298,8 @@ async fn write_is_lost_if_a_wiped_node_trusts_its_initial_view() {
     mutation::set(None);
 }
 
+/// A recovering node does not count with an outdated view or copy.
+///
 /// The mutation makes a wiped node serve a partition as if it had copied it.
 #[tokio::test(start_paused = true)]
 async fn read_misses_write_if_a_wiped_owner_serves_without_copying() {

@@ -1,12 +1,10 @@
 //! Checks that each rule of replication between datacenters is tested: a mutation that violates it
-//! fails a node test that otherwise passes.
+//! fails a test that otherwise passes.
 
-use std::panic::catch_unwind;
+use atoll_node::mutation::Mutation;
+use atoll_node_tests::mutations::assert_detected;
 
-use atoll_node::mutation::{self, Mutation};
-
-#[path = "../../../../node/tests/cluster/wan_rules.rs"]
-mod scenarios;
+use crate::wan_rules as scenarios;
 
 #[test]
 fn each_relay_mutation_is_detected() {
@@ -19,12 +17,5 @@ fn each_relay_mutation_is_detected() {
             datacenter_hint_is_kept_until_a_majority_has_fsynced_it,
         ),
     ];
-    let is_missed = |(mutation, scenario): &(Mutation, fn())| {
-        mutation::set(Some(*mutation));
-        let outcome = catch_unwind(scenario);
-        mutation::set(None);
-        outcome.is_ok()
-    };
-    let missed: Vec<Mutation> = table.into_iter().filter(is_missed).map(|row| row.0).collect();
-    assert_eq!(missed, []);
+    assert_detected(table);
 }

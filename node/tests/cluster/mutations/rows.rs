@@ -1,14 +1,10 @@
-//! Checks that each rule of a range read is tested: a mutation that violates it fails a node test
+//! Checks that each rule of a range read is tested: a mutation that violates it fails a test
 //! that otherwise passes.
 
-use std::panic::catch_unwind;
+use atoll_node::mutation::Mutation;
+use atoll_node_tests::mutations::assert_detected;
 
-use atoll_node::mutation::{self, Mutation};
-
-#[path = "../../../../node/tests/cluster/rows/fixture.rs"]
-mod fixture;
-#[path = "../../../../node/tests/cluster/rows/rules.rs"]
-mod rules;
+use crate::rows::rules;
 
 #[test]
 fn each_range_mutation_is_detected() {
@@ -27,12 +23,5 @@ fn each_range_mutation_is_detected() {
         (RangeSkipsDeletedRows, strong_tombstone_is_written_back_before_its_row_is_skipped),
         (SnapshotIgnoresDeleted, snapshot_notices_a_row_that_came_and_went_between_its_passes),
     ];
-    let is_missed = |(mutation, scenario): &(Mutation, fn())| {
-        mutation::set(Some(*mutation));
-        let outcome = catch_unwind(scenario);
-        mutation::set(None);
-        outcome.is_ok()
-    };
-    let missed: Vec<Mutation> = table.into_iter().filter(is_missed).map(|row| row.0).collect();
-    assert_eq!(missed, []);
+    assert_detected(table);
 }

@@ -1,14 +1,10 @@
-//! Checks that each rule of bounded staleness is tested: a mutation that violates it fails a node
+//! Checks that each rule of bounded staleness is tested: a mutation that violates it fails a
 //! test that otherwise passes.
 
-use std::panic::catch_unwind;
+use atoll_node::mutation::Mutation;
+use atoll_node_tests::mutations::assert_detected;
 
-use atoll_node::mutation::{self, Mutation};
-
-#[path = "../../../../node/tests/cluster/staleness.rs"]
-mod scenarios;
-#[path = "../../../../node/tests/cluster/staleness_wan.rs"]
-mod wan_scenarios;
+use crate::{staleness as scenarios, staleness_wan as wan_scenarios};
 
 #[test]
 fn each_staleness_mutation_is_detected() {
@@ -33,12 +29,5 @@ fn each_staleness_mutation_is_detected() {
         ),
         (Mutation::IgnoreClockDrift, clock_that_is_one_percent_slow_does_not_extend_the_bound),
     ];
-    let is_missed = |(mutation, scenario): &(Mutation, fn())| {
-        mutation::set(Some(*mutation));
-        let outcome = catch_unwind(scenario);
-        mutation::set(None);
-        outcome.is_ok()
-    };
-    let missed: Vec<Mutation> = table.into_iter().filter(is_missed).map(|row| row.0).collect();
-    assert_eq!(missed, []);
+    assert_detected(table);
 }

@@ -6,7 +6,8 @@
 
 use std::time::Duration;
 
-use atoll_node::mutation::{self, Mutation};
+use atoll_node::mutation::Mutation;
+use atoll_node_tests::mutations::check;
 use atoll_paxos::{ChangeCondition, DedupLimits, TransactionPhase};
 use atoll_ring::MembershipCommand;
 use atoll_wire::{ErrorCode, Request, TransactRequest, TransactionPart, WriteEffect, WriteRequest};
@@ -15,7 +16,7 @@ use tokio::time::sleep;
 
 use crate::{
     bucket::{once, put},
-    strong::fixture::{KEY, StrongFixture, write},
+    mutations::strong::fixture::{KEY, StrongFixture, write},
 };
 
 mod collection;
@@ -31,15 +32,6 @@ const RECOVERY_TIME: Duration = Duration::from_secs(150);
 
 /// More operations than the deduplication history of a record holds.
 pub const OVER_DEDUP_LIMIT: usize = DedupLimits::IN_RECORD + 5;
-
-pub fn check(bug: Mutation, scenario: impl AsyncFn() -> bool) {
-    for bug in [None, Some(bug)] {
-        mutation::set(bug);
-        let mut runtime = tokio::runtime::Builder::new_current_thread();
-        let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
-        assert_eq!(runtime.block_on(scenario()), bug.is_none(), "with {bug:?}");
-    }
-}
 
 fn is_accept(request: &Request) -> bool {
     matches!(request, Request::Replicate(_) | Request::Batch(_))

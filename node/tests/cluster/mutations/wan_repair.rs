@@ -1,12 +1,10 @@
 //! Checks that the rules for pinned buckets and for garbage collection across datacenters are
-//! tested: a mutation that violates one fails a node test that otherwise passes.
+//! tested: a mutation that violates one fails a test that otherwise passes.
 
-use std::panic::catch_unwind;
+use atoll_node::mutation::Mutation;
+use atoll_node_tests::mutations::assert_detected;
 
-use atoll_node::mutation::{self, Mutation};
-
-#[path = "../../../../node/tests/cluster/wan_repair.rs"]
-mod scenarios;
+use crate::wan_repair as scenarios;
 
 #[test]
 fn each_mutation_of_pins_and_collection_is_detected() {
@@ -21,12 +19,5 @@ fn each_mutation_of_pins_and_collection_is_detected() {
             scenarios::move_does_not_remove_the_last_owners_of_a_pinned_bucket,
         ),
     ];
-    let is_missed = |(mutation, scenario): &(Mutation, fn())| {
-        mutation::set(Some(*mutation));
-        let outcome = catch_unwind(scenario);
-        mutation::set(None);
-        outcome.is_ok()
-    };
-    let missed: Vec<Mutation> = table.into_iter().filter(is_missed).map(|row| row.0).collect();
-    assert_eq!(missed, []);
+    assert_detected(table);
 }

@@ -40,6 +40,7 @@ async fn drain(group: &mut RaftGroup, id: NodeId) -> Option<NodeId> {
     group.up().into_iter().find(|id| group.log_status(*id).leader == Some(*id))
 }
 
+/// An isolated voter does not depose the leader, and a draining leader has a successor.
 #[tokio::test(start_paused = true)]
 async fn isolated_voter_keeps_its_term_and_does_not_depose_the_leader() {
     let group = RaftGroup::start(3).await;
@@ -148,6 +149,7 @@ impl Handler for OlderNode {
     }
 }
 
+/// An isolated voter does not depose the leader, and a draining leader has a successor.
 #[tokio::test(start_paused = true)]
 async fn new_requests_are_sent_only_after_the_last_member_is_upgraded() {
     let mut group = RaftGroup::start(3).await;

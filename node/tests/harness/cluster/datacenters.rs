@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_node::{
-    HintLimits, SimulatedClock,
+    SimulatedClock,
     membership::MembershipProposeError,
     storage::{mark::DurableMark, memory::MemoryStore},
 };
@@ -12,7 +12,7 @@ use atoll_ring::{
     TopologyChange,
 };
 
-use super::{DEFAULT, RequestOptions, TestCluster};
+use super::{ClusterSpec, DEFAULT, RequestOptions, TestCluster};
 
 /// Parses the name of a datacenter.
 pub fn datacenter(name: &str) -> Datacenter {
@@ -42,7 +42,8 @@ impl TestCluster {
             datacenters.extend(std::iter::repeat_n(datacenter(name), count));
         }
         let replicas = replicas.parse().expect("valid replica counts");
-        TestCluster::start_in(&datacenters, &replicas, rtt, HintLimits::default()).await
+        let spec = ClusterSpec { datacenters, replicas, wan_rtt: rtt, ..ClusterSpec::new(0, 3) };
+        TestCluster::start_as(spec).await
     }
 
     /// Returns the current members of a datacenter.

@@ -156,6 +156,7 @@ impl SingleCopyStore {
     }
 }
 
+/// The linearizability checkers detect violations.
 #[test]
 fn single_copy_histories_are_linearizable() {
     for seed in 0..500 {
@@ -164,6 +165,7 @@ fn single_copy_histories_are_linearizable() {
     }
 }
 
+/// The linearizability checkers detect violations.
 #[test]
 fn most_altered_results_are_detected() {
     let (mut tried, mut missed) = (0, 0);
@@ -253,6 +255,7 @@ fn violations_of(lines: &[(Op, StrongOperation, u64, u64, StrongResult)]) -> Vec
     violated(&verdict(&events.into_iter().map(|(_, event)| event).collect::<Vec<_>>()))
 }
 
+/// The linearizability checkers detect violations.
 #[test]
 fn common_linearizability_bugs_are_detected() {
     let done = |revision, before| StrongResult::Done { revision, before, sum: None };

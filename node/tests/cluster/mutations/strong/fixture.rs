@@ -4,13 +4,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_antientropy::{Kind, Operation, ReadValue};
-use atoll_node::{Node, storage::rows};
+use atoll_node::storage::rows;
+use atoll_node_tests::lossy::drop_requests;
 use atoll_paxos::{Ballot, ChangeCondition};
 use atoll_ring::{
-    ClusterId, Epoch, MembershipCommand, MembershipEntry, NodeId, Partition, QuorumRequest,
-    TopologyChange,
+    Epoch, MembershipCommand, MembershipEntry, NodeId, Partition, QuorumRequest, TopologyChange,
 };
-use atoll_transport::{Caller, Handler, HandlerReply};
 use atoll_wire::{
     Channel, Envelope, Failure, FetchRequest, GetRequest, ReadRepairMode, Reply, Request, Role,
     WriteRequest,
@@ -143,46 +142,7 @@ impl StrongFixture {
     }
 }
 
-/// See [`StrongFixture::drop_requests`].
-pub fn drop_requests(cluster: &TestCluster, nodes: &[NodeId], is_lost: fn(&Request) -> bool) {
-    for node in nodes {
-        let node = cluster.node(*node).clone();
-        cluster.network.plug(Arc::new(LossyHandler { node, is_lost }));
-    }
-}
-
 /// Returns a write to [`KEY`].
 pub fn write(operation: &Operation) -> WriteRequest {
     WriteRequest::new(KEY.into(), QuorumRequest::default(), operation)
-}
-
-struct LossyHandler {
-    node: Arc<Node>,
-    is_lost: fn(&Request) -> bool,
-}
-
-impl Handler for LossyHandler {
-    fn node(&self) -> NodeId {
-        Handler::node(&*self.node)
-    }
-
-    fn cluster(&self) -> ClusterId {
-        Handler::cluster(&*self.node)
-    }
-
-    fn epoch(&self) -> Epoch {
-        Handler::epoch(&*self.node)
-    }
-
-    fn handle(
-        self: Arc<Self>,
-        caller: Caller,
-        envelope: Envelope,
-        request: Request,
-    ) -> HandlerReply {
-        match (self.is_lost)(&request) {
-            true => HandlerReply::Deferred(Box::pin(std::future::pending())),
-            false => self.node.clone().handle(caller, envelope, request),
-        }
-    }
 }

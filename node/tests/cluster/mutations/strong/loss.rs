@@ -46,6 +46,8 @@ async fn assert_absent_after_accepting(cluster: &TestCluster) {
     assert!(values(&found).is_empty());
 }
 
+/// Lost data is an error until it is accepted.
+///
 /// The owners are emptied together, or each just after the previous one has returned.
 #[test]
 fn key_of_emptied_owners_does_not_read_as_absent() {
@@ -69,6 +71,7 @@ fn key_of_emptied_owners_does_not_read_as_absent() {
     }
 }
 
+/// Lost data is an error until it is accepted.
 #[test]
 fn key_of_dead_owners_does_not_read_as_absent() {
     check(Mutation::LostReadsAsAbsent, async || {
@@ -88,6 +91,8 @@ fn key_of_dead_owners_does_not_read_as_absent() {
     });
 }
 
+/// Lost data is an error until it is accepted.
+///
 /// The survivor has missed the last write. It also restarts, which must not end its bar.
 #[test]
 fn survivor_of_a_dead_majority_does_not_vote() {
