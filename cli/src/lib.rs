@@ -37,6 +37,22 @@ use terminal::{output::OutputFormat, shell};
 pub use exit::{CliError, CliResult, Exit};
 pub use terminal::report::Report;
 
+const GETTING_STARTED: &str = "\
+Getting started:
+  atoll testnet up             start a local five-node cluster
+  atoll put greeting hello     write a value (acknowledged once 2 of 3 replicas have fsynced it)
+  atoll get greeting -o json   read the value, its causal context and the replica responses
+  atoll testnet kill n2        kill a node, then repeat the commands above
+  atoll put -h                 show the common options of a command; --help shows all";
+
+const EXIT_CODES: &str = "\
+Exit codes: 0 success, 1 other error, 2 invalid request (nothing changed), 3 not found,
+4 cannot connect, 5 degraded, 6 quorum not met or ring frozen, 7 timeout,
+8 conflict with stored data, 9 regression, 10 node stopped by a storage error,
+11 guarantee violated, 12 node removed from the ring, 13 succeeded but output not written,
+14 lock lost, 15 revision, log offset or cursor lost, 16 log entries trimmed, 17 not safe to stop,
+18 read downgraded, 130 interrupted.";
+
 /// Command-line client for Atoll, a distributed key-value store with tunable consistency.
 #[derive(clap::Parser)]
 #[command(
@@ -46,19 +62,7 @@ pub use terminal::report::Report;
     propagate_version = true,
     arg_required_else_help = true
 )]
-#[command(after_help = "\
-Getting started:
-  atoll testnet up             start a local five-node cluster
-  atoll put greeting hello     write a value (acknowledged once 2 of 3 replicas have fsynced it)
-  atoll get greeting -o json   read the value, its causal context and the replica responses
-  atoll testnet kill n2        kill a node, then repeat the commands above
-
-Exit codes: 0 success, 1 other error, 2 invalid request (nothing changed), 3 not found,
-4 cannot connect, 5 degraded, 6 quorum not met or ring frozen, 7 timeout,
-8 conflict with stored data, 9 regression, 10 node stopped by a storage error,
-11 guarantee violated, 12 node removed from the ring, 13 succeeded but output not written,
-14 lock lost, 15 revision, log offset or cursor lost, 16 log entries trimmed, 17 not safe to stop,
-18 read downgraded, 130 interrupted.")]
+#[command(after_help = GETTING_STARTED, after_long_help = format!("{GETTING_STARTED}\n\n{EXIT_CODES}"))]
 pub struct Cli<C: Subcommand> {
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]

@@ -11,7 +11,7 @@ use clap::{CommandFactory as _, FromArgMatches as _, Subcommand, parser::ValueSo
 use rustix::fs::{Access, access};
 use tokio::runtime::Builder;
 
-use crate::{Cli, CliError, CliResult, Exit, terminal::stdio};
+use crate::{Cli, CliError, CliResult, Exit, terminal::help, terminal::stdio};
 
 const SERVER: &str = "atolld";
 const TOOLS: &str = "atoll-tools";
@@ -29,7 +29,10 @@ pub fn main<C: Subcommand>(run: impl AsyncFnOnce(Cli<C>) -> CliResult<()>) -> Ex
 }
 
 fn parse<C: Subcommand>() -> Result<Cli<C>, clap::Error> {
-    let matches = Cli::<C>::command().try_get_matches()?;
+    // Only a command that prints help or an error pays for the layout of the help.
+    let matches = Cli::<C>::command()
+        .try_get_matches()
+        .or_else(|_| help::arrange(Cli::<C>::command()).try_get_matches())?;
     let cluster_is_explicit = matches.value_source("cluster") == Some(ValueSource::CommandLine);
     Ok(Cli { cluster_is_explicit, ..Cli::from_arg_matches(&matches)? })
 }

@@ -33,7 +33,7 @@ use crate::{
 #[derive(Args, Clone, Copy, Debug, Default)]
 pub struct QuorumFlags {
     /// Number of owners to use, from 1 to the bucket's replication factor [default: all owners]
-    #[arg(short, value_name = "N")]
+    #[arg(short, value_name = "N", hide_short_help = true)]
     n: Option<u8>,
 
     /// Responses required for a read: a number, one, two, three, quorum, all, local-one,
@@ -49,22 +49,22 @@ pub struct QuorumFlags {
 
     /// Read responses that must come from owners rather than fallbacks [default: the bucket's
     /// setting, or 0]
-    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true, hide_short_help = true)]
     pr: Option<ConsistencyLevel>,
 
     /// Write acknowledgements that must come from owners rather than fallbacks [default: the
     /// bucket's setting, or 0]
-    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true, hide_short_help = true)]
     pw: Option<ConsistencyLevel>,
 
     /// Write acknowledgements that must be fsynced [default: the bucket's setting, or the value of
     /// -w]
-    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true, hide_short_help = true)]
     dw: Option<ConsistencyLevel>,
 
     /// Use a sloppy quorum: fallbacks may substitute for unreachable owners (the default for a
     /// number or an omitted level, unless the bucket is strict)
-    #[arg(long, overrides_with = "strict")]
+    #[arg(long, overrides_with = "strict", hide_short_help = true)]
     sloppy: bool,
 
     /// Use a strict quorum: fail if too few owners are reachable
@@ -73,7 +73,7 @@ pub struct QuorumFlags {
 
     /// Datacenter that coordinates the request and to which local levels refer [default:
     /// $ATOLL_DATACENTER, the profile's setting, or the nearest]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", hide_short_help = true)]
     datacenter: Option<Datacenter>,
 }
 
@@ -121,7 +121,7 @@ pub struct RequestFlags {
     timeout: Option<Duration>,
 
     /// Coordinator node, e.g. n3 [default: a near owner of the key]
-    #[arg(long, value_name = "NODE")]
+    #[arg(long, value_name = "NODE", hide_short_help = true)]
     via: Option<NodeId>,
 
     /// Bucket name, or NAME@ID if several buckets have that name
@@ -129,13 +129,13 @@ pub struct RequestFlags {
     bucket: String,
 
     /// Session file; reads reflect all earlier reads and writes that used the same file
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", hide_short_help = true)]
     pub session: Option<PathBuf>,
 
     /// Operation ID for idempotent retries, up to 32 hex digits. Increments and writes to strong
     /// keys with the same ID take effect once. So do other puts, unless their value has been
     /// replaced or deleted
-    #[arg(long, value_name = "HEX", value_parser = parse_operation)]
+    #[arg(long, value_name = "HEX", value_parser = parse_operation, hide_short_help = true)]
     operation: Option<u128>,
 
     /// Show each replica's response and explain the guarantee achieved
@@ -143,7 +143,7 @@ pub struct RequestFlags {
     verbose: bool,
 
     /// Show a trace of the request on each node, in microseconds
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     trace: bool,
 }
 
@@ -157,7 +157,7 @@ pub struct StalenessFlags {
 
     /// If the read has not met its level after this time, e.g. 20ms, print the best result so far
     /// and exit with 18. Not for strong buckets or sessions
-    #[arg(long, value_name = "DURATION", value_parser = parse_downgrade_after, conflicts_with = "session")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_downgrade_after, conflicts_with = "session", hide_short_help = true)]
     downgrade_after: Option<Duration>,
 }
 

@@ -5,6 +5,7 @@ pub mod stdio; // must come first: its macros replace the panicking ones from st
 
 pub(crate) mod causality;
 pub mod failure;
+pub(crate) mod help;
 pub mod interrupt;
 pub mod output;
 pub(crate) mod reading;

@@ -56,7 +56,7 @@ pub struct SpecOverrides {
     pub rtt: Option<RoundTripTimes>,
 
     /// Number of zones per datacenter; the replicas of a key are spread across them [default: 1]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", hide_short_help = true)]
     pub zones: Option<u32>,
 
     /// Replication factor per datacenter; of several datacenters, a smaller one has a replica on
@@ -65,7 +65,7 @@ pub struct SpecOverrides {
     pub replicas: Option<u8>,
 
     /// Partitions of the ring, a power of two [default: 1024]
-    #[arg(long, value_name = "Q")]
+    #[arg(long, value_name = "Q", hide_short_help = true)]
     pub partitions: Option<u32>,
 
     /// Name of the testnet [default: $ATOLL_TESTNET, else dev]
@@ -73,11 +73,11 @@ pub struct SpecOverrides {
     pub name: Option<String>,
 
     /// Directory of the testnet [default: under $ATOLL_HOME]
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", hide_short_help = true)]
     pub dir: Option<PathBuf>,
 
     /// Lowest UDP port; the first free block at or above it is used [default: 7401]
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), hide_short_help = true)]
     pub base_port: Option<u16>,
 
     /// Stay in the foreground; on Ctrl-C, stop all nodes and remove the testnet
@@ -86,7 +86,7 @@ pub struct SpecOverrides {
 
     /// For the tests of an application: start one node in a temporary directory, print its URL and
     /// a token, and remove everything when standard input is closed or on Ctrl-C
-    #[arg(long, conflicts_with_all = ["name", "dir", "ephemeral"])]
+    #[arg(long, conflicts_with_all = ["name", "dir", "ephemeral"], hide_short_help = true)]
     pub private: bool,
 
     /// Enable fault injection; also applies to later starts, restarts and added nodes
@@ -96,7 +96,7 @@ pub struct SpecOverrides {
     /// If a replica is unreachable after a node's start: `serve` trusts the node's disk, `wait`
     /// keeps it out of strong and strict quorums. Applies from each node's next start [default:
     /// serve]
-    #[arg(long, value_name = "serve|wait")]
+    #[arg(long, value_name = "serve|wait", hide_short_help = true)]
     pub unverified_start: Option<UnverifiedStart>,
 }
 

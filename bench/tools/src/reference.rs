@@ -12,6 +12,8 @@ use clap::{Arg, Command};
 
 const REGENERATE: &str = "ATOLL_BLESS=1 cargo test --workspace --bins reference::";
 
+const ARGUMENT_HEADER: [&str; 2] = ["Argument", "Description"];
+
 #[test]
 fn commands_page_is_current() {
     let mut atoll = crate::all_commands().disable_help_subcommand(true);
@@ -22,12 +24,15 @@ fn commands_page_is_current() {
          `atoll node`, and `atoll-tools` for `atoll testnet`, `atoll bench` and `atoll tune`.\n\
          `atolld run` takes the options of [`atoll node run`](#atoll-node-run).\n\n\
          These options apply to every command:\n\n{}",
-        argument_table(atoll.get_arguments().filter(|arg| arg.is_global_set()))
+        table(
+            ARGUMENT_HEADER,
+            atoll.get_arguments().filter(|arg| arg.is_global_set()).map(argument_row)
+        )
     );
-    page += &subcommand_table(&atoll);
-    let mut groups = BTreeMap::new();
+    page += &subcommand_links(&atoll);
+    let mut described = BTreeMap::new();
     for command in subcommands(&atoll) {
-        page += &describe_command(command, &mut groups);
+        page += &describe_command(command, &mut described);
     }
     check("commands.md", &page);
 }
@@ -155,39 +160,48 @@ fn metrics_page_is_current() {
     check("metrics.md", &page);
 }
 
-/// Renders a command and its subcommands. `groups` maps each table of options that has its own
-/// heading to the first command that had it, so that later commands can link to that command.
-fn describe_command(command: &Command, groups: &mut BTreeMap<String, String>) -> String {
+/// Renders a command and its subcommands. `described` maps the row of each option to the first
+/// command that had it, so that later commands can link to that command.
+fn describe_command(command: &Command, described: &mut BTreeMap<[String; 2], String>) -> String {
     let name = command.get_bin_name().expect("the command is built");
     let level = "#".repeat(name.split(' ').count());
     let about = command.get_long_about().or(command.get_about()).expect("a description");
     let usage = command.clone().render_usage().to_string().replace("Usage: ", "");
     let mut text = format!("\n{level} {name}\n\n```text\n{usage}\n```\n\n{}\n", prose(about));
-    let mut by_heading = BTreeMap::<_, Vec<_>>::new();
+    let (mut rows, mut repeated) = (Vec::new(), BTreeMap::<String, Vec<String>>::new());
     for arg in command.get_arguments() {
-        let is_common = arg.is_global_set() || ["help", "version"].contains(&arg.get_id().as_str());
-        if !is_common && !arg.is_hide_set() {
-            by_heading.entry(arg.get_help_heading()).or_default().push(arg);
+        let id = arg.get_id().as_str();
+        if arg.is_global_set() || arg.is_hide_set() || ["help", "version"].contains(&id) {
+            continue;
+        }
+        let flag = arg.get_long().map(|long| format!("`--{long}`"));
+        let flag = flag.or(arg.get_short().map(|short| format!("`-{short}`")));
+        let row = argument_row(arg);
+        let place = match described.get(&row) {
+            _ if name == "atoll node run" && SETTINGS.iter().any(|it| it.name == id) => {
+                Some("the [settings](settings.md#node-configuration)".to_owned())
+            }
+            first => first.map(|first| format!("[`{first}`](#{})", first.replace(' ', "-"))),
+        };
+        match place.zip(flag) {
+            Some((place, flag)) => repeated.entry(place).or_default().push(flag),
+            None => {
+                described.insert(row.clone(), name.to_owned());
+                rows.push(row);
+            }
         }
     }
-    for (heading, args) in by_heading {
-        let table = argument_table(args.into_iter());
-        text += &match (heading, groups.get(&table)) {
-            (None, _) => format!("\n{table}"),
-            (Some(heading), Some(first)) => {
-                format!("\n{heading}: see [`{first}`](#{}).\n", first.replace(' ', "-"))
-            }
-            (Some(heading), None) => {
-                groups.insert(table.clone(), name.to_owned());
-                format!("\n{heading}:\n\n{table}")
-            }
-        };
+    if !rows.is_empty() {
+        text += &format!("\n{}", table(ARGUMENT_HEADER, rows.into_iter()));
     }
-    text += &subcommand_table(command);
+    for (place, flags) in repeated {
+        text += &format!("\nAs in {place}: {}.\n", flags.join(", "));
+    }
+    text += &subcommand_links(command);
     if let Some(notes) = command.get_after_long_help().or(command.get_after_help()) {
         text += &format!("\n```text\n{notes}\n```\n");
     }
-    text.extend(subcommands(command).map(|command| describe_command(command, groups)));
+    text.extend(subcommands(command).map(|command| describe_command(command, described)));
     text
 }
 
@@ -195,43 +209,36 @@ fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
     command.get_subcommands().filter(|command| !command.is_hide_set())
 }
 
-fn subcommand_table(command: &Command) -> String {
+fn subcommand_links(command: &Command) -> String {
     if !command.has_subcommands() {
         return String::new();
     }
-    let rows = subcommands(command).map(|command| {
-        let name = command.get_bin_name().expect("the command is built");
-        let about = command.get_about().expect("a description");
-        [format!("[`{name}`](#{})", name.replace(' ', "-")), prose(about)]
+    let links = subcommands(command).map(|command| {
+        let path = command.get_bin_name().expect("the command is built");
+        format!("[`{}`](#{})", command.get_name(), path.replace(' ', "-"))
     });
-    format!("\n{}", table(["Command", "Description"], rows))
+    format!("\nCommands: {}.\n", Vec::from_iter(links).join(", "))
 }
 
-fn argument_table<'a>(args: impl Iterator<Item = &'a Arg>) -> String {
-    let rows = args.map(|arg| {
-        let mut help = arg.get_long_help().or(arg.get_help()).map(prose).unwrap_or_default();
-        let values = arg.get_possible_values().into_iter().filter(|value| !value.is_hide_set());
-        let values = values.map(|value| value.get_name().to_owned()).collect();
-        let defaults = arg
-            .get_default_values()
-            .iter()
-            .filter(|_| !arg.is_hide_default_value_set())
-            .map(|value| value.display().to_string());
-        let variable = arg.get_env().map(|name| name.display().to_string());
-        let notes: [(_, Vec<String>); 3] = [
-            ("values", values),
-            ("default", defaults.collect()),
-            ("env", Vec::from_iter(variable)),
-        ];
-        for (label, items) in notes {
-            if arg.get_action().takes_values() && !items.is_empty() {
-                help += &format!(" [{label}: `{}`]", items.join("`, `"));
-            }
+fn argument_row(arg: &Arg) -> [String; 2] {
+    let mut help = arg.get_long_help().or(arg.get_help()).map(prose).unwrap_or_default();
+    let values = arg.get_possible_values().into_iter().filter(|value| !value.is_hide_set());
+    let values = values.map(|value| value.get_name().to_owned()).collect();
+    let defaults = arg
+        .get_default_values()
+        .iter()
+        .filter(|_| !arg.is_hide_default_value_set())
+        .map(|value| value.display().to_string());
+    let variable = arg.get_env().map(|name| name.display().to_string());
+    let notes: [(_, Vec<String>); 3] =
+        [("values", values), ("default", defaults.collect()), ("env", Vec::from_iter(variable))];
+    for (label, items) in notes {
+        if arg.get_action().takes_values() && !items.is_empty() {
+            help += &format!(" [{label}: `{}`]", items.join("`, `"));
         }
-        let short = arg.get_long().and(arg.get_short()).map(|letter| format!("-{letter}, "));
-        [format!("`{}{arg}`", short.unwrap_or_default()), help]
-    });
-    table(["Argument", "Description"], rows)
+    }
+    let short = arg.get_long().and(arg.get_short()).map(|letter| format!("-{letter}, "));
+    [format!("`{}{arg}`", short.unwrap_or_default()), help]
 }
 
 /// Escapes the characters of a help text that Markdown would interpret outside code spans.

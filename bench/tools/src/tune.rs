@@ -51,11 +51,11 @@ pub struct TuneArgs {
     read_ratio: Option<f64>,
 
     /// Datacenter of the writers [default: the client's]
-    #[arg(long, value_name = "DATACENTER")]
+    #[arg(long, value_name = "DATACENTER", hide_short_help = true)]
     from: Option<Datacenter>,
 
     /// Datacenter of the readers [default: that of the writers]
-    #[arg(long, value_name = "DATACENTER")]
+    #[arg(long, value_name = "DATACENTER", hide_short_help = true)]
     read_from: Option<Datacenter>,
 
     /// Measure the recommended setting in a temporary bucket
@@ -67,12 +67,12 @@ pub struct TuneArgs {
     apply: Option<Option<String>>,
 
     /// List every setting
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     all: bool,
 
     /// Repeat at this interval and print one line each time; changes nothing [default: 10s]
     #[arg(long, value_name = "INTERVAL", num_args = 0..=1, default_missing_value = "10s",
-          conflicts_with_all = ["apply", "verify"], value_parser = humantime::parse_duration)]
+          conflicts_with_all = ["apply", "verify"], value_parser = humantime::parse_duration, hide_short_help = true)]
     watch: Option<Duration>,
 
     #[command(flatten)]

@@ -43,6 +43,20 @@ impl SettingArgs {
     }
 }
 
+/// The settings that `-h` shows.
+const COMMON_SETTINGS: [&str; 10] = [
+    "credentials",
+    "data",
+    "listen",
+    "advertise",
+    "join",
+    "bootstrap_expect",
+    "datacenter",
+    "memory_limit",
+    "http",
+    "redis",
+];
+
 fn flag(setting: &'static Setting) -> Arg {
     let (meaning, default) = setting.description();
     let default = default.map(|text| format!(" [default: {text}]")).unwrap_or_default();
@@ -50,6 +64,7 @@ fn flag(setting: &'static Setting) -> Arg {
         .long(setting.flag())
         .value_name(setting.value_name)
         .help(format!("{}{default} [env: {}]", meaning.trim_end_matches('.'), setting.variable()))
+        .hide_short_help(!COMMON_SETTINGS.contains(&setting.name))
         .help_heading("Settings");
     match (setting.is_list, setting.is_switch()) {
         (true, _) => arg.action(ArgAction::Append),

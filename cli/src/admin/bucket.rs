@@ -254,19 +254,19 @@ pub struct PropertyFlags {
     w: Option<ConsistencyLevel>,
 
     /// Read responses that must come from owners rather than fallbacks
-    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true, hide_short_help = true)]
     pr: Option<ConsistencyLevel>,
 
     /// Write acknowledgements that must come from owners rather than fallbacks
-    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true, hide_short_help = true)]
     pw: Option<ConsistencyLevel>,
 
     /// Write acknowledgements that must be fsynced
-    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true)]
+    #[arg(long, value_name = "LEVEL", value_parser = LevelParser, hide_possible_values = true, hide_short_help = true)]
     dw: Option<ConsistencyLevel>,
 
     /// Use a sloppy quorum: fallbacks may substitute for unreachable owners
-    #[arg(long, overrides_with = "strict")]
+    #[arg(long, overrides_with = "strict", hide_short_help = true)]
     sloppy: bool,
 
     /// Use a strict quorum: only owners count
@@ -278,7 +278,7 @@ pub struct PropertyFlags {
     max_staleness: Option<Duration>,
 
     /// Read repair mode
-    #[arg(long, value_name = "MODE", value_parser = repair_mode_parser())]
+    #[arg(long, value_name = "MODE", value_parser = repair_mode_parser(), hide_short_help = true)]
     repair: Option<ReadRepairMode>,
 
     /// Request timeout, e.g. 2s
@@ -290,20 +290,20 @@ pub struct PropertyFlags {
     ttl: Option<Duration>,
 
     /// Maximum value size in bytes, at most 1048576
-    #[arg(long, value_name = "BYTES")]
+    #[arg(long, value_name = "BYTES", hide_short_help = true)]
     value_bytes_max: Option<u32>,
 
     /// Maximum number of fields of a map and of elements of a set in it, at most 1000
-    #[arg(long, value_name = "COUNT")]
+    #[arg(long, value_name = "COUNT", hide_short_help = true)]
     elements_max: Option<u16>,
 
     /// Compression of values above 256 bytes on disk: lz4 or none [default: lz4]
-    #[arg(long, value_name = "ALGORITHM")]
+    #[arg(long, value_name = "ALGORITHM", hide_short_help = true)]
     compression: Option<atoll_wire::bucket::Compression>,
 
     /// Time within which a consumer of the change feed must catch up, from 1s to 365days; the names
     /// of deleted rows are kept that long [default: 24h]
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, hide_short_help = true)]
     feed_retention: Option<Duration>,
 }
 

@@ -239,7 +239,7 @@ pub struct InitArgs {
     replicas: Option<ReplicaCounts>,
 
     /// Number of ring partitions; must be a power of two [default: 1024]
-    #[arg(long, value_name = "Q")]
+    #[arg(long, value_name = "Q", hide_short_help = true)]
     partitions: Option<u32>,
 
     /// Validity of the initial certificates in days
@@ -249,7 +249,7 @@ pub struct InitArgs {
     /// Behavior if a replica is unreachable when a node starts: `serve` counts the node in strong
     /// and strict quorums after a crash or a clean stop, `wait` only after a clean stop, and
     /// `trust-disk` always, which is unsafe if a disk is rolled back. Applies to later nodes too
-    #[arg(long, value_name = "serve|wait|trust-disk", default_value_t)]
+    #[arg(long, value_name = "serve|wait|trust-disk", default_value_t, hide_short_help = true)]
     unverified_start: atoll_node::UnverifiedStart,
 }
 

@@ -65,12 +65,12 @@ pub struct ServeArgs {
 
     /// Datacenter that coordinates the requests and to which local levels refer [default: the
     /// profile's setting, or the nearest] [env: ATOLL_DATACENTER]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", hide_short_help = true)]
     datacenter: Option<Datacenter>,
 
     /// Use a coordinator in another datacenter if no local node can serve a request [env:
     /// ATOLL_REMOTE_FAILOVER]
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     remote_failover: bool,
 
     /// TLS 1.3 certificate chain (PEM); reloaded when the file changes [env:
@@ -84,32 +84,32 @@ pub struct ServeArgs {
 
     /// Allow non-loopback addresses without TLS; tokens and values then cross the network
     /// unencrypted [env: ATOLL_GATEWAY_PLAINTEXT]
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     plaintext: bool,
 
     /// Host name to accept in addition to those in the certificate, e.g. that of a reverse proxy;
     /// may be repeated [env: ATOLL_GATEWAY_HOSTS]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", hide_short_help = true)]
     host: Option<Vec<String>>,
 
     /// URL under which client libraries discover this gateway [default: the --http address, unless
     /// it is a wildcard] [env: ATOLL_GATEWAY_ADVERTISE]
-    #[arg(long, value_name = "URL|off")]
+    #[arg(long, value_name = "URL|off", hide_short_help = true)]
     advertise: Option<String>,
 
     /// Address for /livez, /readyz and /metrics over plain HTTP without a token [default: off]
     /// [env: ATOLL_MONITORING_LISTEN]
-    #[arg(long, value_name = "IP:PORT|off")]
+    #[arg(long, value_name = "IP:PORT|off", hide_short_help = true)]
     monitoring_listen: Option<MonitoringListen>,
 
     /// Time to keep serving after SIGTERM while /readyz fails, so that load balancers can remove
     /// the gateway [default: 0s] [env: ATOLL_DRAIN_DELAY]
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, hide_short_help = true)]
     drain_delay: Option<Duration>,
 
     /// Maximum time to wait for requests in progress after that [default: 20s] [env:
     /// ATOLL_DRAIN_TIMEOUT]
-    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration, hide_short_help = true)]
     drain_timeout: Option<Duration>,
 }
 

@@ -50,7 +50,7 @@ pub struct BatchArgs {
     #[arg(short = 'e', long, allow_hyphen_values = true)]
     line: Vec<String>,
     /// Put without reading first; existing values become siblings
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     blind: bool,
     /// Time to live of each written row, e.g. 1h; "forever" disables expiry [default: the bucket's
     /// TTL]

@@ -59,11 +59,11 @@ pub struct ExplainArgs {
     bucket: String,
 
     /// Node to query, e.g. n3 [default: an owner of the key]
-    #[arg(long, value_name = "NODE")]
+    #[arg(long, value_name = "NODE", hide_short_help = true)]
     via: Option<NodeId>,
 
     /// Request timeout
-    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = humantime::parse_duration, hide_short_help = true)]
     timeout: Duration,
 }
 

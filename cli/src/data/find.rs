@@ -58,7 +58,7 @@ pub struct FindArgs {
     #[arg(long)]
     keys_only: bool,
     /// Read repair mode [default: the bucket's mode, or async]
-    #[arg(long, value_name = "MODE", value_parser = repair_mode_parser())]
+    #[arg(long, value_name = "MODE", value_parser = repair_mode_parser(), hide_short_help = true)]
     repair: Option<ReadRepairMode>,
     #[command(flatten)]
     request_flags: RequestFlags,

@@ -42,7 +42,7 @@ pub struct GetArgs {
     /// Read repair mode: async repairs stale owners after responding, blocking repairs them first
     /// so that no later quorum read returns older data, none disables it [default: the bucket's
     /// mode, or async]
-    #[arg(long, value_name = "MODE", value_parser = repair_mode_parser())]
+    #[arg(long, value_name = "MODE", value_parser = repair_mode_parser(), hide_short_help = true)]
     repair: Option<ReadRepairMode>,
 
     #[command(flatten)]

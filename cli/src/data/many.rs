@@ -106,7 +106,7 @@ pub struct MputArgs {
     sort: Option<ByteName>,
 
     /// Write without reading first; existing values become siblings
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     blind: bool,
 
     #[command(flatten)]

@@ -10,7 +10,7 @@ use clap::Args;
 pub struct FencingFlags {
     /// Fencing token of the lock that guards this request; rejected if the key has seen a greater
     /// one
-    #[arg(long, value_name = "TOKEN", value_parser = parse_fencing_token)]
+    #[arg(long, value_name = "TOKEN", value_parser = parse_fencing_token, hide_short_help = true)]
     pub fencing_token: Option<u64>,
 }
 
@@ -28,11 +28,11 @@ pub struct ConditionFlags {
     if_absent: bool,
 
     /// Require this value
-    #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
+    #[arg(long, value_name = "VALUE", allow_hyphen_values = true, hide_short_help = true)]
     if_value: Option<String>,
 
     /// Require a numeric value of at least NUMBER; a missing value counts as 0
-    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true)]
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, hide_short_help = true)]
     if_at_least: Option<i64>,
 }
 

@@ -53,7 +53,7 @@ pub struct PutArgs {
     context: Option<ContextToken>,
 
     /// Write without reading first; an existing value becomes a sibling
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     blind: bool,
 
     /// Time to live, e.g. 1h; "forever" disables expiry [default: the bucket's TTL]

@@ -71,12 +71,12 @@ pub struct TxArgs {
 
     /// Fencing token of the lock that guards this transaction; rejected if a key has seen a greater
     /// one
-    #[arg(long, value_name = "TOKEN", value_parser = parse_fencing_token)]
+    #[arg(long, value_name = "TOKEN", value_parser = parse_fencing_token, hide_short_help = true)]
     fencing_token: Option<u64>,
 
     /// Operation ID for idempotent retries, up to 32 hex digits. Attempts with the same ID within
     /// 10 minutes take effect once and report the same result
-    #[arg(long, value_name = "HEX", value_parser = parse_operation)]
+    #[arg(long, value_name = "HEX", value_parser = parse_operation, hide_short_help = true)]
     operation: Option<u128>,
 
     /// Time to live of the written values, e.g. 1h; "forever" disables expiry [default: the

@@ -93,11 +93,11 @@ pub struct TortureArgs {
     rtt: Option<RoundTripTimes>,
 
     /// Number of concurrent clients
-    #[arg(long, short = 'c', value_name = "N", default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    #[arg(long, short = 'c', value_name = "N", default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=1000), hide_short_help = true)]
     clients: u32,
 
     /// Approximate total operations per second
-    #[arg(long, value_name = "N", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    #[arg(long, value_name = "N", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..=100_000), hide_short_help = true)]
     rate: u32,
 
     /// A new file for the history [default: histories/NAME.jsonl under $ATOLL_HOME]
@@ -105,7 +105,7 @@ pub struct TortureArgs {
     history: Option<PathBuf>,
 
     /// Maximum time to wait for the replicas to converge after the run
-    #[arg(long, value_name = "TIME", default_value = "3m", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "3m", value_parser = humantime::parse_duration, hide_short_help = true)]
     wait: Duration,
 
     /// Use this existing testnet and keep it afterwards [default: a dedicated testnet]
@@ -114,11 +114,11 @@ pub struct TortureArgs {
 
     /// Use only named consistency levels, so that `atoll bucket alter` may change the N and the
     /// datacenters of `default` and the buckets `torture-*` during the run
-    #[arg(long, requires = "name")]
+    #[arg(long, requires = "name", hide_short_help = true)]
     allow_alter: bool,
 
     /// Lowest UDP port; the first free block at or above it is used [default: 7401]
-    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..))]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1..), hide_short_help = true)]
     base_port: Option<u16>,
 }
 

@@ -29,10 +29,10 @@ pub struct BenchRunArgs {
     #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
     length: Option<Duration>,
     /// Stop after N operations, e.g. 5M
-    #[arg(long, value_name = "N", value_parser = count)]
+    #[arg(long, value_name = "N", value_parser = count, hide_short_help = true)]
     ops: Option<u32>,
     /// Warm-up period, excluded from the results
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration, hide_short_help = true)]
     warmup: Duration,
     /// Closed loop: operations in flight [default: 64, unless --rate is given]
     #[arg(long, short = 'c', value_name = "N")]
@@ -41,10 +41,10 @@ pub struct BenchRunArgs {
     #[arg(long, value_name = "N", value_parser = count)]
     rate: Option<u32>,
     /// Open loop: distribution of arrival times
-    #[arg(long, value_enum, requires = "rate", default_value_t)]
+    #[arg(long, value_enum, requires = "rate", default_value_t, hide_short_help = true)]
     arrivals: ArrivalsArg,
     /// Open loop: maximum operations in flight; further arrivals are skipped and counted
-    #[arg(long, value_name = "N", requires = "rate", value_parser = count, default_value_t = OUTSTANDING_MAX_DEFAULT)]
+    #[arg(long, value_name = "N", requires = "rate", value_parser = count, default_value_t = OUTSTANDING_MAX_DEFAULT, hide_short_help = true)]
     outstanding_max: u32,
     #[command(flatten)]
     workload: WorkloadArgs,
@@ -54,24 +54,24 @@ pub struct BenchRunArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_max_staleness)]
     max_staleness: Option<Duration>,
     /// Skip preloading; reads may find no value, and the first put of a key reads it first
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     no_preload: bool,
     /// Write all keys once before the load begins (this is the default)
-    #[arg(long, conflicts_with = "no_preload")]
+    #[arg(long, conflicts_with = "no_preload", hide_short_help = true)]
     preload: bool,
     /// Let every worker write every key, with a read before each write [default: one writer per
     /// key]. In a strong bucket, keys are always shared and no read is needed
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     shared_keys: bool,
     /// The nodes that coordinate reads
-    #[arg(long, value_enum, default_value_t)]
+    #[arg(long, value_enum, default_value_t, hide_short_help = true)]
     through: CoordinatorArg,
     /// Inject a testnet fault during the run, e.g. 'at 20s partition n1,n2 n3,n4,n5 for 10s';
     /// repeatable
     #[arg(long = "fault", value_name = "SCHEDULED_FAULT")]
     faults: Vec<TimedFault>,
     /// Record all requests and responses in a new file, for `atoll testnet check FILE`
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", hide_short_help = true)]
     history: Option<PathBuf>,
     #[command(flatten)]
     probes: ProbeArgs,
@@ -89,19 +89,19 @@ pub struct BenchRunArgs {
 pub struct ProbeArgs {
     /// Write dedicated probe keys, and read each at a fixed delay after its acknowledgement
     /// [default: if the workload has gets and puts, and no history is recorded]
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     probe: bool,
     /// Send no probes
-    #[arg(long, conflicts_with_all = ["probe", "probe_at", "probe_rate", "probe_only"])]
+    #[arg(long, conflicts_with_all = ["probe", "probe_at", "probe_rate", "probe_only"], hide_short_help = true)]
     no_probes: bool,
     /// Delays to cycle through, e.g. 0,1ms,5ms [default: twelve delays from 0 to 1 s]
-    #[arg(long, value_name = "TIMES", value_delimiter = ',', value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIMES", value_delimiter = ',', value_parser = humantime::parse_duration, hide_short_help = true)]
     probe_at: Vec<Duration>,
     /// Probes per second [default: 200, or fewer for values above 5 KiB]
-    #[arg(long, value_name = "N", value_parser = count)]
+    #[arg(long, value_name = "N", value_parser = count, hide_short_help = true)]
     probe_rate: Option<u32>,
     /// Run only the probes, without a workload
-    #[arg(long, conflicts_with_all = ["rate", "concurrency", "history", "ops"])]
+    #[arg(long, conflicts_with_all = ["rate", "concurrency", "history", "ops"], hide_short_help = true)]
     probe_only: bool,
 }
 

@@ -19,7 +19,7 @@ use crate::{
 #[derive(Debug, Args)]
 pub struct SweepArgs {
     /// Replica counts to test, e.g. 3 or 2,3 or 1..3 [default: the replication factor]
-    #[arg(short, value_name = "N")]
+    #[arg(short, value_name = "N", hide_short_help = true)]
     n: Option<CountList>,
     /// Read levels to test, e.g. 1..2 or local-one,each-quorum [default: 1 to N, or the datacenter
     /// levels]
@@ -37,7 +37,7 @@ pub struct SweepArgs {
     #[arg(long)]
     strict: bool,
     /// Use sloppy quorums (with fallbacks) in all settings
-    #[arg(long, overrides_with = "strict")]
+    #[arg(long, overrides_with = "strict", hide_short_help = true)]
     sloppy: bool,
     /// Operations per second for all settings, e.g. 2k or 1k,2k,4k [default: a third of the peak
     /// throughput of the slowest setting]
@@ -47,7 +47,7 @@ pub struct SweepArgs {
     #[arg(long = "for", value_name = "TIME", default_value = "3s", value_parser = humantime::parse_duration)]
     length: Duration,
     /// Exceed the peak throughput and report goodput, rejections, CPU and memory for each rate
-    #[arg(long)]
+    #[arg(long, hide_short_help = true)]
     overload: bool,
     #[command(flatten)]
     workload: WorkloadArgs,

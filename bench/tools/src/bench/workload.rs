@@ -21,10 +21,10 @@ pub struct WorkloadArgs {
     #[arg(long, value_name = "SHARE", conflicts_with = "workload")]
     read_ratio: Option<f64>,
     /// Percentage of each kind of operation: read=70,update=20,rmw=5,insert=5
-    #[arg(long, value_name = "SHARES", conflicts_with_all = ["workload", "read_ratio"])]
+    #[arg(long, value_name = "SHARES", conflicts_with_all = ["workload", "read_ratio"], hide_short_help = true)]
     mix: Option<Mix>,
     /// Number of accounts that each transfer changes, 2 to 10 [default: 2]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", hide_short_help = true)]
     accounts_per_transfer: Option<u8>,
     /// An existing bucket to use, in which the keys remain [default: a temporary bucket with the
     /// settings of `default`]
@@ -43,19 +43,19 @@ pub struct WorkloadArgs {
     #[arg(long, value_name = "DISTRIBUTION", value_parser = distribution)]
     dist: Option<Distribution>,
     /// Datacenters from which to write; the workers are spread over them [default: the client's]
-    #[arg(long, value_name = "DATACENTERS", value_delimiter = ',')]
+    #[arg(long, value_name = "DATACENTERS", value_delimiter = ',', hide_short_help = true)]
     from: Vec<Datacenter>,
     /// Datacenters from which to read [default: each worker reads where it writes]
-    #[arg(long, value_name = "DATACENTERS", value_delimiter = ',')]
+    #[arg(long, value_name = "DATACENTERS", value_delimiter = ',', hide_short_help = true)]
     read_from: Vec<Datacenter>,
     /// Timeout of each request
-    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration)]
+    #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration, hide_short_help = true)]
     timeout: Duration,
     /// Random seed; the same seed selects the same keys and operations
-    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+    #[arg(long, value_name = "NUMBER", default_value_t = 1, hide_short_help = true)]
     seed: u64,
     /// QUIC connections to each node
-    #[arg(long, value_name = "C", default_value_t = 1)]
+    #[arg(long, value_name = "C", default_value_t = 1, hide_short_help = true)]
     connections: u32,
 }
 

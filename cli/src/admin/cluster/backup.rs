@@ -88,11 +88,11 @@ pub struct BackupArgs {
 
     /// Maximum rate at which each node reads its files, in MiB per second; 0 means unlimited
     /// [default: 80]
-    #[arg(long, value_name = "MIB")]
+    #[arg(long, value_name = "MIB", hide_short_help = true)]
     rate: Option<u32>,
 
     /// Exclude a node that is down; may be repeated
-    #[arg(long, value_name = "NODE")]
+    #[arg(long, value_name = "NODE", hide_short_help = true)]
     without: Vec<NodeId>,
 
     /// Verify the backup in DIR offline; if DIR is missing or empty, take a backup first
@@ -101,7 +101,7 @@ pub struct BackupArgs {
 
     /// Maximum time for which writes may be delayed, from 10ms to 5s; must exceed the round-trip
     /// time to the slowest node [default: 500ms]
-    #[arg(long, value_name = "DURATION", value_parser = parse_max_pause)]
+    #[arg(long, value_name = "DURATION", value_parser = parse_max_pause, hide_short_help = true)]
     max_pause: Option<Duration>,
 }
 

@@ -109,7 +109,7 @@ pub struct RestoreArgs {
     /// For a bucket or a whole cluster, continue above this revision, log offset or fencing token.
     /// Required if an earlier restore left no record on this host and ran with a clock that may
     /// have been ahead [default: from the backup and the records of earlier restores]
-    #[arg(long, value_name = "NUMBER", value_parser = parse_revision)]
+    #[arg(long, value_name = "NUMBER", value_parser = parse_revision, hide_short_help = true)]
     pub highest_revision: Option<u64>,
 }
 

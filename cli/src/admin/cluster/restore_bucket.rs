@@ -50,11 +50,11 @@ pub struct BucketRestoreArgs {
 
     /// Restore although subdirectories of nodes are missing; writes and deletes that only those
     /// nodes had are lost
-    #[arg(long, requires = "bucket")]
+    #[arg(long, requires = "bucket", hide_short_help = true)]
     allow_missing_nodes: bool,
 
     /// Restore although keys were already corrupt on their nodes; those keys are lost
-    #[arg(long, requires = "bucket")]
+    #[arg(long, requires = "bucket", hide_short_help = true)]
     allow_corrupt_keys: bool,
 }
 
