@@ -1,7 +1,7 @@
 //! Mutation testing: deliberate bugs that verify that the simulator detects them. Production builds
 //! contain none of them.
 //!
-//! With the `mutations` feature, which only the simulator enables, one bug at a time can be
+//! With the `mutations` feature, which only tests and the simulator enable, one bug at a time can be
 //! switched on for the current thread. Without it, [`is_on`] is always `false` and the faulty code
 //! is compiled out.
 
@@ -642,6 +642,25 @@ impl Mutation {
     ];
 }
 
+/// Like `debug_assert!`, but also checked in the optimized simulator. It is skipped while a mutation
+/// is enabled, because a checker must detect that from the results that clients receive.
+macro_rules! assert_invariant {
+    ($($arguments:tt)+) => {
+        if $crate::mutation::checks_invariants() {
+            assert!($($arguments)+);
+        }
+    };
+}
+pub(crate) use assert_invariant;
+
+/// Returns true if [`assert_invariant`] evaluates its condition.
+pub(crate) fn checks_invariants() -> bool {
+    cfg_select! {
+        feature = "mutations" => switch::is_none_on(),
+        _ => cfg!(debug_assertions),
+    }
+}
+
 #[cfg(feature = "mutations")]
 mod switch {
     use std::cell::Cell;
@@ -659,6 +678,11 @@ mod switch {
     /// Enables one mutation for this thread, or disables all.
     pub fn set(mutation: Option<Mutation>) {
         ON.set(mutation);
+    }
+
+    /// Returns true if no mutation is enabled.
+    pub(crate) fn is_none_on() -> bool {
+        ON.get().is_none()
     }
 
     /// Returns true if the mutation is enabled.

@@ -189,6 +189,7 @@ pub(crate) fn compact_next(core: &EngineCore) -> EngineResult<bool> {
         return Ok(false);
     };
     signal.set_compaction_stuck(false);
+    debug_assert!(!job.is_empty(), "an empty job would be chosen again forever");
     let inputs = || job.iter().flat_map(|(index, at)| &version.ranges[*index].slices[at.clone()]);
     let mut output = CompactionOutput::default();
     if let Err(error) = write_tables(core, &version, &job, &mut output) {
@@ -271,9 +272,23 @@ fn replace_slices(
     job: &CompactionJob,
     output: &CompactionOutput,
 ) {
+    assert_eq!(job.len(), output.sizes.len(), "every part of the job was merged");
+    assert!(
+        output.splits.is_empty() || job.len() == 1,
+        "a split would shift the later ranges of the job"
+    );
     let ranges = Arc::make_mut(&mut version.ranges);
     for ((index, at), (read, written)) in job.iter().zip(&output.sizes) {
         let (old, before) = (&ranges[*index], &planned.ranges[*index]);
+        assert!(
+            old.span.start == before.span.start && old.span.end == before.span.end,
+            "only compaction changes the ranges"
+        );
+        assert!(
+            old.table_numbers().take(at.end).eq(before.table_numbers().take(at.end)),
+            "a flush during the job only appends tables"
+        );
+        debug_assert!(written <= read, "a merge adds no data");
         let is_full = at.len() == before.slices.len();
         let weight: u64 = old.slices[at.clone()].iter().map(|slice| slice.weight).sum();
         let weight = (u128::from(weight) * u128::from(*written) / u128::from(*read).max(1)) as u64;

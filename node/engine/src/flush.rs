@@ -148,6 +148,10 @@ impl FlushedMemtable {
             live_bytes.entry(*segment).and_modify(|live| *live = live.saturating_sub(*bytes));
         }
         self.table.iter().for_each(|table| version.push_table(table));
+        debug_assert!(
+            self.end.batch >= version.flushed_until.batch,
+            "memtables are flushed in the order of the log"
+        );
         version.flushed_until = self.end;
     }
 }

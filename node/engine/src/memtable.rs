@@ -43,7 +43,12 @@ impl Memtable {
 
     /// Registers another segment that will contain its values.
     pub fn add_segment(&self, segment: Arc<Segment>) {
-        self.segments.write().push(segment);
+        let mut segments = self.segments.write();
+        debug_assert!(
+            segments.last().is_none_or(|last| last.number <= segment.number),
+            "segments are added in order"
+        );
+        segments.push(segment);
     }
 
     pub fn segment(&self, number: u32) -> Option<Arc<Segment>> {

@@ -164,12 +164,37 @@ impl EngineVersion {
 
     /// Derives `tables`, `depth` and `table_bytes` from the ranges.
     pub fn list_tables(&mut self) {
+        self.check_ranges();
         let slices = self.ranges.iter().flat_map(|range| &range.slices);
         let tables: BTreeMap<_, _> =
             slices.map(|slice| (slice.table.number, &slice.table)).collect();
         self.tables = tables.into_values().cloned().collect();
         self.depth = self.ranges.iter().map(|range| range.slices.len()).max().unwrap_or(0);
         self.table_bytes = self.tables.iter().map(|table| table.bytes).sum();
+    }
+
+    /// Asserts that each key is in exactly one range, and that a range lists a table once.
+    fn check_ranges(&self) {
+        let spans = || self.ranges.iter().map(|range| &range.span);
+        debug_assert!(
+            spans().next().is_some_and(|first| first.start.is_empty()),
+            "the first range has no lower bound"
+        );
+        debug_assert!(
+            spans().next_back().is_some_and(|last| last.end.is_none()),
+            "the last range has no upper bound"
+        );
+        debug_assert!(
+            spans()
+                .zip(spans().skip(1))
+                .all(|(span, next)| span.end.as_ref() == Some(&next.start)
+                    && span.start < next.start),
+            "each range begins where the previous one ends"
+        );
+        debug_assert!(
+            self.ranges.iter().all(|range| BTreeSet::from_iter(range.table_numbers()).len() == range.slices.len()),
+            "a range has one slice of a table"
+        );
     }
 
     /// Estimates the number of rows in a span. Recently overwritten rows may be counted more than

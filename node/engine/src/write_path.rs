@@ -50,9 +50,14 @@ impl EngineCore {
             self.begin_segment(log).inspect_err(|error| self.fail(error))?;
         }
         let synced = self.synced.load(Ordering::Acquire);
+        debug_assert!(synced <= log.position.batch, "only a written batch can be synced");
+        assert!(log.segment.end().is_none(), "a closed segment receives no batch");
+        assert_eq!(log.position.segment, log.segment.number, "the position is in the open segment");
         let appended =
             log.segment.append(log.position, synced, &changes, &mut log.buffer, &self.key_log);
         let (stored_values, end) = appended.inspect_err(|error| self.fail(error))?;
+        assert!(end > log.position.offset, "a batch never overwrites another");
+        assert_eq!(stored_values.len(), changes.len(), "the log stores every row of a batch");
         self.zero_fill(log, end).inspect_err(|error| self.fail(error))?;
         log.memtable_wal_bytes += end - log.position.offset;
         log.position = WalPosition { offset: end, batch: log.position.batch + 1, ..log.position };
@@ -113,7 +118,8 @@ impl EngineCore {
         log.position = WalPosition { segment: number, offset: 0, batch: log.position.batch };
         self.version().memtables[0].add_segment(log.segment.clone());
         self.update_version(|version| {
-            Arc::make_mut(&mut version.segments).insert(number, log.segment.clone());
+            let replaced = Arc::make_mut(&mut version.segments).insert(number, log.segment.clone());
+            debug_assert!(replaced.is_none(), "the number of a segment is never reused");
         });
         Ok(())
     }

@@ -28,7 +28,9 @@ impl Majority {
     /// Starts a vote among `owners`.
     #[must_use]
     pub fn new(owners: PartitionOwners) -> Majority {
-        Majority { sets: owners.sets(), agreed: OwnerSet::new(), refused: OwnerSet::new() }
+        let sets = owners.sets();
+        debug_assert!(!sets.is_empty(), "without owners, a majority would need no vote");
+        Majority { sets, agreed: OwnerSet::new(), refused: OwnerSet::new() }
     }
 
     /// Records an owner's agreement. Only an owner's first vote counts.

@@ -172,6 +172,17 @@ impl Proposer {
             Ok(outcome)
         });
         let outcomes = outcomes.collect();
+        assert!(record.stamp.step >= base.stamp.step, "the step of a key never decreases");
+        assert!(record.token >= base.token, "the fencing token of a key never decreases");
+        debug_assert!(
+            (record.revision, &record.value) == (base.revision, &base.value)
+                || record.stamp.step > base.stamp.step,
+            "two records with different values must not have the same stamp"
+        );
+        debug_assert!(
+            record.has_valid_steps(u64::MAX) || !base.has_valid_steps(u64::MAX),
+            "no revision or operation is ahead of the record's step"
+        );
         (record, outcomes)
     }
 
@@ -202,6 +213,7 @@ impl Proposer {
             // transactions may be evicted out of step order
             self.max_evicted_step = self.max_evicted_step.max(step);
         }
+        assert!(self.outcomes.len() <= self.order.len(), "every cached outcome will be evicted");
     }
 }
 

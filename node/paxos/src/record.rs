@@ -237,6 +237,7 @@ impl RegisterRecord {
     /// succeed after the value has changed. The exceptions are outdated revisions and tokens, which
     /// can never match again. Revision 0 can, after the key is collected.
     pub(crate) fn apply(&mut self, request: &ChangeRequest, max_step: u64) -> ChangeOutcome {
+        assert!(self.intent().is_none(), "an intent blocks all other changes of its key");
         let max_step = max_step.max(request.since);
         let (outcome, value) = self.evaluate(request, self.next_step(max_step));
         let is_permanent = match outcome {
@@ -260,6 +261,8 @@ impl RegisterRecord {
     /// Stores the new value if the outcome is a successful change.
     pub(crate) fn apply_value(&mut self, value: Option<WrittenValue>, outcome: ChangeOutcome) {
         if let (Some(value), ChangeOutcome::Done { revision, .. }) = (value, outcome) {
+            debug_assert!(revision > self.revision, "a revision is never reused");
+            debug_assert!(value.0.is_some() || value.1.is_none(), "only a value can expire");
             (self.value, self.expires_ms) = value;
             (self.before, self.revision) = (self.revision, revision);
         }
@@ -342,6 +345,10 @@ impl RegisterRecord {
             return None;
         }
         let oldest = self.recent_operations.pop_front()?;
+        debug_assert!(
+            oldest.1 > self.max_evicted_step,
+            "operations are in the order of their steps"
+        );
         self.max_evicted_step = oldest.1;
         Some(oldest)
     }

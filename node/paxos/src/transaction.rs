@@ -128,6 +128,7 @@ impl Transactions {
     }
 
     fn end(&mut self, id: u128, step: u64, outcome: Option<ChangeOutcome>) {
+        debug_assert!(self.outcome(id).is_none(), "a transaction ends once on each key");
         self.ended.push_back(EndedTransaction { id, step, outcome });
     }
 
@@ -137,6 +138,10 @@ impl Transactions {
             return None;
         }
         let oldest = self.ended.pop_front()?;
+        debug_assert!(
+            oldest.step >= self.max_evicted_step,
+            "transactions end in the order of their steps"
+        );
         self.max_evicted_step = oldest.step;
         Some(oldest)
     }
@@ -307,6 +312,10 @@ impl RegisterRecord {
         if !outcome.is_done() {
             self.observe_token(request.token, max_step);
         } else {
+            debug_assert!(
+                self.transactions.outcome(id).is_none(),
+                "an ended transaction gets no intent"
+            );
             self.take_step(max_step);
             self.raise_token(request.token);
             let anchor = anchor.clone();
@@ -336,6 +345,10 @@ impl RegisterRecord {
         if outcome.is_done() && !others.is_empty() {
             let others = others.to_vec();
             self.transactions.committed.push(CommittedTransaction { id, others, outcome });
+            assert!(
+                self.transactions.committed.len() <= COMMITTED_MAX,
+                "the commit records of a key are limited"
+            );
         } else {
             self.transactions.end(id, step, Some(outcome));
         }

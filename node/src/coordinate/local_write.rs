@@ -25,7 +25,7 @@ use super::{
 use crate::{
     catalog::fence,
     membership::startup,
-    mutation::{self, Mutation},
+    mutation::{self, Mutation, assert_invariant},
     replica::{
         self, PriorCopy, change_log,
         deltas::Deltas,
@@ -263,6 +263,14 @@ impl PlannedWrite<'_> {
         let returns_value = self.change.request().returning && counter.is_none();
         let value_before = returns_value.then(|| state.read(now_ms));
         state.join(delta.clone());
+        assert_invariant!(
+            state.covers(&delta),
+            "the local copy contains the change that is replicated"
+        );
+        assert_invariant!(
+            event.after < event.counter,
+            "an event follows the previous one of its actor"
+        );
         let returned = value_before.map(|before| build_returned(&before, &state, now_ms));
         if !matches!(self.change, PendingWrite::Restore { .. }) {
             self.check_limits(&before, &state, now_ms)?;
@@ -290,6 +298,10 @@ impl PlannedWrite<'_> {
         let PreparedWrite { state, watermark, delta, event, returned, is_enough, .. } = write;
         let digest = self.coordinator.replica.changes.digest_of(&delta);
         let only_change = digest.filter(|_| is_enough && !write.has_joined_others);
+        assert_invariant!(
+            self.coordinator.replica.lifecycle.actor() == Some(event.actor),
+            "an event is stored under the incarnation that has assigned it"
+        );
         let on_disk = self.queue(&write.note, write.summary, &state, only_change)?;
         if self.slot == ReplicaSlot::Owner && only_change.is_none() {
             change_log::note_covered(&self.coordinator.replica, &self.route.row, digest);
@@ -492,6 +504,14 @@ impl PlannedWrite<'_> {
         match self.slot {
             ReplicaSlot::Owner => {
                 let ack = local_ack(&self.quorum);
+                assert_invariant!(
+                    fence::stores_bucket(
+                        &coordinator.replica.buckets,
+                        self.route.partition,
+                        self.route.bucket
+                    ),
+                    "a node never creates a record in a partition that it does not own"
+                );
                 Ok(replica::store(
                     &coordinator.replica,
                     row,

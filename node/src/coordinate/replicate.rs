@@ -46,7 +46,7 @@ use super::{
 use crate::{
     catalog::{fence, route::KeyRoute},
     cluster::restart_fence::FenceMark,
-    mutation::{self, Mutation},
+    mutation::{self, Mutation, assert_invariant},
     replica::{self, deltas::Deltas},
     request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, peer_latency::Hop},
     storage::commit::CommitTicket,
@@ -446,6 +446,17 @@ impl Replication {
         let context = self.route.seal_context(&self.coordinator.cluster, &observed, &[event.dot()]);
         let response = match verdict {
             TallyOutcome::Reached => {
+                let count =
+                    |outcome| receipt.replicas.iter().filter(|it| it.outcome == outcome).count();
+                assert_invariant!(
+                    count(ReplicaOutcome::Durable) + count(ReplicaOutcome::Written)
+                        >= receipt.needed.into(),
+                    "a write succeeds only with enough acknowledgements"
+                );
+                assert_invariant!(
+                    count(ReplicaOutcome::Durable) >= receipt.durable_needed.into(),
+                    "a write succeeds only with enough fsyncs"
+                );
                 let dot = self.dot();
                 if self.has_client {
                     let (acks, now) = (self.quorum.w(), coordinator.clock.now());

@@ -26,7 +26,7 @@ use super::{GarbageCollector, PASSES_PER_PERIOD};
 use crate::{
     catalog::bucket_of_row,
     index::lifetimes,
-    mutation::{self, Mutation},
+    mutation::{self, Mutation, assert_invariant},
     replica::{
         self, LocalReplica,
         strong::horizon,
@@ -237,6 +237,10 @@ fn collect(
     let record = replica::read(replica, row)?
         .filter(|local| local.state.latest_stamp_ms() <= past_ms)
         .filter(|local| !(keeps_counters && local.state.has_retry_window()));
+    assert_invariant!(
+        record.as_ref().is_none_or(|local| !local.state.has_value(0)),
+        "only a record without a value is collected"
+    );
     let is_promise = record.as_ref().is_some_and(horizon::holds_only_promise);
     let Some(needed) = record.and_then(|local| horizon::watermark_to_remove(&local)) else {
         return Ok(SweepOutcome::Postponed);

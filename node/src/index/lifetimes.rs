@@ -19,6 +19,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::{
     catalog::bucket_of_row,
     index::Indexes,
+    mutation::assert_invariant,
     storage::{RowWrite, StoreError, lifetime_rows, rows},
     threads::Scope,
 };
@@ -98,6 +99,10 @@ impl LifetimeIndex {
     pub(crate) fn begin_expiry_scan(&self, partition: Partition) -> u64 {
         Scope::Partition(partition).run(|| {
             let mut state = self.lock(partition);
+            assert_invariant!(
+                state.scanning_ms == u64::MAX,
+                "a partition has one expiry scan at a time"
+            );
             state.scanning_ms = std::mem::replace(&mut state.next_ms, u64::MAX);
             state.scanning_ms
         })

@@ -15,7 +15,7 @@ use super::{Node, heartbeat};
 use crate::{
     cluster::catch_up,
     membership::ViewAdopter,
-    mutation::{self, Mutation},
+    mutation::{self, Mutation, assert_invariant},
     replica::{
         record_writes::removal_writes,
         strong::{min_revision, moves},
@@ -118,6 +118,11 @@ impl Node {
     fn publish(self: &Arc<Self>, next: Arc<View>) {
         Scope::Node.assert_held();
         let before = self.cluster.replace_view(next.clone());
+        assert_invariant!(next.epoch() > before.epoch(), "a node never returns to an older view");
+        assert_invariant!(
+            next.partitions() == before.partitions(),
+            "the number of partitions is fixed"
+        );
         tracing::info!(from = %before.epoch(), to = %next.epoch(), "new view");
         if next.member(self.cluster.id).is_none() {
             let removed = StoreError(match next.removal_epoch(self.cluster.id) {

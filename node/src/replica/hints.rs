@@ -33,6 +33,7 @@ use tokio::sync::Notify;
 
 use crate::{
     config::HintLimits,
+    mutation::assert_invariant,
     replica::LocalCopy,
     storage::{
         Keyspace, RowScan, RowWrite, StoreError,
@@ -183,6 +184,7 @@ impl Hints {
         state: &CrdtState,
     ) -> Result<Option<CommitTicket>, StoreError> {
         let row = rows::hint(target, data_row);
+        assert_invariant!(state.paxos_record().is_none(), "a fallback cannot vote on a strong key");
         let earlier = self.disk.get(Keyspace::Hints, &row)?;
         let before = earlier.as_ref().map(|value| value.len() as u64);
         let EncodedRecord { value, bytes: state_bytes, .. } =

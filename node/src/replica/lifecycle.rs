@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::{
     cluster::Cluster,
-    mutation::{self, Mutation},
+    mutation::{self, Mutation, assert_invariant},
     replica::reservations::CounterReservations,
     storage::{StoreError, commit::CommitQueue, meta, rows},
     threads::{ReadMostly, Scope},
@@ -128,6 +128,11 @@ impl Lifecycle {
     /// Switches to creating events as the given actor.
     pub(crate) fn set_actor(&self, actor: Actor) -> Result<(), StoreError> {
         Scope::Node.assert_held();
+        assert_invariant!(actor.node == self.cluster.id.0, "a node creates only its own events");
+        assert_invariant!(
+            self.actor() != Some(actor),
+            "a new incarnation differs from the current one"
+        );
         let reservations =
             CounterReservations::open(actor, self.boot_info.first_counter, self.disk.clone())?;
         *self.incarnation_state.write() = Some(Arc::new(IncarnationState { actor, reservations }));

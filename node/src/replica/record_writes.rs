@@ -11,7 +11,7 @@ use super::{LocalReplica, change_log};
 use crate::{
     catalog::bucket_of_row,
     index::{feed, value_index},
-    mutation::{self, Mutation},
+    mutation::{self, Mutation, assert_invariant},
     storage::{
         Keyspace, RowWrite, StoreError,
         commit::begin_changes,
@@ -44,6 +44,14 @@ pub(crate) fn record_writes(
     state: &CrdtState,
     delta: Option<Digest>,
 ) -> RecordWrites {
+    assert_invariant!(
+        replica.buckets.kind_of(bucket_of_row(row)).is_none_or(|kind| kind == state.kind()),
+        "a record has the kind of its bucket"
+    );
+    assert_invariant!(
+        note.is_none_or(|note| matches!(note, LocalNote::Dot(_)) != (state.kind() == Kind::Strong)),
+        "strong records have promises, and all others have dot notes"
+    );
     let may_compress = || {
         let entry = replica.buckets.entry(bucket_of_row(row));
         let compression = entry.and_then(|entry| entry.definition.properties.compression);

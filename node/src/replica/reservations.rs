@@ -18,7 +18,7 @@ use atoll_ring::Partition;
 use atoll_wire::AckLevel;
 
 use crate::{
-    mutation::{self, Mutation},
+    mutation::{self, Mutation, assert_invariant},
     storage::{Keyspace, RowWrite, StoreError, commit::CommitQueue, meta, rows},
     threads::Striped,
 };
@@ -157,7 +157,9 @@ impl CounterReservations {
     /// Returns the next counter, or `None` if the block is used up. [`CounterReservations::ready`]
     /// reserves a new one.
     pub(crate) fn take(&self, partition: Partition) -> Option<u64> {
-        self.by_partition.lock(partition.index()).get_mut(&partition)?.take()
+        let counter = self.by_partition.lock(partition.index()).get_mut(&partition)?.take()?;
+        assert_invariant!(counter > self.first, "an earlier start may have used any lower counter");
+        Some(counter)
     }
 }
 

@@ -49,7 +49,7 @@ use super::{
 };
 use crate::{
     fast_paths,
-    mutation::{self, Mutation},
+    mutation::{self, Mutation, assert_invariant},
     threads::{self, ReadMostly, Scope, Striped},
 };
 
@@ -359,6 +359,12 @@ impl CommitQueue {
         let bytes: usize = writes.iter().map(RowWrite::bytes).sum();
         shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         shared.total_queued_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        assert_invariant!(
+            summarized
+                .as_ref()
+                .is_none_or(|(row, _)| writes.iter().any(|write| write.row == **row)),
+            "a summary is cached only together with its record"
+        );
         let summarized = summarized.filter(|_| fast_paths::are_on());
         let records = writes.iter().filter(|write| write.space == Keyspace::Data);
         for record in records.filter(|_| !mutation::is_on(Mutation::StaleCausalCache)) {
@@ -607,6 +613,10 @@ impl CommitState {
     /// Applies a group as one batch under the next commit number.
     fn apply(&self, mut group: Vec<QueuedBatch>) -> Result<AppliedGroup, StoreError> {
         self.applied_groups.fetch_add(1, Ordering::SeqCst);
+        assert_invariant!(
+            group.is_sorted_by(|batch, next| batch.number + 1 == next.number),
+            "batches are applied in the order in which they were queued, without gaps"
+        );
         let piggybacked = std::mem::take(&mut *self.piggybacked.lock());
         // Apply these first, so that queued writes take precedence.
         let mut writes: Vec<RowWrite> = piggybacked.into_values().collect();
@@ -628,6 +638,10 @@ impl CommitState {
                 row.remove();
             }
         }
+        assert_invariant!(
+            self.queued_bytes.load(Ordering::Relaxed) >= bytes,
+            "the bytes of a batch were counted when it was queued"
+        );
         self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.wake(group.iter_mut().filter_map(|queued| queued.written.take()));
         Ok(AppliedGroup { commit, group })
@@ -643,6 +657,7 @@ impl CommitState {
             self.store.sync().inspect_err(|error| self.fail(error.clone()))?;
             self.sync_times.record(started.elapsed());
         }
+        assert_invariant!(commit == *self.fsynced.lock() + 1, "commits are numbered consecutively");
         *self.fsynced.lock() = commit;
         if let Some(mark) = &self.mark {
             mark.set(commit);
@@ -651,6 +666,10 @@ impl CommitState {
             mark.set_commit(commit);
         }
         let last = group.last().map_or(0, |queued| queued.number);
+        assert_invariant!(
+            last > self.last_durable.load(Ordering::Acquire),
+            "batches become durable in order"
+        );
         self.last_durable.store(last, Ordering::Release);
         self.wake(group.into_iter().filter_map(|queued| queued.durable));
         Ok(())

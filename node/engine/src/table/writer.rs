@@ -47,6 +47,10 @@ impl<'a> TableWriter<'a> {
     }
 
     pub fn add(&mut self, key: &[u8], value: EncodedValue) -> EngineResult<()> {
+        debug_assert!(
+            self.bytes() == 0 || *self.builder.previous_key < *key,
+            "the keys of a table ascend"
+        );
         if self.builder.block_rows > 0 {
             let is_other_prefix = self.builder.previous_key.first() != key.first();
             let is_full = self.bytes.len() - self.block_at + value.0.len() >= BLOCK_BYTES;
@@ -65,6 +69,7 @@ impl<'a> TableWriter<'a> {
     }
 
     fn end_block(&mut self, records_last: bool) -> EngineResult<()> {
+        assert!(self.builder.block_rows > 0, "an empty block would mark the end of the table");
         let block = &mut self.bytes[self.block_at..];
         let length = (block.len() + CHECKSUM_BYTES) as u32;
         block[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());

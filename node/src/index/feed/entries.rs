@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::{
     catalog::{bucket_of_row, fence},
     index::Indexes,
-    mutation::{self, Mutation},
+    mutation::{self, Mutation, assert_invariant},
     storage::{
         Keyspace, RowWrite, StoreError,
         feed_rows::{self, FeedRowKind},
@@ -54,6 +54,10 @@ impl<'a> IndexedRecord<'a> {
     /// Moves the entry to the end of the index, and notifies the waiting consumers.
     pub(super) fn append(&self, digest: Option<Digest>, writes: &mut Vec<RowWrite>) {
         let IndexedRecord { indexes, partition, bucket, key, .. } = self;
+        assert_invariant!(
+            indexes.buckets.has_feed(*bucket),
+            "only a bucket with a feed gets entries"
+        );
         let stamp = feed_rows::encode_stamp(indexes.feed.next_position().stamp);
         let entry = feed_rows::encode_entry(*partition, key, digest);
         writes.extend(self.entry_row.clone().map(|row| feed_rows::write(row, None)));

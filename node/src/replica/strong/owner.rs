@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::horizon;
 use crate::{
     catalog::{self, fence},
-    mutation::{self, Mutation},
+    mutation::{self, Mutation, assert_invariant},
     replica::{
         self, LocalReplica, PriorCopy, record_writes::record_writes, watermarks::KeyWatermark,
     },
@@ -131,6 +131,11 @@ fn accept_or_copy(
         }
         acceptor.recover(&record);
     }
+    assert_invariant!(
+        acceptor.record().stamp() >= before.0,
+        "an owner never returns to an older record"
+    );
+    assert_invariant!(acceptor.promised() >= before.1, "a promise is never withdrawn");
     // Store even an empty record: other owners may have one because they made a promise.
     if position(&acceptor) == before && summary.is_some() {
         return Ok(AcceptOutcome::Accepted(replica.disk.all_queued(ack)));
@@ -180,6 +185,14 @@ pub(crate) fn accept_own(
     record: &StrongState,
 ) -> Result<CommitTicket, Failure> {
     check_space(replica, row, acceptor.record(), record)?;
+    assert_invariant!(
+        record.stamp().ballot >= acceptor.promised(),
+        "a proposer checks its own promise first"
+    );
+    assert_invariant!(
+        record.stamp() >= acceptor.record().stamp(),
+        "a proposal follows the local record"
+    );
     if acceptor.accept(record).is_err() {
         acceptor.copy(record); // Reachable only with a mutation: the promise was just checked.
     }
@@ -336,6 +349,10 @@ fn store(
     acceptor: &Acceptor<StrongState>,
     ack: AckLevel,
 ) -> CommitTicket {
+    assert_invariant!(
+        acceptor.promised() >= acceptor.record().stamp().ballot,
+        "a stored promise covers its record"
+    );
     replica.paxos.reserve_round(&replica.disk, acceptor.promised());
     replica.watches.accepted(row);
     replica::store(
