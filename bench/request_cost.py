@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Counts the instructions and allocations of a request, and fails if one exceeds its ceiling.
 
-Usage: [PROFILES=DIR] .ci/request-cost PATH-TO-ATOLL [WORKLOAD...]
+Usage: [PROFILES=DIR] bench/request_cost.py PATH-TO-ATOLL [WORKLOAD...]
 
 Three nodes of one thread run under Callgrind, and the counts are their sums in user space. The
 ceilings are for `cargo build --release` on x86-64. PROFILES names a directory in which the profiles

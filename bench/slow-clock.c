@@ -1,5 +1,5 @@
 // A library for LD_PRELOAD that divides the rate of all clocks by SLOWDOWN. The wall clock is correct
-// at ORIGIN, in seconds since 1970. See .ci/request-cost.
+// at ORIGIN, in seconds since 1970. See request_cost.py.
 //
 // libfaketime is not used, because its own instructions would be counted at every call.
 #define _GNU_SOURCE

@@ -1,28 +1,25 @@
 #!/usr/bin/env python3
-"""Writes the fixtures of a release, or checks that a build reads those of every release.
+"""The contents of the fixtures of a release, and the command that writes them.
 
-Usage: .ci/fixtures check PATH-TO-ATOLL
-       .ci/fixtures write PATH-TO-ATOLL
+Usage: testnet/system/release_fixtures.py PATH-TO-ATOLL
 
-cli/tests/fixtures/README.md describes the files. The expected values are stated here, and do not
-come from any build.
+cli/tests/fixtures/README.md describes the files, and test_fixtures.py reads them. The expected
+values are stated here, and do not come from any build.
 """
 
 import contextlib
 import json
 import os
-import re
-import shlex
 import shutil
-import subprocess
 import sys
 import tarfile
 import tempfile
 import time
-import urllib.request
 from pathlib import Path
 
-FIXTURES = Path(__file__).resolve().parent.parent / "cli/tests/fixtures"
+from commands import ROOT, atoll
+
+FIXTURES = ROOT / "cli/tests/fixtures"
 NODES = ["n1", "n2", "n3"]
 LARGE = "".join(f"line{number:04}," for number in range(1000))  # compressed, and in the value log
 OPERATION = "0123456789abcdef" * 2
@@ -91,212 +88,90 @@ INDEXED_READ = ("indexed", "find size --eq red --keys-only", "9 20 100")
 EXPORTED = [name for name in BUCKETS if name != "logs"]
 
 
-class Sandbox:
-    """A working directory with its own testnet."""
-
-    def __init__(self, program, directory):
-        self.program, self.dir = program, directory
-        self.testnet = directory / "home/testnets/dev"
-        self.env = {name: it for name, it in os.environ.items() if not name.startswith("ATOLL_")}
-        self.env["ATOLL_HOME"] = str(directory / "home")
-        self.env["ATOLL_RECOVERY_DELAY"] = "1s"  # a restored node otherwise waits for a minute
-
-    def call(self, command):
-        arguments = [self.program, *shlex.split(command)]
-        return subprocess.run(arguments, cwd=self.dir, env=self.env, capture_output=True, text=True)
-
-    def run(self, command, exit_code=0):
-        result = self.call(command)
-        assert result.returncode == exit_code, f"{command}: {result.returncode}\n{result.stderr}"
-        return result.stdout if exit_code == 0 else result.stderr
-
-    def json(self, command):
-        return json.loads(self.run(f"{command} -o json"))
-
-    def expect(self, bucket, command, pattern):
-        output = " ".join(self.run(f"{command} --bucket {bucket} -o plain").split())
-        assert re.fullmatch(pattern, output), f"{command} in {bucket}: {output!r}, not {pattern!r}"
-
-    def wait_until_healthy(self):
-        deadline = time.monotonic() + 120
-        while self.call("status").returncode and time.monotonic() < deadline:
-            time.sleep(0.2)
-        self.run("status")
-
-    def has_index(self):
-        return (self.dir / "exports/indexed.jsonl").exists()
-
-    def incarnations(self):
-        return [node["incarnation"] for node in self.json("status")["nodes"]]
-
-    def lock_token(self):
-        return int(self.run("lock lock --bucket logs -- sh -c 'echo $ATOLL_LOCK_TOKEN'"))
+def incarnations() -> list[int]:
+    return [node["incarnation"] for node in atoll.json("status")["nodes"]]
 
 
-@contextlib.contextmanager
-def sandbox(program, fixture=None):
-    with tempfile.TemporaryDirectory(prefix="atoll-fixtures-") as directory:
-        box = Sandbox(program, Path(directory))
-        if fixture:
-            shutil.copytree(fixture, directory, dirs_exist_ok=True)
-        try:
-            yield box
-        finally:
-            box.call("testnet down --all")
+def lock_token() -> int:
+    return int(atoll("lock lock --bucket logs -- sh -c 'echo $ATOLL_LOCK_TOKEN'"))
 
 
-def pack(box, name, archive):
-    def select(entry):
-        entry.uid, entry.gid, entry.uname, entry.gname = 0, 0, "", ""
-        return None if Path(entry.name).name in ["log", "pid", "http"] else entry
+def pack(name: str, archive: Path) -> None:
+    def select(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        if Path(entry.name).name in ["log", "pid", "http"]:
+            return None
+        return entry.replace(uid=0, gid=0, uname="", gname="")
 
     with tarfile.open(archive, "w:gz") as file:
-        file.add(box.dir / name, name, filter=select)
+        file.add(name, filter=select)
 
 
-def unpack(box, archive):
-    subprocess.run(["tar", "-xzf", archive], cwd=box.dir, check=True)
-
-
-def write(box):
-    fixture = FIXTURES / box.run("--version").split()[1]
+def write() -> None:
+    fixture = FIXTURES / atoll("--version").split()[1]
     if fixture.exists():
         sys.exit(f"error: {fixture} exists; the fixtures of a release never change")
-    box.run("testnet up --nodes 3 --partitions 16 --base-port 17601 --allow-faults")
+    atoll("testnet up --nodes 3 --partitions 16 --base-port 17601 --allow-faults")
     for name, options in (BUCKETS | {"dropped": "--kind lww"}).items():
-        box.run(f"bucket create {name} {options} --timeout 20s")
-    box.run("bucket drop dropped --yes")
+        atoll(f"bucket create {name} {options} --timeout 20s")
+    atoll("bucket drop dropped --yes")
     for bucket, command in EARLY_WRITES:
-        box.run(f"{command} --bucket {bucket}")
-    box.run(INDEXED)
+        atoll(f"{command} --bucket {bucket}")
+    atoll(INDEXED)
     for command in INDEXED_WRITES:
-        box.run(f"{command} --bucket indexed")
-    box.run("testnet restart --all")
-    box.wait_until_healthy()
-    box.run("changes --bucket rows --cursor feed.cursor")
-    box.run("cluster backup backups/full")
+        atoll(f"{command} --bucket indexed")
+    atoll("testnet restart --all")
+    atoll.eventually("status")
+    atoll("changes --bucket rows --cursor feed.cursor")
+    atoll("cluster backup backups/full")
     for bucket, command in LATE_WRITES:
-        box.run(f"{command} --bucket {bucket}")
+        atoll(f"{command} --bucket {bucket}")
     positions = {
-        "context": box.json("get siblings --bucket register --session ./session")["context"],
-        "revision": box.json("get ann --bucket strong")["revision"],
-        "range_page": box.json("range key --bucket rows --limit 1")["next"],
-        "keys_page": box.json("keys --bucket strong --limit 1"),
-        "find_page": box.json("find size --bucket indexed --keys-only --limit 1")["next"],
-        "log_offset": int(box.run("log read key --bucket logs -o plain").split()[0]),
-        "fencing_token": box.lock_token(),
-        "api_token": box.run("serve token create fixture").strip(),
-        "incarnations": box.incarnations(),
+        "context": atoll.json("get siblings --bucket register --session ./session")["context"],
+        "revision": atoll.json("get ann --bucket strong")["revision"],
+        "range_page": atoll.json("range key --bucket rows --limit 1")["next"],
+        "keys_page": atoll.json("keys --bucket strong --limit 1"),
+        "find_page": atoll.json("find size --bucket indexed --keys-only --limit 1")["next"],
+        "log_offset": int(atoll("log read key --bucket logs -o plain").split()[0]),
+        "fencing_token": lock_token(),
+        "api_token": atoll("serve token create fixture"),
+        "incarnations": incarnations(),
     }
     positions["keys_page"] = {name: positions["keys_page"][name] for name in ["keys", "next"]}
-    box.run("cluster backup backups/incremental --incremental backups/full")
-    (box.dir / "exports").mkdir()
+    atoll("cluster backup backups/incremental --incremental backups/full")
+    Path("exports").mkdir()
     for name in [*EXPORTED, "indexed"]:
-        box.run(f"export exports/{name}.jsonl --bucket {name}")
+        atoll(f"export exports/{name}.jsonl --bucket {name}")
 
-    box.run("testnet stop n3")
-    box.run("put missed by-n3 --timeout 20s")
-    box.run("testnet kill n1 n2")
-    box.run("testnet down")
+    atoll("testnet stop n3")
+    atoll("put missed by-n3 --timeout 20s")
+    atoll("testnet kill n1 n2")
+    atoll("testnet down")
     positions["written_at_ms"] = int(time.time() * 1000)
 
-    shutil.copytree(box.dir / "exports", fixture / "exports")
+    shutil.copytree("exports", fixture / "exports")
     for name in ["feed.cursor", "session"]:
-        shutil.copy(box.dir / name, fixture)
+        shutil.copy(name, fixture)
     (fixture / "positions.json").write_text(json.dumps(positions, indent=2) + "\n")
-    pack(box, "home", fixture / "testnet.tar.gz")
-    pack(box, "backups", fixture / "backups.tar.gz")
+    pack("home", fixture / "testnet.tar.gz")
+    pack("backups", fixture / "backups.tar.gz")
     print(f"wrote {fixture}")
 
 
-def check_data_directories(box):
-    positions = json.loads((box.dir / "positions.json").read_text())
-    unpack(box, "testnet.tar.gz")
-    # Cursors and operation IDs expire, so the nodes continue at the time at which they stopped.
-    offset = positions["written_at_ms"] - int(time.time() * 1000)
-    for node in NODES:
-        (box.testnet / node / "data/faults.toml").write_text(f"[clock]\nahead_ms = {offset}\n")
-    box.run("testnet up")
-    box.wait_until_healthy()
-    assert box.incarnations() == positions["incarnations"], "a node has reported data loss"
-
-    box.run(f"counter incr key 40 --operation {OPERATION} --bucket counter")  # must not count again
-    for read in READS:
-        box.expect(*read)
-    box.expect("default", "get missed -r all --timeout 20s --raw", "by-n3")
-    assert "dropped" not in box.run("bucket list -o plain")
-    check_positions(box, positions)
-
-
-def check_positions(box, positions):
-    box.expect("register", "get siblings --session ./session", SIBLINGS)
-    box.run(f"put siblings merged --bucket register --context={positions['context']}")
-    box.expect("register", "get siblings --raw", "merged")
-    for exit_code in [0, 8]:
-        box.run(f"put ann 1 --bucket strong --if-revision {positions['revision']}", exit_code)
-    box.expect("rows", f"range key --page={positions['range_page']}", "b 2 c 1")
-    if box.has_index():
-        box.expect("indexed", f"find size --keys-only --page={positions['find_page']}", "20 100")
-    page = positions["keys_page"]
-    rest = box.json(f"keys --bucket strong --page={page['next']}")["keys"]
-    assert page["keys"] + rest == box.json("keys --bucket strong")["keys"], rest
-    box.expect("logs", f"log read key --after {positions['log_offset']}", r"\d+ two")
-    box.expect("rows", "changes --cursor feed.cursor", "del key d")
-    assert box.lock_token() > positions["fencing_token"]
-
-    url = (box.testnet / "http/url").read_text().strip() + "/v1/buckets/lww/keys/key"
-    request = urllib.request.Request(url, None, {"Authorization": f"Bearer {positions['api_token']}"})
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request) as response:
-        assert response.read() == b"second"
-
-
-def check_backups(box):
-    unpack(box, "backups.tar.gz")
-    for name in ["full", "incremental"]:
-        box.run(f"cluster backup backups/{name} --verify")
-    box.run("cluster restore backups/incremental")
-    box.run("testnet up --allow-faults")
-    box.run("repair run --accept-loss")
-    for read in READS + [INDEXED_READ] * box.has_index():
-        box.expect(*read)
-    box.run("cluster restore backups/full --bucket lww --as earlier")
-    box.expect("earlier", "get key --raw", "first")
-
-
-def check_exports(box):
-    box.run("testnet up --nodes 1 --replicas 1 --partitions 16 --base-port 17601 --allow-faults")
-    for name in EXPORTED:
-        box.run(f"bucket create {name} {BUCKETS[name]} --timeout 20s")
-    export = (box.dir / "exports/lww.jsonl").read_text()
-    (box.dir / "later.jsonl").write_text(export.replace("atoll.export/v1", "atoll.export/v99"))
-    assert "atoll.export/v" in box.run("import later.jsonl", exit_code=2)
-    box.expect("lww", "keys", "")
-    for name in EXPORTED:
-        box.run(f"import exports/{name}.jsonl")
-    for read in READS:
-        if read[0] in EXPORTED:
-            box.expect(*read)
-    if box.has_index():
-        assert "size=/color,/size:number" in box.run("import exports/indexed.jsonl", exit_code=2)
-        box.run(INDEXED)
-        box.run("import exports/indexed.jsonl")
-        box.expect(*INDEXED_READ)
-
-
-def main():
-    if len(sys.argv) != 3 or sys.argv[1] not in ["check", "write"]:
+def main() -> None:
+    if len(sys.argv) != 2:
         sys.exit(__doc__)
-    program = Path(sys.argv[2]).resolve(strict=True)
-    if sys.argv[1] == "write":
-        with sandbox(program) as box:
-            return write(box)
-    fixtures = sorted(path for path in FIXTURES.iterdir() if path.is_dir())
-    assert fixtures, f"there are no fixtures in {FIXTURES}"
-    for fixture in fixtures:
-        for check in [check_data_directories, check_exports, check_backups]:
-            with sandbox(program, fixture) as box:
-                check(box)
-            print(f"{fixture.name}: {check.__name__} passed", flush=True)
+    executable = Path(sys.argv[1]).resolve(strict=True)
+    for name in list(os.environ):
+        if name.startswith("ATOLL_"):
+            del os.environ[name]
+    os.environ["PATH"] = f"{executable.parent}{os.pathsep}{os.environ['PATH']}"
+    with tempfile.TemporaryDirectory(prefix="atoll-fixtures-") as work, contextlib.chdir(work):
+        os.environ["ATOLL_HOME"] = f"{work}/home"
+        os.environ["ATOLL_RECOVERY_DELAY"] = "1s"
+        try:
+            write()
+        finally:
+            atoll.attempt("testnet down --all")
 
 
 if __name__ == "__main__":

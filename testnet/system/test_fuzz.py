@@ -1,97 +1,85 @@
-#!/usr/bin/env python3
-"""Fuzzes the HTTP and Redis gateways concurrently with libFuzzer, against a one-node testnet.
+"""Fuzzes the HTTP and Redis gateways concurrently with libFuzzer, against a one-node cluster.
 
 The corpus, the logs and any failing input are kept in target/fuzz. A panic, an input that runs for
 a minute, more than 2 GiB of memory or the exit of the node is a failure. To reproduce one, copy its
-input into the corpus and run this script again. Requires a C++ compiler.
-
-Usage: .ci/fuzz PATH-TO-ATOLL [SECONDS]     (default: 3600; 0 only builds the fuzzer)
+input into the corpus and run the test again. --fuzz-seconds sets the duration.
 """
 
 import os
 import re
-import subprocess
-import sys
-import tempfile
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-SOURCE = ROOT / "clients/gateway/fuzz"
-OUTPUT = ROOT / "target/fuzz"
-ATOLL = os.path.realpath(sys.argv[1])
-SECONDS = int(sys.argv[2]) if len(sys.argv) > 2 else 3600
-KINDS = ["strong", "map", "counter", "set", "lww", "flag", "max"]
-
-sys.path.insert(0, str(SOURCE))
+import pytest
 import seeds
 
+import tools
+from commands import ROOT, TARGET, atoll, cluster_directory, run
 
-def atoll(*arguments):
-    result = subprocess.run([ATOLL, *arguments], capture_output=True, text=True)
-    if result.returncode != 0:
-        sys.exit(f"atoll {' '.join(arguments)} failed:\n{result.stdout}{result.stderr}")
-    return result.stdout.strip()
+# --fuzz-seconds may exceed any fixed timeout, and libFuzzer has its own.
+pytestmark = [pytest.mark.compiles, pytest.mark.timeout(0)]
+
+SOURCE = ROOT / "clients/gateway/fuzz"
+OUTPUT = TARGET / "fuzz"
+KINDS = ["strong", "map", "counter", "set", "lww", "flag", "max"]
 
 
-def start_fuzzer(protocol, inputs):
+@pytest.fixture(scope="module")
+def fuzzer():
+    tools.provide("c++")
+    build = ["cargo", "build", "--quiet", "--locked", "--target-dir", OUTPUT]
+    run(*build, cwd=SOURCE, env={"RUSTC_WRAPPER": SOURCE / "instrument"})
+    return OUTPUT / "debug/atoll-gateway-fuzz"
+
+
+def start_fuzzer(spawn, fuzzer, protocol, inputs, seconds):
     corpus = OUTPUT / protocol
     corpus.mkdir(exist_ok=True)
     for number, text in enumerate(inputs):
         (corpus / f"seed-{number}").write_bytes(text.encode())
     dictionary = OUTPUT / f"{protocol}.dict"
     dictionary.write_text(seeds.dictionary((ROOT / f"docs/develop/{protocol}.md").read_text()))
-    command = [
-        OUTPUT / "debug/atoll-gateway-fuzz", corpus, f"-dict={dictionary}", "-max_len=8192",
+    options = [
+        f"-dict={dictionary}",
+        "-max_len=8192",
         "-len_control=10",
-        f"-max_total_time={SECONDS}", "-timeout=60", f"-artifact_prefix={OUTPUT}/{protocol}-",
+        f"-max_total_time={seconds}",
+        "-timeout=60",
+        f"-artifact_prefix={OUTPUT}/{protocol}-",
     ]
-    with open(OUTPUT / f"{protocol}.log", "wb") as log:
+    environment = os.environ | {"FUZZ_PROTOCOL": protocol}
+    with (OUTPUT / f"{protocol}.log").open("wb") as log:
         # SIGPIPE must stay ignored, as it is in every Rust program with a main function.
-        environment = {**os.environ, "FUZZ_PROTOCOL": protocol}
-        return subprocess.Popen(command, stderr=log, env=environment, restore_signals=False)
+        return spawn(fuzzer, corpus, *options, stderr=log, env=environment, restore_signals=False)
 
 
-def report(protocol, fuzzer):
-    """Waits for a fuzzer, prints its result and returns true if it found nothing."""
-    _, status, usage = os.wait4(fuzzer.pid, 0)
+def check_result(protocol, process):
+    _, status, usage = os.wait4(process.pid, 0)
     log = (OUTPUT / f"{protocol}.log").read_text(errors="replace")
+    last_lines = "\n".join(log.splitlines()[-20:])
+    assert os.waitstatus_to_exitcode(status) == 0, last_lines
     totals = re.search(r"#(\d+)\s+DONE\s+cov: (\d+)", log)
-    if status != 0 or not totals:
-        code = os.waitstatus_to_exitcode(status)
-        print(f"{protocol}: FAILED with exit code {code}", *log.splitlines()[-20:], sep="\n", flush=True)
-        return False
-    cpu = usage.ru_utime + usage.ru_stime
-    print(f"{protocol}: {totals[1]} inputs, {totals[2]} edges, {cpu:.0f} s of CPU time, no failure")
-    return True
+    assert totals, last_lines
+    cpu_s = usage.ru_utime + usage.ru_stime
+    print(f"{protocol}: {totals[1]} inputs, {totals[2]} edges, {cpu_s:.0f} s of CPU time")
 
 
-def main():
-    subprocess.run(
-        ["cargo", "build", "--quiet", "--locked", "--target-dir", OUTPUT],
-        cwd=SOURCE, env={**os.environ, "RUSTC_WRAPPER": str(SOURCE / "instrument")}, check=True,
-    )
-    if SECONDS == 0:
-        return
-    with tempfile.TemporaryDirectory() as home:
-        os.environ.update(ATOLL_HOME=home, ATOLL_TESTNET="fuzz", ATOLL_CLUSTER="fuzz")
-        atoll(*"testnet up --nodes 1 --replicas 1 --partitions 8 --base-port 23901".split())
-        try:
-            for kind in KINDS:
-                atoll("bucket", "create", kind, "--kind", kind)
-            atoll("bucket", "create", "rows", "--kind", "register", "--sorted", "--index", "value")
-            atoll("bucket", "create", "logs", "--kind", "strong", "--sorted", "--feed")
-            os.environ.update(
-                FUZZ_PROFILE=f"{home}/testnets/fuzz/profile.toml",
-                FUZZ_TOKEN=atoll("serve", "token", "create", "fuzz"),
-                FUZZ_DATABASES="strong,redis-large,counter,default,lww",
-            )
-            inputs = {"http": seeds.http_inputs(), "redis": seeds.redis_inputs()}
-            fuzzers = {protocol: start_fuzzer(protocol, inputs[protocol]) for protocol in inputs}
-            results = [report(*entry) for entry in fuzzers.items()]
-            atoll("testnet", "status")
-        finally:
-            atoll("testnet", "down", "fuzz")
-    sys.exit(0 if all(results) else 1)
-
-
-main()
+def test_random_input_causes_no_panic_or_hang(
+    fuzzer, start_cluster, spawn, monkeypatch, pytestconfig, subtests
+):
+    seconds = pytestconfig.getoption("fuzz_seconds")
+    assert seconds > 0, "libFuzzer would never stop"
+    start_cluster("--partitions 8")
+    for kind in KINDS:
+        atoll(f"bucket create {kind} --kind {kind}")
+    atoll("bucket create rows --kind register --sorted --index value")
+    atoll("bucket create logs --kind strong --sorted --feed")
+    monkeypatch.setenv("FUZZ_PROFILE", str(cluster_directory() / "profile.toml"))
+    monkeypatch.setenv("FUZZ_TOKEN", atoll("serve token create fuzz"))
+    monkeypatch.setenv("FUZZ_DATABASES", "strong,redis-large,counter,default,lww")
+    processes = {
+        protocol: start_fuzzer(spawn, fuzzer, protocol, inputs, seconds)
+        for protocol, inputs in [("http", seeds.http_inputs()), ("redis", seeds.redis_inputs())]
+    }
+    for protocol, process in processes.items():
+        with subtests.test(protocol):
+            check_result(protocol, process)
+    atoll("testnet status")

@@ -1,8 +1,4 @@
-#!/usr/bin/env python3
-"""Checks `atoll lock`, `atoll watch --exec` and the HTTP locks on real processes and terminals.
-
-Usage: .ci/locks PATH-TO-ATOLL [NAME-FRAGMENT...]
-"""
+"""Checks `atoll lock`, `atoll watch --exec` and the HTTP locks on real processes and terminals."""
 
 import contextlib
 import http.client
@@ -13,60 +9,79 @@ import re
 import select
 import signal
 import subprocess
-import sys
-import tempfile
 import time
-import traceback
 import uuid
 from pathlib import Path
 
-TIMEOUT = 60
-CHECKS = []
+import pytest
+
+from commands import TIMEOUT_S, atoll, until
+
+KEY = "job"
+LOCK = ["atoll", "lock", KEY, "--bucket=locks"]
 # A job that records its process ID and runs until the file `stop` exists.
 LOOP = "echo $$ > pid.new; mv pid.new pid; until [ -e stop ]; do sleep 0.05; done"
-cleanup = contextlib.ExitStack()
-key = None
 
 
-def check(function):
-    CHECKS.append(function)
+class Lock:
+    """Accesses one lock through the command line and through HTTP."""
+
+    def __init__(self, cluster, spawn):
+        self.cluster = cluster
+        self.spawn = spawn
+
+    def start(self, *command, **options):
+        """Starts a process in its own process group, with the default action for every signal."""
+        return self.spawn("env", "--default-signal", *command, process_group=0, **options)
+
+    def run(self, script, *flags, **options):
+        """Starts `atoll lock` with a shell script as its job."""
+        return self.start(*LOCK, *flags, "--", "sh", "-c", script, **options)
+
+    def try_acquire(self):
+        return code(self.run("true", stderr=subprocess.DEVNULL))
+
+    def send(self, method, query="", request_id=None):
+        address = self.cluster.url.removeprefix("http://")
+        connection = http.client.HTTPConnection(address, timeout=TIMEOUT_S)
+        headers = {"Authorization": f"Bearer {self.cluster.token}"}
+        if request_id:
+            headers["Idempotency-Key"] = request_id
+        connection.request(method, f"/v1/buckets/locks/locks/{KEY}?{query}", headers=headers)
+        return connection
+
+    def api(self, method, query="", request_id=None):
+        return receive(self.send(method, query, request_id))
+
+    def until_waiters(self, count):
+        until(f"{count} waiters", lambda: len(self.api("GET")[1]["waiters"]) == count)
+
+    def until_free(self):
+        until("the release of the lock", lambda: self.try_acquire() == 0)
 
 
-def until(condition):
-    deadline = time.monotonic() + TIMEOUT
-    while not (result := condition()):
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.03)
-    return result
-
-
-def atoll(*arguments):
-    return subprocess.run(["atoll", *arguments], check=True, capture_output=True, text=True).stdout
-
-
-def start(*arguments, **options):
-    """Starts a process in its own process group, with the default action for every signal."""
-    command = ["env", "--default-signal", *arguments]
-    process = subprocess.Popen(command, stdin=subprocess.DEVNULL, process_group=0, **options)
-    cleanup.callback(process.kill)
-    return process
-
-
-def lock(script, *flags, **options):
-    command = ["atoll", "lock", key, "--bucket=locks", *flags, "--", "sh", "-c", script]
-    return start(*command, **options)
+@pytest.fixture
+def lock(start_cluster, spawn, cleanup):
+    cluster = start_cluster("--nodes 3")
+    atoll("bucket create locks --kind strong --timeout 10s")
+    cleanup.callback(Path("stop").touch)
+    return Lock(cluster, spawn)
 
 
 def code(process):
-    return process.wait(TIMEOUT)
+    return process.wait(TIMEOUT_S)
 
 
-def try_lock():
-    return code(lock("true", stderr=subprocess.DEVNULL))
+def until_exists(name):
+    until(f"the file {name}", Path(name).exists)
+
+
+def until_ended(pid):
+    until(f"the end of process {pid}", lambda: state(pid) == "Z")
 
 
 def job_pid():
-    until(Path("pid").exists)
+    until_exists("pid")
     return int(Path("pid").read_text())
 
 
@@ -76,24 +91,9 @@ def state(pid):
     return "Z"
 
 
-def send(method, query="", id=None):
-    connection = http.client.HTTPConnection(address, timeout=TIMEOUT)
-    headers = {"Authorization": f"Bearer {token}", **({"Idempotency-Key": id} if id else {})}
-    connection.request(method, f"/v1/buckets/locks/locks/{key}?{query}", headers=headers)
-    return connection
-
-
 def receive(connection):
     response = connection.getresponse()
     return response.status, json.loads(response.read() or "{}")
-
-
-def api(*arguments, **options):
-    return receive(send(*arguments, **options))
-
-
-def until_waiters(count):
-    until(lambda: len(api("GET")[1]["waiters"]) == count)
 
 
 class Terminal:
@@ -103,17 +103,16 @@ class Terminal:
         self.pid, self.fd = pty.fork()
         if self.pid == 0:
             command = command or ["bash", "--norc", "--noediting", "+o", "history", "-i"]
-            os.environ["L"] = f"atoll lock {key} --bucket locks"
+            os.environ["L"] = f"atoll lock {KEY} --bucket locks"
             os.execvp("env", ["env", "--default-signal", *command])
         self.text = ""
-        cleanup.callback(self.close)
 
     def type(self, text):
         os.write(self.fd, text.encode())
 
     def expect(self, pattern):
         while not (match := re.search(pattern, self.text)):
-            assert select.select([self.fd], [], [], TIMEOUT)[0], f"no {pattern} in {self.text}"
+            assert select.select([self.fd], [], [], TIMEOUT_S)[0], f"no {pattern} in {self.text}"
             self.text += os.read(self.fd, 4096).decode()
         self.text = self.text[match.end() :]
 
@@ -123,26 +122,30 @@ class Terminal:
             self.fd = None
 
 
-@check
-def every_signal_is_forwarded_and_the_lock_outlasts_the_group():
-    for name in "TERM INT HUP QUIT USR1 USR2 ALRM RTMIN RTMAX".split():
-        Path("worker").write_text(f"trap 'touch got' {name}; {LOOP}")
-        # The shell dies from the signal, but its background worker continues.
-        holder = lock("ulimit -c 0; env --default-signal sh worker 2>/dev/null & wait")
-        job_pid()
-        holder.send_signal(signal.Signals[f"SIG{name}"])
-        until(Path("got").exists)
-        assert try_lock() == 8, name
-        Path("stop").touch()
-        assert code(holder) == 128 + signal.Signals[f"SIG{name}"], name
-        for file in "pid", "got", "stop":
-            os.remove(file)
+@pytest.fixture
+def open_terminal(lock, cleanup):
+    return lambda *command: cleanup.enter_context(contextlib.closing(Terminal(*command)))
 
 
-@check
-def ignored_signals_stay_ignored():
-    flags = ["--bucket=locks", "--", "sh", "-c", f"{LOOP}; exit 3"]
-    holder = start("env", "--ignore-signal=HUP,INT", "atoll", "lock", key, *flags)
+@pytest.mark.parametrize(
+    "name", ["TERM", "INT", "HUP", "QUIT", "USR1", "USR2", "ALRM", "RTMIN", "RTMAX"]
+)
+def test_signal_is_forwarded_and_the_lock_outlasts_the_group(lock, name):
+    number = signal.Signals[f"SIG{name}"]
+    Path("worker").write_text(f"trap 'touch got' {name}; {LOOP}")
+    # The shell dies from the signal, but its background worker continues.
+    holder = lock.run("ulimit -c 0; env --default-signal sh worker 2>/dev/null & wait")
+    job_pid()
+    holder.send_signal(number)
+    until_exists("got")
+    assert lock.try_acquire() == 8
+    Path("stop").touch()
+    assert code(holder) == 128 + number
+
+
+def test_ignored_signals_stay_ignored(lock):
+    command = [*LOCK, "--", "sh", "-c", f"{LOOP}; exit 3"]
+    holder = lock.start("env", "--ignore-signal=HUP,INT", *command)
     for pid in job_pid(), holder.pid:
         os.kill(pid, signal.SIGHUP)
         os.kill(pid, signal.SIGINT)
@@ -150,66 +153,60 @@ def ignored_signals_stay_ignored():
     assert code(holder) == 3
 
 
-@check
-def job_ends_before_the_lease_if_the_wrapper_is_killed_or_stopped():
-    for name, expected in ("KILL", -9), ("STOP", 14):
-        holder = lock(f"trap '' TERM; kill -{name} $PPID; {LOOP}", "--ttl=3s")
-        pid = job_pid()
-        assert code(lock(f"! grep -qs . /proc/{pid}/cmdline", "--wait")) == 0, name
-        holder.send_signal(signal.SIGCONT)
-        assert code(holder) == expected
-        os.remove("pid")
+@pytest.mark.parametrize(("name", "expected"), [("KILL", -9), ("STOP", 14)])
+def test_job_ends_before_the_lease_if_the_wrapper_is_killed_or_stopped(lock, name, expected):
+    holder = lock.run(f"trap '' TERM; kill -{name} $PPID; {LOOP}", "--ttl=3s")
+    pid = job_pid()
+    assert code(lock.run(f"! grep -qs . /proc/{pid}/cmdline", "--wait")) == 0
+    holder.send_signal(signal.SIGCONT)
+    assert code(holder) == expected
 
 
-@check
-def closed_output_does_not_affect_the_exit_code():
-    holder = lock(LOOP, "--ttl=3s", stdout=subprocess.PIPE, stderr=subprocess.PIPE)
+def test_closed_output_does_not_affect_the_exit_code(lock):
+    holder = lock.run(LOOP, "--ttl=3s", stdout=subprocess.PIPE, stderr=subprocess.PIPE)
     holder.stdout.close()
     holder.stderr.close()
     job_pid()
-    atoll("lock", "break", key, "--bucket=locks")
+    atoll("lock", "break", KEY, "--bucket=locks")
     assert code(holder) == 14
 
 
-@check
-def waiters_are_served_in_order_despite_dead_and_cancelled_ones():
-    holder = lock(LOOP)
+def test_waiters_are_served_in_order_despite_dead_and_cancelled_ones(lock):
+    holder = lock.run(LOOP)
     job_pid()
     waiters = []
     for number in range(8):
-        waiters.append(lock(f"echo {number} >> order", "--wait"))
-        until_waiters(number + 1)
+        waiters.append(lock.run(f"echo {number} >> order", "--wait"))
+        lock.until_waiters(number + 1)
     waiters[3].send_signal(signal.SIGTERM)
     assert code(waiters[3]) == 143
-    assert len(api("GET")[1]["waiters"]) == 7
+    assert len(lock.api("GET")[1]["waiters"]) == 7
     waiters[0].kill()
     Path("stop").touch()
     assert code(holder) == 0
-    assert code(lock("echo last >> order", "--wait")) == 0
+    assert code(lock.run("echo last >> order", "--wait")) == 0
     assert Path("order").read_text().split() == ["1", "2", "4", "5", "6", "7", "last"]
 
 
-@check
-def holder_keeps_its_lock_while_many_clients_queue():
-    holder = lock(LOOP, "--ttl=5s")
+def test_holder_keeps_its_lock_while_many_clients_queue(lock):
+    holder = lock.run(LOOP, "--ttl=5s")
     job_pid()
-    waiters = [send("POST", f"wait=5m&holder={number}") for number in range(110)]
-    until_waiters(100)
+    waiters = [lock.send("POST", f"wait=5m&holder={number}") for number in range(110)]
+    lock.until_waiters(100)
     Path("stop").touch()
     assert code(holder) == 0
     tokens = []
     while waiters:
-        [ready] = select.select([waiter.sock for waiter in waiters], [], [], TIMEOUT)[0]
+        [ready] = select.select([waiter.sock for waiter in waiters], [], [], TIMEOUT_S)[0]
         [waiter] = [waiter for waiter in waiters if waiter.sock is ready]
         waiters.remove(waiter)
         tokens.append(int(receive(waiter)[1]["token"]))
-        assert api("DELETE", f"token={tokens[-1]}")[0] == 204
+        assert lock.api("DELETE", f"token={tokens[-1]}")[0] == 204
     assert tokens == sorted(set(tokens))
 
 
-@check
-def job_reads_the_terminal_and_returns_it():
-    terminal = Terminal()
+def test_job_reads_the_terminal_and_returns_it(lock, open_terminal):
+    terminal = open_terminal()
     job = "$L -- sh -c 'read a; echo got-$a'"
     for line in job, f"{job} | cat", f'sh -c "{job.replace("$a", "X")}; read b; echo then-\\$b"':
         terminal.type(f"{line}; echo code-$?\none\n" + "two\n" * ("read b" in line))
@@ -217,18 +214,16 @@ def job_reads_the_terminal_and_returns_it():
         terminal.expect("code-0")
 
 
-@check
-def pager_reads_the_terminal_after_the_job_has():
-    terminal = Terminal()
+def test_pager_reads_the_terminal_after_the_job_has(lock, open_terminal):
+    terminal = open_terminal()
     pager = "{ read a; read b </dev/tty; touch stop; echo $a-$b; }"
     terminal.type(f"$L -- sh -c 'read a; echo $a; {LOOP}' | sh -c '{pager}'\none\ntwo\n")
-    until(Path("stop").exists)
-    until(lambda: try_lock() == 0)
+    until_exists("stop")
+    lock.until_free()
 
 
-@check
-def background_job_stops_for_input_until_fg():
-    terminal = Terminal()
+def test_background_job_stops_for_input_until_fg(lock, open_terminal):
+    terminal = open_terminal()
     terminal.type("set -b; $L -- sh -c 'read a; echo got-$a' &\n")
     terminal.expect("Stopped")
     terminal.type("fg; echo code-$?\none\n")
@@ -236,9 +231,8 @@ def background_job_stops_for_input_until_fg():
     terminal.expect("code-0")
 
 
-@check
-def ctrl_c_ends_the_job_and_the_calling_script():
-    terminal = Terminal()
+def test_ctrl_c_ends_the_job_and_the_calling_script(lock, open_terminal):
+    terminal = open_terminal()
     Path("job").write_text(LOOP)
     for line, keys, expected in [
         ("$L -- sh job", "\x03", 130),
@@ -249,25 +243,25 @@ def ctrl_c_ends_the_job_and_the_calling_script():
         terminal.type(f"{line}\n")
         pid = job_pid()
         terminal.type(keys)
-        until(lambda: state(pid) == "Z")
+        until_ended(pid)
         terminal.type("echo code-$?\n")
         terminal.expect(f"code-{expected}")
-        assert api("GET")[1]["holder"] is None and not Path("continued").exists(), line
+        assert lock.api("GET")[1]["holder"] is None, line
+        assert not Path("continued").exists(), line
         os.remove("pid")
 
 
-@check
-def suspended_job_continues_only_if_the_lock_is_still_its_own():
-    terminal = Terminal()
+def test_suspended_job_continues_only_if_the_lock_is_still_its_own(lock, open_terminal):
+    terminal = open_terminal()
     for suffix, is_taken, expected in ("", False, 0), ("</dev/null", False, 0), ("", True, 14):
         # Not dash, which cannot stop while it waits for a stopped child in vfork.
         terminal.type(f"$L --ttl 3s -- bash -c '{LOOP}; touch done' {suffix}\n")
         pid = job_pid()
         terminal.type("\x1a")
         terminal.expect("Stopped")
-        until(lambda: api("GET")[1]["holder"] is None)
+        until("the end of the lease", lambda: lock.api("GET")[1]["holder"] is None)
         assert state(pid) == "T"
-        assert not is_taken or try_lock() == 0
+        assert not is_taken or lock.try_acquire() == 0
         Path("stop").touch()
         terminal.type("fg; echo code-$?\n")
         terminal.expect(f"code-{expected}")
@@ -276,133 +270,100 @@ def suspended_job_continues_only_if_the_lock_is_still_its_own():
             Path(file).unlink(missing_ok=True)
 
 
-@check
-def hangup_reaches_the_group_and_the_lock_outlasts_it():
+@pytest.mark.parametrize("leader", ["atoll", "shell"])
+def test_hangup_reaches_the_group_and_the_lock_outlasts_it(lock, open_terminal, leader):
     Path("worker").write_text(f"trap 'touch got' HUP; {LOOP}")
-    command = ["atoll", "lock", key, "--bucket=locks", "--", "sh", "-c", "sh worker; true"]
-    for is_session_leader in True, False:
-        terminal = Terminal(*command) if is_session_leader else Terminal()
-        terminal.type("$L -- sh -c 'sh worker; true'\n")
-        job_pid()
-        terminal.close()
-        until(Path("got").exists)
-        assert try_lock() == 8
-        Path("stop").touch()
-        until(lambda: try_lock() == 0)
-        for file in "pid", "got", "stop":
-            os.remove(file)
+    if leader == "atoll":
+        terminal = open_terminal(*LOCK, "--", "sh", "-c", "sh worker; true")
+    else:
+        terminal = open_terminal()
+    terminal.type("$L -- sh -c 'sh worker; true'\n")
+    job_pid()
+    terminal.close()
+    until_exists("got")
+    assert lock.try_acquire() == 8
+    Path("stop").touch()
+    lock.until_free()
 
 
-@check
-def watch_supervises_its_command():
-    atoll("put", key, "value", "--bucket=locks")
+def test_watch_supervises_its_command(lock):
+    atoll("put", KEY, "value", "--bucket=locks")
     Path("worker").write_text(f"trap 'touch got' TERM; {LOOP}")
-    command = ["atoll", "watch", key, "--bucket=locks", "--exec", "sh worker 2>/dev/null &"]
-    watch = start(*command, stdout=subprocess.DEVNULL)
+    command = ["atoll", "watch", KEY, "--bucket=locks", "--exec", "sh worker 2>/dev/null &"]
+    watch = lock.start(*command, stdout=subprocess.DEVNULL)
     pid = job_pid()
     watch.terminate()
-    until(Path("got").exists)
+    until_exists("got")
     assert watch.poll() is None
     Path("stop").touch()
-    assert code(watch) == 143 and state(pid) == "Z"
+    assert code(watch) == 143
+    assert state(pid) == "Z"
     os.remove("pid")
     os.remove("stop")
-    watch = start(*command, stdout=subprocess.DEVNULL)
+    watch = lock.start(*command, stdout=subprocess.DEVNULL)
     pid = job_pid()
     watch.kill()
-    until(lambda: state(pid) == "Z")
-    watch = start(*command[:-1], "touch ran", stdout=subprocess.DEVNULL)
-    until(Path("ran").exists)
+    until_ended(pid)
+    watch = lock.start(*command[:-1], "touch ran", stdout=subprocess.DEVNULL)
+    until_exists("ran")
     watch.terminate()
     assert code(watch) == 143
 
 
-@check
-def http_acquisition_is_idempotent_and_excludes_the_command_line():
-    id = str(uuid.uuid4())
-    status, held = api("POST", "holder=ann", id)
-    assert status == 200 and api("POST", "holder=ann", id)[1]["token"] == held["token"]
-    assert api("POST")[1]["title"] == "lock held" and try_lock() == 8
+def test_http_acquisition_is_idempotent_and_excludes_the_command_line(lock):
+    request_id = str(uuid.uuid4())
+    status, held = lock.api("POST", "holder=ann", request_id)
+    assert status == 200
+    assert lock.api("POST", "holder=ann", request_id)[1]["token"] == held["token"]
+    assert lock.api("POST")[1]["title"] == "lock held"
+    assert lock.try_acquire() == 8
     own, other = f"token={held['token']}", f"token={int(held['token']) + 1000}"
-    assert [api(method, other)[1]["title"] for method in ("PUT", "DELETE")] == ["lock lost"] * 2
-    assert [api(method, own)[0] for method in ("PUT", "DELETE", "PUT")] == [200, 204, 409]
+    assert [lock.api(method, other)[1]["title"] for method in ("PUT", "DELETE")] == [
+        "lock lost"
+    ] * 2
+    assert [lock.api(method, own)[0] for method in ("PUT", "DELETE", "PUT")] == [200, 204, 409]
     for query in "ttl=1ms", "ttl=forever", "wait=2h", "keep-place", "holder=a%0Ab":
-        assert api("POST", query)[0] == 400, query
-    assert api("PUT")[0] == 400 and api("GET")[1]["holder"] is None
-    atoll("put", key, "text", "--bucket=locks")
-    assert api("POST")[1]["title"] == "not a lock"
+        assert lock.api("POST", query)[0] == 400, query
+    assert lock.api("PUT")[0] == 400
+    assert lock.api("GET")[1]["holder"] is None
+    atoll("put", KEY, "text", "--bucket=locks")
+    assert lock.api("POST")[1]["title"] == "not a lock"
 
 
-@check
-def http_waiter_keeps_its_place_between_requests_but_not_after_a_disconnect():
-    held, id = api("POST", "ttl=5m")[1], str(uuid.uuid4())
-    gone = send("POST", "wait=5m&holder=gone")
-    until_waiters(1)
+def test_http_waiter_keeps_its_place_between_requests_but_not_after_a_disconnect(lock):
+    held = lock.api("POST", "ttl=5m")[1]
+    request_id = str(uuid.uuid4())
+    gone = lock.send("POST", "wait=5m&holder=gone")
+    lock.until_waiters(1)
     gone.close()
-    until_waiters(0)
-    assert api("POST", "wait=100ms&keep-place&holder=ben", id)[0] == 409
-    later = send("POST", "wait=1m&holder=cat")
-    until_waiters(2)
-    assert api("DELETE", f"token={held['token']}")[0] == 204
-    assert "reserved for ben" in api("POST")[1]["detail"]
-    status, held = api("POST", "wait=30s&keep-place&holder=ben", id)
-    assert status == 200 and api("GET")[1]["waiters"] == ["cat"]
-    assert api("DELETE", f"token={held['token']}")[0] == 204
+    lock.until_waiters(0)
+    assert lock.api("POST", "wait=100ms&keep-place&holder=ben", request_id)[0] == 409
+    later = lock.send("POST", "wait=1m&holder=cat")
+    lock.until_waiters(2)
+    assert lock.api("DELETE", f"token={held['token']}")[0] == 204
+    assert "reserved for ben" in lock.api("POST")[1]["detail"]
+    status, held = lock.api("POST", "wait=30s&keep-place&holder=ben", request_id)
+    assert status == 200
+    assert lock.api("GET")[1]["waiters"] == ["cat"]
+    assert lock.api("DELETE", f"token={held['token']}")[0] == 204
     assert receive(later)[1]["holder"] == "cat"
 
 
-@check
-def first_caller_after_the_ttl_gets_the_lock_without_any_one_node():
+def test_first_caller_after_the_ttl_gets_the_lock_without_any_one_node(lock):
     for node in "n1", "n2", "n3":
-        until(lambda: api("POST", "ttl=2s")[0] == 200)
+        until("the lock", lambda: lock.api("POST", "ttl=2s")[0] == 200)
         atoll("testnet", "kill", node)
         time.sleep(2)  # the TTL; nothing may look at the lock meanwhile
-        assert try_lock() == 0, node
+        assert lock.try_acquire() == 0, node
         atoll("testnet", "start", node)
 
 
-@check
-def wait_ends_during_an_outage():
-    assert api("POST", "ttl=5m")[0] == 200
-    waiter = lock("true", "--wait=5s")
-    until_waiters(1)
+def test_wait_ends_during_an_outage(lock, cleanup):
+    assert lock.api("POST", "ttl=5m")[0] == 200
+    waiter = lock.run("true", "--wait=5s")
+    lock.until_waiters(1)
     atoll("testnet", "pause", "n1", "n2", "n3")
     cleanup.callback(atoll, "testnet", "resume", "n1", "n2", "n3")
-    assert code(lock("true", "--wait=1s", stderr=subprocess.DEVNULL)) in (4, 7)
+    assert code(lock.run("true", "--wait=1s", stderr=subprocess.DEVNULL)) in (4, 7)
     # The code is 4 if the connections reach their idle timeout of 5 s before the wait ends.
     assert code(waiter) in (4, 6, 7, 8), waiter.returncode
-
-
-def main():
-    global address, key, token
-    failures = 0
-    with tempfile.TemporaryDirectory() as work:
-        os.environ["PATH"] = f"{Path(sys.argv[1]).resolve().parent}:{os.environ['PATH']}"
-        os.environ["ATOLL_HOME"] = f"{work}/home"
-        os.environ.pop("ATOLL_CLUSTER", None)
-        try:
-            port = os.environ.get("BASE_PORT", "18300")
-            atoll("testnet", "up", "-n", "3", "--partitions", "16", "--base-port", port)
-            atoll("bucket", "create", "locks", "--kind", "strong", "--timeout", "10s")
-            environment = json.loads(atoll("testnet", "env", "-o", "json"))
-            address = environment["http"].removeprefix("http://")
-            token = re.search(r'Bearer ([^"]+)', Path(environment["curl"]).read_text())[1]
-            for function in CHECKS:
-                key, started = function.__name__, time.monotonic()
-                if sys.argv[2:] and not any(fragment in key for fragment in sys.argv[2:]):
-                    continue
-                os.chdir(tempfile.mkdtemp(dir=work))
-                try:
-                    with cleanup:
-                        cleanup.callback(Path("stop").touch)
-                        function()
-                    print(f"ok      {key} ({time.monotonic() - started:.1f} s)", flush=True)
-                except Exception:
-                    failures += 1
-                    print(f"FAILED  {key}\n{traceback.format_exc()}", flush=True)
-        finally:
-            subprocess.run(["atoll", "testnet", "down", "--all"], capture_output=True)
-    sys.exit(failures > 0)
-
-
-main()

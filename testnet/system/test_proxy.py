@@ -1,29 +1,25 @@
-#!/usr/bin/env python3
 """Tests the HTTP gateway directly and behind nginx.
 
 nginx runs with nothing but `proxy_pass`, with common additions, and with the configuration in
-docs/operate/deploy.md. Requires the Debian package nginx.
-
-Usage: .ci/proxy PATH-TO-ATOLL
+docs/operate/deploy.md.
 """
 
-import contextlib
 import gzip
 import http.client
 import json
 import os
-import pathlib
 import re
 import shutil
 import socket
-import subprocess
-import sys
-import tempfile
-import time
+from pathlib import Path
 
-ATOLL = os.path.realpath(sys.argv[1])
-MANUAL = pathlib.Path(__file__).resolve().parent.parent / "docs/operate/deploy.md"
-BASE_PORT = os.environ.get("BASE_PORT", "7701")
+import pytest
+
+from commands import ROOT, atoll, until
+
+pytestmark = pytest.mark.tools("nginx")
+
+MANUAL = ROOT / "docs/operate/deploy.md"
 HOST = "shop.example"
 
 # The `location` block of each server.
@@ -70,33 +66,27 @@ class Route:
         return f"/v1/buckets/{bucket}/keys/{self.name}-{name}?timeout=20s"
 
 
-def main(cleanup):
-    os.environ["ATOLL_HOME"] = home = cleanup.enter_context(tempfile.TemporaryDirectory())
-    for name in ["ATOLL_CLUSTER", "ATOLL_TESTNET"]:
-        os.environ.pop(name, None)
-    os.chdir(home)
-    cleanup.callback(run, ATOLL, "testnet", "down", "--all")
-    run(ATOLL, *"testnet up --nodes 1 --replicas 1 --partitions 16 --base-port".split(), BASE_PORT)
-    run(ATOLL, "bucket", "create", "strong", "--kind", "strong")
-    run(ATOLL, "bucket", "create", "logs", "--kind", "strong", "--sorted")
-    token = run(ATOLL, "serve", "token", "create", "ci")
-    serve = start(cleanup, ATOLL, "serve", "--http", "127.0.0.1:0", "--host", HOST, "-o", "plain")
-    gateway = next(serve.stdout).strip().removeprefix("http://")
+@pytest.fixture
+def routes(start_cluster, start_gateway, spawn):
+    """The route `direct`, and one for each entry of LOCATIONS."""
+    start_cluster()
+    atoll("bucket create strong --kind strong")
+    atoll("bucket create logs --kind strong --sorted")
+    token = atoll("serve token create ci")
+    gateway = start_gateway("http", f"--host {HOST}").removeprefix("http://")
     direct = Route("direct", ("127.0.0.1", int(gateway.split(":")[1])), token)
-    proxies = {name: Route(name, f"{home}/{name}.sock", token) for name in LOCATIONS}
-    start_nginx(cleanup, home, gateway, proxies.values())
-
-    for route in [direct, *proxies.values()]:
-        for check in [bodies, expect_continue, streams, conditions, sibling_urls, console]:
-            check(route)
-    large_headers(direct, proxies["default"], proxies["manual"])
-    changes = [{"key": f"large-{number}", "put": "x" * 700_000} for number in range(2)]
-    body = json.dumps({"changes": changes})
-    proxies["manual"].request("POST", "/v1/buckets/strong/tx?timeout=20s", body)
-    print("proxy passed")
+    proxies = {name: Route(name, f"{Path.cwd()}/{name}.sock", token) for name in LOCATIONS}
+    start_nginx(spawn, gateway, proxies.values())
+    return {"direct": direct, **proxies}
 
 
-def start_nginx(cleanup, home, gateway, routes):
+@pytest.fixture(params=["direct", *LOCATIONS])
+def route(request, routes):
+    return routes[request.param]
+
+
+def start_nginx(spawn, gateway, routes):
+    home = Path.cwd()
     kinds = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
     lines = [f"{kind}_temp_path {home}/{kind};" for kind in kinds]
     lines += ["access_log off;", "upstream atoll { server GATEWAY; }"]
@@ -105,15 +95,14 @@ def start_nginx(cleanup, home, gateway, routes):
         lines.append(f"server {{ listen unix:{route.address}; {location} }}")
     servers = "\n".join(lines).replace("GATEWAY", gateway)
     settings = f"daemon off; master_process off; pid {home}/nginx.pid; events {{}}"
-    pathlib.Path("nginx.conf").write_text(f"{settings}\nhttp {{\n{servers}\n}}\n")
+    Path("nginx.conf").write_text(f"{settings}\nhttp {{\n{servers}\n}}\n")
     program = shutil.which("nginx") or "/usr/sbin/nginx"
-    nginx = start(cleanup, program, "-e", "stderr", "-c", f"{home}/nginx.conf")
-    while not os.path.exists("nginx.pid"):
-        assert nginx.poll() is None, "nginx did not start"
-        time.sleep(0.02)
+    nginx = spawn(program, "-e", "stderr", "-c", home / "nginx.conf")
+    until("nginx to start", lambda: Path("nginx.pid").exists() or nginx.poll() is not None)
+    assert nginx.poll() is None, "nginx did not start"
 
 
-def bodies(route):
+def test_chunked_empty_and_oversized_bodies_get_the_right_response(route):
     path, value = route.key("default", "body"), os.urandom(1 << 20)
     route.request("PUT", path, [value[:1], value[1:70_000], value[70_000:]])
     assert route.request("GET", path).body == value
@@ -126,17 +115,18 @@ def bodies(route):
     assert [outcome["schema"] for outcome in found] == ["atoll.get/v1"] * 20
 
 
-def expect_continue(route):
+def test_expect_continue_is_answered_before_the_body(route):
     with route.connect() as stream, stream.makefile("rb") as lines:
         head = f"PUT {route.key('default', 'expect')} HTTP/1.1\r\nHost: {HOST}\r\n"
         head += f"Authorization: Bearer {route.token}\r\nExpect: 100-continue\r\n"
         stream.sendall(f"{head}Transfer-Encoding: chunked\r\n\r\n".encode())
-        assert next(lines).startswith(b"HTTP/1.1 100") and next(lines) == b"\r\n"
+        assert next(lines).startswith(b"HTTP/1.1 100")
+        assert next(lines) == b"\r\n"
         stream.sendall(b"1\r\nv\r\n0\r\n\r\n")
         assert next(lines).startswith(b"HTTP/1.1 200")
 
 
-def streams(route):
+def test_stream_delivers_each_event_at_once(route):
     """A proxy that buffers a stream would hold these small events until the read times out."""
     watch = f"/v1/buckets/strong/watch/{route.name}-watched"
     log = f"/v1/buckets/logs/logs/{route.name}"
@@ -151,7 +141,7 @@ def streams(route):
     assert json.loads(listing.body.splitlines()[-1]) == {"done": True}
 
 
-def conditions(route):
+def test_conditional_requests_work_with_the_returned_etag(route):
     path, compressed = route.key("strong", "tagged"), {"Accept-Encoding": "gzip"}
     tag = route.request("PUT", path, b"first", compressed).headers["ETag"]
     assert tag.startswith("W/") == (route.name == "common"), tag
@@ -160,8 +150,7 @@ def conditions(route):
     route.request("PUT", path, b"third", {"If-Match": tag}, status=412)
 
 
-def sibling_urls(route):
-    """The URLs in responses survive the normalization of paths."""
+def test_sibling_urls_survive_the_normalization_of_paths(route):
     for key64 in ["YS8vYg", "YQBi", "Li4", "YSUyZiA_"]:  # `a//b`, `a\0b`, `..` and `a%2f ?`
         path = f"/v1/buckets/default/keys/?key64={key64}&timeout=20s"
         route.request("PUT", path, b"first")
@@ -171,8 +160,8 @@ def sibling_urls(route):
         assert values == {b"first", b"second"}
 
 
-def console(route):
-    link = run(ATOLL, "console", "--print")
+def test_console_session_accepts_only_its_own_origin(route):
+    link = atoll("console --print")
     anonymous = {"Authorization": None}
     entered = route.request("GET", link[link.index("/ui/") :], headers=anonymous, status=303)
     assert entered.headers["Location"] == "/ui/"
@@ -189,8 +178,9 @@ def console(route):
         route.request("PUT", route.key("default", "console"), b"v", headers, status)
 
 
-def large_headers(direct, default, manual):
+def test_large_context_and_session_headers_pass_through_nginx(routes):
     """Two writers that never read each other's values have ever larger contexts."""
+    direct = routes["direct"]
     path, states = direct.key("default", "contended") + "&dw=0", [{}, {}]
 
     def write(route, writer):
@@ -202,21 +192,11 @@ def large_headers(direct, default, manual):
 
     while len(str(write(direct, 0).headers)) < 4300:
         write(direct, 1)
-    write(default, 0)
-    assert write(manual, 0).headers["Atoll-Context"]
+    write(routes["default"], 0)
+    assert write(routes["manual"], 0).headers["Atoll-Context"]
 
 
-def run(*command):
-    result = subprocess.run(command, capture_output=True, text=True, timeout=120)
-    assert result.returncode == 0, f"{command[0]}: {result.stdout}{result.stderr}"
-    return result.stdout.strip()
-
-
-def start(cleanup, *command):
-    process = cleanup.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
-    cleanup.callback(process.terminate)
-    return process
-
-
-with contextlib.ExitStack() as stack:
-    main(stack)
+def test_configuration_of_the_manual_accepts_a_large_transaction(routes):
+    changes = [{"key": f"large-{number}", "put": "x" * 700_000} for number in range(2)]
+    body = json.dumps({"changes": changes})
+    routes["manual"].request("POST", "/v1/buckets/strong/tx?timeout=20s", body)

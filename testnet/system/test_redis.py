@@ -1,35 +1,17 @@
-#!/usr/bin/env python3
-"""Tests the Redis gateway with third-party software.
+"""Compares the Redis gateway with a real Redis server, and uses it with third-party clients."""
 
-Compares its replies with those of a real Redis server, then runs redis-py, node-redis, redis-cli
-and redis-benchmark against it. Requires Redis 8.4 or later, Python 3.15, Node.js 26 and openssl.
-The two libraries are installed in target/redis-clients, in the versions of .ci/redis-libraries.
-
-Usage: .ci/redis PATH-TO-ATOLL [SEED]
-"""
-
-import contextlib
+import itertools
 import json
-import os
 import random
 import subprocess
-import sys
-import tempfile
 import urllib.parse
-from pathlib import Path
 
-lazy import redis  # install_clients provides it
-
-ROOT = Path(__file__).resolve().parent.parent
-SOURCES = ROOT / "clients/gateway/compatibility"
-CLIENTS = ROOT / "target/redis-clients"
-
-sys.path.append(str(SOURCES))
+import pytest
+import redis
 import scripts
 import validation
 
-ATOLL = os.path.realpath(sys.argv[1])
-SEED = int(sys.argv[2]) if len(sys.argv) > 2 else 1
+from commands import ROOT, TARGET, atoll, run
 
 # Each lowercase letter in a command template is replaced by a random one of these values.
 PLACEHOLDERS = {
@@ -53,19 +35,24 @@ EVENTUAL_COMMANDS = """
     ZREMRANGEBYSCORE k b b, ZREMRANGEBYRANK k i i, DEL k k, DEL k k, UNLINK k, EXISTS k k, TYPE k,
     EXPIREAT k t, EXPIRE k -1, EXPIRETIME k, PERSIST k
 """
-STRONG_COMMANDS = EVENTUAL_COMMANDS + """,
+STRONG_COMMANDS = (
+    EVENTUAL_COMMANDS
+    + """,
     SETNX k v, SET k v NX, SET k v XX GET, MSETNX k v k v, GETSET k v, GETDEL k, APPEND k m,
     HSETNX k m v, ZINCRBY k f m, RENAME k k, EXPIREAT k t c, ZADD k c f m, ZADD k c CH f m f m,
     ZADD k c INCR f m, SETRANGE k i m, SETBIT k i i, BITCOUNT k i i, RENAMENX k k, COPY k k,
     SMOVE k k m, SUNIONSTORE k k k, SINTERSTORE k k k, SDIFFSTORE k k k, ZPOPMIN k, ZPOPMAX k i,
     ZUNIONSTORE k 2 k k, ZINTERSTORE k 2 k k AGGREGATE MAX, ZDIFFSTORE k 2 k k, ZRANGESTORE k k i i
 """
+)
 # The collections `set`, `hash`, `zset` and `lex` start with LARGE elements, which is three pages.
 LARGE = 2500
 LARGE_PLACEHOLDERS = {
     "k": ["set", "hash", "zset", "lex"],
     "m": [f"m{number}" for number in range(0, LARGE + 500, 7)],
-    "i": "0 0 1 9 999 1000 1001 2100 9999 -1 -1 -2 -1000 -1001 -9999".split(),
+    "i": [
+        str(n) for n in (0, 0, 1, 9, 999, 1000, 1001, 2100, 9999, -1, -1, -2, -1000, -1001, -9999)
+    ],
     "f": ["-200", "0", "0.5", "17", "inf"],
     "b": ["-inf", "+inf", "-200", "(-200", "0", "(0.5", "17", "(350"],
     "l": ["-", "+", "[m1", "(m1", "[m2000", "(m7", "[m1" + "x" * 1100],
@@ -85,6 +72,9 @@ LARGE_REMOVALS = """
     ZADD zset 1 a, ZRANK zset a, EXPIREAT zset 1, ZADD zset 2 b, ZRANGE zset 0 -1 WITHSCORES,
     SET hash text, GET hash, TTL hash, DEL hash, HLEN hash, DBSIZE, FLUSHDB, DBSIZE
 """
+# The numbers of the two databases.
+STRONG = 0
+EVENTUAL = 1
 UNORDERED = {"SMEMBERS", "SINTER", "SUNION", "SDIFF", "HGETALL", "HKEYS", "HVALS"}
 
 NODE_SCRIPT = """
@@ -100,91 +90,93 @@ client.connect().then(async () => {
 """
 
 
-def main(cleanup):
-    install_clients()
-    os.environ["ATOLL_HOME"] = home = cleanup.enter_context(tempfile.TemporaryDirectory())
-    for name in ["ATOLL_CLUSTER", "ATOLL_TESTNET"]:
-        os.environ.pop(name, None)
-    os.chdir(home)
-    cleanup.callback(run, ATOLL, "testnet", "down", "--all")
-    run(ATOLL, "testnet", "up", "--nodes", "3", "--partitions", "16", "--base-port", "7601")
-    token = run(ATOLL, "serve", "token", "create", "ci", "--use", "timeout 30s")
-
-    def start_gateway(*options):
-        lines = start(cleanup, ATOLL, "serve", "--redis", "127.0.0.1:0", "-o", "plain", *options)
-        return next(lines).strip().replace("://", f"://ci:{token}@")
-
-    url = start_gateway("--databases", "redis,redis-large")
-    options = "--port 0 --unixsocket oracle --proto-max-bulk-len 1mb --save".split()
-    log = start(cleanup, "redis-server", *options, "")
-    assert any("ready to accept" in line.lower() for line in log)
-    compare_validation(urllib.parse.urlparse(url))
-    for db, templates in enumerate([STRONG_COMMANDS, EVENTUAL_COMMANDS]):
-        # `replies` expects the flat arrays of RESP2, whereas redis-py defaults to RESP3.
-        gateway = redis.from_url(url, db=db, protocol=2)
-        oracle = redis.Redis(unix_socket_path="oracle", db=db, protocol=2)
-        compare(gateway, oracle, templates, allow_multi=db == 0)
-        compare_large(gateway, oracle)
-    check_lock(redis.from_url(url))
-    run("node", "-e", NODE_SCRIPT, url)
-    run("redis-benchmark", "-u", url, *"-t ping,set,get,incr,sadd,hset -P 16 -c 1 -n 320".split())
-    assert run("redis-cli", "-u", url, "GET", "counter:__rand_int__") == "320"
-
-    request = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout key -out cert"
-    run("openssl", *request.split())
-    tls_url = start_gateway("--cert", "cert", "--key", "key")
-    assert run("redis-cli", "-3", "--cacert", "cert", "-u", tls_url, "PING") == "PONG"
-    print("redis passed")
+@pytest.fixture
+def start_redis_gateway(start_cluster, start_gateway):
+    """A function that starts a gateway and returns its URL, including a token."""
+    start_cluster("--nodes 3")
+    token = atoll("serve token create ci --use 'timeout 30s'")
+    return lambda options: start_gateway("redis", options).replace("://", f"://ci:{token}@")
 
 
-def install_clients() -> None:
-    """Installs redis-py for this process, and node-redis for its children."""
-    pip = [sys.executable, "-m", "pip", "install", "--upgrade", "--target", CLIENTS / "python"]
-    run(*pip, "--constraint", SOURCES / "python/requirements.txt", "redis")
-    sys.path.insert(0, str(CLIENTS / "python"))
-
-    versions = json.loads((SOURCES / "javascript/package.json").read_text())["dependencies"]
-    npm = ["npm", "install", "--no-audit", "--ignore-scripts", "--prefix", CLIENTS]
-    run(*npm, f"redis@{versions['redis']}")
-    os.environ["NODE_PATH"] = str(CLIENTS / "node_modules")
+@pytest.fixture
+def url(start_redis_gateway):
+    return start_redis_gateway("--databases redis,redis-large")
 
 
-def compare_validation(url):
+@pytest.fixture
+def oracle_socket(spawn):
+    options = ["--port", "0", "--unixsocket", "oracle", "--proto-max-bulk-len", "1mb", "--save", ""]
+    server = spawn("redis-server", *options, stdout=subprocess.PIPE)
+    assert any("ready to accept" in line.lower() for line in server.stdout)
+    return "oracle"
+
+
+@pytest.fixture(params=[STRONG, EVENTUAL], ids=["strong", "eventual"])
+def database(request):
+    return request.param
+
+
+@pytest.fixture
+def gateway(url, database):
+    # `replies` expects the flat arrays of RESP2, whereas redis-py defaults to RESP3.
+    return redis.from_url(url, db=database, protocol=2)
+
+
+@pytest.fixture
+def oracle(oracle_socket, database):
+    return redis.Redis(unix_socket_path=oracle_socket, db=database, protocol=2)
+
+
+@pytest.fixture
+def rng(pytestconfig):
+    return random.Random(pytestconfig.getoption("redis_seed"))
+
+
+@pytest.mark.tools("redis-server")
+@pytest.mark.parametrize("cases", [validation, scripts], ids=["arguments", "scripts"])
+def test_replies_to_valid_and_invalid_input_agree_with_redis(url, oracle_socket, cases):
+    address = urllib.parse.urlparse(url)
+
     def gateway():
-        return validation.Connection((url.hostname, url.port), url.password)
+        return validation.Connection((address.hostname, address.port), address.password)
 
     def oracle():
-        return validation.Connection("oracle")
+        return validation.Connection(oracle_socket)
 
-    for module, subject in [(validation, "valid and invalid commands"), (scripts, "scripts")]:
-        count, differences = module.compare(gateway, oracle)
-        assert not differences, f"{len(differences)} differences:\n" + "\n".join(differences[:50])
-        print(f"{count} replies to {subject} agree")
+    count, differences = cases.compare(gateway, oracle)
+    assert not differences, f"{len(differences)} differences:\n" + "\n".join(differences[:50])
+    print(f"{count} replies agree")
     assert gateway().call("FLUSHDB") == oracle().call("FLUSHDB")
 
 
-def compare(gateway, oracle, templates, allow_multi, placeholders=PLACEHOLDERS, pipelines=400):
-    """Checks that both servers return the same replies to random pipelines."""
-    rng = random.Random(SEED)
-    templates = [template.split() for template in templates.split(",")]
-    for _ in range(pipelines):
-        commands = [
-            [rng.choice(placeholders.get(part, [part])) for part in rng.choice(templates)]
-            for _ in range(10)
-        ]
-        compare_pipeline(gateway, oracle, commands, allow_multi and rng.random() < 0.3)
+@pytest.mark.tools("redis-server")
+def test_replies_to_random_pipelines_agree_with_redis(gateway, oracle, database, rng):
+    templates = STRONG_COMMANDS if database == STRONG else EVENTUAL_COMMANDS
+    for _ in range(400):
+        commands = random_pipeline(rng, templates, PLACEHOLDERS)
+        compare_pipeline(gateway, oracle, commands, multi=database == STRONG and rng.random() < 0.3)
+
+
+def random_pipeline(rng, templates, placeholders):
+    commands = validation.parse(templates)
+    return [
+        [rng.choice(placeholders.get(part, [part])) for part in rng.choice(commands)]
+        for _ in range(10)
+    ]
 
 
 def compare_pipeline(gateway, oracle, commands, multi=False):
-    results = zip(commands, replies(gateway, commands, multi), replies(oracle, commands, multi))
-    for command, actual, expected in results:
+    actual_replies = replies(gateway, commands, multi)
+    expected_replies = replies(oracle, commands, multi)
+    for command, actual, expected in zip(commands, actual_replies, expected_replies, strict=True):
         assert actual == expected, (
-            f"seed {SEED}: {command!s:.200} returned {actual!s:.500}, but Redis returned "
+            f"{command!s:.200} returned {actual!s:.500}, but Redis returned "
             f"{expected!s:.500}; pipeline: {commands!s:.2000}"
         )
 
 
-def compare_large(gateway, oracle):
+@pytest.mark.tools("redis-server")
+def test_replies_on_large_collections_agree_with_redis(gateway, oracle, rng):
     """Compares commands on collections that a `map` database reads in several pages."""
     names = [f"m{number}" for number in range(LARGE)]
     scored = [(number % 1250 - 500, name) for number, name in enumerate(names)]
@@ -195,13 +187,13 @@ def compare_large(gateway, oracle):
         ["ZADD", "lex", *(word for name in names for word in (0, name))],
     ]
     compare_pipeline(gateway, oracle, [["FLUSHDB"], *fill])
-    compare(gateway, oracle, LARGE_COMMANDS, False, LARGE_PLACEHOLDERS, pipelines=40)
+    for _ in range(40):
+        compare_pipeline(gateway, oracle, random_pipeline(rng, LARGE_COMMANDS, LARGE_PLACEHOLDERS))
     for command, width in [("SSCAN set", 1), ("HSCAN hash", 2), ("ZSCAN zset", 2), ("SCAN", 1)]:
         for options in [[], ["MATCH", "*[1t]", "COUNT", 5000]]:
             actual, expected = (scan(side, command, options, width) for side in (gateway, oracle))
-            assert sorted(actual) == sorted(set(expected)), f"seed {SEED}: {command} {options}"
+            assert sorted(actual) == sorted(set(expected)), f"{command} {options}"
     compare_pipeline(gateway, oracle, validation.parse(LARGE_REMOVALS))
-    print(f"replies on collections of {LARGE} elements agree")
 
 
 def scan(client, command, options, width):
@@ -209,7 +201,7 @@ def scan(client, command, options, width):
     cursor = None
     while cursor != b"0":
         cursor, items = client.execute_command(*command.split(), cursor or 0, *options)
-        yield from zip(*[iter(items)] * width)
+        yield from itertools.batched(items, width, strict=True)
 
 
 def replies(client, commands, multi):
@@ -217,33 +209,45 @@ def replies(client, commands, multi):
     pipeline = client.pipeline(transaction=multi)
     for command in commands:
         pipeline.execute_command(*command)
-    for command, reply in zip(commands, pipeline.execute(raise_on_error=False)):
+    for command, reply in zip(commands, pipeline.execute(raise_on_error=False), strict=True):
         if isinstance(reply, Exception):
             yield f"error: {reply}"
         else:
             yield sorted(reply) if command[0] in UNORDERED else reply
 
 
-def check_lock(client):
+def test_lock_of_redis_py_is_exclusive_and_can_be_extended(url):
+    client = redis.from_url(url)
     first, second = client.lock("lock", timeout=1000), client.lock("lock", timeout=1000)
-    assert first.acquire(blocking=False) and not second.acquire(blocking=False)
-    assert first.extend(5000) and client.ttl("lock") > 1000
-    assert first.reacquire() and client.ttl("lock") <= 1000
+    assert first.acquire(blocking=False)
+    assert not second.acquire(blocking=False)
+    assert first.extend(5000)
+    assert client.ttl("lock") > 1000
+    assert first.reacquire()
+    assert client.ttl("lock") <= 1000
     first.release()
     assert second.acquire(blocking=False)
 
 
-def run(*command):
-    result = subprocess.run(command, capture_output=True, text=True, timeout=120)
-    assert result.returncode == 0, f"{command[0]}: {result.stdout}{result.stderr}"
-    return result.stdout.strip()
+@pytest.mark.tools("node")
+def test_node_redis_pipelines_scans_and_runs_a_transaction(url):
+    manifest = ROOT / "clients/gateway/compatibility/javascript/package.json"
+    version = json.loads(manifest.read_text())["dependencies"]["redis"]
+    prefix = TARGET / "redis-clients"
+    run("npm", "install", "--no-audit", "--ignore-scripts", "--prefix", prefix, f"redis@{version}")
+    run("node", "-e", NODE_SCRIPT, url, env={"NODE_PATH": prefix / "node_modules"})
 
 
-def start(cleanup, *command):
-    process = cleanup.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
-    cleanup.callback(process.terminate)
-    return process.stdout
+@pytest.mark.tools("redis-cli")
+def test_every_increment_of_redis_benchmark_is_counted(url):
+    load = ["-t", "ping,set,get,incr,sadd,hset", "-P", 16, "-c", 1, "-n", 320]
+    run("redis-benchmark", "-u", url, *load)
+    assert run("redis-cli", "-u", url, "GET", "counter:__rand_int__") == "320"
 
 
-with contextlib.ExitStack() as stack:
-    main(stack)
+@pytest.mark.tools("redis-cli", "openssl")
+def test_redis_cli_connects_with_tls_and_resp3(start_redis_gateway):
+    request = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout key -out cert"
+    run("openssl", *request.split())
+    url = start_redis_gateway("--cert cert --key key")
+    assert run("redis-cli", "-3", "--cacert", "cert", "-u", url, "PING") == "PONG"

@@ -1,26 +1,18 @@
-#!/usr/bin/env python3
-"""Tests the default database of two Redis gateways with failing nodes and a wrong clock.
-
-Requires the Debian package libfaketime.
-
-Usage: .ci/redis-faults PATH-TO-ATOLL [counters | clock | expiry]...
-"""
+"""Tests the default database of two Redis gateways with failing nodes and a wrong clock."""
 
 import collections
-import contextlib
-import glob
-import os
+import functools
 import socket
-import subprocess
-import sys
-import tempfile
 import threading
 import time
+import urllib.parse
 from pathlib import Path
 
-ATOLL = os.path.realpath(sys.argv[1])
-BASE_PORT = os.environ.get("BASE_PORT", "7641")
-TIMEOUT_SECONDS = 120
+import pytest
+
+from commands import TIMEOUT_S, atoll, until
+
+pytestmark = pytest.mark.tools("libfaketime")
 
 # Each workload increments the keys that start with its name by one.
 WORKLOADS = {
@@ -31,32 +23,26 @@ WORKLOADS = {
 FAULTS = [("kill", "start", node) for node in ["n1", "n2", "n3"]] + [("pause", "resume", "n1")]
 
 
-def main(cleanup):
-    os.environ["ATOLL_HOME"] = home = cleanup.enter_context(tempfile.TemporaryDirectory())
-    for name in ["ATOLL_CLUSTER", "ATOLL_TESTNET"]:
-        os.environ.pop(name, None)
-    os.chdir(home)
-    cleanup.callback(atoll, "testnet", "down", "--all")
-    atoll("testnet", "up", "--nodes", "3", "--partitions", "16", "--base-port", BASE_PORT)
-    token = atoll("serve", "token", "create", "ci")
+@pytest.fixture
+def gateways(start_cluster, start_gateway):
+    """Two functions that connect to a gateway. The file `offset` shifts the second one's clock."""
+    start_cluster("--nodes 3")
+    token = atoll("serve token create ci")
     Path("offset").write_text("+600")
     wrong_clock = {
-        "LD_PRELOAD": glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")[0],
-        "FAKETIME_TIMESTAMP_FILE": f"{home}/offset",
+        "LD_PRELOAD": str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))),
+        "FAKETIME_TIMESTAMP_FILE": str(Path("offset").absolute()),
         "FAKETIME_CACHE_DURATION": "1",
         "FAKETIME_DONT_FAKE_MONOTONIC": "1",
     }
-    gateways = [start_gateway(cleanup, token, extra) for extra in [{}, wrong_clock]]
-    checks = {"counters": check_counters, "clock": check_clock, "expiry": check_expiry}
-    for name in sys.argv[2:] or checks:
-        checks[name](*gateways)
-    print("redis-faults passed")
+    urls = [start_gateway("redis"), start_gateway("redis", env=wrong_clock)]
+    return [functools.partial(Connection, urllib.parse.urlparse(url).port, token) for url in urls]
 
 
-def check_counters(*gateways):
-    """Every client makes progress, no command fails, and every increment counts once."""
+def test_no_command_fails_and_each_increment_counts_once_while_nodes_fail(gateways, cleanup):
     sums, errors, slowest = collections.defaultdict(list), [], [0]
     stop = threading.Event()
+    cleanup.callback(stop.set)
 
     def count(name, client, own_sums):
         while not stop.is_set():
@@ -87,7 +73,7 @@ def check_counters(*gateways):
         for action in [fault, repair]:
             atoll("testnet", action, node)
             wait_for_progress(f"after {action} {node}")
-        until("a healthy cluster", lambda: succeeds("testnet", "status"))
+        atoll.eventually("testnet status")
     stop.set()
     for thread in threads:
         thread.join()
@@ -101,33 +87,33 @@ def check_counters(*gateways):
     assert client.call("GET", "multi") == client.call("GET", "multi:second")
 
 
-def check_clock(connect_right, connect_wrong):
-    """A gateway whose clock is ahead or jumps neither expires keys early nor revives them."""
+def test_wrong_or_jumping_clock_neither_expires_keys_early_nor_revives_them(gateways):
+    connect_right, connect_wrong = gateways
     right, wrong = connect_right(), connect_wrong()
     for offset in ["+600", "+7200", "-600"]:
         Path("offset").write_text(offset)
         for writer, reader in [(right, wrong), (wrong, right)]:
             writer.call("SET", "lock", "ann", "EX", "300")
             writer.call("SET", "brief", "v", "PX", "1500")
-            until("expiry", lambda: reader.call("GET", "brief") is None)
+            until("expiry", lambda reader=reader: reader.call("GET", "brief") is None)
             assert writer.pipeline([["PERSIST", "brief"], ["GET", "brief"]]) == [0, None], offset
             assert reader.call("SET", "lock", "ben", "NX") is None, offset
             assert 100 < reader.call("TTL", "lock") <= 300, offset
 
 
-def check_expiry(connect, _):
-    """Expired keys disappear from the bucket although no client reads them."""
+def test_expired_keys_disappear_although_no_client_reads_them(gateways):
+    connect, _ = gateways
     sets = [["SET", f"expiry:{number}", "v", "PX", "1"] for number in range(300)]
     connect().pipeline([*sets, ["SET", "expiry:live", "v", "EX", "9999"]])
-    listing = "keys --bucket redis --prefix expiry: -o plain".split()
-    until("the expiry", lambda: atoll(*listing) == "expiry:live", interval=1)
+    listing = "keys --bucket redis --prefix expiry: -o plain"
+    until("the expiry", lambda: atoll(listing) == "expiry:live", interval_s=1)
 
 
 class Connection:
     """A RESP2 client that never resends a command."""
 
     def __init__(self, port, token):
-        self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_SECONDS)
+        self.socket = socket.create_connection(("127.0.0.1", port), TIMEOUT_S)
         self.input = self.socket.makefile("rb")
         self.call("AUTH", token)
 
@@ -153,34 +139,3 @@ class Connection:
         if kind == "*":
             return [self.reply() for _ in range(int(text))]
         return {"+": str, ":": int, "-": RuntimeError}[kind](text)
-
-
-def start_gateway(cleanup, token, environment):
-    """Starts a gateway and returns a function that connects to it."""
-    command = [ATOLL, "serve", "--redis", "127.0.0.1:0", "-o", "plain"]
-    process = subprocess.Popen(command, stdout=subprocess.PIPE, env=os.environ | environment)
-    cleanup.enter_context(process)
-    cleanup.callback(process.terminate)
-    port = int(process.stdout.readline().rsplit(b":", 1)[1])
-    return lambda: Connection(port, token)
-
-
-def until(description, condition, interval=0.05):
-    deadline = time.monotonic() + TIMEOUT_SECONDS
-    while not condition():
-        assert time.monotonic() < deadline, f"timed out waiting for {description}"
-        time.sleep(interval)
-
-
-def succeeds(*arguments):
-    return subprocess.run([ATOLL, *arguments], capture_output=True).returncode == 0
-
-
-def atoll(*arguments):
-    result = subprocess.run([ATOLL, *arguments], capture_output=True, text=True, timeout=120)
-    assert result.returncode == 0, f"atoll {arguments}: {result.stdout}{result.stderr}"
-    return result.stdout.strip()
-
-
-with contextlib.ExitStack() as stack:
-    main(stack)

@@ -1,15 +1,13 @@
-"""The browser and the command line, as `.ci/console` drives them."""
+"""Drives the web console in Chromium."""
 
 import base64
 import json
 import os
 import shutil
 import subprocess
-import sys
-import time
 import urllib.request
 
-TIMEOUT_S = 120
+from commands import TIMEOUT_S, atoll, until
 
 # WebDriver's codes for special keys.
 ENTER, ESCAPE, HOME, RIGHT = "\ue007", "\ue00c", "\ue011", "\ue014"
@@ -29,14 +27,6 @@ BROWSER_FLAGS = [
 ]
 if os.geteuid() == 0:
     BROWSER_FLAGS.append("--no-sandbox")  # Chromium does not start as root without it.
-
-
-def atoll(*args: str, exit_code: int = 0) -> str:
-    result = subprocess.run(
-        [os.environ["ATOLL"], *args], check=False, capture_output=True, text=True
-    )
-    assert result.returncode == exit_code, result
-    return result.stdout
 
 
 class Browser:
@@ -68,13 +58,11 @@ class Browser:
 
     def wait_until(self, description: str, condition):
         """Polls `condition` until it returns a true value, and returns that value."""
-        deadline = time.monotonic() + TIMEOUT_S
-        while time.monotonic() < deadline:
-            if result := condition():
-                return result
-            time.sleep(0.1)
-        page = self.execute("return document.body.innerText")
-        sys.exit(f"console: timed out waiting for {description}; the page shows:\n{page}")
+        try:
+            return until(description, condition, interval_s=0.1)
+        except AssertionError as error:
+            error.add_note(f"the page shows:\n{self.execute('return document.body.innerText')}")
+            raise
 
     def texts(self, selector: str) -> list[str]:
         """Returns the text of each matching element, with normalized whitespace."""
@@ -98,6 +86,10 @@ class Browser:
             button?.click();
             return Boolean(button);"""
         self.wait_until(f"the button {label!r}", lambda: self.execute(script, label))
+
+    def log_in(self) -> None:
+        """Opens the console of the current cluster."""
+        self.request("/url", {"url": atoll("console --print -o plain")})
 
     def open(self, page: str) -> None:
         self.execute("location.hash = arguments[0]", page)

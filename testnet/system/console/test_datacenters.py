@@ -2,7 +2,15 @@
 
 import re
 
-from browser import Browser, atoll
+import pytest
+from browser import Browser
+
+from commands import atoll
+
+
+@pytest.fixture
+def cluster_options():
+    return "--datacenters eu=2,us=2 --rtt 20ms"
 
 
 def expect_table(browser: Browser, link: str) -> None:
@@ -16,11 +24,7 @@ def expect_table(browser: Browser, link: str) -> None:
     browser.wait_until(f"the link to be {link}", matches)
 
 
-def test_datacenters(browser: Browser) -> None:
-    """Replaces the current testnet, so it must run last."""
-    atoll("testnet", "down", "--all")
-    atoll("testnet", "up", "--name", "sites", "--datacenters", "eu=2,us=2", "--rtt", "20ms")
-    browser.request("/url", {"url": atoll("console", "--print", "-o", "plain").strip()})
+def test_levels_and_a_cut_link_are_shown_for_two_datacenters(browser: Browser) -> None:
     expect_table(browser, r"[\d.]+ ms, 0 hints, lag .*")
     browser.screenshot("cluster-datacenters")
 

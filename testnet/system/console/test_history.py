@@ -3,8 +3,10 @@
 import json
 import re
 
-from browser import HOME, RIGHT, Browser, atoll
-from key_tests import Api
+from browser import HOME, RIGHT, Browser
+from bucket_api import Api
+
+from commands import atoll
 
 REQUESTS, LATENCY, HINTS, DISK = (f".charts figure:nth-child({index})" for index in range(1, 5))
 
@@ -37,7 +39,7 @@ def total_writes(browser: Browser) -> int:
     return round(sum(5 * point["writes"] for point in fetch_history(browser)["cluster"] if point))
 
 
-def test_charts(browser: Browser) -> None:
+def test_charts_count_every_write_and_respond_to_keys_and_mouse(browser: Browser) -> None:
     api = Api(browser, "charted", "counter")
     before = total_writes(browser)
     browser.open("key")
@@ -48,7 +50,7 @@ def test_charts(browser: Browser) -> None:
     browser.open("cluster/300/cluster")
     browser.reload()
     browser.wait_for(f"{LATENCY} .legend b")
-    labels = [re.sub(r" [\d–].*", "", text) for text in browser.texts(".legend span")]
+    labels = [re.sub(r" [\d\N{EN DASH}].*", "", text) for text in browser.texts(".legend span")]
     latencies = ["Read p50", "Read p99", "Write p50", "Write p99"]
     assert labels == ["Reads", "Writes", "Errors", *latencies, "Hints", "Used"], labels
     assert re.fullmatch(r"[\d.]+ [KMG]iB", browser.texts(f"{DISK} .legend b")[0])
@@ -61,7 +63,7 @@ def test_charts(browser: Browser) -> None:
     for _ in range(60):
         writes.append(browser.texts(f"{REQUESTS} .legend b")[1])
         browser.type(f"{REQUESTS} > svg", RIGHT)
-    assert set(writes) - {"0", "–"}, writes
+    assert set(writes) - {"0", "\N{EN DASH}"}, writes
     times = []
     for x in [-100, 100]:
         browser.hover(f"{LATENCY} > svg", x)
@@ -74,10 +76,11 @@ def test_charts(browser: Browser) -> None:
     for seconds, count in [(3600, 60), (86400, 180)]:
         script = "return fetch(arguments[0]).then(r => r.json())"
         points = browser.execute(script, f"history/{seconds}/cluster")["cluster"]
-        assert len(points) == count and points[-1]["nodes"] == 5, points
+        assert len(points) == count, points
+        assert points[-1]["nodes"] == 5, points
 
 
-def test_restart(browser: Browser) -> None:
+def test_restart_leaves_a_gap_in_the_charts_and_is_listed(browser: Browser) -> None:
     api = Api(browser, "hinted", "lww")
     browser.open("cluster/300/n2")
     wait_for_sample(browser)
@@ -106,7 +109,9 @@ def test_restart(browser: Browser) -> None:
     browser.screenshot("cluster-history-restart")
 
 
-def test_events(browser: Browser) -> None:
+def test_bucket_and_membership_changes_are_listed_once(browser: Browser) -> None:
+    browser.open("cluster/300/cluster")
+    atoll("bucket", "create", "charted", "--kind", "counter")
     atoll("bucket", "drop", "charted", "--yes")
     atoll("testnet", "add")
     expect_events(browser, "n6 joined the cluster", "Partitions finished moving")
@@ -119,15 +124,14 @@ def test_events(browser: Browser) -> None:
     browser.execute("scrollTo(0, 0)")
 
 
-def test_new_leader(browser: Browser) -> None:
+def test_killed_leader_is_followed_by_an_election_and_an_unclean_restart(browser: Browser) -> None:
     def count() -> int:
         return sum("became the leader" in event for event in browser.texts(".events p"))
 
+    browser.open("cluster/300/cluster")
+    browser.wait_for(".events p:has(time)")
     leader, before = json.loads(atoll("status", "-o", "json"))["leader"], count()
     atoll("testnet", "kill", leader)
     browser.wait_until("a new leader", lambda: count() > before)
     atoll("testnet", "start", leader)
     expect_events(browser, f"{leader} restarted after an unclean stop")
-
-
-TESTS = [test_charts, test_restart, test_events, test_new_leader]

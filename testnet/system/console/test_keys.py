@@ -1,60 +1,20 @@
 """Tests of the Key page. They check the result of each change through the HTTP API."""
 
-import base64
 import json
 import os
 import shlex
 import urllib.parse
-import urllib.request
-from datetime import datetime
 
-from browser import ENTER, ESCAPE, Browser, atoll
+from browser import ENTER, ESCAPE, Browser
+from bucket_api import Api
+
+from commands import atoll
 
 CONFLICT = (
     "Conflict: the key was changed after it was loaded, so nothing was written. Review the current "
     "value and try again."
 )
 NOTICE = "h1 ~ .notice"
-
-
-class Api:
-    """Accesses one bucket with the browser's session."""
-
-    def __init__(self, browser: Browser, bucket: str, kind: str = "register", *flags: str):
-        atoll("bucket", "create", bucket, "--kind", kind, *flags)
-        [cookie] = browser.request("/cookie")
-        self.bucket = bucket
-        self.url = f"{browser.execute('return location.origin')}/v1/buckets/{bucket}"
-        self.headers = {"authorization": f"Bearer {cookie['value']}", "accept": "application/json"}
-
-    def request(self, method: str, path: str, body: bytes | None = None) -> dict:
-        request = urllib.request.Request(self.url + path, body, self.headers, method=method)
-        with urllib.request.urlopen(request) as response:
-            return json.load(response)
-
-    @staticmethod
-    def path(key: bytes) -> str:
-        return f"/keys/?key64={base64.urlsafe_b64encode(key).decode().rstrip('=')}"
-
-    def get(self, key: bytes) -> dict:
-        return self.request("GET", self.path(key))
-
-    def put(self, key: bytes, value: bytes, query: str = "") -> None:
-        self.request("PUT", self.path(key) + query, value)
-
-    def post(self, key: bytes, operation: dict, query: str = "") -> None:
-        self.request("POST", self.path(key) + query, json.dumps(operation).encode())
-
-    def values(self, key: bytes) -> list[bytes]:
-        read = self.get(key)
-        versions = read.get("values", [read] if "base64" in read else [])
-        return sorted(base64.b64decode(version["base64"]) for version in versions)
-
-    def expiry(self, key: bytes) -> float | None:
-        read = self.get(key)
-        [version] = read.get("values", [read])
-        text = version.get("expires")
-        return text and datetime.fromisoformat(text).timestamp()
 
 
 def open_key(browser: Browser, bucket: str, name: str) -> None:
@@ -79,7 +39,7 @@ def delete(browser: Browser, expected: str = "Deleted.") -> None:
     submit(browser, "Delete key", expected)
 
 
-def test_filter_and_pages(browser: Browser) -> None:
+def test_key_list_is_filtered_and_paged(browser: Browser) -> None:
     api = Api(browser, "orders")
     browser.open("key/orders")
     browser.expect(".browser p", ["This bucket is empty."])
@@ -137,7 +97,7 @@ def find(browser: Browser, status: str, button: str = "Find", **inputs: str) -> 
     return browser.texts(".key-list a")
 
 
-def test_index_queries(browser: Browser) -> None:
+def test_index_queries_list_the_same_rows_as_their_commands(browser: Browser) -> None:
     api = Api(browser, "sales", "lww", "--strict")
     sales = [{"status": "open", "created": f"{n:03}", "total": n - 5} for n in range(60)]
     sales += [{"status": status, "created": "000"} for status in ["", "<b>a&b</b> c"]]
@@ -191,7 +151,7 @@ def test_index_queries(browser: Browser) -> None:
     browser.expect(".browser p", ["Page 1: 50 keys. Pages are in ring order."])
 
 
-def test_index_of_sorted_bucket(browser: Browser) -> None:
+def test_index_of_a_sorted_bucket_opens_and_edits_rows(browser: Browser) -> None:
     api = Api(browser, "tickets", "strong", "--sorted")
     api.put(b"ann", b"open", "&sort=%FF/1")
     api.put(b"ann", b"done", "&sort=")
@@ -209,7 +169,7 @@ def test_index_of_sorted_bucket(browser: Browser) -> None:
     browser.expect(".values pre", ["closed"])
 
 
-def test_index_building(browser: Browser) -> None:
+def test_index_that_is_being_built_shows_its_progress(browser: Browser) -> None:
     api = Api(browser, "cities", "map")
     api.post(b"ann", {"update": [{"field": "home", "kind": "lww", "put": '{"city": "Oslo"}'}]})
     add_index(browser, api, "city=home/city")
@@ -236,7 +196,7 @@ def test_index_building(browser: Browser) -> None:
     browser.expect(".key-list a", ["ann Oslo"])
 
 
-def test_create_edit_and_delete(browser: Browser) -> None:
+def test_edits_and_deletes_keep_concurrent_writes(browser: Browser) -> None:
     api = Api(browser, "notes")
     browser.open("key/notes")
     browser.expect(".browser p", ["This bucket is empty."])
@@ -275,7 +235,7 @@ def test_create_edit_and_delete(browser: Browser) -> None:
     assert api.values(b"new") == [b"", b"theirs"]
 
 
-def test_conflicts(browser: Browser) -> None:
+def test_change_of_an_outdated_value_is_refused(browser: Browser) -> None:
     for kind in ["strong", "lww"]:
         api = Api(browser, f"conflict-{kind}", kind)
         open_key(browser, f"conflict-{kind}", "k")
@@ -296,7 +256,7 @@ def test_conflicts(browser: Browser) -> None:
         assert api.values(b"k") == []
 
 
-def test_time_to_live(browser: Browser) -> None:
+def test_edit_keeps_the_time_to_live(browser: Browser) -> None:
     for kind in ["register", "lww", "strong"]:
         api = Api(browser, f"ttl-{kind}", kind, "--ttl", "1day")
         for ttl in ["3h", "forever"]:
@@ -320,7 +280,7 @@ def apply(browser: Browser, operand: str, expected: str = "Saved.") -> None:
     submit(browser, "Apply", expected)
 
 
-def test_data_types(browser: Browser) -> None:
+def test_each_data_type_is_changed_by_its_operations(browser: Browser) -> None:
     large = 2**53 + 1  # A JavaScript number cannot represent it.
     for kind in ["counter", "max"]:
         api = Api(browser, f"type-{kind}", kind)
@@ -365,7 +325,7 @@ def test_data_types(browser: Browser) -> None:
     browser.expect(".values pre", ["a: x", "b: -2"])
 
 
-def test_hostile_names(browser: Browser) -> None:
+def test_keys_with_markup_or_special_bytes_are_shown_and_edited(browser: Browser) -> None:
     api = Api(browser, "hostile")
     markup = b"<img src=x onerror=document.title=1></a><script>"
     keys = [markup, b".", b"..", b"a/../b", b"/a//", b"100%", b"%2F", b"%%%41", b"a?b#c&d+e"]
@@ -391,7 +351,7 @@ def test_hostile_names(browser: Browser) -> None:
     browser.expect(".key-list a", ["%%%FF%00%0A"])
 
 
-def test_binary_and_large_values(browser: Browser) -> None:
+def test_binary_and_large_values_survive_edit_download_and_upload(browser: Browser) -> None:
     api = Api(browser, "blobs")
     large = os.urandom(1 << 20)
     values = [bytes(range(256)), b"a\r\nb\r", b"\xef\xbb\xbf\n bom \n", b"text\n" * 20_000, large]
@@ -417,10 +377,15 @@ def test_binary_and_large_values(browser: Browser) -> None:
     assert api.values(b"copy") == [large]
 
 
-def test_read_only_token(browser: Browser) -> None:
+def test_read_only_token_sees_only_its_bucket_and_cannot_edit(browser: Browser) -> None:
+    Api(browser, "hidden")
+    api = Api(browser, "notes")
+    api.headers["atoll-context"] = "none"  # The two writes become siblings.
+    for value in [b"mine", b"theirs"]:
+        api.put(b"new", value)
     [session] = browser.request("/cookie")
     token = atoll("serve", "token", "create", "viewer", "--allow", "read", "--buckets", "notes")
-    browser.request("/cookie", {"cookie": {**session, "value": token.strip()}})
+    browser.request("/cookie", {"cookie": {**session, "value": token}})
     open_key(browser, "notes", "new")
     browser.expect("#bucket option", ["notes (register)"])
     assert browser.texts("h1 ~ div button") == ["Reload", "Download", "Download"]
@@ -429,20 +394,3 @@ def test_read_only_token(browser: Browser) -> None:
     events = browser.wait_for(".events p:has(time)")
     buckets = [event.split("Bucket ")[1] for event in events if "Bucket " in event]
     assert buckets == ["notes was created"], events
-    browser.request("/cookie", {"cookie": session})
-    browser.reload()
-
-
-TESTS = [
-    test_filter_and_pages,
-    test_index_queries,
-    test_index_of_sorted_bucket,
-    test_index_building,
-    test_create_edit_and_delete,
-    test_conflicts,
-    test_time_to_live,
-    test_data_types,
-    test_hostile_names,
-    test_binary_and_large_values,
-    test_read_only_token,
-]

@@ -1,27 +1,10 @@
-#!/usr/bin/env python3
-"""Tests the web console in a browser. Requires chromium and chromedriver.
-
-Usage: .ci/console PATH-TO-ATOLL [SCREENSHOT-DIRECTORY]
-"""
+"""Tests of the Explore, Top, Freshness and Cluster pages."""
 
 import json
-import os
-import shutil
-import subprocess
-import sys
-import tempfile
 
-sys.dont_write_bytecode = True
-sys.path.insert(0, f"{os.path.dirname(__file__)}/../clients/gateway/browser-tests")
+from browser import Browser
 
-import datacenter_tests
-import history_tests
-import key_tests
-from browser import Browser, atoll
-
-ATOLL = os.environ["ATOLL"] = os.path.realpath(sys.argv[1])
-SCREENSHOT_DIR = sys.argv[2] if len(sys.argv) > 2 else None
-WORK_DIR = tempfile.mkdtemp()
+from commands import atoll
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]
 ALL_REPLICAS = "All data is available: every partition has all its replicas up"
@@ -33,7 +16,7 @@ def owners(key: str) -> list[str]:
     return sorted(replica["node"] for replica in replicas if replica["role"].startswith("owner"))
 
 
-def test_stale_read(browser: Browser) -> None:
+def test_demonstration_shows_a_stale_read_and_its_remedies(browser: Browser) -> None:
     browser.click("Demonstrate a stale read")
     [result] = browser.wait_for(".result.stale")
     for part in [
@@ -48,10 +31,9 @@ def test_stale_read(browser: Browser) -> None:
     assert "read quorum not met" in result, result
     browser.click("Retry through another node")
     browser.expect(".result.ok h2", ["Read pears"])
-    atoll("testnet", "heal")
 
 
-def test_top(browser: Browser) -> None:
+def test_hot_and_large_keys_are_listed(browser: Browser) -> None:
     atoll("put", "<b>popular</b>", "value")
     browser.open("top")
 
@@ -64,7 +46,7 @@ def test_top(browser: Browser) -> None:
     browser.screenshot("top")
 
 
-def test_freshness(browser: Browser) -> None:
+def test_freshness_page_shows_a_measurement_and_the_traffic(browser: Browser) -> None:
     expect_cluster(browser, "Healthy", ALL_REPLICAS)
     browser.open("freshness")
     browser.wait_for(".measurement .slider")
@@ -76,7 +58,7 @@ def test_freshness(browser: Browser) -> None:
     browser.screenshot("freshness")
 
 
-def test_vector_clock(browser: Browser) -> None:
+def test_siblings_are_shown_with_their_vector_clock_and_resolved(browser: Browser) -> None:
     a, b, c = owners("basket")
     for node, value in [(a, "figs"), (c, "plums")]:
         atoll("put", "basket", value, "--blind", "--via", node, "-w", "all")
@@ -88,7 +70,7 @@ def test_vector_clock(browser: Browser) -> None:
     rows = []
     for entry in read["vector_clock"]:
         [[first, last]] = entry["ranges"]
-        counters = first if first == last else f"{first}–{last}"
+        counters = first if first == last else f"{first}\N{EN DASH}{last}"
         rows.append(f"{entry['node']} {counters} {versions[entry['node']]}")
 
     browser.open("explore")
@@ -120,10 +102,10 @@ def test_vector_clock(browser: Browser) -> None:
         return import("/ui/vector-clock.js").then(({ vectorClockTable }) =>
             document.querySelector(".vector-clock").replaceWith(vectorClockTable(arguments[0])));"""
     browser.execute(script, {"vector_clock": clock, "values": []})
-    browser.expect(".vector-clock tbody tr", ["n2 incarnation 1 3–5 9 1 gap none"])
+    browser.expect(".vector-clock tbody tr", ["n2 incarnation 1 3\N{EN DASH}5 9 1 gap none"])
 
 
-def test_map_value(browser: Browser) -> None:
+def test_map_is_shown_by_field(browser: Browser) -> None:
     atoll("bucket", "create", "profiles", "--kind", "map")
     atoll("map", "update", "ann", "visits:counter+=5", "name:register=Ann", "--bucket", "profiles")
     browser.open("key/profiles/ann")
@@ -138,7 +120,7 @@ def expect_cluster(browser: Browser, title: str, availability: str, **conditions
     browser.expect(".availability", [f"{availability}."])
 
 
-def test_network_faults(browser: Browser) -> None:
+def test_cut_link_and_isolated_node_are_named(browser: Browser) -> None:
     expect_cluster(browser, "Healthy", ALL_REPLICAS)
     browser.screenshot("cluster-healthy")
     atoll("testnet", "fault", "add", "partition", "n1,n2", "n3,n4,n5")
@@ -156,7 +138,8 @@ def test_network_faults(browser: Browser) -> None:
     expect_cluster(browser, "Healthy", ALL_REPLICAS)
 
 
-def test_nodes_down(browser: Browser) -> None:
+def test_nodes_that_are_down_reduce_the_reported_availability(browser: Browser) -> None:
+    atoll("put", "basket", "figs", "-w", "all")
     first, second, _ = owners("cart")
 
     def are_failures_detected() -> bool:
@@ -168,7 +151,8 @@ def test_nodes_down(browser: Browser) -> None:
     atoll("testnet", "kill", first)
     browser.wait_until("all peers to detect the failure", are_failures_detected)
     table = atoll("status", exit_code=5)
-    assert TWO_REPLICAS in table and "cannot reach" not in table, table
+    assert TWO_REPLICAS in table, table
+    assert "cannot reach" not in table, table
     expect_cluster(browser, "Degraded", TWO_REPLICAS, **{first: "unreachable"})
     browser.expect(".problems b", [first])
     browser.screenshot("cluster-node-down")
@@ -201,8 +185,8 @@ def test_nodes_down(browser: Browser) -> None:
     assert availability.endswith(expected), availability
 
 
-def test_gateway_down(browser: Browser) -> None:
-    browser.open("cluster")
+def test_unreachable_gateway_is_reported_on_each_page(browser: Browser) -> None:
+    expect_cluster(browser, "Healthy", ALL_REPLICAS)
     atoll("testnet", "down")
     browser.expect("#health, h1", ["Gateway unreachable", "Gateway unreachable"])
     [availability] = browser.texts(".availability")
@@ -212,45 +196,3 @@ def test_gateway_down(browser: Browser) -> None:
     browser.screenshot("cluster-gateway-down")
     browser.open("key")
     browser.expect("h1", ["Cannot list the buckets"])
-
-
-TESTS = [
-    test_stale_read,
-    test_top,
-    test_freshness,
-    test_vector_clock,
-    test_map_value,
-    *key_tests.TESTS,
-    *history_tests.TESTS,
-    test_network_faults,
-    test_nodes_down,
-    test_gateway_down,
-    datacenter_tests.test_datacenters,
-]
-
-
-def main() -> None:
-    atoll("testnet", "up", "--name", "console", "--allow-faults")
-    driver = subprocess.Popen(["chromedriver", "--port=0"], stdout=subprocess.PIPE, text=True)
-    try:
-        browser = Browser(driver, WORK_DIR, SCREENSHOT_DIR)
-        try:
-            browser.request("/url", {"url": atoll("console", "--print", "-o", "plain").strip()})
-            for test in TESTS:
-                test(browser)
-                browser.check_log()
-                print(f"{test.__name__}: ok", flush=True)
-        finally:
-            browser.request("", method="DELETE")
-    finally:
-        driver.terminate()
-
-
-os.environ["ATOLL_HOME"] = f"{WORK_DIR}/home"
-for variable in ["ATOLL_CLUSTER", "ATOLL_TESTNET", "ATOLL_HTTP"]:
-    os.environ.pop(variable, None)
-try:
-    main()
-finally:
-    subprocess.run([ATOLL, "testnet", "down", "--all"], capture_output=True, check=False)
-    shutil.rmtree(WORK_DIR, ignore_errors=True)
