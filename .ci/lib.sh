@@ -1,72 +1,123 @@
+# shellcheck shell=bash
 # Functions shared by the scripts that consist of steps. Sourced from the repository root.
 
-durations=()
 selected=("$@")
-background_steps=()
-background_logs=target/background-steps
 python_version=$(<.python-version)
 node_version=26
+# The process of each function that runs in the background.
+declare -A background_jobs=()
 
-# step NAME DESCRIPTION: runs the function NAME and prints how long it took. A failure ends the
-# script. If the script has arguments, only the steps that they name are run.
+# group NAME: makes the following steps part of a group.
+group() {
+    current_group=$1
+}
+
+# step NAME DESCRIPTION [PREREQUISITE...]: runs the function NAME and prints how long it took. If
+# the script has arguments, only the steps and groups that they name are run.
+#
+# A failure ends the script, unless the script has set `keep_going`. In that case each step runs in
+# a subshell, and is left out if one of its prerequisites, which are earlier steps, did not pass.
 step() {
-    if [ "${#selected[@]}" -gt 0 ] && [[ " ${selected[*]} " != *" $1 "* ]]; then
-        return
-    fi
+    is_selected "$1" || is_selected "${current_group:-$1}" || return 0
+    start_results
     printf '\n== %s: %s\n' "$1" "$2"
     current=$1
     started=$SECONDS
-    if [[ " ${background_steps[*]} " = *" $1 "* ]]; then wait_for_step "$1"; else "$1"; fi
-    record ok
+    local prerequisite status
+    for prerequisite in "${@:3}"; do
+        if grep -qE "^$prerequisite .* (FAILED|NOT RUN)" "$results"; then
+            record "NOT RUN: $prerequisite did not pass"
+            return
+        fi
+    done
+    if [ -z "${keep_going:-}" ]; then
+        "$1"
+        record ok
+        return
+    fi
+    # As a condition of `if`, the function would continue after a command that fails.
+    set +e
+    (
+        set -e
+        "$1"
+    )
+    status=$?
+    set -e
+    if [ "$status" = 0 ]; then record ok; else record FAILED; fi
 }
 
-# start_in_background NAME...: runs steps in order at the lowest priority, so that they use the CPU
-# time during which other steps wait. They must not depend on real time. `step` later waits for
-# each and prints its output. This function has no effect if the script has arguments.
+is_selected() {
+    [ "${#selected[@]}" -eq 0 ] || [[ " ${selected[*]} " = *" $1 "* ]]
+}
+
+# start_in_background FUNCTION: runs the steps in a function at the lowest priority, so that they
+# use the CPU time during which other steps wait. They must not depend on real time. If the script
+# has arguments, the function runs in the foreground instead.
 start_in_background() {
-    [ "${#selected[@]}" -eq 0 ] || return 0
-    background_steps=("$@")
-    rm -rf "$background_logs"
-    mkdir -p "$background_logs"
-    # Linux may schedule each session as a group, which has a priority of its own.
-    LOGS=$background_logs setsid bash -c '
-        echo 19 2>/dev/null >/proc/self/autogroup
-        for name; do
-            chrt --idle 0 "$0" "$name" >"$LOGS/$name" 2>&1 && touch "$LOGS/$name.passed"
-            touch "$LOGS/$name.ended"
-        done' "$script" "$@" &
-    background_group=$!
+    if [ "${#selected[@]}" -gt 0 ]; then
+        "$1"
+        return
+    fi
+    start_results
+    mkdir -p target
+    set -m # The job gets its own process group, which `summary` can end.
+    {
+        set +m
+        chrt --idle --pid 0 "$BASHPID"
+        "$1"
+    } </dev/null >"target/$1.log" 2>&1 &
+    set +m
+    background_jobs[$1]=$!
 }
 
-wait_for_step() {
-    while [ ! -e "$background_logs/$1.ended" ] && kill -0 "$background_group"; do sleep 1; done
-    cat "$background_logs/$1"
-    [ -e "$background_logs/$1.passed" ]
+# finish_background FUNCTION: waits for the function and prints its output.
+finish_background() {
+    [ -n "${background_jobs[$1]:-}" ] || return 0
+    current=$1
+    started=$SECONDS
+    wait "${background_jobs[$1]}" || record "FAILED: the job ended before its last step"
+    current=
+    unset "background_jobs[$1]"
+    cat "target/$1.log"
+}
+
+# Creates the file that has a line for each finished step, and arranges for the summary.
+start_results() {
+    [ -z "${results:-}" ] || return 0
+    results=$(mktemp)
+    trap summary EXIT
 }
 
 record() {
-    durations+=("$(printf '%-18s %5d s  %s' "$current" $((SECONDS - started)) "$1")")
-    printf -- '-- %s\n' "${durations[-1]}"
+    local line
+    line=$(printf '%-18s %5d s  %s' "$current" $((SECONDS - started)) "$1")
+    echo "$line" >>"$results"
+    echo "-- $line"
     current=
 }
 
 summary() {
-    local status=$?
+    local status=$? job failures
     [ -z "${current:-}" ] || record FAILED
-    [ -z "${background_group:-}" ] || kill -- "-$background_group" 2>/dev/null || true
+    for job in "${background_jobs[@]}"; do kill -- "-$job" 2>/dev/null || true; done
     printf '\n== summary\n'
-    [ "${#durations[@]}" -eq 0 ] || printf '%s\n' "${durations[@]}"
+    cat "$results"
     printf '%-18s %5d s\n' total "$SECONDS"
+    if failures=$(grep -v ' ok$' "$results"); then
+        printf '\n== failures\n%s\n' "$failures"
+        [ "$status" != 0 ] || status=1
+    fi
+    rm "$results"
     exit "$status"
 }
 
 for name in "${selected[@]}"; do
-    grep -q "^step $name " "$script" || {
-        echo "unknown step $name; the steps are: $(awk '/^step /{printf "%s ", $2}' "$script")" >&2
+    names=$(awk '$1 == "step" || $1 == "group" { if (!seen[$2]++) printf " %s", $2 }' "${script:?}")
+    if [[ "$names " != *" $name "* ]]; then
+        echo "unknown step $name; the steps and groups are:$names" >&2
         exit 2
-    }
+    fi
 done
-trap summary EXIT
 
 # Installs the given Debian packages if any of them is missing.
 install_packages() {
@@ -124,22 +175,6 @@ has_version() {
     output=$("${@:2}" 2>/dev/null) || return 1
     [[ $output =~ (^|[ a-z])([0-9]+(\.[0-9]+)*) ]] || return 1
     printf '%s\n' "$1" "${BASH_REMATCH[2]}" | sort --version-sort --check=quiet
-}
-
-# Installs the programs that the examples in the documentation use.
-install_example_tools() {
-    type curl jq redis-cli >/dev/null 2>&1 || install_packages curl jq redis-tools
-    install_httpx
-}
-
-# Makes the dependency of the Python client available to python3.
-install_httpx() {
-    require python
-    python3 -c 'import httpx' 2>/dev/null && return
-    local environment=$PWD/target/python-$python_version
-    python3 -m venv --system-site-packages "$environment"
-    "$environment/bin/pip" install -q httpx
-    PATH=$environment/bin:$PATH
 }
 
 # isolate_podman DIRECTORY: makes Podman keep its images and containers in a directory, with

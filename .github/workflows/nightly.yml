@@ -12,8 +12,20 @@ permissions:
   contents: read
 jobs:
   full:
+    strategy:
+      fail-fast: false
+      matrix:
+        # The groups of .ci/full, preceded by the step `release` if they use its executables.
+        steps:
+          - policy
+          - release benchmarks
+          - release system
+          - release compatibility
+          - packages
+          - rust
+          - simulation
     runs-on: ubuntu-24.04
-    timeout-minutes: 360
+    timeout-minutes: 180
     # The scripts install packages of Debian 12 and create network namespaces.
     container:
       image: rust:1.100-bookworm
@@ -36,8 +48,12 @@ jobs:
       - uses: stCarolas/setup-maven@v5
         with:
           maven-version: 3.10.3
-      - run: .ci/full
+      - run: .ci/full ${{ matrix.steps }}
   soak:
+    strategy:
+      fail-fast: false
+      matrix:
+        step: [torture, grow, churn]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     # The scripts install packages of Debian 12.
@@ -49,6 +65,6 @@ jobs:
         with:
           fetch-depth: 0
           persist-credentials: false
-      # .ci/lib.sh uses it to install the required version of GCC.
+      # .ci/lib.sh uses it to install the required versions of GCC and Python.
       - uses: mamba-org/setup-micromamba@v3
-      - run: .ci/soak
+      - run: .ci/soak release ${{ matrix.step }}
