@@ -10,7 +10,7 @@
 //! The arguments are keys per second and the duration in seconds. No key is used twice. Each key
 //! lives until 100,000 more have been written. Then three of four are read once and deleted, and
 //! the fourth expires. Every ten seconds, one line reports the maximum usage over all nodes, until
-//! all nodes are empty. `.ci/churn` kills and restores nodes during the run.
+//! all nodes are empty. `testnet/system/test_churn.py` kills and restores nodes during the run.
 
 #![allow(clippy::disallowed_macros, reason = "only the commands must survive a closed stream")]
 

@@ -1,5 +1,5 @@
-//! Kills the source and the target of a partition move while a node joins under load. `.ci/grow`
-//! does this at every step of both joining and leaving.
+//! Kills the source and the target of a partition move while a node joins under load.
+//! `testnet/system/test_grow.py` does this at every step of both joining and leaving.
 
 use std::{
     fs,

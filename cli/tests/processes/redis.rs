@@ -1,5 +1,5 @@
-//! Tests of the Redis gateway over a raw socket. `.ci/redis` compares its commands with a real
-//! Redis.
+//! Tests of the Redis gateway over a raw socket. `testnet/system/test_redis.py` compares its
+//! commands with a real Redis.
 
 mod full_disk;
 mod pipelines;

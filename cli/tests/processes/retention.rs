@@ -1,4 +1,5 @@
-//! A series of backups in a directory. `.ci/s3` tests the same in an object store.
+//! A series of backups in a directory. `testnet/system/test_s3.py` tests the same in an object
+//! store.
 
 use std::{fs, io::Read as _, io::Write as _, net::TcpStream, path::Path, process::Command};
 

@@ -1,5 +1,5 @@
 //! Tests of `testnet/scenarios/lib.sh`: the outcome of a scenario, and that it always cleans up.
-//! `.ci/scenarios` runs the scenarios themselves.
+//! `testnet/system/test_scenarios.py` runs the scenarios themselves.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-"""Compares the replies to Lua scripts with those of a real Redis server. `.ci/redis` calls it."""
+"""Compares the replies to Lua scripts with those of a real Redis server. test_redis.py calls it."""
 
 import hashlib
 import random

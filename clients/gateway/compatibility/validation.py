@@ -1,4 +1,4 @@
-"""Compares the gateway's argument validation with that of Redis 8. `.ci/redis` calls `compare`.
+"""Compares the gateway's argument validation with that of Redis 8. test_redis.py calls `compare`.
 
 Each example command is varied by replacing, removing, repeating and appending arguments, and runs
 on keys of every type. Both servers must return the same reply, including its RESP type, and must

@@ -1,5 +1,5 @@
-//! Tests of Lua scripts in a cluster. The sandbox has unit tests, and `.ci/redis` compares scripts
-//! with a real Redis.
+//! Tests of Lua scripts in a cluster. The sandbox has unit tests, and
+//! `testnet/system/test_redis.py` compares scripts with a real Redis.
 
 use std::thread;
 

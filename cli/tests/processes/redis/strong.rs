@@ -1,5 +1,5 @@
-//! Tests of the default database: pipelines, large transactions and expiry. `.ci/redis-faults`
-//! tests it with failing nodes and skewed clocks.
+//! Tests of the default database: pipelines, large transactions and expiry.
+//! `testnet/system/test_redis_faults.py` tests it with failing nodes and skewed clocks.
 
 use std::{net::Shutdown, thread};
 

@@ -1,5 +1,5 @@
 // Checks JavaScript libraries, with their default settings, against the server at $REDIS_URL.
-// See .ci/redis-libraries for the protocol.
+// See testnet/system/test_redis_libraries.py for the protocol.
 
 import assert from "node:assert/strict";
 import { once } from "node:events";

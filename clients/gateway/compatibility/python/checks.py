@@ -1,7 +1,7 @@
 """Checks Python libraries, with their default settings, against the server at $REDIS_URL.
 
-See .ci/redis-libraries for the protocol. With the argument `exclusive`, this program instead runs
-the checks that clear the database, once each.
+See testnet/system/test_redis_libraries.py for the protocol. With the argument `exclusive`, this
+program instead runs the checks that clear the database, once each.
 """
 
 import os

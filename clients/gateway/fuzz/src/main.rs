@@ -2,7 +2,7 @@
 //!
 //! The gateway runs in this process and uses a real cluster, so inputs reach the request handlers
 //! as well as the parsers. libFuzzer aborts on every panic, including one that the gateway would
-//! contain. `.ci/fuzz` starts the cluster and sets these environment variables:
+//! contain. `testnet/system/test_fuzz.py` starts the cluster and sets these environment variables:
 //!
 //! | Variable | Meaning |
 //! |---|---|
@@ -104,7 +104,7 @@ async fn start_gateway(is_http: bool) -> SocketAddr {
 }
 
 fn setting(name: &str) -> String {
-    env::var(name).unwrap_or_else(|_| panic!("{name} is not set; run .ci/fuzz"))
+    env::var(name).unwrap_or_else(|_| panic!("{name} is not set; run testnet/system/test_fuzz.py"))
 }
 
 fn find(bytes: &[u8], pattern: &[u8]) -> Option<usize> {

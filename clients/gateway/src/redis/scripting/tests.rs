@@ -1,4 +1,5 @@
-//! Tests of scripts on keys in memory. `.ci/redis` compares the libraries with a real Redis.
+//! Tests of scripts on keys in memory. `testnet/system/test_redis.py` compares the libraries with a
+//! real Redis.
 
 use atoll_client::Options;
 use bytes::BytesMut;
