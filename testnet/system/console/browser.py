@@ -77,6 +77,15 @@ class Browser:
     def expect(self, selector: str, expected: list[str]) -> None:
         self.wait_until(f"{selector} to be {expected}", lambda: self.texts(selector) == expected)
 
+    def expect_events(self, *texts: str) -> list[str]:
+        """Waits until the Cluster page lists an event with each text, and returns all events."""
+
+        def find():
+            events = self.texts(".events p")
+            return all(any(text in event for event in events) for text in texts) and events
+
+        return self.wait_until(f"the events {texts}", find)
+
     def click(self, label: str) -> None:
         script = """
             const button = [...document.querySelectorAll("button")]

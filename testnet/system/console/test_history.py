@@ -15,14 +15,6 @@ def fetch_history(browser: Browser, scope: str = "cluster") -> dict:
     return browser.execute("return fetch(arguments[0]).then(r => r.json())", f"history/900/{scope}")
 
 
-def expect_events(browser: Browser, *texts: str) -> list[str]:
-    def find():
-        events = browser.texts(".events p")
-        return all(any(text in event for event in events) for text in texts) and events
-
-    return browser.wait_until(f"the events {texts}", find)
-
-
 def wait_for_sample(browser: Browser) -> None:
     """Waits until the charts include everything that has happened so far."""
     now_ms = browser.execute("return Date.now()")
@@ -85,7 +77,7 @@ def test_restart_leaves_a_gap_in_the_charts_and_is_listed(browser: Browser) -> N
     browser.open("cluster/300/n2")
     wait_for_sample(browser)
     atoll("testnet", "stop", "n2")
-    expect_events(browser, "n2 is down")
+    browser.expect_events("n2 is down")
     for index in range(20):
         api.put(f"k{index}".encode(), b"v")
     wait_for_sample(browser)
@@ -93,7 +85,7 @@ def test_restart_leaves_a_gap_in_the_charts_and_is_listed(browser: Browser) -> N
     assert any(fetch_history(browser, "nodes")["nodes"]["n2"]), "the past of n2 is still shown"
     assert fetch_history(browser)["cluster"][-1]["hints"] > 0
     atoll("testnet", "start", "n2")
-    events = expect_events(browser, "n2 began to drain", "n2 stopped", "n2 restarted", "n2 is up")
+    events = browser.expect_events("n2 began to drain", "n2 stopped", "n2 restarted", "n2 is up")
     assert not any("unclean" in event for event in events), events
     wait_for_sample(browser)
 
@@ -112,11 +104,12 @@ def test_restart_leaves_a_gap_in_the_charts_and_is_listed(browser: Browser) -> N
 def test_bucket_and_membership_changes_are_listed_once(browser: Browser) -> None:
     browser.open("cluster/300/cluster")
     atoll("bucket", "create", "charted", "--kind", "counter")
+    browser.expect_events("Bucket charted was created")
     atoll("bucket", "drop", "charted", "--yes")
     atoll("testnet", "add")
-    expect_events(browser, "n6 joined the cluster", "Partitions finished moving")
+    browser.expect_events("n6 joined the cluster", "Partitions finished moving")
     atoll("testnet", "decommission", "n6")
-    events = expect_events(browser, "n6 left the cluster", "Bucket charted was dropped")
+    events = browser.expect_events("n6 left the cluster", "Bucket charted was dropped")
     for text in ["Bucket charted was created", "Bucket charted was dropped", "n6 joined"]:
         assert sum(text in event for event in events) == 1, events
     browser.execute("document.querySelector('.events').scrollIntoView()")
@@ -134,4 +127,4 @@ def test_killed_leader_is_followed_by_an_election_and_an_unclean_restart(browser
     atoll("testnet", "kill", leader)
     browser.wait_until("a new leader", lambda: count() > before)
     atoll("testnet", "start", leader)
-    expect_events(browser, f"{leader} restarted after an unclean stop")
+    browser.expect_events(f"{leader} restarted after an unclean stop")

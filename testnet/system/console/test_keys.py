@@ -383,6 +383,8 @@ def test_read_only_token_sees_only_its_bucket_and_cannot_edit(browser: Browser) 
     api.headers["atoll-context"] = "none"  # The two writes become siblings.
     for value in [b"mine", b"theirs"]:
         api.put(b"new", value)
+    browser.open("cluster")
+    browser.expect_events("Bucket hidden was created", "Bucket notes was created")
     [session] = browser.request("/cookie")
     token = atoll("serve", "token", "create", "viewer", "--allow", "read", "--buckets", "notes")
     browser.request("/cookie", {"cookie": {**session, "value": token}})
