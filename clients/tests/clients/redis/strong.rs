@@ -1,4 +1,5 @@
 //! Tests of the default database: concurrent commands, large transactions and expiry.
+//! `testnet/system/test_redis_faults.py` tests it with failing nodes and skewed clocks.
 
 use std::time::Duration;
 
