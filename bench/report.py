@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """Measures Atoll beside other stores, and rewrites bench/results.md and bench/results.svg.
 
-Each section replaces the text between its markers in results.md. All ratios are medians of pairs
-that were measured in turn. Requires Linux and the programs of peers.sh; `costs` also requires root
-and perf. All sections together take about 40 minutes.
+Each section replaces the text between its markers in results.md, and names the build after the
+directory of the executable. All ratios are medians of pairs that were measured in turn. Requires
+Linux and the programs of peers.sh; `costs` also requires root and perf. All sections together take
+about 40 minutes.
 
 Examples:
   bench/report.py target/pgo/atoll
@@ -12,7 +13,6 @@ Examples:
 
 import argparse
 import contextlib
-import datetime
 import json
 import os
 import re
@@ -272,6 +272,18 @@ def latency(options, cleanup):
     return table(["Operation", "p50", "p99", "p99.9", "Maximum"], rows)
 
 
+def describe_method(options: argparse.Namespace) -> str:
+    """Returns the line below a table, which names the version, build, machine and options."""
+    version = run(options.atoll, "--version").split()[1]
+    build = Path(options.atoll).parent.name
+    machine = f"{os.cpu_count()} cores"
+    # Linux reports no model name on some architectures.
+    if model := re.search(r"^model name\s*: (.+)", Path("/proc/cpuinfo").read_text(), re.MULTILINE):
+        machine += f" ({model[1]})"
+    arguments = f"--rounds {options.rounds} --seconds {options.seconds}"
+    return f"Atoll {version}, `{build}` build, {machine}, `{arguments}`."
+
+
 SECTIONS = [stores, ycsb, pages, transactions, gateway, threads, costs, latency]
 SECTIONS = {section.__name__: section for section in SECTIONS}
 PROGRAMS = {"gateway": ["redis-server", "redis-cli", "redis-benchmark"], "costs": ["perf"]}
@@ -305,8 +317,7 @@ def main():
         print(f"measuring {name}", file=sys.stderr)
         with contextlib.ExitStack() as cleanup:
             text = SECTIONS[name](options, cleanup)
-        text += f"\n\nMeasured on {datetime.date.today()} with {os.cpu_count()} cores"
-        text += "." if name in ["costs", "latency"] else f", in {options.rounds} rounds."
+        text += "\n\n" + describe_method(options)
         print(text, end="\n\n", flush=True)
         if not options.print:
             page, block = HERE / "results.md", rf"(?s)(<!-- {name} -->\n).*?(<!-- end -->)"
