@@ -1,7 +1,7 @@
 //! Memory use of concurrent reads of a large key.
 //!
-//! 36 such reads once used 2.8 GB on one node. All nodes and the network share this process, so the
-//! measurement overestimates the use of any single node, but is still bounded.
+//! All nodes and the network share this process, so the measurement overestimates the use of any
+//! single node, but is still bounded.
 
 use std::time::Duration;
 

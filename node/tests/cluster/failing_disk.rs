@@ -38,7 +38,7 @@ async fn acknowledged_writes_survive_a_failure_of_the_nth_sync() {
 
 /// Regression test: a receipt showed fewer acknowledgements than the write needed. An owner was
 /// counted as `written`, its disk then failed during the fsync that the coordinator requested next,
-/// and `down` replaced `written` in the receipt. Found by the simulator (seed 172).
+/// and `down` replaced `written` in the receipt.
 #[tokio::test(start_paused = true)]
 async fn an_acknowledgement_that_was_counted_stays_on_the_receipt() {
     let cluster = TestCluster::start(3).await;

@@ -478,8 +478,7 @@ async fn overdue_hints_that_must_be_retained_do_not_block_the_others() {
     assert!(retained.iter().all(is_hinted));
 }
 
-/// Regression test for seed 65 of the profile `rows`. The only live owner already has the write, so
-/// the hints are its second copy.
+/// The only live owner already has the write, so the hints are its second copy.
 #[tokio::test(start_paused = true)]
 async fn write_survives_the_loss_of_its_only_live_owner_after_the_hint_timeout() {
     let limits = HintLimits { downtime_max: Duration::from_secs(60), ..HintLimits::default() };
@@ -592,8 +591,7 @@ async fn owner_that_replies_late_is_not_reported_as_unhinted() {
 
 /// Regression test: a receipt listed an owner as both hinted and unhinted. Its slow fallback timed
 /// out, the coordinator had no space for a hint and marked the owner unhinted, and then the
-/// fallback acknowledged. An owner is hinted if any node stores a hint for it. Found by the
-/// simulator (seed 342).
+/// fallback acknowledged. An owner is hinted if any node stores a hint for it.
 #[tokio::test(start_paused = true)]
 async fn owner_is_reported_as_hinted_if_its_fallback_replies_late() {
     let mut cluster = TestCluster::start_with(4, ONE_HINT).await;

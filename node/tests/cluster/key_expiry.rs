@@ -309,8 +309,8 @@ async fn join_keeps_the_tombstone_of_a_counter_within_its_retry_window() {
     assert_eq!(bucket.read_value(owners[0], KEY).await, VisibleValue::Number(0));
 }
 
-/// Regression test for seed 9985625420033627210: the step ended the retry window, and the next
-/// increment of the session brought back its deleted total.
+/// Regression test: the step ended the retry window, and the next increment of the session brought
+/// back its deleted total.
 #[tokio::test(start_paused = true)]
 async fn step_of_all_clocks_does_not_shorten_the_retry_window() {
     let window = Duration::from_millis(RETRY_WINDOW_MS);

@@ -192,8 +192,7 @@ async fn recovery_waits_for_every_other_owner() {
 
 /// Two owners have lost their disks, and with them a write that a fallback still stores as a hint
 /// for the third. Since no owner has the write, a read also queries the fallbacks, and fails while
-/// one that may have a hint is down. (Found by the simulator: seed 800150 with all kinds of disk
-/// loss.)
+/// one that may have a hint is down.
 #[tokio::test(start_paused = true)]
 async fn read_finds_a_write_whose_last_copy_is_a_hint() {
     let mut cluster = TestCluster::start(5).await;

@@ -27,11 +27,11 @@ async fn orphaned_rows(cluster: &TestCluster, node: NodeId) -> u64 {
     }
 }
 
-/// Regression test for lost writes in the simulator (ring, seeds 1, 31 and 38). A leaving member
-/// never received the view in which its moves had finished. It still considered itself an owner and
-/// reported neither orphaned rows nor hints, so the leader retired it with the only copy of a
-/// write. Its report now counts only if its view is at least as new as the leader's. It is polled
-/// until it has that view and has handed off its data.
+/// Regression test for lost writes. A leaving member never received the view in which its moves had
+/// finished. It still considered itself an owner and reported neither orphaned rows nor hints, so
+/// the leader retired it with the only copy of a write. Its report now counts only if its view is
+/// at least as new as the leader's. It is polled until it has that view and has handed off its
+/// data.
 #[tokio::test(start_paused = true)]
 async fn a_node_with_an_old_view_is_not_retired() {
     let mut cluster = TestCluster::start(5).await;

@@ -14,13 +14,13 @@
 //!   The counter stores one entry per session. After a pause, the counter may have been deleted and
 //!   collected. It then rejects the total, and the session starts a new one.
 //!
-//! **Running totals are never stored in a file.** An earlier version did so. After the file was
-//! restored from a backup, the session reused sequence numbers that the cluster had already seen,
-//! and its increments were acknowledged but lost, because the higher sequence number wins. The same
-//! happens with a cloned machine or an image that contains a session. The cluster cannot reliably
-//! detect such a session: at W = 1, the increments that it has forgotten may be on an unreachable
-//! node. Totals are therefore stored only where a rollback cannot go undetected: in a running
-//! process, or on a node, which takes a new incarnation after its disk is rolled back
+//! **Running totals are never stored in a file.** If the file were restored from a backup, the
+//! session would reuse sequence numbers that the cluster has already seen, and its increments would
+//! be acknowledged but lost, because the higher sequence number wins. The same would happen with a
+//! cloned machine or an image that contains a session. The cluster cannot reliably detect such a
+//! session: at W = 1, the increments that it has forgotten may be on an unreachable node. Totals
+//! are therefore stored only where a rollback cannot go undetected: in a running process, or on a
+//! node, which takes a new incarnation after its disk is rolled back
 //! (`node/src/membership/startup.rs`).
 //!
 //! One undetectable case remains: a virtual machine snapshot that includes the memory of a running

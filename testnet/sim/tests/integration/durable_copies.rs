@@ -42,7 +42,7 @@ fn wiping_the_last_copy_of_a_write_is_not_allowed() {
     assert!(may_be_wiped(1) && may_be_wiped(2) && !may_be_wiped(3));
 }
 
-/// Regression test for seed 20500: a hint moved from one disk to another between their two copies.
+/// Regression test: a hint moved from one disk to another between their two copies.
 #[test]
 fn hint_delivered_between_two_disk_copies_is_in_neither() {
     let cluster = SimCluster::new(3, HintLimits::default(), &mut SeededRng::from_seed(1));
@@ -72,8 +72,7 @@ fn hint_delivered_between_two_disk_copies_is_in_neither() {
     );
 }
 
-/// Regression test for seed 17715425947111559886 of the profile `indexes`: a record was corrupted
-/// while the only copy of a write waited for its sync.
+/// Regression test: a record was corrupted while the only copy of a write waited for its sync.
 #[test]
 fn write_that_awaits_its_first_sync_must_not_be_corrupted() {
     let cluster = SimCluster::new(3, HintLimits::default(), &mut SeededRng::from_seed(1));

@@ -5,9 +5,9 @@ use atoll_ring::NodeId;
 use atoll_sim::cluster::SimCluster;
 use atoll_transport::rng::SeededRng;
 
-/// Regression test for seed 669. The leader's disk failed while it adopted a newly committed view.
-/// It restarted before another election and remained leader with its old view, so no node learned
-/// of the change and it never finished. A real Raft log cannot have such a leader.
+/// Regression test: the leader's disk failed while it adopted a newly committed view. It restarted
+/// before another election and remained leader with its old view, so no node learned of the change
+/// and it never finished. A real Raft log cannot have such a leader.
 #[test]
 fn stopped_leader_loses_leadership() {
     let mut cluster = SimCluster::new(3, HintLimits::default(), &mut SeededRng::from_seed(1));
