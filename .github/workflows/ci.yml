@@ -25,4 +25,8 @@ jobs:
           persist-credentials: false
       # .ci/lib.sh uses it to install the required versions of GCC and Python.
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-go@v7
+        with:
+          go-version-file: clients/go/go.mod
+          cache: false
       - run: .ci/run
