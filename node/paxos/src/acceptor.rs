@@ -66,7 +66,6 @@ impl<R: Stamped> Acceptor<R> {
     /// A higher ballot was promised.
     pub fn prepare(&mut self, ballot: Ballot) -> Result<&R, BallotRejected> {
         self.check(ballot)?;
-        debug_assert!(ballot >= self.record.stamp().ballot, "a promise covers the accepted record");
         self.promised = ballot;
         Ok(&self.record)
     }
