@@ -53,6 +53,9 @@ Exit codes: 0 success, 1 other error, 2 invalid request (nothing changed), 3 not
 14 lock lost, 15 revision, log offset or cursor lost, 16 log entries trimmed, 17 not safe to stop,
 18 read downgraded, 130 interrupted.";
 
+/// Places the global options after those of a command, and before `--help`.
+const GLOBAL_OPTIONS_ORDER: usize = 900;
+
 /// Command-line client for Atoll, a distributed key-value store with tunable consistency.
 #[derive(clap::Parser)]
 #[command(
@@ -66,10 +69,12 @@ Exit codes: 0 success, 1 other error, 2 invalid request (nothing changed), 3 not
 pub struct Cli<C: Subcommand> {
     /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t, value_name = "FORMAT")]
+    #[arg(display_order = GLOBAL_OPTIONS_ORDER)]
     pub output: OutputFormat,
 
     /// Testnet name or profile file of the cluster [default: the most recently started testnet]
     #[arg(long, global = true, env = "ATOLL_CLUSTER", value_name = "NAME|FILE")]
+    #[arg(display_order = GLOBAL_OPTIONS_ORDER)]
     pub cluster: Option<String>,
 
     /// Whether `--cluster` was given on the command line, as opposed to the environment.

@@ -440,14 +440,14 @@ mod tests {
     }
 
     #[test]
-    #[cfg(debug_assertions)]
+    #[cfg(any(debug_assertions, feature = "mutations"))]
     #[should_panic = "needs Partition"]
     fn background_step_must_enter_a_partition_to_access_rows() {
         Scope::Background.run(|| A.assert_held());
     }
 
     #[test]
-    #[cfg(debug_assertions)]
+    #[cfg(any(debug_assertions, feature = "mutations"))]
     #[should_panic = "needs Partition"]
     fn missing_scope_panics_on_a_single_thread() {
         A.run(|| B.assert_held());

@@ -73,14 +73,14 @@ pub struct BenchRunArgs {
     /// Record all requests and responses in a new file, for `atoll testnet check FILE`
     #[arg(long, value_name = "FILE", hide_short_help = true)]
     history: Option<PathBuf>,
-    #[command(flatten)]
-    probes: ProbeArgs,
     /// Save the report as JSON in a new file, for `atoll bench show`
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Write the report as a self-contained HTML page
     #[arg(long, value_name = "FILE")]
     html: Option<PathBuf>,
+    #[command(flatten)]
+    probes: ProbeArgs,
 }
 
 /// Options for probes: reads issued at fixed delays after writes.

@@ -28,7 +28,10 @@ use tokio::{
 };
 
 use super::{CommitQueue, io_pool::IoClass, scope_of};
-use crate::storage::{Keyspace, StoreError, rows};
+use crate::{
+    mutation::assert_invariant,
+    storage::{Keyspace, StoreError, rows},
+};
 
 /// The maximum number of rows loaded for one step: a record, its digest and a hint per owner.
 const LOADS_MAX: usize = 16;
@@ -89,7 +92,7 @@ impl CommitQueue {
         let outer = MODE.replace(StepMode::Repeatable);
         // The default mode is restored after a panic too.
         let _reset = std::mem::DropGuard::new(StepMode::Blocking, |mode| MODE.set(mode));
-        debug_assert!(outer == StepMode::Blocking, "repeatable steps do not nest");
+        assert_invariant!(outer == StepMode::Blocking, "repeatable steps do not nest");
         let result = step();
         match MODE.get() {
             StepMode::Abandoned => Err(MISSED.take().expect("an abandoned step has missed a row")),
