@@ -21,13 +21,12 @@ class Load:
         self.name = name
         self.atoll = atoll
         self.history = Path(f"{name}.jsonl")
-        self.history.touch()
         command = atoll.command(f"{line} --for 24h --history {self.history} -o json")
         with Path(f"{name}.json").open("w") as report, Path(f"{name}.log").open("w") as log:
             self.process = spawn(*command, stdout=report, stderr=log)
 
     def count_events(self) -> int:
-        return self.history.read_bytes().count(b"\n")
+        return self.history.read_bytes().count(b"\n") if self.history.exists() else 0
 
     def wait_for_events(self, count: int) -> None:
         def is_reached() -> bool:

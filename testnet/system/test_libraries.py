@@ -17,7 +17,6 @@ from commands import ROOT, TARGET, run
 CLIENTS = ROOT / "clients"
 CONFORMANCE = CLIENTS / "conformance"
 WORK = TARGET / "libraries"
-PYTHON_TESTS = sorted(path.name for path in CLIENTS.glob("python/tests/test_*.py"))
 CONFORMANCE_FILES = sorted(path.stem for path in CONFORMANCE.glob("cases/*.yaml"))
 
 GO_GUIDE = """package main
@@ -92,22 +91,12 @@ def build_go_driver():
     return driver
 
 
-def run_python_tests(python, file, **options):
-    run(python, "-m", "unittest", "discover", "-s", CLIENTS / "python/tests", "-p", file, **options)
-
-
-@pytest.mark.quick
-@pytest.mark.parametrize("file", PYTHON_TESTS)
-def test_python_sources_pass_their_tests(file):
-    run_python_tests(sys.executable, file)
-
-
 @pytest.mark.tools("openssl")
-@pytest.mark.parametrize("file", PYTHON_TESTS)
-def test_installed_python_library_passes_its_tests(file):
+def test_installed_python_library_passes_its_tests():
     # This is more short-lived clients than a counter has sessions.
     environment = {"ATOLL_INSTALLED": 1, "ATOLL_CLIENTS": 11_000}
-    run_python_tests(install_python() / "python", file, env=environment)
+    tests = ["-s", CLIENTS / "python/tests"]
+    run(install_python() / "python", "-m", "unittest", "discover", *tests, env=environment)
 
 
 def test_python_library_guide_and_examples_pass_the_strict_type_check():
