@@ -100,7 +100,7 @@ def pack(name: str, archive: Path) -> None:
     def select(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
         if Path(entry.name).name in ["log", "pid", "http"]:
             return None
-        return entry.replace(uid=0, gid=0, uname="", gname="")
+        return entry.replace(uid=0, gid=0, uname="", gname="", deep=False)
 
     with tarfile.open(archive, "w:gz") as file:
         file.add(name, filter=select)
