@@ -3,7 +3,7 @@
 use std::{cell::RefCell, sync::Arc, time::Duration};
 
 use atoll_client::{Client, Datacenter, Options, Profile};
-use atoll_node::run::founding;
+use atoll_node_process::run::founding;
 
 use crate::{
     CliError, CliResult, Report,

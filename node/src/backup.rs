@@ -1,18 +1,5 @@
-//! Backup and restore.
-//!
-//! This file is the node's side of a backup: it pauses commits, takes a snapshot, and returns the
-//! snapshot's files.
-//!
-//! | module | contents |
-//! |---|---|
-//! | [`mod@cut`] | the client's side, and why the snapshots of all nodes are consistent |
-//! | [`mod@coverage`] | which nodes a backup must include |
-//! | [`mod@transfer`] | copying the files that an earlier backup lacks |
-//! | [`mod@file`], [`mod@set`], [`mod@writer`] | the files of a node, and the backup's directory |
-//! | [`mod@storage`] | the file system or object store that holds the directory |
-//! | [`mod@verify`] | offline verification |
-//! | [`mod@restore`] | creating a data directory from a backup |
-//! | [`mod@bucket`] | reading one bucket from a backup |
+//! The node's side of a backup: it pauses commits, takes a snapshot, and returns the snapshot's
+//! files. The client's side is in `node/backup`.
 //!
 //! Files are read on a blocking thread, so requests do not wait for them. The client limits the
 //! rate. Until the backup ends, the engine retains the snapshot's files.
@@ -28,14 +15,14 @@ use std::{
 };
 
 use atoll_antientropy::Kind;
-use atoll_ring::{Epoch, View};
+use atoll_ring::View;
 use atoll_wire::{
-    AckLevel, BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep, BucketId,
-    ErrorCode, Failure, Reply,
-    bucket::{Registry, RegistryEntry},
+    AckLevel, BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep, ErrorCode,
+    Failure, Reply,
 };
 use bytes::Bytes;
 use parking_lot::Mutex;
+use serde::Serialize;
 use tokio::{
     sync::{Semaphore, oneshot},
     time::Instant,
@@ -47,29 +34,13 @@ use crate::{
     replica::LocalReplica,
     request::failed,
     storage::{
-        Keyspace, RowScan, Store, StoreError, StoreReadError,
+        Keyspace, Store, StoreError,
         checkpoint::{self, CheckpointFile, ChecksumCache},
-        guard::{self, RangeLoss, RowRange},
         meta, rows, scan_rows,
     },
     threads::Scope,
     trust::{Purpose, Rows},
 };
-
-pub mod bucket;
-pub mod coverage;
-pub mod cut;
-pub mod file;
-pub mod min_revision;
-pub mod restore;
-pub mod restore_access;
-pub mod set;
-pub mod storage;
-pub mod transfer;
-pub mod verify;
-pub mod writer;
-
-use file::BackupFile;
 
 /// The longest pause of commits that a node grants.
 pub const PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -101,6 +72,16 @@ struct BackupSession {
     /// The snapshot, or the reason why the store has provided none.
     snapshot: Result<Arc<NodeSnapshot>, StoreError>,
     last_request: Instant,
+}
+
+/// A file of a snapshot, in the encoding of `BackupFile` (`node/backup/src/file.rs`).
+#[derive(Serialize)]
+struct ListedFile {
+    name: String,
+    bytes: u64,
+    is_replayed: bool,
+    /// Always empty, because the client divides the file.
+    pieces: Vec<()>,
 }
 
 /// A node's store at one instant.
@@ -251,13 +232,13 @@ impl Backups {
                 status.mark_incomplete(partition.0);
             }
         }
-        let describe = |file: &CheckpointFile| BackupFile {
+        let describe = |file: &CheckpointFile| ListedFile {
             name: file.name.clone(),
             bytes: file.bytes,
             is_replayed: file.is_replayed,
             pieces: Vec::new(),
         };
-        let files: Vec<BackupFile> = snapshot.files.iter().map(describe).collect();
+        let files: Vec<ListedFile> = snapshot.files.iter().map(describe).collect();
         let data = postcard::to_vec(&files).expect("plain data").into();
         let min_protocol = self.replica.buckets.min_protocol();
         Ok(BackupPage { status, data, min_protocol, ..BackupPage::default() })
@@ -402,72 +383,4 @@ fn no_snapshot() -> Failure {
     let detail = "the node has no snapshot for this step of the backup; it may have restarted or \
                   discarded an idle snapshot. Start a new backup";
     Failure::refused(ErrorCode::Malformed, detail)
-}
-
-// Reads the rows and the metadata of a store in a backup.
-
-/// The size of a page. Restoring a bucket holds one page for each replica and each set of hints.
-const PAGE_BYTES: usize = 256 << 10;
-
-/// Returns the rows with a prefix in order, reading one page at a time. Corruption is an error.
-fn scan<'a>(
-    store: &'a dyn Store,
-    space: Keyspace,
-    prefix: &[u8],
-) -> impl Iterator<Item = Result<(Bytes, Bytes), StoreError>> + use<'a> {
-    let mut next = Some(RowScan { bytes_max: PAGE_BYTES, ..RowScan::new(space, prefix, None) });
-    let pages = std::iter::from_fn(move || {
-        let scan = next.take()?;
-        let mut page = match store.read_page(&scan) {
-            Ok(page) => page,
-            Err(error) => return Some(vec![Err(error)]),
-        };
-        if let Some(damage) = page.damage.pop() {
-            return Some(vec![Err(StoreReadError::Damaged(damage).into())]);
-        }
-        next = page.next.map(|after| RowScan { after: Some(after), ..scan });
-        Some(page.rows.into_iter().map(Ok).collect())
-    });
-    pages.flatten()
-}
-
-/// The metadata that describes the records of one node.
-struct StoredMetadata {
-    /// The epoch of its view.
-    pub epoch: Option<Epoch>,
-    pub registry: Registry,
-    /// The quarantined ranges of data rows.
-    pub ranges: Vec<(RowRange, RangeLoss)>,
-    /// The quarantined data rows.
-    pub quarantined: BTreeSet<Bytes>,
-}
-
-impl StoredMetadata {
-    /// Reads the metadata, and verifies every row that a restore keeps.
-    fn read(store: &dyn Store, view: &View) -> Result<StoredMetadata, StoreError> {
-        let (mut epoch, mut ranges, mut quarantined) = (None, Vec::new(), BTreeSet::new());
-        let mut registry = Registry::new(view.bucket_n());
-        for row in scan(store, Keyspace::Meta, b"") {
-            let (row, sealed) = row?;
-            if !rows::belongs_in_backup(&row) {
-                continue;
-            }
-            let invalid = || StoreError(format!("invalid metadata row {}", row.escape_ascii()));
-            let value = meta::open(&row, &sealed).map_err(|_| invalid())?;
-            if row == rows::VIEW {
-                epoch = decode_view(&sealed).map(|view| view.epoch());
-            } else if row.starts_with(rows::BUCKET) {
-                let entry = RegistryEntry::decode(&value).map_err(|_| invalid())?;
-                registry.restore(entry).map_err(|_| invalid())?;
-            } else if row.starts_with(rows::RETIRED) {
-                let id = BucketId(*row.last_chunk().ok_or_else(invalid)?);
-                registry.retire(id, Registry::decode_retired(&value).ok_or_else(invalid)?);
-            } else if row.starts_with(rows::RANGE) {
-                ranges.push(guard::decode_range(&row, &sealed)?);
-            } else if row.starts_with(rows::QUARANTINED) {
-                quarantined.insert(row.slice(rows::QUARANTINED.len()..));
-            }
-        }
-        Ok(StoredMetadata { epoch, registry, ranges, quarantined })
-    }
 }

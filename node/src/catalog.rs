@@ -98,7 +98,7 @@ struct CatalogState {
 }
 
 /// Reads the stored minimum revision.
-pub(crate) fn read_min_revision(disk: &CommitQueue) -> Result<MinRevision, StoreError> {
+pub fn read_min_revision(disk: &CommitQueue) -> Result<MinRevision, StoreError> {
     let Some(value) = disk.get(Keyspace::Meta, &Bytes::from_static(rows::MIN_REVISION))? else {
         return Ok(MinRevision::default());
     };
@@ -107,7 +107,7 @@ pub(crate) fn read_min_revision(disk: &CommitQueue) -> Result<MinRevision, Store
 }
 
 /// Reads the stored minimum protocol version.
-pub(crate) fn read_min_protocol(disk: &CommitQueue) -> Result<u16, StoreError> {
+pub fn read_min_protocol(disk: &CommitQueue) -> Result<u16, StoreError> {
     let stored = disk.get(Keyspace::Meta, &Bytes::from_static(rows::MIN_PROTOCOL))?;
     Ok(stored.map_or(Ok(0), |value| meta::open_number(rows::MIN_PROTOCOL, &value))? as u16)
 }

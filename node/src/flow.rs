@@ -16,6 +16,6 @@ mod congestion;
 mod pacer;
 mod window;
 
-pub(crate) use backoff::Backoff;
+pub use backoff::Backoff;
 pub(crate) use pacer::Pacer;
 pub(crate) use window::{Permit, Window};

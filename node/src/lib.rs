@@ -17,25 +17,23 @@
 //! A module imports only from the rows below its own. `node/tests/cluster/layering.rs` checks this.
 //!
 //! ```text
-//!   run                    the process: configuration, sockets, startup and shutdown
 //!   node                   builds the subsystems and passes requests and views to them
 //!   rebalance, staleness   moves partitions between nodes; collects votes for bounded reads
 //!   gc                     removes tombstones and expired values
 //!   repair                 anti-entropy, hinted handoff, scrubbing
-//!   backup, coordinate     snapshots and restore; quorum reads and writes
+//!   backup, coordinate     snapshots; quorum reads and writes
 //!   membership, strong     the Raft log and startup checks; the Paxos proposer
 //!   replica                the local records and hints, and the Paxos acceptor
 //!   index                  the change feed, and the indexes by value and by lifetime
 //!   trees, trust           the Merkle trees; whether this replica counts toward a quorum
 //!   catalog                buckets and grants, and the placement of keys
 //!   cluster, flow, testing the view, peer state and transport; flow control; fault injection
-//!   listen, request, storage, tasks
+//!   request, storage, tasks
 //!   audit, clock, config, mutation, fast_paths, threads
 //! ```
 //!
 //! Each subsystem is one struct that holds its own state and handles to the lower subsystems that
-//! it uses. A function takes the lowest of these that is sufficient. Only `node` and `run` see a
-//! [`Node`].
+//! it uses. A function takes the lowest of these that is sufficient. Only `node` sees a [`Node`].
 
 pub mod audit;
 pub mod backup;
@@ -48,7 +46,6 @@ pub mod fast_paths;
 mod flow;
 mod gc;
 mod index;
-mod listen;
 pub mod membership;
 pub mod mutation;
 pub mod node;
@@ -56,35 +53,33 @@ mod rebalance;
 mod repair;
 mod replica;
 mod request;
-pub mod run;
 mod staleness;
 pub mod storage;
 mod strong;
 mod tasks;
 pub mod testing;
-mod threads;
+pub mod threads;
 mod trees;
 mod trust;
 
 pub use clock::{Clock, SimulatedClock, SkewedClock, SystemClock};
 pub use config::{
-    CLOCK_BOUND, ConfigError, GC_PERIOD, HintLimits, NodeConfig, RECOVERY_DELAY, SCRUB_PERIOD,
-    UnverifiedStart,
+    CLOCK_BOUND, GC_PERIOD, HintLimits, RECOVERY_DELAY, SCRUB_PERIOD, UnverifiedStart,
 };
 pub use coordinate::READ_REPAIRS_MAX;
 pub use index::feed::notifications::FEED_WAITERS_MAX;
-pub use listen::advertised as advertised_address;
 pub use membership::{
     FixedMembers, LogStatus, MembershipLog, MembershipProposeError, startup::DATA_LOSS_MESSAGE,
 };
 pub use node::{LocalNode, Node, NodeMonitor, NodeParts, NodeState, metric_descriptions};
 pub use replica::lifecycle::DiskHistory;
 pub use request::{load_shedding::IN_FLIGHT_LIMIT_MIN, trace::TRACES_MAX};
-pub use run::{
-    NodeRunError,
-    bootstrap::{ClusterConflict, known_node},
-    recovery::{QuorumRecovery, RecoveryError},
-    run,
-};
 pub use testing::{faults::ActiveFaults, faulty_store::StoreFaults};
 pub use threads::is_in_direct_call;
+
+// For `node/process` and `node/backup`.
+pub use catalog::{read_min_protocol, read_min_revision};
+pub use cluster::call::{CallFailure, call_before_start};
+pub use flow::Backoff;
+pub use replica::strong::steps::RESTORED;
+pub use strong::decisions::is_key_list;

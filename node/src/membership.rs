@@ -31,12 +31,13 @@ use crate::{
     trust::Trust,
 };
 
-pub(crate) mod bootstrap;
-pub(crate) mod duplicate;
+#[expect(missing_docs, reason = "the comments of the messages describe their fields")]
+pub mod bootstrap;
+pub mod duplicate;
 pub(crate) mod identity;
 pub mod raft;
 pub mod seeded;
-pub(crate) mod startup;
+pub mod startup;
 
 pub use bootstrap::registration_request;
 

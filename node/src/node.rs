@@ -15,7 +15,7 @@ use std::{
 use atoll_antientropy::{Actor, ClusterSecret};
 use atoll_metrics::process;
 use atoll_ring::{Address, Epoch, MemberState, MembershipCommand, NodeId, Partition, View};
-use atoll_transport::{Caller, CertificateState, Handler as _, HandlerReply, Transport};
+use atoll_transport::{BoxFuture, Caller, CertificateState, Handler as _, HandlerReply, Transport};
 use atoll_wire::{AckLevel, NodeStatus};
 use bytes::Bytes;
 use futures_util::FutureExt as _;
@@ -107,7 +107,7 @@ pub struct NodeParts {
     pub scrub_period: Duration,
     /// The maximum number of reads per second that are checked for staleness.
     pub staleness_samples: u32,
-    /// See [`Timers::recovery_delay`](crate::config::Timers::recovery_delay).
+    /// See [`RECOVERY_DELAY`](crate::RECOVERY_DELAY).
     pub recovery_delay: Duration,
     /// The behavior after a start if a replica is unreachable.
     pub unverified_start: UnverifiedStart,
@@ -171,7 +171,12 @@ impl Node {
     ///
     /// # Panics
     /// Panics if the node is not a member of the view.
-    pub async fn start(parts: NodeParts) -> Result<Arc<Node>, StoreError> {
+    pub fn start(parts: NodeParts) -> BoxFuture<Result<Arc<Node>, StoreError>> {
+        // The box keeps the code of the node's tasks in this crate, where it is optimized.
+        Box::pin(Node::build(parts))
+    }
+
+    async fn build(parts: NodeParts) -> Result<Arc<Node>, StoreError> {
         assert!(parts.view.member(parts.id).is_some(), "the node must be a member of the view");
         let NodeParts { id, view, secret, transport, log, disk, clock, .. } = parts;
         let disk_history = match (parts.disk_history, disk.lost()) {
@@ -312,7 +317,7 @@ impl Node {
     /// # Errors
     /// The storage failed, the cluster's only node has lost its data, or another process uses the
     /// node's ID.
-    pub async fn start_serving(self: &Arc<Self>) -> Result<(), StoreError> {
+    pub fn start_serving(self: &Arc<Self>) -> BoxFuture<Result<(), StoreError>> {
         let (sender, outcome) = oneshot::channel();
         let (node, disk_history) = (self.clone(), self.replica.lifecycle.disk_history.clone());
         // Run as one of the node's tasks, so that stopping the node cancels it.
@@ -320,7 +325,9 @@ impl Node {
             let actor = startup::announce_start(&node.replica, disk_history).await;
             let _ = sender.send(actor.and_then(|actor| node.serve_as(actor)));
         });
-        outcome.await.unwrap_or_else(|_| Err(StoreError("the node is stopping".into())))
+        Box::pin(async {
+            outcome.await.unwrap_or_else(|_| Err(StoreError("the node is stopping".into())))
+        })
     }
 
     /// Waits until the node has synchronized with every peer that it can reach, and these peers
@@ -497,7 +504,7 @@ impl Node {
 impl Node {
     /// Proposes these addresses if the view has others. The error is the reason why the view is
     /// still out of date.
-    pub(crate) async fn announce_addresses(
+    pub async fn announce_addresses(
         &self,
         address: &Address,
         for_clients: Option<&Address>,
@@ -528,7 +535,7 @@ impl Node {
     }
 
     /// Returns true if some member does not respond at any known address.
-    pub(crate) fn has_unreachable_peer(&self) -> bool {
+    pub fn has_unreachable_peer(&self) -> bool {
         self.cluster.others().iter().any(|peer| self.cluster.failure_detector.is_unreachable(*peer))
     }
 }
@@ -543,20 +550,17 @@ impl Node {
     }
 
     /// Subscribes to the report of an older cluster that expects a member at this node's address.
-    pub(crate) fn older_cluster(&self) -> watch::Receiver<Option<Contact>> {
+    pub fn older_cluster(&self) -> watch::Receiver<Option<Contact>> {
         self.older_cluster.subscribe()
     }
 
     /// Returns true if another member does not respond at all.
-    pub(crate) fn is_unreachable(&self, member: NodeId) -> bool {
+    pub fn is_unreachable(&self, member: NodeId) -> bool {
         member != self.cluster.id && self.cluster.failure_detector.is_unreachable(member)
     }
 
     /// Sends a command about this node to the leader. The error is a human-readable reason.
-    pub(crate) async fn propose_about_itself(
-        &self,
-        command: MembershipCommand,
-    ) -> Result<Epoch, String> {
+    pub async fn propose_about_itself(&self, command: MembershipCommand) -> Result<Epoch, String> {
         identity::propose(&self.membership, command).await
     }
 }

@@ -40,7 +40,7 @@ pub mod record;
 pub(crate) mod reply_cache;
 pub mod rows;
 mod scan;
-pub(crate) mod strong_state;
+pub mod strong_state;
 pub mod summary;
 pub mod volatile_mark;
 

@@ -47,6 +47,7 @@ use atoll_transport::{
     memory_limit::MemoryShare,
     threads::{RequestThreads, request_thread_count},
 };
+use futures_util::future::LocalBoxFuture;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use pin_project_lite::pin_project;
 use tokio::runtime::{Builder, Handle};
@@ -70,11 +71,11 @@ pub(crate) fn io_threads() -> usize {
 /// Runs a node's main future on the calling thread. If `threads` is 1, that thread also serves the
 /// requests. Otherwise it runs only background work, beside this number of request threads.
 /// `has_gateway` enables the locks even for one thread, because a gateway runs steps too.
-pub(crate) fn block_on<T>(
+pub fn block_on(
     threads: NonZeroUsize,
     has_gateway: bool,
-    main: impl Future<Output = T>,
-) -> io::Result<T> {
+    main: LocalBoxFuture<'_, ()>,
+) -> io::Result<()> {
     let is_parallel = threads.get() > 1;
     let init: fn() = match is_parallel || has_gateway {
         true => || THREAD.with_borrow_mut(|thread| thread.is_parallel = true),
@@ -88,7 +89,8 @@ pub(crate) fn block_on<T>(
     let runtime = builder.thread_name("atoll-worker").on_thread_start(init).enable_all().build()?;
     let start = || RequestThreads::start(runtime.handle(), threads.get(), init);
     let _request_threads = is_parallel.then(start).transpose()?;
-    Ok(runtime.block_on(Scope::Node.wrap(main)))
+    runtime.block_on(Scope::Node.wrap(main));
+    Ok(())
 }
 
 /// Returns true if the scopes of the calling thread take locks.
@@ -136,7 +138,7 @@ pub(crate) fn is_beside_requests() -> bool {
 
 /// The state to which a step has exclusive access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Scope {
+pub enum Scope {
     /// No exclusive access. The view, the buckets and the incarnation do not change during the
     /// step.
     Shared,
@@ -156,7 +158,7 @@ impl Scope {
     }
 
     /// Wraps a future so that each of its steps runs in this scope.
-    pub(crate) fn wrap<F: Future>(self, work: F) -> Scoped<F> {
+    pub fn wrap<F: Future>(self, work: F) -> Scoped<F> {
         Scoped { scope: self, work }
     }
 
@@ -191,7 +193,7 @@ impl HeldScopes {
 
 pin_project! {
     /// A future that is polled inside a scope.
-    pub(crate) struct Scoped<F> {
+    pub struct Scoped<F> {
         scope: Scope,
         #[pin]
         work: F,
@@ -359,7 +361,7 @@ mod tests {
                 task.await.expect("no panic");
             }
         };
-        block_on(FOUR_THREADS, false, all).expect("threads");
+        block_on(FOUR_THREADS, false, Box::pin(all)).expect("threads");
         assert_eq!([numbers[0].load(Relaxed), numbers[1].load(Relaxed)], [2000, 2000]);
     }
 

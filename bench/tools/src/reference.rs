@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, env, fs, path::Path};
 
 use atoll_gateway::http::GATEWAY_PROBLEMS;
-use atoll_node::config::SETTINGS;
+use atoll_node_process::config::SETTINGS;
 use atoll_wire::{ErrorCode, RetryClass};
 use clap::{Arg, Command};
 

@@ -11,7 +11,8 @@ use atoll_gateway::{
     redis::DEFAULT_DATABASE,
     service::{GatewayOwner, GatewayService, GatewaySettings, GatewayStartError},
 };
-use atoll_node::{LocalNode, NodeMonitor, NodeState, config::ServerSettings};
+use atoll_node::{LocalNode, NodeMonitor, NodeState};
+use atoll_node_process::config::ServerSettings;
 use tokio::{sync::oneshot, time::sleep};
 
 use crate::Process;

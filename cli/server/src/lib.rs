@@ -6,7 +6,7 @@
 use std::{ffi::OsString, io::Write as _, process::ExitCode};
 
 use atoll_metrics::MetricDescription;
-use atoll_node::{NodeConfig, NodeRunError};
+use atoll_node_process::{NodeConfig, NodeRunError};
 use atoll_wire::Exit;
 use clap::{Parser, Subcommand};
 use futures_util::future::LocalBoxFuture;
@@ -23,7 +23,9 @@ mod settings;
 mod supervise;
 mod timers;
 
-pub use atoll_node::config::{MonitoringAddress, MonitoringListen, ServerSettings, Sources};
+pub use atoll_node_process::config::{
+    MonitoringAddress, MonitoringListen, ServerSettings, Sources,
+};
 pub use embedded::gateway_settings;
 pub use faults::{FaultArgs, FaultsNotAllowed};
 pub use process::{Process, ProcessError};

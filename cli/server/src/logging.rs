@@ -12,7 +12,7 @@ use std::{
     time::SystemTime,
 };
 
-use atoll_node::config::LogFormat;
+use atoll_node_process::config::LogFormat;
 use serde_json::{Map, Value};
 use tracing::{
     Event, Level, Subscriber,

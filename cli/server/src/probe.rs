@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_node::config::ServerSettings;
+use atoll_node_process::config::ServerSettings;
 use atoll_wire::Exit;
 use clap::Args;
 

@@ -22,7 +22,7 @@ use std::{
 };
 
 use atoll_gateway::service::{ShutdownStage, bind_tcp};
-use atoll_node::config::MonitoringAddress;
+use atoll_node_process::config::MonitoringAddress;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use tokio::{

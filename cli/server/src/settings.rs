@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use atoll_node::config::{SETTINGS, Setting, Sources};
+use atoll_node_process::config::{SETTINGS, Setting, Sources};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
 
 const CONFIG: &str = "config";

@@ -6,9 +6,8 @@
 use std::{cell::Cell, io, num::NonZeroUsize, rc::Rc, sync::Arc};
 
 use atoll_gateway::service::{GatewayService, GatewayStartError, ShutdownStage};
-use atoll_node::{
-    NodeConfig, NodeMonitor, NodeRunError, NodeState, StoreFaults, config::ServerSettings,
-};
+use atoll_node::{NodeMonitor, NodeState, StoreFaults};
+use atoll_node_process::{NodeConfig, NodeRunError, config::ServerSettings};
 use atoll_wire::Exit;
 use futures_util::FutureExt as _;
 
@@ -100,7 +99,7 @@ pub(crate) fn run(
             process.shut_down(std::time::Duration::ZERO).await;
         }
     };
-    let result = atoll_node::run(config, first_start, faults, monitor, stop.boxed_local());
+    let result = atoll_node_process::run(config, first_start, faults, monitor, stop.boxed_local());
     process.stop_logging_progress();
     result?;
     failure.take().map_or(Ok(()), Err)

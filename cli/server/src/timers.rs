@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use atoll_node::config::Timers;
+use atoll_node_process::config::Timers;
 use clap::Args;
 
 /// Overrides of [`Timers`]. Testnets pass their environment on to the nodes, so tests set the

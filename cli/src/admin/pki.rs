@@ -4,7 +4,7 @@
 //! for the cluster   ca.pem, ca.key        the authority; the key is needed only to sign
 //!                   view.json             the first view: members, partitions, owners
 //!                   cluster.secret        binds context tokens to the cluster; every node has it
-//! for each node     node.toml             see `atoll_node::NodeConfig`
+//! for each node     node.toml             see `atoll_node_process::NodeConfig`
 //!                   node.pem, node.key    the node's identity
 //! for each user     profile.toml          see `atoll_client::Profile`
 //!                   user.pem, user.key    the user's identity

@@ -7,13 +7,13 @@ use std::{cell::Cell, time::Duration};
 
 use atoll_client::{ChangeCondition, ErrorCode, Kind, Options, Row, WriteEffect};
 use atoll_node::{
-    backup::{
-        bucket::{BackupBucket, BackupBucketError, BackupEntry},
-        set::BackupSet,
-        verify::{FileSelection, RecordSelection, verify},
-    },
     mutation::Mutation,
     storage::{DiskCapacity, Keyspace},
+};
+use atoll_node_backup::{
+    bucket::{BackupBucket, BackupBucketError, BackupEntry},
+    set::BackupSet,
+    verify::{FileSelection, RecordSelection, verify},
 };
 use atoll_node_tests::{lossy::drop_requests, mutations::check};
 use atoll_paxos::TransactionPhase;

@@ -16,6 +16,13 @@ use std::{
 };
 
 use atoll_antientropy::{CrdtState, GcWatermark, Kind, WatermarkedState};
+use atoll_node::{
+    mutation::{self, Mutation},
+    storage::{
+        Keyspace, Store as _, StoreError, engine::EngineStore, guard::RowRange,
+        record::StoredRecord, rows, scan_rows, strong_state::StrongState,
+    },
+};
 use atoll_paxos::{RegisterRecord, TransactionStatus};
 use atoll_ring::{NodeId, Partition, PartitionOwners};
 use atoll_wire::{
@@ -24,18 +31,11 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use super::{
-    StoredMetadata,
+use crate::{
     coverage::{BackupCoverage, CoverageGap},
     file::BackupFileError,
     set::BackupSet,
-};
-use crate::{
-    mutation::{self, Mutation},
-    storage::{
-        Keyspace, Store as _, StoreError, engine::EngineStore, guard::RowRange,
-        record::StoredRecord, rows, scan_rows, strong_state::StrongState,
-    },
+    stored::StoredMetadata,
 };
 
 /// The reason why a bucket cannot be read from a backup.
@@ -208,7 +208,7 @@ impl BackupBucket {
             let hints = hint_targets.iter().map(|target| (true, rows::hint(*target, prefix)));
             for (is_hint, start) in [(false, prefix.clone())].into_iter().chain(hints) {
                 let space = if is_hint { Keyspace::Hints } else { Keyspace::Data };
-                ranges.push(Box::new(super::scan(store, space, &start).map(move |row| {
+                ranges.push(Box::new(crate::stored::scan(store, space, &start).map(move |row| {
                     let (row, value) = row.map_err(self.set.store_error(node))?;
                     let copy = RangeRow { node, is_hint, state: self.decode(&row, &value) };
                     Ok((if is_hint { rows::data_of_hint(&row) } else { row }, copy))
@@ -327,7 +327,7 @@ impl BackupBucket {
         lost.map(|(range, _)| range)
     }
 
-    /// Returns true if enough owners count, by the rule of [`super::coverage`].
+    /// Returns true if enough owners count, by the rule of [`crate::coverage`].
     fn has_quorum(&self, partition: Partition, counts: impl Fn(NodeId) -> bool) -> bool {
         let is_enough = |owners: &[NodeId]| {
             let missing = owners.iter().filter(|owner| !counts(**owner)).count();

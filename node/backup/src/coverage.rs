@@ -9,10 +9,9 @@ use std::{
     fmt,
 };
 
+use atoll_node::mutation::{self, Mutation};
 use atoll_ring::{NodeId, Partition, PartitionOwners, Replication, RingBucket, View};
 use atoll_wire::BackupStatus;
-
-use crate::mutation::{self, Mutation};
 
 /// The nodes and buckets of a backup.
 #[derive(Clone, Debug, Default)]

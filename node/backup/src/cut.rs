@@ -29,7 +29,7 @@ use atoll_wire::{BackupPage, BackupRequest, BackupStatus, BackupStep};
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::Instant;
 
-use super::{
+use crate::{
     coverage::{BackupCoverage, CoverageGap},
     set::BackupSetError,
     transfer::{BackupSink, CopiedSnapshot, SnapshotTransfer},

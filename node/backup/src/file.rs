@@ -7,16 +7,16 @@
 
 use std::{fmt, io, path::PathBuf, str::FromStr, sync::Arc};
 
-use atoll_ring::NodeId;
-use atoll_wire::BackupExtent;
-use serde::{Deserialize, Serialize};
-
-use super::storage::BackupLocation;
-use crate::storage::{
+use atoll_node::storage::{
     Store as _, StoreError,
     checkpoint::{self, ExtentChecksum, ReadOnlyFile},
     engine::EngineStore,
 };
+use atoll_ring::NodeId;
+use atoll_wire::BackupExtent;
+use serde::{Deserialize, Serialize};
+
+use crate::storage::BackupLocation;
 
 /// A range of a store's file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -22,18 +22,17 @@ use std::{
     time::SystemTime,
 };
 
+use atoll_node::{
+    RESTORED, read_min_revision,
+    storage::{commit::CommitQueue, meta, rows},
+};
+use atoll_node_process::config::NodeConfig;
 use atoll_transport::small_file::{self, SETTINGS_BYTES_MAX};
 use atoll_wire::{AckLevel, bucket::MinRevision};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{restore::RestoreError, set::BackupSet, storage::BackupLocation};
-use crate::{
-    catalog::read_min_revision,
-    config::NodeConfig,
-    replica::strong::steps::RESTORED,
-    storage::{commit::CommitQueue, meta, rows},
-};
+use crate::{restore::RestoreError, set::BackupSet, storage::BackupLocation};
 
 /// A clock beyond this (the year 2084, in microseconds) is ignored: it would use up the revisions.
 const CLOCK_MAX: u64 = 3_600_000_000_000_000;

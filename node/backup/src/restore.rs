@@ -23,22 +23,7 @@ use std::{
     sync::Arc,
 };
 
-use atoll_ring::{Address, ClusterId, Epoch, NodeId, View};
-use atoll_transport::{
-    small_file::{self, VIEW_BYTES_MAX},
-    volume,
-};
-use atoll_wire::{AccessControl, AckLevel};
-use bytes::Bytes;
-
-use super::{
-    file::BackupFileError,
-    min_revision::{self, RaisedMinRevision},
-    restore_access,
-    set::BackupSet,
-};
-use crate::{
-    config::NodeConfig,
+use atoll_node::{
     membership::raft::{RecoverError, SingleVoterLog, single_voter_log},
     storage::{
         Keyspace, RowWrite, Store, StoreError,
@@ -47,6 +32,21 @@ use crate::{
         engine::EngineStore,
         meta, rows, scan_rows,
     },
+};
+use atoll_node_process::config::NodeConfig;
+use atoll_ring::{Address, ClusterId, Epoch, NodeId, View};
+use atoll_transport::{
+    small_file::{self, VIEW_BYTES_MAX},
+    volume,
+};
+use atoll_wire::{AccessControl, AckLevel};
+use bytes::Bytes;
+
+use crate::{
+    file::BackupFileError,
+    min_revision::{self, RaisedMinRevision},
+    restore_access,
+    set::BackupSet,
 };
 
 /// The set of nodes being restored.
@@ -137,7 +137,7 @@ pub enum RestoreError {
     },
     /// The cluster secret cannot be read.
     #[error(transparent)]
-    Config(#[from] crate::config::ConfigError),
+    Config(#[from] atoll_node_process::config::ConfigError),
     /// The data directory cannot be used.
     #[error(transparent)]
     Directory(#[from] DirectoryError),
@@ -290,7 +290,7 @@ impl<'a> RestorePlan<'a> {
         store.sync()?;
         let store: Arc<dyn Store> = Arc::new(store);
         let (disk, writer) = CommitQueue::on_thread(store, Some(directory.mark()?))?;
-        directory.raise_format(crate::catalog::read_min_protocol(&disk)?)?;
+        directory.raise_format(atoll_node::read_min_protocol(&disk)?)?;
         let epoch = match scope {
             RestoreScope::OneNode => store_view(&disk, view, &[]).await,
             RestoreScope::Cluster => self.restart_membership(&disk).await,

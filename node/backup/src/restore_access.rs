@@ -9,17 +9,15 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
-use atoll_wire::{AccessControl, AckLevel};
+use atoll_node::storage::{
+    Keyspace, Store as _, StoreError, checkpoint, commit::CommitQueue, directory::DataDirectory,
+    engine::EngineStore, rows,
+};
+use atoll_node_process::{config::NodeConfig, stored_access};
+use atoll_wire::AccessControl;
 use bytes::Bytes;
 
-use super::set::BackupSet;
-use crate::{
-    config::NodeConfig,
-    storage::{
-        Keyspace, Store as _, StoreError, checkpoint, commit::CommitQueue,
-        directory::DataDirectory, engine::EngineStore, meta, rows,
-    },
-};
+use crate::set::BackupSet;
 
 /// The access state in a data directory that a restore is about to replace.
 pub struct ReplacedAccess {
@@ -41,7 +39,8 @@ pub fn read_replaced(set: &BackupSet, config: &NodeConfig) -> Option<ReplacedAcc
     let path = directory.store();
     let store = checkpoint::inspect(&path).or_else(|_| EngineStore::open(&path)).ok()?;
     let access =
-        decode(store.read(Keyspace::Meta, &Bytes::from_static(rows::ACCESS)).ok()?).ok()?;
+        stored_access::decode(store.read(Keyspace::Meta, &Bytes::from_static(rows::ACCESS)).ok()?)
+            .ok()?;
     // The identity file is rewritten whenever the node starts from another directory.
     let modified = fs::metadata(config.data.join("identity")).and_then(|file| file.modified());
     let is_continuous = directory.copied_from().is_none()
@@ -53,8 +52,10 @@ pub fn read_replaced(set: &BackupSet, config: &NodeConfig) -> Option<ReplacedAcc
 /// Returns the access state in the first readable store of a backup. Returns the default state
 /// if there is none, for example because only the manifest was copied to this host.
 pub fn in_backup(set: &BackupSet) -> AccessControl {
-    let read_from_node =
-        |node| decode(set.open_store(node).ok()?.read(Keyspace::Meta, rows::ACCESS).ok()?).ok();
+    let read_from_node = |node| {
+        stored_access::decode(set.open_store(node).ok()?.read(Keyspace::Meta, rows::ACCESS).ok()?)
+            .ok()
+    };
     set.view().members().iter().find_map(|member| read_from_node(member.id)).unwrap_or_default()
 }
 
@@ -63,26 +64,9 @@ pub(crate) async fn merge(
     disk: &CommitQueue,
     later: &AccessControl,
 ) -> Result<AccessControl, StoreError> {
-    let mut access = stored(disk)?;
+    let mut access = stored_access::read(disk)?;
     access.forget_confirmations();
     access.join(later);
-    store(disk, &access).await?;
+    stored_access::write(disk, &access).await?;
     Ok(access)
-}
-
-/// Reads the access state of a stopped node.
-pub(crate) fn stored(disk: &CommitQueue) -> Result<AccessControl, StoreError> {
-    decode(disk.get(Keyspace::Meta, &Bytes::from_static(rows::ACCESS))?)
-}
-
-/// Replaces the access state of a stopped node.
-pub(crate) async fn store(disk: &CommitQueue, access: &AccessControl) -> Result<(), StoreError> {
-    let write = meta::write(Bytes::from_static(rows::ACCESS), &access.encode());
-    disk.write(vec![write], AckLevel::Durable).done().await
-}
-
-fn decode(stored: Option<Bytes>) -> Result<AccessControl, StoreError> {
-    let Some(stored) = stored else { return Ok(AccessControl::default()) };
-    AccessControl::decode(&meta::open(rows::ACCESS, &stored)?)
-        .map_err(|error| StoreError(format!("cannot read the stored grants: {error}")))
 }

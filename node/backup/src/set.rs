@@ -18,16 +18,16 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use atoll_node::storage::{StoreError, engine::EngineStore};
 use atoll_ring::{ClusterId, NodeId, View};
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
 use atoll_wire::feature::StoredFormat;
 use serde::{Deserialize, Serialize};
 
-use super::{
+use crate::{
     file::{self, BackupFile, BackupFileError, BackupPiece},
     storage::BackupLocation,
 };
-use crate::storage::{StoreError, engine::EngineStore};
 
 /// The name of the manifest, whose presence marks a backup as complete.
 pub const MANIFEST: &str = "backup.toml";

@@ -7,17 +7,17 @@
 
 use std::{cell::Cell, collections::BTreeMap, num::NonZeroU64, time::Duration};
 
+use atoll_node::storage::checkpoint::checksum;
 use atoll_ring::NodeId;
 use atoll_wire::{BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{
+use crate::{
     cut::{BackupError, BackupTransport},
     file::{BackupFile, BackupPiece, is_plain_name},
     set::BackupSetError,
 };
-use crate::storage::checkpoint::checksum;
 
 /// The number of bytes in one reply. A larger reply would delay those to clients for longer.
 const READ_BYTES: u32 = 256 << 10;

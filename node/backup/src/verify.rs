@@ -10,20 +10,20 @@ use std::{
 };
 
 use atoll_antientropy::Kind;
+use atoll_node::{
+    is_key_list,
+    storage::{Keyspace, Store, StoreError, record::StoredRecord, rows, strong_state::StrongState},
+};
 use atoll_paxos::RegisterRecord;
 use atoll_ring::{Epoch, NodeId, Partition, View};
 use atoll_wire::{BucketId, KeyAddress, bucket::Registry};
 use bytes::Bytes;
 
-use super::{
-    StoredMetadata,
+use crate::{
     coverage::{BackupCoverage, CoverageGap},
     file::BackupFileError,
     set::BackupSet,
-};
-use crate::{
-    storage::{Keyspace, Store, StoreError, record::StoredRecord, rows, strong_state::StrongState},
-    strong::decisions::is_key_list,
+    stored::StoredMetadata,
 };
 
 /// The files to verify.
@@ -196,7 +196,7 @@ impl<'a> BackupContents<'a> {
         let metadata = StoredMetadata::read(store, self.view)?;
         self.registry.join(&metadata.registry);
         self.damaged_rows += (metadata.ranges.len() + metadata.quarantined.len()) as u64;
-        for row in super::scan(store, Keyspace::Meta, rows::WATERMARK) {
+        for row in crate::stored::scan(store, Keyspace::Meta, rows::WATERMARK) {
             let (row, value) = row?;
             if let Some((shard, watermark)) = rows::read_watermark(&row, &value)
                 && let Some(horizon) = watermark.paxos_horizon()
@@ -213,7 +213,7 @@ impl<'a> BackupContents<'a> {
         for partition in self.view.partitions().all() {
             for bucket in &buckets {
                 let prefix = rows::data(partition, *bucket, b"");
-                for row in super::scan(store, Keyspace::Data, &prefix) {
+                for row in crate::stored::scan(store, Keyspace::Data, &prefix) {
                     let (row, value) = row?;
                     match StoredRecord::decode(&row, &value) {
                         Ok(record) => self.add_transactions(&row, record),
@@ -224,7 +224,7 @@ impl<'a> BackupContents<'a> {
             on_partition();
         }
         if records == RecordSelection::All {
-            for hint in super::scan(store, Keyspace::Hints, b"") {
+            for hint in crate::stored::scan(store, Keyspace::Hints, b"") {
                 let (row, value) = hint?;
                 self.damaged_rows += u64::from(StoredRecord::decode(&row, &value).is_err());
             }

@@ -1,4 +1,4 @@
-//! Writes the directory of a backup, whose layout [`super::set`] describes.
+//! Writes the directory of a backup, whose layout [`crate::set`] describes.
 //!
 //! Until the manifest is written, the directory has a file named `incomplete`, which holds the
 //! backup ID and is locked by the writer. Another backup can continue in such a directory: it takes
@@ -24,7 +24,7 @@ use atoll_ring::{NodeId, View};
 use atoll_transport::volume;
 use tokio::task::spawn_blocking;
 
-use super::{
+use crate::{
     coverage::BackupCoverage,
     file::BackupPiece,
     set::{

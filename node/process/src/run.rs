@@ -17,19 +17,12 @@ use std::{
     time::Duration,
 };
 
-use atoll_ring::{Epoch, NodeId, View};
-use atoll_transport::{Handler as _, Identity, LinkFaults, Peers, Renewal, removal_record};
-use atoll_wire::Role;
-use futures_util::{FutureExt as _, future::LocalBoxFuture};
-
-use crate::{
+use atoll_node::{
+    DiskHistory,
     audit::AuditLog,
     clock::{Clock, SystemClock},
-    config::{ConfigError, NodeConfig, THREADS_MAX},
-    listen::{self, BindError},
     membership::{MembershipLog as _, raft::RaftLog},
     node::{LocalNode, Node, NodeMonitor, NodeParts},
-    replica::lifecycle::DiskHistory,
     storage::{
         Keyspace, Store, StoreError,
         commit::CommitQueue,
@@ -43,6 +36,15 @@ use crate::{
         faulty_store::{FaultyStore, StoreFaults},
     },
     threads::{self, Scope},
+};
+use atoll_ring::{Epoch, NodeId, View};
+use atoll_transport::{Handler as _, Identity, LinkFaults, Peers, Renewal, removal_record};
+use atoll_wire::Role;
+use futures_util::{FutureExt as _, future::LocalBoxFuture};
+
+use crate::{
+    config::{ConfigError, NodeConfig, THREADS_MAX},
+    listen::{self, BindError},
 };
 
 mod addresses;
@@ -167,10 +169,13 @@ pub fn run(
     memory::limit(config.memory_limit).map_err(NodeRunError::Threads)?;
     let memory_limit_mib = atoll_transport::memory_limit::get().map(|bytes| bytes >> 20);
     tracing::info!(threads, cores, memory_limit_mib, "node process started");
-    crate::storage::directory::raise_open_file_limit();
+    atoll_node::storage::directory::raise_open_file_limit();
     let has_gateway = config.server.http.is_some() || config.server.redis.is_some();
-    let serving = serve(config, first_start, faults, monitor, stop).boxed_local();
-    threads::block_on(threads, has_gateway, serving).map_err(NodeRunError::Threads)?
+    let mut outcome = Ok(());
+    let serving = async { outcome = serve(config, first_start, faults, monitor, stop).await };
+    threads::block_on(threads, has_gateway, serving.boxed_local())
+        .map_err(NodeRunError::Threads)?;
+    outcome
 }
 
 async fn serve(

@@ -171,7 +171,7 @@ impl Terms {
 
 /// The reason why a call has no successful reply.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CallFailure {
+pub enum CallFailure {
     /// The peer replied with a failure.
     #[error("{0}")]
     Refused(Box<Failure>),
@@ -375,7 +375,7 @@ impl Cluster {
 }
 
 /// Sends a request from a process that has no [`Cluster`] yet, over a connection of its own.
-pub(crate) async fn call_before_start<M: Message>(
+pub async fn call_before_start<M: Message>(
     link: &Link,
     request: M,
     limit: Duration,

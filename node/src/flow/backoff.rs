@@ -7,38 +7,38 @@ use tokio::time::Instant;
 /// The delays between the attempts at one piece of work. The default is the state before the first
 /// failure. The limits are arguments, because some depend on the peer or on its distance.
 #[derive(Default)]
-pub(crate) struct Backoff {
+pub struct Backoff {
     /// The previous delay.
     delay: Duration,
     /// The earliest time of the next attempt, or `None` if it need not wait.
-    pub(crate) retry_at: Option<Instant>,
+    pub retry_at: Option<Instant>,
 }
 
 impl Backoff {
     /// Returns `min` at first, and then twice the previous delay, up to `max`.
-    pub(crate) fn next_delay(&mut self, min: Duration, max: Duration) -> Duration {
+    pub fn next_delay(&mut self, min: Duration, max: Duration) -> Duration {
         self.delay = (self.delay * 2).clamp(min, max);
         self.delay
     }
 
     /// Schedules the next attempt after the [next delay](Self::next_delay), which it returns.
-    pub(crate) fn postpone(&mut self, now: Instant, min: Duration, max: Duration) -> Duration {
+    pub fn postpone(&mut self, now: Instant, min: Duration, max: Duration) -> Duration {
         self.retry_at = Some(now + self.next_delay(min, max));
         self.delay
     }
 
     /// Returns true if the next attempt may start.
-    pub(crate) fn is_due(&self, now: Instant) -> bool {
+    pub fn is_due(&self, now: Instant) -> bool {
         self.retry_at.is_none_or(|at| at <= now)
     }
 
     /// Starts again from the shortest delay. An attempt that is already scheduled keeps its time.
-    pub(crate) fn reset(&mut self) {
+    pub fn reset(&mut self) {
         self.delay = Duration::ZERO;
     }
 
     /// Like [`Backoff::reset`], but also brings the next attempt forward to `latest`.
-    pub(crate) fn hasten(&mut self, latest: Instant) {
+    pub fn hasten(&mut self, latest: Instant) {
         self.reset();
         self.retry_at = self.retry_at.min(Some(latest));
     }

@@ -26,41 +26,41 @@ mod model;
 /// A random number that stands for one candidate's offer to found a cluster. A candidate promises
 /// at most one proposal per ticket. A restart without a promise, a wipe or a withdrawal replaces
 /// it.
-pub(crate) type Ticket = u128;
+pub type Ticket = u128;
 
 /// The settings on which all founders must agree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Parameters {
-    pub(crate) expect: u32,
-    pub(crate) replicas: Option<ReplicaCounts>,
-    pub(crate) partitions: u32,
+pub struct Parameters {
+    pub expect: u32,
+    pub replicas: Option<ReplicaCounts>,
+    pub partitions: u32,
     /// Derived from the cluster secret.
-    pub(crate) wildcard: ClusterId,
+    pub wildcard: ClusterId,
     /// Each founder computes the initial placement, so all must run the same code.
-    pub(crate) version: String,
+    pub version: String,
 }
 
 /// A host as a future member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Host {
-    pub(crate) ticket: Ticket,
+pub struct Host {
+    pub ticket: Ticket,
     /// The ID, if the certificate or the settings determine it.
-    pub(crate) node: Option<NodeId>,
-    pub(crate) address: Address,
-    pub(crate) client_address: Option<Address>,
+    pub node: Option<NodeId>,
+    pub address: Address,
+    pub client_address: Option<Address>,
     /// `None` means the only datacenter of an existing cluster, or the default in a new one.
-    pub(crate) datacenter: Option<Datacenter>,
-    pub(crate) zone: String,
-    pub(crate) weight: u32,
+    pub datacenter: Option<Datacenter>,
+    pub zone: String,
+    pub weight: u32,
 }
 
 /// A proposed cluster. It is founded once every founder has promised it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Proposal {
-    pub(crate) cluster: ClusterId,
-    pub(crate) parameters: Parameters,
+pub struct Proposal {
+    pub cluster: ClusterId,
+    pub parameters: Parameters,
     /// Sorted by address.
-    pub(crate) founders: Vec<Host>,
+    pub founders: Vec<Host>,
 }
 
 /// The replica count in each datacenter of a new cluster, unless that has fewer founders.
@@ -68,7 +68,7 @@ const DEFAULT_REPLICAS: u8 = 3;
 
 impl Proposal {
     /// Returns each founder with its ID. Founders without one take the lowest unused IDs in order.
-    pub(crate) fn members(&self) -> impl Iterator<Item = (NodeId, &Host)> {
+    pub fn members(&self) -> impl Iterator<Item = (NodeId, &Host)> {
         let is_unused = |id: &NodeId| self.founders.iter().all(|host| host.node != Some(*id));
         let mut unused = (1..).map(NodeId).filter(is_unused);
         self.founders.iter().map(move |host| {
@@ -77,7 +77,7 @@ impl Proposal {
     }
 
     /// Computes the initial view. The error is a human-readable reason.
-    pub(crate) fn view(&self) -> Result<View, String> {
+    pub fn view(&self) -> Result<View, String> {
         let members = self.members().map(|(id, host)| Member {
             id,
             incarnation: 0,
@@ -105,36 +105,36 @@ impl Proposal {
 
 /// A cluster and the advertised address of one of its members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Contact {
-    pub(crate) cluster: ClusterId,
-    pub(crate) address: Address,
+pub struct Contact {
+    pub cluster: ClusterId,
+    pub address: Address,
 }
 
 impl Contact {
     /// Returns true if this cluster was founded before another one with the same credentials.
-    pub(crate) fn precedes(&self, other: ClusterId) -> bool {
+    pub fn precedes(&self, other: ClusterId) -> bool {
         self.cluster.wildcard() == other.wildcard() && self.cluster < other
     }
 }
 
 /// The state of a candidate, all of which it reports to the others.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Candidate {
-    pub(crate) host: Host,
+pub struct Candidate {
+    pub host: Host,
     /// `None` if it must not found a cluster.
-    pub(crate) parameters: Option<Parameters>,
-    pub(crate) join: Vec<Address>,
+    pub parameters: Option<Parameters>,
+    pub join: Vec<Address>,
     /// The founders that its last survey found. Empty if it cannot found a cluster yet.
-    pub(crate) founders: Vec<Ticket>,
+    pub founders: Vec<Ticket>,
     /// Stored on disk with the ticket before it is reported.
-    pub(crate) promise: Option<Proposal>,
+    pub promise: Option<Proposal>,
     /// The oldest cluster that it has heard from. Stored on disk.
-    pub(crate) known: Option<Contact>,
+    pub known: Option<Contact>,
 }
 
 /// A request of the bootstrap protocol.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Inquiry {
+pub enum Inquiry {
     /// Asks for the receiver's state on behalf of the host that advertises this address.
     State(Address),
     /// Tells the receiver that the sender's cluster expects a member at `address`.
@@ -145,7 +145,7 @@ pub(crate) enum Inquiry {
 
 /// The response to an [`Inquiry`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Response {
+pub enum Response {
     Candidate(Box<Candidate>),
     Member {
         contact: Contact,
@@ -160,20 +160,20 @@ pub(crate) enum Response {
 }
 
 impl Inquiry {
-    pub(crate) fn encode(&self) -> InquiryMessage {
+    pub fn encode(&self) -> InquiryMessage {
         InquiryMessage {
             message: postcard::to_vec(self).expect("serialization cannot fail").into(),
         }
     }
 
-    pub(crate) fn decode(request: &InquiryMessage) -> Result<Inquiry, Failure> {
+    pub fn decode(request: &InquiryMessage) -> Result<Inquiry, Failure> {
         postcard::from_bytes(&request.message)
             .map_err(|_| Failure::refused(ErrorCode::Malformed, "cannot decode the inquiry"))
     }
 }
 
 impl Response {
-    pub(crate) fn to_reply(&self) -> Reply {
+    pub fn to_reply(&self) -> Reply {
         let message = postcard::to_vec(self).expect("serialization cannot fail");
         Reply::Inquired(InquiryMessage { message: message.into() })
     }
@@ -263,20 +263,20 @@ const ADDRESSES_MAX: usize = 2 * MEMBERS_MAX;
 
 /// The responses from one address. A name may resolve to several hosts.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Answer {
-    pub(crate) candidates: Vec<Candidate>,
-    pub(crate) members: Vec<Contact>,
+pub struct Answer {
+    pub candidates: Vec<Candidate>,
+    pub members: Vec<Contact>,
     /// The reason that the name did not resolve, or that one of its hosts did not respond.
-    pub(crate) failure: Option<String>,
+    pub failure: Option<String>,
 }
 
 /// The answers of one round.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Survey(pub(crate) BTreeMap<Address, Answer>);
+pub struct Survey(pub BTreeMap<Address, Answer>);
 
 /// The result of a round.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     /// Start another round. `founders` is the new value of [`Candidate::founders`].
     Wait { reason: String, founders: Vec<Ticket> },
     /// Store this promise on disk.
@@ -291,7 +291,7 @@ pub(crate) enum Step {
 
 impl Survey {
     /// Returns the addresses that remain to be queried in this round.
-    pub(crate) fn pending(&self, me: &Candidate) -> Vec<Address> {
+    pub fn pending(&self, me: &Candidate) -> Vec<Address> {
         let mut addresses = self.listed(me).0;
         let founders = me.promise.iter().flat_map(|proposal| &proposal.founders);
         addresses.extend(founders.map(|founder| &founder.address));
@@ -340,7 +340,7 @@ fn wait(reason: String) -> Step {
 
 /// Decides the next step from a complete survey. `new_cluster` is an unused ID for a proposal, or
 /// `None` while the members of an existing cluster may not have noticed this candidate yet.
-pub(crate) fn decide(me: &Candidate, survey: &Survey, new_cluster: Option<ClusterId>) -> Step {
+pub fn decide(me: &Candidate, survey: &Survey, new_cluster: Option<ClusterId>) -> Step {
     let members = survey.0.values().flat_map(|answer| &answer.members);
     let answered = members.min_by_key(|contact| contact.cluster);
     // Of equal elements `min_by_key` returns the first, so a member that answered is preferred.

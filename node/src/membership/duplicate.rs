@@ -20,12 +20,9 @@ use atoll_wire::{
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::{Instant, timeout_at};
 
-use crate::{
-    cluster::{
-        Cluster,
-        call::{Policy, call_before_start, has_replied},
-    },
-    config::NodeConfig,
+use crate::cluster::{
+    Cluster,
+    call::{Policy, call_before_start, has_replied},
 };
 
 /// The time to wait if no member responds.
@@ -43,8 +40,12 @@ const QUERIES_MAX: usize = 8;
 
 /// Returns the node that has just reached another process with this node's ID. That is the ID
 /// itself if the process responded directly.
-pub(crate) async fn find(view: &View, config: &NodeConfig, identity: &Identity) -> Option<NodeId> {
-    let me = config.node;
+pub async fn find(
+    view: &View,
+    me: NodeId,
+    join: &[Address],
+    identity: &Identity,
+) -> Option<NodeId> {
     let quic = Quic::bind_outbound(identity).ok()?;
     let mut members: Vec<_> =
         view.members().iter().filter(|member| member.state != MemberState::Dead).collect();
@@ -52,7 +53,7 @@ pub(crate) async fn find(view: &View, config: &NodeConfig, identity: &Identity) 
     members.truncate(1 + QUERIES_MAX);
     let mut unanswered = members.iter().filter(|member| member.id != me).count();
     let members = members.iter().map(|member| (&member.address, ExpectedPeer::Node(member.id)));
-    let seeds = config.join.iter().take(QUERIES_MAX).map(|seed| (seed, ExpectedPeer::AnyNode));
+    let seeds = join.iter().take(QUERIES_MAX).map(|seed| (seed, ExpectedPeer::AnyNode));
     let query = async |(address, expected): (&Address, ExpectedPeer)| {
         let link = quic.dial(address, expected, Role::Node, Some(me)).await.ok();
         let link = link.filter(|link| link.cluster() == view.cluster())?;

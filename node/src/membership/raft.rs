@@ -51,7 +51,7 @@ mod voters;
 
 use host::NodeHost;
 pub use recover::{RecoverError, recover};
-pub(crate) use recover::{SingleVoterLog, single_voter_log};
+pub use recover::{SingleVoterLog, single_voter_log};
 
 /// Time that a proposal waits for a leader. It allows for one failed election.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(8);

@@ -173,7 +173,7 @@ pub(crate) async fn record_start(
 }
 
 /// Returns the error message for a data loss on the only node of a cluster.
-pub(crate) fn describe_unrecoverable_loss(reason: &str) -> String {
+pub fn describe_unrecoverable_loss(reason: &str) -> String {
     format!(
         "{reason}, and the cluster has no other node to recover the data from. Put back any \
          missing files or restore a backup. To accept the loss, empty the data directory and start \

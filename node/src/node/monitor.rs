@@ -44,7 +44,8 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
-    pub(crate) fn new(node: &Node, quic: &Quic, listen: &[SocketAddr]) -> LocalNode {
+    /// Describes a node that is serving on `listen`.
+    pub fn new(node: &Node, quic: &Quic, listen: &[SocketAddr]) -> LocalNode {
         let mut address = *listen.iter().find(|address| address.is_ipv4()).unwrap_or(&listen[0]);
         if address.ip().is_unspecified() {
             address.set_ip(Ipv4Addr::LOCALHOST.into()); // A lone `[::]` accepts IPv4 too.
@@ -85,7 +86,8 @@ impl NodeMonitor {
         });
     }
 
-    pub(crate) fn set_ready(&self, node: LocalNode) {
+    /// Reports that the node is ready for requests.
+    pub fn set_ready(&self, node: LocalNode) {
         self.state.send_replace(NodeState::Ready(node));
     }
 
@@ -115,7 +117,7 @@ impl NodeMonitor {
 
 impl Node {
     /// Answers the monitor's queries until the node stops.
-    pub(crate) fn attach_monitor(self: &Arc<Self>, monitor: Arc<NodeMonitor>) {
+    pub fn attach_monitor(self: &Arc<Self>, monitor: Arc<NodeMonitor>) {
         let (sender, mut queries) = mpsc::channel(QUERIES_MAX);
         monitor.queries.set(sender).expect("a monitor observes only one node");
         self.tasks.spawn(self.clone().observe());

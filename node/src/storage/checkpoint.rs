@@ -133,7 +133,7 @@ fn open_overlay(
 
 /// Opens the store in a directory like [`open_read_only`]. A missing directory is an empty store.
 /// Writes fail when they exceed the engine's share of the memory limit.
-pub(crate) fn inspect(store: &Path) -> io::Result<EngineStore> {
+pub fn inspect(store: &Path) -> io::Result<EngineStore> {
     let mut files = Vec::new();
     for name in volume::entries(store)? {
         let file = File::open(store.join(&name))?;

@@ -92,7 +92,7 @@ pub struct CommitQueue {
     /// The buckets with a change feed, whose records are prefetched together with their stamps.
     pub(crate) feeds: ReadMostly<BTreeSet<BucketId>>,
     /// The directory that holds the store, unless the store is in memory.
-    pub(crate) directory: Option<Arc<DataDirectory>>,
+    pub directory: Option<Arc<DataDirectory>>,
 }
 
 struct CommitState {
@@ -226,7 +226,7 @@ impl CommitQueue {
     }
 
     /// Creates a commit queue for inspecting a store. It commits nothing and never sets the mark.
-    pub(crate) fn without_writer(
+    pub fn without_writer(
         store: Arc<dyn Store>,
         mark: Option<DurableMark>,
     ) -> Result<Self, StoreError> {

@@ -42,7 +42,7 @@ use super::mark::DurableMark;
 ///
 /// The system may release a lock slightly after a process that was killed during a write appears to
 /// be gone, so this retries for one second.
-pub(crate) fn lock(data: &Path) -> io::Result<Option<File>> {
+pub fn lock(data: &Path) -> io::Result<Option<File>> {
     let lock = File::create(data.join("lock"))?;
     for _ in 0..50 {
         match lock.try_lock() {
@@ -353,7 +353,7 @@ impl DataDirectory {
     }
 
     /// Returns true if the directory had an identity, so that its store must contain a view.
-    pub(crate) fn is_initialized(&self) -> bool {
+    pub fn is_initialized(&self) -> bool {
         !matches!(self.prior_state, PriorDirectoryState::New | PriorDirectoryState::Empty)
     }
 
@@ -523,7 +523,7 @@ fn free_aside_path(path: &Path) -> PathBuf {
 
 /// Moves the contents of a locked data directory into a new `store.aside-N` in it, and returns
 /// that.
-pub(crate) fn set_aside_within(path: &Path) -> io::Result<PathBuf> {
+pub fn set_aside_within(path: &Path) -> io::Result<PathBuf> {
     let (names, aside) = (volume::entries(path)?, free_aside_path(path));
     volume::create_dir(&aside, volume::PRIVATE)?;
     for name in names {
@@ -589,7 +589,7 @@ fn write_durably(path: &Path, content: &IdentityFile) -> io::Result<()> {
 
 /// Raises the open file limit to the system maximum. The engine has one file per 64 MiB, and the
 /// default limit is often 1024.
-pub(crate) fn raise_open_file_limit() {
+pub fn raise_open_file_limit() {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     // On failure, keep the current limit.
@@ -599,17 +599,17 @@ pub(crate) fn raise_open_file_limit() {
 // Operations on a data directory whose node and cluster are not known yet.
 
 /// The file with the state of a host that is not a member yet.
-pub(crate) const BOOTSTRAP_STATE: &str = "bootstrap";
+pub const BOOTSTRAP_STATE: &str = "bootstrap";
 
 /// The marker file of a node that has stopped in favor of an older cluster.
-pub(crate) const SUPERSEDED_MARKER: &str = "superseded";
+pub const SUPERSEDED_MARKER: &str = "superseded";
 
 const FILES: [&str; 3] = [BOOTSTRAP_STATE, "bootstrap.new", SUPERSEDED_MARKER];
 
 impl DataDirectory {
     /// Creates and locks a directory. It fails wherever [`DataDirectory::open_to_serve`] would fail
     /// for every node, so that a host with an unusable directory never becomes a member.
-    pub(crate) fn lock_for_bootstrap(path: &Path) -> Result<File, DirectoryError> {
+    pub fn lock_for_bootstrap(path: &Path) -> Result<File, DirectoryError> {
         let lock = DataDirectory::check_and_lock(path)?;
         match path.join(RESTORING_MARKER).exists() {
             true => Err(DirectoryError::HalfRestored { path: path.into() }),
@@ -637,7 +637,7 @@ impl DataDirectory {
     }
 
     /// Moves the store aside and deletes the identity. The caller must hold the lock.
-    pub(crate) fn disown(path: &Path) -> Result<(), DirectoryError> {
+    pub fn disown(path: &Path) -> Result<(), DirectoryError> {
         let disown = || {
             if path.join("store").exists() {
                 fs::rename(path.join("store"), free_aside_path(path))?;

@@ -114,7 +114,7 @@ impl EngineStore {
     }
 
     /// See [`Engine::missing_files`].
-    pub(crate) fn missing_files(&self) -> &[String] {
+    pub fn missing_files(&self) -> &[String] {
         self.engine.missing_files()
     }
 

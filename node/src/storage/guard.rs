@@ -486,10 +486,7 @@ impl Store for GuardedStore {
 }
 
 /// Decodes the value of a `range/` row.
-pub(crate) fn decode_range(
-    row: &[u8],
-    sealed: &Bytes,
-) -> Result<(RowRange, RangeLoss), StoreError> {
+pub fn decode_range(row: &[u8], sealed: &Bytes) -> Result<(RowRange, RangeLoss), StoreError> {
     meta::open_value(row, sealed)
 }
 
@@ -627,7 +624,7 @@ impl RowRange {
     }
 
     /// Returns the range of the data rows of a bucket in a partition.
-    pub(crate) fn for_bucket(partition: Partition, bucket: BucketId) -> RowRange {
+    pub fn for_bucket(partition: Partition, bucket: BucketId) -> RowRange {
         let Interval { from, to } = Interval::prefix(&rows::data(partition, bucket, b""));
         RowRange { after: from, last: to.unwrap_or(RowRange::ALL.last) }
     }

@@ -6,7 +6,7 @@ use atoll_wire::{ErrorCode, Failure};
 
 /// A Paxos record in the form in which owners store and exchange it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct StrongState(pub(crate) CrdtState);
+pub struct StrongState(pub CrdtState);
 
 impl Stamped for StrongState {
     fn stamp(&self) -> Stamp {
@@ -24,7 +24,8 @@ impl StrongState {
         StrongState::from_record(&RegisterRecord::default())
     }
 
-    pub(crate) fn from_record(record: &RegisterRecord) -> StrongState {
+    /// Encodes a record for storage.
+    pub fn from_record(record: &RegisterRecord) -> StrongState {
         StrongState(CrdtState::from_paxos_record(PaxosRecord {
             stamp: record.stamp.to_bytes(),
             revision: record.revision,
@@ -36,7 +37,7 @@ impl StrongState {
     }
 
     /// Decodes the full record, including its operation history.
-    pub(crate) fn record(&self) -> Result<RegisterRecord, Failure> {
+    pub fn record(&self) -> Result<RegisterRecord, Failure> {
         let Some(PaxosRecord { stamp, revision, value, expires_ms, operations, .. }) =
             self.0.paxos_record()
         else {

@@ -57,7 +57,7 @@ impl VolatileMark {
     ///
     /// # Errors
     /// No private directory on a tmpfs is available.
-    pub(crate) fn open(cluster: ClusterId, node: NodeId, data: &Path) -> io::Result<Self> {
+    pub fn open(cluster: ClusterId, node: NodeId, data: &Path) -> io::Result<Self> {
         let runtime = env::var_os("RUNTIME_DIRECTORY").unwrap_or_default();
         let preferred = env::split_paths(&runtime).filter(|base| base.is_absolute());
         let usable = preferred.map(|base| private_directory(&base)).find_map(Result::ok);

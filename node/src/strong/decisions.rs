@@ -223,7 +223,7 @@ pub(super) fn add_key_lists(
 }
 
 /// Returns true if a record key is that of a key list.
-pub(crate) fn is_key_list(key: &[u8]) -> bool {
+pub fn is_key_list(key: &[u8]) -> bool {
     key.strip_prefix(RESERVED_KEY_PREFIX)
         .is_some_and(|name| name.starts_with(KEY_LIST_PREFIX.as_bytes()))
 }

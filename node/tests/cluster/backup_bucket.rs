@@ -4,11 +4,11 @@ use std::{collections::BTreeMap, fs, path::Path, time::Duration};
 
 use atoll_node::{
     GC_PERIOD,
-    backup::{
-        bucket::{BackupBucket, BackupBucketError, BackupEntry},
-        set::BackupSet,
-    },
     storage::{Keyspace, RowWrite, Store as _, rows},
+};
+use atoll_node_backup::{
+    bucket::{BackupBucket, BackupBucketError, BackupEntry},
+    set::BackupSet,
 };
 use atoll_wire::{BackupStep, BucketId};
 use bytes::Bytes;

@@ -4,17 +4,17 @@ use std::{cell::Cell, fs, num::NonZeroU64, path::Path, sync::Arc, time::Duration
 
 use atoll_antientropy::Kind;
 use atoll_node::{
-    NodeConfig,
-    backup::{
-        cut::{BackupError, BackupTransport, ConsistentCut, notify_all},
-        restore::{RestorePlan, RestoreScope},
-        set::{BackupManifest, BackupSet},
-        verify::{FileSelection, RecordSelection, VerifyReport, verify},
-        writer::{BackupMetadata, BackupSetWriter},
-    },
     membership::seeded::SeededLog,
     storage::{Keyspace, RowWrite, engine::EngineStore, meta, rows, scan_rows},
 };
+use atoll_node_backup::{
+    cut::{BackupError, BackupTransport, ConsistentCut, notify_all},
+    restore::{RestorePlan, RestoreScope},
+    set::{BackupManifest, BackupSet},
+    verify::{FileSelection, RecordSelection, VerifyReport, verify},
+    writer::{BackupMetadata, BackupSetWriter},
+};
+use atoll_node_process::NodeConfig;
 use atoll_paxos::ChangeCondition;
 use atoll_ring::{Epoch, MembershipCommand, MembershipEntry, NodeId, View};
 use atoll_wire::{

@@ -8,12 +8,12 @@ use std::{
 use atoll_engine::{Corruption, EngineSettings, MemoryFs};
 use atoll_node::{
     HintLimits,
-    backup::{
-        cut::BackupError,
-        set::{BackupSet, BackupSetError, ManifestNode},
-        writer::BackupSetWriter,
-    },
     storage::{Keyspace, RowWrite, Store, engine::EngineStore, scan_rows},
+};
+use atoll_node_backup::{
+    cut::BackupError,
+    set::{BackupSet, BackupSetError, ManifestNode},
+    writer::BackupSetWriter,
 };
 use atoll_ring::NodeId;
 use atoll_wire::{BackupStep, ErrorCode, Failure};

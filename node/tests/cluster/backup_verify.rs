@@ -2,15 +2,15 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use atoll_node::{
-    backup::{
-        coverage::BackupCoverage,
-        file::{BackupFile, BackupPiece},
-        set::BackupSet,
-        transfer::{BackupSink as _, CopiedSnapshot},
-        writer::BackupSetWriter,
-    },
-    storage::{Keyspace, RowWrite, Store as _, checkpoint::checksum, memory::MemoryStore, rows},
+use atoll_node::storage::{
+    Keyspace, RowWrite, Store as _, checkpoint::checksum, memory::MemoryStore, rows,
+};
+use atoll_node_backup::{
+    coverage::BackupCoverage,
+    file::{BackupFile, BackupPiece},
+    set::BackupSet,
+    transfer::{BackupSink as _, CopiedSnapshot},
+    writer::BackupSetWriter,
 };
 use atoll_paxos::ChangeCondition;
 use atoll_ring::NodeId;

@@ -14,7 +14,7 @@ use std::{
 /// descriptions in `node/src/lib.rs` and `ARCHITECTURE.md` consistent with this list.
 const LAYERS: &[&[&str]] = &[
     &["audit", "clock", "config", "mutation", "fast_paths", "threads"],
-    &["listen", "request", "storage", "tasks"],
+    &["request", "storage", "tasks"],
     &["cluster", "flow", "testing"],
     &["catalog"],
     &["trees", "trust"],
@@ -26,7 +26,6 @@ const LAYERS: &[&[&str]] = &[
     &["gc"],
     &["rebalance", "staleness"],
     &["node"],
-    &["run"],
 ];
 
 /// Maps each name in the crate root to the top-level module that defines it.

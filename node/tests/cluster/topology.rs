@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use atoll_node::backup::coverage::BackupCoverage;
+use atoll_node_backup::coverage::BackupCoverage;
 use atoll_ring::{
     ConsistencyLevel::{self, LocalQuorum},
     DatacenterSet, Epoch, MembershipCommand, MembershipEntry, NodeId, RebalancePlan, Replication,

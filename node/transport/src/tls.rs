@@ -323,8 +323,9 @@ impl Quic {
     }
 
     /// Accepts connections until [`Quic::close`], giving each request to the handler.
-    pub async fn serve(&self, handler: Arc<dyn Handler>) {
-        serve::accept(
+    /// The box keeps the code that receives requests in this crate, where it is optimized.
+    pub fn serve(&self, handler: Arc<dyn Handler>) -> BoxFuture<'static, ()> {
+        Box::pin(serve::accept(
             self.endpoint.clone(),
             handler,
             self.trust.subscribe(),
@@ -332,8 +333,7 @@ impl Quic {
             self.inbound_trust.clone(),
             self.traffic.clone(),
             self.offered.clone(),
-        )
-        .await;
+        ))
     }
 
     /// Connects, verifies the peer and opens the channels. `me` is the local node ID, if the caller

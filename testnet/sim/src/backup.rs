@@ -11,15 +11,13 @@ use atoll_check::{
     HistoryEvent, Op,
     history::strong::{StrongInvocation, StrongOperation, StrongResult},
 };
-use atoll_node::{
-    backup::{
-        cut::{BackupTransport, ConsistentCut},
-        file::{BackupPiece, open_store},
-        set::BackupSetError,
-        transfer::{BackupSink, CopiedSnapshot},
-        verify::{BackupContents, RecordSelection},
-    },
-    storage::{Keyspace, Store as _, engine::EngineStore, record::StoredRecord, rows},
+use atoll_node::storage::{Keyspace, Store as _, engine::EngineStore, record::StoredRecord, rows};
+use atoll_node_backup::{
+    cut::{BackupTransport, ConsistentCut},
+    file::{BackupPiece, open_store},
+    set::BackupSetError,
+    transfer::{BackupSink, CopiedSnapshot},
+    verify::{BackupContents, RecordSelection},
 };
 use atoll_paxos::{RegisterRecord, Stamp, TransactionStatus};
 use atoll_ring::{Epoch, NodeId, View};

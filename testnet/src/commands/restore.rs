@@ -12,10 +12,8 @@ use atoll_cli::{
     exit::{CliError, CliResult},
 };
 use atoll_client::NodeId;
-use atoll_node::{
-    NodeConfig,
-    backup::{restore::RestoreScope, set::BackupSet, verify::FileSelection},
-};
+use atoll_node_backup::{restore::RestoreScope, set::BackupSet, verify::FileSelection};
+use atoll_node_process::NodeConfig;
 use atoll_wire::CertificateSelector;
 
 use crate::{Launcher, StateDir, Testnet, TestnetNode, credentials::USER};
@@ -91,7 +89,7 @@ fn check_nodes(
 ) -> CliResult<Vec<NodeConfig>> {
     let check_node = |node: TestnetNode| {
         // The nodes of a testnet do not take their settings from this environment.
-        let sources = atoll_node::config::Sources::default().file(&node.config());
+        let sources = atoll_node_process::config::Sources::default().file(&node.config());
         let config =
             NodeConfig::from_sources(sources).map_err(|error| refused(error.to_string()))?;
         match set.node(node.id) {

@@ -1,7 +1,7 @@
 //! `atoll cluster backup`: writes a consistent backup of a running cluster, or verifies one.
 //!
-//! The protocol is in [`atoll_node::backup::cut`] and the checks are in
-//! [`atoll_node::backup::verify`].
+//! The protocol is in [`atoll_node_backup::cut`] and the checks are in
+//! [`atoll_node_backup::verify`].
 
 use std::{
     cell::Cell,
@@ -13,13 +13,12 @@ use std::{
 };
 
 use atoll_client::{Client, ErrorCode, NodeId, RequestError};
-use atoll_node::backup::{
-    IDLE_TIMEOUT, PAUSE_MAX,
+use atoll_node::backup::{IDLE_TIMEOUT, PAUSE_MAX};
+use atoll_node_backup::{
     cut::{BackupError, BackupTransport, ConsistentCut, notify_all},
     set::{BackupManifest, BackupSet, BackupSetError, ManifestNode},
     storage::BackupLocation,
-    verify,
-    verify::{FileSelection, RecordSelection, VerifyReport},
+    verify::{self, FileSelection, RecordSelection, VerifyReport},
     writer::{BackupMetadata, BackupSetWriter, io_error},
 };
 use atoll_ring::View;

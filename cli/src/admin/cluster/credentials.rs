@@ -11,7 +11,7 @@ use std::{
 };
 
 use atoll_client::NodeId;
-use atoll_node::backup::restore_access;
+use atoll_node_backup::restore_access;
 use atoll_ring::{Address, Epoch, Member, MembershipCommand, MembershipEntry};
 use clap::{ArgAction, ArgGroup, Args, ValueHint};
 

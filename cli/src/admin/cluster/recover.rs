@@ -13,9 +13,8 @@ use std::{
 };
 
 use atoll_client::{Client, MovesReport, NodeId};
-use atoll_node::{
-    NodeConfig, NodeRunError, QuorumRecovery, RecoveryError, storage::directory::DirectoryError,
-};
+use atoll_node::storage::directory::DirectoryError;
+use atoll_node_process::{NodeConfig, NodeRunError, QuorumRecovery, RecoveryError};
 use atoll_output::ring::{frozen, frozen_message};
 use clap::{Args, ValueHint};
 
@@ -62,7 +61,8 @@ pub async fn run(args: RecoverArgs, cx: &Context) -> CliResult<Report> {
     let from = args.from;
     let profile = cx.profile()?;
     let mut config = NodeConfig::load(&args.config).map_err(CliError::unchanged)?;
-    config.node = atoll_node::known_node(&config).map_err(CliError::unchanged)?.unwrap_or(from);
+    config.node =
+        atoll_node_process::known_node(&config).map_err(CliError::unchanged)?.unwrap_or(from);
     if config.node != from {
         let (path, node) = (args.config.display(), config.node);
         let message = format!("{path} is the configuration of {node}, not of {from}");

@@ -15,18 +15,13 @@ use std::{
 };
 
 use atoll_client::{Client, LockNumber, NodeId, Profile, bucket::MinRevision};
-use atoll_node::{
-    NodeConfig,
-    backup::{
-        restore::{
-            RestoreError, RestorePlan, RestoreResult, RestoreScope, contains_data, set_aside,
-        },
-        set::BackupSet,
-        verify::{FileSelection, RecordSelection},
-    },
-    known_node,
-    storage::directory::{DataDirectory, DirectoryError},
+use atoll_node::storage::directory::{DataDirectory, DirectoryError};
+use atoll_node_backup::{
+    restore::{RestoreError, RestorePlan, RestoreResult, RestoreScope, contains_data, set_aside},
+    set::BackupSet,
+    verify::{FileSelection, RecordSelection},
 };
+use atoll_node_process::{NodeConfig, known_node};
 use atoll_wire::AccessControl;
 use clap::{Args, ValueHint};
 
@@ -159,7 +154,7 @@ async fn restore_one_node(
     })?;
     let known = known_node(&config).map_err(|error| refused(error.to_string()))?;
     let mut members = set.view().members().iter();
-    let address = atoll_node::advertised_address(&config, None).await;
+    let address = atoll_node_process::advertised_address(&config, None).await;
     let by_address = members.find(|member| member.address == address);
     config.node = known.or(by_address.map(|member| member.id)).ok_or_else(|| {
         refused(format!("the backup has no node at {address}"))

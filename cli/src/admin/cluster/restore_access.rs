@@ -1,15 +1,13 @@
 //! Access control after `atoll cluster restore`: collects the changes since the backup and reports
-//! the resulting access. See [`atoll_node::backup::restore_access`].
+//! the resulting access. See [`atoll_node_backup::restore_access`].
 
 use std::{collections::BTreeSet, path::PathBuf, time::SystemTime};
 
-use atoll_node::{
-    NodeConfig,
-    backup::{
-        restore_access::{in_backup, read_replaced},
-        set::BackupSet,
-    },
+use atoll_node_backup::{
+    restore_access::{in_backup, read_replaced},
+    set::BackupSet,
 };
+use atoll_node_process::NodeConfig;
 use atoll_transport::{IssuedCertificate, issued::REGISTER, removal_record};
 use atoll_wire::{AccessChange, AccessControl, CertificateSelector, Role};
 use clap::{Args, ValueHint};

@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use atoll_client::{BulkClient, Client, ConsistencyLevel, Kind, Options, RequestError};
-use atoll_node::backup::{
+use atoll_node_backup::{
     bucket::{BackupBucket, BackupBucketError, BackupEntry},
     file::BackupFileError,
     set::BackupSet,

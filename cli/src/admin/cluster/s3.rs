@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use atoll_node::backup::storage::{BackupLocation, BackupStorage};
+use atoll_node_backup::storage::{BackupLocation, BackupStorage};
 use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
 use bytes::Bytes;
 use object_store::{

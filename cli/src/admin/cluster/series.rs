@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use atoll_node::backup::{
+use atoll_node_backup::{
     set::{BackupSet, BackupSetError, FILE_LIST, MANIFEST, VIEW},
     storage::BackupLocation,
     writer::{INCOMPLETE, io_error, node_dirs},

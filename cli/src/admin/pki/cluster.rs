@@ -32,7 +32,7 @@ use std::{
 };
 
 use atoll_client::Profile;
-use atoll_node::run::founding::INITIAL_WRITERS;
+use atoll_node_process::run::founding::INITIAL_WRITERS;
 use atoll_ring::{
     Address, ClusterId, Member, NodeId, Partitions, PlacementWarning, ReplicaCounts, View,
 };

@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use atoll_client::Profile;
-use atoll_node::run::founding::INITIAL_WRITERS_FIELD;
+use atoll_node_process::run::founding::INITIAL_WRITERS_FIELD;
 use atoll_ring::{Address, ClusterId, Member, NodeId, View};
 use atoll_transport::{Authority, AuthorityError};
 use atoll_wire::Role;

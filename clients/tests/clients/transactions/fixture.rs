@@ -5,12 +5,10 @@ use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use atoll_client::{Client, Kind, Options, ReadValue};
 use atoll_client_tests::connect;
-use atoll_node::{
-    backup::{
-        cut::{BackupTransport, ConsistentCut},
-        writer::{BackupMetadata, BackupSetWriter},
-    },
-    storage::{Keyspace, Store as _, record::StoredRecord, rows},
+use atoll_node::storage::{Keyspace, Store as _, record::StoredRecord, rows};
+use atoll_node_backup::{
+    cut::{BackupTransport, ConsistentCut},
+    writer::{BackupMetadata, BackupSetWriter},
 };
 use atoll_node_tests::lossy::drop_requests;
 use atoll_paxos::{ChangeCondition, RegisterRecord, Stamp, TransactionPhase};

@@ -3,6 +3,7 @@
 
 use std::{net::SocketAddr, path::PathBuf, str::FromStr, time::Duration};
 
+use atoll_node::config::BucketSeries;
 use atoll_wire::TokenHash;
 
 use super::{ConfigError, NodeConfigFile, Sources, addresses};
@@ -37,17 +38,6 @@ pub struct MonitoringAddress {
     pub address: SocketAddr,
     /// True if the user has not chosen the address, so that the process may run without it.
     pub is_default: bool,
-}
-
-/// The buckets whose series a scrape includes. Their labels reveal the names of the buckets.
-#[derive(Clone, Copy, Debug)]
-pub enum BucketSeries {
-    /// No bucket.
-    None,
-    /// The buckets that this API token may read.
-    ReadableBy(TokenHash),
-    /// All buckets.
-    All,
 }
 
 /// The settings of the monitoring port, the gateways and the shutdown.

@@ -7,6 +7,13 @@
 
 use std::{path::Path, sync::Arc, time::Duration};
 
+use atoll_node::{
+    Backoff,
+    config::UnverifiedStart,
+    membership::duplicate,
+    node::Node,
+    storage::{Keyspace, StoreError, commit::CommitQueue, rows},
+};
 use atoll_ring::{Address, View};
 use atoll_transport::{ExpectedPeer, Identity, Peers, Quic, Transport as _, resolve};
 use atoll_wire::Role;
@@ -16,14 +23,7 @@ use rand::seq::SliceRandom as _;
 use tokio::time::{Instant, sleep};
 
 use super::NodeRunError;
-use crate::{
-    config::{NodeConfig, UnverifiedStart},
-    flow::Backoff,
-    listen,
-    membership::duplicate,
-    node::Node,
-    storage::{Keyspace, StoreError, commit::CommitQueue, rows},
-};
+use crate::{config::NodeConfig, listen};
 
 /// The interval at which the view is compared with the advertised addresses.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -53,7 +53,9 @@ pub(super) async fn refuse_duplicate(
     if is_exclusive && original.is_none() {
         return Ok(());
     }
-    let Some(witness) = duplicate::find(view, config, identity).await else { return Ok(()) };
+    let Some(witness) = duplicate::find(view, config.node, &config.join, identity).await else {
+        return Ok(());
+    };
     let (node, data) = (config.node, config.data.display());
     let evidence = match witness == node {
         true => "it has just responded".to_owned(),

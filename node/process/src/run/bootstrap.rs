@@ -7,6 +7,10 @@
 use std::path::{Path, PathBuf};
 
 use atoll_antientropy::ClusterSecret;
+use atoll_node::{
+    node::Node,
+    storage::{StoreError, directory::DataDirectory},
+};
 use atoll_ring::{Address, ClusterId, NodeId, View};
 use atoll_transport::{
     Identity,
@@ -17,11 +21,7 @@ use atoll_wire::{AccessControl, Principal};
 use serde::Deserialize as _;
 
 use super::{NodeRunError, founding};
-use crate::{
-    config::{ConfigError, NodeConfig},
-    node::Node,
-    storage::{StoreError, directory::DataDirectory},
-};
+use crate::config::{ConfigError, NodeConfig};
 
 mod candidate;
 pub(super) mod member;

@@ -6,14 +6,14 @@
 
 use std::sync::Arc;
 
+use atoll_node::{
+    membership::startup::describe_unrecoverable_loss,
+    storage::{StoreError, checkpoint, commit::CommitQueue, directory::DataDirectory},
+};
 use atoll_ring::View;
 use tracing::subscriber::{NoSubscriber, with_default};
 
 use super::{NodeRunError, stored_view};
-use crate::{
-    membership::startup::describe_unrecoverable_loss,
-    storage::{StoreError, checkpoint, commit::CommitQueue, directory::DataDirectory},
-};
 
 /// Fails if the store has lost data and the node knows of no other member. `initial_view` applies
 /// if the store has no view. Other errors are left to the real opening, which reports them.

@@ -11,10 +11,9 @@ use std::{
     time::Duration,
 };
 
+use atoll_node::node::Node;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
-
-use crate::node::Node;
 
 /// The interval between two saves, which is the most that a crash can remove from the history.
 const SAVE_INTERVAL: Duration = Duration::from_secs(60);

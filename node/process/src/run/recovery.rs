@@ -6,20 +6,22 @@
 
 use std::{path::PathBuf, sync::Arc, thread::JoinHandle};
 
-use atoll_ring::{ClusterId, Epoch, View};
-use atoll_wire::AccessControl;
-
-use crate::{
-    backup::restore_access,
-    config::NodeConfig,
+use atoll_node::{
     membership::raft::{RecoverError, recover},
-    run::{NodeRunError, stored_view},
     storage::{
         Store,
         commit::CommitQueue,
         directory::{DataDirectory, DirectoryError},
         engine::EngineStore,
     },
+};
+use atoll_ring::{ClusterId, Epoch, View};
+use atoll_wire::AccessControl;
+
+use crate::{
+    config::NodeConfig,
+    run::{NodeRunError, stored_view},
+    stored_access,
 };
 
 /// The reason that recovery failed. Nothing was changed.
@@ -85,7 +87,7 @@ impl QuorumRecovery {
     /// # Errors
     /// They cannot be read.
     pub fn access(&self) -> Result<AccessControl, RecoveryError> {
-        Ok(restore_access::stored(&self.disk).map_err(NodeRunError::from)?)
+        Ok(stored_access::read(&self.disk).map_err(NodeRunError::from)?)
     }
 
     /// Adds revocations and removed grants that only the lost nodes may have had.
@@ -95,7 +97,7 @@ impl QuorumRecovery {
     pub async fn apply_removals(&self, recorded: &AccessControl) -> Result<(), RecoveryError> {
         let mut access = self.access()?;
         access.join(&recorded.removals());
-        Ok(restore_access::store(&self.disk, &access).await.map_err(NodeRunError::from)?)
+        Ok(stored_access::write(&self.disk, &access).await.map_err(NodeRunError::from)?)
     }
 
     /// Restarts the log with this node as its only voter, and returns the resulting epoch. The node

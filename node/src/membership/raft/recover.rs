@@ -44,16 +44,17 @@ pub enum RecoverError {
 }
 
 /// A log that restarts from one view with a single voter.
-pub(crate) struct SingleVoterLog {
-    pub(crate) view: View,
+pub struct SingleVoterLog {
+    /// The view in which this node is the only voter.
+    pub view: View,
     /// The entries that lead from the previous view to `view`.
-    pub(crate) history: Vec<MembershipEntry>,
+    pub history: Vec<MembershipEntry>,
     /// The writes that store the log and the vote.
-    pub(crate) writes: Vec<RowWrite>,
+    pub writes: Vec<RowWrite>,
 }
 
 /// Builds a log that restarts from `view` with this node as its only voter.
-pub(crate) fn single_voter_log(
+pub fn single_voter_log(
     disk: &CommitQueue,
     view: &View,
     me: NodeId,

@@ -32,7 +32,7 @@ const PENDING_LOSS: u64 = 1;
 
 /// The value of the row `steps` written by a whole-cluster restore, which raises the minimum
 /// revision itself.
-pub(crate) const RESTORED: u64 = 2;
+pub const RESTORED: u64 = 2;
 
 /// The highest step and the highest round of any strong key.
 pub(crate) struct PaxosCounters {

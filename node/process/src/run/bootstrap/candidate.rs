@@ -6,6 +6,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use atoll_node::{
+    membership::bootstrap::{
+        Answer, Candidate, Contact, Host, Inquiry, Parameters, Response, Step, Survey, decide,
+    },
+    storage::directory::{DataDirectory, DirectoryError},
+};
 use atoll_ring::{Address, ClusterId, Epoch, Member, MemberState, NodeId, View};
 use atoll_transport::{Caller, Handler, HandlerReply, Identity, Renewal};
 use atoll_wire::{Envelope, ErrorCode, Failure, Request};
@@ -20,11 +26,7 @@ use super::{
 use crate::{
     config::{ConfigError, NodeConfig},
     listen,
-    membership::bootstrap::{
-        Answer, Candidate, Contact, Host, Inquiry, Parameters, Response, Step, Survey, decide,
-    },
     run::{CLOSE_TIMEOUT, NodeRunError, check_removed, founding::INITIAL_WRITERS},
-    storage::directory::{DataDirectory, DirectoryError},
 };
 
 /// The pause between two rounds.

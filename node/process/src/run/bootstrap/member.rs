@@ -6,6 +6,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use atoll_node::{
+    membership::bootstrap::{Contact, Inquiry, Response},
+    node::Node,
+};
 use atoll_ring::{Address, MemberState, RebalancePlan, TopologyChange};
 use atoll_transport::{ExpectedPeer, Quic};
 use atoll_wire::Role;
@@ -15,12 +19,7 @@ use super::{
     state,
     survey::{RESPONSE_TIMEOUT, inquire},
 };
-use crate::{
-    config::NodeConfig,
-    membership::bootstrap::{Contact, Inquiry, Response},
-    node::Node,
-    run::NodeRunError,
-};
+use crate::{config::NodeConfig, run::NodeRunError};
 
 /// The pause between attempts to join the ring, and between calls to unreachable members.
 const PAUSE: Duration = Duration::from_millis(500);

@@ -13,14 +13,8 @@ use std::{
     path::Path,
 };
 
-use atoll_ring::NodeId;
-use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-
-use super::ClusterConflict;
-use crate::{
+use atoll_node::{
     membership::bootstrap::{Contact, Proposal, Ticket},
-    run::NodeRunError,
     storage::{
         Keyspace,
         directory::{BOOTSTRAP_STATE, DataDirectory, DirectoryError, SUPERSEDED_MARKER},
@@ -28,6 +22,12 @@ use crate::{
         scan_rows,
     },
 };
+use atoll_ring::NodeId;
+use atoll_transport::small_file::{self, VIEW_BYTES_MAX};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use super::ClusterConflict;
+use crate::run::NodeRunError;
 
 /// The part of a candidate's state that survives a restart.
 #[derive(Default, Serialize, Deserialize)]

@@ -2,16 +2,15 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
+use atoll_node::{
+    CallFailure, call_before_start,
+    membership::bootstrap::{Answer, Candidate, Inquiry, Response, Survey},
+};
 use atoll_ring::{Address, ClusterId, NodeId, View};
 use atoll_transport::{ExpectedPeer, Link, Quic};
 use atoll_wire::Role;
 use futures_util::{StreamExt as _, future::join_all, stream};
 use parking_lot::Mutex;
-
-use crate::{
-    cluster::call::{CallFailure, call_before_start},
-    membership::bootstrap::{Answer, Candidate, Inquiry, Response, Survey},
-};
 
 /// The timeout for a response that needs no consensus.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
