@@ -48,7 +48,7 @@ impl Default for HintLimits {
 /// rounds. A shorter interval keeps fewer tombstones but compares each pair of owners more often.
 pub const GC_PERIOD: Duration = Duration::from_secs(8);
 
-/// The default of [`NodeParts::recovery_delay`](crate::NodeParts::recovery_delay): the longest timeout that a request may have.
+/// The default of the setting `recovery_delay`: the longest timeout that a request may have.
 ///
 /// A write that counted an acknowledgement which the node has since lost can reach its other
 /// replicas until its timeout expires. A comparison that starts earlier might find that write

@@ -1,9 +1,9 @@
 //! Mutation testing: deliberate bugs that verify that the simulator detects them. Production builds
 //! contain none of them.
 //!
-//! With the `mutations` feature, which only tests and the simulator enable, one bug at a time can be
-//! switched on for the current thread. Without it, [`is_on`] is always `false` and the faulty code
-//! is compiled out.
+//! With the `mutations` feature, which only tests and the simulator enable, one bug at a time can
+//! be switched on for the current thread. Without it, [`is_on`] is always `false` and the faulty
+//! code is compiled out.
 
 #[cfg(not(feature = "mutations"))]
 use atoll_antientropy::{CausalContext, ChangeError, CrdtState, Operation, WriteStamp};
@@ -642,8 +642,8 @@ impl Mutation {
     ];
 }
 
-/// Like `debug_assert!`, but also checked in the optimized simulator. It is skipped while a mutation
-/// is enabled, because a checker must detect that from the results that clients receive.
+/// Like `debug_assert!`, but also checked in the optimized simulator. It is skipped while a
+/// mutation is enabled, because a checker must detect that from the results that clients receive.
 macro_rules! assert_invariant {
     ($($arguments:tt)+) => {
         if $crate::mutation::checks_invariants() {

@@ -1,10 +1,10 @@
 //! `atoll cluster`: credentials, membership, access control and backups of a cluster.
 //!
 //! The credentials are stored in a cluster directory that `init` creates (see
-//! [`crate::admin::pki::cluster`]). Certificates are issued and renewed from that directory, and the
-//! operator copies them to the hosts. Membership changes while the cluster runs: new hosts add
-//! themselves, the commands in [`crate::admin::change::change_request`] move data and remove nodes, and
-//! `recover` handles the loss of the Raft quorum. `backup` and [`restore`] handle the loss of
+//! [`crate::admin::pki::cluster`]). Certificates are issued and renewed from that directory, and
+//! the operator copies them to the hosts. Membership changes while the cluster runs: new hosts add
+//! themselves, the commands in [`crate::admin::change::change_request`] move data and remove nodes,
+//! and `recover` handles the loss of the Raft quorum. `backup` and [`restore`] handle the loss of
 //! disks.
 
 #![expect(clippy::disallowed_methods, reason = "certificates and local files use the local clock")]

@@ -1,4 +1,5 @@
-//! Backups: taking, storing, verifying and restoring them. [`atoll_node::backup`] is the node's side.
+//! Backups: taking, storing, verifying and restoring them. [`atoll_node::backup`] is the node's
+//! side.
 //!
 //! | module | contents |
 //! |---|---|

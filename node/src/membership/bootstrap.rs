@@ -1,6 +1,6 @@
 //! The messages with which a host without data founds or enters a cluster, and a member's answers.
 //!
-//! Such a host is a *candidate*. [`decide`] contains its logic, and `run/bootstrap` performs the
+//! Such a host is a *candidate*. [`decide`] contains its logic, and `node/process` performs the
 //! I/O. `docs/internals/membership.md` describes the protocol.
 //!
 //! Any node certificate may send them. They are the tail of an [`InquiryMessage`], in postcard.

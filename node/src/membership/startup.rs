@@ -10,7 +10,7 @@
 //!   replies                                            incarnation   data loss
 //!   most other members know of no later start          as before     not known
 //!   too few replies                                    new           not known
-//!   a later start is known, or the node finds a loss   new           known (`replica/trust`)
+//!   a later start is known, or the node finds a loss   new           known (`trust`)
 //! ```
 //!
 //! If another process serves under the node's name, the node exits before it acknowledges anything.

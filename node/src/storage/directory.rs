@@ -7,7 +7,7 @@
 //! DATA/lock           held by the process that uses the directory
 //! DATA/durable-mark   the last fsynced commit, kept outside the engine's WAL; see `mark`
 //! DATA/faults.toml    injected faults, for a node started with --allow-faults; see `faults`
-//! DATA/bootstrap      the state of a host that is not a member yet; see `run/bootstrap`
+//! DATA/bootstrap      the state of a host that is not a member yet; see `node/process`
 //! DATA/store/         the storage engine's files
 //! ```
 //!

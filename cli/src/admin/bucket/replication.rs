@@ -1,7 +1,7 @@
 //! `atoll bucket alter --n` and `--datacenters`.
 //!
-//! These change which nodes own data, so they are ring changes with a plan ([`crate::admin::change`]),
-//! unlike all other changes of a bucket.
+//! These change which nodes own data, so they are ring changes with a plan
+//! ([`crate::admin::change`]), unlike all other changes of a bucket.
 
 use atoll_ring::{Alteration, Datacenter, TopologyChange};
 use clap::Args;

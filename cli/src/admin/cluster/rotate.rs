@@ -1,7 +1,7 @@
 //! `atoll cluster renew --rotate-ca`: replaces the CA of a running cluster.
 //!
-//! [`crate::admin::pki::rotation`] changes the files. This module refuses a step until every node and
-//! every connected client has loaded the previous one.
+//! [`crate::admin::pki::rotation`] changes the files. This module refuses a step until every node
+//! and every connected client has loaded the previous one.
 
 use std::{
     collections::BTreeSet,

@@ -7,7 +7,7 @@
 //! | a strong bucket is restored | [`for_restored_bucket`] |
 //! | a member is declared dead | [`follow_view`] |
 //! | a node that is the only owner of strong keys loses data | [`maintain`] |
-//! | the whole cluster is restored | `backup/min_revision.rs` |
+//! | the whole cluster is restored | `node/backup/src/min_revision.rs` |
 //!
 //! In every other case of data loss a majority still holds the latest record.
 
