@@ -1,4 +1,4 @@
-//! Tests of `cli/src/pki/cluster.rs`.
+//! Tests of `cli/src/admin/pki/cluster.rs`.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! Tests of `cli/src/pki/files.rs`.
+//! Tests of `cli/src/admin/pki/files.rs`.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 

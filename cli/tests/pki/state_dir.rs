@@ -1,4 +1,4 @@
-//! Tests of `cli/src/pki/state_dir.rs`.
+//! Tests of `cli/src/admin/pki/state_dir.rs`.
 
 use std::fs;
 
