@@ -6,7 +6,6 @@ use std::{
     net::TcpStream,
     os::unix::fs::PermissionsExt as _,
     process::{Command, Stdio},
-    time::Duration,
 };
 
 use atoll_client_tests::{Endpoint, Headers, HttpTestClient, KEYS};

@@ -153,7 +153,8 @@ impl RequestError {
     pub(crate) fn after_partial_write(self, progress: &str) -> Self {
         match self {
             RequestError::Failed(mut failure) => {
-                failure.detail = format!("one row failed ({}); {progress}", failure.detail);
+                let cause = failure.detail.replace("nothing was changed", "the row was kept");
+                failure.detail = format!("{cause}; {progress}");
                 failure.effect = WriteEffect::Unknown;
                 RequestError::Failed(failure)
             }

@@ -305,7 +305,7 @@ fn replies_of_a_pipeline_may_exceed_the_budget() {
 
 /// Returns true if nothing remains of a large collection but a trim point that the nodes expire.
 fn is_purged(cluster: &VirtualCluster, bucket: &str, key: &str) -> bool {
-    let rows = stored_rows(&cluster, bucket, key);
+    let rows = stored_rows(cluster, bucket, key);
     matches!(&rows[..], [row] if row.sort_key == "atoll/generation" && row.expires_ms.is_some())
 }
 

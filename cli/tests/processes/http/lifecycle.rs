@@ -119,7 +119,7 @@ fn only_trusted_gateways_are_listed_for_discovery() {
         let gateways = list["gateways"].as_array().expect("a list").iter();
         gateways.map(|it| it["url"].as_str().expect("a URL").to_owned()).collect::<Vec<_>>()
     };
-    let (first, second) = (format!("http://{}", own.address), "https://a.example/atoll");
+    let (first, second) = (format!("http://{}", own.endpoint.address()), "https://a.example/atoll");
     let profile = path("app/profile.toml");
     let arguments = ["--http", "127.0.0.1:0", "--advertise", second, "--cluster", &profile];
     let gateway = GatewayProcess::start(&testnet, "app.log", &arguments);

@@ -16,6 +16,7 @@ use crate::{
 };
 
 /// A decoded write request.
+#[expect(clippy::large_enum_variant, reason = "a box would add an allocation to every put")]
 pub(crate) enum PendingWrite {
     /// An operation on one record.
     Single(RecordOperation),
