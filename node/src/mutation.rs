@@ -733,7 +733,7 @@ pub use switch::{is_on, set};
 
 /// Always returns false: mutations are compiled out.
 #[cfg(not(feature = "mutations"))]
-pub(crate) const fn is_on(_: Mutation) -> bool {
+pub const fn is_on(_: Mutation) -> bool {
     false
 }
 

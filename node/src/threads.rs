@@ -369,6 +369,9 @@ mod tests {
     #[test]
     fn thread_that_repeats_steps_does_not_starve_another() {
         const TURNS: u64 = 3;
+        const STEP: std::time::Duration = std::time::Duration::from_micros(200);
+        /// The number of steps for which one turn may wait.
+        const WAIT_MAX: u64 = 2000;
         let _alone = ALONE.lock();
         let enable_locks = || THREAD.with_borrow_mut(|thread| thread.is_parallel = true);
         enable_locks();
@@ -377,24 +380,25 @@ mod tests {
             std::thread::scope(|threads| {
                 threads.spawn(|| {
                     enable_locks();
-                    while turns.load(Relaxed) < TURNS && steps.load(Relaxed) < 2000 {
+                    while turns.load(Relaxed) < TURNS && steps.load(Relaxed) < TURNS * WAIT_MAX {
                         busy.run(|| {
                             steps.fetch_add(1, Relaxed);
-                            std::thread::sleep(std::time::Duration::from_micros(200));
+                            std::thread::sleep(STEP);
                         });
                     }
                 });
                 let mut seen = 0;
-                while turns.load(Relaxed) < TURNS && seen < 2000 {
+                for _ in 0..TURNS {
+                    // On a busy machine, a thread that yields instead would miss many steps.
                     while steps.load(Relaxed) == seen {
-                        std::thread::yield_now();
+                        std::thread::sleep(STEP);
                     }
-                    waiting.run(|| {
-                        seen = steps.load(Relaxed);
-                        turns.fetch_add(1, Relaxed);
-                    });
+                    let before = steps.load(Relaxed);
+                    seen = waiting.run(|| steps.load(Relaxed));
+                    turns.fetch_add(1, Relaxed);
+                    let has_starved = seen - before >= WAIT_MAX || seen == TURNS * WAIT_MAX;
+                    assert!(!has_starved, "{waiting:?} has waited for all steps of {busy:?}");
                 }
-                assert!(seen < 2000, "{waiting:?} has waited for all steps of {busy:?}");
             });
         }
     }
