@@ -64,6 +64,7 @@ start_in_background() {
     {
         set +m
         chrt --idle --pid 0 "$BASHPID"
+        keep_going=1 # so that the summary names a step that fails
         "$1"
     } </dev/null >"target/$1.log" 2>&1 &
     set +m

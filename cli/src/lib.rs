@@ -179,7 +179,7 @@ exit code. Renew it with `atoll cluster renew`; for a testnet, run `atoll testne
     Testnet,
     /// Measure throughput, latency and stale reads
     Bench,
-    /// Recommend R and W for a latency and staleness target
+    /// Recommend a bucket's quorums for your goals
     Tune,
     /// Generate shell completions
     Completions(shell::CompletionsArgs),

@@ -64,7 +64,7 @@ pub struct QuorumFlags {
 
     /// Use a sloppy quorum: fallbacks may substitute for unreachable owners (the default for a
     /// number or an omitted level, unless the bucket is strict)
-    #[arg(long, overrides_with = "strict", hide_short_help = true)]
+    #[arg(long, overrides_with = "strict")]
     sloppy: bool,
 
     /// Use a strict quorum: fail if too few owners are reachable
@@ -121,7 +121,7 @@ pub struct RequestFlags {
     timeout: Option<Duration>,
 
     /// Coordinator node, e.g. n3 [default: a near owner of the key]
-    #[arg(long, value_name = "NODE", hide_short_help = true)]
+    #[arg(long, value_name = "NODE")]
     via: Option<NodeId>,
 
     /// Bucket name, or NAME@ID if several buckets have that name

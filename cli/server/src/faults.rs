@@ -26,11 +26,11 @@ pub struct FaultArgs {
     ///
     /// A commit is one write followed by one fsync, however many requests it contains. The first
     /// commit is part of startup.
-    #[arg(long, value_name = "N", hide_short_help = true)]
+    #[arg(long, value_name = "N")]
     fail_write: Option<NonZeroU64>,
 
     /// Fail the N-th storage fsync since startup, and all later ones
-    #[arg(long, value_name = "N", hide_short_help = true)]
+    #[arg(long, value_name = "N")]
     fail_sync: Option<NonZeroU64>,
 }
 

@@ -44,12 +44,14 @@ impl SettingArgs {
 }
 
 /// The settings that `-h` shows.
-const COMMON_SETTINGS: [&str; 10] = [
+const COMMON_SETTINGS: [&str; 12] = [
     "credentials",
     "data",
     "listen",
     "advertise",
     "join",
+    "zone",
+    "replicas",
     "bootstrap_expect",
     "datacenter",
     "memory_limit",

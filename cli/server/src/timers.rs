@@ -14,14 +14,17 @@ pub struct TimerArgs {
     ///
     /// Strict reads can miss acknowledged writes if any request has a longer timeout than this.
     #[arg(long, env = "ATOLL_RECOVERY_DELAY", value_name = "TIME", value_parser = parse_duration, requires = "allow_faults")]
+    #[arg(hide_short_help = true)]
     recovery_delay: Option<Duration>,
 
     /// Interval between rounds of tombstone garbage collection [default: 8s]
     #[arg(long, env = "ATOLL_GC_PERIOD", value_name = "TIME", value_parser = parse_duration, requires = "allow_faults")]
+    #[arg(hide_short_help = true)]
     gc_period: Option<Duration>,
 
     /// Delay the traffic to other datacenters as this file describes; set by `testnet up --rtt`
     #[arg(long, value_name = "FILE", requires = "allow_faults")]
+    #[arg(hide_short_help = true)]
     pub(crate) simulated_wan: Option<PathBuf>,
 }
 

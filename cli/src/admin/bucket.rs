@@ -266,7 +266,7 @@ pub struct PropertyFlags {
     dw: Option<ConsistencyLevel>,
 
     /// Use a sloppy quorum: fallbacks may substitute for unreachable owners
-    #[arg(long, overrides_with = "strict", hide_short_help = true)]
+    #[arg(long, overrides_with = "strict")]
     sloppy: bool,
 
     /// Use a strict quorum: only owners count
@@ -278,7 +278,7 @@ pub struct PropertyFlags {
     max_staleness: Option<Duration>,
 
     /// Read repair mode
-    #[arg(long, value_name = "MODE", value_parser = repair_mode_parser(), hide_short_help = true)]
+    #[arg(long, value_name = "MODE", value_parser = repair_mode_parser())]
     repair: Option<ReadRepairMode>,
 
     /// Request timeout, e.g. 2s

@@ -59,7 +59,7 @@ pub struct ExplainArgs {
     bucket: String,
 
     /// Node to query, e.g. n3 [default: an owner of the key]
-    #[arg(long, value_name = "NODE", hide_short_help = true)]
+    #[arg(long, value_name = "NODE")]
     via: Option<NodeId>,
 
     /// Request timeout

@@ -106,7 +106,7 @@ pub struct MputArgs {
     sort: Option<ByteName>,
 
     /// Write without reading first; existing values become siblings
-    #[arg(long, hide_short_help = true)]
+    #[arg(long)]
     blind: bool,
 
     #[command(flatten)]

@@ -28,7 +28,7 @@ pub struct ConditionFlags {
     if_absent: bool,
 
     /// Require this value
-    #[arg(long, value_name = "VALUE", allow_hyphen_values = true, hide_short_help = true)]
+    #[arg(long, value_name = "VALUE", allow_hyphen_values = true)]
     if_value: Option<String>,
 
     /// Require a numeric value of at least NUMBER; a missing value counts as 0

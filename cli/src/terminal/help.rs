@@ -99,10 +99,11 @@ mod tests {
             parsed.expect_err("help is not a result").to_string()
         };
         let (short, long) = (help("-h"), help("--help"));
-        for common in ["--ttl <", "-w <", "--bucket <", "atoll put cart:7 'two apples'"] {
+        for common in ["--ttl <", "-w <", "--bucket <", "--via <", "atoll put cart:7 'two apples'"]
+        {
             assert!(short.contains(common) && long.contains(common), "{common}");
         }
-        for rare in ["--dw <", "--via <", "--fencing-token <", "expire after five minutes"] {
+        for rare in ["--dw <", "--trace", "--fencing-token <", "expire after five minutes"] {
             assert!(!short.contains(rare) && long.contains(rare), "{rare}");
         }
         assert!(short.contains("Use --help") && !long.contains("Use --help"));

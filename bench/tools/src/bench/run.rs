@@ -29,7 +29,7 @@ pub struct BenchRunArgs {
     #[arg(long = "for", value_name = "TIME", value_parser = humantime::parse_duration)]
     length: Option<Duration>,
     /// Stop after N operations, e.g. 5M
-    #[arg(long, value_name = "N", value_parser = count, hide_short_help = true)]
+    #[arg(long, value_name = "N", value_parser = count)]
     ops: Option<u32>,
     /// Warm-up period, excluded from the results
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration, hide_short_help = true)]

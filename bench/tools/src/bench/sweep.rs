@@ -37,7 +37,7 @@ pub struct SweepArgs {
     #[arg(long)]
     strict: bool,
     /// Use sloppy quorums (with fallbacks) in all settings
-    #[arg(long, overrides_with = "strict", hide_short_help = true)]
+    #[arg(long, overrides_with = "strict")]
     sloppy: bool,
     /// Operations per second for all settings, e.g. 2k or 1k,2k,4k [default: a third of the peak
     /// throughput of the slowest setting]

@@ -19,7 +19,7 @@ use crate::{
 #[command(next_help_heading = "Replication")]
 pub struct ReplicationArgs {
     /// Further buckets that receive the same --n or --datacenters
-    #[arg(value_name = "NAME", help_heading = "Arguments")]
+    #[arg(value_name = "NAME", help_heading = None)]
     others: Vec<String>,
 
     /// New replication factor per datacenter, from 1 to the cluster's number of replicas
