@@ -19,18 +19,18 @@
 //! This is multiple granularity locking (Gray, Lorie, Putzolu, "Granularity of locks in a shared
 //! data base", 1975), applied to one step at a time. QUIC, TLS, frame encoding and disk reads run
 //! outside all scopes. State that partitions share (the commit queue, Merkle trees, counters, the
-//! failure detector) has its own briefly held [`locks`] and may change during a step. A background
-//! step that changes such state and relies on requests having seen it calls [`wait_for_steps`].
+//! failure detector) has its own briefly held `locks` and may change during a step. A background
+//! step that changes such state and relies on requests having seen it calls `wait_for_steps`.
 //!
 //! **Deadlock freedom.** Locks are taken in the order background, node, partition. A thread
-//! releases its partition lock before it takes any other, except in [`wait_for_steps`], which only
+//! releases its partition lock before it takes any other, except in `wait_for_steps`, which only
 //! the holder of the background lock runs. Entering a scope that the current one does not cover
 //! therefore ends a step, just as an await does. A background step keeps the background lock in
 //! all nested scopes, so it remains atomic with respect to other background and `Node` steps.
 //!
 //! **Single-threaded checks.** With one thread and no embedded gateway, scopes are tracked but take
 //! no locks. In tests and in the simulator, every row access and every node-wide change asserts its
-//! scope ([`Scope::assert_held`]), so a missing lock is detected without a race.
+//! scope (`Scope::assert_held`), so a missing lock is detected without a race.
 
 use std::{
     cell::RefCell,

@@ -374,7 +374,7 @@ impl Cluster {
     }
 }
 
-/// Sends a request from a process that has no [`Cluster`] yet, over a connection of its own.
+/// Sends a request from a process that has no `Cluster` yet, over a connection of its own.
 pub async fn call_before_start<M: Message>(
     link: &Link,
     request: M,

@@ -1,6 +1,6 @@
 //! Startup: the node announces its start to the other members and chooses its incarnation.
 //!
-//! The announcement is the first step of [recovery](crate::trust). The node waits up to
+//! The announcement is the first step of recovery. The node waits up to
 //! half a second for unreachable peers and announces itself to them when they appear.
 //!
 //! The replies also keep dots unique. A node may continue its incarnation only from the data

@@ -2,7 +2,7 @@
 //!
 //! It is stored on a tmpfs, so it outlives a crash of the process and is part of no disk snapshot.
 //! The next process compares it with the store to prove that the disk was not rolled back
-//! ([`crate::trust`]). A missing mark proves nothing, so deleting one is always safe.
+//! (`trust`). A missing mark proves nothing, so deleting one is always safe.
 //!
 //! ```text
 //!   BASE/atoll-UID/NAME/commit     the last fsynced commit, written before it is acknowledged
