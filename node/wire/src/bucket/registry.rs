@@ -24,11 +24,15 @@
 //! Several live definitions can share a name if an earlier release created them concurrently. The
 //! name resolves to the smallest ID, and the others remain readable as `name@id`.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use atoll_antientropy::Kind;
 use atoll_ring::{DatacenterEntry, DatacenterSet, Replication, View};
 use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     BucketId, BucketName, BucketSpec, DEFAULT_BUCKET, Definition, DefinitionError, Goals, Layout,
@@ -49,6 +53,8 @@ use crate::{
 pub struct Registry {
     default: BucketId,
     entries: BTreeMap<BucketId, Arc<RegistryEntry>>,
+    /// The user buckets that are not dropped, by the hash of their name.
+    by_name: BTreeSet<(u64, BucketId)>,
     /// The replication of each dropped bucket whose entry has been removed.
     retired: Arc<BTreeMap<BucketId, Replication>>,
     /// The access control state.
@@ -157,15 +163,29 @@ impl Registry {
         let default = definition.id();
         let version = PropertiesVersion::default();
         let entry = RegistryEntry { definition, version, dropped: false, is_staged: false };
-        let entries = BTreeMap::from([(default, Arc::new(entry))]);
-        Registry {
+        let mut registry = Registry {
             default,
-            entries,
+            entries: BTreeMap::new(),
+            by_name: BTreeSet::new(),
             retired: Arc::default(),
             access: Arc::default(),
             min_revision: MinRevision::default(),
             min_protocol: 0,
+        };
+        registry.insert(default, entry);
+        registry
+    }
+
+    /// Adds or replaces an entry, and updates the index of the names.
+    fn insert(&mut self, id: BucketId, entry: impl Into<Arc<RegistryEntry>>) {
+        let entry = entry.into();
+        let name = (xxh3_64(entry.name().as_bytes()), id);
+        if entry.dropped || id.holds_decisions() {
+            self.by_name.remove(&name);
+        } else {
+            self.by_name.insert(name);
         }
+        self.entries.insert(id, entry);
     }
 
     /// Returns the protocol version that every member needs for the [features](crate::feature) that
@@ -237,7 +257,9 @@ impl Registry {
         if !is_possible || self.retired.get(&id) >= Some(&replication) {
             return false;
         }
-        self.entries.remove(&id);
+        if let Some(entry) = self.entries.remove(&id) {
+            self.by_name.remove(&(xxh3_64(entry.name().as_bytes()), id));
+        }
         Arc::make_mut(&mut self.retired).insert(id, replication);
         true
     }
@@ -284,10 +306,18 @@ impl Registry {
     /// Unless its name is selected, the default bucket has its initial definition.
     #[must_use]
     pub fn with_names(&self, is_selected: impl Fn(&str) -> bool) -> Registry {
-        let mut entries = Registry::new(self.entries[&self.default].definition.initial_n).entries;
-        let selected = self.user_entries().filter(|(_, entry)| is_selected(entry.name()));
-        entries.extend(selected.map(|(id, entry)| (id, entry.clone())));
-        Registry { entries, retired: self.retired.clone(), access: self.access.clone(), ..*self }
+        let mut copy = Registry::new(self.entries[&self.default].definition.initial_n);
+        for (id, entry) in self.user_entries().filter(|(_, entry)| is_selected(entry.name())) {
+            copy.insert(id, entry.clone());
+        }
+        let Registry { entries, by_name, .. } = copy;
+        Registry {
+            entries,
+            by_name,
+            retired: self.retired.clone(),
+            access: self.access.clone(),
+            ..*self
+        }
     }
 
     /// Returns the part of the registry on which the next change of this name depends. Of the
@@ -340,7 +370,7 @@ impl Registry {
         {
             let version = PropertiesVersion::default();
             let entry = RegistryEntry { definition, version, dropped: false, is_staged: false };
-            self.entries.insert(id, Arc::new(entry));
+            self.insert(id, entry);
         }
     }
 
@@ -356,7 +386,9 @@ impl Registry {
     }
 
     fn live_or_staged(&self, name: &str) -> impl Iterator<Item = (BucketId, &Arc<RegistryEntry>)> {
-        self.user_entries().filter(move |(_, entry)| !entry.dropped && entry.name() == name)
+        let hash = xxh3_64(name.as_bytes());
+        let ids = self.by_name.range((hash, BucketId([0; _]))..=(hash, BucketId([u8::MAX; _])));
+        ids.map(|(_, id)| (*id, &self.entries[id])).filter(move |(_, entry)| entry.name() == name)
     }
 
     fn precedence(&self, id: BucketId) -> (bool, BucketId) {
@@ -496,7 +528,7 @@ impl Registry {
             return Err(BucketChangeError::exists(&other.definition));
         }
         self.drop_named(name, |other, _| other != id);
-        self.entries.insert(id, Arc::new(RegistryEntry { is_staged: false, ..entry }));
+        self.insert(id, RegistryEntry { is_staged: false, ..entry });
         Ok(true)
     }
 
@@ -504,6 +536,7 @@ impl Registry {
         for (id, entry) in &mut self.entries {
             if entry.name() == name && is_selected(*id, entry) {
                 Arc::make_mut(entry).dropped = true;
+                self.by_name.remove(&(xxh3_64(name.as_bytes()), *id));
             }
         }
     }
@@ -548,7 +581,7 @@ impl Registry {
             dropped: false,
             is_staged,
         };
-        self.entries.insert(id, Arc::new(entry));
+        self.insert(id, entry);
         Ok(id)
     }
 
@@ -572,7 +605,7 @@ impl Registry {
         }
         let number = entry.version.number.checked_add(1).ok_or(BucketChangeError::TooMany)?;
         entry.version = PropertiesVersion { number, node };
-        self.entries.insert(id, Arc::new(entry));
+        self.insert(id, entry);
         Ok(true)
     }
 
@@ -588,8 +621,7 @@ impl Registry {
         if entry.dropped {
             return Ok(false);
         }
-        let dropped = RegistryEntry { dropped: true, ..RegistryEntry::clone(entry) };
-        self.entries.insert(id, Arc::new(dropped));
+        self.insert(id, RegistryEntry { dropped: true, ..RegistryEntry::clone(entry) });
         Ok(true)
     }
 
@@ -611,7 +643,7 @@ impl Registry {
         let retired =
             other.retired.iter().filter(|(id, replication)| self.retire(**id, **replication));
         let mut changed: Vec<BucketId> = retired.map(|(id, _)| *id).collect();
-        for (id, remote) in other.entries.iter().filter(|(id, _)| !self.retired.contains_key(id)) {
+        for (id, remote) in &other.entries {
             // The default bucket is dropped only if a restore has replaced it.
             let remote = match remote.dropped
                 && *id == self.default
@@ -621,11 +653,12 @@ impl Registry {
                 false => remote,
             };
             let joined = match self.entries.get(id) {
+                _ if self.retired.contains_key(id) => continue,
                 Some(local) if remote.is_subsumed_by(local) => continue,
                 Some(local) => Arc::new(local.joined(remote)),
                 None => remote.clone(),
             };
-            self.entries.insert(*id, joined);
+            self.insert(*id, joined);
             changed.push(*id);
         }
         self.raise_min_revision(other.min_revision);
@@ -745,7 +778,7 @@ impl Registry {
         if entry.definition.properties.goals.is_some() {
             self.raise_min_protocol(crate::Feature::GOALS.protocol);
         }
-        self.entries.insert(id, Arc::new(entry));
+        self.insert(id, entry);
         Ok(())
     }
 

@@ -315,7 +315,7 @@ fn default_bucket_cannot_be_dropped() {
         dropped: true,
         ..RegistryEntry::clone(registry.entry(id).expect("the entry exists"))
     };
-    forged.entries.insert(id, Arc::new(dropped));
+    forged.insert(id, dropped);
     assert!(Registry::decode(&forged.encode(), 3).is_err());
     assert!(
         Registry::new(3).join(&forged) == [id],
@@ -524,4 +524,29 @@ fn property_of_a_later_version_is_skipped_by_clients_and_refused_by_nodes() {
     let decoded = Registry::decode_for_client(&later, 3).expect("the known fields are valid");
     assert_eq!(decoded.encode(), registry.encode());
     assert!(matches!(Registry::decode(&later, 3), Err(RegistryError::Malformed)));
+}
+
+/// Regression test: resolving a name visited every entry, including those of dropped buckets.
+#[test]
+fn index_of_names_has_only_the_buckets_that_are_not_dropped() {
+    let (mut registry, table) = (Registry::new(3), table("eu=3"));
+    let spec = bucket_spec("carts", Kind::Register, 3);
+    let mut peer = Registry::new(3);
+    for _ in 0..5 {
+        let (id, _) = registry.create(&spec, &table, 1).expect("the name is free");
+        peer.join(&registry);
+        registry.drop_bucket(id).expect("the bucket exists");
+    }
+    let (replaced, _) = registry.create(&spec, &table, 1).expect("the name is free");
+    let restored = registry.stage(&spec, &table, 1).expect("the definition is valid");
+    registry.publish(restored, true).expect("the bucket is staged");
+    peer.join(&registry);
+    let decoded = Registry::decode(&registry.encode(), 3).expect("the encoding is canonical");
+    for copy in [peer, decoded, registry.with_names(|_| true), registry.state_of_name("carts")] {
+        assert_eq!(copy.by_name.len(), 2, "the default bucket and the restored one");
+        assert_eq!(copy.resolve("carts").map(|(id, _)| id), Ok(restored));
+        assert!(copy.resolve(&format!("carts@{replaced}")).is_err());
+    }
+    registry.retire(restored, Replication::everywhere(3));
+    assert!(registry.resolve("carts").is_err());
 }
