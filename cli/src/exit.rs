@@ -4,7 +4,7 @@ use std::{fmt, process::ExitCode};
 
 pub use atoll_wire::Exit;
 
-use crate::terminal::stdio::sanitize;
+use atoll_output::text::sanitize;
 
 /// An error to report to the user: the exit code, the message and a suggested next step.
 #[derive(Debug)]

@@ -87,7 +87,7 @@ fn raw(key: &RowName, read: ReadReply) -> CliResult<Report> {
     let Some(value) = read.values.first() else {
         return Err(CliError::new(Exit::NotFound, format!("`{key}` has no value")));
     };
-    if stdio::is_terminal() && stdio::as_printable(&value.bytes).is_none() {
+    if stdio::is_terminal() && atoll_output::text::as_printable(&value.bytes).is_none() {
         let message = format!(
             "the value of `{key}` contains binary data or control characters that are unsafe to \
              print to a terminal"

@@ -1,7 +1,7 @@
 //! `atoll log`: totally ordered logs.
 
 use atoll_client::{Log, LogEntry};
-use atoll_output::{log, options::parse_operation};
+use atoll_output::{log, options::parse_operation, text};
 use clap::{Args, Subcommand};
 
 use crate::{
@@ -10,7 +10,6 @@ use crate::{
     terminal::{
         failure::{check_retry, strong_read_error},
         output::{self, OutputFormat},
-        reading,
         receipt::{self, RequestClass},
         stdio,
     },
@@ -164,12 +163,12 @@ fn page_size(remaining: u64) -> usize {
 
 fn show(entry: &LogEntry, format: OutputFormat) {
     let LogEntry { number, value } = entry;
-    let line = reading::encode_line(value);
+    let line = text::encode_line(value);
     match format {
         OutputFormat::Json => output::json_line(&log::entry(entry)),
         OutputFormat::Plain => println!("{number}\t{line}"),
         OutputFormat::Table => {
-            println!("{number}  {}", reading::display_value(value).trim_end_matches('\n'))
+            println!("{number}  {}", text::display_value(value).trim_end_matches('\n'))
         }
     }
 }

@@ -11,7 +11,7 @@ use atoll_client::{
     ReadReply, RequestError, WriteReply, is_set_bucket, public_kind,
 };
 use atoll_migrate::files;
-use atoll_output::{options::context_text, reading::document as value_fields};
+use atoll_output::{key::read_outcome_json, options::context_text};
 use bytes::Bytes;
 use clap::Args;
 use lines::InputPair;
@@ -348,17 +348,7 @@ fn unwritten(error: RequestError) -> RequestError {
 /// Reports one read. A table has one row per key. Plain output has one row per value and none for
 /// an error, which a script could mistake for a value.
 fn report_read(report: &mut KeyReport, key: &RowName, outcome: &ReadOutcome, format: OutputFormat) {
-    let read = outcome.as_ref().ok();
-    let document = || {
-        let fields = read.map(|read| value_fields(&read.value)).unwrap_or_default();
-        object! {
-            ..key,
-            ..fields,
-            ?context: read.and_then(|read| read.context.as_ref()).map(context_text),
-            ?receipt: read.map(|read| receipt::for_read(&read.receipt)),
-            ?error: outcome.as_ref().err().map(ToString::to_string),
-        }
-    };
+    let document = || read_outcome_json(key, outcome);
     let rows = || match outcome {
         Ok(read) if format == OutputFormat::Plain => lines::format(key, read),
         Ok(read) if read.value.is_absent() => vec![key.columns(["(no value)".into()])],
@@ -380,7 +370,7 @@ fn report_write(
 ) {
     let written = outcome.as_ref().ok().and_then(Option::as_ref);
     let document = || {
-        object! {
+        atoll_output::pretty(&object! {
             ..key,
             ?dot: written
                 .filter(|written| written.receipt.consensus.is_none())
@@ -390,7 +380,7 @@ fn report_write(
                 .filter(|context| !context.is_empty()),
             ?receipt: written.map(|written| receipt::for_write(&written.receipt)),
             ?error: outcome.as_ref().err().map(ToString::to_string),
-        }
+        })
     };
     let result = || match outcome {
         Ok(Some(written)) => match &written.receipt.consensus {

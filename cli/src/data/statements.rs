@@ -12,7 +12,7 @@ use clap::{Args, Parser, Subcommand};
 use itertools::Itertools;
 use serde::de::IgnoredAny;
 
-use crate::{CliError, CliResult, terminal::reading};
+use crate::{CliError, CliResult};
 
 /// The maximum size of the input, far above that of 4 MiB of values in base64.
 const INPUT_BYTES_MAX: u64 = 32 << 20;
@@ -131,7 +131,7 @@ fn leading_json(text: &str) -> Option<&str> {
 
 /// Decodes the value that a statement writes to `name`.
 pub fn decode_value(name: &impl std::fmt::Display, value: &str) -> CliResult<Vec<u8>> {
-    reading::decode_line(name, value.as_bytes()).map_err(CliError::unchanged)
+    atoll_output::text::decode_line(name, value.as_bytes()).map_err(CliError::unchanged)
 }
 
 #[cfg(test)]

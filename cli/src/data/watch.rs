@@ -3,7 +3,7 @@
 use std::{collections::HashSet, future::pending, process::Stdio};
 
 use atoll_client::{ReadReply, ReadValue, Watch};
-use atoll_output::key;
+use atoll_output::{key, text::display_value};
 use clap::Args;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::{io::AsyncWriteExt as _, process::ChildStdin};
@@ -183,7 +183,7 @@ fn show(key: &RowName, read_reply: &ReadReply, format: OutputFormat) {
         }
         OutputFormat::Table => {
             let value = match value {
-                Some(value) => reading::display_value(value).trim_end_matches('\n').to_owned(),
+                Some(value) => display_value(value).trim_end_matches('\n').to_owned(),
                 None => "(no value)".into(),
             };
             println!("{key}  revision {revision} after {before}  {value}");

@@ -8,6 +8,7 @@ use std::{
     time::{Duration, UNIX_EPOCH},
 };
 
+use atoll_output::text::{plain_cell, sanitize};
 pub use atoll_output::{
     format::{counted, strings},
     object, unless_empty,
@@ -16,8 +17,6 @@ use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
 use itertools::Itertools;
 use serde::Serialize;
-
-use crate::terminal::stdio::sanitize;
 
 /// The output format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -99,7 +98,7 @@ pub fn render(format: OutputFormat, headings: &[&str], rows: &[Vec<String>]) -> 
     let line = |row: &Vec<String>, separator| {
         let cell = |text: &String| match format {
             OutputFormat::Table => sanitize(text).into_owned(),
-            OutputFormat::Plain | OutputFormat::Json => sanitize(text).replace(['\n', '\t'], " "),
+            OutputFormat::Plain | OutputFormat::Json => plain_cell(text),
         };
         row.iter().map(cell).join(separator) + "\n"
     };

@@ -1,10 +1,11 @@
 //! Formats the result of a read for each kind of value.
 
-use std::fmt::Display;
-
 use atoll_client::{Kind, NodeId, ReadReply, ReadValue, Sibling};
-use atoll_output::{key, reading::format_timestamp};
-use data_encoding::BASE64;
+use atoll_output::{
+    key,
+    reading::format_timestamp,
+    text::{display_value, encode_line},
+};
 use itertools::Itertools;
 
 use crate::{
@@ -14,7 +15,6 @@ use crate::{
         causality,
         output::{self, OutputFormat},
         receipt::{self, OutputOptions, RequestClass},
-        stdio::{as_printable, is_terminal_control},
     },
 };
 
@@ -175,76 +175,4 @@ fn paths(read_value: &ReadValue, path: &str) -> Vec<[String; 2]> {
         other => lines(other),
     };
     vec![[path.to_owned(), values.join(", ")]]
-}
-
-/// Formats a value for display: unchanged if it is printable text, otherwise in base64.
-pub fn display_value(value: &[u8]) -> String {
-    match as_printable(value) {
-        Some(text) => text.into(),
-        None => format!("{BASE64_PREFIX}{}", BASE64.encode(value)),
-    }
-}
-
-/// Encodes a value for line-based output. The result contains no newline or tab, and starts with
-/// `base64:` only if it is base64.
-pub fn encode_line(value: &[u8]) -> String {
-    match str::from_utf8(value) {
-        Ok(text)
-            if !text.contains(is_terminal_control)
-                && !text.starts_with(BASE64_PREFIX)
-                && unquote_cell(value).is_none() =>
-        {
-            text.into()
-        }
-        _ => format!("{BASE64_PREFIX}{}", BASE64.encode(value)),
-    }
-}
-
-/// Decodes a value produced by [`encode_line`]. An error names `key` as its destination.
-///
-/// # Errors
-/// Fails if the line starts with `base64:` but is not valid base64.
-pub fn decode_line(key: &impl Display, line: &[u8]) -> Result<Vec<u8>, String> {
-    match line.strip_prefix(BASE64_PREFIX.as_bytes()) {
-        Some(text) => BASE64.decode(text).map_err(|error| {
-            format!("the value of `{key}` starts with base64: but is not valid base64: {error}")
-        }),
-        None => Ok(line.to_vec()),
-    }
-}
-
-/// Returns the content of a cell that a spreadsheet has quoted because it contains quotes. No JSON
-/// string has this form.
-pub fn unquote_cell(cell: &[u8]) -> Option<Vec<u8>> {
-    let inner = str::from_utf8(cell).ok()?.strip_circumfix('"', '"')?;
-    let is_quoted = inner.contains('"') && !inner.replace("\"\"", "").contains('"');
-    is_quoted.then(|| inner.replace("\"\"", "\"").into())
-}
-
-/// The prefix of a base64-encoded value.
-const BASE64_PREFIX: &str = "base64:";
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// `mput -` must read back the exact bytes that `mget -o plain` prints.
-    #[test]
-    fn line_encoding_round_trips_without_control_characters() {
-        let values: [&[u8]; 7] = [
-            b"",
-            b"plain",
-            "\u{e4}\u{1f30d}".as_bytes(),
-            b"a\tb\n",
-            b"\x1b[2J",
-            b"\xff\0",
-            b"base64:aGk=",
-        ];
-        for value in values {
-            let line = encode_line(value);
-            assert!(!line.contains(is_terminal_control), "{line:?}");
-            assert_eq!(decode_line(&"k", line.as_bytes()).as_deref(), Ok(value), "{line:?}");
-        }
-        assert!(decode_line(&"k", b"base64:a").is_err());
-    }
 }

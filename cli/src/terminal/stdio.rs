@@ -11,7 +11,7 @@
 //! in [`is_open`], where it has no request in progress that could time out.
 //!
 //! Control characters are escaped, except for newlines, tabs, colors and the sequence that redraws
-//! a progress line. In untrusted text, colors are escaped too; see [`sanitize`].
+//! a progress line. In untrusted text, colors are escaped too; see [`atoll_output::text`].
 
 use std::{
     borrow::Cow,
@@ -23,7 +23,7 @@ use std::{
 };
 
 use anstream::{AutoStream, ColorChoice, adapter::strip_str};
-pub use atoll_output::is_terminal_control;
+use atoll_output::text::sanitize_styled;
 use bytes::Bytes;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
@@ -79,8 +79,10 @@ impl OutputStream {
     }
 
     fn print(&'static self, text: &str) {
-        let text = escaped(text, style_length);
-        let text = if self.has_colors { text } else { strip_str(&text).to_string().into() };
+        let text = match sanitize_styled(text) {
+            Cow::Owned(styled) if !self.has_colors => strip_str(&styled).to_string().into(),
+            text => text,
+        };
         write(self, text.as_bytes());
     }
 
@@ -194,53 +196,6 @@ pub fn finish(result: CliResult<()>) -> CliResult<()> {
     }
 }
 
-/// Escapes all control characters in untrusted text, except newlines and tabs.
-pub fn sanitize(text: &str) -> Cow<'_, str> {
-    escaped(text, |_| 0)
-}
-
-/// Returns the bytes as text if a terminal can show them without escapes.
-pub(crate) fn as_printable(bytes: &[u8]) -> Option<&str> {
-    str::from_utf8(bytes).ok().filter(|text| text.chars().all(is_safe))
-}
-
-fn is_safe(c: char) -> bool {
-    matches!(c, '\n' | '\t') || !is_terminal_control(c)
-}
-
-/// Escapes control characters. `kept_length` returns the length of a leading sequence to keep.
-fn escaped(text: &str, kept_length: fn(&str) -> usize) -> Cow<'_, str> {
-    if text.chars().all(is_safe) {
-        return text.into();
-    }
-    let (mut safe, mut rest) = (String::with_capacity(text.len()), text);
-    while let Some(c) = rest.chars().next() {
-        let length = kept_length(rest);
-        let (head, tail) = rest.split_at(length.max(c.len_utf8()));
-        if length > 0 || is_safe(c) {
-            safe.push_str(head);
-        } else {
-            safe.extend(c.escape_default());
-        }
-        rest = tail;
-    }
-    safe.into()
-}
-
-/// Returns the length of the color or line redraw sequence at the start of `text`, or 0 if there is
-/// none.
-fn style_length(text: &str) -> usize {
-    const REDRAW_LINE: &str = "\r\x1b[2K";
-    if text.starts_with(REDRAW_LINE) {
-        return REDRAW_LINE.len();
-    }
-    let Some(codes) = text.strip_prefix("\x1b[") else { return 0 };
-    match codes.find(|c: char| !c.is_ascii_digit() && c != ';') {
-        Some(end) if codes[end..].starts_with('m') => "\x1b[".len() + end + "m".len(),
-        Some(_) | None => 0,
-    }
-}
-
 // Writes to stdout and stderr without blocking the command.
 //
 // A command shares its thread with its connections, timers and leases, so it must not wait in a
@@ -339,23 +294,5 @@ mod tests {
         let stream = OutputStream::new(io::stdout());
         stream.attempt(|| Err(ErrorKind::BrokenPipe.into()));
         assert!(stream.failure.get().is_some() && stream.write_error().is_none());
-    }
-
-    #[test]
-    fn terminal_control_sequences_are_escaped() {
-        let check = |text: &str, trusted: &str, untrusted: &str| {
-            assert_eq!(escaped(text, style_length), trusted);
-            assert_eq!(sanitize(text), untrusted);
-        };
-        check("grün\ta\nb", "grün\ta\nb", "grün\ta\nb");
-        check("\x1b[1;31mred\x1b[0m", "\x1b[1;31mred\x1b[0m", "\\u{1b}[1;31mred\\u{1b}[0m");
-        check("\r\x1b[2K5 of 6", "\r\x1b[2K5 of 6", "\\r\\u{1b}[2K5 of 6");
-        for text in
-            ["\x1b[2J", "\x1b]0;title\x07", "\x1b[", "\x1b[1;", "a\rb", "\u{9b}2J", "\u{202e}"]
-        {
-            let output = escaped(text, style_length);
-            assert!(!output.chars().any(is_terminal_control), "{output:?}");
-            assert_eq!(sanitize(text), output);
-        }
     }
 }

@@ -13,7 +13,7 @@ use serde_json::{
     ser::{CompactFormatter, Formatter, PrettyFormatter},
 };
 
-use crate::is_terminal_control;
+use crate::text::is_terminal_control;
 
 /// The largest integer up to which a double represents all integers exactly.
 const EXACT_MAX: u128 = (1 << 53) - 1;

@@ -1,6 +1,6 @@
 //! Documents for key requests: reads, writes, watches, transactions and listings.
 
-use atoll_client::{ConsensusResult, KeysPage, ReadReply, ReadValue, WriteReply};
+use atoll_client::{ConsensusResult, KeysPage, ReadReply, ReadValue, RequestError, WriteReply};
 use bytes::Bytes;
 use data_encoding::{BASE64, BASE64URL_NOPAD};
 use itertools::Itertools;
@@ -17,6 +17,20 @@ use crate::{
 /// Builds the document for a read: `atoll.get/v1`, or the schema of a type-specific command.
 pub fn read(schema: &'static str, key: &RowName, read: &ReadReply) -> impl Serialize {
     read_with(schema, key, read, reading::document(&read.value))
+}
+
+/// Serializes one entry of `atoll.mget/v1`. It is not generic, so that the escaping of the values is
+/// compiled in this crate.
+pub fn read_outcome_json(key: &RowName, outcome: &Result<ReadReply, RequestError>) -> String {
+    let read = outcome.as_ref().ok();
+    let fields = read.map(|read| reading::document(&read.value)).unwrap_or_default();
+    crate::pretty(&object! {
+        ..key,
+        ..fields,
+        ?context: read.and_then(|read| read.context.as_ref()).map(context_text),
+        ?receipt: read.map(|read| receipt::for_read(&read.receipt)),
+        ?error: outcome.as_ref().err().map(ToString::to_string),
+    })
 }
 
 /// Builds the document for a read, using the given fields for the value.

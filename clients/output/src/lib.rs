@@ -19,7 +19,8 @@
 //! [`table`] and [`mod@format`].
 //!
 //! [`name`] and [`options`] parse command-line arguments and URL parameters. [`pretty`] and
-//! [`compact`] serialize a document so that JSON parsers do not round its integers.
+//! [`compact`] serialize a document so that JSON parsers do not round its integers. [`text`]
+//! escapes the other output of the CLI.
 
 pub mod buckets;
 pub mod chart;
@@ -43,15 +44,10 @@ pub mod ring;
 pub mod rows;
 pub mod status;
 pub mod table;
+pub mod text;
 pub mod top;
 pub mod traffic;
 pub mod vector_clock;
 
 pub use json::{compact, pretty, try_pretty};
 pub use object::unless_empty;
-
-/// Returns true if a terminal interprets the character instead of displaying it. This includes the
-/// bidirectional overrides, which can be used to disguise text.
-pub fn is_terminal_control(c: char) -> bool {
-    c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}

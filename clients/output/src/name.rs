@@ -19,7 +19,7 @@ use bytes::Bytes;
 use data_encoding::HEXUPPER_PERMISSIVE;
 use serde::{Serialize, Serializer};
 
-use crate::is_terminal_control;
+use crate::text::is_terminal_control;
 
 /// A key, set element or map field name. It holds raw bytes and escapes them for display.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

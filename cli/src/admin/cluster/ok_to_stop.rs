@@ -8,9 +8,7 @@ use clap::Args;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    CliError, CliResult, Context, Exit, Report,
-    admin::change::NODE_TIMEOUT,
-    terminal::{output, stdio::sanitize},
+    CliError, CliResult, Context, Exit, Report, admin::change::NODE_TIMEOUT, terminal::output,
 };
 
 /// The pause between two checks with `--wait`.
@@ -106,5 +104,5 @@ fn describe(check: &StopCheck) -> String {
         format!("{node} does not count because it is {condition} ({details})")
     });
     let details = check.reasons.iter().cloned().chain(unavailable);
-    details.fold(verdict, |text, line| format!("{text}\n  {}", sanitize(&line)))
+    details.fold(verdict, |text, line| format!("{text}\n  {}", atoll_output::text::sanitize(&line)))
 }

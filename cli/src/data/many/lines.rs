@@ -2,7 +2,10 @@
 //! In a sorted bucket, a column with the sort key follows the key.
 
 use atoll_client::{ExportEntry, ExportSibling, ExportValue, Kind, ReadReply, ReadValue};
-use atoll_output::reading::format_timestamp;
+use atoll_output::{
+    reading::format_timestamp,
+    text::{decode_line, encode_line, last_tab, unquote_cell},
+};
 use bytes::Bytes;
 
 use crate::{
@@ -30,7 +33,7 @@ pub fn format(key: &RowName, read: &ReadReply) -> Vec<Vec<String>> {
     match &read.value {
         ReadValue::Register(siblings) => siblings
             .iter()
-            .map(|sibling| line(reading::encode_line(&sibling.value), sibling.expires_ms))
+            .map(|sibling| line(encode_line(&sibling.value), sibling.expires_ms))
             .collect(),
         other if other.is_absent() => Vec::new(),
         other => {
@@ -59,11 +62,11 @@ impl InputPair {
             (key.sort, rest) = (Some(sort), value);
         }
         let (value, expires_ms) = split_expiry(without_empty_cells(rest))?;
-        let unquoted = reading::unquote_cell(value);
+        let unquoted = unquote_cell(value);
         let value = unquoted.as_deref().unwrap_or(value);
         let value = match kind {
             Kind::Set => value.to_vec(),
-            _ => reading::decode_line(&key, value)?,
+            _ => decode_line(&key, value)?,
         };
         Ok(InputPair { key, value: value.into(), expires_ms })
     }
@@ -147,7 +150,7 @@ fn split<'a>(text: &'a [u8], separator: u8, name: &str) -> Result<(ByteName, &'a
 
 /// Splits off the last column if it is an expiry time. Any other tab is part of the value.
 fn split_expiry(text: &[u8]) -> Result<(&[u8], Option<u64>), String> {
-    let Some(index) = text.iter().rposition(|byte| *byte == b'\t') else { return Ok((text, None)) };
+    let Some(index) = last_tab(text) else { return Ok((text, None)) };
     if String::from_utf8_lossy(&text[..index]).to_lowercase().contains("\texpires=") {
         return Err("the expiry time must be the last column".into());
     }

@@ -3,7 +3,6 @@
 use std::mem::take;
 
 use atoll_client::{Receipt, RequestError};
-use serde::Serialize;
 
 use crate::{
     CliError, CliResult, Exit,
@@ -61,11 +60,11 @@ impl KeyReport {
     }
 
     /// Adds the outcome of one key, calling only the function that the output format needs.
-    pub fn add<D: Serialize>(
+    pub fn add(
         &mut self,
         key: &RowName,
         outcome: Result<Option<&Receipt>, &RequestError>,
-        document: impl FnOnce() -> D,
+        document: impl FnOnce() -> String,
         rows: impl FnOnce() -> Vec<Vec<String>>,
     ) {
         let is_json = self.options.format == OutputFormat::Json;
@@ -74,7 +73,7 @@ impl KeyReport {
                 0 => self.json = format!("{{\n  \"schema\": \"{}\",\n  \"keys\": [", self.schema),
                 _ => self.json.push(','),
             }
-            for line in atoll_output::pretty(&document()).lines() {
+            for line in document().lines() {
                 self.json.extend(["\n    ", line]);
             }
         } else {
