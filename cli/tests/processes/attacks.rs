@@ -162,6 +162,7 @@ fn malicious_requests(node: u16) -> Vec<Request> {
             limit: 9,
             prefix: Bytes::new(),
             by_token: false,
+            following: 0,
         }),
         Request::Copy(CopyRequest {
             partition: 1,
@@ -241,6 +242,7 @@ fn random_request(rng: &mut SeededRng) -> Request {
             partition,
             prefix: Bytes::new(),
             by_token: false,
+            following: u16::MAX,
             after: tail,
             limit: u16::MAX,
         }),

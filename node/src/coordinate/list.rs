@@ -1,56 +1,100 @@
 //! Lists the keys of a bucket. A listing costs one seek per partition plus its own keys.
 //!
 //! Keys are ordered only within a partition, so a listing visits each partition in sequence. For
-//! each, it scans as many owners as a read would query ([`scan`] is the owner side) and merges
-//! their rows. If the owners disagree on a key, that key is resolved with a normal read. A page
-//! therefore contains every key that a read with the same r would have found when the partition was
-//! scanned. A listing is not a snapshot: it misses keys written to positions that it has already
-//! passed.
+//! each, it merges the rows of as many owners as a read would query ([`scan`] is the owner side).
+//! If the owners disagree on a key, that key is resolved with a normal read. A page therefore
+//! contains every key that a read with the same r would have found when the page was requested. A
+//! listing is not a snapshot: it misses keys written to positions that it has already passed.
+//!
+//! An owner also returns its rows of the following partitions, so it is scanned about once per
+//! page. An owner that returns only one partition, as Atoll 0.2.0 does, is scanned for each.
 //!
 //! In a strong bucket, a key that a transaction has locked is also resolved with a read, which
 //! consults the transaction's anchor.
-//!
-//! If the level needs owners in another datacenter, several partitions are scanned at once, because
-//! a round trip for each would take most of the time.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use atoll_antientropy::Kind;
-use atoll_ring::{NodeId, Partition, Quorum, QuorumRequest};
+use atoll_ring::{Epoch, NodeId, Partition, PartitionOwners, Quorum, QuorumRequest};
 use atoll_wire::{
     ErrorCode, Failure, ListReply, ListRequest, PageToken, ReadRepairMode, Receipt, RecoveryStatus,
-    Reply, ScanReply, ScanRequest, ScannedRow, limits::LIST_KEYS_MAX, row_key,
+    Reply, ScanRequest, ScannedRow, limits::LIST_KEYS_MAX, row_key,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use parking_lot::Mutex;
+use tokio::time::Instant;
 
 use super::{
     Coordinator,
     get::{ReadOptions, read_state},
-    is_distant,
-    proof::{BoundedRead, Proof},
+    proof::BoundedRead,
     scan_quorum::{ScanResponse, all_owners_responded, is_counted, scan_quorum},
 };
 use crate::{
     catalog::route::KeyRoute,
     cluster::call::Policy,
-    replica::{LocalReplica, freshness::Rows, listing::scan},
+    replica::{freshness::Rows, listing::scan},
     request::{RequestContext, failed},
     storage::rows,
     strong,
 };
 
 /// Maximum number of rows scanned for one page. Most of them may be tombstones.
-const PAGE_ROWS_MAX: u32 = 20_000;
+const PAGE_ROWS_MAX: usize = 20_000;
 
 /// Minimum number of rows requested from an owner, so that tombstones cost few round trips.
-const SCAN_ROWS_MIN: u16 = 64;
+const SCAN_ROWS_MIN: usize = 64;
 
-/// Maximum number of concurrent scans or reads that cross the WAN, and of reads of strong keys.
+/// Maximum number of concurrent reads of keys for which the scans do not suffice.
 const CONCURRENCY: usize = 32;
+
+/// The state of the listing of one page.
+struct Listing<'a> {
+    coordinator: &'a Arc<Coordinator>,
+    list: &'a ListRequest,
+    ctx: RequestContext,
+    /// The time after which no further partition is scanned.
+    halfway: Instant,
+    /// The latest scan of each owner, by the epoch of its plan.
+    ahead: Mutex<BTreeMap<(Epoch, NodeId), FollowingRows>>,
+    /// The responses that have met the level. Equal responses meet it in every partition with this
+    /// placement, and evaluating the clauses again would be most of the cost of an empty one.
+    quorums: BTreeMap<Placement, Vec<(NodeId, RecoveryStatus)>>,
+    /// The merged rows in the order of the listing.
+    rows: Vec<MergedRow>,
+    /// The indexes of the `rows` whose keys must be read.
+    disputed: Vec<(usize, KeyRoute, Quorum)>,
+    scanned: usize,
+    receipts: Vec<Receipt>,
+}
+
+/// The epoch, the owners and the replication factor, which determine the clauses of a level.
+type Placement = (Epoch, PartitionOwners, u8);
+
+/// A row that at least one owner has returned.
+struct MergedRow {
+    partition: Partition,
+    /// The data row key, or the digest row key in a listing by token.
+    position: Bytes,
+    key: Bytes,
+    alive: bool,
+}
+
+/// An owner's rows in one partition.
+struct OwnerRows {
+    status: RecoveryStatus,
+    /// The last row examined, if more may follow.
+    last: Option<Bytes>,
+    rows: Vec<ScannedRow>,
+}
+
+/// An owner's statuses and rows in consecutive partitions.
+struct FollowingRows {
+    first_partition: usize,
+    statuses: Vec<RecoveryStatus>,
+    rows: Vec<ScannedRow>,
+}
 
 /// Returns one page of keys.
 pub(crate) async fn list(
@@ -71,126 +115,280 @@ async fn try_list(
     let prefix = if is_sorted { row_key::escape(&list.prefix) } else { list.prefix.clone() };
     let list = &ListRequest { prefix, ..list.clone() };
     let scope = PageToken::scope(coordinator.cluster.view().cluster(), ctx.bucket);
-    let page = PageToken::decode(&list.page, scope, &list.prefix)
+    let mut cursor = PageToken::decode(&list.page, scope, &list.prefix)
         .map_err(|error| Failure::refused(ErrorCode::BadPage, error.to_string()))?;
-    let groups_rows = is_sorted && !list.rows && !page.by_token;
+    let groups_rows = is_sorted && !list.rows && !cursor.by_token;
     let count = coordinator.cluster.view().partitions().count();
+    if u32::from(cursor.partition) >= count {
+        let detail = "the page token names a partition that does not exist; omit it to restart \
+                      the listing";
+        return Err(Failure::refused(ErrorCode::BadPage, detail));
+    }
     let limit = usize::from(list.limit).clamp(1, LIST_KEYS_MAX);
     let halfway = ctx.halfway(coordinator.clock.now());
-    let (mut keys, mut scanned, mut cursor) = (Vec::new(), 0, page);
-    // The results for the partitions from the cursor on, and the number to scan at once.
-    let (mut ahead, mut window) = (VecDeque::new(), 1);
-    let mut receipts = Vec::new();
-    let mut is_complete = false;
-    while u32::from(cursor.partition) < count {
-        if ahead.is_empty() {
-            let later = (cursor.partition + 1..).take_while(|next| u32::from(*next) < count);
-            let later =
-                later.map(|partition| PageToken { partition, after: Bytes::new(), ..cursor });
-            let cursors: Vec<_> =
-                std::iter::once(cursor.clone()).chain(later).take(window).collect();
-            let scans: Vec<_> =
-                cursors.iter().map(|from| list_partition(coordinator, list, from, ctx)).collect();
-            ahead.extend(join_all(scans).await);
-        }
-        let partition_page = ahead.pop_front().expect("at least one partition was scanned")?;
-        if partition_page.complete_to.is_some() {
-            (ahead, window) = (VecDeque::new(), 1);
-        } else if ahead.is_empty() && partition_page.is_distant {
-            // Scan about as many partitions as it takes to fill the page. Keys are hashed, so one
-            // partition is a fair sample, and a page lasts too few round trips for gradual growth.
-            let rows = partition_page.rows_scanned as usize + 1;
-            window = (2 * limit / rows).clamp(1, CONCURRENCY);
-        }
-        scanned += partition_page.rows_scanned;
-        receipts.push(partition_page.receipt);
+    let (ahead, quorums, rows, disputed, scanned, receipts) = Default::default();
+    let mut listing = Listing {
+        coordinator,
+        list,
+        ctx,
+        halfway,
+        ahead,
+        quorums,
+        rows,
+        disputed,
+        scanned,
+        receipts,
+    };
+    let mut keys = Vec::new();
+    let (page, done) = loop {
+        let mut next = listing.scan_partitions(cursor.clone(), limit - keys.len()).await?;
+        listing.resolve_disputes().await?;
         // In a sorted bucket, the listing skips the remaining rows of a key that it has found.
-        let (mut last_row, mut skip_to) = (None, Bytes::new());
-        for (row, alive) in partition_page.rows {
-            let (_, mut key) =
-                rows::bucket_and_key(&data_row(&row, &cursor)).expect("the row key was validated");
-            if alive && key.starts_with(&list.prefix) && row > skip_to {
+        let mut skip_to = Bytes::new();
+        for MergedRow { partition, position, mut key, alive } in listing.rows.drain(..) {
+            if alive && key.starts_with(&list.prefix) && position > skip_to {
                 if groups_rows {
-                    let partition = Partition(cursor.partition);
                     skip_to = rows::data(partition, ctx.bucket, &row_key::batch_of(&key));
                     key = row_key::decode(&key).map_or(key, |(key, _)| key);
                 }
                 keys.push(key);
             }
             if keys.len() == limit {
-                last_row = Some(row);
+                next = Some(PageToken { partition: partition.0, after: position, ..cursor });
                 break;
             }
         }
-        cursor = match (last_row, partition_page.complete_to) {
-            (Some(last), _) | (None, Some(last)) => {
-                PageToken { after: last.max(skip_to), ..cursor }
-            }
-            (None, None) if u32::from(cursor.partition) + 1 == count => {
-                is_complete = true;
-                break;
-            }
-            (None, None) => {
-                PageToken { partition: cursor.partition + 1, after: Bytes::new(), ..cursor }
-            }
-        };
-        let is_late = ahead.is_empty() && coordinator.clock.now() >= halfway;
-        if keys.len() == limit || scanned >= PAGE_ROWS_MAX || is_late {
-            break;
+        let Some(next) = next else { break (Bytes::new(), count) };
+        cursor = next;
+        if !cursor.after.is_empty() {
+            cursor.after = cursor.after.max(skip_to);
         }
-    }
-    let receipt = receipts.into_iter().reduce(Receipt::weaker).ok_or_else(|| {
-        let detail = "the page token names a partition that does not exist; omit it to restart \
-                      the listing";
-        Failure::refused(ErrorCode::BadPage, detail)
-    })?;
+        if keys.len() == limit || listing.is_exhausted() {
+            break (cursor.encode(scope, &list.prefix), cursor.partition.into());
+        }
+    };
+    let receipt = listing.receipts.into_iter().reduce(Receipt::weaker);
     Ok(ListReply {
-        page: if is_complete { Bytes::new() } else { cursor.encode(scope, &list.prefix) },
-        scanned,
-        partitions: (if is_complete { count } else { cursor.partition.into() }, count),
-        receipt,
+        page,
+        scanned: listing.scanned as u32,
+        partitions: (done, count),
+        receipt: receipt.expect("at least one partition was scanned"),
         keys: ListReply::encode_keys(&keys),
     })
 }
 
-/// The merged scan results of a partition's owners.
-struct PartitionPage {
-    /// Row keys in storage order, each with whether it has a value.
-    rows: Vec<(Bytes, bool)>,
-    /// The last row up to which the list is complete, if more rows may follow.
-    complete_to: Option<Bytes>,
-    rows_scanned: u32,
-    /// True if an owner in another datacenter was scanned.
-    is_distant: bool,
-    /// The number of owners that responded.
-    responses: usize,
-    receipt: Receipt,
+impl Listing<'_> {
+    /// Returns true if the page has used up its rows or its time.
+    fn is_exhausted(&self) -> bool {
+        self.scanned >= PAGE_ROWS_MAX || self.coordinator.clock.now() >= self.halfway
+    }
+
+    /// Merges the rows from `cursor` on until there are `wanted` of them, or enough keys to read
+    /// concurrently. Returns the position that follows them, or `None` at the end of the bucket.
+    async fn scan_partitions(
+        &mut self,
+        mut cursor: PageToken,
+        wanted: usize,
+    ) -> Result<Option<PageToken>, Failure> {
+        let first = cursor.partition;
+        loop {
+            let limit = (wanted - self.rows.len()).max(SCAN_ROWS_MIN);
+            // Keys are hashed, so the partitions so far tell how many more will fill the page.
+            let needed =
+                (limit * usize::from(cursor.partition - first)).checked_div(self.rows.len());
+            let request = ScanRequest {
+                partition: cursor.partition,
+                after: cursor.after.clone(),
+                limit: limit as u16,
+                prefix: self.list.prefix.clone(),
+                by_token: cursor.by_token,
+                following: needed.and_then(|it| (it + 1).try_into().ok()).unwrap_or(u16::MAX),
+            };
+            // All keys of a partition have the same owners.
+            let buckets = &self.coordinator.replica.buckets;
+            let route =
+                KeyRoute::for_partition(buckets, self.ctx.bucket, Partition(cursor.partition))?;
+            if let Some(after) = self.scan_partition(&route, request).await? {
+                return Ok(Some(PageToken { after, ..cursor }));
+            }
+            let Some(Partition(partition)) = self.next_partition(route) else { return Ok(None) };
+            cursor = PageToken { partition, after: Bytes::new(), ..cursor };
+            if self.rows.len() >= wanted
+                || self.disputed.len() >= CONCURRENCY
+                || self.is_exhausted()
+            {
+                return Ok(Some(cursor));
+            }
+        }
+    }
+
+    /// Merges the rows of the owners of one partition. Returns the last row up to which they are
+    /// complete, if more may follow.
+    async fn scan_partition(
+        &mut self,
+        route: &KeyRoute,
+        mut request: ScanRequest,
+    ) -> Result<Option<Bytes>, Failure> {
+        let Listing { coordinator, list, ctx, .. } = *self;
+        let replica = &coordinator.replica;
+        let bound =
+            route.definition().properties.staleness_bound(list.max_staleness_ms, &list.quorum);
+        let (quorum, proof, bounded) = match bound {
+            None => (super::quorum(&level(list.quorum, route), route)?, None, None),
+            Some(bound_ms) => {
+                let keys = route.for_row(list.prefix.clone());
+                let read =
+                    BoundedRead::new(replica, keys, Rows::WithPrefix, list.quorum, bound_ms)?;
+                (read.quorum, read.proof(ctx).await, Some(read))
+            }
+        };
+        if proof.is_some() {
+            // A proof holds for one partition, and only for a scan that begins after it.
+            request.following = 0;
+        }
+        let query = |owner| self.scan_owner(route, owner, &request);
+        let responses =
+            match (scan_quorum(replica, route, &quorum, proof, None, query).await, &bounded) {
+                (Err(failure), Some(bounded)) => return Err(bounded.explain(failure)),
+                (result, _) => result?.0,
+            };
+        let staleness = bounded.map(|bounded| bounded.staleness(proof, responses.len()));
+        self.receipts
+            .push(Receipt { staleness, ..super::read_receipt(route, &quorum, Vec::new()) });
+        if proof.is_none() {
+            let statuses = responses.iter().map(|(owner, response)| (*owner, response.status));
+            self.quorums.insert(placement(route), statuses.collect());
+        }
+
+        let complete_to = responses.values().filter_map(|response| response.last.clone()).min();
+        let mut entries_by_row: BTreeMap<&Bytes, Vec<(bool, &ScannedRow)>> = BTreeMap::new();
+        let all_owners_responded = all_owners_responded(route, &responses);
+        let mut counted = 0;
+        for response in responses.values() {
+            let counts = all_owners_responded || is_counted(route, &quorum, response);
+            counted += usize::from(counts);
+            self.scanned += response.rows.len();
+            for row in &response.rows {
+                if complete_to.as_ref().is_none_or(|end| row.row <= *end) {
+                    entries_by_row.entry(&row.row).or_default().push((counts, row));
+                }
+            }
+        }
+        for (row, entries) in entries_by_row {
+            let data_row = if request.by_token { &rows::data_of_digest(row) } else { row };
+            let listed = rows::bucket_and_key(data_row)
+                .filter(|(bucket, key)| *bucket == ctx.bucket && !route.is_reserved(key));
+            let Some((_, key)) = listed else { continue };
+            let first = entries[0].1;
+            let is_on_all_counted = entries.iter().filter(|(counts, _)| *counts).count() == counted;
+            let is_corrupt = first.digest == ScannedRow::DAMAGED;
+            let agree = is_on_all_counted
+                && !is_corrupt
+                && entries.iter().all(|(_, entry)| entry.digest == first.digest);
+            if !agree {
+                self.disputed.push((self.rows.len(), route.for_row(key.clone()), quorum));
+            }
+            self.rows.push(MergedRow {
+                partition: route.partition,
+                position: row.clone(),
+                key,
+                alive: first.alive,
+            });
+        }
+        Ok(complete_to)
+    }
+
+    /// Returns the first partition after the route's that is not known to be empty.
+    fn next_partition(&self, mut route: KeyRoute) -> Option<Partition> {
+        let mut later = route.view.partitions().all().skip(route.partition.index() + 1);
+        later.find(|partition| {
+            route.partition = *partition;
+            let is_empty = |(owner, status): &(NodeId, RecoveryStatus)| {
+                let response = self.scanned_ahead(&route, *owner);
+                response.is_some_and(|it| it.status == *status && it.rows.is_empty())
+            };
+            !self.quorums.get(&placement(&route)).is_some_and(|quorum| quorum.iter().all(is_empty))
+        })
+    }
+
+    /// Returns an owner's rows in a partition. Returns `None` if it does not respond or the scan
+    /// fails.
+    async fn scan_owner(
+        &self,
+        route: &KeyRoute,
+        owner: NodeId,
+        request: &ScanRequest,
+    ) -> Option<OwnerRows> {
+        if request.following > 0
+            && request.after.is_empty()
+            && let Some(response) = self.scanned_ahead(route, owner)
+        {
+            return Some(response);
+        }
+        let Coordinator { cluster, replica, .. } = &**self.coordinator;
+        let terms = route.terms(Policy::BULK, self.ctx);
+        let reply = match owner == cluster.id {
+            true => scan(replica, &cluster.envelope(terms), request).await.ok(),
+            false if cluster.failure_detector.is_down(owner) => None,
+            false => cluster.call(owner, request.clone(), terms).await.ok(),
+        }?;
+        let rows = ScannedRow::decode_all(&reply.rows)?;
+        let response = OwnerRows {
+            status: reply.recovery_status,
+            last: Some(reply.last).filter(|last| !last.is_empty()),
+            rows: rows_in(&rows, route.partition),
+        };
+        let first_partition = route.partition.index() + 1;
+        let following = FollowingRows { first_partition, statuses: reply.following, rows };
+        self.ahead.lock().insert((route.epoch(), owner), following);
+        Some(response)
+    }
+
+    /// Returns an owner's rows in a partition, if the scan of an earlier one has covered it.
+    fn scanned_ahead(&self, route: &KeyRoute, owner: NodeId) -> Option<OwnerRows> {
+        let ahead = self.ahead.lock();
+        let following = ahead.get(&(route.epoch(), owner))?;
+        let index = route.partition.index().checked_sub(following.first_partition)?;
+        let status = *following.statuses.get(index)?;
+        Some(OwnerRows { status, last: None, rows: rows_in(&following.rows, route.partition) })
+    }
+
+    /// Reads the keys for which the scans do not suffice.
+    async fn resolve_disputes(&mut self) -> Result<(), Failure> {
+        for batch in std::mem::take(&mut self.disputed).chunks(CONCURRENCY) {
+            let reads: Vec<_> =
+                batch.iter().map(|(_, route, quorum)| self.has_value(route, *quorum)).collect();
+            for ((index, ..), alive) in batch.iter().zip(join_all(reads).await) {
+                self.rows[*index].alive = alive?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a key. Returns true if it has a value.
+    async fn has_value(&self, route: &KeyRoute, quorum: Quorum) -> Result<bool, Failure> {
+        let Listing { coordinator, ctx, .. } = *self;
+        if route.kind == Kind::Strong {
+            let read = strong::get(&coordinator.strong, route.key.clone(), ctx);
+            // Only a Paxos round expires a strong value.
+            return Ok(route.scope().wrap(read).await?.0.has_value(0));
+        }
+        let options = ReadOptions::new(quorum, ReadRepairMode::Async);
+        let state = route.scope().wrap(read_state(coordinator, route, options, ctx)).await?.state;
+        Ok(state.has_value(coordinator.cluster.time.for_state(&state)?))
+    }
 }
 
-async fn list_partition(
-    coordinator: &Arc<Coordinator>,
-    list: &ListRequest,
-    cursor: &PageToken,
-    ctx: RequestContext,
-) -> Result<PartitionPage, Failure> {
-    // All keys of a partition have the same owners.
-    let route = KeyRoute::for_partition(
-        &coordinator.replica.buckets,
-        ctx.bucket,
-        Partition(cursor.partition),
-    )?;
-    let bound = route.definition().properties.staleness_bound(list.max_staleness_ms, &list.quorum);
-    let Some(bound_ms) = bound else {
-        let quorum = super::quorum(&level(list.quorum, &route), &route)?;
-        return scan_partition(coordinator, list, cursor, route, quorum, None, ctx).await;
-    };
-    let (replica, keys) = (&coordinator.replica, route.for_row(list.prefix.clone()));
-    let bounded = BoundedRead::new(replica, keys, Rows::WithPrefix, list.quorum, bound_ms)?;
-    let proof = bounded.proof(ctx).await;
-    let page = scan_partition(coordinator, list, cursor, route, bounded.quorum, proof, ctx);
-    let mut page = page.await.map_err(|failure| bounded.explain(failure))?;
-    page.receipt.staleness = Some(bounded.staleness(proof, page.responses));
-    Ok(page)
+fn placement(route: &KeyRoute) -> Placement {
+    let n = route.bucket_n();
+    (route.epoch(), route.owners(n), n)
+}
+
+/// Returns those of the sorted rows that are in a partition.
+fn rows_in(scanned: &[ScannedRow], partition: Partition) -> Vec<ScannedRow> {
+    let prefix = partition.0.to_be_bytes();
+    let rest = &scanned[scanned.partition_point(|it| *it.row < prefix[..])..];
+    rest.iter().take_while(|it| it.row.starts_with(&prefix)).cloned().collect()
 }
 
 /// Returns the level of a listing. By default, that of a strong bucket needs a majority of owners
@@ -202,116 +400,8 @@ fn level(requested: QuorumRequest, route: &KeyRoute) -> QuorumRequest {
     super::strict_majority(requested)
 }
 
-async fn scan_partition(
-    coordinator: &Arc<Coordinator>,
-    list: &ListRequest,
-    cursor: &PageToken,
-    route: KeyRoute,
-    quorum: Quorum,
-    proof: Option<Proof>,
-    ctx: RequestContext,
-) -> Result<PartitionPage, Failure> {
-    let request = ScanRequest {
-        partition: cursor.partition,
-        after: cursor.after.clone(),
-        limit: list.limit.max(SCAN_ROWS_MIN),
-        prefix: list.prefix.clone(),
-        by_token: cursor.by_token,
-    };
-    let query = |owner| scan_owner(&coordinator.replica, &route, owner, &request, ctx);
-    let (responses, _) =
-        scan_quorum(&coordinator.replica, &route, &quorum, proof, None, query).await?;
-    let rows_scanned = responses.values().map(|response| response.examined).sum();
-    let is_distant = responses.keys().any(|owner| is_distant(&route, *owner));
-    let ends = responses.values().filter(|response| !response.last.is_empty());
-    let complete_to: Option<Bytes> = ends.map(|response| response.last.clone()).min();
-    let mut entries_by_row: BTreeMap<Bytes, Vec<(bool, ScannedRow)>> = BTreeMap::new();
-    let all_owners_responded = all_owners_responded(&route, &responses);
-    let counts =
-        |response: &ScanReply| all_owners_responded || is_counted(&route, &quorum, response);
-    let counted = responses.values().filter(|response| counts(response)).count();
-    for response in responses.values() {
-        let counts = counts(response);
-        let rows = ScannedRow::decode_all(&response.rows).ok_or_else(|| {
-            Failure::refused(ErrorCode::Internal, "an owner returned malformed rows")
-        })?;
-        for row in rows {
-            let is_listed = rows::bucket_and_key(&data_row(&row.row, cursor))
-                .is_some_and(|(bucket, key)| bucket == ctx.bucket && !route.is_reserved(&key));
-            if is_listed && complete_to.as_ref().is_none_or(|end| row.row <= *end) {
-                entries_by_row.entry(row.row.clone()).or_default().push((counts, row));
-            }
-        }
-    }
-    let (mut all, mut disputed) = (Vec::with_capacity(entries_by_row.len()), Vec::new());
-    for (row, entries) in entries_by_row {
-        let first = &entries[0].1;
-        let is_on_all_counted = entries.iter().filter(|(counts, _)| *counts).count() == counted;
-        let is_corrupt = first.digest == ScannedRow::DAMAGED;
-        let agree = is_on_all_counted
-            && !is_corrupt
-            && entries.iter().all(|(_, entry)| entry.digest == first.digest);
-        if !agree {
-            disputed.push((all.len(), data_row(&row, cursor)));
-        }
-        all.push((row, first.alive));
-    }
-    // One transaction can have locked thousands of keys.
-    let is_concurrent = is_distant || route.kind == Kind::Strong;
-    for batch in disputed.chunks(if is_concurrent { CONCURRENCY } else { 1 }) {
-        let reads: Vec<_> =
-            batch.iter().map(|(_, row)| has_value(coordinator, &route, quorum, row, ctx)).collect();
-        for ((index, _), alive) in batch.iter().zip(join_all(reads).await) {
-            all[*index].1 = alive?;
-        }
-    }
-    let (responses, receipt) = (responses.len(), super::read_receipt(&route, &quorum, Vec::new()));
-    Ok(PartitionPage { rows: all, complete_to, rows_scanned, is_distant, responses, receipt })
-}
-
-/// Returns the data row key of a scanned row.
-fn data_row(scanned: &Bytes, cursor: &PageToken) -> Bytes {
-    if cursor.by_token { rows::data_of_digest(scanned) } else { scanned.clone() }
-}
-
-/// Reads a key for which the scans do not suffice. Returns true if it has a value.
-async fn has_value(
-    coordinator: &Arc<Coordinator>,
-    route: &KeyRoute,
-    quorum: Quorum,
-    row: &Bytes,
-    ctx: RequestContext,
-) -> Result<bool, Failure> {
-    let (_, key) = rows::bucket_and_key(row).expect("the row key was validated");
-    if route.kind == Kind::Strong {
-        let record = route.scope().wrap(strong::get(&coordinator.strong, key, ctx)).await?;
-        // Only a Paxos round expires a strong value.
-        return Ok(record.0.has_value(0));
-    }
-    let route = KeyRoute { key, row: row.clone(), ..route.clone() };
-    let options = ReadOptions::new(quorum, ReadRepairMode::Async);
-    let state = route.scope().wrap(read_state(coordinator, &route, options, ctx)).await?.state;
-    Ok(state.has_value(coordinator.cluster.time.for_state(&state)?))
-}
-
-impl ScanResponse for ScanReply {
+impl ScanResponse for OwnerRows {
     fn recovery_status(&self) -> RecoveryStatus {
-        self.recovery_status
-    }
-}
-
-/// Scans one owner. Returns `None` if it does not respond or the scan fails.
-async fn scan_owner(
-    replica: &LocalReplica,
-    route: &KeyRoute,
-    owner: NodeId,
-    request: &ScanRequest,
-    ctx: RequestContext,
-) -> Option<ScanReply> {
-    let cluster = &replica.cluster;
-    match owner == cluster.id {
-        true => scan(replica, &route.envelope(cluster, ctx), request).await.ok(),
-        false if cluster.failure_detector.is_down(owner) => None,
-        false => cluster.call(owner, request.clone(), route.terms(Policy::BULK, ctx)).await.ok(),
+        self.status
     }
 }

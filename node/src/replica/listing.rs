@@ -1,4 +1,7 @@
-//! The owner's side of a listing: returns the keys of one bucket in one partition.
+//! The owner's side of a listing: returns the keys of one bucket in consecutive partitions.
+//!
+//! The first partition may take several pages. The following ones are returned only whole, and only
+//! up to the first that has quarantined rows.
 //!
 //! Keys are normally listed in their storage order, from the heads of the records. A caller that
 //! can keep only a number between pages, such as Redis's SCAN, lists them by ring token instead.
@@ -10,6 +13,7 @@ use atoll_ring::Partition;
 use atoll_wire::{
     BucketId, Envelope, ErrorCode, Failure, ScanReply, ScanRequest, ScannedRow,
     limits::SCAN_ROWS_MAX,
+    range::{Interval, Intervals},
 };
 use bytes::Bytes;
 
@@ -24,7 +28,7 @@ use crate::{
         rows,
     },
     threads::Scope,
-    trust::Purpose,
+    trust::{Purpose, Rows},
 };
 
 /// Maximum number of reads of one page. A read is repeated if corruption was found meanwhile.
@@ -34,11 +38,14 @@ const SCAN_ATTEMPTS_MAX: usize = 4;
 /// all.
 const SORTED_ROWS_MAX: usize = 512;
 
+/// Maximum number of following partitions in a reply, whose header must hold their statuses.
+const FOLLOWING_MAX: u16 = 4096;
+
 /// The description of a key that the coordinator must read from the replicas, because its head is
 /// corrupt or does not show whether it has a value.
 const UNKNOWN: (bool, Digest) = (false, ScannedRow::DAMAGED);
 
-/// Handles a scan on an owner: returns a bucket's rows in a partition, starting after a given row.
+/// Handles a scan on an owner: returns a bucket's rows from a position in a partition on.
 pub(crate) async fn scan(
     replica: &LocalReplica,
     envelope: &Envelope,
@@ -46,7 +53,8 @@ pub(crate) async fn scan(
 ) -> Result<ScanReply, Failure> {
     let bucket = envelope.bucket;
     let partition = Partition(scan.partition);
-    if !replica.cluster.view().partitions().contains(partition) {
+    let view = replica.cluster.view();
+    if !view.partitions().contains(partition) {
         let detail = format!("partition {partition} does not exist");
         return Err(Failure::refused(ErrorCode::Malformed, detail));
     }
@@ -59,8 +67,12 @@ pub(crate) async fn scan(
     for _ in 0..SCAN_ATTEMPTS_MAX {
         check_ownership()?;
         let corruption = replica.trust.corruption_generation();
-        let reply = scan_page(replica, partition, bucket, scan).await?;
+        let mut reply = scan_page(replica, partition, bucket, scan).await?;
         check_ownership()?;
+        // The following partitions are fenced together: the view must be that of the plan.
+        if view.epoch() != envelope.epoch || replica.cluster.view().epoch() != envelope.epoch {
+            reply.following.clear();
+        }
         if corruption == replica.trust.corruption_generation() {
             return Ok(reply);
         }
@@ -81,12 +93,32 @@ async fn scan_page(
     let purpose = if scan.by_token { Purpose::ListByToken } else { Purpose::List };
     let status = replica.trust.before_scan(partition, bucket, &prefix, purpose);
 
+    let mut list = vec![Interval::prefix(&prefix)];
+    let mut following = Vec::new();
+    let later = replica.cluster.view().partitions().all().skip(partition.index() + 1);
+    for partition in later.take(scan.following.min(FOLLOWING_MAX).into()) {
+        let keys = Rows::Bucket(partition, bucket);
+        if !replica.trust.counts(keys, Purpose::Record) {
+            break;
+        }
+        following.push(replica.trust.status(keys, Purpose::List));
+        if fence::stores_bucket(&replica.buckets, partition, bucket) {
+            list.push(Interval::prefix(&rows::data(partition, bucket, &scan.prefix)));
+        }
+    }
+
+    let resumes = !scan.by_token && !scan.after.is_empty();
+    let mut heads = RowScan::new(Keyspace::Data, b"", resumes.then(|| scan.after.clone()));
+    heads.rows_max = if scan.by_token { SORTED_ROWS_MAX } else { limit };
+    heads.examined_max *= list.len();
+    let heads = RowScan { heads_only: true, by_prefix: true, ..heads };
+    let mut page = replica.disk.read_intervals(heads, Intervals { list, reverse: false }).await?;
     let after = whole.after.clone().max(scan.after.clone());
-    let page = match scan.by_token {
-        false => read_heads(replica, &prefix, Some(after.clone()), limit).await,
-        true => read_by_token(replica, partition, &prefix, &after, limit).await,
-    }?;
-    let covered = RowRange { after, last: page.next.clone().unwrap_or(whole.last) };
+    if scan.by_token && page.next.as_ref().is_some_and(|next| whole.contains(next)) {
+        following.clear();
+        page = read_by_token(replica, partition, &prefix, &after, limit).await?;
+    }
+    let covered = RowRange { after, last: page.next.clone().unwrap_or(RowRange::ALL.last) };
 
     let now_ms = replica.cluster.time.now_ms().ok();
     let describe = |(row, value): (Bytes, Bytes)| {
@@ -97,7 +129,7 @@ async fn scan_page(
     let quarantined = status.damaged_keys.iter().map(|row| (row.clone(), UNKNOWN));
     let mut described: Vec<_> = page.rows.into_iter().map(describe).collect();
     if replica.buckets.is_strong(bucket) {
-        find_unmarked_intents(replica, partition, &mut described).await;
+        find_unmarked_intents(replica, &mut described).await;
     }
     let mut found: BTreeMap<Bytes, (bool, Digest)> = described
         .into_iter()
@@ -121,41 +153,35 @@ async fn scan_page(
         found.truncate(limit);
         last = found[limit - 1].row.clone();
     }
+    if let Some(incomplete) = rows::partition_of_data(&last) {
+        following.truncate(incomplete.index().saturating_sub(partition.index() + 1));
+        if incomplete != partition {
+            last.clear();
+        }
+    }
     Ok(ScanReply {
         last,
         examined: u32::try_from(found.len()).expect("the limit fits in u32"),
         recovery_status,
+        following,
         rows: ScannedRow::encode_all(&found),
     })
 }
 
 /// Describes the keys that have no value but an intent as unknown. The heads that Atoll 0.2.0 has
 /// written do not show intents, and such a key may have been created by a committed transaction.
-async fn find_unmarked_intents(
-    replica: &LocalReplica,
-    partition: Partition,
-    described: &mut [(Bytes, (bool, Digest))],
-) {
+async fn find_unmarked_intents(replica: &LocalReplica, described: &mut [(Bytes, (bool, Digest))]) {
     let mut absent: Vec<_> = described.iter_mut().filter(|(_, (alive, _))| !alive).collect();
     let absent_rows: Vec<Bytes> = absent.iter().map(|(row, _)| row.clone()).collect();
     replica.disk.prefetch(absent_rows).await;
     for (row, description) in &mut absent {
+        let partition = rows::partition_of_data(row).expect("the row has a scanned prefix");
         let value = Scope::Partition(partition).run(|| replica.disk.get(Keyspace::Data, row));
         let record = value.ok().flatten().and_then(|value| StoredRecord::decode(row, &value).ok());
         if record.is_none_or(|record| has_intent(&record.state)) {
             *description = UNKNOWN;
         }
     }
-}
-
-async fn read_heads(
-    replica: &LocalReplica,
-    prefix: &[u8],
-    after: Option<Bytes>,
-    rows_max: usize,
-) -> Result<RowPage, StoreError> {
-    let scan = RowScan::new(Keyspace::Data, prefix, after);
-    replica.disk.read_page(RowScan { rows_max, heads_only: true, ..scan }).await
 }
 
 /// Returns at least the records whose digest row keys lie after `after` and up to the page's
@@ -170,10 +196,6 @@ async fn read_by_token(
     after: &Bytes,
     limit: usize,
 ) -> Result<RowPage, StoreError> {
-    let all = read_heads(replica, prefix, None, SORTED_ROWS_MAX).await?;
-    if all.next.is_none() {
-        return Ok(all);
-    }
     let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), Some(after.clone()));
     let digests = replica.disk.read_page(scan).await?;
     let names = digests.rows.iter().map(|(row, _)| rows::data_of_digest(row));

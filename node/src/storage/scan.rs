@@ -38,6 +38,10 @@ pub struct RowScan {
     pub heads_only: bool,
     /// If true, the scan never waits for the disk; see [`StorePage::would_block`].
     pub cached_only: bool,
+    /// If true, each interval of a forward scan of several intervals consists of the rows with one
+    /// prefix, which the Bloom filters can rule out. Such a page also has a time limit. If its
+    /// `next` is one of the prefixes, no row with that prefix has been read.
+    pub by_prefix: bool,
 }
 
 impl RowScan {
@@ -54,6 +58,7 @@ impl RowScan {
             direction: ScanDirection::Forward,
             heads_only: false,
             cached_only: false,
+            by_prefix: false,
         }
     }
 

@@ -248,14 +248,13 @@ async fn listing_across_datacenters_does_not_take_a_round_trip_per_partition() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn listing_of_a_small_bucket_scans_32_partitions_per_round_trip() {
+async fn listing_of_a_small_bucket_takes_one_round_trip() {
     let cluster = start("eu=3,us=3").await;
     let bucket = TestBucket::create(&cluster, Kind::Register).await;
     let (eu, options) = (cluster.nodes_in("eu"), at(EachQuorum, "eu"));
-    let first = page(&bucket, eu[0], "", &Bytes::new(), &options, 1000).await.expect("all are up");
-    let round_trips = 1 + (first.partitions.1 - 1).div_ceil(32);
+    page(&bucket, eu[0], "", &Bytes::new(), &options, 1000).await.expect("all are up");
     let (_, elapsed) = timed(list_all(&bucket, &eu, "", &options, 1000)).await;
-    assert!(elapsed < (round_trips + 1) * RTT, "{elapsed:?}");
+    assert!(elapsed < 2 * RTT, "{elapsed:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,16 +1,19 @@
 //! Listing the keys of a bucket returns each live key exactly once.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use atoll_antientropy::Kind;
 use atoll_node::{
+    Node,
     storage::{Keyspace, RowWrite, Store as _, memory::MemoryStore},
     testing::faulty_store::MoveStep,
 };
 use atoll_paxos::TransactionPhase;
-use atoll_ring::{NodeId, Token};
+use atoll_ring::{ClusterId, Epoch, NodeId, Token};
+use atoll_transport::{Caller, Handler, HandlerReply};
 use atoll_wire::{
-    ErrorCode, Failure, KeyAddress, ListReply, ListRequest, PageToken, Reply, Request, WriteEffect,
+    Channel, Envelope, ErrorCode, Failure, KeyAddress, ListReply, ListRequest, PageToken, Reply,
+    Request, Role, ScanRequest, ScannedRow, WriteEffect,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -18,7 +21,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     bucket::{TestBucket, WriteParams, add, once, put, remove},
-    cluster::{DEFAULT, RequestOptions, TestCluster, r, w},
+    cluster::{ClusterSpec, DEFAULT, RequestOptions, TestCluster, r, w},
     feed::consumer::FeedCluster,
     rebalance::RebalanceFixture,
 };
@@ -97,6 +100,134 @@ async fn listing_scans_only_matching_keys() {
     let listed = page(&bucket, NodeId(1), "cart", &Bytes::new(), &r(1), 1000).await;
     let listed = listed.expect("the owners are up");
     assert_eq!((listed.decode_keys().expect("keys").len(), listed.scanned), (10, 10));
+}
+
+/// Lists a bucket in one page. Returns its keys and the number of messages in the whole cluster.
+async fn count_messages(
+    cluster: &TestCluster,
+    bucket: &TestBucket,
+    start: &PageToken,
+) -> (usize, u64) {
+    let token = start.encode(PageToken::scope(cluster.view.cluster(), bucket.id), b"");
+    let before = cluster.network.traffic().sent;
+    let listed = page(bucket, NodeId(1), "", &token, &DEFAULT, 1000).await.expect("enough are up");
+    assert!(listed.page.is_empty(), "one page has all keys");
+    (listed.decode_keys().expect("keys").len(), cluster.network.traffic().sent - before)
+}
+
+/// Regression test: a listing sent a request for each partition, even for an empty bucket.
+#[tokio::test(start_paused = true)]
+async fn listing_of_a_small_bucket_scans_each_member_once() {
+    for nodes in [3, 5] {
+        let spec = ClusterSpec { partitions: 256, ..ClusterSpec::new(nodes, 3) };
+        let mut cluster = TestCluster::start_as(spec).await;
+        let empty = TestBucket::create(&cluster, Kind::Strong).await;
+        let small = TestBucket::create(&cluster, Kind::Register).await;
+        write_all(&small, NodeId(1), &key_set("cart", 100)).await;
+        for stopped in [None, Some(NodeId(2))] {
+            stopped.into_iter().for_each(|node| cluster.crash(node));
+            tokio::time::sleep(Duration::from_secs(10)).await;
+            for start in [PageToken::first(), PageToken::at(0, 0)] {
+                for (bucket, expected) in [(&empty, 0), (&small, 100)] {
+                    let (keys, messages) = count_messages(&cluster, bucket, &start).await;
+                    assert_eq!(keys, expected);
+                    // The limit leaves room for heartbeats.
+                    assert!(messages < 60, "{messages} messages on {nodes} nodes, {stopped:?}");
+                }
+            }
+        }
+    }
+}
+
+/// A coordinator of Atoll 0.2.0 asks for no following partitions, and would list their rows too
+/// early. An owner reports them only if they are whole.
+#[tokio::test(start_paused = true)]
+async fn owner_returns_following_partitions_only_if_requested_and_complete() {
+    let cluster = TestCluster::start(3).await;
+    let bucket = TestBucket::create(&cluster, Kind::Register).await;
+    write_all(&bucket, NodeId(1), &key_set("cart", 200)).await;
+    cluster.settle().await;
+    let scan = async |following, limit| {
+        let (after, prefix) = Default::default();
+        let scan = ScanRequest { partition: 0, after, limit, prefix, by_token: false, following };
+        let envelope = Envelope {
+            epoch: cluster.view.epoch(),
+            remaining_ms: 1000,
+            operation: 0,
+            bucket: bucket.id,
+            trace: false,
+            role: Role::Node,
+            may_release: false,
+            traceparent: None,
+            definition: None,
+            sent_ms: 0,
+        };
+        let port = cluster.network.port(NodeId(2));
+        let reply = port.call(NodeId(1), Channel::Bulk, envelope, Request::Scan(scan)).await;
+        let Ok((_, Reply::Scanned(reply))) = reply else { panic!("{reply:?}") };
+        assert!(reply.last.is_empty(), "the first partition is complete");
+        (reply.following.len(), ScannedRow::decode_all(&reply.rows).expect("rows"))
+    };
+    let (following, all) = scan(u16::MAX, 1000).await;
+    assert_eq!((following, all.len()), (63, 200));
+    let partition = |row: &ScannedRow| usize::from(row.row[1]);
+    let first = Vec::from_iter(all.iter().filter(|row| partition(row) == 0).cloned());
+    assert_eq!(scan(0, 1000).await, (0, first));
+    assert_eq!(scan(u16::MAX, 100).await.0, partition(&all[99]) - 1);
+}
+
+/// A node that scans one partition at a time, like Atoll 0.2.0.
+struct PreviousRelease(Arc<Node>);
+
+impl Handler for PreviousRelease {
+    fn node(&self) -> NodeId {
+        Handler::node(&*self.0)
+    }
+
+    fn cluster(&self) -> ClusterId {
+        Handler::cluster(&*self.0)
+    }
+
+    fn epoch(&self) -> Epoch {
+        Handler::epoch(&*self.0)
+    }
+
+    fn handle(
+        self: Arc<Self>,
+        caller: Caller,
+        envelope: Envelope,
+        mut request: Request,
+    ) -> HandlerReply {
+        if let Request::Scan(scan) = &mut request {
+            scan.following = 0;
+        }
+        self.0.clone().handle(caller, envelope, request)
+    }
+}
+
+/// The keys are only on the two nodes of the previous release, so an empty reply of the third must
+/// not stand for a partition.
+#[tokio::test(start_paused = true)]
+async fn listing_scans_members_of_the_previous_release_for_each_partition() {
+    let limits = atoll_node::HintLimits {
+        bytes_per_owner_max: 0,
+        downtime_max: Duration::from_secs(100_000),
+    };
+    let cluster = TestCluster::start_with(3, limits).await;
+    let bucket = TestBucket::create(&cluster, Kind::Register).await;
+    let keys = key_set("cart", 20);
+    cluster.isolate(NodeId(3));
+    cluster.settle().await;
+    for key in &keys {
+        let written = bucket.change(NodeId(1), key, &put("v"), &WriteParams::none(), &w(2)).await;
+        written.expect("two replicas are available");
+    }
+    cluster.rejoin(NodeId(3));
+    cluster.settle().await;
+    for node in [NodeId(1), NodeId(2)] {
+        cluster.network.plug(Arc::new(PreviousRelease(cluster.node(node).clone())));
+    }
+    assert_eq!(list_all(&bucket, &[NodeId(3)], "", &r(2), 1000).await.0, keys);
 }
 
 /// One partition has so many keys that its owners scan the digests. The others sort their records.

@@ -1,9 +1,9 @@
 //! Paginated listing of the keys of a bucket.
 //!
 //! A client requests a page from any node ([`ListRequest`]). That node visits the partitions in
-//! order, scans the owners of each ([`ScanRequest`]), and stops when the page is full or its work
-//! budget is spent. Each page ends with a [`PageToken`] for the next one. The token contains no
-//! secrets and is valid for as long as the bucket exists.
+//! order, scans their owners ([`ScanRequest`]) for many partitions at once, and stops when the page
+//! is full or its work budget is spent. Each page ends with a [`PageToken`] for the next one. The
+//! token contains no secrets and is valid for as long as the bucket exists.
 
 use atoll_antientropy::Digest;
 use atoll_ring::{ClusterId, QuorumRequest};
@@ -64,7 +64,7 @@ impl ListReply {
     }
 }
 
-/// Scans an owner's rows of the envelope's bucket in one partition.
+/// Scans an owner's rows of the envelope's bucket in a partition, and in those that follow it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanRequest {
     /// The partition.
@@ -78,17 +78,22 @@ pub struct ScanRequest {
     /// If true, orders the rows by ring token instead of by key. All positions and rows are
     /// then digest row keys.
     pub by_token: bool,
+    /// The maximum number of following partitions to scan as well. They share the limit.
+    pub following: u16,
 }
 
 /// The result of a scan, in row order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScanReply {
-    /// The last row examined if more may follow; empty at the end of the partition.
+    /// The last row examined if more may follow in the first partition; empty at its end.
     pub last: Bytes,
     /// The number of rows examined.
     pub examined: u32,
-    /// Indicates whether the owner may have lost data in this partition.
+    /// Indicates whether the owner may have lost data in the first partition.
     pub recovery_status: RecoveryStatus,
+    /// The owner's status in each following partition whose rows are complete. The entries of
+    /// partitions that it does not own have no meaning, and neither have any later rows.
+    pub following: Vec<RecoveryStatus>,
     /// Tail: the encoded [`ScannedRow`]s.
     #[serde(skip)]
     pub rows: Bytes,

@@ -1,6 +1,6 @@
 //! Reads that run on the I/O pool, so that no runtime thread and no lock waits for the disk.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use atoll_wire::{
     AckLevel,
@@ -8,6 +8,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
 use super::{CommitQueue, CommitState, io_pool::IoClass};
 use crate::fast_paths;
@@ -24,6 +25,10 @@ const PREFETCH_ROWS_MIN: usize = 4;
 const INLINE_INTERVALS_MAX: usize = 32;
 const INLINE_EXAMINED_MAX: usize = 512;
 const INLINE_BYTES_MAX: usize = 256 << 10;
+
+/// The time after which a scan [by prefix](RowScan::by_prefix) begins no further prefix. Each may
+/// cost several disk reads without yielding a row.
+const PREFIXES_TIME_MAX: Duration = Duration::from_millis(50);
 
 /// A background scan that reads one page after another.
 pub(crate) struct PagedScan<'a> {
@@ -245,9 +250,18 @@ fn read_applied(
 ) -> Result<StorePage, StoreError> {
     scan.examined_max = scan.examined_max.div_ceil(list.len().max(1));
     let mut page = StorePage::default();
+    let mut started = None;
     let mut list = list.iter().filter(|interval| interval.contains(&interval.from));
     while let Some(interval) = if *reverse { list.next_back() } else { list.next() } {
-        scan.within = interval.clone();
+        if scan.by_prefix {
+            scan.prefix = interval.from.clone();
+            let now = Instant::now();
+            if now - *started.get_or_insert(now) > PREFIXES_TIME_MAX {
+                return Ok(StorePage { next: Some(scan.prefix), ..page });
+            }
+        } else {
+            scan.within = interval.clone();
+        }
         let StorePage { rows, next, would_block, .. } = read_interval(store, &scan)?;
         let bytes = rows.iter().map(|(row, value)| row.len() + value.len()).sum();
         scan.bytes_max = scan.bytes_max.saturating_sub(bytes);

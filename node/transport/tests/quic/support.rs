@@ -232,6 +232,7 @@ impl StubNode {
                 last: Bytes::new(),
                 examined: 0,
                 recovery_status: RecoveryStatus::Verified,
+                following: Vec::new(),
                 rows: Bytes::new(),
             }),
             Request::Replicate(_) => Reply::Replicated(ReplicateReply {
@@ -563,6 +564,7 @@ pub fn sample_request(kind: MessageKind) -> Request {
             limit: 1,
             prefix: Bytes::new(),
             by_token: false,
+            following: 0,
         }),
         MessageKind::Batch => Request::Batch(InternodeBatch::new(&[])),
         MessageKind::Replicate => replicate(Bytes::from_static(b"state")),

@@ -499,6 +499,7 @@ fn write_with_tail(
                 last,
                 examined: 0,
                 recovery_status: RecoveryStatus::Verified,
+                following: Vec::new(),
                 rows: tail,
             }))
         }

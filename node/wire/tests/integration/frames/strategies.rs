@@ -155,6 +155,7 @@ pub(super) fn request() -> impl Strategy<Value = Request> {
                 partition,
                 prefix: after.slice(..after.len() / 2),
                 by_token: limit % 2 == 0,
+                following: limit / 2,
                 after,
                 limit,
             })
@@ -751,7 +752,13 @@ pub(super) fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
             |(last, examined, recovery_status, rows)| {
                 (
                     MessageKind::Scan,
-                    Reply::Scanned(ScanReply { last, examined, recovery_status, rows }),
+                    Reply::Scanned(ScanReply {
+                        last,
+                        examined,
+                        recovery_status,
+                        following: vec![recovery_status; examined as usize % 4],
+                        rows,
+                    }),
                 )
             }
         ),

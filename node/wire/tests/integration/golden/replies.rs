@@ -143,6 +143,7 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
                 last: Bytes::from_static(b"the last row"),
                 examined: 70_001,
                 recovery_status: RecoveryStatus::Recovering,
+                following: vec![RecoveryStatus::Verified, RecoveryStatus::Recovering],
                 rows: ScannedRow::encode_all(&[ScannedRow {
                     row: Bytes::from_static(b"a row"),
                     alive: true,

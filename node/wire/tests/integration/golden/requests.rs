@@ -128,6 +128,7 @@ pub(super) fn requests() -> Vec<Request> {
             limit: 998,
             prefix: Bytes::from_static(b"user:"),
             by_token: true,
+            following: 515,
         }),
         Request::Batch(InternodeBatch { frames: Bytes::from_static(b"frames, as they are") }),
         Request::Many(ManyRequest::new(&[
