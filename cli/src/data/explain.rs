@@ -72,7 +72,9 @@ pub struct ExplainArgs {
 pub async fn run(args: ExplainArgs, cx: &Context) -> CliResult<Report> {
     let quorum = args.quorum.request();
     Quorum::check(&quorum).map_err(CliError::refused)?;
-    let (bucket, timeout, via) = (args.bucket, args.timeout, args.via);
+    let bucket = args.bucket;
+    let timeout = args.timeout;
+    let via = args.via;
     let mut options = Options {
         bucket: Some(bucket.clone()),
         quorum,
@@ -91,7 +93,8 @@ pub async fn run(args: ExplainArgs, cx: &Context) -> CliResult<Report> {
     client.check_row(&row, &options).await?;
     let explanation = client.explain_measured(&row, &options).await?;
     let read_only = read_only_nodes(&client, &explanation.details).await;
-    let (node, round_trip) = (NodeId(explanation.details.node), explanation.latency.as_secs_f64());
+    let node = NodeId(explanation.details.node);
+    let round_trip = explanation.latency.as_secs_f64();
     let took = format!("the round trip to {node} adds {} ms", approximate_ms(round_trip * 1000.0));
     let took = (cx.format == OutputFormat::Table).then(|| output::dim(took));
     let forecast = Forecast::new(&client, definition, &explanation.details, Default::default());
@@ -143,7 +146,9 @@ fn report(
             "\nPredicted for all keys of the bucket, with readers and writers in one datacenter:\n";
         summary += &output::render(OutputFormat::Table, &headings, &table.rows);
     }
-    let (partition, token, epoch) = (details.partition, details.token, explanation.epoch);
+    let partition = details.partition;
+    let token = details.token;
+    let epoch = explanation.epoch;
     let preface = format!(
         "`{key}` is in partition {partition} (token {token:016x}) at epoch {epoch}, according to {}",
         NodeId(details.node)

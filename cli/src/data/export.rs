@@ -228,7 +228,9 @@ async fn export(
     } else if position.bytes == 0 {
         position.bytes += output.write_line(ExportLine::Header(header)).await?;
     }
-    let (resumed_keys, mut vanished, mut share) = (position.keys, 0, None);
+    let resumed_keys = position.keys;
+    let mut vanished = 0;
+    let mut share = None;
     let input = list_keys(bulk.clone(), position.page.clone());
     let plain = output.plain.clone();
     let read = move |bulk, items| read_batch(bulk, items, plain.clone());

@@ -78,7 +78,9 @@ pub async fn run(args: FindArgs, cx: &Context) -> CliResult<Report> {
         .keys_only(args.keys_only)
         .limit(args.limit.unwrap_or(if all { ROWS_MAX } else { Range::DEFAULT_LIMIT }))
         .page(args.page);
-    let (class, mut is_first, mut resume_hint) = (session.read_class().await, true, None);
+    let class = session.read_class().await;
+    let mut is_first = true;
+    let mut resume_hint = None;
     loop {
         let find = async || session.client.find(&query, &session.options).await;
         let page =

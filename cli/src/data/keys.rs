@@ -73,7 +73,9 @@ pub async fn run(args: KeysArgs, cx: &Context) -> CliResult<Report> {
     }
     let client = cx.connect_in(options.quorum.datacenter, options.timeout).await?;
     let progress = if args.all { progress() } else { ProgressBar::hidden() };
-    let (mut earlier, mut has_keys, mut page) = (None, false, args.page);
+    let mut earlier = None;
+    let mut has_keys = false;
+    let mut page = args.page;
     let listed = loop {
         let prefix = args.prefix.as_bytes();
         let listed = client.keys(prefix, page.as_ref(), args.limit.into(), &options).await;
@@ -111,8 +113,9 @@ pub async fn run(args: KeysArgs, cx: &Context) -> CliResult<Report> {
         let bucket = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
         return Ok(Report::new(&key::list(bucket, &args.prefix, &listed), "", ""));
     }
-    let (partitions_done, all, scanned) =
-        (listed.partitions_done, listed.partitions, listed.scanned);
+    let partitions_done = listed.partitions_done;
+    let all = listed.partitions;
+    let scanned = listed.scanned;
     let scan = format!("{partitions_done} of {all} partitions, {scanned} rows scanned");
     let next = listed.next.iter().map(|next| format!("next page: --page {}", page_text(next)));
     Ok(Report::default().notes([scan].into_iter().chain(next).map(output::dim)))

@@ -108,7 +108,9 @@ impl<T: 'static, O: Send + 'static> Pipeline<T, O> {
 
     /// Starts a batch of waiting items. Returns false if the next item is missing or must wait.
     fn start_batch(&mut self) -> bool {
-        let (mut batch, mut keys, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut keys = Vec::new();
+        let mut bytes = 0;
         while batch.len() < self.bulk.batch_keys() && bytes < BATCH_BYTES {
             let Some(item) = self.waiting.front() else { break };
             if let Some(key) = &item.exclusive_key {

@@ -166,9 +166,10 @@ impl std::fmt::Display for AlterationDocument {
 /// Returns the name that selects a bucket: `NAME`, or `NAME@ID` if `NAME` does not resolve to it.
 pub fn qualified_name(registry: &Registry, id: BucketId, entry: &RegistryEntry) -> String {
     let name = entry.name();
-    match registry.resolve(name).is_ok_and(|(first, _)| first == id) {
-        true => name.to_owned(),
-        false => format!("{name}@{}", short_id(id)),
+    if registry.resolve(name).is_ok_and(|(first, _)| first == id) {
+        name.to_owned()
+    } else {
+        format!("{name}@{}", short_id(id))
     }
 }
 

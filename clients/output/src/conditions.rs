@@ -49,9 +49,12 @@ pub fn cells(setting: &Assessment, behavior: &Behavior, goals: &Goals) -> [Strin
     };
     let [[read_p50, read_p99], [write_p50, write_p99]] = [behavior.read, behavior.write].map(cells);
     let is_served = behavior.read.is_some() && behavior.write.is_some();
-    let fresh = |ms: f64, share| match is_served && setting.guarantees(ms) {
-        true => "always".to_owned(),
-        false => or_dash(share, whole_percent),
+    let fresh = |ms: f64, share| {
+        if is_served && setting.guarantees(ms) {
+            "always".to_owned()
+        } else {
+            or_dash(share, whole_percent)
+        }
     };
     let later = (goals.within_ms > 0.0).then(|| fresh(goals.within_ms, behavior.fresh));
     let at_once = fresh(0.0, behavior.fresh_immediately);
@@ -81,7 +84,8 @@ impl ConditionTable<'_> {
             let measured = self.measured.get(condition);
             rows.extend(measured.map(|it| self.row("  measured".into(), *condition, it)));
         }
-        let (setting, later) = (self.setting.setting.to_string(), delay(self.goals));
+        let setting = self.setting.setting.to_string();
+        let later = delay(self.goals);
         let headings = [
             &setting,
             "read p50 ms",
@@ -150,7 +154,9 @@ impl Forecast {
         details: &ExplainReply,
         what_if: WhatIf,
     ) -> Result<Forecast, AdviceError> {
-        let (view, quorum, node) = (client.view(), details.quorum, NodeId(details.node));
+        let view = client.view();
+        let quorum = details.quorum;
+        let node = NodeId(details.node);
         let nodes = details.replicas.iter().map(|replica| NodeHopLatencies {
             node: replica.node,
             is_down: !details.is_reachable(replica.node),
@@ -163,7 +169,8 @@ impl Forecast {
         let mut samples = HopSamples { down, ..HopSamples::default() };
         let filter = SampleFilter { is_unsynced: quorum.dw() == 0, age_max_ms: None };
         samples.add(node, &[], Some(report), filter);
-        let (reading, writing) = (quorum.read_requirements(), quorum.write_requirements());
+        let reading = quorum.read_requirements();
+        let writing = quorum.write_requirements();
         let level = |threshold: atoll_ring::Threshold| Level(threshold.level());
         let is_partial = quorum.n() < details.bucket_n && what_if.n.is_none();
         let setting = Setting {
@@ -184,7 +191,8 @@ impl Forecast {
         let assess = move || what_if.apply(real)?.assess(setting, goals);
         let setting =
             tokio::task::spawn_blocking(assess).await.expect("the model does not panic")?;
-        let (measured, is_judged) = (&BTreeMap::new(), stored.is_some());
+        let measured = &BTreeMap::new();
+        let is_judged = stored.is_some();
         let table =
             ConditionTable { setting: &setting, measured, goals: &goals, is_judged, is_healthy }
                 .build();

@@ -180,9 +180,10 @@ pub fn summary_lines(
 ) -> Vec<[String; 2]> {
     let quorum = &details.quorum;
     let tolerance = details.tolerance_with_read_only(|node| read_only.contains(&node));
-    let mode = match quorum.sloppy() {
-        true => format!("sloppy, pr {}, pw {}", quorum.pr(), quorum.pw()),
-        false => "strict, owners only".into(),
+    let mode = if quorum.sloppy() {
+        format!("sloppy, pr {}, pw {}", quorum.pr(), quorum.pw())
+    } else {
+        "strict, owners only".into()
     };
     let settings = match datacenters::levels(details) {
         _ if is_strong => format!("strong, {} of {} owners", quorum.w(), quorum.replicas()),

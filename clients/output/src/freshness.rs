@@ -75,7 +75,8 @@ impl ConfidenceInterval {
         if trials == 0 {
             return ConfidenceInterval { low: 0.0, high: 1.0 };
         }
-        let (n, p) = (trials as f64, hits as f64 / trials as f64);
+        let n = trials as f64;
+        let p = hits as f64 / trials as f64;
         let z2 = Z95 * Z95;
         let middle = p + z2 / (2.0 * n);
         let half = Z95 * (p * (1.0 - p) / n + z2 / (4.0 * n * n)).sqrt();
@@ -163,11 +164,15 @@ fn draw(
     layout: ChartLayout,
 ) -> SvgDrawing {
     let height = if layout == ChartLayout::Narrow { 280.0 } else { 360.0 };
-    let (left, right, top, bottom) = (58.0, layout.width() - 14.0, 14.0, height - 44.0);
+    let left = 58.0;
+    let right = layout.width() - 14.0;
+    let top = 14.0;
+    let bottom = height - 44.0;
     let mut drawing = SvgDrawing::new(layout.width(), height);
     let points = || curves.iter().flat_map(|(_, points)| points);
     let delays = || points().filter(|point| point.t_us > 0).map(|point| point.t_us as f64);
-    let (first, last) = (delays().fold(1e9, f64::min), delays().fold(1e3, f64::max));
+    let first = delays().fold(1e9, f64::min);
+    let last = delays().fold(1e3, f64::max);
     let x = Axis::new(AxisScale::Log, (first.min(last / 10.0), last), (left + 64.0, right - 8.0));
     let y = Axis::new(AxisScale::Linear, (0.0, 1.0), (bottom, top));
     horizontal_grid(&mut drawing, &y, 5, (left, right), whole_percent);
@@ -192,8 +197,9 @@ fn draw(
         let measured = line(|point| point.share().unwrap_or_default());
         drawing.path(&format!("line {class}"), &measured);
         for (point, position) in points.iter().zip(measured) {
-            let (fresh, reads, delay) =
-                (grouped(point.fresh), grouped(point.reads), time(point.t_us));
+            let fresh = grouped(point.fresh);
+            let reads = grouped(point.reads);
+            let delay = time(point.t_us);
             let tip = format!("after {delay}: {fresh} of {reads} reads were fresh");
             drawing.mark(&format!("mark {class}"), *shape, position, &tip);
         }

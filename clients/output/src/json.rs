@@ -61,9 +61,10 @@ impl<F: Formatter> SafeFormatter<F> {
         magnitude: u128,
     ) -> io::Result<()> {
         let text = integer.to_string();
-        match magnitude <= EXACT_MAX || self.is_key {
-            true => writer.write_all(text.as_bytes()),
-            false => write!(writer, "\"{text}\""),
+        if magnitude <= EXACT_MAX || self.is_key {
+            writer.write_all(text.as_bytes())
+        } else {
+            write!(writer, "\"{text}\"")
         }
     }
 }

@@ -112,9 +112,10 @@ impl ByteName {
     fn escaped(&self) -> String {
         let mut text = ESCAPE_PREFIX.to_owned();
         for byte in &self.0 {
-            match is_literal(*byte) {
-                true => text.push(char::from(*byte)),
-                false => text.push_str(&format!("%{byte:02X}")),
+            if is_literal(*byte) {
+                text.push(char::from(*byte));
+            } else {
+                text.push_str(&format!("%{byte:02X}"));
             }
         }
         text

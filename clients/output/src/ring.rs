@@ -42,7 +42,8 @@ pub fn shares(view: &View) -> Vec<MemberShare<'_>> {
 
 /// Describes the partitions and their replica counts, e.g. `64 partitions with 3 replicas each`.
 pub fn describe_replicas(view: &View) -> String {
-    let (partitions, replicas) = (view.partitions().count(), view.replicas());
+    let partitions = view.partitions().count();
+    let replicas = view.replicas();
     let text = format!("{partitions} partitions with {replicas} replicas each");
     match view.member_datacenters().len() {
         1 => text,
@@ -103,7 +104,8 @@ pub fn document(view: &View) -> impl Serialize + use<> {
 
 /// Returns a warning if a cancelled topology change has left partitions with the wrong owners.
 pub fn cancelled_change_warning(view: &View) -> Option<String> {
-    let (left, replicas) = (view.misplaced_count(), view.replicas());
+    let left = view.misplaced_count();
+    let replicas = view.replicas();
     let (partitions, verb) = if left == 1 { ("partition", "does") } else { ("partitions", "do") };
     (left > 0).then(|| {
         format!(

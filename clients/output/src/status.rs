@@ -598,7 +598,8 @@ impl ClusterStatus {
     /// signed all nodes directly.
     pub fn trust_lines(&self) -> Vec<String> {
         let mut nodes: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        let (mut connections, mut is_simple) = (Vec::new(), true);
+        let mut connections = Vec::new();
+        let mut is_simple = true;
         for report in &self.nodes {
             let Some(trust) = report.status.as_ref().map(|status| &status.trust) else { continue };
             let Some(signed_by) = trust.signed_by else { continue };
@@ -609,7 +610,8 @@ impl ClusterStatus {
             for group in &trust.connections {
                 if (group.signed_by, &group.trusted) != (signed_by, &trust.trusted) {
                     let names = unless_empty(&group.names).map(|names| format!(" ({names})"));
-                    let (count, names) = (group.count, names.unwrap_or_default());
+                    let count = group.count;
+                    let names = names.unwrap_or_default();
                     let description = describe(group.signed_by, None, &group.trusted);
                     connections.push(format!("{count} connected to {node}{names}: {description}"));
                 }

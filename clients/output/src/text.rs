@@ -43,7 +43,8 @@ fn escaped(text: &str, kept_length: fn(&str) -> usize) -> Cow<'_, str> {
     if text.chars().all(is_safe) {
         return text.into();
     }
-    let (mut safe, mut rest) = (String::with_capacity(text.len()), text);
+    let mut safe = String::with_capacity(text.len());
+    let mut rest = text;
     while let Some(c) = rest.chars().next() {
         let length = kept_length(rest);
         let (head, tail) = rest.split_at(length.max(c.len_utf8()));

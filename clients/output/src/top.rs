@@ -419,7 +419,8 @@ fn hot_keys(reports: &BTreeMap<NodeId, ActivityReport>, names: &BucketNames) -> 
         }
     }
     let row = |((bucket, key), (reads_per_s, writes_per_s)): ((BucketId, &Bytes), _)| {
-        let (bucket, key) = (names.get(&bucket)?.clone(), key.into());
+        let bucket = names.get(&bucket)?.clone();
+        let key = key.into();
         Some(HotKeyRow { bucket, key, reads_per_s, writes_per_s })
     };
     let mut rows: Vec<HotKeyRow> = rates.into_iter().filter_map(row).collect();
@@ -447,7 +448,8 @@ fn ranked_keys(
 }
 
 fn node_row(node: NodeId, report: &ActivityReport) -> NodeRow {
-    let (resources, counts) = (&report.resources, report.requests.iter().map(|(_, counts)| counts));
+    let resources = &report.resources;
+    let counts = report.requests.iter().map(|(_, counts)| counts);
     let latencies =
         counts.clone().fold(SparseHistogram::default(), |sum, it| sum.merged(&it.latencies));
     let lossy = resources.packets.iter().filter(|(_, sent, lost)| *sent > 0 && *lost > 0);

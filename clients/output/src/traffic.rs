@@ -45,7 +45,8 @@ impl RecentTraffic {
         let silent_nodes = client.view().members().len().saturating_sub(reports.len());
         reports.retain(|_, report| report.recent.reads > 0 || report.recent.writes > 0);
         let age_ms = reports.values().map(|report| report.age_ms).min()?;
-        let (mut counts, mut span_ms) = (TrafficCounts::default(), 0);
+        let mut counts = TrafficCounts::default();
+        let mut span_ms = 0;
         for report in reports.values().filter(|report| report.age_ms - age_ms < OUTDATED_MS) {
             counts.add(&report.recent);
             span_ms = span_ms.max(report.span_ms);
@@ -69,7 +70,8 @@ impl RecentTraffic {
 /// Describes the mix and the age of the requests.
 impl fmt::Display for RecentTraffic {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (percent, all) = (self.read_share() * 100.0, self.reads.saturating_add(self.writes));
+        let percent = self.read_share() * 100.0;
+        let all = self.reads.saturating_add(self.writes);
         write!(f, "{percent:.0} % reads ({} in {} s", counted(all, "request"), self.span_s)?;
         if self.silent_nodes > 0 {
             write!(f, ", without {} of the nodes", self.silent_nodes)?;
@@ -117,7 +119,8 @@ impl SampledStaleness {
 /// Describes the result in one sentence without a final period.
 impl fmt::Display for SampledStaleness {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (sampled, stale) = (grouped(self.sampled), grouped(self.stale));
+        let sampled = grouped(self.sampled);
+        let stale = grouped(self.stale);
         match self.share.map(|share| share * 100.0) {
             None => return f.write_str("no read was sampled"),
             Some(0.0) => write!(f, "none of {sampled} sampled reads missed an acknowledged write")?,

@@ -175,7 +175,8 @@ impl RowMerge {
         if let Err(failure) = self.pass_current_key() {
             return Some(Err(failure));
         }
-        let (mut next, mut bytes) = (None::<(&[u8], EncodedValue)>, 0);
+        let mut next = None::<(&[u8], EncodedValue)>;
+        let mut bytes = 0;
         for (source, cursor) in self.cursors.iter().enumerate() {
             let Some((key, value)) = cursor.row() else { continue };
             match next.map(|(next, _)| if self.is_reverse { next.cmp(key) } else { key.cmp(next) })

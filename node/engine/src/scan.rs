@@ -74,7 +74,8 @@ impl EngineRows {
             Bound::Included(key) if options.is_reverse => whole.beyond(&[key, &[0]].concat(), true),
             Bound::Included(key) => whole.intersect(&KeySpan::new(key, None)),
         };
-        let (prefix, ranges) = (whole.start, version.ranges_in(&span));
+        let prefix = whole.start;
+        let ranges = version.ranges_in(&span);
         let (merge, examined, stopped_at, would_block, buffer, reported) = Default::default();
         EngineRows {
             version,
@@ -112,10 +113,12 @@ impl EngineRows {
 
     /// Opens the memtables and those tables of a key range that may have rows of the scan.
     fn open_range(&self, index: usize) -> Result<RowMerge, ReadFailure> {
-        let (version, range) = (&self.version, &self.version.ranges[index]);
+        let version = &self.version;
+        let range = &self.version.ranges[index];
         let ScanOptions { is_reverse, cached_only, .. } = self.options;
         let mode = if cached_only { ReadMode::CachedOnly } else { ReadMode::Blocking };
-        let (span, mut tables) = (self.span.intersect(&range.span), Vec::new());
+        let span = self.span.intersect(&range.span);
+        let mut tables = Vec::new();
         let only_key = span.end.as_ref().and_then(|end| end.strip_suffix(&[0]));
         let only_key = only_key.filter(|key| span.start == key).map(key_hash);
         for TableSlice { table, .. } in &range.slices {
@@ -161,7 +164,8 @@ impl EngineRows {
                         self.stopped_at = Some(Bytes::copy_from_slice(row.key));
                     }
                     if !row.value.is_tombstone() && !row.is_hidden {
-                        let (pointer, buffer) = (row.value.pointer(), &mut self.buffer);
+                        let pointer = row.value.pointer();
+                        let buffer = &mut self.buffer;
                         let value = pointer.as_ref().map_or(row.value.inline(), |it| &it.head);
                         if buffer.capacity() < row.key.len() + value.len() {
                             *buffer = BytesMut::with_capacity(BUFFER_BYTES);
@@ -190,9 +194,10 @@ impl Iterator for EngineRows {
             match pointer.filter(|_| !self.options.heads_only).map(StoredValue::Separated) {
                 None => Ok((key, value)),
                 Some(stored) => {
-                    let value = match self.options.cached_only {
-                        true => self.version.cached_value(stored)?,
-                        false => self.version.value(&key, stored).map_err(ReadFailure::Damaged)?,
+                    let value = if self.options.cached_only {
+                        self.version.cached_value(stored)?
+                    } else {
+                        self.version.value(&key, stored).map_err(ReadFailure::Damaged)?
                     };
                     Ok((key, value.expect("tombstones are skipped")))
                 }

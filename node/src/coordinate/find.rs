@@ -61,7 +61,8 @@ async fn try_find(
     let halfway = ctx.halfway(coordinator.clock.now());
     let entry = bucket_with_index(&coordinator.replica, &request.index, ctx, halfway).await?;
     let index = entry.definition.secondary_index(&request.index)?;
-    let (mut quorum, mut repair) = (request.quorum, request.repair);
+    let mut quorum = request.quorum;
+    let mut repair = request.repair;
     if entry.definition.kind == Kind::Strong {
         reject_quorum_options(&quorum)?;
         quorum = super::strict_majority(quorum);
@@ -141,7 +142,9 @@ impl Query<'_> {
             return Err(Failure::refused(ErrorCode::BadPage, detail));
         }
         let limit = usize::from(request.limit);
-        let (mut rows, mut count, mut examined) = (Vec::new(), 0, 0);
+        let mut rows = Vec::new();
+        let mut count = 0;
+        let mut examined = 0;
         let (mut receipt, mut left_out) = loop {
             let remaining = boundary.as_ref().map_or(positions.clone(), |it| positions.after(it));
             // The more candidates have failed to match, the more a round examines.
@@ -157,9 +160,10 @@ impl Query<'_> {
                 }
             }
             examined += passed;
-            boundary = match passed < found.positions.len() {
-                true => Some(positions.boundary_after(&found.positions[passed - 1])),
-                false => found.frontier,
+            boundary = if passed < found.positions.len() {
+                Some(positions.boundary_after(&found.positions[passed - 1]))
+            } else {
+                found.frontier
             };
             let is_full = count == limit || passed < listed.len() || rows.len() >= RANGE_PAGE_BYTES;
             let is_long = examined >= CANDIDATES_MAX || coordinator.clock.now() >= self.halfway;
@@ -200,7 +204,8 @@ impl Query<'_> {
         if self.positions_by_key.lock().get(&key).is_some_and(|known| !belongs_here(known)) {
             return Ok(Vec::new());
         }
-        let (quorum, max_staleness_ms) = (request.quorum, Some(NO_STALENESS_BOUND));
+        let quorum = request.quorum;
+        let max_staleness_ms = Some(NO_STALENESS_BOUND);
         let get = GetRequest {
             key: key.clone(),
             quorum,

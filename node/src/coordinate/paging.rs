@@ -18,7 +18,9 @@ pub(super) async fn read_rows<'a, T, F: Future<Output = Result<Vec<u8>, Failure>
     end: Instant,
     read: impl Fn(&'a T) -> F,
 ) -> Result<Vec<Vec<u8>>, Failure> {
-    let (mut page, mut bytes, mut count) = (Vec::new(), 0, FIRST_READS);
+    let mut page = Vec::new();
+    let mut bytes = 0;
+    let mut count = FIRST_READS;
     while page.len() < rows.len() && (page.is_empty() || Instant::now() < end) {
         let mut reads = FuturesOrdered::from_iter(rows[page.len()..].iter().take(count).map(&read));
         while let Some(result) = reads.next().await {

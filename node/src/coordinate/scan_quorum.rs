@@ -58,7 +58,8 @@ pub(super) async fn scan_quorum<R: ScanResponse, F: Future<Output = Option<R>>>(
         return Ok((BTreeMap::from([(owner, response)]), false));
     }
     let owners = route.owners_to_read(quorum.n());
-    let (mut order, clauses) = (owners.all(), quorum.read_requirements().clauses(owners));
+    let mut order = owners.all();
+    let clauses = quorum.read_requirements().clauses(owners);
     order.sort_by_key(|owner| {
         let (state, round_trip) = replica.cluster.failure_detector.rank(*owner);
         (*owner != replica.cluster.id, state, round_trip)
@@ -67,7 +68,8 @@ pub(super) async fn scan_quorum<R: ScanResponse, F: Future<Output = Option<R>>>(
     let mut tried: BTreeSet<NodeId> = BTreeSet::new();
     let mut pending = FuturesUnordered::new();
     loop {
-        let (mut to_query, mut has_quorum) = (BTreeSet::new(), true);
+        let mut to_query = BTreeSet::new();
+        let mut has_quorum = true;
         let is_usable = |response| is_counted(route, quorum, response);
         let may_downgrade = downgrade_at.is_some() && responses.values().any(is_usable);
         let until_downgrade = downgrade_at.map(|at| at.saturating_duration_since(Instant::now()));

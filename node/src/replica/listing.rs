@@ -148,7 +148,8 @@ async fn scan_page(
         !skips_damage && (scan.by_token || range.intersection(&covered).is_some())
     });
     let found = found.into_iter().map(|(row, (alive, digest))| ScannedRow { row, alive, digest });
-    let (mut found, mut last) = (Vec::from_iter(found), page.next.unwrap_or_default());
+    let mut found = Vec::from_iter(found);
+    let mut last = page.next.unwrap_or_default();
     if found.len() > limit {
         found.truncate(limit);
         last = found[limit - 1].row.clone();

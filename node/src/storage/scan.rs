@@ -64,7 +64,9 @@ impl RowScan {
 
     /// Creates a scan that returns an entire keyspace as one page.
     pub fn unbounded(space: Keyspace) -> RowScan {
-        let (rows_max, bytes_max, examined_max) = (usize::MAX, usize::MAX, usize::MAX);
+        let rows_max = usize::MAX;
+        let bytes_max = usize::MAX;
+        let examined_max = usize::MAX;
         RowScan { rows_max, bytes_max, examined_max, ..RowScan::new(space, b"", None) }
     }
 
@@ -76,7 +78,8 @@ impl RowScan {
         after: Option<&[u8]>,
         limit: usize,
     ) -> RowScan {
-        let (prefix, after) = (Bytes::copy_from_slice(prefix), after.map(Bytes::copy_from_slice));
+        let prefix = Bytes::copy_from_slice(prefix);
+        let after = after.map(Bytes::copy_from_slice);
         RowScan { prefix, after, rows_max: limit, ..RowScan::unbounded(space) }
     }
 
@@ -100,7 +103,8 @@ impl RowScan {
         &self,
         entries: impl Iterator<Item = Result<(Bytes, Bytes), StoreReadError>>,
     ) -> Result<StorePage, StoreError> {
-        let (mut page, mut bytes) = (StorePage::default(), 0);
+        let mut page = StorePage::default();
+        let mut bytes = 0;
         for entry in entries {
             match entry {
                 Ok((row, value)) => {

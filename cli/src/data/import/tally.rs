@@ -227,7 +227,9 @@ impl<P: Copy + Default + PartialEq + Serialize + DeserializeOwned> Tally<P> {
             Some(_) => self.position_file.save(&self.done).await,
             None => self.position_file.remove(),
         }
-        let (mode, counts, problems) = (self.mode, self.counts, self.problems);
+        let mode = self.mode;
+        let counts = self.counts;
+        let problems = self.problems;
         let definition = bulk.bucket().1;
         let bucket = &definition.name;
         let writes = mode == Mode::Import;

@@ -31,7 +31,8 @@ impl fmt::Display for LeftOutDocument {
             Omission::WrongType => format!("{count} with a value of another type"),
             Omission::Missing => format!("{count} without the field"),
         };
-        let (total, reasons) = (self.0.total(), Vec::from_iter(self.0.reasons().map(describe)));
+        let total = self.0.total();
+        let reasons = Vec::from_iter(self.0.reasons().map(describe));
         let records = if total == 1 { "record" } else { "records" };
         write!(f, "{total} {records} left out ({})", reasons.join(", "))
     }

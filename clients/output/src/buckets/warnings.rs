@@ -110,16 +110,18 @@ pub fn warnings(view: &View, registry: &Registry) -> Vec<BucketWarning> {
     for (id, entry) in
         registry.user_entries().filter(|(_, entry)| !entry.dropped && !entry.is_staged)
     {
-        let (definition, bucket) = (&entry.definition, id.on_ring(&entry.definition));
-        let (name, transition) =
-            (|| super::qualified_name(registry, id, entry), view.replication(bucket));
+        let definition = &entry.definition;
+        let bucket = id.on_ring(&entry.definition);
+        let name = || super::qualified_name(registry, id, entry);
+        let transition = view.replication(bucket);
         if !transition.is_settled() && !view.is_alteration_running() {
             // Its partitions differ, and any other alteration would be refused.
             cancelled.push(name());
             continue;
         }
         let mut add = |problem| found.entry(problem).or_default().push((name(), bucket));
-        let (n, replicas) = (transition.to.n, view.max_replicas_in(transition.to.datacenters));
+        let n = transition.to.n;
+        let replicas = view.max_replicas_in(transition.to.datacenters);
         if n < replicas {
             let summary =
                 format!("N = {n}, although partitions have {replicas} replicas; to use all, run");
@@ -149,7 +151,8 @@ pub fn warnings(view: &View, registry: &Registry) -> Vec<BucketWarning> {
              --reverse to undo it, run",
             view.partitions().count()
         );
-        let (problem, command) = ("alteration_cancelled", "atoll ring resume".into());
+        let problem = "alteration_cancelled";
+        let command = "atoll ring resume".into();
         all.push(BucketWarning { problem, buckets: cancelled, summary, command });
     }
     for ((problem, summary, n, datacenters), mut buckets) in found {

@@ -19,10 +19,12 @@ pub(super) fn levels(details: &ExplainReply) -> Option<[PlacedLevel; 2]> {
 /// Returns the datacenter whose owners [`ExplainReply::consistency`] counts, or `None` if it counts
 /// all owners.
 pub(super) fn place_of_overlap(details: &ExplainReply) -> Option<Datacenter> {
-    let (read, write) = (details.quorum.read_requirements(), details.quorum.write_requirements());
-    let scopes = match details.consistency().is_strict() {
-        true => (read.owners.scope, write.owners.scope),
-        false => (read.acks.scope, write.acks.scope),
+    let read = details.quorum.read_requirements();
+    let write = details.quorum.write_requirements();
+    let scopes = if details.consistency().is_strict() {
+        (read.owners.scope, write.owners.scope)
+    } else {
+        (read.acks.scope, write.acks.scope)
     };
     match scopes {
         // The local levels of one request refer to the same datacenter.

@@ -123,9 +123,10 @@ impl Availability {
                 ..ReplicaAvailability::new(view, replication, statuses, links)
             })
             .collect();
-        let summary = match statuses.is_empty() {
-            true => "Availability is unknown: no node responds".to_owned(),
-            false => summary(&by_n, partitions.count()),
+        let summary = if statuses.is_empty() {
+            "Availability is unknown: no node responds".to_owned()
+        } else {
+            summary(&by_n, partitions.count())
         };
         let available = by_n.iter().all(|counts| counts.problems(partitions.count()).is_none());
         Availability { available, summary, by_n, datacenters: Vec::new() }
@@ -147,7 +148,8 @@ impl ReplicaAvailability {
         statuses: &BTreeMap<NodeId, &NodeStatus>,
         links: &Connectivity,
     ) -> ReplicaAvailability {
-        let (n, min_replicas_up) = (replication.n, usize::MAX);
+        let n = replication.n;
+        let min_replicas_up = usize::MAX;
         let mut counts = ReplicaAvailability { n, min_replicas_up, ..Default::default() };
         for partition in view.partitions().all() {
             let owners = view.owners(partition).of(replication);

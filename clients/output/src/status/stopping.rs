@@ -40,7 +40,8 @@ impl StopCheck {
         buckets: impl IntoIterator<Item = &'a Definition>,
         nodes: &[NodeId],
     ) -> StopCheck {
-        let (mut serving, mut unavailable) = (BTreeSet::new(), Vec::new());
+        let mut serving = BTreeSet::new();
+        let mut unavailable = Vec::new();
         for report in members.iter().filter(|report| !nodes.contains(&report.member.id)) {
             let is_writable = report.status.as_ref().is_some_and(|it| it.read_only.is_empty());
             match report.condition() {
@@ -62,8 +63,8 @@ impl StopCheck {
         let affected: DatacenterSet =
             nodes.iter().filter_map(|it| view.datacenter_of(*it)).collect();
         for bucket in buckets {
-            let (name, stored_in) =
-                (bucket.name.as_str(), view.replication(bucket.on_ring()).wider().datacenters);
+            let name = bucket.name.as_str();
+            let stored_in = view.replication(bucket.on_ring()).wider().datacenters;
             for id in
                 affected.intersection(stored_in).intersection(view.populated_datacenters()).iter()
             {
@@ -121,8 +122,8 @@ struct Requirement {
 
 impl Requirement {
     fn for_bucket(view: &View, bucket: &Definition, clients_in: DatacenterId) -> Requirement {
-        let (datacenter, class) =
-            (view.datacenter_name(clients_in), view.class_of(bucket.on_ring()));
+        let datacenter = view.datacenter_name(clients_in);
+        let class = view.class_of(bucket.on_ring());
         let request = QuorumRequest { datacenter, ..QuorumRequest::default() };
         let quorum = bucket.quorum(&request, view);
         let quorum = quorum.ok().filter(|_| bucket.kind != Kind::Strong);
@@ -172,14 +173,15 @@ impl Remaining {
 
     /// Describes the partitions that would not meet the requirement of these buckets, if any.
     fn explain(&self, view: &View, requirement: Requirement, buckets: &[&str]) -> Option<String> {
-        let (transition, is_altering) =
-            (view.replication(requirement.bucket), view.is_alteration_running());
+        let transition = view.replication(requirement.bucket);
+        let is_altering = view.is_alteration_running();
         let loses_quorum = |partition: &_| {
             let scheduled = view.scheduled_moves().get(partition).map(|new| {
                 // Only an alteration changes the partition's replication.
-                let replication = match is_altering {
-                    true => transition.to,
-                    false => view.replication_in(*partition, requirement.bucket).to,
+                let replication = if is_altering {
+                    transition.to
+                } else {
+                    view.replication_in(*partition, requirement.bucket).to
                 };
                 PartitionOwners::One(view.owner_list(new).of(replication))
             });
@@ -202,8 +204,8 @@ impl Remaining {
         if buckets.len() > NAMES_MAX {
             names += &format!(" and {} more", buckets.len() - NAMES_MAX);
         }
-        let (noun, total) =
-            (if buckets.len() == 1 { "bucket" } else { "buckets" }, view.partitions().count());
+        let noun = if buckets.len() == 1 { "bucket" } else { "buckets" };
+        let total = view.partitions().count();
         (count > 0)
             .then(|| format!("{count} of {total} partitions would lack {quorum} in {noun} {names}"))
     }

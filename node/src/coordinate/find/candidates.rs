@@ -89,9 +89,10 @@ impl Query<'_> {
             };
             let epoch = self.coordinator.cluster.view().epoch();
             let delay = backoff.next_delay(BACKOFF_MIN, BACKOFF_MAX);
-            let may_succeed = match responses.is_building {
-                true => self.format == IndexFormat::Exact,
-                false => !responses.are_current(epoch),
+            let may_succeed = if responses.is_building {
+                self.format == IndexFormat::Exact
+            } else {
+                !responses.are_current(epoch)
             };
             if !may_succeed || self.coordinator.clock.now() + delay >= self.halfway {
                 return Err(failure);
@@ -106,8 +107,10 @@ impl Query<'_> {
         scan: &IndexScan,
         responses: &mut Responses,
     ) -> Result<Receipt, Failure> {
-        let (cluster, started) = (&self.coordinator.cluster, self.coordinator.clock.now());
-        let (replica, bucket) = (&self.coordinator.replica, self.ctx.bucket);
+        let cluster = &self.coordinator.cluster;
+        let started = self.coordinator.clock.now();
+        let replica = &self.coordinator.replica;
+        let bucket = self.ctx.bucket;
         let mut route = KeyRoute::for_partition(&replica.buckets, bucket, Partition(0))?;
         let mut pending = FuturesUnordered::new();
         for node in members_to_scan(&route, &coordinate::quorum(&self.quorum, &route)?) {
@@ -266,9 +269,10 @@ impl Responses {
         let counts = |node: &&NodeId| status(node).is_some_and(|it| is_counted(route, quorum, &it));
         let owners = route.owners(quorum.n());
         let gap = quorum.read_requirements().clauses(owners).iter().find_map(|clause| {
-            let counted = match mutation::is_on(Mutation::AnyTwoInMove) {
-                true => owners.all().iter().filter(counts).count(),
-                false => clause.owners.iter().filter(counts).count(),
+            let counted = if mutation::is_on(Mutation::AnyTwoInMove) {
+                owners.all().iter().filter(counts).count()
+            } else {
+                clause.owners.iter().filter(counts).count()
             };
             (counted < clause.acks.into()).then_some((counted as u8, clause.acks))
         })?;
@@ -292,9 +296,10 @@ impl Responses {
     fn merge(self, positions: &Intervals, receipt: Receipt) -> Candidates {
         let left_out = self.left_out();
         let ends = self.by_node.values().filter_map(|(reply, _)| reply.end.clone());
-        let frontier = match mutation::is_on(Mutation::NoFrontier) {
-            true => Intervals { reverse: !positions.reverse, list: Vec::new() }.nearest(ends),
-            false => positions.nearest(ends),
+        let frontier = if mutation::is_on(Mutation::NoFrontier) {
+            Intervals { reverse: !positions.reverse, list: Vec::new() }.nearest(ends)
+        } else {
+            positions.nearest(ends)
         };
         let covered = positions.before(frontier.as_ref());
         let listed = self.by_node.into_values().flat_map(|(_, entries)| entries.positions);

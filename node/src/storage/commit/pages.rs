@@ -57,10 +57,7 @@ impl CommitQueue {
     /// Waits for the queued writes if they fill half of the queue. Background work calls this
     /// before it writes, so that the other half remains for clients.
     pub(crate) async fn wait_for_room(&self) -> Result<(), StoreError> {
-        match self.is_half_full() {
-            true => self.all_queued(AckLevel::Written).done().await,
-            false => Ok(()),
-        }
+        if self.is_half_full() { self.all_queued(AckLevel::Written).done().await } else { Ok(()) }
     }
 
     /// Reads one page of a scan without holding a lock. The page includes every write that was
@@ -70,7 +67,8 @@ impl CommitQueue {
     /// # Errors
     /// The engine failed; the node stops.
     pub async fn read_page(&self, scan: RowScan) -> Result<RowPage, StoreError> {
-        let (list, reverse) = (vec![scan.within.clone()], scan.direction == ScanDirection::Reverse);
+        let list = vec![scan.within.clone()];
+        let reverse = scan.direction == ScanDirection::Reverse;
         self.read_intervals(scan, Intervals { list, reverse }).await
     }
 
@@ -235,9 +233,10 @@ impl CommitQueue {
     /// Records the corruption that the store has found in the background, which reads and syncs
     /// the metadata.
     pub(crate) async fn process_damage(&self) -> Result<(), StoreError> {
-        match self.shared.store.has_unprocessed_damage() {
-            true => self.run_on_pool(IoClass::Scan, |shared| shared.store.process_damage()).await,
-            false => Ok(()),
+        if self.shared.store.has_unprocessed_damage() {
+            self.run_on_pool(IoClass::Scan, |shared| shared.store.process_damage()).await
+        } else {
+            Ok(())
         }
     }
 }

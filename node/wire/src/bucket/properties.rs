@@ -99,7 +99,8 @@ impl Properties {
     /// Returns the rule that the properties violate.
     pub fn check(&self, kind: Kind) -> Result<(), DefinitionError> {
         Quorum::check(&self.quorum())?;
-        let (r, w) = (self.r, self.w);
+        let r = self.r;
+        let w = self.w;
         Quorum::new(&QuorumRequest { r, w, ..QuorumRequest::default() }, REPLICAS_MAX)?;
         if kind == Kind::Strong
             && (self.quorum() != QuorumRequest::default()

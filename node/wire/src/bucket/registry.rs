@@ -150,7 +150,8 @@ impl RegistryEntry {
     /// Merges two entries with the same ID.
     fn joined(&self, other: &RegistryEntry) -> RegistryEntry {
         let newer = if self.rank() < other.rank() { other } else { self };
-        let (dropped, is_staged) = (self.dropped | other.dropped, self.is_staged & other.is_staged);
+        let dropped = self.dropped | other.dropped;
+        let is_staged = self.is_staged & other.is_staged;
         RegistryEntry { dropped, is_staged, ..newer.clone() }
     }
 }
@@ -484,7 +485,8 @@ impl Registry {
         if entry.version.number > 1 {
             let Layout { sorted, index, feed, indexes } = requested.layout;
             let indexes = indexes.into_iter().map(|(name, parts)| (name, Some(parts))).collect();
-            let (unset, set) = (Vec::new(), spec.properties);
+            let unset = Vec::new();
+            let set = spec.properties;
             let named = PropertyUpdate { unset, feed, index, indexes, set };
             requested.layout = Layout { sorted, ..existing.layout.with_update(&named) };
             requested.properties = existing.properties.with_update(&named);

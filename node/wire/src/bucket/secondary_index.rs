@@ -143,9 +143,10 @@ impl<'a> Part<'a> {
     fn step(self) -> Option<(Cow<'a, str>, Self)> {
         let path = self.pointer.strip_prefix('/')?;
         let (name, pointer) = path.split_at(path.find('/').unwrap_or(path.len()));
-        let name = match name.contains('~') {
-            true => name.replace("~1", "/").replace("~0", "~").into(),
-            false => name.into(),
+        let name = if name.contains('~') {
+            name.replace("~1", "/").replace("~0", "~").into()
+        } else {
+            name.into()
         };
         Some((name, Part { pointer, ..self }))
     }

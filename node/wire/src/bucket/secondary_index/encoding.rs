@@ -119,9 +119,10 @@ fn encode_number(json: &[u8]) -> Option<Vec<u8>> {
     }
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_integer = !whole.contains(['e', 'E']) && fraction.bytes().all(|digit| digit == b'0');
-    let digits = match is_integer {
-        true => whole.trim_start_matches('-').to_owned(),
-        false => float.is_finite().then(|| format!("{:.0}", float.abs()))?,
+    let digits = if is_integer {
+        whole.trim_start_matches('-').to_owned()
+    } else {
+        float.is_finite().then(|| format!("{:.0}", float.abs()))?
     };
     let magnitude = u32::try_from(digits.len()).ok()?.to_be_bytes().into_iter();
     payload.extend(magnitude.chain(digits.bytes()).map(|it| if float < 0.0 { !it } else { it }));

@@ -54,7 +54,8 @@ pub struct Extractor<'a> {
 impl<'a> Extractor<'a> {
     /// Returns the values of a record in an index.
     pub fn list(&mut self, index: SecondaryIndex<'_>, record: &'a ReadValue) -> Listing {
-        let (parts, mut listing) = (Vec::from_iter(index.parts()), Listing::default());
+        let parts = Vec::from_iter(index.parts());
+        let mut listing = Listing::default();
         let exists = match record {
             ReadValue::Map(fields) => {
                 let named = fields.iter().filter(|(it, _)| it.name == parts[0].field.as_bytes());
@@ -149,7 +150,8 @@ struct Cursor<'p> {
 
 /// Returns the combinations of the values that the cursors reach from `json`. None is empty.
 fn tuples(json: &Json, cursors: &[Cursor], listing: &mut Listing) -> Result<Vec<Tuple>, Omission> {
-    let (mut own, mut groups) = (Tuple::default(), Vec::<(&[Json], Vec<Cursor>)>::new());
+    let mut own = Tuple::default();
+    let mut groups = Vec::<(&[Json], Vec<Cursor>)>::new();
     for &cursor in cursors {
         let step = cursor.part.step();
         let advanced = |part| Cursor { part, is_element: false, ..cursor };
