@@ -19,8 +19,8 @@ pub fn read(schema: &'static str, key: &RowName, read: &ReadReply) -> impl Seria
     read_with(schema, key, read, reading::document(&read.value))
 }
 
-/// Serializes one entry of `atoll.mget/v1`. It is not generic, so that the escaping of the values is
-/// compiled in this crate.
+/// Serializes one entry of `atoll.mget/v1`. It is not generic, so that the escaping of the values
+/// is compiled in this crate.
 pub fn read_outcome_json(key: &RowName, outcome: &Result<ReadReply, RequestError>) -> String {
     let read = outcome.as_ref().ok();
     let fields = read.map(|read| reading::document(&read.value)).unwrap_or_default();
