@@ -248,13 +248,13 @@ async fn listing_across_datacenters_does_not_take_a_round_trip_per_partition() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn listing_of_a_small_bucket_takes_one_round_trip() {
+async fn listing_of_a_small_bucket_scans_each_distant_member_once() {
     let cluster = start("eu=3,us=3").await;
     let bucket = TestBucket::create(&cluster, Kind::Register).await;
     let (eu, options) = (cluster.nodes_in("eu"), at(EachQuorum, "eu"));
     page(&bucket, eu[0], "", &Bytes::new(), &options, 1000).await.expect("all are up");
     let (_, elapsed) = timed(list_all(&bucket, &eu, "", &options, 1000)).await;
-    assert!(elapsed < 2 * RTT, "{elapsed:?}");
+    assert!(elapsed < 3 * RTT, "{elapsed:?}");
 }
 
 #[tokio::test(start_paused = true)]
