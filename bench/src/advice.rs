@@ -80,13 +80,17 @@ impl Advice {
                 relaxations,
             };
         };
-        let faster = all.iter().filter(|it| it.is_faster(best, read_share));
-        let faster = faster.min_by_key(|it| it.misses.len());
+        let faster =
+            all.iter().filter(|it| it.is_faster(best, read_share)).min_by_key(|it| it.misses.len());
         let guarantee = |it: &Assessment| it.guaranteed_ms.unwrap_or(u32::MAX);
         let safer = (eligible.iter().find(|it| guarantee(it) < guarantee(best)))
             .or_else(|| eligible.iter().find(|it| it.safety() > best.safety()));
-        let alternatives = faster.into_iter().chain(safer).map(|it| Alternative::new(it, best));
-        let alternatives = alternatives.filter(|it| !it.gains.is_empty()).collect();
+        let alternatives = faster
+            .into_iter()
+            .chain(safer)
+            .map(|it| Alternative::new(it, best))
+            .filter(|it| !it.gains.is_empty())
+            .collect();
         Advice {
             goals,
             read_share,
@@ -114,15 +118,24 @@ fn relaxations(cheapest_first: &[&Assessment], goals: &Goals) -> Vec<Relaxation>
         otherwise.push(Goal::Failures);
         let fails_later = it.named_outcomes(goals).any(|outcome| !outcome.misses.is_empty());
         for misses in [misses].into_iter().chain(fails_later.then_some(otherwise)) {
-            let goals_of = |goal| match misses.contains(&Goal::Failures) && goal != Goal::Failures {
-                true => &without_failures,
-                false => goals,
+            let goals_of = |goal| {
+                if misses.contains(&Goal::Failures) && goal != Goal::Failures {
+                    &without_failures
+                } else {
+                    goals
+                }
             };
-            let changes = misses.iter().map(|goal| relax(it, *goal, goals_of(*goal)));
-            let Some(changes) = changes.collect::<Option<Vec<_>>>() else { continue };
+            let Some(changes) = misses
+                .iter()
+                .map(|goal| relax(it, *goal, goals_of(*goal)))
+                .collect::<Option<Vec<_>>>()
+            else {
+                continue;
+            };
             let (options, distance): (Vec<String>, Vec<f64>) = changes.into_iter().unzip();
             if nearest.get(&misses).is_none_or(|(other, _)| distance < *other) {
-                let (goals, relax) = (misses.clone(), options.join(" "));
+                let goals = misses.clone();
+                let relax = options.join(" ");
                 nearest
                     .insert(misses, (distance, Relaxation { goals, relax, setting: it.setting }));
             }

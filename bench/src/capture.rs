@@ -8,7 +8,11 @@ use std::{collections::BTreeMap, time::Duration};
 use atoll_client::{
     BucketId, Client, Kind, QuorumRequest, RequestError, bucket::Definition, public_kind,
 };
-use atoll_wire::activity::{ActivityReport, RequestShape, SampledAction, ShapeCounts};
+use atoll_wire::activity::{
+    ActivityReport, RequestShape,
+    SampledAction::{Find, Get, GetMany, Increment, Put, Range, Transaction},
+    ShapeCounts,
+};
 use futures_util::future::try_join_all;
 use serde_json::json;
 use tokio::time::Instant;
@@ -67,10 +71,15 @@ pub async fn capture(
         let definition = buckets[id];
         let name = definition.name.as_str();
         let copies = view.replica_count(definition.replication(&view));
-        let keys = stored_rows(&after, *id).map_or(KEYS_DEFAULT, |rows| rows / f64::from(copies));
-        let keys = keys.clamp(KEYS[0], KEYS[1]).round();
-        let bucket = tables.entry(name).or_insert_with(|| describe_bucket(definition, keys).into());
-        let bucket = bucket.as_table_mut().expect("it was inserted as a table");
+        let keys = stored_rows(&after, *id)
+            .map_or(KEYS_DEFAULT, |rows| rows / f64::from(copies))
+            .clamp(KEYS[0], KEYS[1])
+            .round();
+        let bucket = tables
+            .entry(name)
+            .or_insert_with(|| describe_bucket(definition, keys).into())
+            .as_table_mut()
+            .expect("it was inserted as a table");
         let mut operation = describe_operation(definition, copies, *shape, *counts, bucket);
         let share = (counts.requests as f64 / total * 1e5).ceil() / 1e3;
         let distribution = if is_skewed(&after, *id) { "zipf" } else { "uniform" };
@@ -142,41 +151,37 @@ fn describe_operation(
     let bytes = Value::from(format!("{:.0}..{largest:.0}", (size - spread).min(largest)));
     let count = |requests: Requests| (size.round() as u32).clamp(1, requests.count_max());
     let request = match (action, kind) {
-        (SampledAction::Put, Kind::Set) => json!({"type": "add"}),
-        (SampledAction::Increment, Kind::Strong)
-        | (SampledAction::Increment | SampledAction::Put, Kind::Counter) => {
+        (Put, Kind::Set) => json!({"type": "add"}),
+        (Increment, Kind::Strong) | (Increment | Put, Kind::Counter) => {
             json!({"type": "increment"})
         }
-        (SampledAction::Transaction, _) if !is_sorted => {
+        (Transaction, _) if !is_sorted => {
             json!({"type": "transaction", "count": count(Requests::Transact)})
         }
-        (SampledAction::Put | SampledAction::Increment | SampledAction::Transaction, _) => {
+        (Put | Increment | Transaction, _) => {
             bucket.insert("value_bytes".into(), bytes.clone());
             json!({"type": "put", "value_bytes": bytes})
         }
-        (SampledAction::GetMany, _) if !is_sorted => {
+        (GetMany, _) if !is_sorted => {
             json!({"type": "mget", "count": count(Requests::MultiGet)})
         }
-        (SampledAction::Range, _) if kind != Kind::Set => {
+        (Range, _) if kind != Kind::Set => {
             json!({"type": "range", "count": count(Requests::Scans)})
         }
-        (SampledAction::Find, _) if bucket.contains_key("fields") => {
+        (Find, _) if bucket.contains_key("fields") => {
             let keys = bucket["keys"].as_integer().unwrap_or_default();
             bucket["fields"]["f0"] = (keys / i64::from(count(Requests::Find))).max(1).into();
             json!({"type": "find", "index": "f0", "count": count(Requests::Find)})
         }
         _ => {
-            if action == SampledAction::Get {
+            if action == Get {
                 bucket.entry("value_bytes").or_insert(bytes);
             }
             json!({"type": "get"})
         }
     };
     let mut entries = table(request);
-    let is_write = matches!(
-        action,
-        SampledAction::Put | SampledAction::Increment | SampledAction::Transaction
-    );
+    let is_write = matches!(action, Put | Increment | Transaction);
     let ttl_ms = has_ttl.then(|| mean(counts.ttls_ms) as u64).or(definition.properties.ttl_ms);
     entries.extend(ttl_ms.filter(|_| is_write).map(|ms| ("ttl".into(), format!("{ms}ms").into())));
     if kind != Kind::Strong {

@@ -226,7 +226,7 @@ impl Diff {
     pub(crate) fn table(&self, names: [&str; 2]) -> SummaryTable {
         let row = |it: &MetricComparison| {
             vec![
-                it.metric.to_owned(),
+                it.metric.into(),
                 it.unit.format(it.before),
                 it.unit.format(it.after),
                 it.change_to(it.after),

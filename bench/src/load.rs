@@ -287,8 +287,9 @@ async fn run_phases(
         // Cleaning up would disturb the runs whose last turn is still to come.
         unless_stopped(&mut stop, sleep_until(all_end)).await?;
         if run.history.is_some() && load.cluster().bucket.is_strong {
-            let read_back = |session| LoadWorker::new(load.clone()).read_back(session);
-            let all = try_join_all((0..run.sessions()).map(read_back));
+            let all = try_join_all(
+                (0..run.sessions()).map(|session| LoadWorker::new(load.clone()).read_back(session)),
+            );
             unless_stopped(&mut stop, all).await?.map_err(BenchError::Verify)?;
         }
         if let Requests::Transfers { .. } = run.requests {
@@ -307,7 +308,7 @@ async fn run_phases(
     let store = common.driver.describe();
     let measurements = RunMeasurements {
         configuration: Configuration::new(run, quorums, &store),
-        datacenters: cluster.map(|it| it.sites.datacenters()).unwrap_or_default(),
+        datacenters: cluster.map_or_default(|it| it.sites.datacenters()),
         elapsed,
         rounds,
         cpu: cpu.cores(),
@@ -320,7 +321,7 @@ async fn run_phases(
     let stalled_since =
         detector.stalled_since(elapsed, stall_detector::REPORT_AFTER.min(elapsed / 4), outcomes);
     let mut report = BenchReport {
-        cluster: view.as_deref().map(ClusterSummary::from_view).unwrap_or_default(),
+        cluster: view.as_deref().map_or_default(ClusterSummary::from_view),
         server: cluster.is_none().then_some(store.server),
         keys_inserted: load.keys.borrow().allocated() - run.keys,
         interrupted,
@@ -404,8 +405,9 @@ async fn preload(load: &Rc<LoadState>, rng: &mut SmallRng) -> Result<(), BenchEr
         writing.spawn_local(worker.preload(generator, move || progress.inc(1)));
     }
     while let Some(ended) = writing.join_next().await {
-        let written = ended.expect("workers do not panic");
-        written.map_err(|(key, error)| BenchError::Preload { key, error })?;
+        ended
+            .expect("workers do not panic")
+            .map_err(|(key, error)| BenchError::Preload { key, error })?;
     }
     Ok(())
 }

@@ -56,7 +56,8 @@ impl FromStr for Mix {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Mix, String> {
-        let (mut mix, mut update) = (Mix { read: 0.0, insert: 0.0, rmw: 0.0 }, 0.0);
+        let mut mix = Mix { read: 0.0, insert: 0.0, rmw: 0.0 };
+        let mut update = 0.0;
         for part in text.split(',') {
             let (operation, percent) = part.split_once('=').unwrap_or((part, ""));
             let share = match operation.trim() {
@@ -80,8 +81,7 @@ impl FromStr for Mix {
         if (sum - 100.0).abs() > 0.001 {
             return Err(format!("the percentages must add up to 100, but add up to {sum}"));
         }
-        let share = |percent: f64| percent / 100.0;
-        Ok(Mix { read: share(mix.read), insert: share(mix.insert), rmw: share(mix.rmw) })
+        Ok(Mix { read: mix.read / 100.0, insert: mix.insert / 100.0, rmw: mix.rmw / 100.0 })
     }
 }
 
@@ -95,8 +95,10 @@ pub fn distribution(text: &str) -> Result<Distribution, String> {
         "latest" => Distribution::Latest,
         "hotspot" => Distribution::Hotspot { ops_percent: 80, keys_percent: 20 },
         other => {
-            let shares = other.strip_prefix("hotspot:").and_then(|shares| shares.split_once('/'));
-            let shares = shares.and_then(|(ops, keys)| ops.parse().ok().zip(keys.parse().ok()));
+            let shares = other
+                .strip_prefix("hotspot:")
+                .and_then(|shares| shares.split_once('/'))
+                .and_then(|(ops, keys)| ops.parse().ok().zip(keys.parse().ok()));
             let (ops_percent, keys_percent) = shares.ok_or(
                 "expected uniform, zipf, scrambled, latest, or hotspot:80/20 for 80 % of the \
                  operations on 20 % of the keys",

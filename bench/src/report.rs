@@ -34,7 +34,7 @@ use self::{
     time_line::{FaultBand, TimelineRow},
 };
 use crate::{
-    FreshAfter, LoadPace, OpenLoop, Part, Requests, Rounds, RunSettings, Transfers,
+    FreshAfter, OpenLoop, Part, Requests, Rounds, RunSettings, Transfers,
     load::{
         measure::{LoadStats, OperationStats},
         observer::Observed,
@@ -323,7 +323,7 @@ impl BenchReport {
         let seconds = measurements.elapsed.as_secs_f64();
         let time_line = mem::take(&mut measurements.stats.time_line);
         let stats = &measurements.stats;
-        let is_open_loop = matches!(run.pace, LoadPace::Open(_));
+        let is_open_loop = run.pace.open().is_some();
         let reads = Operations::new(&stats.reads, seconds, is_open_loop);
         let writes = Operations::new(&stats.writes, seconds, is_open_loop);
         let ops_per_s = rate(reads.count + writes.count, seconds);
@@ -345,10 +345,7 @@ impl BenchReport {
             machine: MachineInfo::detect(),
             seconds: round(seconds, 3),
             ops_per_s,
-            schedule: match run.pace {
-                LoadPace::Closed(_) => None,
-                LoadPace::Open(settings) => Some(ScheduleStats::new(settings, stats)),
-            },
+            schedule: run.pace.open().map(|settings| ScheduleStats::new(settings, stats)),
             reads,
             writes,
             read_modify_writes: (run.rmw_ratio > 0.0)

@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 
 use self::table::{SWEEP_SCHEMA, SweepReport, SweepRow, SweepSkipped, SweepWork};
 use crate::{
-    Advice, Arrivals, BenchError, BenchReport, ClusterSummary, Goals, Latency, LoadPace,
-    MachineInfo, Measurement, OUTSTANDING_MAX, OUTSTANDING_MAX_DEFAULT, OpenLoop, RATE_MAX,
-    Requests, RunSettings, Setting,
+    Advice, BenchError, BenchReport, ClusterSummary, Goals, Latency, LoadPace, MachineInfo,
+    Measurement, OUTSTANDING_MAX, OUTSTANDING_MAX_DEFAULT, RATE_MAX, Requests, RunSettings,
+    Setting,
     advice::measurement::probing,
     format::{counted, grouped, significant},
     load::bucket::OwnBuckets,
@@ -365,7 +365,7 @@ impl<Stop: Future<Output = ()>> SweepRunner<'_, Stop> {
 }
 
 fn at_rate(run: &RunSettings, rate: u32, outstanding_max: u32) -> RunSettings {
-    let pace = LoadPace::Open(OpenLoop { rate, arrivals: Arrivals::Poisson, outstanding_max });
+    let pace = LoadPace::poisson(rate, outstanding_max);
     RunSettings { pace, ..run.clone() }
 }
 
@@ -412,7 +412,7 @@ impl OverloadStep {
         OverloadStep {
             arriving_per_s: report.configuration.rate.unwrap_or_default(),
             sent_per_s: per_s(schedule.map_or(0, |it| it.arrivals - it.skipped)),
-            goodput_per_s: per_s(report.reads.count + report.writes.count),
+            goodput_per_s: per_s(report.succeeded()),
             refused_per_s: per_s(failed.remove("overloaded").unwrap_or_default()),
             throttled_per_s: per_s(failed.remove("throttled").unwrap_or_default()),
             failed_per_s: failed.into_iter().map(|(error, count)| (error, per_s(count))).collect(),

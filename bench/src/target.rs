@@ -87,8 +87,11 @@ impl Target {
     /// # Errors
     /// The value is invalid.
     pub fn take<T: FromStr<Err: Display>>(&mut self, name: &str) -> Result<Option<T>, String> {
-        let value = self.parameters.remove(name).map(|value| value.parse()).transpose();
-        value.map_err(|error| format!("{}: {name}: {error}", self.label))
+        self.parameters
+            .remove(name)
+            .map(|value| value.parse())
+            .transpose()
+            .map_err(|error| format!("{}: {name}: {error}", self.label))
     }
 
     /// Returns the user and the password of the URL, if it has a password.
@@ -218,8 +221,9 @@ pub fn store_error(server: &str, error: &(dyn Error + 'static)) -> RequestError 
         }
     }
     let node = server.into();
-    match is_lost {
-        true => RequestError::Lost { node, reason },
-        false => RequestError::InvalidReply { node, reason },
+    if is_lost {
+        RequestError::Lost { node, reason }
+    } else {
+        RequestError::InvalidReply { node, reason }
     }
 }

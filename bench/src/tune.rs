@@ -100,7 +100,8 @@ pub async fn tune(settings: &TuneSettings, profile: &Profile) -> Result<TuneRepo
     let existing = |name: Option<Datacenter>| {
         Vec::from_iter(name.filter(|_| settings.what_if.datacenters.is_none()))
     };
-    let (from, read_from) = (existing(settings.from), existing(settings.read_from));
+    let from = existing(settings.from);
+    let read_from = existing(settings.read_from);
     let sites =
         Sites::connect(&RunSettings { from, read_from, ..Default::default() }, profile).await?;
     let observed = observe(settings, &sites, profile).await;

@@ -65,6 +65,13 @@ impl Context {
         Ok(self.adopt(client))
     }
 
+    /// Connects with the selected profile, and also returns that profile.
+    pub async fn connect_with_profile(&self) -> CliResult<(Profile, Arc<Client>)> {
+        let profile = self.profile()?;
+        let client = self.connect_as(&profile).await?;
+        Ok((profile, client))
+    }
+
     /// Connects and fetches the newest view that any member has.
     pub async fn connect_current(&self) -> CliResult<Arc<Client>> {
         let client = self.connect().await?;
@@ -81,9 +88,10 @@ impl Context {
     ) -> CliResult<(Arc<Client>, Options)> {
         let client = self.connect().await?;
         let options = Options::in_bucket(bucket);
-        match client.is_strong(&options).await.map_err(strong_read_error)? {
-            true => Ok((client, options)),
-            false => Err(refusal),
+        if client.is_strong(&options).await.map_err(strong_read_error)? {
+            Ok((client, options))
+        } else {
+            Err(refusal)
         }
     }
 
@@ -107,7 +115,7 @@ impl Context {
     }
 
     /// Closes all connections, prints the result of the command and returns its outcome.
-    pub async fn finish(&self, result: CliResult<Report>) -> CliResult<()> {
+    pub async fn finish(&self, result: CliResult<Report>) -> CliResult {
         self.close().await;
         result?.finish(self.format)
     }

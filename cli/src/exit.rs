@@ -19,7 +19,7 @@ pub struct CliError {
 }
 
 /// The result of a command.
-pub type CliResult<T> = Result<T, CliError>;
+pub type CliResult<T = ()> = Result<T, CliError>;
 
 impl CliError {
     /// Creates an error without a hint.

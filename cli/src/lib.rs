@@ -203,7 +203,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-async fn run(cli: Cli<AtollCommand>) -> CliResult<()> {
+async fn run(cli: Cli<AtollCommand>) -> CliResult {
     match &cli.command {
         AtollCommand::Node(_) | AtollCommand::Completions(_) | AtollCommand::Man(_) => {
             cli.reject_cluster()?
@@ -274,7 +274,7 @@ pub fn definition() -> clap::Command {
 
 impl<C: Subcommand> Cli<C> {
     /// Fails if `--cluster` was given. Commands that do not connect to a cluster call this.
-    pub fn reject_cluster(&self) -> CliResult<()> {
+    pub fn reject_cluster(&self) -> CliResult {
         if !self.cluster_is_explicit {
             return Ok(());
         }

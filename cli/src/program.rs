@@ -19,7 +19,7 @@ const SERVER: &str = "atolld";
 const TOOLS: &str = "atoll-tools";
 
 /// Parses the arguments of this process, runs the command and returns its exit code.
-pub fn main<C: Subcommand>(run: impl AsyncFnOnce(Cli<C>) -> CliResult<()>) -> ExitCode {
+pub fn main<C: Subcommand>(run: impl AsyncFnOnce(Cli<C>) -> CliResult) -> ExitCode {
     let result = match parse() {
         Ok(cli) => block_on(run(cli)),
         Err(error) => print_usage(&error),
@@ -39,7 +39,7 @@ fn parse<C: Subcommand>() -> Result<Cli<C>, clap::Error> {
     Ok(Cli { cluster_is_explicit, ..Cli::from_arg_matches(&matches)? })
 }
 
-fn block_on(command: impl Future<Output = CliResult<()>>) -> CliResult<()> {
+fn block_on(command: impl Future<Output = CliResult>) -> CliResult {
     // Backups and restores block this thread while they wait for their storage. A worker thread
     // keeps their connections to the nodes alive.
     let runtime = match requested_command().as_deref() {
@@ -54,7 +54,7 @@ fn block_on(command: impl Future<Output = CliResult<()>>) -> CliResult<()> {
 }
 
 /// Prints the requested help text, or the usage error.
-fn print_usage(error: &clap::Error) -> CliResult<()> {
+fn print_usage(error: &clap::Error) -> CliResult {
     // Escape sequences in a quoted argument could not be distinguished from clap's own colors.
     let quotes_escapes = env::args_os().any(|arg| arg.as_encoded_bytes().contains(&b'\x1b'));
     let text =
@@ -94,11 +94,12 @@ pub fn locate(name: &str) -> io::Result<PathBuf> {
     let in_path = env::split_paths(&path).filter(|entry| entry.is_absolute());
     let mut candidates =
         [directory.to_owned()].into_iter().chain(in_path).map(|dir| dir.join(name));
-    let is_executable = |file: &PathBuf| file.is_file() && access(file, Access::EXEC_OK).is_ok();
-    candidates.find(is_executable).ok_or_else(|| {
-        let message = format!("{name} is not installed in {} or in PATH", directory.display());
-        io::Error::new(io::ErrorKind::NotFound, message)
-    })
+    candidates.find(|file| file.is_file() && access(file, Access::EXEC_OK).is_ok()).ok_or_else(
+        || {
+            let message = format!("{name} is not installed in {} or in PATH", directory.display());
+            io::Error::new(io::ErrorKind::NotFound, message)
+        },
+    )
 }
 
 /// Returns true if the executable with the test tools is installed.

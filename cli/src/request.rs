@@ -194,7 +194,7 @@ impl RequestFlags {
     }
 
     /// Rejects `--session` for multi-key commands, whose operations are unordered.
-    pub fn reject_session(&self) -> CliResult<()> {
+    pub fn reject_session(&self) -> CliResult {
         if self.session.is_none() {
             return Ok(());
         }
@@ -204,7 +204,7 @@ impl RequestFlags {
 }
 
 /// Validates the option `--timeout` of a request.
-pub fn check_timeout(timeout: Option<Duration>) -> CliResult<()> {
+pub fn check_timeout(timeout: Option<Duration>) -> CliResult {
     if timeout.is_some_and(|time| time.is_zero() || time > Duration::from_secs(60)) {
         return Err(CliError::refused("--timeout must be greater than 0 and at most 60s"));
     }
@@ -217,8 +217,10 @@ pub fn name_parser<T: Copy + Send + Sync + 'static, const N: usize>(
     name: fn(T) -> &'static str,
 ) -> impl TypedValueParser<Value = T> {
     PossibleValuesParser::new(values.map(name)).map(move |label| {
-        let value = values.into_iter().find(|value| name(*value) == label);
-        value.expect("the parser accepts only these names")
+        values
+            .into_iter()
+            .find(|value| name(*value) == label)
+            .expect("the parser accepts only these names")
     })
 }
 

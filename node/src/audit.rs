@@ -169,7 +169,8 @@ impl AuditLog {
     fn append(&self, state: &mut AuditState, line: &[u8]) -> io::Result<()> {
         if state.bytes + line.len() as u64 > BYTES_MAX {
             fs::rename(&self.path, self.path.with_extension("1.jsonl"))?;
-            (state.file, state.bytes) = (open(&self.path)?, 0);
+            state.file = open(&self.path)?;
+            state.bytes = 0;
         }
         state.file.write_all(line)?; // A single write, so that lines are not split.
         state.bytes += line.len() as u64;

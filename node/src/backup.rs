@@ -158,7 +158,8 @@ impl Backups {
         limit: Duration,
     ) -> Result<(), Failure> {
         self.check_no_other_backup(backup)?;
-        let (disk, tasks) = (&self.replica.disk, &self.replica.cluster.tasks);
+        let disk = &self.replica.disk;
+        let tasks = &self.replica.cluster.tasks;
         // A repeated or delayed request must not replace the snapshot.
         let is_repeated =
             |current: &BackupSession| current.backup == backup && current.attempt >= attempt;
@@ -180,8 +181,8 @@ impl Backups {
             let marks =
                 scan_rows(queue.guard(), Keyspace::Meta, rows::QUARANTINED, None, usize::MAX)?;
             let quarantined = marks.iter().map(|(row, _)| row.slice(rows::QUARANTINED.len()..));
-            let (files, quarantined) = (queue.guard().checkpoint()?, quarantined.collect());
-            Ok(Arc::new(NodeSnapshot { files, quarantined }))
+            let files = queue.guard().checkpoint()?;
+            Ok(Arc::new(NodeSnapshot { files, quarantined: quarantined.collect() }))
         };
         let snapshot = disk.run_blocking(take).await;
         *self.session.lock() = Some(BackupSession {
@@ -214,8 +215,9 @@ impl Backups {
         }
         // A view is stored before it is published, so the snapshot's epoch lies between the
         // published epoch that `prepare` reported and this one.
-        let view = disk.get(Keyspace::Meta, &rows::VIEW.into())?;
-        let view = view.and_then(|sealed| meta::open_value::<View>(rows::VIEW, &sealed).ok());
+        let view = disk
+            .get(Keyspace::Meta, &rows::VIEW.into())?
+            .and_then(|sealed| meta::open_value::<View>(rows::VIEW, &sealed).ok());
         Ok(self.status(view.map_or(0, |view| view.epoch().0)))
     }
 
@@ -268,8 +270,8 @@ impl Backups {
         BackupExtent { file, offset, bytes }: BackupExtent,
         read: impl FnOnce(&CheckpointFile, &Range<u64>) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, Failure> {
-        let (snapshot, range) =
-            (self.snapshot(backup)?, offset..offset.saturating_add(bytes.into()));
+        let snapshot = self.snapshot(backup)?;
+        let range = offset..offset.saturating_add(bytes.into());
         let is_inside =
             snapshot.files.get(file as usize).is_some_and(|file| range.end <= file.bytes);
         if !is_inside || bytes > BackupExtent::BYTES_MAX {
@@ -299,7 +301,8 @@ impl Backups {
     /// Returns a reply that describes the node's buckets and its incomplete partitions.
     fn status(&self, epoch: u64) -> BackupPage {
         let replica = &self.replica;
-        let (registry, view) = (replica.buckets.registry(), replica.cluster.view());
+        let registry = replica.buckets.registry();
+        let view = replica.cluster.view();
         let buckets: BTreeSet<_> = registry
             .in_use(&view)
             .map(|(id, it)| {
@@ -337,8 +340,7 @@ impl Backups {
     }
 
     fn check_no_other_backup(&self, backup: u128) -> Result<(), Failure> {
-        let is_other = |session: &BackupSession| session.backup != backup;
-        if !self.session.lock().as_ref().is_some_and(is_other) {
+        if !self.session.lock().as_ref().is_some_and(|session| session.backup != backup) {
             return Ok(());
         }
         let detail = format!(

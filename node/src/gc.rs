@@ -139,9 +139,11 @@ impl GarbageCollector {
 
     pub(crate) fn status(&self) -> GcStatus {
         let state = self.state.lock();
-        let (now, view) = (self.clock.now(), self.cluster.view());
+        let now = self.clock.now();
+        let view = self.cluster.view();
         let lag = state.required.values().map(|(_, since)| now - *since).max().unwrap_or_default();
-        let (down, mut blocked) = (absent::down_members(&self.cluster), BlockedPartitions::new());
+        let down = absent::down_members(&self.cluster);
+        let mut blocked = BlockedPartitions::new();
         for (shard, (_, since)) in &state.required {
             if self.period.is_none_or(|period| now - *since <= period * PERIODS_UNTIL_REPORTED) {
                 continue;
@@ -158,7 +160,7 @@ impl GarbageCollector {
         }
         let blockers = GcBlocker::group(&blocked);
         let widest = blockers.iter().max_by_key(|blocker| blocker.count);
-        let blocker = widest.map(|blocker| blocker.reason.clone()).unwrap_or_default();
+        let blocker = widest.map_or_default(|blocker| blocker.reason.clone());
 
         GcStatus {
             collected: self.replica.collected_count(),
@@ -193,8 +195,8 @@ fn partitions_per_request(replica: &LocalReplica) -> u16 {
 
 /// Returns the first and last partition of each range that one request can cover.
 fn partition_ranges(replica: &LocalReplica) -> Vec<(u16, u16)> {
-    let (partitions, count) =
-        (replica.cluster.view().partitions(), partitions_per_request(replica));
+    let partitions = replica.cluster.view().partitions();
+    let count = partitions_per_request(replica);
     let firsts = partitions.all().step_by(count.into());
     firsts.map(|first| (first.0, first.0 + (count - 1))).collect()
 }

@@ -123,9 +123,11 @@ impl Membership {
         history: Vec<MembershipEntry>,
         extra_writes: Vec<RowWrite>,
     ) -> Result<(), StoreError> {
-        let adopter =
-            self.adopter.upgrade().ok_or_else(|| StoreError("the node is stopping".into()))?;
-        adopter.adopt_view(next, history, extra_writes).await
+        self.adopter
+            .upgrade()
+            .ok_or_else(|| StoreError("the node is stopping".into()))?
+            .adopt_view(next, history, extra_writes)
+            .await
     }
 }
 

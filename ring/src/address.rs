@@ -30,7 +30,7 @@ const LABEL_BYTES_MAX: usize = 63;
 
 impl Address {
     /// The maximum length of the text form, in bytes.
-    pub const TEXT_BYTES_MAX: usize = NAME_BYTES_MAX + ":65535".len();
+    const TEXT_BYTES_MAX: usize = NAME_BYTES_MAX + ":65535".len();
 
     /// Creates an address from a DNS name or an IP address without brackets.
     ///
@@ -131,8 +131,9 @@ impl FromStr for Address {
         }
         // `u16::from_str` would accept a sign.
         let parts = text.split_once(':').filter(|(_, port)| !port.starts_with('+'));
-        let address = parts.and_then(|(host, port)| Address::new(host, port.parse().ok()?).ok());
-        address.ok_or_else(|| AddressError::new(text))
+        parts
+            .and_then(|(host, port)| Address::new(host, port.parse().ok()?).ok())
+            .ok_or_else(|| AddressError::new(text))
     }
 }
 

@@ -102,7 +102,8 @@ impl Alteration {
     /// # Errors
     /// A datacenter has no replicas, or N is 0 or exceeds the replica count of each datacenter.
     pub fn target(&self, view: &View, bucket: RingBucket) -> Result<Replication, Rejected> {
-        let (current, available) = (view.replication(bucket).to, view.target_datacenters());
+        let current = view.replication(bucket).to;
+        let available = view.target_datacenters();
         let id_of = |name: &Datacenter| {
             view.datacenter_id(*name).filter(|id| available.contains(*id)).ok_or_else(|| {
                 refused(format!(
@@ -138,7 +139,7 @@ impl fmt::Display for Alteration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let quoted = |(name, _): &(String, _)| format!(" {}", ShellWord(name));
         let names: String = self.buckets.iter().map(quoted).collect();
-        let mut options = self.n.map(|n| format!(" --n {n}")).unwrap_or_default();
+        let mut options = self.n.map_or_default(|n| format!(" --n {n}"));
         match self.datacenters.as_deref() {
             None => {}
             Some([]) => options += " --datacenters all",
@@ -150,9 +151,10 @@ impl fmt::Display for Alteration {
         if f.alternate() {
             options += " --wait";
         }
-        match self.buckets.iter().any(|(name, _)| name.starts_with('-')) {
-            true => write!(f, "alter{options} --{names}"),
-            false => write!(f, "alter{names}{options}"),
+        if self.buckets.iter().any(|(name, _)| name.starts_with('-')) {
+            write!(f, "alter{options} --{names}")
+        } else {
+            write!(f, "alter{names}{options}")
         }
     }
 }
@@ -286,7 +288,7 @@ impl View {
     }
 
     /// Returns every bucket that has been altered, including dropped ones.
-    pub fn altered_buckets(&self) -> impl ExactSizeIterator<Item = RingBucket> + '_ {
+    pub fn altered_buckets(&self) -> impl ExactSizeIterator<Item = RingBucket> {
         let entries = self.alterations.buckets.iter();
         entries.map(|entry| RingBucket { initial: entry.initial, id: Some(entry.id) })
     }
@@ -378,7 +380,7 @@ impl View {
             && buckets.iter().all(has_valid_n)
             && finished.is_sorted_by(|a, b| a < b)
             && finished.iter().all(|partition| self.partitions.contains(*partition));
-        if is_valid { Ok(()) } else { Err(ViewError::AlterationTable) }
+        is_valid.ok_or(ViewError::AlterationTable)
     }
 }
 
@@ -401,7 +403,8 @@ impl View {
             let Some(id) = bucket.id.filter(|_| is_valid) else {
                 return Err(refused("a bucket has no valid name, ID or N".into()));
             };
-            let (from, to) = (self.replication(*bucket).from, alteration.target(self, *bucket)?);
+            let from = self.replication(*bucket).from;
+            let to = alteration.target(self, *bucket)?;
             if from == to {
                 continue;
             }
@@ -437,7 +440,8 @@ impl View {
         alteration: &Alteration,
         name: &str,
     ) -> Result<(), Rejected> {
-        let (wider, available) = (transition.wider(), self.target_datacenters());
+        let wider = transition.wider();
+        let available = self.target_datacenters();
         let effect = |it: Replication| (it.n, it.datacenters.intersection(available));
         if [transition.from, transition.to].map(effect).contains(&effect(wider)) {
             return Ok(());
@@ -501,7 +505,8 @@ impl View {
     /// that was entering or leaving a surviving datacenter keeps the partitions that are stored
     /// there. `default` otherwise loses its pin; any other bucket must be dropped first.
     pub(crate) fn settle_stranded_buckets(&mut self) {
-        let (remaining, table) = (self.target_datacenters(), &mut self.alterations);
+        let remaining = self.target_datacenters();
+        let table = &mut self.alterations;
         let survives = |it: Replication| !it.datacenters.intersection(remaining).is_empty();
         for entry in table.buckets.iter_mut().filter(|it| !survives(it.replication.narrower())) {
             let wider = entry.replication.wider();

@@ -19,8 +19,12 @@ use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Address, Datacenter, Epoch, Member, MemberState, NodeId, Partition, PartitionMove, Preference,
-    Rejected, RemovedMember, View, copies, document::REMOVED_MAX, placement::MEMBERS_MAX, targets,
+    Address, Datacenter, Epoch, Member,
+    MemberState::{self, Active, Dead, Joining, Leaving},
+    NodeId, Partition, PartitionMove, Preference, Rejected, RemovedMember, View, copies,
+    document::REMOVED_MAX,
+    placement::MEMBERS_MAX,
+    targets,
     view::add_datacenter,
 };
 
@@ -203,9 +207,10 @@ impl View {
                     return Err(Rejected::OtherEpoch { planned_for: *planned_for, current: base });
                 }
                 self.apply_to_members(change)?;
-                match change.is_alteration() {
-                    true => self.schedule_alteration(moves)?,
-                    false => self.schedule_moves(moves)?,
+                if change.is_alteration() {
+                    self.schedule_alteration(moves)?
+                } else {
+                    self.schedule_moves(moves)?
                 }
             }
             MembershipCommand::Begin { partitions } => self.begin(partitions)?,
@@ -231,11 +236,11 @@ impl View {
 
     /// Returns the members that may own partitions.
     pub fn eligible(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|member| member.state == MemberState::Active)
+        self.members.iter().filter(|member| member.state == Active)
     }
 
     pub(crate) fn is_eligible(&self, node: NodeId) -> bool {
-        self.member(node).is_some_and(|member| member.state == MemberState::Active)
+        self.member(node).is_some_and(|member| member.state == Active)
     }
 
     /// Returns the owners of a partition after its active move, if any, has completed.
@@ -252,13 +257,8 @@ impl View {
         self.wanted.get(&partition).map_or_else(|| self.target_owners(partition), Vec::as_slice)
     }
 
-    /// Returns true if no move is in progress or scheduled.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.moves.is_empty() && self.wanted.is_empty()
-    }
-
     /// Rebuilds the preference order from the active members.
-    pub(crate) fn update_preference(&mut self) {
+    fn update_preference(&mut self) {
         self.preference = Preference::new(self.partitions, self.eligible().map(|it| it.id));
     }
 
@@ -267,13 +267,13 @@ impl View {
             return Err(Rejected::WasRemoved { node, epoch });
         }
         let index = self.members.binary_search_by_key(&node, |member| member.id);
-        index.map(|index| &mut self.members[index]).map_err(|_| Rejected::NoMember { node })
+        Ok(&mut self.members[index.map_err(|_| Rejected::NoMember { node })?])
     }
 
     /// Returns a member that was not declared dead.
     fn living_member_mut(&mut self, node: NodeId) -> Result<&mut Member, Rejected> {
         let member = self.member_mut(node)?;
-        if member.state == MemberState::Dead {
+        if member.state == Dead {
             let advice = "it can only rejoin as a new node (`atolld run --join`)".into();
             return Err(Rejected::WrongState { node, state: member.state, advice });
         }
@@ -316,11 +316,17 @@ impl View {
         }
         check_zone(zone)?;
         self.check_address(address, id)?;
-        let (address, client_address) = (address.clone(), None);
-        let (zone, state) = (zone.to_owned(), MemberState::Joining);
         add_datacenter(&mut self.datacenters, datacenter, 0).ok_or(Rejected::TooManyDatacenters)?;
-        let member =
-            Member { id, incarnation: 0, address, client_address, datacenter, zone, weight, state };
+        let member = Member {
+            id,
+            incarnation: 0,
+            address: address.clone(),
+            client_address: None,
+            datacenter,
+            zone: zone.to_owned(),
+            weight,
+            state: Joining,
+        };
         let index = self.members.partition_point(|member| member.id < id);
         self.members.insert(index, member);
         Ok(())
@@ -334,14 +340,14 @@ impl View {
         client_address: Option<&Address>,
     ) -> Result<(), Rejected> {
         let member = self.living_member_mut(node)?;
-        (member.address, member.client_address) = (address.clone(), client_address.cloned());
+        member.address = address.clone();
+        member.client_address = client_address.cloned();
         Ok(())
     }
 
     /// Checks that no other member uses an address.
     fn check_address(&self, address: &Address, node: NodeId) -> Result<(), Rejected> {
-        let has_address = |member: &&Member| member.address == *address && member.id != node;
-        match self.members.iter().find(has_address) {
+        match self.members.iter().find(|member| member.address == *address && member.id != node) {
             Some(other) => Err(Rejected::AddressTaken { address: address.clone(), node: other.id }),
             None => Ok(()),
         }
@@ -376,10 +382,10 @@ impl View {
         }
         match change {
             TopologyChange::Join { node } => self.join(*node)?,
-            TopologyChange::Leave { node } => self.start_removal(*node, MemberState::Leaving)?,
-            TopologyChange::RemoveDead { node } => self.start_removal(*node, MemberState::Dead)?,
+            TopologyChange::Leave { node } => self.start_removal(*node, Leaving)?,
+            TopologyChange::RemoveDead { node } => self.start_removal(*node, Dead)?,
             TopologyChange::Replace { old, new, dead } => {
-                let Member { state, .. } = *self.member_mut(*old)?;
+                let state = self.member_mut(*old)?.state;
                 if old == new {
                     let advice =
                         "a node cannot replace itself: specify a different replacement node".into();
@@ -387,10 +393,7 @@ impl View {
                 }
                 self.join(*new)?;
                 self.check_same_datacenter(*old, *new)?;
-                self.start_removal(
-                    *old,
-                    if *dead { MemberState::Dead } else { MemberState::Leaving },
-                )?;
+                self.start_removal(*old, if *dead { Dead } else { Leaving })?;
             }
             TopologyChange::Reweight { node, weight: 0 } => {
                 return Err(Rejected::WeightZero { node: *node });
@@ -416,11 +419,11 @@ impl View {
 
     fn join(&mut self, node: NodeId) -> Result<(), Rejected> {
         let member = self.member_mut(node)?;
-        if member.state != MemberState::Joining {
+        if member.state != Joining {
             let advice = "only a newly registered node can join".into();
             return Err(Rejected::WrongState { node, state: member.state, advice });
         }
-        member.state = MemberState::Active;
+        member.state = Active;
         Ok(())
     }
 
@@ -428,8 +431,8 @@ impl View {
     fn staying_member_mut(&mut self, node: NodeId) -> Result<&mut Member, Rejected> {
         let member = self.member_mut(node)?;
         match member.state {
-            MemberState::Joining | MemberState::Active => Ok(member),
-            state @ (MemberState::Leaving | MemberState::Dead) => {
+            Joining | Active => Ok(member),
+            state @ (Leaving | Dead) => {
                 let advice = "it is being removed, so this change would have no effect".into();
                 Err(Rejected::WrongState { node, state, advice })
             }
@@ -439,18 +442,17 @@ impl View {
     /// Marks a member as leaving or dead. A dead member stays dead, but its removal may be
     /// requested again after the moves away from it were cancelled.
     fn start_removal(&mut self, node: NodeId, new_state: MemberState) -> Result<(), Rejected> {
-        let is_idle = self.is_idle();
+        let is_idle = !self.has_moves();
         let member = self.member_mut(node)?;
-        let (state, is_dead) = (member.state, new_state == MemberState::Dead);
+        let state = member.state;
+        let is_dead = new_state == Dead;
         let advice = match (state, is_dead) {
-            (MemberState::Joining | MemberState::Active, _) | (MemberState::Leaving, true) => None,
-            (MemberState::Dead, true) if is_idle => None,
-            (MemberState::Leaving, false) | (MemberState::Dead, true) => {
+            (Joining | Active, _) | (Leaving, true) => None,
+            (Dead, true) if is_idle => None,
+            (Leaving, false) | (Dead, true) => {
                 Some("wait until its partitions have moved (`atoll ring moves`)".to_owned())
             }
-            (MemberState::Dead, false) => {
-                Some(format!("remove it with `atoll cluster leave --dead {node}`"))
-            }
+            (Dead, false) => Some(format!("remove it with `atoll cluster leave --dead {node}`")),
         };
         if let Some(advice) = advice {
             return Err(Rejected::WrongState { node, state, advice });
@@ -526,7 +528,8 @@ impl View {
             let bad = |reason: String| Rejected::BadMove { partition, reason };
             let final_owners = self.final_owners(partition);
             if final_owners.len() != usize::from(self.replicas()) {
-                let (owners, replicas) = (final_owners.len(), self.replicas());
+                let owners = final_owners.len();
+                let replicas = self.replicas();
                 return Err(bad(format!(
                     "the plan leaves it with {owners} owners, expected {replicas}"
                 )));
@@ -582,7 +585,7 @@ impl View {
     }
 
     fn cancel(&mut self) -> Result<(), Rejected> {
-        if self.is_idle() {
+        if !self.has_moves() {
             return Err(Rejected::NothingMoves);
         }
         self.wanted.clear();
@@ -591,8 +594,8 @@ impl View {
             self.last_changed[partition.index()] = self.epoch;
         }
         for member in &mut self.members {
-            if member.state == MemberState::Leaving {
-                member.state = MemberState::Active;
+            if member.state == Leaving {
+                member.state = Active;
             }
         }
         self.update_preference();
@@ -601,7 +604,7 @@ impl View {
 
     fn retire(&mut self, node: NodeId) -> Result<(), Rejected> {
         let state = self.member_mut(node)?.state;
-        if state == MemberState::Active {
+        if state == Active {
             let advice = format!("decommission it first (`atoll cluster leave {node}`)");
             return Err(Rejected::WrongState { node, state, advice });
         }
@@ -672,5 +675,5 @@ impl View {
 
 fn check_zone(zone: &str) -> Result<(), Rejected> {
     let bytes = zone.len();
-    if (1..=ZONE_BYTES_MAX).contains(&bytes) { Ok(()) } else { Err(Rejected::BadZone { bytes }) }
+    (1..=ZONE_BYTES_MAX).contains(&bytes).ok_or(Rejected::BadZone { bytes })
 }

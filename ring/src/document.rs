@@ -270,8 +270,10 @@ impl View {
         self.check_alterations()?;
         let n_max = if self.has_initial_n() { self.max_replicas() } else { REPLICAS_MAX };
         if !(1..=n_max).contains(&self.bucket_n) {
-            let (replicas, bucket_n) = (self.max_replicas(), self.bucket_n);
-            return Err(ViewError::Copies { replicas, bucket_n });
+            return Err(ViewError::Copies {
+                replicas: self.max_replicas(),
+                bucket_n: self.bucket_n,
+            });
         }
         if let Some(pair) = self.members.windows(2).find(|pair| pair[0].id >= pair[1].id) {
             return Err(ViewError::MembersOutOfOrder { id: pair[1].id });
@@ -333,11 +335,11 @@ impl View {
 
     fn check_length(&self, table: &'static str, entries: usize) -> Result<(), ViewError> {
         let partitions = self.partitions.count();
-        if entries == partitions as usize {
-            Ok(())
-        } else {
-            Err(ViewError::TableLength { table, entries, partitions })
-        }
+        (entries == partitions as usize).ok_or(ViewError::TableLength {
+            table,
+            entries,
+            partitions,
+        })
     }
 
     fn check_owners(&self, partition: Partition, owners: &[NodeId]) -> Result<(), ViewError> {

@@ -33,7 +33,7 @@ impl OwnerList {
     }
 
     /// Returns each owner with its datacenter.
-    pub fn entries(&self) -> impl Iterator<Item = (NodeId, DatacenterId)> + '_ {
+    pub fn entries(&self) -> impl Iterator<Item = (NodeId, DatacenterId)> {
         self.iter().copied().zip(self.datacenters)
     }
 
@@ -83,8 +83,7 @@ impl OwnerList {
     }
 
     /// Returns the largest number of owners in one datacenter.
-    #[must_use]
-    pub fn max_rank(&self) -> u8 {
+    fn max_rank(&self) -> u8 {
         (0..self.len()).map(|index| self.rank_at(index)).max().unwrap_or(0)
     }
 
@@ -110,7 +109,8 @@ impl FromIterator<(NodeId, DatacenterId)> for OwnerList {
         };
         for (node, datacenter) in entries {
             let index = usize::from(list.len);
-            (list.nodes[index], list.datacenters[index]) = (node, datacenter);
+            list.nodes[index] = node;
+            list.datacenters[index] = datacenter;
             list.len += 1;
         }
         list

@@ -243,7 +243,7 @@ impl PlacementProblem {
     }
 
     /// Returns all nodes in ring order, starting at this partition.
-    fn ring_order(&self, partition: usize) -> impl Iterator<Item = usize> + '_ {
+    fn ring_order(&self, partition: usize) -> impl Iterator<Item = usize> {
         self.preference.walk(partition_at(partition))
     }
 
@@ -253,7 +253,7 @@ impl PlacementProblem {
     }
 
     /// Returns all partitions by increasing distance to the node.
-    fn nearest(&self, node: usize) -> impl Iterator<Item = usize> + '_ {
+    fn nearest(&self, node: usize) -> impl Iterator<Item = usize> {
         self.distances.nearest(node).map(Partition::index)
     }
 

@@ -160,7 +160,8 @@ impl NodeShare {
             for node in new {
                 count(*node, |share| &mut share.after);
             }
-            let (old, new) = (&view.owner_list(old), &view.owner_list(new));
+            let old = &view.owner_list(old);
+            let new = &view.owner_list(new);
             for (_, new_owner) in changed_slots(old, new) {
                 count(new_owner, |share| &mut share.incoming);
             }
@@ -232,7 +233,8 @@ pub fn changed_slots(old: &OwnerList, new: &OwnerList) -> Vec<(Option<NodeId>, N
 
 /// Returns the node that has the slot in `other` that `owner` has in `owners`.
 fn counterpart(owner: NodeId, owners: &OwnerList, other: &OwnerList) -> Option<NodeId> {
-    let (datacenter, rank) = (owners.datacenter_of(owner)?, owners.rank(owner)?);
+    let datacenter = owners.datacenter_of(owner)?;
+    let rank = owners.rank(owner)?;
     let mut local = other.entries().filter(|(_, id)| *id == datacenter);
     local.nth(usize::from(rank) - 1).map(|(node, _)| node)
 }
@@ -249,9 +251,10 @@ fn counterpart(owner: NodeId, owners: &OwnerList, other: &OwnerList) -> Option<N
 /// had a quorum, even only in the removed datacenter, is then stored on every new quorum.
 #[must_use]
 pub fn copies(old: &OwnerList, new: &OwnerList) -> Vec<(Option<NodeId>, NodeId)> {
-    match old.iter().any(|holder| counterpart(*holder, old, new).is_none()) {
-        true => new.iter().map(|owner| (None, *owner)).collect(),
-        false => changed_slots(old, new),
+    if old.iter().any(|holder| counterpart(*holder, old, new).is_none()) {
+        new.iter().map(|owner| (None, *owner)).collect()
+    } else {
+        changed_slots(old, new)
     }
 }
 
@@ -293,13 +296,13 @@ pub fn next_moves(
             *busy.entry(node).or_default() += 1;
         }
     }
-    let (mut to_start, mut blocked) = (Vec::new(), Vec::new());
+    let mut to_start = Vec::new();
+    let mut blocked = Vec::new();
     for partition in order(view, view.scheduled_moves()) {
         if view.moves().contains_key(&partition) {
             continue;
         }
-        let (old, new) = (&view.owners[partition.index()], &view.scheduled_moves()[&partition]);
-        let needed = view.participants(old, new);
+        let needed = view.participants(&view.owners[partition.index()], &view.wanted[&partition]);
         if let Some(missing) = needed.iter().find(|node| !is_up(**node)) {
             blocked.push((partition, *missing));
             continue;
@@ -358,7 +361,8 @@ impl View {
     /// Returns the nodes that must be up for a move: all that give up a slot or are the source or
     /// destination of a copy, except dead nodes.
     fn participants(&self, old: &[NodeId], new: &[NodeId]) -> BTreeSet<NodeId> {
-        let (old, new) = (&self.owner_list(old), &self.owner_list(new));
+        let old = &self.owner_list(old);
+        let new = &self.owner_list(new);
         if old == new {
             let (old, new) = self.altering(old);
             return old.iter().chain(&new).copied().collect();
@@ -404,7 +408,7 @@ impl View {
     fn keeps_placement(&self, change: &TopologyChange, entry: &DatacenterEntry) -> bool {
         let is_elsewhere = |node: &NodeId| self.datacenter_of(*node) != Some(entry.id);
         // A change during moves replaces the scheduled moves of every datacenter.
-        self.is_idle()
+        !self.has_moves()
             && match change {
                 TopologyChange::Join { node }
                 | TopologyChange::Leave { node }
@@ -440,11 +444,10 @@ impl View {
     }
 
     fn to_rejection(&self, error: &PlacementError) -> Rejected {
-        let remaining = self.eligible().count();
         match error {
             PlacementError::MoreReplicasThanMembers { .. }
             | PlacementError::ReplicasOutOfRange { .. } => {
-                Rejected::TooFewLeft { left: remaining, replicas: self.replicas() }
+                Rejected::TooFewLeft { left: self.eligible().count(), replicas: self.replicas() }
             }
             PlacementError::TooManyMembers { .. } => Rejected::TooManyMembers,
             PlacementError::MemberTwice { id } => Rejected::IdTaken { node: *id },

@@ -53,12 +53,12 @@ impl Preference {
     }
 
     /// Returns each node once, in ring order from the partition's first token.
-    pub fn order(&self, partition: Partition) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn order(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
         self.walk(partition).map(|index| self.nodes[index])
     }
 
     /// Like `order`, but returns indices into the nodes sorted by ID.
-    pub(crate) fn walk(&self, partition: Partition) -> impl Iterator<Item = usize> + '_ {
+    pub(crate) fn walk(&self, partition: Partition) -> impl Iterator<Item = usize> {
         let start = self.partitions.start(partition);
         let first = self.points.partition_point(|(position, _)| *position < start.0);
         let mut visited = vec![false; self.nodes.len()];
@@ -103,7 +103,7 @@ impl Distances {
     }
 
     /// Returns all partitions by increasing distance to the node.
-    pub fn nearest(&self, node: usize) -> impl Iterator<Item = Partition> + '_ {
+    pub fn nearest(&self, node: usize) -> impl Iterator<Item = Partition> {
         // Each point ends an arc of the ring. Within an arc the highest partition is the nearest,
         // so the nearest partition overall is the highest remaining one of some arc.
         let mut arcs: BinaryHeap<Reverse<Arc>> = self.arcs(node).map(Reverse).collect();
@@ -117,7 +117,7 @@ impl Distances {
         })
     }
 
-    fn arcs(&self, node: usize) -> impl Iterator<Item = Arc> + '_ {
+    fn arcs(&self, node: usize) -> impl Iterator<Item = Arc> {
         let points = &self.points[node];
         let at = |index: usize| self.partitions.for_token(Token(points[index]));
         (0..points.len())

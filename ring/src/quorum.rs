@@ -26,6 +26,7 @@ use std::{num::NonZeroU8, str::FromStr};
 use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
+use self::QuorumScope::{Each, Global, Local};
 use crate::{
     Datacenter, DatacenterId, DatacenterSet, NodeId, OwnerList, PartitionOwners, Replication,
     Transition, View,
@@ -118,8 +119,12 @@ impl Quorum {
 
     /// Checks the totals against each other, and raises pr and pw in a strict quorum.
     fn validated(self) -> Result<Quorum, QuorumError> {
-        let (n, r, w) = (self.replicas, self.r(), self.w());
-        let (pr, pw, dw) = (self.pr(), self.pw(), self.dw());
+        let n = self.replicas;
+        let r = self.r();
+        let w = self.w();
+        let pr = self.pr();
+        let pw = self.pw();
+        let dw = self.dw();
         let violations = [
             (self.n == 0, QuorumError::ZeroN),
             (r == 0, QuorumError::ZeroR),
@@ -146,8 +151,8 @@ impl Quorum {
     pub fn counting_owners(mut self, levels: OwnerLevels) -> Result<Quorum, QuorumError> {
         let raise = |part: Threshold, whole: Threshold| {
             let is_implied = part.scope == whole.scope
-                || matches!((part.scope, part.size), (QuorumScope::Global, QuorumSize::Count(_)))
-                || whole.scope == QuorumScope::Each
+                || matches!((part.scope, part.size), (Global, QuorumSize::Count(_)))
+                || whole.scope == Each
                 || whole.size == QuorumSize::All;
             if is_implied { Ok(whole) } else { Err(QuorumError::MixedScopes) }
         };
@@ -168,9 +173,9 @@ impl Quorum {
     pub fn check(request: &QuorumRequest) -> Result<(), QuorumError> {
         if let Some(n) = request.n {
             // Every other rule compares with this n alone.
-            return Quorum::new(request, n).map(|_| ());
+            return Quorum::new(request, n).map(drop);
         }
-        let QuorumRequest { n: _, r, w, pr, pw, dw, sloppy: _, datacenter: _ } = *request;
+        let QuorumRequest { r, w, pr, pw, dw, .. } = *request;
         if r == Some(ConsistencyLevel::Count(0)) {
             return Err(QuorumError::ZeroR);
         }
@@ -535,12 +540,12 @@ impl Threshold {
     #[must_use]
     pub fn level(self) -> ConsistencyLevel {
         match (self.scope, self.size) {
-            (QuorumScope::Global, QuorumSize::Majority) => ConsistencyLevel::Quorum,
-            (QuorumScope::Global, QuorumSize::All) => ConsistencyLevel::All,
-            (QuorumScope::Local(_), QuorumSize::Count(1)) => ConsistencyLevel::LocalOne,
-            (QuorumScope::Local(_), QuorumSize::Majority) => ConsistencyLevel::LocalQuorum,
-            (QuorumScope::Each, QuorumSize::Majority) => ConsistencyLevel::EachQuorum,
-            (_, _) => ConsistencyLevel::Count(self.total),
+            (Global, QuorumSize::Majority) => ConsistencyLevel::Quorum,
+            (Global, QuorumSize::All) => ConsistencyLevel::All,
+            (Local(_), QuorumSize::Count(1)) => ConsistencyLevel::LocalOne,
+            (Local(_), QuorumSize::Majority) => ConsistencyLevel::LocalQuorum,
+            (Each, QuorumSize::Majority) => ConsistencyLevel::EachQuorum,
+            _ => ConsistencyLevel::Count(self.total),
         }
     }
 
@@ -548,9 +553,9 @@ impl Threshold {
     #[must_use]
     pub fn needed_of(self, owners: &OwnerList) -> u8 {
         match self.scope {
-            QuorumScope::Global => self.size.of(owners.count()),
-            QuorumScope::Local(id) => self.needed_in(owners, id),
-            QuorumScope::Each => {
+            Global => self.size.of(owners.count()),
+            Local(id) => self.needed_in(owners, id),
+            Each => {
                 let counts = owners.datacenters().iter().map(|id| self.needed_in(owners, id));
                 counts.fold(0, u8::saturating_add)
             }
@@ -570,9 +575,10 @@ impl Threshold {
 
     /// Returns the number of responses that the threshold explicitly requires in one datacenter.
     fn needed_in(self, owners: &OwnerList, id: DatacenterId) -> u8 {
-        match self.scope == QuorumScope::Each || self.scope == QuorumScope::Local(id) {
-            true => self.size.of(owners.in_datacenter(id).count()),
-            false => 0,
+        if self.scope == Each || self.scope == Local(id) {
+            self.size.of(owners.in_datacenter(id).count())
+        } else {
+            0
         }
     }
 }
@@ -582,7 +588,7 @@ impl QuorumRequirements {
     /// datacenter may be needed.
     #[must_use]
     pub fn local_datacenter(&self) -> Option<DatacenterId> {
-        let QuorumScope::Local(id) = self.acks.scope else { return None };
+        let Local(id) = self.acks.scope else { return None };
         let is_confined = |part: Threshold| part.total == 0 || part.scope == self.acks.scope;
         (is_confined(self.owners) && is_confined(self.durable)).then_some(id)
     }
@@ -591,8 +597,7 @@ impl QuorumRequirements {
     #[must_use]
     pub fn can_be_met_in(&self, owners: PartitionOwners, id: DatacenterId) -> bool {
         let is_inside = |owner: &&NodeId| owners.datacenter_of(**owner) == Some(id);
-        let clauses = self.clauses(owners);
-        clauses.iter().all(|clause| {
+        self.clauses(owners).iter().all(|clause| {
             clause.owners.iter().filter(is_inside).count() >= usize::from(clause.acks)
         })
     }
@@ -607,7 +612,7 @@ impl Quorum {
     /// datacenter, or a global one depend on the request's datacenter.
     #[must_use]
     pub fn read_before_removal(&self, is_r_explicit: bool) -> Quorum {
-        let (r, w) = (self.r, self.w);
+        let Quorum { r, w, .. } = *self;
         let owners = self.owners_in(w.scope);
         let sized = |size: QuorumSize| Threshold { size, total: size.of(owners), ..w };
         let overlap = match w.size {
@@ -618,7 +623,7 @@ impl Quorum {
         };
         let least = match w.size {
             _ if r.scope == w.scope || is_r_explicit => r,
-            _ if (r.scope, w.scope) == (QuorumScope::Each, QuorumScope::Global) => r,
+            _ if (r.scope, w.scope) == (Each, Global) => r,
             QuorumSize::All => r,
             QuorumSize::Majority => w,
             QuorumSize::Count(_) | QuorumSize::AllBut(_) => sized(QuorumSize::Majority),
@@ -661,8 +666,8 @@ impl Quorum {
     /// Returns the number of participating owners to which a scope refers.
     fn owners_in(&self, scope: QuorumScope) -> u8 {
         match scope {
-            QuorumScope::Local(_) => self.local_replicas,
-            QuorumScope::Global | QuorumScope::Each => self.replicas,
+            Local(_) => self.local_replicas,
+            Global | Each => self.replicas,
         }
     }
 
@@ -678,8 +683,8 @@ impl Quorum {
     pub fn read_of_one(&self) -> Quorum {
         let one = Threshold::count(1);
         self.with_r(match self.w.scope {
-            scope @ QuorumScope::Local(_) => Threshold { scope, ..one },
-            QuorumScope::Global | QuorumScope::Each => one,
+            scope @ Local(_) => Threshold { scope, ..one },
+            Global | Each => one,
         })
     }
 
@@ -718,13 +723,13 @@ impl Quorum {
         write: Threshold,
     ) -> (u8, u8, u8) {
         match (read.scope, write.scope) {
-            (QuorumScope::Local(one), QuorumScope::Local(other)) if one == other => {
+            (Local(one), Local(other)) if one == other => {
                 (read.total, write.total, self.local_replicas)
             }
-            (QuorumScope::Local(_), QuorumScope::Each) => {
+            (Local(_), Each) => {
                 (read.total, write.size.of(self.local_replicas), self.local_replicas)
             }
-            (QuorumScope::Each, QuorumScope::Local(_)) => {
+            (Each, Local(_)) => {
                 (read.size.of(writer.local_replicas), write.total, writer.local_replicas)
             }
             (_, _) => (read.total, write.total, self.replicas.max(writer.replicas)),
@@ -743,7 +748,7 @@ impl Quorum {
         }
         let both = pw.total.saturating_add(dw.total).saturating_sub(w.total);
         match w.scope {
-            scope @ QuorumScope::Local(_) if pw.scope == scope && dw.scope == scope => {
+            scope @ Local(_) if pw.scope == scope && dw.scope == scope => {
                 Threshold { scope, ..Threshold::count(both) }
             }
             _ => Threshold::count(both),
@@ -753,7 +758,7 @@ impl Quorum {
     /// Returns true if this threshold counts only owners in one datacenter, and the bucket also has
     /// owners elsewhere.
     pub(crate) fn is_confined(&self, threshold: Threshold) -> bool {
-        matches!(threshold.scope, QuorumScope::Local(_)) && self.local_replicas < self.replicas
+        matches!(threshold.scope, Local(_)) && self.local_replicas < self.replicas
     }
 }
 
@@ -871,8 +876,11 @@ impl Resolver<'_> {
             Some(_) | None => (ConsistencyLevel::Quorum, ConsistencyLevel::Quorum),
         };
         let default = |parts: [Option<ConsistencyLevel>; 2], usual| {
-            let is_wide = |level: &_| matches!(level, ConsistencyLevel::Quorum | EachQuorum);
-            parts.into_iter().flatten().find(is_wide).unwrap_or(usual)
+            parts
+                .into_iter()
+                .flatten()
+                .find(|level| matches!(level, ConsistencyLevel::Quorum | EachQuorum))
+                .unwrap_or(usual)
         };
         let r = self.threshold(request.r.unwrap_or(default([request.pr, None], default_r)))?;
         let w =
@@ -882,7 +890,7 @@ impl Resolver<'_> {
             whole.scope,
         ) {
             (None, _) => Ok(unset),
-            (Some(ConsistencyLevel::Count(count @ 1..)), scope @ QuorumScope::Local(_)) => {
+            (Some(ConsistencyLevel::Count(count @ 1..)), scope @ Local(_)) => {
                 Ok(Threshold { scope, ..Threshold::count(count) })
             }
             (Some(level), _) => self.threshold(level),
@@ -904,20 +912,20 @@ impl Resolver<'_> {
     fn threshold(&self, level: ConsistencyLevel) -> Result<Threshold, QuorumError> {
         let (scope, size) = match level {
             ConsistencyLevel::Count(count) => return Ok(Threshold::count(count)),
-            ConsistencyLevel::Quorum => (QuorumScope::Global, QuorumSize::Majority),
-            ConsistencyLevel::All => (QuorumScope::Global, QuorumSize::All),
+            ConsistencyLevel::Quorum => (Global, QuorumSize::Majority),
+            ConsistencyLevel::All => (Global, QuorumSize::All),
             ConsistencyLevel::LocalOne => {
-                (QuorumScope::Local(self.local_datacenter(level)?), QuorumSize::Count(1))
+                (Local(self.local_datacenter(level)?), QuorumSize::Count(1))
             }
             ConsistencyLevel::LocalQuorum => {
-                (QuorumScope::Local(self.local_datacenter(level)?), QuorumSize::Majority)
+                (Local(self.local_datacenter(level)?), QuorumSize::Majority)
             }
-            ConsistencyLevel::EachQuorum => (QuorumScope::Each, QuorumSize::Majority),
+            ConsistencyLevel::EachQuorum => (Each, QuorumSize::Majority),
         };
         let total = match scope {
-            QuorumScope::Global => size.of(self.view.replica_count(self.replication)),
-            QuorumScope::Local(id) => size.of(self.owners_in(id)),
-            QuorumScope::Each => {
+            Global => size.of(self.view.replica_count(self.replication)),
+            Local(id) => size.of(self.owners_in(id)),
+            Each => {
                 let counts = self.datacenters().iter().map(|id| self.owners_in(id));
                 counts.filter(|owners| *owners > 0).map(|owners| size.of(owners)).sum()
             }
@@ -946,9 +954,10 @@ impl Resolver<'_> {
         else {
             return Err(QuorumError::NoDatacenter { level, choices });
         };
-        Err(match self.datacenters().contains(id) {
-            true => QuorumError::DatacenterNotServing { level, name, choices },
-            false => QuorumError::NoLocalReplica { level, name, choices },
+        Err(if self.datacenters().contains(id) {
+            QuorumError::DatacenterNotServing { level, name, choices }
+        } else {
+            QuorumError::NoLocalReplica { level, name, choices }
         })
     }
 }

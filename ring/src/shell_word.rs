@@ -9,9 +9,10 @@ impl<T: fmt::Display> fmt::Display for ShellWord<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = self.0.to_string();
         let is_plain = |letter: char| letter.is_alphanumeric() || "-_.,:@/=+%".contains(letter);
-        match !text.is_empty() && text.chars().all(is_plain) {
-            true => f.write_str(&text),
-            false => write!(f, "'{}'", text.replace('\'', r"'\''")),
+        if !text.is_empty() && text.chars().all(is_plain) {
+            f.write_str(&text)
+        } else {
+            write!(f, "'{}'", text.replace('\'', r"'\''"))
         }
     }
 }

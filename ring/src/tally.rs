@@ -165,8 +165,8 @@ impl QuorumTally {
             count_acked(clause.owners.iter().map(|owner| self.slot(*owner)))
         };
         let clause = self.clauses.iter().max_by_key(|clause| {
-            let (outcome, missing) =
-                (self.outcome_in(clause), clause.acks.saturating_sub(acks(clause)));
+            let outcome = self.outcome_in(clause);
+            let missing = clause.acks.saturating_sub(acks(clause));
             (outcome == QuorumOutcome::Failed, outcome == QuorumOutcome::Pending, missing)
         })?;
         Some((clause, acks(clause)))
@@ -176,15 +176,16 @@ impl QuorumTally {
     #[must_use]
     pub fn outcome_in(&self, clause: &QuorumClause) -> QuorumOutcome {
         let needed = [clause.acks, clause.owner_acks, clause.durable];
-        let (mut missing, mut unattainable) = (needed, needed);
+        let mut missing = needed;
+        let mut unattainable = needed;
         let subtract = |counts: &mut [u8; 3], votes: [bool; 3]| {
             *counts = std::array::from_fn(|at| counts[at].saturating_sub(votes[at].into()));
         };
         for slot in clause.owners.iter().map(|owner| self.slot(*owner)) {
             let is_durable = slot.any(|state| state == AckState::Durable);
             subtract(&mut missing, [slot.any(AckState::acked), slot.owner.acked(), is_durable]);
-            let (may_ack, may_be_durable) =
-                (slot.any(AckState::may_ack), slot.any(AckState::may_be_durable));
+            let may_ack = slot.any(AckState::may_ack);
+            let may_be_durable = slot.any(AckState::may_be_durable);
             subtract(&mut unattainable, [may_ack, slot.owner.may_ack(), may_be_durable]);
         }
         match (missing, unattainable) {
@@ -270,10 +271,7 @@ impl AckState {
             (AckState::NoResponse | AckState::Written, ReplicaVote::Written) => AckState::Written,
             (AckState::NoResponse, ReplicaVote::Refused) => AckState::Refused,
             (AckState::Written, ReplicaVote::Refused) => AckState::WrittenOnly,
-            (
-                last @ (AckState::Durable | AckState::WrittenOnly | AckState::Refused),
-                ReplicaVote::Written | ReplicaVote::Durable | ReplicaVote::Refused,
-            ) => last,
+            (AckState::Durable | AckState::WrittenOnly | AckState::Refused, _) => self,
         }
     }
 

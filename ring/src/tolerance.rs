@@ -72,13 +72,17 @@ impl Consistency {
     /// same view, each with its own datacenter. If their n differs, the larger one applies.
     #[must_use]
     pub fn for_quorums(read: &Quorum, write: &Quorum) -> Consistency {
-        let (reading, writing) = (read.read_requirements(), write.write_requirements());
+        let reading = read.read_requirements();
+        let writing = write.write_requirements();
         if let Some((r, w, n)) = read.overlap(reading.owners, write, writing.owners) {
             let fsynced = read.overlap(reading.owners, write, write.fsynced_owners());
             Consistency::Strict { r, w, n, after_power_loss: fsynced.is_some() }
         } else if let Some((_, _, n)) = read.overlap(reading.acks, write, writing.acks) {
-            let (pr, pw) = (read.pr(), write.pw());
-            Consistency::Eventual(EventualReason::FallbacksCount { pr, pw, n })
+            Consistency::Eventual(EventualReason::FallbacksCount {
+                pr: read.pr(),
+                pw: write.pw(),
+                n,
+            })
         } else {
             let (r, w, n) = read.overlap_terms(reading.acks, write, writing.acks);
             Consistency::Eventual(EventualReason::TooFew { r, w, n })
@@ -96,7 +100,8 @@ impl Consistency {
     #[must_use]
     pub fn label(read: &Quorum, write: &Quorum) -> &'static str {
         let consistency = Consistency::for_quorums(read, write);
-        let (pr, pw) = (read.read_requirements().owners, write.write_requirements().owners);
+        let pr = read.read_requirements().owners;
+        let pw = write.write_requirements().owners;
         let spans_all =
             |other: Threshold| other.scope == QuorumScope::Each || other.total == read.replicas();
         let is_local =
@@ -124,12 +129,13 @@ impl fmt::Display for Consistency {
                     "{r} + {w} > {n}: among {n} owners, any {r} that answer a read overlap with \
                      any {w} that acknowledged a write"
                 )?;
-                match after_power_loss {
-                    true => Ok(()),
-                    false => f.write_str(
+                if after_power_loss {
+                    Ok(())
+                } else {
+                    f.write_str(
                         "; except after a cluster-wide power failure, which loses writes that are \
                          not yet fsynced (--dw)",
-                    ),
+                    )
                 }
             }
             Consistency::Eventual(EventualReason::TooFew { r, w, n }) => write!(

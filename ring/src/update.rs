@@ -69,8 +69,7 @@ impl View {
                 let mut view = self.clone();
                 for entry in entries.iter().filter(|entry| entry.epoch > self.epoch()) {
                     if entry.epoch.0 != view.epoch().0 + 1 {
-                        let (have, next) = (view.epoch(), entry.epoch);
-                        return Err(ViewUpdateError::Gap { have, next });
+                        return Err(ViewUpdateError::Gap { have: view.epoch(), next: entry.epoch });
                     }
                     let epoch = entry.epoch;
                     view.advance(entry)

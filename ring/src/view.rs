@@ -135,7 +135,8 @@ impl View {
         let mut moved = self.clone();
         for member in &mut moved.members {
             if let Some(new) = address(member.id).filter(|new| *new != member.address) {
-                (member.address, member.client_address) = (new, None);
+                member.address = new;
+                member.client_address = None;
             }
         }
         moved
@@ -174,6 +175,11 @@ impl View {
     #[must_use]
     pub fn voters(&self) -> &[NodeId] {
         &self.voters
+    }
+
+    /// Returns true if a move is in progress or scheduled.
+    pub fn has_moves(&self) -> bool {
+        !self.moves.is_empty() || !self.wanted.is_empty()
     }
 
     /// Returns the target owners of the moves that are scheduled but not started.
@@ -246,7 +252,7 @@ impl View {
     ///
     /// The result includes the owners, so the caller must skip nodes that it has already contacted.
     /// The iterator is lazy and visits a few ring points per node.
-    pub fn preference(&self, partition: Partition) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn preference(&self, partition: Partition) -> impl Iterator<Item = NodeId> {
         self.preference.order(partition)
     }
 
@@ -489,8 +495,8 @@ impl View {
     #[must_use]
     pub fn warnings(&self) -> Vec<PlacementWarning> {
         let warnings_of = |entry: &DatacenterEntry| {
-            let (members, table) =
-                (self.eligible_in(entry.name), self.table_in(entry.id, &self.owners));
+            let members = self.eligible_in(entry.name);
+            let table = self.table_in(entry.id, &self.owners);
             let warnings = placement::warnings(&members, self.partitions, entry.replicas, &table);
             self.attributed(entry, warnings.expect("a view has valid members and tables"))
         };
@@ -523,15 +529,20 @@ impl View {
         if !(1..=REPLICAS_MAX).contains(&replicas) {
             return Err(PlacementError::ReplicasOutOfRange { replicas }.into());
         }
-        let is_unlisted = |member: &&Member| self.datacenter_id(member.datacenter).is_none();
-        if let Some(member) = self.members.iter().find(is_unlisted) {
+        if let Some(member) =
+            self.members.iter().find(|member| self.datacenter_id(member.datacenter).is_none())
+        {
             return Err(ViewError::DatacenterTable { name: member.datacenter });
         }
         for entry in self.storing_datacenters() {
             let members = self.eligible_in(entry.name);
             if self.datacenters.len() > 1 && members.len() < usize::from(entry.replicas) {
-                let (name, replicas, members) = (entry.name, entry.replicas, members.len());
-                return Err(ViewError::DatacenterTooSmall { name, replicas, members });
+                let DatacenterEntry { name, replicas, .. } = *entry;
+                return Err(ViewError::DatacenterTooSmall {
+                    name,
+                    replicas,
+                    members: members.len(),
+                });
             }
             placement::check_members(&members, entry.replicas)?;
         }
@@ -539,7 +550,7 @@ impl View {
     }
 
     /// Returns the members of a datacenter that may own partitions.
-    pub(crate) fn eligible_in(&self, name: Datacenter) -> Vec<Member> {
+    fn eligible_in(&self, name: Datacenter) -> Vec<Member> {
         self.eligible().filter(|member| member.datacenter == name).cloned().collect()
     }
 

@@ -43,8 +43,9 @@ impl View {
         }
         let all = voters(self, |_| true);
         self.datacenters.iter().find_map(|entry| {
-            let is_local = |voter: &&NodeId| self.datacenter_of(**voter) == Some(entry.id);
-            let (voters, total) = (all.iter().filter(is_local).count(), all.len());
+            let voters =
+                all.iter().filter(|voter| self.datacenter_of(**voter) == Some(entry.id)).count();
+            let total = all.len();
             let warning = PlacementWarning::VoterMajority { datacenter: entry.name, voters, total };
             (2 * voters > total).then_some(warning)
         })

@@ -24,14 +24,11 @@ use crate::{
 
 /// Makes the certificates of the nodes expire and waits until they have, which takes a few seconds
 /// for running nodes. The testnet's lock must be held.
-pub async fn expire(
-    testnet: &Testnet,
-    launcher: &Launcher,
-    nodes: &[TestnetNode],
-) -> CliResult<()> {
+pub async fn expire(testnet: &Testnet, launcher: &Launcher, nodes: &[TestnetNode]) -> CliResult {
     let authority = credentials::open_authority(testnet)?;
     let already_expired = expired(testnet)?;
-    let (mut running, mut pending) = (Vec::new(), nodes.to_vec());
+    let mut running = Vec::new();
+    let mut pending = nodes.to_vec();
     pending.retain(|node| already_expired.iter().all(|other| other.id != node.id));
     for node in &pending {
         match node.condition()? {
@@ -83,7 +80,7 @@ pub async fn expire(
 
 /// Issues valid certificates for the nodes and waits until the running ones use them. The testnet's
 /// lock must be held.
-pub async fn renew(testnet: &Testnet, launcher: &Launcher, nodes: &[TestnetNode]) -> CliResult<()> {
+pub async fn renew(testnet: &Testnet, launcher: &Launcher, nodes: &[TestnetNode]) -> CliResult {
     let authority = credentials::open_authority(testnet)?;
     let probe = NodeProbe::open(testnet)?;
     for node in nodes {
@@ -91,8 +88,10 @@ pub async fn renew(testnet: &Testnet, launcher: &Launcher, nodes: &[TestnetNode]
     }
     for node in nodes {
         if let ProcessCondition::Running(_) = node.condition()? {
-            let readiness = probe.until_ready(node, RELOAD_INTERVAL + RESPONSE_TIMEOUT).await;
-            readiness.map_err(|reason| not_loaded(testnet, node.id, &reason))?;
+            probe
+                .until_ready(node, RELOAD_INTERVAL + RESPONSE_TIMEOUT)
+                .await
+                .map_err(|reason| not_loaded(testnet, node.id, &reason))?;
         }
         launcher.report_node(node.id, "now uses a valid certificate");
     }
@@ -115,8 +114,8 @@ pub fn expired(testnet: &Testnet) -> CliResult<Vec<TestnetNode>> {
 
 pub(crate) fn has_expired(testnet: &Testnet, node: &TestnetNode) -> CliResult<bool> {
     let key = node.dir().join(NODE_KEY);
-    let identity = Identity::load(&testnet.dir().join(CA), &certificate(node), &key);
-    Ok(identity.map_err(failed)?.expires() < SystemTime::now())
+    Ok(Identity::load(&testnet.dir().join(CA), &certificate(node), &key).map_err(failed)?.expires()
+        < SystemTime::now())
 }
 
 fn not_loaded(testnet: &Testnet, node: NodeId, reason: &str) -> CliError {

@@ -66,14 +66,15 @@ pub(crate) fn claim(
     if fs::canonicalize(requested).is_ok_and(|requested| requested == actual) {
         return Ok(actual);
     }
-    let (requested, actual) = (requested.display(), actual.display());
+    let requested = requested.display();
+    let actual = actual.display();
     let message =
         format!("cannot use --dir {requested}: testnet {name} already exists in {actual}");
     Err(CliError::refused(message).hint("leave out --dir, or choose another --name"))
 }
 
 /// Fails if the directory belongs to another testnet.
-fn check_name(dir: &Path, name: &str) -> CliResult<()> {
+fn check_name(dir: &Path, name: &str) -> CliResult {
     match TestnetSpec::load(dir)? {
         Some(spec) if spec.name != name => {
             let message = format!("--dir {} already contains testnet {}", dir.display(), spec.name);

@@ -200,10 +200,12 @@ async fn dispatch(command: TestnetCommand, cx: &Context) -> CliResult<Report> {
 }
 
 async fn down(state_dir: &StateDir, args: DownArgs) -> CliResult<Report> {
-    let names = match (args.all, args.names.is_empty()) {
-        (true, _) => state_dir.names()?,
-        (false, true) => vec![state_dir.pick(None)?],
-        (false, false) => args.names,
+    let names = if args.all {
+        state_dir.names()?
+    } else if args.names.is_empty() {
+        vec![state_dir.pick(None)?]
+    } else {
+        args.names
     };
     let launcher = Launcher::current()?;
     for name in names {

@@ -18,7 +18,10 @@ use std::{
 
 use atoll_antientropy::{CrdtState, GcWatermark, Kind};
 use atoll_check::{Checker, HistoryEvent, convert};
-use atoll_cli::exit::{CliError, CliResult, Exit};
+use atoll_cli::{
+    exit::{CliError, CliResult, Exit},
+    terminal::failure::operator_required,
+};
 use atoll_client::{Client, ErrorCode, NodeId, NodeStatus, Options, RequestError};
 use atoll_ring::{Partition, RingBucket};
 use atoll_wire::micros_u64;
@@ -115,7 +118,11 @@ impl<'a> ConvergenceWaiter<'a> {
                     let pending_reason = statuses.iter().find_map(|status| {
                         Some(format!("{} {}", NodeId(status.node), pending_work(status)?))
                     });
-                    (statuses.iter().map(hints).collect(), pending_reason)
+                    let hints = statuses.iter().map(|status| HistoryEvent::Hints {
+                        node: status.node,
+                        count: status.hints,
+                    });
+                    (hints.collect(), pending_reason)
                 }
                 Err(error) if is_last => return Err(error),
                 Err(error) => (Vec::new(), Some(error.message)),
@@ -145,9 +152,12 @@ impl<'a> ConvergenceWaiter<'a> {
 
     async fn statuses(&self) -> CliResult<Vec<NodeStatus>> {
         let status = async |node| {
-            self.client.status(node, REQUEST_TIMEOUT).await.map_err(|error| no_status(node, &error))
+            self.client.status(node, REQUEST_TIMEOUT).await.map_err(|error| {
+                CliError::new(Exit::Degraded, format!("{node} did not respond: {error}"))
+                    .hint(format!("atoll testnet start {node}; all nodes must be up for the check"))
+            })
         };
-        try_join_all(self.members().into_iter().map(status)).await
+        try_join_all(self.client.view().member_ids().map(status)).await
     }
 
     /// Reads every key from every node.
@@ -159,11 +169,13 @@ impl<'a> ConvergenceWaiter<'a> {
             let view = self.client.view();
             // For each key: the first owner's state, and whether another owner differs.
             let mut first: BTreeMap<&Bytes, (_, bool)> = BTreeMap::new();
-            for node in self.members() {
-                let rows = self.client.dump_all(node, partition.0, false, REQUEST_TIMEOUT).await;
-                let rows = rows.map_err(|error| dump_failed(node, &error))?;
-                let rows: BTreeMap<Bytes, Option<Bytes>> =
-                    rows.into_iter().map(|row| (row.key, row.state)).collect();
+            for node in self.client.view().member_ids() {
+                let rows = self
+                    .client
+                    .dump_all(node, partition.0, false, REQUEST_TIMEOUT)
+                    .await
+                    .map_err(|error| dump_failed(node, &error))?;
+                let rows = BTreeMap::from_iter(rows.into_iter().map(|row| (row.key, row.state)));
                 // read after the rows, so they cover collected rows
                 let mut watermarks = BTreeMap::new();
                 for (bytes, key) in keys {
@@ -201,31 +213,21 @@ impl<'a> ConvergenceWaiter<'a> {
     ) -> CliResult<GcWatermark> {
         let bucket = key.name.split_once('/').map(|(bucket, _)| bucket.to_owned());
         let options = Options { bucket, timeout: Some(REQUEST_TIMEOUT), ..Options::default() };
-        let residual = self.client.residual_records(node, bytes.clone(), &options).await;
-        Ok(residual.map_err(|error| dump_failed(node, &error))?.watermark)
+        Ok(self
+            .client
+            .residual_records(node, bytes.clone(), &options)
+            .await
+            .map_err(|error| dump_failed(node, &error))?
+            .watermark)
     }
-
-    fn members(&self) -> Vec<NodeId> {
-        self.client.view().member_ids().collect()
-    }
-}
-
-fn no_status(node: NodeId, error: &RequestError) -> CliError {
-    CliError::new(Exit::Degraded, format!("{node} did not respond: {error}"))
-        .hint(format!("atoll testnet start {node}; all nodes must be up for the check"))
 }
 
 fn dump_failed(node: NodeId, error: &RequestError) -> CliError {
-    if matches!(error, RequestError::Failed(failure) if failure.code == ErrorCode::NotPermitted) {
-        return CliError::refused("reading the state of replicas requires an operator certificate")
-            .hint("atoll cluster client-cert DIR --name NAME --role operator");
+    if error.code() == Some(ErrorCode::NotPermitted) {
+        return operator_required("reading the state of replicas requires an operator certificate");
     }
     CliError::new(Exit::Degraded, format!("cannot read the data of {node}: {error}"))
         .hint("atoll status")
-}
-
-fn hints(status: &NodeStatus) -> HistoryEvent {
-    HistoryEvent::Hints { node: status.node, count: status.hints }
 }
 
 /// Describes the work that a node must finish before the cluster can converge, if any.

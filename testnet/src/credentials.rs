@@ -25,7 +25,7 @@ use crate::{failed, node::TestnetNode, testnet::Testnet, wan};
 pub(crate) const USER: &str = "user";
 
 /// Creates the cluster secret and the initial view if they do not exist.
-pub(crate) fn create_cluster_files(testnet: &Testnet) -> CliResult<()> {
+pub(crate) fn create_cluster_files(testnet: &Testnet) -> CliResult {
     let dir = testnet.dir();
     if files::read(&dir.join(CLUSTER_SECRET))?.is_none() {
         credentials::write_secret(dir, &credentials::new_secret())?;
@@ -39,8 +39,9 @@ pub(crate) fn create_cluster_files(testnet: &Testnet) -> CliResult<()> {
 
 /// Writes the certificates, configurations and profile. No node may be running: if the CA cannot be
 /// opened it is replaced, and running nodes would not trust the new certificates.
-pub(crate) fn issue(testnet: &Testnet) -> CliResult<()> {
-    let (dir, cluster) = (testnet.dir(), testnet.spec().cluster);
+pub(crate) fn issue(testnet: &Testnet) -> CliResult {
+    let dir = testnet.dir();
+    let cluster = testnet.spec().cluster;
     let authority = match open_authority(testnet) {
         Ok(authority) => authority,
         Err(_) => {
@@ -103,7 +104,7 @@ pub(crate) fn issue_node(
     testnet: &Testnet,
     node: &TestnetNode,
     authority: &Authority,
-) -> CliResult<()> {
+) -> CliResult {
     files::create_private_dir(node.dir())?;
     let credentials = NodeCredentials {
         node: node.id,

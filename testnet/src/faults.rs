@@ -60,7 +60,8 @@ impl NodeFault {
     pub fn add_to(self, list: &mut FaultList, when: Option<FaultWindow>) {
         match self {
             NodeFault::FreeSpace(bytes) => {
-                (list.free_bytes, list.free_bytes_when) = (Some(bytes), when);
+                list.free_bytes = Some(bytes);
+                list.free_bytes_when = when;
             }
             NodeFault::SlowDisk(slow_ms) => list.disk = Some(DiskFault { slow_ms, when }),
             NodeFault::Clock(ahead_ms) => list.clock = Some(ClockFault { ahead_ms, when }),
@@ -144,20 +145,20 @@ pub async fn change(
             new.check().map_err(|reason| {
                 CliError::refused(format!("invalid fault list for {}: {reason}", node.id))
             })?;
-            updates.push(ListUpdate { node, old, new });
+            updates.push((node, old, new));
         }
     }
     let probe = NodeProbe::open(testnet)?;
     let send = |node, list: &FaultList| send_list(testnet, node, list.clone(), &probe);
-    let sent = join_all(updates.iter().map(|update| send(update.node, &update.new))).await;
+    let sent = join_all(updates.iter().map(|(node, _, new)| send(node, new))).await;
     if sent.iter().all(Result::is_ok) {
         return Ok(sent.into_iter().flatten().collect());
     }
     // A node that did not respond may still have applied the change, so roll it back too.
-    let undone = join_all(updates.iter().map(|update| send(update.node, &update.old))).await;
+    let undone = join_all(updates.iter().map(|(node, old, _)| send(node, old))).await;
     let mut message = String::new();
     let mut not_rolled_back = Vec::new();
-    for (ListUpdate { node, .. }, sent, undone) in izip!(updates, sent, undone) {
+    for ((node, ..), sent, undone) in izip!(updates, sent, undone) {
         if let Err(reason) = sent {
             message += &format!("cannot update the faults of {}: {reason}; ", node.id);
         } else if undone.is_err() {
@@ -169,13 +170,6 @@ pub async fn change(
         names => format!("rollback failed on {names}, where the new faults remain active"),
     };
     Err(failed(message).hint("check the active faults with `atoll testnet fault ls`, then retry"))
-}
-
-/// The fault list of a node before and after a change.
-struct ListUpdate<'a> {
-    node: &'a TestnetNode,
-    old: FaultList,
-    new: FaultList,
 }
 
 /// Like [`change`], but retries for up to `limit` while nodes are unreachable, e.g. because they

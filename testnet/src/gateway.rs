@@ -98,7 +98,7 @@ impl Testnet {
 
     /// Starts all gateways. If the testnet has no valid token, creates one with this right on all
     /// buckets.
-    pub(crate) async fn start_gateways(&self, launcher: &Launcher, right: Right) -> CliResult<()> {
+    pub(crate) async fn start_gateways(&self, launcher: &Launcher, right: Right) -> CliResult {
         let _lock = self.lock(launcher.lock_timeout()).await?;
         // The testnet may have been stopped before the lock was acquired.
         if !self.is_running()? {
@@ -108,8 +108,9 @@ impl Testnet {
         if !gateways[0].process().exists()? {
             files::create_private_dir(&gateways[0].dir)?;
             files::write(&self.dir().join(GATEWAY_URL_FILE), &self.url(), files::PUBLIC)?;
-            let created = token::ensure(self, right).await;
-            created.map_err(|error| failed(format!("cannot create an API token: {error}")))?;
+            token::ensure(self, right)
+                .await
+                .map_err(|error| failed(format!("cannot create an API token: {error}")))?;
         }
         for gateway in gateways {
             gateway.start(&launcher.silent()).await?;
@@ -131,17 +132,18 @@ impl TestnetGateway {
 
     /// Starts the gateway and waits until it serves requests, or resumes it if it has a process.
     /// The testnet's lock must be held.
-    pub(crate) async fn start(&self, launcher: &Launcher) -> CliResult<()> {
+    pub(crate) async fn start(&self, launcher: &Launcher) -> CliResult {
         let name = &self.name;
         if !self.process().signal(Signal::CONT)? {
-            let spawned = self.spawn(launcher).await;
-            spawned.map_err(|error| failed(format!("{name} did not start: {}", error.message)))?;
+            self.spawn(launcher)
+                .await
+                .map_err(|error| failed(format!("{name} did not start: {}", error.message)))?;
         }
         launcher.report_node(name, &format!("\x1b[32mready\x1b[0m at {}", self.url()));
         Ok(())
     }
 
-    async fn spawn(&self, launcher: &Launcher) -> CliResult<()> {
+    async fn spawn(&self, launcher: &Launcher) -> CliResult {
         let mut ports = iter::once(self.http).chain(self.redis).map(|address| address.port());
         if let Some(port) = ports.find(|port| !ports::is_free_for_tcp(*port)) {
             return Err(failed(format!(

@@ -85,7 +85,7 @@ pub async fn add(
 }
 
 /// Commits a topology change without showing its plan, and waits until all partitions have moved.
-pub async fn commit_silently(client: &Arc<Client>, change: &TopologyChange) -> CliResult<()> {
+pub async fn commit_silently(client: &Arc<Client>, change: &TopologyChange) -> CliResult {
     let plan = RebalancePlan::new(&client.view(), change)?;
     commit_plan(client, &plan, StalePlanPolicy::Replan, true).await?;
     watch::until_complete(client, change).await
@@ -102,7 +102,7 @@ fn can_resume(view: &View, added: &AddedNode, location: &NodeLocation) -> bool {
 
 /// Stops a node that has left the ring and removes it from the testnet. Keeps its directory.
 /// Idempotent.
-pub async fn retire(testnet: &mut Testnet, launcher: &Launcher, node: NodeId) -> CliResult<()> {
+pub async fn retire(testnet: &mut Testnet, launcher: &Launcher, node: NodeId) -> CliResult {
     let _lock = testnet.lock(launcher.lock_timeout()).await?;
     testnet.reload()?;
     if testnet.changes.gone.contains(&node) {
@@ -144,7 +144,7 @@ async fn stop_and_record_removal(
     testnet: &mut Testnet,
     launcher: &Launcher,
     nodes: &[TestnetNode],
-) -> CliResult<()> {
+) -> CliResult {
     // A node that is stopped before it learns of its removal would consider itself a member after a
     // restart.
     for node in nodes {
@@ -192,8 +192,12 @@ fn emptiest_datacenter(testnet: &Testnet) -> Datacenter {
 }
 
 fn emptiest_zone(view: &View, datacenter: Datacenter) -> String {
-    let members = view.members().iter().filter(|member| member.datacenter == datacenter);
-    let sizes = members.counts_by(|member| &member.zone).into_iter();
+    let sizes = view
+        .members()
+        .iter()
+        .filter(|member| member.datacenter == datacenter)
+        .counts_by(|member| &member.zone)
+        .into_iter();
     sizes.min_by_key(|&(zone, nodes)| (nodes, zone)).map_or("z1", |(zone, _)| zone).to_owned()
 }
 

@@ -132,8 +132,11 @@ impl LogMerger {
 
     /// Removes and returns the last line that was delayed long enough, and all lines before it.
     fn take_ready(&mut self, now: Instant) -> Vec<LogLine> {
-        let is_ready = |(received_at, _): &(Instant, LogLine)| now >= *received_at + self.delay;
-        let count = self.buffered.iter().rposition(is_ready).map_or(0, |last| last + 1);
+        let count = self
+            .buffered
+            .iter()
+            .rposition(|(received_at, _)| now >= *received_at + self.delay)
+            .map_or(0, |last| last + 1);
         self.buffered.drain(..count).map(|(_, line)| line).collect()
     }
 }

@@ -121,7 +121,7 @@ impl TestnetNode {
 
     /// Returns the path of the node's fault file.
     pub(crate) fn fault_file(&self) -> PathBuf {
-        self.dir.join("data").join(FAULTS)
+        self.data().join("faults.toml")
     }
 
     /// Deletes the node's data, as if its disk had been replaced. Keeps its credentials and fault
@@ -141,6 +141,3 @@ impl TestnetNode {
         self.dir.join("was-ready")
     }
 }
-
-/// The name of the fault file in the data directory.
-const FAULTS: &str = "faults.toml";

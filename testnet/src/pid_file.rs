@@ -139,11 +139,7 @@ impl PidFile {
 
     /// Waits for the process to exit. Returns false if it still exists after `limit`.
     pub(crate) async fn wait_for_exit(&self, limit: Duration) -> Result<bool, FileError> {
-        let check = || match self.exists() {
-            Ok(true) => None,
-            Ok(false) => Some(Ok(true)),
-            Err(error) => Some(Err(error)),
-        };
+        let check = || self.exists().map(|exists| (!exists).then_some(true)).transpose();
         poll::until(limit, check).await.unwrap_or(Ok(false))
     }
 }

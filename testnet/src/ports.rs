@@ -100,7 +100,7 @@ pub(crate) fn of_testnets(
 /// reservation of each port.
 ///
 /// `taken` are the ports of other testnets. `reserve` returns `None` if a port is not available.
-pub(crate) fn first_free<R>(
+fn first_free<R>(
     base_port: u16,
     nodes: u32,
     taken: &[Range<u32>],
@@ -108,7 +108,7 @@ pub(crate) fn first_free<R>(
 ) -> CliResult<(u16, Vec<R>)> {
     let is_taken = |port| taken.iter().any(|block| block.contains(&port));
     (base_port..=u16::MAX)
-        .step_by(stride(nodes))
+        .step_by(stride(nodes).into())
         .filter(|first| !block(gateway_port(*first), nodes + 1).any(is_taken))
         .find_map(|first| {
             let reservations = block(first, nodes).map(|port| reserve(port.try_into().ok()?));
@@ -128,7 +128,7 @@ pub(crate) fn gateway_port(first: u16) -> u16 {
 }
 
 /// Returns the distance between blocks.
-pub(crate) fn stride(nodes: u32) -> usize {
+pub(crate) fn stride(nodes: u32) -> u16 {
     if nodes <= 10 { 10 } else { 100 }
 }
 

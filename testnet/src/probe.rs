@@ -212,8 +212,7 @@ async fn call(link: &Link, request: &Request) -> Result<Reply, String> {
         definition: None,
         sent_ms: 0,
     };
-    let sent = link.call(Channel::Control, &envelope, request).await;
-    Ok(sent.map_err(|error| error.to_string())?.1)
+    Ok(link.call(Channel::Control, &envelope, request).await.map_err(|error| error.to_string())?.1)
 }
 
 const INITIAL_ATTEMPT_TIMEOUT: Duration = Duration::from_millis(150);

@@ -7,6 +7,7 @@
 
 use std::{fs, io, path::PathBuf, process::Command};
 
+use itertools::Itertools;
 use rustix::process::{Pid, Signal};
 
 /// A process as recorded in a PID file.
@@ -88,10 +89,9 @@ impl TrackedProcess {
     fn matches_info(&self, info: &ProcessInfo) -> bool {
         let config = self.config.as_os_str().as_encoded_bytes();
         // On Linux, the child's command line is briefly empty after the spawn returns.
-        let has_marker = |command: &[u8]| {
-            command.is_empty() || command.windows(config.len()).any(|window| window == config)
-        };
-        info.started == self.started && has_marker(&info.command)
+        let has_marker =
+            info.command.is_empty() || info.command.windows(config.len()).contains(&config);
+        info.started == self.started && has_marker
     }
 }
 

@@ -19,7 +19,7 @@ pub(crate) const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Waits until all replicas have every earlier write. Fails at once if a node is not running.
-pub(crate) async fn wait_for_convergence(testnet: &Testnet, limit: Duration) -> CliResult<()> {
+pub(crate) async fn wait_for_convergence(testnet: &Testnet, limit: Duration) -> CliResult {
     let started_at = Instant::now();
     for node in testnet.nodes() {
         if !matches!(node.condition()?, ProcessCondition::Running(_)) {
@@ -63,18 +63,13 @@ pub(crate) async fn find_problem(
 }
 
 fn node_problem(status: &NodeStatus, quiet_for: Duration) -> Option<String> {
-    let unreachable = status.peers.iter().filter(|peer| !peer.up).map(|peer| NodeId(peer.node));
-    let unreachable: Vec<NodeId> = unreachable.collect();
+    let down = status.peers.iter().filter(|peer| !peer.up);
+    let unreachable = down.map(|peer| NodeId(peer.node)).join(" ");
     if status.starting_reason.is_empty() && !unreachable.is_empty() {
-        return Some(format!("cannot reach {}", names(&unreachable)));
+        return Some(format!("cannot reach {unreachable}"));
     }
     let has_compared = Duration::from_millis(status.compared_ms_ago) < quiet_for;
     pending_work(status).or_else(|| {
         (!has_compared).then(|| "has not compared all partitions since the last fault".into())
     })
-}
-
-/// Joins node names with spaces.
-pub(crate) fn names(nodes: &[NodeId]) -> String {
-    nodes.iter().join(" ")
 }

@@ -72,7 +72,7 @@ fn derive_spec(name: &str, view: &View) -> CliResult<(TestnetSpec, MembershipCha
     let nodes = u32::try_from((1..).take_while(was_member).count()).expect("ids have 32 bits");
     let datacenters = initial_datacenters(view, nodes);
     let nodes = datacenters.as_ref().map_or(nodes, DatacenterSizes::nodes);
-    let (initial_members, added_members): (Vec<&Member>, Vec<&Member>) =
+    let (initial_members, added_members): (Vec<&Member>, Vec<_>) =
         view.members().iter().partition(|member| member.id.0 <= nodes);
     let position = |member: &Member| {
         let index = member.id.0 - 1;

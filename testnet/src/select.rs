@@ -181,7 +181,7 @@ impl Selector {
         all: &[TestnetNode],
         owners: &BTreeMap<String, Vec<NodeId>>,
     ) -> CliResult<Vec<NodeId>> {
-        let ids = |nodes: &[TestnetNode]| nodes.iter().map(|node| node.id).collect::<Vec<_>>();
+        let ids = |nodes: &[TestnetNode]| nodes.iter().map(|node| node.id).collect();
         let testnet_name = testnet.name();
         let matching = |wanted: &dyn Fn(&TestnetNode) -> bool| {
             let ids: Vec<NodeId> = all.iter().filter(|it| wanted(it)).map(|it| it.id).collect();
@@ -206,7 +206,7 @@ impl Selector {
                 .hint("`atoll testnet status` lists the zone of each node")
             }),
             Selector::OwnersOf(key) => {
-                let owners = owners.get(key).map_or(&[][..], Vec::as_slice);
+                let owners = owners.get(key).map_or_default(Vec::as_slice);
                 matching(&|node| owners.contains(&node.id)).ok_or_else(|| {
                     CliError::refused(format!("no node of testnet {testnet_name} owns {key:?}"))
                         .hint(format!("atoll ring lookup {}", atoll_ring::ShellWord(key)))

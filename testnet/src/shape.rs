@@ -110,7 +110,7 @@ impl ClusterShape {
     }
 
     /// Creates the buckets of the cluster in a new testnet.
-    pub(crate) async fn create_buckets(&self, testnet: &Testnet) -> CliResult<()> {
+    pub(crate) async fn create_buckets(&self, testnet: &Testnet) -> CliResult {
         let client = Arc::new(testnet.connect().await?);
         for (_, entry) in self.registry.user_entries() {
             if !entry.dropped && !entry.is_staged {
@@ -123,7 +123,7 @@ impl ClusterShape {
         Ok(())
     }
 
-    async fn create_bucket(&self, client: &Arc<Client>, source: &Definition) -> CliResult<()> {
+    async fn create_bucket(&self, client: &Arc<Client>, source: &Definition) -> CliResult {
         let replication = source.replication(&self.view);
         let Definition { name, kind, layout, properties, .. } = source.clone();
         let spec = BucketSpec {

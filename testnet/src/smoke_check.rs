@@ -30,9 +30,10 @@ pub(crate) async fn run_smoke_check(testnet: &Testnet) -> Result<SmokeCheck, Str
     let client = testnet.connect().await.map_err(|error| error.message)?;
     // R=2 and W=2 overlap only for N <= 3.
     let owners = testnet.spec().replicas.min(3);
-    let (n, quorum) = match testnet.has_datacenters() {
-        true => (None, ConsistencyLevel::LocalQuorum),
-        false => (Some(owners), ConsistencyLevel::Count(owners.min(2))),
+    let (n, quorum) = if testnet.has_datacenters() {
+        (None, ConsistencyLevel::LocalQuorum)
+    } else {
+        (Some(owners), ConsistencyLevel::Count(owners.min(2)))
     };
     let level = Some(quorum);
     // As at the default levels, nodes that are still recovering count.

@@ -233,7 +233,7 @@ impl TestnetSpec {
         Ok(Some(spec))
     }
 
-    fn check_numbers(&self) -> CliResult<()> {
+    fn check_numbers(&self) -> CliResult {
         let &TestnetSpec { nodes, zones, replicas, .. } = self;
         if nodes == 0 || nodes > NODES_MAX {
             let message = format!("cannot create {nodes} nodes: a testnet has 1 to {NODES_MAX}");
@@ -259,7 +259,7 @@ impl TestnetSpec {
         Ok(())
     }
 
-    fn check_datacenters(&self) -> CliResult<()> {
+    fn check_datacenters(&self) -> CliResult {
         let invalid = |option: &str, reason: String| {
             Err(CliError::refused(format!("invalid --{option}: {reason}"))
                 .hint("e.g. --datacenters eu=3,us=3 --rtt 60ms"))
@@ -288,7 +288,7 @@ impl TestnetSpec {
     }
 
     /// Checks that the options do not conflict with this spec.
-    pub(crate) fn check(&self, overrides: &SpecOverrides) -> CliResult<()> {
+    pub(crate) fn check(&self, overrides: &SpecOverrides) -> CliResult {
         if let Some(cluster) = &overrides.like {
             return Err(self.conflict("like", cluster, "none (only a new testnet can be a copy)"));
         }
@@ -319,7 +319,7 @@ impl TestnetSpec {
         option: &str,
         requested: Option<impl Display>,
         saved: impl Display,
-    ) -> CliResult<()> {
+    ) -> CliResult {
         match requested.filter(|requested| requested.to_string() != saved.to_string()) {
             Some(requested) => Err(self.conflict(option, requested, saved)),
             None => Ok(()),
@@ -371,7 +371,9 @@ impl TestnetSpec {
     /// # Errors
     /// The placement planner rejects the settings.
     pub(crate) fn view(&self) -> Result<(View, Vec<PlacementWarning>), ViewError> {
-        let (cluster, partitions, members) = (self.cluster, self.partitions, self.members());
+        let cluster = self.cluster;
+        let partitions = self.partitions;
+        let members = self.members();
         let copied = self.layout.as_ref().map(|layout| layout.replicas.clone());
         match copied.or(self.datacenters.as_ref().map(|sizes| sizes.replicas(self.replicas))) {
             Some(replicas) => View::create_with(cluster, partitions, &replicas, members),

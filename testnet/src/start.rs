@@ -67,11 +67,7 @@ pub struct Launcher {
 ///
 /// # Errors
 /// A process cannot be started or a file cannot be read.
-pub fn spawn_missing(
-    testnet: &Testnet,
-    launcher: &Launcher,
-    nodes: &[TestnetNode],
-) -> CliResult<()> {
+pub fn spawn_missing(testnet: &Testnet, launcher: &Launcher, nodes: &[TestnetNode]) -> CliResult {
     for node in nodes {
         if !node.has_process()? {
             launcher.spawn(testnet, node)?;
@@ -211,8 +207,11 @@ impl Launcher {
 /// descriptors, because a lock or pipe from the calling script would otherwise stay open for as
 /// long as the process runs.
 pub(crate) fn spawn_detached(mut command: Command, path: &Path) -> Result<(Child, u64), FileError> {
-    let log = OpenOptions::new().append(true).create(true).open(path);
-    let log = log.map_err(FileError::context("open", path))?;
+    let log = OpenOptions::new()
+        .append(true)
+        .create(true)
+        .open(path)
+        .map_err(FileError::context("open", path))?;
     let log_from = log.metadata().map_err(FileError::context("read", path))?.len();
     let stderr_log = log.try_clone().map_err(FileError::context("open", path))?;
     command.stdin(Stdio::null()).stdout(log).stderr(stderr_log).process_group(0);
@@ -267,7 +266,8 @@ pub(crate) async fn start_all(
     let probe = NodeProbe::open(testnet)?;
     let limit = launcher.ready_timeout * probe.slowdown;
     let mut waits = JoinSet::new();
-    let (mut changed, mut removed) = (0, BTreeSet::new());
+    let mut changed = 0;
+    let mut removed = BTreeSet::new();
     let wanted: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
     for node in nodes {
         if let ProcessCondition::Paused(_) = node.condition()? {
@@ -325,10 +325,13 @@ pub(crate) async fn start_all(
 
 /// Fails if any node has data of another format. Starting only the nodes that have no data yet
 /// would leave a testnet that no version can run.
-pub(crate) fn check_formats(testnet: &Testnet) -> CliResult<()> {
+pub(crate) fn check_formats(testnet: &Testnet) -> CliResult {
     let hint = "to discard this testnet and its data: atoll testnet down --remove";
-    let check = |node: &TestnetNode| DataDirectory::check_format(&node.data());
-    testnet.nodes().iter().try_for_each(check).map_err(|error| CliError::refused(error).hint(hint))
+    testnet
+        .nodes()
+        .iter()
+        .try_for_each(|node| DataDirectory::check_format(&node.data()))
+        .map_err(|error| CliError::refused(error).hint(hint))
 }
 
 /// The result of waiting for one node.
@@ -349,7 +352,7 @@ async fn until_ready_or_idle(
     node: &TestnetNode,
     limit: Duration,
     log_from: u64,
-) -> CliResult<()> {
+) -> CliResult {
     let usage = || match node.condition() {
         Ok(ProcessCondition::Running(process)) => ProcessUsage::read(process.pid),
         _ => None,
@@ -402,8 +405,11 @@ fn with_log(mut message: String, node: &TestnetNode, from: u64) -> String {
         message.push_str("\n  its log is empty");
     }
     message.extend(lines.iter().map(|line| format!("\n  | {line}")));
-    let log = node.log().display().to_string();
-    format!("{message}\n  its log: {log}\n  all nodes started by this command were stopped")
+    let log = node.log();
+    format!(
+        "{message}\n  its log: {}\n  all nodes started by this command were stopped",
+        log.display()
+    )
 }
 
 /// Formats a duration in milliseconds, with one decimal below 10 ms.

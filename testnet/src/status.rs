@@ -147,27 +147,35 @@ async fn report(
     node: TestnetNode,
     probe: Option<&NodeProbe>,
 ) -> CliResult<(NodeReport, Option<Link>)> {
-    let (state, pid) = match node.condition()? {
-        ProcessCondition::Stopped => (Stopped, None),
-        ProcessCondition::Dead => (Dead, None),
-        ProcessCondition::Paused(process) => (Paused, Some(process.pid)),
-        ProcessCondition::Running(process) => (Starting, Some(process.pid)),
+    let condition = node.condition()?;
+    let pid = condition.pid();
+    let state = match condition {
+        ProcessCondition::Stopped => Stopped,
+        ProcessCondition::Dead => Dead,
+        ProcessCondition::Paused(_) => Paused,
+        ProcessCondition::Running(_) => Starting,
     };
     let exchange = async {
         let link = probe.filter(|_| state == Starting)?.dial(&node).await.ok()?;
         Some((probe::status(&link).await.ok()?, link))
     };
     let (status, link) = timeout(STATUS_TIMEOUT, exchange).await.ok().flatten().unzip();
-    let is_ready = |status: &NodeStatus| status.starting_reason.is_empty();
-    let state = if status.as_ref().is_some_and(is_ready) { Ready } else { state };
+    let state = if status.as_ref().is_some_and(|status| status.starting_reason.is_empty()) {
+        Ready
+    } else {
+        state
+    };
     Ok((NodeReport { node, state, pid, status, net: None }, link))
 }
 
 /// Sets the connectivity of each ready node. Other nodes are unreachable for another reason, so
 /// they do not count as cut links.
 fn evaluate_links(reports: &mut [NodeReport], wan: &SimulatedWan) {
-    let ready = reports.iter().filter(|report| report.state == Ready);
-    let ready: Vec<NodeStatus> = ready.filter_map(|report| report.status.clone()).collect();
+    let ready: Vec<NodeStatus> = reports
+        .iter()
+        .filter(|report| report.state == Ready)
+        .filter_map(|report| report.status.clone())
+        .collect();
     let links = Connectivity::new(ready.iter());
     let round_trip = |from: &NodeStatus, to: &NodeStatus| {
         from.peers.iter().find(|peer| peer.node == to.node).map_or(0, |peer| peer.round_trip_micros)

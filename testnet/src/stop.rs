@@ -115,12 +115,7 @@ impl Outage {
     ///
     /// # Errors
     /// A process cannot be started or signaled, or a file cannot be read.
-    pub fn end(
-        self,
-        testnet: &Testnet,
-        launcher: &Launcher,
-        nodes: &[TestnetNode],
-    ) -> CliResult<()> {
+    pub fn end(self, testnet: &Testnet, launcher: &Launcher, nodes: &[TestnetNode]) -> CliResult {
         match self {
             Outage::Kill | Outage::Stop | Outage::Wipe => {
                 start::spawn_missing(testnet, launcher, nodes)
@@ -139,7 +134,7 @@ pub async fn down(
     launcher: &Launcher,
     testnet: &Testnet,
     remove: bool,
-) -> CliResult<()> {
+) -> CliResult {
     let lock = testnet.lock(launcher.lock_timeout()).await?;
     end_gateways(Outage::Stop, testnet, launcher).await?;
     Outage::Stop.begin(&testnet.nodes(), launcher).await?;

@@ -38,7 +38,7 @@ use crate::{
     node::TestnetNode,
     poll,
     spec::TestnetSpec,
-    state_dir::{PROFILE, StateDir, StateDirError},
+    state_dir::{LOCK, PROFILE, StateDir, StateDirError},
 };
 
 /// An existing testnet.
@@ -65,7 +65,7 @@ impl Testnet {
     }
 
     /// Reloads the membership changes, which another command may have updated.
-    pub(crate) fn reload(&mut self) -> CliResult<()> {
+    pub(crate) fn reload(&mut self) -> CliResult {
         self.changes = MembershipChanges::load(&self.dir)?;
         Ok(())
     }
@@ -74,13 +74,13 @@ impl Testnet {
     pub(crate) fn update_membership(
         &mut self,
         update: impl FnOnce(&mut MembershipChanges),
-    ) -> CliResult<()> {
+    ) -> CliResult {
         update(&mut self.changes);
         Ok(self.changes.save(&self.dir)?)
     }
 
     /// Records a removed node.
-    pub(crate) fn record_removed(&mut self, node: NodeId) -> CliResult<()> {
+    pub(crate) fn record_removed(&mut self, node: NodeId) -> CliResult {
         self.update_membership(|changes| changes.gone.extend([node]))
     }
 
@@ -148,7 +148,8 @@ impl Testnet {
     pub(crate) fn node(&self, id: NodeId) -> CliResult<TestnetNode> {
         let all = self.nodes();
         all.iter().find(|node| node.id == id).cloned().ok_or_else(|| {
-            let (name, nodes) = (self.name(), names(&all));
+            let name = self.name();
+            let nodes = names(&all);
             CliError::refused(format!("testnet {name} has no node {id}: it has {nodes}"))
         })
     }
@@ -165,7 +166,7 @@ impl Testnet {
     }
 
     /// Deletes the testnet and all its data. Its nodes must be stopped.
-    pub(crate) fn remove(&self, state_dir: &StateDir, _lock: TestnetLock) -> CliResult<()> {
+    pub(crate) fn remove(&self, state_dir: &StateDir, _lock: TestnetLock) -> CliResult {
         let entry = state_dir.entry(self.name())?;
         for node in self.all_nodes() {
             files::remove(node.dir())?;
@@ -262,14 +263,11 @@ impl TestnetLock {
     }
 }
 
-/// The name of the lock file.
-pub(crate) const LOCK: &str = crate::state_dir::LOCK;
-
 /// Formats the nodes as `n1 to n5`, or as a list if there are gaps.
 fn names(nodes: &[TestnetNode]) -> String {
     let is_consecutive = nodes.iter().zip(1..).all(|(node, number)| node.id.0 == number);
-    match (nodes.last(), is_consecutive) {
-        (Some(last), true) => format!("n1 to {}", last.id),
+    match nodes.last() {
+        Some(last) if is_consecutive => format!("n1 to {}", last.id),
         _ => nodes.iter().map(|node| node.id).join(", "),
     }
 }

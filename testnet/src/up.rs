@@ -211,11 +211,10 @@ fn create(testnet: Testnet, launcher: &Launcher) -> CliResult<Testnet> {
     testnet.spec().save(testnet.dir())?;
     credentials::create_cluster_files(&testnet)?;
     credentials::issue(&testnet)?;
-    let ports = match *testnet.spec() {
-        TestnetSpec { first_port, nodes: 1, .. } => format!("UDP port {first_port}"),
-        TestnetSpec { first_port, nodes, .. } => {
-            format!("UDP ports {first_port} to {}", u32::from(first_port) + nodes - 1)
-        }
+    let TestnetSpec { first_port, nodes, .. } = *testnet.spec();
+    let ports = match nodes {
+        1 => format!("UDP port {first_port}"),
+        _ => format!("UDP ports {first_port} to {}", u32::from(first_port) + nodes - 1),
     };
     launcher.report(&format!("created {} with {ports}", testnet.dir().display()));
     Ok(testnet)
@@ -276,7 +275,7 @@ fn with_next_ports(
 ) -> CliResult<(Testnet, Vec<PortReservation>)> {
     remove_cluster_files(testnet)?;
     let mut spec = testnet.spec().clone();
-    let stride = u16::try_from(ports::stride(spec.port_count())).expect("a small constant");
+    let stride = ports::stride(spec.port_count());
     spec.first_port = spec.first_port.saturating_add(stride);
     let reservations = ports::allocate(state_dir, &mut spec, 0)?;
     Ok((create(Testnet::new(testnet.dir().to_owned(), spec), launcher)?, reservations))
@@ -300,7 +299,7 @@ fn contains_node_data(dir: &Path) -> Result<bool, FileError> {
 }
 
 /// Checks the ports before any node starts, which gives a clearer error than a node would.
-fn check_ports(testnet: &Testnet) -> CliResult<()> {
+fn check_ports(testnet: &Testnet) -> CliResult {
     let Some(TestnetNode { id, address, .. }) = node_with_taken_port(testnet) else {
         return Ok(());
     };

@@ -17,7 +17,8 @@ impl ProcessUsage {
     /// Returns the usage of a process, or `None` if it has exited or the system has no `/proc`.
     pub fn read(pid: u32) -> Option<ProcessUsage> {
         let read = |file| fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
-        let (io, stat) = (read("io")?, read("stat")?);
+        let io = read("io")?;
+        let stat = read("stat")?;
         // The program name may contain spaces, so fields are counted from its closing parenthesis.
         let times = stat.rsplit_once(')')?.1.split_ascii_whitespace().skip(11).take(2);
         let ticks = times.map(|ticks| ticks.parse::<u64>().ok()).sum::<Option<u64>>()?;

@@ -42,7 +42,7 @@ impl DatacenterSizes {
     }
 
     /// Returns the datacenter of each node, and the node's index within it.
-    pub(crate) fn locations(&self) -> impl Iterator<Item = (Datacenter, u32)> + '_ {
+    pub(crate) fn locations(&self) -> impl Iterator<Item = (Datacenter, u32)> {
         self.0.iter().flat_map(|&(name, nodes)| (0..nodes).map(move |index| (name, index)))
     }
 

@@ -63,7 +63,7 @@ impl Measurement {
                 mean_ms: it.mean,
             })
         };
-        let probes = report.probes.as_ref().map_or(&[][..], |probes| &probes.after);
+        let probes = report.probes.as_ref().map_or_default(|probes| probes.after.as_slice());
         let combine = |points: &[ProbeDelayStats]| {
             let (reads, fresh) =
                 points.iter().fold((0, 0), |sum, it| (sum.0 + it.reads, sum.1 + it.fresh));
@@ -88,8 +88,8 @@ impl Measurement {
         }
         .judged(goals);
         let skipped = report.schedule.as_ref().map_or(0, |schedule| schedule.skipped);
-        let failed = report.reads.failed + report.writes.failed + skipped;
-        if failed * 99 > report.reads.count + report.writes.count {
+        let failed = report.failed() + skipped;
+        if failed * 99 > report.succeeded() {
             result.misses.push(Goal::Throughput);
         }
         let rate = report.configuration.rate.unwrap_or_default();

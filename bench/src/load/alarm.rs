@@ -44,8 +44,11 @@ impl PreciseTimer {
             return;
         }
         let (wake, woken) = oneshot::channel();
-        let sender = self.sender.as_ref().expect("the sender is only taken on drop");
-        sender.send(WakeRequest { at: at.into_std(), wake }).expect("the timer thread is running");
+        self.sender
+            .as_ref()
+            .expect("the sender is only taken on drop")
+            .send(WakeRequest { at: at.into_std(), wake })
+            .expect("the timer thread is running");
         woken.await.expect("the timer thread handles every request");
     }
 }
@@ -55,8 +58,10 @@ fn run_timer(requests: &Receiver<WakeRequest>) {
     let mut waiting = BTreeMap::<(std::time::Instant, u64), _>::new();
     for number in 0.. {
         let now = std::time::Instant::now();
-        let first = waiting.keys().next();
-        let wait = first.map_or(Duration::MAX, |(at, _)| at.saturating_duration_since(now));
+        let wait = waiting
+            .keys()
+            .next()
+            .map_or(Duration::MAX, |(at, _)| at.saturating_duration_since(now));
         match requests.recv_timeout(wait) {
             Ok(WakeRequest { at, wake }) => drop(waiting.insert((at, number), wake)),
             Err(RecvTimeoutError::Timeout) => {

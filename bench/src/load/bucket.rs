@@ -176,11 +176,10 @@ fn default_bounded_level(
     bucket: &Definition,
     view: &View,
 ) -> ConsistencyLevel {
-    let r = Some(ConsistencyLevel::EachQuorum);
-    let request = QuorumRequest { r, ..*run };
-    let request =
-        strict(&bucket.properties.fill(&request, view.replica_count(bucket.replication(view))));
-    match Quorum::resolve(&request, view, bucket.replication(view)) {
+    let replication = bucket.replication(view);
+    let request = QuorumRequest { r: Some(ConsistencyLevel::EachQuorum), ..*run };
+    let request = strict(&bucket.properties.fill(&request, view.replica_count(replication)));
+    match Quorum::resolve(&request, view, replication) {
         Ok(quorum) if !overlaps(&quorum, &quorum) => ConsistencyLevel::All,
         Ok(_) | Err(_) => ConsistencyLevel::EachQuorum,
     }
@@ -213,8 +212,10 @@ impl RunSettings {
             return Err(SettingsError::Strong { reason });
         }
         self.check_writers()?;
-        let default = bucket.properties.staleness_bound(None, &self.quorum);
-        let default = default.filter(|_| self.requests == Requests::GetPut && run.has_contexts());
+        let default = bucket
+            .properties
+            .staleness_bound(None, &self.quorum)
+            .filter(|_| self.requests == Requests::GetPut && run.has_contexts());
         let max_staleness =
             self.max_staleness.or(default.map(|ms| Duration::from_millis(ms.into())));
         let mut quorum = self.quorum;
@@ -229,7 +230,7 @@ impl RunSettings {
 
 /// Returns true if a conditional write failed because the key changed after it was read.
 pub(crate) fn is_conflict(error: &RequestError) -> bool {
-    matches!(error, RequestError::Failed(failure) if failure.code == ErrorCode::ConditionNotMet)
+    error.code() == Some(ErrorCode::ConditionNotMet)
 }
 
 #[cfg(test)]

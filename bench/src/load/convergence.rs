@@ -47,7 +47,7 @@ struct MonitoredFault {
 }
 
 /// The result of comparing the replicas of one key.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy)]
 struct ReplicaCheck {
     /// The time from the end of the fault to the check.
     after: Duration,

@@ -21,7 +21,7 @@ pub struct Zipf {
 }
 
 /// YCSB's constant: web-like skew. With 100,000 keys the first one gets 8 % of the traffic.
-pub const EXPONENT: f64 = 0.99;
+const EXPONENT: f64 = 0.99;
 
 /// `ITEM_COUNT` of YCSB's `ScrambledZipfianGenerator`.
 pub(crate) const YCSB_RANKS: u64 = 10_000_000_000;

@@ -5,7 +5,10 @@
 use std::{collections::BTreeMap, fmt::Display, num::NonZeroU32};
 
 use atoll_advice::Level;
-use atoll_client::{Kind, QuorumRequest, Ttl};
+use atoll_client::{
+    Kind::{self, Counter, Lww, Register, Set, Strong},
+    QuorumRequest, Ttl,
+};
 use atoll_output::options::parse_ttl;
 use serde::{Deserialize, Deserializer, de::Error as _};
 use toml::Spanned;
@@ -97,8 +100,10 @@ impl WorkloadFile {
             bucket.get_ref().check(&base).map_err(|cause| at(bucket.span().start, &cause))?;
         }
         for operation in &file.operations {
-            let checked = operation.get_ref().check(&file, &base);
-            checked.map_err(|cause| at(operation.span().start, &cause))?;
+            operation
+                .get_ref()
+                .check(&file, &base)
+                .map_err(|cause| at(operation.span().start, &cause))?;
         }
         Ok(file)
     }
@@ -133,8 +138,8 @@ impl BucketSpec {
                 indexes: self.indexes.clone(),
             },
             requests: match self.kind {
-                Kind::Counter => Requests::Increment,
-                Kind::Set => Requests::SetAdd,
+                Counter => Requests::Increment,
+                Set => Requests::SetAdd,
                 _ => Requests::GetPut,
             },
             keys,
@@ -143,11 +148,10 @@ impl BucketSpec {
             shared_keys: base.shared_keys || keys < base.sessions(),
             ..base.clone()
         };
-        if self.kind == Kind::Strong {
+        if self.kind == Strong {
             run.quorum = QuorumRequest::default();
         }
-        run.max_staleness
-            .take_if(|_| self.sorted || !matches!(self.kind, Kind::Register | Kind::Lww));
+        run.max_staleness.take_if(|_| self.sorted || !matches!(self.kind, Register | Lww));
         if let LoadPace::Closed(concurrency) = &mut run.pace {
             *concurrency = Some(base.sessions());
         }
@@ -176,7 +180,7 @@ impl OperationSpec {
 
     /// Returns true if the operation would spoil the versions or the types of its bucket's values.
     pub fn needs_own_keys(&self, kind: Kind) -> bool {
-        kind == Kind::Strong && matches!(self.action, Action::Increment | Action::Transaction)
+        kind == Strong && matches!(self.action, Action::Increment | Action::Transaction)
     }
 
     /// Returns the name of the operation in a report. It has the levels that the file sets, with
@@ -228,18 +232,16 @@ impl OperationSpec {
         let kind = bucket.kind;
         let needed = match self.action {
             _ if !(self.share > 0.0 && self.share < 1e12) => "a `share` above 0 and below 1e12",
-            _ if kind == Kind::Strong && run.quorum != base.quorum => {
-                "no levels in a strong bucket"
-            }
+            _ if kind == Strong && run.quorum != base.quorum => "no levels in a strong bucket",
             _ if self.is_read() && self.ttl.is_some() => "no `ttl`, because it only reads",
-            Action::Put if matches!(kind, Kind::Counter | Kind::Set) => "a bucket with values",
-            Action::Increment if !matches!(kind, Kind::Counter | Kind::Strong) => {
+            Action::Put if matches!(kind, Counter | Set) => "a bucket with values",
+            Action::Increment if !matches!(kind, Counter | Strong) => {
                 "a counter or a strong bucket"
             }
-            Action::Add if kind != Kind::Set => "a bucket of sets",
+            Action::Add if kind != Set => "a bucket of sets",
             Action::Range if !bucket.sorted => "a sorted bucket",
             Action::Mget | Action::Transaction if bucket.sorted => "a bucket that is not sorted",
-            Action::Transaction if kind != Kind::Strong => "a strong bucket",
+            Action::Transaction if kind != Strong => "a strong bucket",
             Action::Find if !bucket.indexes.iter().any(|it| self.index.as_ref() == Some(it)) => {
                 "an `index` of its bucket"
             }

@@ -79,9 +79,11 @@ impl MixWorker {
         client_session: Option<&mut Session<'_>>,
         timing: Timing,
     ) -> Result<(), RequestError> {
-        let results =
-            self.mix.loads[load].results.as_ref().filter(|_| timing.measured_at.is_some());
-        let timed = results.map(|(_, stats)| (stats, Instant::now()));
+        let timed = self.mix.loads[load]
+            .results
+            .as_ref()
+            .filter(|_| timing.measured_at.is_some())
+            .map(|(_, stats)| (stats, Instant::now()));
         let performed = self.workers[load].perform(session, action, client_session, timing).await;
         match (timed, &performed) {
             (Some((stats, start)), Ok(())) => {

@@ -40,8 +40,10 @@ pub(super) async fn run(
     let idle = Rc::<RefCell<Vec<MixWorker>>>::default();
     let mut sessions = (0..generators.len()).cycle();
     let start = window.load_start();
-    let arrivals = plan.map(|after| start + after).take_while(|at| *at < window.end.get());
-    let arrivals = arrivals.filter(|at| window.pause(*at).is_zero());
+    let arrivals = plan
+        .map(|after| start + after)
+        .take_while(|at| *at < window.end.get())
+        .filter(|at| window.pause(*at).is_zero());
     let arrive = |intended: Instant, outstanding: usize| {
         let session = sessions.next().expect("there are sessions");
         // Draw even if the arrival is skipped, to keep the sequence deterministic.

@@ -174,8 +174,7 @@ impl Prober {
             let now = Instant::now();
             let turn = window.turn(now);
             let in_time = |index: &usize| now + self.settings.after[*index] < turn.end;
-            let all = delay_indexes.by_ref().take(self.settings.after.len());
-            let index = match { all }.find(in_time) {
+            let index = match delay_indexes.by_ref().take(self.settings.after.len()).find(in_time) {
                 None if turn.end >= window.end.get() => break,
                 Some(index) if turn.contains(&now) => index,
                 _ => {

@@ -6,7 +6,7 @@ use atoll_wire::millis_u64;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::{
-    LoadPace, RunSettings,
+    RunSettings,
     load::{measure::LoadStats, stall_detector::Outcomes},
 };
 
@@ -43,10 +43,7 @@ impl LoadProgress {
         let bar =
             if is_visible { new_bar(length, "{bar:20} {msg}") } else { ProgressBar::hidden() };
         bar.set_message("warming up");
-        let rate = match run.pace {
-            LoadPace::Closed(_) => None,
-            LoadPace::Open(open) => Some(open.rate),
-        };
+        let rate = run.pace.open().map(|open| open.rate);
         LoadProgress { bar, done: 0, at: Duration::ZERO, rate, counts_ops: run.ops.is_some() }
     }
 

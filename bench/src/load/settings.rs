@@ -15,8 +15,11 @@ use atoll_wire::limits::{TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Arrivals, PROBE_AFTER_MAX, PROBE_RATE_MAX, Probing, Requests, WorkloadFile,
-    load::transfers::GROUP, parse::Sizes,
+    Arrivals, PROBE_AFTER_MAX, PROBE_RATE_MAX, Probing,
+    Requests::{self, GetPut, MultiGet, Scans, Transfers},
+    WorkloadFile,
+    load::transfers::GROUP,
+    parse::Sizes,
 };
 
 /// The settings of one benchmark run. The default is 50 % reads and 50 % writes on 10,000 keys of 1
@@ -144,6 +147,18 @@ pub enum LoadPace {
     Open(OpenLoop),
 }
 
+impl LoadPace {
+    /// Returns an open loop with Poisson arrivals.
+    pub fn poisson(rate: u32, outstanding_max: u32) -> LoadPace {
+        LoadPace::Open(OpenLoop { rate, arrivals: Arrivals::Poisson, outstanding_max })
+    }
+
+    /// Returns the settings of an open loop.
+    pub(crate) fn open(self) -> Option<OpenLoop> {
+        if let LoadPace::Open(open) = self { Some(open) } else { None }
+    }
+}
+
 /// The settings of an open loop. Its operations are assigned round-robin to [`OPEN_SESSIONS`]
 /// sessions, and those of one session may overlap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -191,7 +206,7 @@ impl Default for RunSettings {
             ops: None,
             warmup: Duration::from_secs(1),
             pace: LoadPace::Closed(None),
-            requests: Requests::GetPut,
+            requests: GetPut,
             bucket: None,
             keys: 10_000,
             value_bytes: 1024,
@@ -263,7 +278,7 @@ impl RunSettings {
 
     /// Returns true if each record is a row. The elements of a set are not records.
     pub fn has_sort_keys(&self) -> bool {
-        (self.shape.sorted || self.requests == Requests::Scans) && self.kind() != Kind::Set
+        (self.shape.sorted || self.requests == Scans) && self.kind() != Kind::Set
     }
 
     /// Returns true if a get returns what a put has written.
@@ -289,7 +304,7 @@ impl RunSettings {
     /// # Errors
     /// It cannot hold the values of this load.
     pub(crate) fn adopt_bucket(&mut self, kind: Kind, sorted: bool) -> Result<(), SettingsError> {
-        let needed = self.requests.kind().filter(|_| self.requests != Requests::Scans);
+        let needed = self.requests.kind().filter(|_| self.requests != Scans);
         let needed = self.shape.kind.or(needed);
         self.shape.kind = Some(kind);
         self.shape.sorted = sorted;
@@ -298,8 +313,8 @@ impl RunSettings {
             return Err(SettingsError::Kind { kind, needed });
         }
         match (self.requests, sorted) {
-            (Requests::Scans, false) => Err(SettingsError::Workload("needs a sorted bucket")),
-            (Requests::MultiGet | Requests::Transfers { .. }, true) if kind != Kind::Set => {
+            (Scans, false) => Err(SettingsError::Workload("needs a sorted bucket")),
+            (MultiGet | Transfers { .. }, true) if kind != Kind::Set => {
                 Err(SettingsError::Workload("does not support a sorted bucket"))
             }
             _ => Ok(()),
@@ -318,11 +333,7 @@ impl RunSettings {
     pub fn check(&self) -> Result<(), SettingsError> {
         Quorum::check(&self.quorum)?;
         let check_range = |setting, value: u32, max: u32| {
-            if (1..=max).contains(&value) {
-                Ok(())
-            } else {
-                Err(SettingsError::OutOfRange { setting, value, max })
-            }
+            (1..=max).contains(&value).ok_or(SettingsError::OutOfRange { setting, value, max })
         };
         match self.pace {
             LoadPace::Closed(_) => {
@@ -359,12 +370,15 @@ impl RunSettings {
         if self.history.is_some() && self.value_bytes < ValueCodec::BYTES {
             return Err(SettingsError::ValueTooSmall { bytes: self.value_bytes });
         }
-        if !(0.0..=1.0).contains(&self.read_ratio) {
+        let shares = 0.0..=1.0;
+        if !shares.contains(&self.read_ratio) {
             return Err(SettingsError::ReadRatio(self.read_ratio));
         }
-        let others = [self.insert_ratio, self.rmw_ratio];
         let sum = self.read_ratio + self.insert_ratio + self.rmw_ratio;
-        if !others.iter().all(|share| (0.0..=1.0).contains(share)) || sum > 1.0 + ROUNDING {
+        if !shares.contains(&self.insert_ratio)
+            || !shares.contains(&self.rmw_ratio)
+            || sum > 1.0 + ROUNDING
+        {
             return Err(SettingsError::Mix);
         }
         if self.length.is_zero() || self.ops == Some(0) {
@@ -387,22 +401,20 @@ impl RunSettings {
             _ if self.history.is_some() && (self.file.is_some() || !self.has_contexts()) => {
                 "does not support --history"
             }
-            Requests::GetPut if self.has_contexts() || self.max_staleness.is_none() => {
+            GetPut if self.has_contexts() || self.max_staleness.is_none() => {
                 return Ok(());
             }
             _ if self.max_staleness.is_some() => "does not support --max-staleness",
             _ if checks_versions => "does not support --history or probes",
-            Requests::Scans if self.rmw_ratio > 0.0 => "does not support read-modify-writes",
-            Requests::Transfers { .. } if !self.read_from.is_empty() => {
-                "does not support --read-from"
-            }
-            Requests::Transfers { accounts } if !(2..=GROUP).contains(&accounts.into()) => {
+            Scans if self.rmw_ratio > 0.0 => "does not support read-modify-writes",
+            Transfers { .. } if !self.read_from.is_empty() => "does not support --read-from",
+            Transfers { accounts } if !(2..=GROUP).contains(&accounts.into()) => {
                 "needs 2 to 10 accounts per transfer"
             }
-            Requests::Transfers { .. } if !self.keys.is_multiple_of(GROUP) => {
+            Transfers { .. } if !self.keys.is_multiple_of(GROUP) => {
                 "needs a multiple of ten keys (--keys)"
             }
-            Requests::Transfers { .. } if !self.preload => "does not support --no-preload",
+            Transfers { .. } if !self.preload => "does not support --no-preload",
             _ => return Ok(()),
         }))
     }

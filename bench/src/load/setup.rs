@@ -120,8 +120,8 @@ impl Setup {
                     .insert(&operation.bucket, self.open_keys(settings.clone(), &template).await?);
             }
             let bucket = &buckets[&operation.bucket];
-            (settings.bucket, settings.key_prefix) =
-                (bucket.run.bucket.clone(), bucket.run.key_prefix.clone());
+            settings.bucket = bucket.run.bucket.clone();
+            settings.key_prefix = bucket.run.key_prefix.clone();
             let mut settings = operation.settings(&settings);
             let state = if operation.needs_own_keys(settings.kind()) {
                 settings.key_prefix += &format!("-{}", self.key_sets.len());

@@ -160,9 +160,12 @@ impl LoadState {
             None => self.run.value_bytes,
             Some(max) => rng.random_range(self.run.value_bytes..=max),
         };
-        let fields = self.run.shape.fields.iter();
-        let fields =
-            fields.map(|(name, values)| format!(r#","{name}":{}"#, rng.random_range(0..*values)));
+        let fields = self
+            .run
+            .shape
+            .fields
+            .iter()
+            .map(|(name, values)| format!(r#","{name}":{}"#, rng.random_range(0..*values)));
         let fields = String::from_iter(fields);
         if fields.is_empty() {
             return self.common.value_pool.value(bytes, rng);
@@ -185,8 +188,10 @@ impl LoadState {
     /// Returns true if a node is in the datacenter of a site.
     pub fn is_in_site(&self, site: usize, node: u32) -> bool {
         let site = &self.cluster().sites.all[site];
-        let view = site.clients[0].view();
-        view.member(NodeId(node)).is_some_and(|member| member.datacenter == site.datacenter)
+        site.clients[0]
+            .view()
+            .member(NodeId(node))
+            .is_some_and(|member| member.datacenter == site.datacenter)
     }
 
     /// Returns the options of the measured reads.
@@ -218,14 +223,15 @@ impl LoadState {
         key: u32,
         name: &[u8],
     ) -> Result<GetReply, RequestError> {
-        let quorum = match self.cluster().bucket.is_strong {
-            true => QuorumRequest::default(),
-            false => QuorumRequest {
+        let quorum = if self.cluster().bucket.is_strong {
+            QuorumRequest::default()
+        } else {
+            QuorumRequest {
                 n: self.run.quorum.n,
                 r: Some(ConsistencyLevel::All),
                 sloppy: Some(false),
                 ..QuorumRequest::default()
-            },
+            }
         };
         self.client(key).get(name, &self.options(&quorum)).await
     }

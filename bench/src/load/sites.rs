@@ -144,9 +144,10 @@ impl SiteQuorums {
             Quorum::resolve(&request, view, bucket.replication)
         };
         let majority = Some(ConsistencyLevel::Quorum);
-        let request = match bucket.is_strong {
-            true => strict(&QuorumRequest { r: majority, w: majority, ..run.quorum }),
-            false => run.quorum,
+        let request = if bucket.is_strong {
+            strict(&QuorumRequest { r: majority, w: majority, ..run.quorum })
+        } else {
+            run.quorum
         };
         let write = resolve(&request)?;
         let read_request = match run.max_staleness {

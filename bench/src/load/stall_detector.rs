@@ -17,7 +17,7 @@ pub(crate) struct Outcomes {
 impl Outcomes {
     /// Sums the outcomes of the load and the probes.
     pub fn from_stats(stats: &LoadStats, prober: Option<&Prober>) -> Outcomes {
-        let probes = prober.map(Prober::outcomes).unwrap_or_default();
+        let probes = prober.map_or_default(Prober::outcomes);
         let LoadStats { reads, writes, .. } = stats;
         Outcomes {
             successes: reads.latency.len() + writes.latency.len() + probes.successes,

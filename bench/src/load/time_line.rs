@@ -62,7 +62,7 @@ impl TimelineRecorder {
     }
 
     fn index(&self, started_at: Duration) -> usize {
-        usize::try_from(started_at.as_secs() / u64::from(self.step_s)).unwrap_or(usize::MAX)
+        started_at.as_secs() as usize / self.step_s as usize
     }
 
     fn halve(&mut self) {
@@ -102,14 +102,8 @@ impl TimelineRecorder {
 impl StepCounts {
     /// Records the staleness verdict of a read, if it could be checked.
     pub fn record_verdict(&mut self, verdict: Option<ReadVerdict>) {
-        match verdict {
-            None | Some(ReadVerdict::Unwritten) => {}
-            Some(ReadVerdict::Fresh) => self.checked += 1,
-            Some(ReadVerdict::Stale(_)) => {
-                self.checked += 1;
-                self.stale += 1;
-            }
-        }
+        self.checked += u64::from(verdict.is_some_and(|it| it != ReadVerdict::Unwritten));
+        self.stale += u64::from(matches!(verdict, Some(ReadVerdict::Stale(_))));
     }
 
     fn add(&mut self, other: &StepCounts) {

@@ -235,8 +235,10 @@ impl LoadWorker {
         let (key, command) = match request {
             WorkloadRequest::Increment(key) if let Some(session) = client_session => {
                 let operation = Operation::Increment(Increment::Once(1));
-                let counted = session.change(self.name.get(key), &operation, None, &self.options);
-                return counted.await.map(drop);
+                return session
+                    .change(self.name.get(key), &operation, None, &self.options)
+                    .await
+                    .map(drop);
             }
             WorkloadRequest::Increment(key) => (key, Command::Increment),
             WorkloadRequest::SetAdd(key, elements) => (

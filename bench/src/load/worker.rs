@@ -158,12 +158,11 @@ impl LoadWorker {
     ) -> Result<Option<SourcedContext>, RequestError> {
         self.load.writes.history.borrow().snapshot(key, &mut self.required_writes);
         let started_at = Instant::now();
-        let response = match self.load.has_contexts() {
-            true => {
-                let (op, response) = self.get(session, key, via).await;
-                response.map(|reply| Found::from_reply(op, reply))
-            }
-            false => self.get_version(session, key).await,
+        let response = if self.load.has_contexts() {
+            let (op, response) = self.get(session, key, via).await;
+            response.map(|reply| Found::from_reply(op, reply))
+        } else {
+            self.get_version(session, key).await
         };
         let elapsed = started_at.elapsed();
         let context = response.as_ref().ok().and_then(|found| found.context.as_ref());
@@ -228,8 +227,9 @@ impl LoadWorker {
             key,
             bounded: self.load.run.max_staleness.and_then(|_| {
                 let RunTarget { sites, quorums, .. } = self.load.cluster();
-                let covers = |site: usize| quorums[sites.reader(session)].covers(&quorums[site]);
-                self.required_writes.oldest_missed(context, sent, covers)
+                self.required_writes.oldest_missed(context, sent, |site| {
+                    quorums[sites.reader(session)].covers(&quorums[site])
+                })
             }),
             verdict,
             since_newest_ack: self.required_writes.since_newest_ack(sent),
@@ -250,20 +250,19 @@ impl LoadWorker {
         ticket: PutTicket,
         timing: Timing,
     ) -> Result<(), RequestError> {
-        let response = match self.load.has_contexts() {
-            true => self.put(session, key, value, replaces).await,
-            false => {
-                let value = self.load.common.stamps.stamped(&value, ticket.version);
-                let started_at = Instant::now();
-                let response = self.call(session, key, Command::Put(value)).await;
-                let put = AcknowledgedPut {
-                    op: 0,
-                    reply: None,
-                    elapsed: started_at.elapsed(),
-                    read_first: false,
-                };
-                response.and(Ok(put)).map_err(PutFailure::Unacknowledged)
-            }
+        let response = if self.load.has_contexts() {
+            self.put(session, key, value, replaces).await
+        } else {
+            let value = self.load.common.stamps.stamped(&value, ticket.version);
+            let started_at = Instant::now();
+            let response = self.call(session, key, Command::Put(value)).await;
+            let put = AcknowledgedPut {
+                op: 0,
+                reply: None,
+                elapsed: started_at.elapsed(),
+                read_first: false,
+            };
+            response.and(Ok(put)).map_err(PutFailure::from)
         };
         match &response {
             Ok(put) => self.record_ack(session, key, ticket, put),
@@ -287,17 +286,17 @@ impl LoadWorker {
                         }
                     }
                 }
-                Err(failed) if is_conflict(failed.error()) => {
+                Err(failed) if is_conflict(&failed.error) => {
                     stats.conflicts.conditions_not_met += 1;
                 }
                 Err(failed) => {
-                    stats.context_reads += u64::from(matches!(failed, PutFailure::ContextRead(_)));
-                    stats.write_failed(failed.error(), &failed.effect());
+                    stats.context_reads += u64::from(failed.in_context_read);
+                    stats.write_failed(&failed.error, &failed.effect());
                     stats.time_line.at(started_at).writes.failed();
                 }
             }
         }
-        response.map(drop).map_err(PutFailure::into_error)
+        response.map(drop).map_err(|failed| failed.error)
     }
 
     /// Sends a get through `via`, or through an owner if `via` is `None` or unreachable.
@@ -334,9 +333,10 @@ impl LoadWorker {
         replaces: WriteContext,
     ) -> Result<AcknowledgedPut, PutFailure> {
         let (context, read_first) = match replaces {
-            WriteContext::Own => {
-                self.context(session, key).await.map_err(PutFailure::ContextRead)?
-            }
+            WriteContext::Own => self
+                .context(session, key)
+                .await
+                .map_err(|error| PutFailure { error, in_context_read: true })?,
             WriteContext::Read(context) => (context, false),
         };
         let client = self.load.client(session);
@@ -353,7 +353,7 @@ impl LoadWorker {
         let started_at = Instant::now();
         let response = client.put(name, value, context.as_ref(), &self.options).await;
         self.load.end_put(op, &response, quorum);
-        let reply = response.map_err(PutFailure::Unacknowledged)?;
+        let reply = response?;
         Ok(AcknowledgedPut { op, reply: Some(reply), elapsed: started_at.elapsed(), read_first })
     }
 
@@ -387,10 +387,10 @@ impl LoadWorker {
         if self.load.cluster().bucket.is_strong {
             return Ok((None, false));
         }
-        let token = match (self.load.writer_context(key), self.load.run.shared_keys) {
-            (_, true) => None, // it would not cover other workers' writes
-            (writer, false) if writer.is_current => return Ok((writer.token.clone(), false)),
-            (writer, false) => writer.token.clone(),
+        let token = match self.load.writer_context(key) {
+            _ if self.load.run.shared_keys => None, // it would not cover other workers' writes
+            writer if writer.is_current => return Ok((writer.token.clone(), false)),
+            writer => writer.token.clone(),
         };
         let client = self.load.client(session);
         let name = self.name.get(key);
@@ -450,33 +450,22 @@ struct AcknowledgedPut {
     read_first: bool,
 }
 
-/// The failure of a put.
-enum PutFailure {
-    /// Its context could not be read; nothing was sent.
-    ContextRead(RequestError),
-    /// The put was sent. The error gives its effect.
-    Unacknowledged(RequestError),
+/// A put that was not acknowledged.
+struct PutFailure {
+    error: RequestError,
+    /// The read of its context failed, so that the put was never sent.
+    in_context_read: bool,
 }
 
 impl PutFailure {
-    fn error(&self) -> &RequestError {
-        match self {
-            PutFailure::ContextRead(error) | PutFailure::Unacknowledged(error) => error,
-        }
-    }
-
-    fn into_error(self) -> RequestError {
-        match self {
-            PutFailure::ContextRead(error) | PutFailure::Unacknowledged(error) => error,
-        }
-    }
-
-    /// Returns the effect of the put.
     fn effect(&self) -> WriteEffect {
-        match self {
-            PutFailure::ContextRead(_) => WriteEffect::NotApplied,
-            PutFailure::Unacknowledged(error) => error.effect(),
-        }
+        if self.in_context_read { WriteEffect::NotApplied } else { self.error.effect() }
+    }
+}
+
+impl From<RequestError> for PutFailure {
+    fn from(error: RequestError) -> PutFailure {
+        PutFailure { error, in_context_read: false }
     }
 }
 

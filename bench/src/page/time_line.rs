@@ -82,7 +82,7 @@ pub fn figure(report: &BenchReport) -> Option<PageFigure> {
     if !flat.is_empty() {
         caption += &format!(" Not shown because always zero: {}.", flat.join("; "));
     }
-    for (letter, fault) in letters().zip(&report.faults) {
+    for (letter, fault) in ('A'..='Z').cycle().zip(&report.faults) {
         caption += &format!(" {letter}: {fault}.");
     }
     Some(PageFigure {
@@ -91,10 +91,6 @@ pub fn figure(report: &BenchReport) -> Option<PageFigure> {
         series: vec![READS, WRITES],
         drawings: [ChartLayout::Wide, ChartLayout::Narrow].map(|layout| draw(report, layout)),
     })
-}
-
-fn letters() -> impl Iterator<Item = char> {
-    ('A'..='Z').cycle()
 }
 
 fn spans_max(layout: ChartLayout) -> usize {
@@ -113,7 +109,7 @@ fn draw(report: &BenchReport, layout: ChartLayout) -> SvgDrawing {
     let bottom = top + (panel_height + gap) * panels.len() as f64 - gap;
     let mut drawing = SvgDrawing::new(width, bottom + 30.0);
     let x = Axis::new(AxisScale::Linear, (0.0, report.seconds.max(1.0)), (left, right));
-    for (letter, fault) in letters().zip(&report.faults) {
+    for (letter, fault) in ('A'..='Z').cycle().zip(&report.faults) {
         let from = x.at(fault.from_s);
         let to = x.at(fault.to_s.unwrap_or(report.seconds));
         let size = ((to - from).max(2.0), bottom - top + 18.0);

@@ -98,7 +98,8 @@ impl DatacenterResults {
         [before, after]: &[StatusSamples; 2],
     ) -> DatacenterResults {
         let pair = |(&(from, read_from), stats): (&(usize, usize), &PairStats)| {
-            let (reads, stale) = (stats.latency.len(), stats.out_of_date.len());
+            let reads = stats.latency.len();
+            let stale = stats.out_of_date.len();
             DatacenterPair {
                 from: sites[from],
                 read_from: sites[read_from],

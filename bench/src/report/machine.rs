@@ -2,7 +2,10 @@
 //!
 //! Values are read from `/proc` if it exists. Unknown values are `None` and are printed as "n/a".
 
-use std::time::{Duration, Instant};
+use std::{
+    fs,
+    time::{Duration, Instant},
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +27,7 @@ pub struct MachineInfo {
 impl MachineInfo {
     /// Returns the description of the local machine.
     pub fn detect() -> MachineInfo {
-        let kernel = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
+        let kernel = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let os = format!("{} {}", std::env::consts::OS, kernel.trim());
         MachineInfo {
             cores: std::thread::available_parallelism().ok().map(Into::into),
@@ -66,8 +69,8 @@ impl CpuMeter {
 
 /// Returns the user and system CPU time of this process, with a resolution of 10 ms.
 fn cpu_time() -> Option<Duration> {
-    ticks(&std::fs::read_to_string("/proc/self/stat").ok()?)
-        .map(|ticks| Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
+    let ticks = ticks(&fs::read_to_string("/proc/self/stat").ok()?)?;
+    Some(Duration::from_millis(ticks * 1000 / TICKS_PER_SECOND))
 }
 
 /// The time unit of `/proc/PID/stat`. It is part of the Linux ABI and is 100 on all supported
@@ -85,7 +88,7 @@ fn ticks(stat: &str) -> Option<u64> {
 
 /// Returns the value of a `name: value` line in a `/proc` file.
 fn field(path: &str, name: &str) -> Option<String> {
-    let text = std::fs::read_to_string(path).ok()?;
+    let text = fs::read_to_string(path).ok()?;
     let line = text.lines().find(|line| line.starts_with(name))?;
     Some(line.split_once(':')?.1.trim().to_owned())
 }

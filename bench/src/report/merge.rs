@@ -62,7 +62,7 @@ impl BenchReport {
         {
             own.add(other, self.seconds);
         }
-        self.ops_per_s = rate(self.reads.count + self.writes.count, self.seconds);
+        self.ops_per_s = rate(self.succeeded(), self.seconds);
         self.keys_inserted += part.keys_inserted;
         self.reads_missing += part.reads_missing;
         self.context_reads += part.context_reads;

@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 
 use serde::Deserialize;
+use serde_json::from_slice;
 
 use crate::{BenchReport, COMPARISON_SCHEMA, ComparisonReport, SCHEMA, SWEEP_SCHEMA, SweepReport};
 
@@ -56,19 +57,15 @@ impl SavedReport {
         if from.take(BYTES_MAX + 1).read_to_end(&mut text)? as u64 > BYTES_MAX {
             return Err(ReportReadError::TooLong);
         }
-        let malformed = ReportReadError::Malformed;
-        match &schema(&text)?[..] {
-            SCHEMA => serde_json::from_slice(&text).map(SavedReport::Run).map_err(malformed),
+        let parsed = match &schema(&text)?[..] {
+            SCHEMA => from_slice(&text).map(SavedReport::Run),
             COMPARISON_SCHEMA => {
-                let comparison: ComparisonReport =
-                    serde_json::from_slice(&text).map_err(malformed)?;
-                Ok(SavedReport::Comparison(comparison.runs))
+                from_slice(&text).map(|all: ComparisonReport| SavedReport::Comparison(all.runs))
             }
-            SWEEP_SCHEMA => {
-                serde_json::from_slice(&text).map(SavedReport::Sweep).map_err(malformed)
-            }
-            found => Err(ReportReadError::UnsupportedSchema { found: found.into() }),
-        }
+            SWEEP_SCHEMA => from_slice(&text).map(SavedReport::Sweep),
+            found => return Err(ReportReadError::UnsupportedSchema { found: found.into() }),
+        };
+        parsed.map_err(ReportReadError::Malformed)
     }
 }
 
@@ -78,7 +75,7 @@ fn schema(text: &[u8]) -> Result<String, ReportReadError> {
     struct SchemaHeader {
         schema: Option<String>,
     }
-    match serde_json::from_slice::<SchemaHeader>(text) {
+    match from_slice(text) {
         Ok(SchemaHeader { schema }) => schema.ok_or(ReportReadError::NoSchema),
         Err(error) if error.is_data() => Err(ReportReadError::NoSchema),
         Err(error) => Err(ReportReadError::InvalidJson(error)),

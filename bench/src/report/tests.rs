@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use super::{nodes::StatusSamples, *};
 use crate::{
-    Arrivals, OpenLoop, ProbeDelayStats, ProbeSample, ReadVerdict, staleness::missed::Miss,
+    Arrivals, LoadPace, OpenLoop, ProbeDelayStats, ProbeSample, ReadVerdict,
+    staleness::missed::Miss,
 };
 
 /// The JSON format is a public interface. A change to the golden file affects all consumers.

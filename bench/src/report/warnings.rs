@@ -35,7 +35,7 @@ impl BenchReport {
         if let Some(share) = self.failed_share().filter(|share| *share > 0.0) {
             warnings.push(format!(
                 "{} operations failed ({} %) and are excluded from the latencies",
-                grouped(self.reads.failed + self.writes.failed),
+                grouped(self.failed()),
                 percent(share)
             ));
         }
@@ -91,10 +91,19 @@ impl BenchReport {
         warnings
     }
 
-    /// Returns the fraction of operations that failed, or `None` if there were no operations.
+    /// Returns the number of failed reads and writes.
+    pub(crate) fn failed(&self) -> u64 {
+        self.reads.failed + self.writes.failed
+    }
+
+    /// Returns the number of successful reads and writes.
+    pub fn succeeded(&self) -> u64 {
+        self.reads.count + self.writes.count
+    }
+
+    /// Returns the share of the operations that failed, or `None` if there were none.
     pub(crate) fn failed_share(&self) -> Option<f64> {
-        let failed = self.reads.failed + self.writes.failed;
-        super::share(failed, failed + self.reads.count + self.writes.count)
+        super::share(self.failed(), self.failed() + self.succeeded())
     }
 
     /// Describes the most severe complete failure in the run, if there was one.

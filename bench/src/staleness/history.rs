@@ -153,9 +153,8 @@ impl AckSnapshot {
     ) -> Option<Duration> {
         let applies =
             |ack: &&AckedWrite| ack.origin.by_owners && is_covered(ack.origin.site.into());
-        let age = |ack: &AckedWrite| match context.contains(&ack.dot) {
-            true => Duration::ZERO,
-            false => now.saturating_sub(ack.at),
+        let age = |ack: &AckedWrite| {
+            if context.contains(&ack.dot) { Duration::ZERO } else { now.saturating_sub(ack.at) }
         };
         self.acked.iter().filter(applies).map(age).max()
     }

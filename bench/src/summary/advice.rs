@@ -8,7 +8,8 @@ use atoll_output::conditions::{ConditionTable, cells, delay, describe};
 use super::{ReportSummary, SummaryTable, settings::locations};
 use crate::{
     Advice, Alternative, Assessment, Goals, Measurement, TuneReport,
-    advice::measurement::probes_needed, format::grouped,
+    advice::measurement::probes_needed,
+    format::{grouped, strings},
 };
 
 impl ReportSummary {
@@ -43,8 +44,10 @@ impl ReportSummary {
         let mut tables = Vec::from_iter(table(goals, rows.collect()));
         let none = BTreeMap::new();
         for setting in listed.iter().take(if lists_all { usize::MAX } else { 1 }) {
-            let measured = verification.as_ref().filter(|_| Some(*setting) == best);
-            let measured = measured.map_or(&none, |it| &it.result.conditions);
+            let measured = verification
+                .as_ref()
+                .filter(|_| Some(*setting) == best)
+                .map_or(&none, |it| &it.result.conditions);
             tables.extend(
                 ConditionTable {
                     setting,
@@ -91,7 +94,8 @@ impl ReportSummary {
 /// Returns the conclusion of a recommendation, with the next step.
 fn outcome(report: &TuneReport, lists_all: bool) -> Vec<String> {
     let mut lines = conclusion(&report.advice);
-    let (bucket, goals) = (&report.bucket, &report.advice.goals);
+    let bucket = &report.bucket;
+    let goals = &report.advice.goals;
     let Some(best) = &report.advice.best else { return lines };
     lines.truncate(if lists_all { usize::MAX } else { 1 });
     let is_current = best.setting == report.current;
@@ -147,8 +151,12 @@ pub(super) fn conclusion(advice: &Advice) -> Vec<String> {
         let mut lines = vec!["No setting meets all goals.".to_owned()];
         lines.extend(advice.relaxations.iter().zip(["Relax", "Or relax", "Or relax"]).map(
             |(it, verb)| {
-                let goals: Vec<String> = it.goals.iter().map(ToString::to_string).collect();
-                format!("{verb} {}: with {}, use {}.", goals.join(" and "), it.relax, it.setting)
+                format!(
+                    "{verb} {}: with {}, use {}.",
+                    strings(&it.goals).join(" and "),
+                    it.relax,
+                    it.setting
+                )
             },
         ));
         return lines;
@@ -156,13 +164,11 @@ pub(super) fn conclusion(advice: &Advice) -> Vec<String> {
     let percent = advice.read_share * 100.0;
     let reason =
         format!("no setting that meets the goals is notably faster at {percent:.0} % reads");
-    let alternatives = advice.alternatives.iter();
-    let alternatives = alternatives.map(|it| format!("Alternative: {}{}", it.setting, trade(it)));
-    let equals =
-        advice.inconclusive.iter().map(ToString::to_string).reduce(|all, it| all + "; " + &it);
-    let equals = equals.map(|list| {
-        format!("Inconclusive: noise can explain its difference in speed from {list}.")
-    });
+    let alternatives =
+        advice.alternatives.iter().map(|it| format!("Alternative: {}{}", it.setting, trade(it)));
+    let list = strings(&advice.inconclusive).join("; ");
+    let equals = (!list.is_empty())
+        .then(|| format!("Inconclusive: noise can explain its difference in speed from {list}."));
     [format!("Use {}: {reason}.", best.setting)]
         .into_iter()
         .chain(equals)
@@ -178,7 +184,7 @@ fn trade(it: &Alternative) -> String {
 }
 
 fn missed(it: &Assessment) -> String {
-    it.misses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    strings(&it.misses).join(", ")
 }
 
 /// Names the failures during which a setting misses goals that it meets otherwise.
@@ -188,19 +194,18 @@ fn missed_when(it: &Assessment, goals: &Goals) -> String {
     };
     let failures = Vec::from_iter(Vec::from(goals.during).into_iter().filter(fails));
     let without_failures = Goals { during: Conditions::default(), ..*goals };
-    match failures.is_empty() || !it.clone().judged(&without_failures).misses.is_empty() {
-        true => String::new(),
-        false => format!(" when {}", Conditions::from(failures)),
+    if failures.is_empty() || !it.clone().judged(&without_failures).misses.is_empty() {
+        String::new()
+    } else {
+        format!(" when {}", Conditions::from(failures))
     }
 }
 
 /// Returns a warning if the probes cannot confirm the goal for freshness.
 pub(super) fn too_few_probes(measured: &Measurement, goals: &Goals) -> Option<String> {
-    let probes = measured.probes;
-    let needed = probes_needed(goals);
     measured.lacks_probes(goals).then(|| {
-        let probes = grouped(probes);
-        let needed = grouped(needed);
+        let probes = grouped(measured.probes);
+        let needed = grouped(probes_needed(goals));
         format!(
             "{probes} probes are too few to confirm the goal for freshness, which needs {needed}"
         )

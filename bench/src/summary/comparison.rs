@@ -59,17 +59,20 @@ impl ReportSummary {
             }
             let findings =
                 [(Verdict::Better, "better"), (Verdict::Worse, "worse")].map(|(verdict, word)| {
-                    let metrics = diff.metrics.iter().filter(|it| it.verdict == verdict);
-                    let metrics =
-                        metrics.map(|it| format!("{} ({})", it.metric, it.change_to(it.after)));
+                    let metrics = diff
+                        .metrics
+                        .iter()
+                        .filter(|it| it.verdict == verdict)
+                        .map(|it| format!("{} ({})", it.metric, it.change_to(it.after)));
                     metrics
                         .reduce(|all, next| all + ", " + &next)
                         .map(|list| format!("{word} in {list}"))
                 });
             let findings = findings.into_iter().flatten().reduce(|all, next| all + "; " + &next);
-            let cause = match diff.metrics.iter().any(|it| it.interval.is_some()) {
-                true => "noise can explain every difference",
-                false => "the runs are too short to show their noise, or have stalled",
+            let cause = if diff.metrics.iter().any(|it| it.interval.is_some()) {
+                "noise can explain every difference"
+            } else {
+                "the runs are too short to show their noise, or have stalled"
             };
             let findings = findings.unwrap_or(format!("inconclusive, because {cause}"));
             conclusion.push(format!("{name} beside {baseline}: {findings}."));
@@ -84,7 +87,7 @@ fn row(run: &BenchReport) -> [String; 9] {
     [
         run.name().into(),
         grouped_rate(run.ops_per_s),
-        grouped(run.reads.failed + run.writes.failed),
+        grouped(run.failed()),
         median(run.reads.latency_ms),
         tail(run.reads.latency_ms),
         median(run.writes.latency_ms),

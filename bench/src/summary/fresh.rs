@@ -22,8 +22,10 @@ pub(crate) fn points(report: &BenchReport) -> (Vec<ProbeDelayStats>, Vec<f64>) {
     };
     let points: Vec<_> = probes.after.iter().copied().filter(|point| point.reads > 0).collect();
     let predictions = report.prediction.iter().flat_map(|prediction| &prediction.after);
-    let predicted = predictions.filter(|it| points.iter().any(|point| point.t_us == it.t_us));
-    let predicted = predicted.map(|it| it.fresh).collect();
+    let predicted = predictions
+        .filter(|it| points.iter().any(|point| point.t_us == it.t_us))
+        .map(|it| it.fresh)
+        .collect();
     (points, predicted)
 }
 
@@ -42,7 +44,7 @@ pub(super) fn table(report: &BenchReport) -> Option<SummaryTable> {
             whole_percent(share),
             format!("{} to {}", whole_percent(interval.low), whole_percent(interval.high)),
             grouped(point.reads),
-            predicted.get(index).map(|share| format!("{:.0} %", share * 100.0)).unwrap_or_default(),
+            predicted.get(index).map_or_default(|share| format!("{:.0} %", share * 100.0)),
         ]
     };
     let numbered = listed.iter().enumerate();

@@ -16,7 +16,7 @@ impl ReportSummary {
         let tables = [operations(report), fresh::table(report)];
         let (points, _) = fresh::points(report);
         let mut workload = format!("{} operations per second", grouped_rate(report.ops_per_s));
-        let failed = report.reads.failed + report.writes.failed;
+        let failed = report.failed();
         workload.extend((failed > 0).then(|| format!("; {} failed", grouped(failed))));
         if let Some((share, age)) = report.staleness.share.zip(report.staleness.out_of_date_ms) {
             let share = percent(share);
@@ -88,7 +88,7 @@ fn operation_rows(name: &str, operations: &Operations, stale: Option<f64>) -> Ve
 
 /// Returns a row with only a distribution of times and its size, if there is one.
 fn times_row(name: &str, count: Option<u64>, times: Option<Latency>) -> Option<[String; 10]> {
-    let counts = [String::new(), count.map(grouped).unwrap_or_default(), String::new()];
+    let counts = [String::new(), count.map_or_default(grouped), String::new()];
     times.is_some().then(|| row(name, counts, times, None))
 }
 
@@ -102,7 +102,7 @@ fn row(
     let [p50, p90, p99, p99_9, max] =
         std::array::from_fn(|index| or_dash(times, |times| milliseconds(times[index])));
     let [per_s, count, failed] = counts;
-    let stale = stale.map(percent).unwrap_or_default();
+    let stale = stale.map_or_default(percent);
     [name.to_owned(), per_s, count, failed, p50, p90, p99, p99_9, max, stale]
 }
 
@@ -152,8 +152,11 @@ fn details(report: &BenchReport) -> Vec<(&'static str, String)> {
         rows.push(("reads staler than the bound", Some(too_stale)));
     }
     if let Some(results) = &report.datacenters {
-        let wan = results.wan.copies_per_write.zip(results.wan.bytes_per_write);
-        let wan = wan.map(|(copies, bytes)| format!("{copies:.2} copies, {bytes:.0} bytes"));
+        let wan = results
+            .wan
+            .copies_per_write
+            .zip(results.wan.bytes_per_write)
+            .map(|(copies, bytes)| format!("{copies:.2} copies, {bytes:.0} bytes"));
         rows.push(("reads coordinated locally", share(results.local_reads, results.reads)));
         rows.push(("writes coordinated locally", share(results.local_writes, results.writes)));
         rows.push(("WAN traffic per write", wan));

@@ -71,8 +71,8 @@ fn workload(run: &Configuration) -> String {
     if run.load == "probes" {
         return format!("values{bytes}");
     }
-    let kind = run.kind.filter(|_| !run.strong).map_or(String::new(), |kind| format!(" ({kind})"));
-    let bucket = run.bucket.as_ref().map_or(String::new(), |name| format!(" in `{name}`{kind}"));
+    let kind = run.kind.filter(|_| !run.strong).map_or_default(|kind| format!(" ({kind})"));
+    let bucket = run.bucket.as_ref().map_or_default(|name| format!(" in `{name}`{kind}"));
     let popularity = match (run.keys, run.distribution) {
         (1, _) => return format!("{}   1 key{bytes}{bucket}", mix(run)),
         (_, Distribution::Hotspot { ops_percent, keys_percent }) => {
@@ -113,8 +113,10 @@ fn mix(run: &Configuration) -> String {
         (run.insert_ratio, "inserts"),
         (run.rmw_ratio, "read-modify-writes"),
     ];
-    let parts = parts.into_iter().filter(|(share, _)| *share > 0.000_01);
-    let parts = parts.map(|(share, label)| format!("{} % {label}", round(share * 100.0, 2)));
+    let parts = parts
+        .into_iter()
+        .filter(|(share, _)| *share > 0.000_01)
+        .map(|(share, label)| format!("{} % {label}", round(share * 100.0, 2)));
     let parts = strings(parts).join(", ");
     match run.workload {
         Some(Workload::Counter) => "counter increments".into(),
@@ -131,12 +133,13 @@ fn quorum(run: &Configuration) -> String {
     if run.strong {
         return format!("strong: majority of {} out of {} owners", run.w, run.n);
     }
-    let owners = match run.sloppy && run.pw + run.max_staleness_ms.map_or(run.pr, |_| 0) > 0 {
-        true => format!(" pr={} pw={}", run.pr, run.pw),
-        false => String::new(), // a strict quorum consists of owners
+    let owners = if run.sloppy && run.pw + run.max_staleness_ms.map_or(run.pr, |_| 0) > 0 {
+        format!(" pr={} pw={}", run.pr, run.pw)
+    } else {
+        String::new()
     };
     let sloppy = if run.sloppy { "sloppy" } else { "strict" };
-    let bound = run.max_staleness_ms.map_or(String::new(), |ms| format!(" max-staleness={ms}ms"));
+    let bound = run.max_staleness_ms.map_or_default(|ms| format!(" max-staleness={ms}ms"));
     let r = run.read_level.clone().unwrap_or_else(|| run.r.to_string());
     let w = run.write_level.clone().unwrap_or_else(|| run.w.to_string());
     format!("n={} r={r} w={w}{owners} dw={} {sloppy}{bound}", run.n, run.dw)

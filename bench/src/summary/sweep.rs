@@ -14,9 +14,10 @@ impl ReportSummary {
     pub fn from_sweep(report: &SweepReport) -> ReportSummary {
         let SweepReport { rows, work, .. } = report;
         let [keys, bytes] = [work.keys.into(), work.value_bytes as u64].map(grouped);
-        let data = match work.is_file {
-            true => "a workload file".into(),
-            false => format!("{keys} keys of {bytes} bytes"),
+        let data = if work.is_file {
+            "a workload file".into()
+        } else {
+            format!("{keys} keys of {bytes} bytes")
         };
         let mut settings = vec![format!(
             "{}   {} % reads   {data}   {} s per measurement",
@@ -44,10 +45,8 @@ impl ReportSummary {
                 rows.iter().flat_map(|row| row.steps.iter().map(move |it| (row, it))).collect();
             steps.sort_by_key(|(_, step)| step.rate);
             let cells = steps.iter().map(|(row, step)| {
-                let rates = [
-                    row.peak_ops_per_s.map(grouped_rate).unwrap_or_default(),
-                    grouped(step.rate.into()),
-                ];
+                let rates =
+                    [row.peak_ops_per_s.map_or_default(grouped_rate), grouped(step.rate.into())];
                 advice::row(row.setting.to_string(), rates, &step.result, advised)
             });
             tables.extend(advice::table(&advised.goals, cells.collect()));

@@ -81,10 +81,11 @@ impl Gateway {
         body: Bytes,
     ) -> Result<Option<Bytes>, RequestError> {
         let exchange = async {
-            let request =
-                Request::builder().method(method).uri(format!("{}/v1/buckets{path}", self.url));
-            let request =
-                request.header(AUTHORIZATION, &self.authorization).body(Full::new(body))?;
+            let request = Request::builder()
+                .method(method)
+                .uri(format!("{}/v1/buckets{path}", self.url))
+                .header(AUTHORIZATION, &self.authorization)
+                .body(Full::new(body))?;
             let (head, body) = self.client.request(request).await?.into_parts();
             let body = body.collect().await?.to_bytes();
             match head.status {
@@ -116,8 +117,7 @@ impl Gateway {
 impl Driver for Gateway {
     async fn send(&self, call: Call<'_>, command: Command) -> Result<Option<Bytes>, RequestError> {
         let Call { key, sort, kind, options, .. } = call;
-        let row =
-            || format!("keys/{key}?{}", sort.map(|it| format!("sort={it}&")).unwrap_or_default());
+        let row = || format!("keys/{key}?{}", sort.map_or_default(|it| format!("sort={it}&")));
         let post = |path, body: Value| (Method::POST, path, Bytes::from(body.to_string()));
         let text = |value: &[u8]| String::from_utf8_lossy(value).into_owned();
         let is_batch = matches!(command, Command::GetMany(_));
@@ -175,8 +175,10 @@ impl Driver for Gateway {
         // Creating a bucket needs a right that most tokens lack.
         if run.bucket.is_some() || run.required_kind().is_none() {
             let path = format!("/{}", run.bucket.get_or_insert(DEFAULT_BUCKET.into()));
-            let found = self.document(Method::GET, &path, Bytes::new()).await;
-            let found = found.map_err(BenchError::NoBucket)?;
+            let found = self
+                .document(Method::GET, &path, Bytes::new())
+                .await
+                .map_err(BenchError::NoBucket)?;
             let kind = found["kind"].as_str().and_then(|kind| kind.parse().ok());
             run.adopt_bucket(kind.unwrap_or(Kind::Register), found["sorted"] == true)?;
             return Ok(KeyRemoval::OneByOne);
@@ -184,9 +186,10 @@ impl Driver for Gateway {
         let name = temporary_name();
         let indexes = run.layout().indexes;
         let spec = json!({"kind": run.kind(), "sorted": run.has_sort_keys(), "indexes": indexes});
-        let created =
-            self.document(Method::PUT, &format!("/{name}"), spec.to_string().into()).await;
-        let created = created.map_err(BenchError::Bucket)?;
+        let created = self
+            .document(Method::PUT, &format!("/{name}"), spec.to_string().into())
+            .await
+            .map_err(BenchError::Bucket)?;
         self.buckets
             .borrow_mut()
             .push(format!("{name}@{}", created["id"].as_str().unwrap_or_default()));

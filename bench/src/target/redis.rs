@@ -206,10 +206,8 @@ impl Server {
                 (fsynced, needed)
             }
         };
-        match reached >= needed {
-            true => Ok(()),
-            false => Err(format!("{reached} of {needed} replicas acknowledged a write").into()),
-        }
+        (reached >= needed)
+            .ok_or_else(|| format!("{reached} of {needed} replicas acknowledged a write").into())
     }
 }
 

@@ -6,8 +6,8 @@ use atoll_advice::{Condition, Goal, Shares};
 use atoll_client::{Client, Profile};
 
 use crate::{
-    Arrivals, Assessment, BenchError, Goals, LoadPace, Measurement, OUTSTANDING_MAX_DEFAULT,
-    OpenLoop, Operations, PROBE_RATE_DEFAULT, RunSettings, TuneSettings,
+    Assessment, BenchError, Goals, LoadPace, Measurement, OUTSTANDING_MAX_DEFAULT, Operations,
+    PROBE_RATE_DEFAULT, RunSettings, TuneSettings,
     advice::measurement::{probes_needed, probing},
     load::bucket::OwnBuckets,
     run,
@@ -48,19 +48,19 @@ impl<'a> Verification<'a> {
         let mut bucket = OwnBuckets::default();
         // The quorums of all kinds behave alike, and only a register can be probed.
         let name = bucket.create(&client, &tuned, &RunSettings::default()).await?;
-        let (goals, file) = (settings.goals, settings.workload.clone());
+        let goals = settings.goals;
+        let file = settings.workload.clone();
         let rate = file.as_ref().and_then(|file| file.rate).map_or(RATE, Into::into);
         // Two in three probes check the goal, and a failure can prevent half of them.
         let seconds = 4 * probes_needed(&goals) / u64::from(PROBE_RATE_DEFAULT);
         let seconds = if predicted.guarantees(goals.within_ms) { 0 } else { seconds };
         let length = Duration::from_secs(seconds).clamp(LENGTHS[0], LENGTHS[1]);
-        let (arrivals, outstanding_max) = (Arrivals::Poisson, OUTSTANDING_MAX_DEFAULT);
         let run = RunSettings {
             length,
             keys: 256,
             timeout: TIMEOUT,
             file,
-            pace: LoadPace::Open(OpenLoop { rate, arrivals, outstanding_max }),
+            pace: LoadPace::poisson(rate, OUTSTANDING_MAX_DEFAULT),
             probing: Some(probing(&goals, length, Some(name.clone()))),
             bucket: Some(name),
             from: vec![settings.from.unwrap_or(client.datacenter())],

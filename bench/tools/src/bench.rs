@@ -11,7 +11,7 @@ use futures_util::FutureExt as _;
 
 use crate::{
     Context,
-    exit::{CliError, Exit},
+    exit::{CliError, CliResult, Exit},
     output,
     receipt::{self, RequestClass},
     request::cannot_connect,
@@ -47,11 +47,7 @@ pub enum BenchCommand {
 }
 
 /// Runs a `bench` subcommand.
-pub async fn run(
-    command: BenchCommand,
-    cx: &Context,
-    stores: &[(&str, Connector)],
-) -> Result<(), CliError> {
+pub async fn run(command: BenchCommand, cx: &Context, stores: &[(&str, Connector)]) -> CliResult {
     match command {
         BenchCommand::Capture(args) => capture::capture(args, cx).boxed_local().await,
         BenchCommand::Run(args) => run::run(*args, cx, stores).boxed_local().await,
@@ -61,26 +57,25 @@ pub async fn run(
 }
 
 /// Warns of each temporary bucket that could not be dropped, and fails if there is one.
-pub fn check_dropped(remaining: &[String]) -> Result<(), CliError> {
+pub fn check_dropped(remaining: &[String]) -> CliResult {
     for name in remaining {
         output::warn(format!("a temporary bucket remains; to remove it: atoll bucket drop {name}"));
     }
-    if remaining.is_empty() { Ok(()) } else { Err(CliError::silent(Exit::Degraded)) }
+    remaining.is_empty().ok_or(CliError::silent(Exit::Degraded))
 }
 
 /// Converts a benchmark error into a CLI error with an exit code and a hint.
 pub fn to_cli_error(error: BenchError) -> CliError {
     let message = error.to_string();
+    let failed = |class, cause: &_| CliError::new(receipt::failure(class, cause).exit, &message);
     match error {
         BenchError::Settings(_) | BenchError::Quorum(_) | BenchError::Late => {
             CliError::refused(message)
         }
         BenchError::Connect(error) => cannot_connect(&error, None),
-        BenchError::Preload { error, .. } => {
-            CliError::new(receipt::failure(RequestClass::Write, &error).exit, message).hint(
-                "check the health of the store, or skip preloading with `bench run --no-preload`",
-            )
-        }
+        BenchError::Preload { error, .. } => failed(RequestClass::Write, &error).hint(
+            "check the health of the store, or skip preloading with `bench run --no-preload`",
+        ),
         BenchError::History { ref error, .. } => match error.kind() {
             ErrorKind::AlreadyExists => CliError::refused(message).hint(
                 "choose another file name; an existing history is evidence and is never \
@@ -91,17 +86,9 @@ pub fn to_cli_error(error: BenchError) -> CliError {
             ),
             _ => CliError::refused(message),
         },
-        BenchError::Verify(ref error) => {
-            CliError::new(receipt::failure(RequestClass::Read, error).exit, message)
-        }
-        BenchError::NoBucket(ref error) => {
-            CliError::new(receipt::failure(RequestClass::Write, error).exit, message)
-        }
-        BenchError::Bucket(ref error) => CliError::new(
-            receipt::failure(RequestClass::Write, error).exit,
-            message,
-        )
-        .hint(
+        BenchError::Verify(ref error) => failed(RequestClass::Read, error),
+        BenchError::NoBucket(ref error) => failed(RequestClass::Write, error),
+        BenchError::Bucket(ref error) => failed(RequestClass::Write, error).hint(
             "this needs the right to manage `bench-*`; a benchmark can also use --bucket default",
         ),
         BenchError::NoSamples(_) => CliError::new(Exit::QuorumNotMet, message).hint("atoll status"),

@@ -59,7 +59,7 @@ pub fn main(stores: &[(&str, Connector)]) -> ExitCode {
     program::main(async |cli| run(cli, stores).await)
 }
 
-async fn run(cli: Cli<ToolsCommand>, stores: &[(&str, Connector)]) -> exit::CliResult<()> {
+async fn run(cli: Cli<ToolsCommand>, stores: &[(&str, Connector)]) -> exit::CliResult {
     if let ToolsCommand::Testnet(command) = &cli.command
         && !matches!(command, TestnetCommand::Check(_))
     {
@@ -67,7 +67,7 @@ async fn run(cli: Cli<ToolsCommand>, stores: &[(&str, Connector)]) -> exit::CliR
             .map_err(|error| error.hint("omit --cluster; to select a testnet, use --name"))?;
     }
     let cx = Context::new(cli.cluster, cli.output);
-    let streamed = |result: exit::CliResult<()>| result.map(|()| Report::default());
+    let streamed = |result: exit::CliResult| result.map(|()| Report::default());
     let result = match cli.command {
         ToolsCommand::Testnet(command) => testnet::run(command, &cx).await,
         ToolsCommand::Bench(command) => {

@@ -147,7 +147,7 @@ impl TuneArgs {
 }
 
 /// Runs the command.
-pub async fn run(args: TuneArgs, cx: &Context) -> CliResult<()> {
+pub async fn run(args: TuneArgs, cx: &Context) -> CliResult {
     let bucket = match (args.bucket.clone(), args.apply.clone().flatten()) {
         (Some(one), Some(other)) if one != other => {
             return Err(CliError::refused("--bucket and --apply name different buckets"));
@@ -192,12 +192,7 @@ pub async fn run(args: TuneArgs, cx: &Context) -> CliResult<()> {
 }
 
 /// Applies the recommendation if requested, and prints the report even if that fails.
-async fn finish(
-    mut report: TuneReport,
-    applies: bool,
-    lists_all: bool,
-    cx: &Context,
-) -> CliResult<()> {
+async fn finish(mut report: TuneReport, applies: bool, lists_all: bool, cx: &Context) -> CliResult {
     report.conditions = active_faults(cx.cluster()).await;
     let is_refuted = report.verification.as_ref().is_some_and(|it| !it.result.misses.is_empty());
     let best = report.advice.best.as_ref().map(|best| best.setting).filter(|_| !is_refuted);
@@ -214,7 +209,7 @@ async fn finish(
 
 /// Makes a setting the default, and then stores the goals, which needs a release that all nodes may
 /// not have yet.
-async fn apply(report: &mut TuneReport, best: Setting, cx: &Context) -> CliResult<()> {
+async fn apply(report: &mut TuneReport, best: Setting, cx: &Context) -> CliResult {
     let client = cx.connect().await?;
     let (id, _) = client.bucket_named(&report.bucket).await.map_err(read_error)?;
     let options = Options { timeout: Some(Duration::from_secs(5)), ..Options::default() };
@@ -242,6 +237,8 @@ fn parse_failures(text: &str) -> Result<Conditions, &'static str> {
 }
 
 fn parse_share(text: &str) -> Result<f64, &'static str> {
-    let share = text.parse().ok().filter(|share| (0.0..=1.0).contains(share));
-    share.ok_or("expected a number from 0 to 1, e.g. 0.95")
+    text.parse()
+        .ok()
+        .filter(|share| (0.0..=1.0).contains(share))
+        .ok_or("expected a number from 0 to 1, e.g. 0.95")
 }

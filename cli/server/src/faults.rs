@@ -56,10 +56,7 @@ impl FaultArgs {
 
     /// Returns these options as arguments for starting a node.
     pub fn to_arguments(&self) -> Vec<String> {
-        let mut arguments: Vec<String> = Vec::new();
-        if self.allow_faults {
-            arguments.push("--allow-faults".into());
-        }
+        let mut arguments = Vec::from_iter(self.allow_faults.then(|| "--allow-faults".into()));
         for (option, _, number) in self.requested_failures() {
             arguments.extend([option.into(), number.to_string()]);
         }

@@ -141,18 +141,18 @@ pub fn run(command: NodeCommand) -> ExitCode {
     }
     let faults = match faults.faults() {
         Ok(faults) => faults,
-        Err(error) => return report(Exit::Refused, &error),
+        Err(error) => return report(Exit::Refused, error),
     };
     // Every file that the node creates is private to its user.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     abort_on_panic();
     let mut config = match NodeConfig::from_sources(sources) {
         Ok(config) => config,
-        Err(error) => return report(Exit::Refused, &error),
+        Err(error) => return report(Exit::Refused, error),
     };
     logging::select_format(config.log_format);
     if let Err(error) = logging::init(config.log.as_deref()) {
-        return report(Exit::Refused, &error);
+        return report(Exit::Refused, error);
     }
     let limit = config.memory_limit.or_else(atoll_transport::memory_limit::detect);
     if limit.is_some_and(|bytes| bytes < FRUGAL_BELOW_BYTES)
@@ -166,9 +166,9 @@ pub fn run(command: NodeCommand) -> ExitCode {
     match supervise::run(config, first_start, faults) {
         Ok(()) => ExitCode::SUCCESS,
         Err(supervise::ServerError::Node(NodeRunError::Superseded)) => {
-            report(Exit::Other, &restart(&[]))
+            report(Exit::Other, restart(&[]))
         }
-        Err(error) => report(error.exit_code(), &error),
+        Err(error) => report(error.exit_code(), error),
     }
 }
 
@@ -228,16 +228,17 @@ fn exit_code(error: &NodeRunError) -> Exit {
 }
 
 /// Prints an error. Control characters are escaped, because the text may quote a file.
-fn report(exit: Exit, error: &dyn Display) -> ExitCode {
+fn report(exit: Exit, error: impl Display) -> ExitCode {
     if logging::is_json() {
         logging::write_json(tracing::Level::ERROR, &error.to_string());
         return ExitCode::from(exit as u8);
     }
     let mut text = String::new();
     for character in error.to_string().chars() {
-        match character.is_control() && !matches!(character, '\n' | '\t') {
-            true => text.extend(character.escape_default()),
-            false => text.push(character),
+        if character.is_control() && !matches!(character, '\n' | '\t') {
+            text.extend(character.escape_default())
+        } else {
+            text.push(character)
         }
     }
     // A failure to write must not change the exit code.
@@ -247,9 +248,10 @@ fn report(exit: Exit, error: &dyn Display) -> ExitCode {
 
 /// Prints a usage error or the requested help, and returns the exit code.
 pub fn report_usage(error: &clap::Error) -> ExitCode {
-    match error.use_stderr() && logging::is_json() {
-        true => report(Exit::Refused, error),
-        false => error.exit(),
+    if error.use_stderr() && logging::is_json() {
+        report(Exit::Refused, error)
+    } else {
+        error.exit()
     }
 }
 

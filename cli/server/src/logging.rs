@@ -33,11 +33,6 @@ const DEFAULT_FILTER: &str = "info,openraft=error,openraft::replication=off";
 
 static IS_JSON: AtomicBool = AtomicBool::new(false);
 
-/// An invalid log filter or log format.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct LogSettingError(String);
-
 /// Returns true if standard error must contain only JSON objects.
 pub fn is_json() -> bool {
     IS_JSON.load(Ordering::Relaxed)
@@ -62,9 +57,8 @@ pub fn select_early_format() {
     let format = flag.or_else(|| variable("ATOLL_LOG_FORMAT"));
     select_format(format.and_then(|format| format.parse().ok()).unwrap_or_default());
     let print_text = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| match is_json() {
-        true => write_json(Level::ERROR, &panic.to_string()),
-        false => print_text(panic),
+    std::panic::set_hook(Box::new(move |panic| {
+        if is_json() { write_json(Level::ERROR, &panic.to_string()) } else { print_text(panic) }
     }));
 }
 
@@ -77,17 +71,17 @@ fn variable(name: &str) -> Option<String> {
 ///
 /// # Errors
 /// One of the variables is invalid.
-pub fn init_from_environment() -> Result<(), LogSettingError> {
+pub fn init_from_environment() -> Result<(), String> {
     if let Some(format) = variable("ATOLL_LOG_FORMAT") {
         select_format(format.parse().map_err(|reason| {
-            LogSettingError(format!("invalid value {format:?} for ATOLL_LOG_FORMAT: {reason}"))
+            format!("invalid value {format:?} for ATOLL_LOG_FORMAT: {reason}")
         })?);
     }
     init(variable("ATOLL_LOG").as_deref())
 }
 
 /// Sends the log records that pass the filter to standard error, in the selected format.
-pub(crate) fn init(filter: Option<&str>) -> Result<(), LogSettingError> {
+pub(crate) fn init(filter: Option<&str>) -> Result<(), String> {
     let filter = parse_filter(filter.unwrap_or_default())?;
     let text = tracing_subscriber::fmt::layer()
         .with_writer(std::io::stderr)
@@ -102,7 +96,7 @@ pub(crate) fn init(filter: Option<&str>) -> Result<(), LogSettingError> {
 
 /// Parses directives of the form `LEVEL` or `MODULE=LEVEL`. [`Targets`] would accept a misspelled
 /// level as the name of a module, and then log nothing.
-fn parse_filter(filter: &str) -> Result<Targets, LogSettingError> {
+fn parse_filter(filter: &str) -> Result<Targets, String> {
     let directives = DEFAULT_FILTER.split(',').chain(filter.split(',')).map(str::trim);
     directives.filter(|directive| !directive.is_empty()).try_fold(
         Targets::new(),
@@ -111,10 +105,10 @@ fn parse_filter(filter: &str) -> Result<Targets, LogSettingError> {
             match level.parse::<LevelFilter>().ok().filter(|_| !level.is_empty()) {
                 Some(level) if module.is_empty() => Ok(all.with_default(level)),
                 Some(level) => Ok(all.with_target(module, level)),
-                None => Err(LogSettingError(format!(
+                None => Err(format!(
                     "invalid value {directive:?} for the setting `log` (ATOLL_LOG): expected off, \
                  error, warn, info, debug, trace or MODULE=LEVEL"
-                ))),
+                )),
             }
         },
     )
@@ -156,25 +150,31 @@ impl<S: Subscriber> Layer<S> for JsonLayer {
 
 struct JsonFields(Map<String, Value>);
 
+impl JsonFields {
+    fn insert(&mut self, field: &Field, value: impl Into<Value>) {
+        self.0.insert(field.name().into(), value.into());
+    }
+}
+
 impl Visit for JsonFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        self.0.insert(field.name().into(), format!("{value:?}").into());
+        self.insert(field, format!("{value:?}"));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.0.insert(field.name().into(), value.into());
+        self.insert(field, value);
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
-        self.0.insert(field.name().into(), value.into());
+        self.insert(field, value);
     }
 
     fn record_i64(&mut self, field: &Field, value: i64) {
-        self.0.insert(field.name().into(), value.into());
+        self.insert(field, value);
     }
 
     fn record_bool(&mut self, field: &Field, value: bool) {
-        self.0.insert(field.name().into(), value.into());
+        self.insert(field, value);
     }
 }
 

@@ -4,13 +4,13 @@
 //! the name of a bucket only to an API token that may read it. A connection carries one request. At
 //! the connection limit the oldest one is closed, so idle connections cannot keep a probe out.
 
-use std::{collections::VecDeque, convert::Infallible, net::SocketAddr, sync::Arc, time::Duration};
+use std::{collections::VecDeque, net::SocketAddr, sync::Arc, time::Duration};
 
 use atoll_gateway::service::bind_tcp;
 use hyper::{
     Method, Request, Response, StatusCode,
     body::Incoming,
-    header::{self, HeaderValue},
+    header::{self},
     server::conn::http1,
     service::service_fn,
 };
@@ -85,7 +85,7 @@ async fn serve_connection(process: Arc<Process>, socket: TcpStream) {
 async fn respond(
     process: &Process,
     request: Request<Incoming>,
-) -> Result<Response<String>, Infallible> {
+) -> hyper::http::Result<Response<String>> {
     let probe = |result: Result<(), String>| match result {
         Ok(()) => (StatusCode::OK, "ok\n".into()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
@@ -103,13 +103,12 @@ async fn respond(
         }
         _ => (StatusCode::NOT_FOUND, "this port serves /livez, /readyz and /metrics\n".into()),
     };
-    let mut response = Response::new(body);
-    *response.status_mut() = status;
-    let headers = response.headers_mut();
-    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    headers.insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
-    Ok(response)
+    let response = Response::builder()
+        .status(status)
+        .header(header::CONTENT_TYPE, content_type)
+        .header(header::CACHE_CONTROL, "no-store")
+        .header(header::ALLOW, "GET, HEAD");
+    response.body(body)
 }
 
 fn bearer_token(request: &Request<Incoming>) -> Option<&str> {

@@ -18,7 +18,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(crate) struct Notifier {
     manager: Option<(UnixDatagram, SocketAddr)>,
-    watchdog_timeout: Option<Duration>,
+    pub(crate) watchdog_timeout: Option<Duration>,
 }
 
 impl Notifier {
@@ -34,12 +34,6 @@ impl Notifier {
         let is_own = number("WATCHDOG_PID").is_none_or(|pid| pid == u64::from(std::process::id()));
         let micros = number("WATCHDOG_USEC").filter(|micros| is_own && *micros > 0);
         Notifier { manager: manager.ok(), watchdog_timeout: micros.map(Duration::from_micros) }
-    }
-
-    /// Returns the time after which the service manager restarts a process that has not sent
-    /// `WATCHDOG=1`.
-    pub(crate) fn watchdog_timeout(&self) -> Option<Duration> {
-        self.watchdog_timeout
     }
 
     /// Sends assignments, one per line. A failure is only logged.

@@ -41,11 +41,11 @@ pub struct ProbeArgs {
 pub fn run(args: &ProbeArgs) -> ExitCode {
     let monitoring = match ServerSettings::from_sources(args.settings.sources()) {
         Ok(settings) => settings.monitoring(),
-        Err(error) => return report(Exit::Refused, &error),
+        Err(error) => return report(Exit::Refused, error),
     };
     let Some(MonitoringAddress { mut address, .. }) = monitoring else {
         let reason = "the server cannot be probed, because `monitoring_listen` is off";
-        return report(Exit::Refused, &reason);
+        return report(Exit::Refused, reason);
     };
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into()); // An IPv6 wildcard accepts IPv4 too.
@@ -61,7 +61,7 @@ pub fn run(args: &ProbeArgs) -> ExitCode {
         },
         Err(error) => format!("no response from the monitoring port {address}: {error}"),
     };
-    report(Exit::Other, &error)
+    report(Exit::Other, error)
 }
 
 fn get(address: SocketAddr, path: &str) -> io::Result<String> {

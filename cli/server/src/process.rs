@@ -185,7 +185,8 @@ impl Process {
         let process = self.clone();
         self.spawn(async move {
             loop {
-                let (mut answer, mut missed) = (std::pin::pin!(ping()), 0);
+                let mut answer = std::pin::pin!(ping());
+                let mut missed = 0;
                 while missed < MISSED_PINGS_MAX
                     && timeout(PING_INTERVAL, &mut answer).await.is_err()
                 {
@@ -292,7 +293,7 @@ impl Process {
     }
 
     async fn feed_watchdog(self: Arc<Self>) {
-        let Some(limit) = self.notifier.watchdog_timeout() else { return };
+        let Some(limit) = self.notifier.watchdog_timeout else { return };
         loop {
             if self.liveness().is_ok() {
                 self.notifier.send("WATCHDOG=1");

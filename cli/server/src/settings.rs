@@ -61,7 +61,7 @@ const COMMON_SETTINGS: [&str; 12] = [
 
 fn flag(setting: &'static Setting) -> Arg {
     let (meaning, default) = setting.description();
-    let default = default.map(|text| format!(" [default: {text}]")).unwrap_or_default();
+    let default = default.map_or_default(|text| format!(" [default: {text}]"));
     let arg = Arg::new(setting.name)
         .long(setting.flag())
         .value_name(setting.value_name)

@@ -82,13 +82,15 @@ pub(crate) fn run(
     export_metrics(&process, monitor.clone(), config.server.clone());
     let cores = || std::thread::available_parallelism().unwrap_or(NonZeroUsize::MIN);
     let threads = config.threads.unwrap_or_else(cores);
-    let gateways = service.map(|service| embedded::start(service, threads, &process, &monitor));
-    let gateways = gateways.transpose().map_err(ProcessError::Threads)?;
+    let gateways = service
+        .map(|service| embedded::start(service, threads, &process, &monitor))
+        .transpose()
+        .map_err(ProcessError::Threads)?;
 
     let failure = Rc::new(Cell::new(None));
     let stop = {
-        let (failure, closing) =
-            (failure.clone(), ShutdownStage::Closing.reached(&process.shutdown()));
+        let failure = failure.clone();
+        let closing = ShutdownStage::Closing.reached(&process.shutdown());
         let process = process.clone();
         async move {
             let Some(ended) = gateways else { return closing.await };
@@ -121,10 +123,11 @@ fn observe_node(process: &Arc<Process>, monitor: &Arc<NodeMonitor>, has_gateways
         let monitor = pinged.clone();
         async move { monitor.ping().await }
     });
-    let (draining, drained) =
-        (ShutdownStage::Draining.reached(&process.shutdown()), monitor.clone());
+    let draining = ShutdownStage::Draining.reached(&process.shutdown());
+    let drained = monitor.clone();
     process.spawn(draining.then(|()| async move { drained.announce_drain().await }));
-    let (observer, mut states) = (process.clone(), monitor.subscribe());
+    let observer = process.clone();
+    let mut states = monitor.subscribe();
     process.spawn(async move {
         loop {
             match &*states.borrow_and_update() {

@@ -39,19 +39,20 @@ impl TimerArgs {
 
     pub(crate) fn to_arguments(&self) -> impl Iterator<Item = String> {
         let options = [("recovery-delay", self.recovery_delay), ("gc-period", self.gc_period)];
-        let argument = |(name, time): (&str, Option<Duration>)| {
-            Some(format!("--{name}={}ms", time?.as_millis()))
-        };
-        let wan = self.simulated_wan.as_ref();
-        let wan = wan.map(|file| format!("--simulated-wan={}", file.display()));
-        options.into_iter().filter_map(argument).chain(wan)
+        let wan =
+            self.simulated_wan.as_ref().map(|file| format!("--simulated-wan={}", file.display()));
+        options
+            .into_iter()
+            .filter_map(|(name, time)| Some(format!("--{name}={}ms", time?.as_millis())))
+            .chain(wan)
     }
 }
 
 fn parse_duration(text: &str) -> Result<Duration, String> {
     let time = humantime::parse_duration(text).map_err(|error| error.to_string())?;
-    match (Duration::from_millis(100)..=Duration::from_secs(3600)).contains(&time) {
-        true => Ok(time),
-        false => Err("the time must be between 100ms and 1h".into()),
+    if (Duration::from_millis(100)..=Duration::from_secs(3600)).contains(&time) {
+        Ok(time)
+    } else {
+        Err("the time must be between 100ms and 1h".into())
     }
 }

@@ -9,10 +9,9 @@ use atoll_client::{
     BucketChangeReply, Client, ConsistencyLevel, Options, ReadRepairMode,
     bucket::{BucketProperty, BucketSpec, Kind, Layout, Properties, PropertyUpdate, Registry},
 };
-use atoll_output::conditions::describe;
 use atoll_output::{
-    buckets,
-    buckets::{BucketDocument, Propagation, document, short_id},
+    buckets::{self, BucketDocument, Propagation, document, short_id},
+    conditions::describe,
 };
 use atoll_ring::{Datacenter, TopologyChange};
 use atoll_wire::{Privilege, millis_u32, millis_u64};
@@ -347,15 +346,19 @@ pub async fn run(command: BucketCommand, cx: &Context) -> CliResult<Report> {
 
 async fn create(client: &Client, args: BucketCreateArgs) -> CliResult<Report> {
     let properties = args.properties.properties();
-    let indexes = args.indexes.changes(&[])?.into_iter();
-    let indexes = indexes.map(|(name, parts)| (name, parts.unwrap_or_default())).collect();
-    let BucketCreateArgs { name, kind, n, datacenters, .. } = args;
+    let indexes = args
+        .indexes
+        .changes(&[])?
+        .into_iter()
+        .map(|(name, parts)| (name, parts.unwrap_or_default()))
+        .collect();
+    let BucketCreateArgs { name, kind, n, datacenters, sorted, index, feed, .. } = args;
     let spec = BucketSpec {
         name: name.clone(),
         kind,
         n,
         datacenters,
-        layout: Layout { sorted: args.sorted, index: args.index, feed: args.feed, indexes },
+        layout: Layout { sorted, index, feed, indexes },
         properties,
     };
     let reply = client.create_bucket(spec, &Options::default()).await?;
@@ -365,14 +368,17 @@ async fn create(client: &Client, args: BucketCreateArgs) -> CliResult<Report> {
 
 impl BucketAlterArgs {
     fn update(&self) -> CliResult<PropertyUpdate> {
-        let set = self.properties.properties();
-        let unset = self.unset.clone();
-        let indexes = self.indexes.changes(&self.drop_index)?;
-        Ok(PropertyUpdate { unset, feed: self.feed, index: self.index.clone(), indexes, set })
+        Ok(PropertyUpdate {
+            set: self.properties.properties(),
+            unset: self.unset.clone(),
+            feed: self.feed,
+            index: self.index.clone(),
+            indexes: self.indexes.changes(&self.drop_index)?,
+        })
     }
 
     /// Validates the arguments without contacting the cluster.
-    fn check(&self) -> CliResult<()> {
+    fn check(&self) -> CliResult {
         let immutable = [("kind", self.kind.is_some()), ("sort keys", self.sorted)];
         if let Some((property, _)) = immutable.into_iter().find(|(_, is_given)| *is_given) {
             let message =
@@ -515,12 +521,12 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Rep
     buckets.iter_mut().for_each(|bucket| bucket.set_builds(&all_builds));
     let counts = buckets.iter_mut().map(|it| it.fetch_left_out(client, REQUEST_TIMEOUT / 5));
     stream::iter(Vec::from_iter(counts)).buffer_unordered(COUNTED_AT_ONCE).count().await;
-    let state = |bucket: &BucketDocument| match (bucket.dropped, bucket.conflict) {
-        (true, _) => "dropped".into(),
+    let state = |bucket: &BucketDocument| match &bucket.altering {
+        _ if bucket.dropped => "dropped".into(),
         _ if bucket.incomplete => "incomplete restore".into(),
-        _ if let Some(altering) = &bucket.altering => altering.to_string(),
-        (false, true) => "conflict".into(),
-        (false, false) => builds::summary(&bucket.builds)
+        Some(altering) => altering.to_string(),
+        None if bucket.conflict => "conflict".into(),
+        None => builds::summary(&bucket.builds)
             .unwrap_or_else(|| Vec::from_iter(bucket.describe_left_out()).join("; ")),
     };
     // Plain output has the column at the end, so that the others keep their positions.

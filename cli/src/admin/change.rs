@@ -88,7 +88,7 @@ pub async fn show_and_commit(
     stale_policy: StalePlanPolicy,
     commit: CommitOptions,
     format: OutputFormat,
-) -> CliResult<()> {
+) -> CliResult {
     let statuses = statuses(client, view).await;
     check_dead(&rebalance_plan.change, &statuses)?;
     check_started(&rebalance_plan.change, &statuses)?;
@@ -154,8 +154,10 @@ async fn review_buckets(
 /// Reads the buckets from a responding member, preferably one that has finished starting.
 async fn registry(client: &Client, statuses: &[MemberStatus]) -> CliResult<Arc<Registry>> {
     let source = responding(statuses).min_by_key(|(_, status)| !status.starting_reason.is_empty());
-    let registry = client.buckets(source.map(|(node, _)| node), NODE_TIMEOUT).await;
-    registry.map_err(|error| request_error(&error))
+    client
+        .buckets(source.map(|(node, _)| node), NODE_TIMEOUT)
+        .await
+        .map_err(|error| request_error(&error))
 }
 
 /// Commits a plan. If `is_unattended` is true, the user did not confirm it, so any new plan for the
@@ -192,8 +194,8 @@ const PLAN_ATTEMPTS_MAX: usize = 5;
 
 /// Appends a command to the membership log. Returns its epoch once a member has reported it.
 pub async fn propose(client: &Arc<Client>, command: &MembershipCommand) -> CliResult<Epoch> {
-    let proposed = client.propose(command, PROPOSE_TIMEOUT).await;
-    let epoch = proposed.map_err(|error| proposal_error(&error))?;
+    let epoch =
+        client.propose(command, PROPOSE_TIMEOUT).await.map_err(|error| proposal_error(&error))?;
     client.wait_for_epoch(epoch, VIEW_TIMEOUT).await.map(|_| epoch).ok_or_else(|| {
         let message = format!("epoch {epoch} is committed, but no member has reported it yet");
         CliError::new(Exit::Timeout, message).hint("atoll status")
@@ -202,18 +204,16 @@ pub async fn propose(client: &Arc<Client>, command: &MembershipCommand) -> CliRe
 
 /// Converts the error of a proposal that was rejected or whose outcome is unknown.
 fn proposal_error(error: &ProposeError) -> CliError {
-    let unchanged = |exit, reason: &dyn std::fmt::Display| {
-        CliError::new(exit, reason.to_string()).and("nothing was changed")
-    };
+    let unchanged = |exit, reason: String| CliError::new(exit, reason).and("nothing was changed");
     match error {
-        ProposeError::Rejected(reason) => unchanged(Exit::Refused, reason),
+        ProposeError::Rejected(reason) => CliError::unchanged(reason),
         ProposeError::Frozen(reason) => {
-            unchanged(Exit::QuorumNotMet, &format!("ring frozen: {reason}")).hint(
+            unchanged(Exit::QuorumNotMet, format!("ring frozen: {reason}")).hint(
                 "run `atoll status` to see which voters are unreachable; reads and writes are not \
                  affected",
             )
         }
-        ProposeError::Removed(reason) => unchanged(Exit::Removed, reason),
+        ProposeError::Removed(reason) => unchanged(Exit::Removed, reason.to_string()),
         ProposeError::Unknown(_) => CliError::new(Exit::Timeout, error.to_string())
             .hint("run `atoll ring history` to see whether the change was committed"),
         ProposeError::Request(error) => request_error(error),
@@ -272,12 +272,12 @@ pub struct AffectedNodes {
 impl AffectedNodes {
     /// Returns the nodes affected by `topology_change`.
     pub fn for_change(topology_change: &TopologyChange) -> AffectedNodes {
-        let (joining, leaving, dead) = match topology_change {
-            TopologyChange::Join { node } => (Some(*node), None, None),
-            TopologyChange::Leave { node } => (None, Some(*node), None),
-            TopologyChange::RemoveDead { node } => (None, Some(*node), Some(*node)),
+        let (joining, leaving, dead) = match *topology_change {
+            TopologyChange::Join { node } => (Some(node), None, None),
+            TopologyChange::Leave { node } => (None, Some(node), None),
+            TopologyChange::RemoveDead { node } => (None, Some(node), Some(node)),
             TopologyChange::Replace { old, new, dead } => {
-                (Some(*new), Some(*old), dead.then_some(*old))
+                (Some(new), Some(old), dead.then_some(old))
             }
             TopologyChange::Reweight { .. }
             | TopologyChange::Rezone { .. }
@@ -293,7 +293,7 @@ impl AffectedNodes {
 
 /// Refuses to declare a reachable node dead, because writes that only it has acknowledged would be
 /// lost.
-pub fn check_dead(topology_change: &TopologyChange, statuses: &[MemberStatus]) -> CliResult<()> {
+pub fn check_dead(topology_change: &TopologyChange, statuses: &[MemberStatus]) -> CliResult {
     let AffectedNodes { joining, dead: Some(node), .. } =
         AffectedNodes::for_change(topology_change)
     else {
@@ -315,7 +315,7 @@ pub fn check_dead(topology_change: &TopologyChange, statuses: &[MemberStatus]) -
 }
 
 /// Checks that the joining node is running, because moves to it would otherwise stall.
-fn check_started(topology_change: &TopologyChange, statuses: &[MemberStatus]) -> CliResult<()> {
+fn check_started(topology_change: &TopologyChange, statuses: &[MemberStatus]) -> CliResult {
     let Some(node) = AffectedNodes::for_change(topology_change).joining else { return Ok(()) };
     if is_reachable(node, statuses) {
         return Ok(());
@@ -338,7 +338,7 @@ fn can_reach(status: &NodeStatus, node: NodeId) -> bool {
 ///
 /// # Errors
 /// Fails if stdin is not a terminal or the user declines.
-pub fn confirm(question: &str) -> CliResult<()> {
+pub fn confirm(question: &str) -> CliResult {
     let answer = prompt(&format!("{question} [y/N] "))?;
     match answer.trim().to_ascii_lowercase().as_str() {
         "y" | "yes" => Ok(()),

@@ -228,7 +228,7 @@ pub struct InitArgs {
 
     /// Comma-separated addresses of the hosts. Written to the profiles and to node/node.toml
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', conflicts_with = "nodes")]
-    join: Vec<atoll_ring::Address>,
+    join: Vec<Address>,
 
     /// Minimum number of hosts that found the cluster. Written to node/node.toml
     #[arg(long, value_name = "N", conflicts_with = "nodes")]
@@ -373,7 +373,7 @@ impl ClusterSubcommand {
     pub fn connects(&self) -> bool {
         match self {
             ClusterSubcommand::Restore(args) => args.one_bucket.bucket.is_some(),
-            ClusterSubcommand::Credentials(args) => args.adds_node(),
+            ClusterSubcommand::Credentials(args) => args.add.is_some(),
             ClusterSubcommand::Init(_) | ClusterSubcommand::Renew(_) => false,
             _ => true,
         }
@@ -429,8 +429,8 @@ fn init(args: InitArgs) -> CliResult<Report> {
         return init_shared::run(args);
     }
     let InitArgs { dir, nodes, replicas, partitions, days, unverified_start, .. } = args;
-    let partitions = partitions.map_or(Ok(Partitions::DEFAULT), Partitions::new);
-    let partitions = partitions.map_err(CliError::refused)?;
+    let partitions =
+        partitions.map_or(Ok(Partitions::DEFAULT), Partitions::new).map_err(CliError::refused)?;
     let replicas = replicas.unwrap_or(3.into());
     let validity = ValidityDays::days(days)?;
     if let Some(NodeArg { address, .. }) = nodes.iter().find(|node| node.datacenter.is_none())
@@ -440,8 +440,8 @@ fn init(args: InitArgs) -> CliResult<Report> {
         return Err(CliError::refused(message).hint(format!("--node {address},datacenter=NAME")));
     }
     let members = members(nodes);
-    let spec = ClusterSpec { members, replicas, partitions, validity };
-    let (cluster, warnings) = ClusterDir::create(&dir, spec)?;
+    let (cluster, warnings) =
+        ClusterDir::create(&dir, ClusterSpec { members, replicas, partitions, validity })?;
     cluster.add_node_setting("unverified_start", &unverified_start.to_string())?;
     warnings.into_iter().for_each(output::warn);
     let expires = expires_in(validity);
@@ -461,12 +461,11 @@ fn init(args: InitArgs) -> CliResult<Report> {
         directory: &dir,
         expires: &expires,
         nodes: nodes.collect::<Vec<_>>(),
-        users: [OPERATOR, CLIENT].map(|name| object! {
-            name,
-            profile: cluster.user_dir(name).join(PROFILE),
-        }),
+        users: initial_users(&cluster),
     };
-    let (id, replicas, partitions) = (view.cluster(), view.replicas(), partitions.count());
+    let id = view.cluster();
+    let replicas = view.replicas();
+    let partitions = partitions.count();
     let preface = format!(
         "\x1b[1mcreated {}\x1b[0m, cluster {id}: {replicas} replicas, {partitions} partitions",
         dir.display()
@@ -478,6 +477,11 @@ fn init(args: InitArgs) -> CliResult<Report> {
     let footer = next_steps(&cluster, &dir, &expires);
     let (headings, rows) = with_datacenters(view, &["NODE", "ADDRESS", "ZONE", "DIRECTORY"], rows);
     Ok(Report::table(&document, &headings, rows, &footer).preface(preface))
+}
+
+/// Describes the users of a new cluster.
+fn initial_users(cluster: &ClusterDir) -> impl serde::Serialize {
+    [OPERATOR, CLIENT].map(|name| object! { name, profile: cluster.user_dir(name).join(PROFILE) })
 }
 
 /// Returns a path as a shell word that no command takes for an option or for `HOST:PATH`.

@@ -70,8 +70,10 @@ pub async fn run(command: DebugCommand, cx: &Context) -> CliResult<Report> {
 
 async fn dump(client: &Client, args: &DumpArgs) -> CliResult<Report> {
     let partition = check_partition(&client.view(), args.partition)?.0;
-    let rows = client.dump_all(args.node, partition, args.hints, args.timeout).await;
-    let rows = rows.map_err(|error| operator_error("a dump", &error))?;
+    let rows = client
+        .dump_all(args.node, partition, args.hints, args.timeout)
+        .await
+        .map_err(|error| operator_error("a dump", &error))?;
     let node = args.node;
     let document = object! {
         schema: "atoll.dump/v1",
@@ -103,9 +105,14 @@ fn name_of(row: &DumpedRow) -> RowName {
     RowName::from_record_key(&row.key, bucket.is_some_and(|id| BucketId(*id).is_sorted()))
 }
 
+/// Describes the node for which a hint is stored.
+fn hint_target(row: &DumpedRow) -> Option<String> {
+    Some(atoll_wire::relay::describe_hint_target(NodeId(row.hint_for?)))
+}
+
 /// Decodes the state of a row. Returns `None` if it is corrupt.
 fn state(row: &DumpedRow) -> Option<CrdtState> {
-    row.state.as_ref().and_then(|state| CrdtState::decode(state).ok())
+    CrdtState::decode(row.state.as_ref()?).ok()
 }
 
 fn row_document(row: &DumpedRow) -> impl Serialize + use<> {
@@ -132,7 +139,7 @@ fn row_document(row: &DumpedRow) -> impl Serialize + use<> {
         key: key.clone(),
         ?sort: sort,
         key_base64: BASE64.encode(key.as_bytes()),
-        ?hint_for: row.hint_for.map(NodeId).map(atoll_wire::relay::describe_hint_target),
+        ?hint_for: hint_target(row),
         damaged: decoded.is_none(),
         unverified: row.unverified,
         deleted: state.is_some_and(CrdtState::is_tombstone),
@@ -149,14 +156,17 @@ fn table_row(row: &DumpedRow) -> Vec<String> {
         (row.unverified, "unverified"),
     ];
     let labels = labels.iter().filter(|(applies, _)| *applies).map(|(_, label)| *label).join(", ");
-    let values = state.iter().flat_map(CrdtState::values);
-    let values = values.map(|(dot, value)| format!("{dot}={}", preview(value))).join("  ");
+    let values = state
+        .iter()
+        .flat_map(CrdtState::values)
+        .map(|(dot, value)| format!("{dot}={}", preview(value)))
+        .join("  ");
     cells![
         name_of(row),
-        row.hint_for.map(NodeId).map(atoll_wire::relay::describe_hint_target).unwrap_or_default(),
+        hint_target(row).unwrap_or_default(),
         labels,
         values,
-        state.map(|state| state.context().to_string()).unwrap_or_default(),
+        state.map_or_default(|state| state.context().to_string()),
     ]
 }
 
@@ -168,10 +178,7 @@ fn printable_text(bytes: &[u8]) -> Option<String> {
 /// Formats the start of a value, as text if it is printable and in base64 otherwise.
 fn preview(bytes: &[u8]) -> String {
     const PREVIEW_BYTES: usize = 64;
-    let (head, more) = match bytes.get(..PREVIEW_BYTES) {
-        Some(head) => (head, "..."),
-        None => (bytes, ""),
-    };
+    let (head, more) = bytes.get(..PREVIEW_BYTES).map_or((bytes, ""), |head| (head, "..."));
     let text =
         printable_text(bytes).map(|text| text.chars().take(PREVIEW_BYTES).collect::<String>());
     text.unwrap_or_else(|| format!("base64:{}", BASE64.encode(head))) + more

@@ -127,8 +127,8 @@ async fn status(
         view.partitions().all().map(|partition| report.document(&view, partition)).collect();
     let lag = documents.iter().try_fold(0, |lag, entry| entry.agreed_ms_ago.map(|ms| ms.max(lag)));
     let sum = |extract: fn(&PartitionDocument) -> u64| documents.iter().map(extract).sum::<u64>();
-    let (keys, bytes, backlog) =
-        (sum(|entry| entry.keys_repaired), sum(|entry| entry.bytes), sum(|entry| entry.backlog));
+    let keys = sum(|entry| entry.keys_repaired);
+    let backlog = sum(|entry| entry.backlog);
     let unreachable = report.unreachable_messages();
     let responding: Vec<NodeId> = report.by_node.keys().copied().collect();
     let gc_warning = residual::gc_delay_warning(client, &responding).await;
@@ -137,9 +137,7 @@ async fn status(
         cluster: view.cluster(),
         // every partition was in sync within this time; null if some have not been since startup
         lag_ms: lag,
-        keys_repaired: keys,
-        bytes,
-        backlog,
+        keys_repaired: keys, bytes: sum(|entry| entry.bytes), backlog,
         unreachable: &unreachable,
         ?gc_warning: gc_warning.as_ref(),
         partitions: &documents,
@@ -163,7 +161,7 @@ async fn status(
 async fn run_now(client: &Client, args: &RepairRunArgs) -> CliResult<Report> {
     let view = client.view();
     let single = args.partition.map(|number| check_partition(&view, number)).transpose()?;
-    let (selected, nodes): (Vec<Partition>, Vec<NodeId>) = match single {
+    let (selected, nodes) = match single {
         Some(partition) => (vec![partition], view.owners(partition).all()),
         None => (view.partitions().all().collect(), view.member_ids().collect()),
     };
@@ -171,8 +169,10 @@ async fn run_now(client: &Client, args: &RepairRunArgs) -> CliResult<Report> {
     let started_at = Instant::now();
     for node in before.by_node.keys() {
         let number = single.map(|partition| partition.0);
-        let started = client.repair_run(*node, number, args.accept_loss, NODE_TIMEOUT).await;
-        started.map_err(|error| operator_error("repair", &error))?;
+        client
+            .repair_run(*node, number, args.accept_loss, NODE_TIMEOUT)
+            .await
+            .map_err(|error| operator_error("repair", &error))?;
     }
     let is_comparable = |partition: &Partition| {
         let owners = view.owners(*partition).all();
@@ -266,15 +266,17 @@ impl RepairSnapshot {
     }
 
     fn entries(&self, partition: Partition) -> impl Iterator<Item = (NodeId, &PartitionRepair)> {
-        self.by_node.iter().filter_map(move |(node, entries)| {
-            entries.get(&partition.0).map(|entry| (*node, entry))
-        })
+        self.by_node
+            .iter()
+            .filter_map(move |(node, entries)| Some((*node, entries.get(&partition.0)?)))
     }
 
     /// Returns the time since an owner last found all other owners in sync with it.
     fn in_sync_ms_ago(&self, partition: Partition) -> Option<u64> {
-        let min = self.entries(partition).map(|(_, entry)| entry.in_sync_ms_ago).min();
-        min.filter(|ms| *ms != u64::MAX)
+        self.entries(partition)
+            .map(|(_, entry)| entry.in_sync_ms_ago)
+            .min()
+            .filter(|ms| *ms != u64::MAX)
     }
 
     fn keys_repaired(&self, partitions: &[Partition]) -> u64 {

@@ -55,7 +55,9 @@ pub async fn show_key(client: &Client, args: ResidualsArgs) -> CliResult<Report>
         return Err(CliError::refused("each element of a set has its own records")
             .hint("name the element with --sort"));
     }
-    let (mut rows, mut responding, mut unreachable) = (Vec::new(), Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut responding = Vec::new();
+    let mut unreachable = Vec::new();
     let mut partition = None;
     for (node, response) in query_all_nodes(client, bucket, &Bytes::from(key.row())).await {
         let row =

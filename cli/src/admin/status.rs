@@ -23,8 +23,7 @@ const WAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the command. Exits 5 if a node is unhealthy or the ring is frozen.
 pub async fn run(cx: &Context) -> CliResult<Report> {
-    let profile = cx.profile()?;
-    let client = cx.connect_as(&profile).await?;
+    let (profile, client) = cx.connect_with_profile().await?;
     let timeout = if client.view().member_datacenters().len() > 1 { WAN_TIMEOUT } else { TIMEOUT };
     let status = ClusterStatus::fetch_current(&client, timeout).await;
     let warning = CertificateExpiry::from_profile(&profile)

@@ -17,8 +17,11 @@ pub fn versions(read_value: &ReadValue) -> &[Sibling] {
 /// Lists the siblings that are concurrent with sibling `number` of `count`, e.g. `1-2, 4`. These
 /// are all the others, because a write removes every version that it has observed.
 pub fn concurrent_with(number: usize, count: usize) -> String {
-    let ranges = [[1, number - 1], [number + 1, count]].map(|range| range.map(|end| end as u64));
-    let ranges: Vec<_> = ranges.into_iter().filter(|[first, last]| first <= last).collect();
+    let ranges = [[1, number - 1], [number + 1, count]]
+        .map(|range| range.map(|end| end as u64))
+        .into_iter()
+        .filter(|[first, last]| first <= last)
+        .collect_vec();
     if ranges.is_empty() { "-".into() } else { format_ranges(&ranges) }
 }
 

@@ -14,7 +14,13 @@ use crate::{
     CliError, CliResult, Exit,
     terminal::{
         output,
-        receipt::{RequestClass, line, names},
+        receipt::{
+            RequestClass::{
+                self, Idempotent, IdempotentIncrement, Increment, Read, StrongRead, StrongWrite,
+                Transact, Write,
+            },
+            line, names,
+        },
         steps,
     },
 };
@@ -28,7 +34,7 @@ pub fn failure(request_class: RequestClass, error: &RequestError) -> CliError {
             lines.push(describe_effect(failure));
         }
         let trace = failure.receipt.as_ref().and_then(|receipt| receipt.trace.as_deref());
-        lines.extend(trace.map(steps::lines).unwrap_or_default());
+        lines.extend(trace.map_or_default(steps::lines));
     } else if request_class.writes() {
         lines.push(match error.effect() {
             WriteEffect::NotApplied => "the write was not applied".into(),
@@ -45,12 +51,12 @@ pub fn failure(request_class: RequestClass, error: &RequestError) -> CliError {
 
 /// Converts a failed read-only request into a user-facing error.
 pub fn read_error(error: RequestError) -> CliError {
-    failure(RequestClass::Read, &error)
+    failure(Read, &error)
 }
 
 /// Converts the error of a read in a strong bucket.
 pub fn strong_read_error(error: RequestError) -> CliError {
-    failure(RequestClass::StrongRead, &error)
+    failure(StrongRead, &error)
 }
 
 /// Reports the request as a read. A write to a key must call [`failure`] with its class, so that
@@ -66,7 +72,7 @@ impl From<RequestError> for CliError {
 ///
 /// # Errors
 /// Returns `failed` if another attempt cannot succeed.
-pub fn check_retry(error: &RequestError, failed: CliError, warning: Option<&str>) -> CliResult<()> {
+pub fn check_retry(error: &RequestError, failed: CliError, warning: Option<&str>) -> CliResult {
     if matches!(failed.exit, Exit::Refused | Exit::PositionLost | Exit::PositionTrimmed)
         || error.is_access_denied()
     {
@@ -89,7 +95,7 @@ pub fn operator_error(subject: &str, error: &RequestError) -> CliError {
         Some(ErrorCode::NotPermitted) => {
             operator_required(format!("{subject} requires an operator certificate"))
         }
-        _ => failure(RequestClass::Read, error),
+        _ => failure(Read, error),
     }
 }
 
@@ -112,7 +118,7 @@ fn describe_effect(failure: &Failure) -> String {
     if !written.is_empty() {
         state += &format!("; written but not confirmed as fsynced: {written}");
     }
-    let hinted = receipt.map(|receipt| receipt.hinted.as_slice()).unwrap_or_default();
+    let hinted = receipt.map_or_default(|receipt| receipt.hinted.as_slice());
     if !hinted.is_empty() {
         state += &format!("; hinted handoff will deliver it to {}", names(hinted));
     }
@@ -136,8 +142,12 @@ fn replicas_with_outcome(receipt: Option<&Receipt>, outcome: ReplicaOutcome) -> 
 /// respond`. A replica that the coordinator considers down may be running behind a failed link.
 fn describe_failed_replicas(failure: &Failure) -> String {
     let Some(receipt) = failure.receipt.as_deref() else { return String::new() };
-    let down = receipt.replicas.iter().filter(|replica| replica.outcome == ReplicaOutcome::Down);
-    let down: Vec<u32> = down.map(|replica| replica.node).collect();
+    let down: Vec<u32> = receipt
+        .replicas
+        .iter()
+        .filter(|replica| replica.outcome == ReplicaOutcome::Down)
+        .map(|replica| replica.node)
+        .collect();
     let unreachable = (!down.is_empty())
         .then(|| format!("{} cannot reach {}", NodeId(receipt.coordinator), names(&down)));
     let others = receipt.replicas.iter().filter_map(|replica| {
@@ -225,24 +235,24 @@ fn advice(request_class: RequestClass, error: &RequestError) -> (Exit, Option<St
 /// Explains whether a request with an unknown outcome can be retried.
 fn retry_advice(request_class: RequestClass) -> &'static str {
     match request_class {
-        RequestClass::Read | RequestClass::StrongRead => "it is safe to retry",
-        RequestClass::Write => {
+        Read | StrongRead => "it is safe to retry",
+        Write => {
             "retrying with the same --context is safe: if both attempts are applied, they appear \
              as siblings"
         }
-        RequestClass::Increment => {
+        Increment => {
             "do not retry: the increment could be counted twice. Use --operation HEX to make \
              increments safe to retry"
         }
-        RequestClass::IdempotentIncrement => {
+        IdempotentIncrement => {
             "retrying with the same --operation is safe: the increment is counted once"
         }
-        RequestClass::Idempotent => "retrying is safe: the operation is idempotent",
-        RequestClass::Transact => {
+        Idempotent => "retrying is safe: the operation is idempotent",
+        Transact => {
             "read one of the transaction's keys to determine the outcome; a transaction sent with \
              --operation HEX is safe to retry with the same ID"
         }
-        RequestClass::StrongWrite => {
+        StrongWrite => {
             "read the key to determine the outcome; a write sent with --operation HEX is safe to \
              retry with the same ID"
         }
@@ -275,7 +285,7 @@ fn hint_for_failure(failure: &Failure, request_class: RequestClass) -> String {
         false => "lower the read quorum with -r".into(),
     };
     let (check_or_change, raise_timeout) = match request_class {
-        RequestClass::StrongWrite | RequestClass::Transact | RequestClass::StrongRead => {
+        StrongWrite | Transact | StrongRead => {
             (check_owners.clone(), format!("increase --timeout; {check_owners}"))
         }
         _ => (

@@ -40,7 +40,7 @@ fn grouped_commands(program: &Command) -> String {
     for (heading, names) in GROUPS {
         let commands = names.iter().filter_map(|name| program.find_subcommand(name));
         let lines = commands.filter(|command| !command.is_hide_set()).map(|command| {
-            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let about = command.get_about().map_or_default(ToString::to_string);
             format!("  {literal}{:width$}{literal:#}  {about}\n", command.get_name())
         });
         let lines: String = lines.collect();
@@ -54,7 +54,7 @@ fn grouped_commands(program: &Command) -> String {
 /// Leaves the notes of a command to `--help`, except for its first examples.
 fn shorten(command: Command) -> Command {
     let command = command.mut_subcommands(shorten);
-    let notes = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+    let notes = command.get_after_help().map_or_default(ToString::to_string);
     let mut short = first_examples(&notes);
     let has_more = short.trim_end() != notes
         || command.get_arguments().any(|arg| arg.is_hide_short_help_set());

@@ -1,6 +1,10 @@
 //! Formats the result of a read for each kind of value.
 
-use atoll_client::{Kind, NodeId, ReadReply, ReadValue, Sibling};
+use atoll_client::{
+    Kind, NodeId, ReadReply,
+    ReadValue::{self, Counter, Flag, Lww, Map, Max, Register, Set, Strong},
+    Sibling,
+};
 use atoll_output::{
     key,
     reading::format_timestamp,
@@ -40,13 +44,13 @@ pub fn report(
         .notes(clock.into_iter().map(output::dim))
         .notes(receipt::notes(RequestClass::Read, &read.receipt, options));
     // an empty counter reads as 0 and an empty flag as off, so they always have a value
-    if matches!(read.value, ReadValue::Counter(_) | ReadValue::Flag(_)) || !read.value.is_absent() {
+    if matches!(read.value, Counter(_) | Flag(_)) || !read.value.is_absent() {
         return report;
     }
     let reason = match &read.value {
-        ReadValue::Strong { revision: 1.., .. } => "deleted or expired",
-        ReadValue::Strong { .. } => "never written, or deleted and garbage-collected",
-        ReadValue::Set(_) => "the set is empty",
+        Strong { revision: 1.., .. } => "deleted or expired",
+        Strong { .. } => "never written, or deleted and garbage-collected",
+        Set(_) => "the set is empty",
         _ if read.context.is_some() => "deleted or expired",
         _ => "never written, or deleted and garbage-collected",
     };
@@ -62,7 +66,7 @@ pub fn terminated(lines: impl IntoIterator<Item = String>) -> String {
 }
 
 /// Fails if the value is not of the kind that the command expects.
-pub fn require_kind(kind: Kind, actual_kind: Kind) -> CliResult<()> {
+pub fn require_kind(kind: Kind, actual_kind: Kind) -> CliResult {
     if actual_kind == kind {
         return Ok(());
     }
@@ -75,13 +79,13 @@ pub fn require_kind(kind: Kind, actual_kind: Kind) -> CliResult<()> {
 /// Formats a complete value on one line.
 pub fn single_line(read_value: &ReadValue) -> String {
     match read_value {
-        ReadValue::Register(_) | ReadValue::Lww(_) | ReadValue::Strong { .. } => {
+        Register(_) | Lww(_) | Strong { .. } => {
             byte_values(read_value).map(encode_line).join(" | ")
         }
-        ReadValue::Map(_) => output::list(
+        Map(_) => output::list(
             paths(read_value, "").iter().map(|[path, value]| format!("{path}={value}")),
         ),
-        ReadValue::Set(elements) => {
+        Set(elements) => {
             output::list(elements.iter().map(|element| ByteName::from(element).in_list()))
         }
         other => lines(other).join(", "),
@@ -93,17 +97,15 @@ fn lines(read_value: &ReadValue) -> Vec<String> {
     let sibling_line =
         |sibling: &Sibling| format!("{}\t{}", sibling.dot, encode_line(&sibling.value));
     match read_value {
-        ReadValue::Register(_) | ReadValue::Lww(_) => {
-            causality::versions(read_value).iter().map(sibling_line).collect()
-        }
-        ReadValue::Counter(value) => vec![value.to_string()],
-        ReadValue::Set(elements) => output::strings(elements.iter().map(ByteName::from)),
-        ReadValue::Flag(on) => vec![if *on { "on" } else { "off" }.into()],
-        ReadValue::Max(value) => output::strings(value),
-        ReadValue::Strong { revision, value, .. } => {
+        Register(_) | Lww(_) => causality::versions(read_value).iter().map(sibling_line).collect(),
+        Counter(value) => vec![value.to_string()],
+        Set(elements) => output::strings(elements.iter().map(ByteName::from)),
+        Flag(on) => vec![if *on { "on" } else { "off" }.into()],
+        Max(value) => output::strings(value),
+        Strong { revision, value, .. } => {
             value.iter().map(|value| format!("{revision}\t{}", encode_line(value))).collect()
         }
-        ReadValue::Map(_) => paths(read_value, "")
+        Map(_) => paths(read_value, "")
             .into_iter()
             .map(|[path, value]| format!("{path}\t{value}"))
             .collect(),
@@ -113,7 +115,7 @@ fn lines(read_value: &ReadValue) -> Vec<String> {
 /// Returns the byte strings of a register, a last-write-wins value or a strong key.
 fn byte_values(read_value: &ReadValue) -> impl Iterator<Item = &[u8]> {
     let strong = match read_value {
-        ReadValue::Strong { value, .. } => value.as_deref(),
+        Strong { value, .. } => value.as_deref(),
         _ => None,
     };
     causality::versions(read_value).iter().map(|sibling| &sibling.value[..]).chain(strong)
@@ -121,16 +123,16 @@ fn byte_values(read_value: &ReadValue) -> impl Iterator<Item = &[u8]> {
 
 fn table(read_value: &ReadValue, with_versions: bool) -> String {
     match read_value {
-        ReadValue::Register(siblings) if siblings.len() > 1 => {
+        Register(siblings) if siblings.len() > 1 => {
             let table = siblings_table(siblings, with_versions);
             let count = siblings.len();
             format!("{table}{count} siblings, written concurrently; a put replaces them all\n")
         }
-        ReadValue::Register(_) | ReadValue::Lww(_) | ReadValue::Strong { .. } => {
+        Register(_) | Lww(_) | Strong { .. } => {
             terminated(byte_values(read_value).map(display_value))
         }
-        ReadValue::Map(fields) if !fields.is_empty() => {
-            let rows: Vec<Vec<String>> = paths(read_value, "").into_iter().map(Vec::from).collect();
+        Map(fields) if !fields.is_empty() => {
+            let rows = paths(read_value, "").into_iter().map(Vec::from).collect_vec();
             output::render(OutputFormat::Table, &["FIELD", "VALUE"], &rows)
         }
         other => terminated(lines(other)),
@@ -154,14 +156,14 @@ pub fn siblings_table(siblings: &[Sibling], with_versions: bool) -> String {
         row.truncate(columns);
         row
     };
-    let rows: Vec<Vec<String>> = (1..).zip(siblings).map(row).collect();
+    let rows = (1..).zip(siblings).map(row).collect_vec();
     output::render(OutputFormat::Table, &headings[..columns], &rows)
 }
 
 /// Returns the path and value of each leaf of a map. `path` is empty for the outermost map.
 fn paths(read_value: &ReadValue, path: &str) -> Vec<[String; 2]> {
     let values = match read_value {
-        ReadValue::Map(fields) => {
+        Map(fields) => {
             let separator = if path.is_empty() { "" } else { "/" };
             let leaves = fields.iter().flat_map(|(field, value)| {
                 let name = ByteName::from(&field.name).in_path();
@@ -169,9 +171,7 @@ fn paths(read_value: &ReadValue, path: &str) -> Vec<[String; 2]> {
             });
             return leaves.collect();
         }
-        ReadValue::Register(_) | ReadValue::Lww(_) => {
-            byte_values(read_value).map(encode_line).collect()
-        }
+        Register(_) | Lww(_) => byte_values(read_value).map(encode_line).collect(),
         other => lines(other),
     };
     vec![[path.to_owned(), values.join(", ")]]

@@ -6,8 +6,9 @@
 use std::collections::BTreeMap;
 
 use atoll_client::{
-    FieldChange, Guarantee, NodeId, Operation, Receipt, ReplicaOutcome, ReplicaReport, Staleness,
-    View,
+    FieldChange,
+    Guarantee::{Bounded, Downgraded, Eventual, Linearizable, LocalStrict, Strict},
+    NodeId, Operation, Receipt, ReplicaOutcome, ReplicaReport, Staleness, View,
 };
 use atoll_output::receipt::{ballot, is_response};
 use itertools::Itertools;
@@ -37,8 +38,8 @@ pub struct OutputOptions {
 impl OutputOptions {
     /// Creates the options, taking the zones from `view`.
     pub fn new(format: OutputFormat, verbose: bool, view: &View) -> Self {
-        let members = view.members().iter();
-        let zones = members.map(|member| (member.id.0, member.zone.clone())).collect();
+        let zones =
+            view.members().iter().map(|member| (member.id.0, member.zone.clone())).collect();
         OutputOptions { format, verbose, zones }
     }
 }
@@ -54,8 +55,8 @@ pub fn notes(class: RequestClass, receipt: &Receipt, options: &OutputOptions) ->
 /// Like [`notes`], for a page of rows, which has no single revision and never uses a fallback.
 pub fn notes_for_page(receipt: &Receipt, output_options: &OutputOptions) -> Vec<String> {
     let guarantee = match receipt.guarantee() {
-        Guarantee::Linearizable => "linearizable for each row and each absence",
-        Guarantee::Eventual if receipt.achieved().is_none() => {
+        Linearizable => "linearizable for each row and each absence",
+        Eventual if receipt.achieved().is_none() => {
             "eventual: can miss recent writes (see --strict and -r)"
         }
         _ => return notes(RequestClass::Read, receipt, output_options),
@@ -67,10 +68,11 @@ pub fn notes_for_page(receipt: &Receipt, output_options: &OutputOptions) -> Vec<
 /// Returns the lines that follow a page of a query. Its receipt lists the scanned members.
 pub fn notes_for_query(receipt: &Receipt, output_options: &OutputOptions) -> Vec<String> {
     let guarantee = match receipt.guarantee() {
-        Guarantee::Eventual => "eventual: can miss recent writes (see --strict and -r)".into(),
+        Eventual => "eventual: can miss recent writes (see --strict and -r)".into(),
         _ => describe_guarantee(RequestClass::Read, receipt),
     };
-    let (needed, n) = (receipt.needed, receipt.n);
+    let needed = receipt.needed;
+    let n = receipt.n;
     let reason = format!("{needed} of {n} owners of every partition had to respond");
     notes_with(guarantee, &reason, receipt, output_options)
 }
@@ -82,24 +84,23 @@ fn notes_with(
     options: &OutputOptions,
 ) -> Vec<String> {
     let mut lines = Vec::new();
-    match (options.verbose, options.format) {
-        (true, OutputFormat::Table | OutputFormat::Plain) => {
+    match options.format {
+        OutputFormat::Json => return Vec::new(),
+        _ if options.verbose => {
             lines.extend(replica_lines(receipt, &options.zones));
             lines.push(format!("{guarantee}: {why}"));
         }
-        (false, OutputFormat::Table) => lines.extend([line(receipt), guarantee]),
-        (false, OutputFormat::Plain) | (_, OutputFormat::Json) => {}
+        OutputFormat::Table => lines.extend([line(receipt), guarantee]),
+        OutputFormat::Plain => {}
     }
-    if options.format != OutputFormat::Json
-        && let Some(trace) = &receipt.trace
-    {
+    if let Some(trace) = &receipt.trace {
         lines.extend(steps::lines(trace));
     }
     lines.into_iter().map(output::dim).collect()
 }
 
 /// Returns one line per replica: node, zone, role, outcome and latency.
-pub fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<String> {
+fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<String> {
     let rows: Vec<[String; 5]> = receipt
         .replicas
         .iter()
@@ -109,9 +110,10 @@ pub fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<St
                 Some(owner) => format!("fallback for {}", NodeId(owner)),
                 None => "owner".into(),
             };
-            let time = match is_response(replica.outcome) {
-                true => format!("{:.1} ms", f64::from(replica.micros) / 1000.0),
-                false => "-".into(),
+            let time = if is_response(replica.outcome) {
+                format!("{:.1} ms", f64::from(replica.micros) / 1000.0)
+            } else {
+                "-".into()
             };
             let zone = zones.get(&replica.node).cloned().unwrap_or_else(|| "?".into());
             let zone = match receipt.datacenter_of(replica.node) {
@@ -124,11 +126,10 @@ pub fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<St
         .collect();
     let width =
         |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: [usize; 5] = std::array::from_fn(width);
+    let [a, b, c, d, e] = std::array::from_fn(width);
     let mut lines =
         vec![format!("{} coordinated at epoch {}", coordinator(receipt), receipt.epoch)];
     for [node, zone, role, outcome, time] in &rows {
-        let [a, b, c, d, e] = widths;
         lines.push(format!("  {node:a$}  {zone:b$}  {role:c$}  {outcome:d$}  {time:>e$}"));
     }
     if let Some(rest) = hints_and_repairs(receipt) {
@@ -140,28 +141,25 @@ pub fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<St
 /// Explains why the request has its guarantee.
 fn explain_guarantee(request_class: RequestClass, receipt: &Receipt) -> String {
     let Receipt { n, needed, owners_needed, durable_needed, .. } = *receipt;
-    let (this_request, other_request) = match request_class.writes() {
-        true => ("acknowledged this write", "serve a read"),
-        false => ("served this read", "acknowledged a write"),
+    let (this_request, other_request) = if request_class.writes() {
+        ("acknowledged this write", "serve a read")
+    } else {
+        ("served this read", "acknowledged a write")
     };
     let clauses = receipt.datacenters.as_deref().map(datacenters::describe_clauses);
     let mut reason = match receipt.guarantee() {
-        Guarantee::LocalStrict { .. } => clauses.unwrap_or_default(),
-        Guarantee::Strict { .. } | Guarantee::Eventual if clauses.is_some() => {
-            clauses.unwrap_or_default()
-        }
-        Guarantee::Strict { overlaps_with } => format!(
+        LocalStrict { .. } => clauses.unwrap_or_default(),
+        Strict { .. } | Eventual if clauses.is_some() => clauses.unwrap_or_default(),
+        Strict { overlaps_with } => format!(
             "{owners_needed} + {overlaps_with} > {n}, so the {owners_needed} of {n} owners that \
              {this_request} overlap with any {overlaps_with} that {other_request}"
         ),
-        Guarantee::Eventual => {
+        Eventual => {
             format!("{needed} of {n} responses were required, and none had to come from an owner")
         }
-        Guarantee::Bounded => explain(receipt),
-        Guarantee::Downgraded => {
-            "the other replicas were down, or slower than --downgrade-after".into()
-        }
-        Guarantee::Linearizable => {
+        Bounded => explain(receipt),
+        Downgraded => "the other replicas were down, or slower than --downgrade-after".into(),
+        Linearizable => {
             let consensus = receipt.consensus.as_ref();
             let trips = consensus.map_or(0, |consensus| consensus.round_trips);
             let round_trips =
@@ -195,31 +193,31 @@ pub fn describe_guarantee(request_class: RequestClass, receipt: &Receipt) -> Str
     if let Some(text) = datacenters::describe_guarantee(request_class, receipt) {
         return text;
     }
-    match (receipt.guarantee(), request_class) {
-        (Guarantee::LocalStrict { datacenter, .. }, _) => format!("local-strict in {datacenter}"),
-        (Guarantee::Strict { overlaps_with }, request_class) if request_class.writes() => {
+    match receipt.guarantee() {
+        LocalStrict { datacenter, .. } => format!("local-strict in {datacenter}"),
+        Strict { overlaps_with } if request_class.writes() => {
             format!("strict: visible to every read from {}", owners(overlaps_with))
         }
-        (Guarantee::Strict { overlaps_with }, _) => {
+        Strict { overlaps_with } => {
             format!("strict: reflects every write acknowledged by {}", owners(overlaps_with))
         }
-        (Guarantee::Bounded, _) => describe(receipt),
-        (Guarantee::Downgraded, _) => {
+        Bounded => describe(receipt),
+        Downgraded => {
             let counts = |it: &&ReplicaReport| {
                 matches!(it.outcome, ReplicaOutcome::Current | ReplicaOutcome::Behind)
             };
-            let (received, needed) =
-                (receipt.replicas.iter().filter(counts).count(), receipt.needed);
+            let received = receipt.replicas.iter().filter(counts).count();
+            let needed = receipt.needed;
             format!("downgraded: returned with {received} of the {needed} required responses")
         }
-        (Guarantee::Linearizable, _) => {
+        Linearizable => {
             let revision = receipt.consensus.as_ref().map_or(0, |consensus| consensus.revision);
             format!(
                 "linearizable, revision {revision}: every later read returns this revision or a \
                  newer one"
             )
         }
-        (Guarantee::Eventual, _) => {
+        Eventual => {
             "eventual: fallbacks may substitute for owners (use --strict to count only owners)"
                 .into()
         }
@@ -271,9 +269,11 @@ fn hints_and_repairs(receipt: &Receipt) -> Option<String> {
         ("hint limit reached for", &receipt.unhinted),
         ("repairing", &receipt.repaired),
     ];
-    let parts = parts.iter().filter(|(_, nodes)| !nodes.is_empty());
-    let parts: Vec<String> =
-        parts.map(|(label, nodes)| format!("{label} {}", names(nodes))).collect();
+    let parts: Vec<String> = parts
+        .iter()
+        .filter(|(_, nodes)| !nodes.is_empty())
+        .map(|(label, nodes)| format!("{label} {}", names(nodes)))
+        .collect();
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 

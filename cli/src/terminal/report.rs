@@ -134,9 +134,12 @@ impl Report {
 
     /// Prints the result and its notes.
     pub fn print(&self, format: OutputFormat) {
-        let rows = || match self.headings.is_empty() {
-            true => String::new(),
-            false => output::render(format, &self.headings, &self.rows),
+        let rows = || {
+            if self.headings.is_empty() {
+                String::new()
+            } else {
+                output::render(format, &self.headings, &self.rows)
+            }
         };
         match format {
             OutputFormat::Json => self.json.iter().flatten().for_each(|json| println!("{json}")),
@@ -148,7 +151,7 @@ impl Report {
     }
 
     /// Prints the result and returns the outcome of the command.
-    pub fn finish(self, format: OutputFormat) -> CliResult<()> {
+    pub fn finish(self, format: OutputFormat) -> CliResult {
         self.print(format);
         self.failure.map_or(Ok(()), Err)?;
         if let (OutputFormat::Json, Some(Err(error))) = (format, self.json) {

@@ -52,7 +52,7 @@ pub struct ManArgs {
 }
 
 /// Prints the completion script for a shell.
-pub fn completions(args: CompletionsArgs, mut program: Command) -> CliResult<()> {
+pub fn completions(args: CompletionsArgs, mut program: Command) -> CliResult {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut program, "atoll", &mut script);
     stdio::raw(&script);
@@ -60,7 +60,7 @@ pub fn completions(args: CompletionsArgs, mut program: Command) -> CliResult<()>
 }
 
 /// Prints the top-level man page, or writes all pages into a directory.
-pub fn man(args: ManArgs, program: Command) -> CliResult<()> {
+pub fn man(args: ManArgs, program: Command) -> CliResult {
     let Some(dir) = args.dir else {
         let mut page = Vec::new();
         clap_mangen::Man::new(program).render(&mut page).expect("writing to a Vec cannot fail");

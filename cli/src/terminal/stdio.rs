@@ -74,10 +74,6 @@ impl OutputStream {
         OutputStream { file: Box::new(file), has_colors, failure: OnceLock::new() }
     }
 
-    fn fd(&self) -> BorrowedFd<'_> {
-        self.file.as_fd()
-    }
-
     fn print(&'static self, text: &str) {
         let text = match sanitize_styled(text) {
             Cow::Owned(styled) if !self.has_colors => strip_str(&styled).to_string().into(),
@@ -150,9 +146,10 @@ fn check_pipe() -> io::Result<()> {
     let stdout = io::stdout();
     let mut descriptors = [PollFd::new(&stdout, PollFlags::empty())];
     poll(&mut descriptors, Some(&Timespec::default()))?;
-    match descriptors[0].revents().contains(PollFlags::ERR) {
-        true => Err(io::ErrorKind::BrokenPipe.into()),
-        false => Ok(()),
+    if descriptors[0].revents().contains(PollFlags::ERR) {
+        Err(io::ErrorKind::BrokenPipe.into())
+    } else {
+        Ok(())
     }
 }
 
@@ -167,19 +164,19 @@ const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// Fails if the result of a write could not be printed. The error states that the write itself
 /// succeeded.
-pub fn check_output(outcome: impl fmt::Display) -> CliResult<()> {
+pub fn check_output(outcome: impl fmt::Display) -> CliResult {
     flush();
-    match (is_writable(), OUT.write_error()) {
-        (false, Some(error)) => {
-            let message = format!("{outcome}, but the output could not be written: {error}");
-            Err(CliError::new(Exit::OutputFailed, message))
-        }
-        _ => Ok(()),
+    if !is_writable()
+        && let Some(error) = OUT.write_error()
+    {
+        let message = format!("{outcome}, but the output could not be written: {error}");
+        return Err(CliError::new(Exit::OutputFailed, message));
     }
+    Ok(())
 }
 
 /// Flushes stdout and returns the final result of the program, treating lost output as a failure.
-pub fn finish(result: CliResult<()>) -> CliResult<()> {
+pub fn finish(result: CliResult) -> CliResult {
     flush();
     let Some(error) = OUT.write_error().or(ERR.write_error()) else { return result };
     match result {
@@ -192,7 +189,7 @@ pub fn finish(result: CliResult<()>) -> CliResult<()> {
         Err(failed) if failed.message.is_empty() => {
             Err(CliError { message: format!("the output could not be written: {error}"), ..failed })
         }
-        Err(failed) => Err(failed),
+        failed => failed,
     }
 }
 
@@ -220,7 +217,7 @@ static SHRUNK: Condvar = Condvar::new();
 fn write(stream: &'static OutputStream, mut bytes: &[u8]) {
     let mut backlog = lock_below(WRITES_MAX);
     if backlog.is_empty() {
-        stream.attempt(|| write_to(stream.fd(), &mut bytes, Some(&Timespec::default())));
+        stream.attempt(|| write_to(stream.file.as_fd(), &mut bytes, Some(&Timespec::default())));
     }
     if !bytes.is_empty() && stream.failure.get().is_none() {
         backlog.push_back((stream, Bytes::copy_from_slice(bytes)));
@@ -248,7 +245,7 @@ fn lock_below(writes: usize) -> MutexGuard<'static, Writes> {
 fn drain() {
     let mut next = lock_below(usize::MAX).front().cloned();
     while let Some((stream, bytes)) = next {
-        stream.attempt(|| write_to(stream.fd(), &mut &bytes[..], None));
+        stream.attempt(|| write_to(stream.file.as_fd(), &mut &bytes[..], None));
         let mut backlog = lock_below(usize::MAX);
         backlog.pop_front();
         next = backlog.front().cloned();

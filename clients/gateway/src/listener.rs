@@ -79,7 +79,8 @@ pub(crate) async fn accept<Served: Future<Output = ()> + Send + 'static>(
     }
     #[expect(clippy::async_yields_async, reason = "the caller spawns the admitted connection")]
     let start = |socket: TcpStream, peer: SocketAddr| {
-        let (tls, serve) = (tls.clone(), serve.clone());
+        let tls = tls.clone();
+        let serve = serve.clone();
         async move {
             if let Err(error) = configure(&socket) {
                 tracing::debug!(%error, "cannot set the options of a connection");
@@ -183,8 +184,10 @@ impl WriteTimeoutStream {
             self.deadline = None;
             return result;
         }
-        let deadline = self.deadline.get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)));
-        deadline.poll_unpin(context).map(|()| Err(io::ErrorKind::TimedOut.into()))
+        self.deadline
+            .get_or_insert_with(|| Box::pin(sleep(WRITE_TIMEOUT)))
+            .poll_unpin(context)
+            .map(|()| Err(io::ErrorKind::TimedOut.into()))
     }
 }
 

@@ -56,8 +56,8 @@ pub(crate) static GATEWAY_METRICS: GatewayMetrics = GatewayMetrics {
 impl GatewayMetrics {
     /// Counts an HTTP request whose response head is ready.
     pub(crate) fn record_request(&self, method: &Method, status: StatusCode, latency: Duration) {
-        let index = METHODS.iter().position(|name| *name == method.as_str());
-        let index = index.unwrap_or(METHODS.len() - 1);
+        let index =
+            METHODS.iter().position(|name| *name == method.as_str()).unwrap_or(METHODS.len() - 1);
         if let Some(count) = self.http_counts[index].get(usize::from(status.as_u16())) {
             count.fetch_add(1, Relaxed);
         }
@@ -68,7 +68,7 @@ impl GatewayMetrics {
     pub(crate) fn record_command(&self, right: Option<Right>, is_error: bool, latency: Duration) {
         let kind = match right {
             Some(Right::Read) => 0,
-            Some(Right::Write | Right::Manage) => 1,
+            Some(_) => 1,
             None => 2,
         };
         self.redis_counts[kind][usize::from(is_error)].fetch_add(1, Relaxed);

@@ -78,9 +78,7 @@ impl Pool {
     fn charge(self, amount: usize) -> usize {
         match self {
             Pool::Streams | Pool::Requests => amount,
-            Pool::RequestBytes | Pool::ResponseBytes | Pool::RedisBytes => {
-                amount.saturating_sub(FREE_BYTES).min(self.capacity() / 4 * 3)
-            }
+            _ => amount.saturating_sub(FREE_BYTES).min(self.capacity() / 4 * 3),
         }
     }
 }
@@ -295,8 +293,10 @@ impl ClientAccount {
 impl Reservation {
     /// Sets the reserved amount. Shrinking never fails, and a failure changes nothing.
     pub(crate) fn resize(&mut self, amount: usize) -> Result<(), ShareExhausted> {
-        let (account, pool) = (&self.account, self.pool);
-        let (old, new) = (self.charge, pool.charge(amount));
+        let account = &self.account;
+        let pool = self.pool;
+        let old = self.charge;
+        let new = pool.charge(amount);
         if old == new {
             return Ok(());
         }

@@ -151,8 +151,11 @@ impl GatewayService {
     /// # Errors
     /// See [`GatewayStartError`].
     pub fn bind(settings: GatewaySettings) -> Result<GatewayService, GatewayStartError> {
-        let tls = settings.tls.as_ref().map(|(certificate, key)| Https::load(certificate, key));
-        let tls = tls.transpose()?;
+        let tls = settings
+            .tls
+            .as_ref()
+            .map(|(certificate, key)| Https::load(certificate, key))
+            .transpose()?;
         let bind = |protocol, address: SocketAddr| {
             if tls.is_none() && !settings.allows_plaintext && !address.ip().is_loopback() {
                 return Err(GatewayStartError::Plaintext { address });
@@ -211,7 +214,8 @@ impl GatewayService {
             GATEWAY_METRICS.client_certificate.get_or_init(|| client.certificate());
         }
         let tokens = TokenStore::start(client.clone());
-        let (mut gateways, mut background) = (JoinSet::new(), JoinSet::new());
+        let mut gateways = JoinSet::new();
+        let mut background = JoinSet::new();
         background.spawn(follow_reachability(client.clone()));
         if let Some(listener) = http {
             let url = settings.advertise.resolve(listener.address, tls.as_ref(), &client);
@@ -219,7 +223,8 @@ impl GatewayService {
             hosts.extend(url.iter().filter_map(|url| url.split('/').nth(2)).map(str::to_owned));
             let gateway = HttpGateway::new(client.clone(), tokens.clone(), hosts, tls.clone());
             background.spawn(discovery::announce(gateway.clone(), url));
-            let (draining, drained) = (ShutdownStage::Draining.reached(&shutdown), gateway.clone());
+            let draining = ShutdownStage::Draining.reached(&shutdown);
+            let drained = gateway.clone();
             background.spawn(draining.map(move |()| drained.begin_drain()));
             gateways.spawn(http::serve(gateway, listener.into_listener(), closing()));
         }

@@ -201,8 +201,13 @@ async fn replicate(client: &Client, change: TokenChange) -> Result<Replication, 
     let replies = repeated.iter().flatten().chain([&first]);
     let stored_on: BTreeSet<NodeId> =
         replies.flat_map(|reply| reply.acknowledged.iter().copied().map(NodeId)).collect();
-    let missing = first.missing.iter().copied().map(NodeId);
-    let missing = missing.filter(|node| !stored_on.contains(node)).collect();
+    let missing = first
+        .missing
+        .iter()
+        .copied()
+        .map(NodeId)
+        .filter(|node| !stored_on.contains(node))
+        .collect();
     Ok(Replication { stored_on, missing })
 }
 

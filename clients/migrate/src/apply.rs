@@ -37,7 +37,8 @@ pub fn apply(
     Box::pin(async move {
         let now_ms = bulk.client().time().now_ms();
         let mut outcomes = vec![Ok(Outcome::Expired); records.len()];
-        let (mut replaced, mut compared) = ((Vec::new(), Vec::new()), Vec::new());
+        let mut replaced = (Vec::new(), Vec::new());
+        let mut compared = Vec::new();
         for (at, record) in records.into_iter().enumerate() {
             match record {
                 Err(reason) => outcomes[at] = Ok(Outcome::Rejected(reason)),
@@ -62,7 +63,8 @@ pub fn apply(
             outcomes[at] = read.map(|read| {
                 let outcome = compare(bulk, &wanted, &read);
                 if writes && outcome != Outcome::Equal {
-                    let (key, context) = (wanted.key().clone(), read.context);
+                    let key = wanted.key().clone();
+                    let context = read.context;
                     removals
                         .extend([(at, KeyChange { key, operation: Operation::Clear, context })]);
                 }

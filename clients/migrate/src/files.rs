@@ -140,8 +140,13 @@ impl RecordReader {
         self.source = Some(match &self.syntax {
             Syntax::Table(dialect) => {
                 let required = Vec::from_iter(self.mapping.names());
-                let indexes = self.bucket.layout.indexes.values().flat_map(|it| it.split(','));
-                let indexed = indexes.filter_map(|part| part.split(['/', ':']).nth(1));
+                let indexed = self
+                    .bucket
+                    .layout
+                    .indexes
+                    .values()
+                    .flat_map(|it| it.split(','))
+                    .filter_map(|part| part.split(['/', ':']).nth(1));
                 let spellings = Vec::from_iter(indexed);
                 Box::new(table::TableReader::open(input, dialect, &required, &spellings)?)
             }
@@ -163,10 +168,9 @@ impl RecordReader {
             {
                 return Err("the text has bytes that are invalid in its --encoding".into());
             }
-            let absent = self
-                .absent
-                .get_or_insert_with(|| self.mapping.names().map(str::to_owned).collect());
-            absent.retain(|name| mapping::find(&fields, name).is_none());
+            self.absent
+                .get_or_insert_with(|| self.mapping.names().map(str::to_owned).collect())
+                .retain(|name| mapping::find(&fields, name).is_none());
             let entries = self.mapping.apply(fields, &self.bucket)?;
             for wanted in &entries {
                 if let Wanted::Entry(entry) = wanted {
@@ -207,10 +211,7 @@ impl BoundedText {
 
     fn push(&mut self, bytes: &[u8]) {
         self.is_too_long |= self.bytes.len() + bytes.len() > RECORD_BYTES_MAX;
-        match self.is_too_long {
-            true => self.bytes.clear(),
-            false => self.bytes.extend_from_slice(bytes),
-        }
+        if self.is_too_long { self.bytes.clear() } else { self.bytes.extend_from_slice(bytes) }
     }
 
     fn as_str(&self) -> Result<&str, String> {

@@ -104,9 +104,10 @@ impl PlainWriter {
                 Cell::Text(text) | Cell::Json(text) => text,
             };
             // A spreadsheet may split at any of these, whatever the delimiter is.
-            match text.contains(['"', ',', ';', '\t', '\r', '\n']) {
-                true => out.extend(format!("\"{}\"", text.replace('"', "\"\"")).bytes()),
-                false => out.extend(text.bytes()),
+            if text.contains(['"', ',', ';', '\t', '\r', '\n']) {
+                out.extend(format!("\"{}\"", text.replace('"', "\"\"")).bytes())
+            } else {
+                out.extend(text.bytes())
             }
             out.push(delimiter);
         }

@@ -81,13 +81,14 @@ impl Target {
         bucket: Definition,
     ) -> BoxFuture<'static, Result<Target, String>> {
         Box::pin(async move {
-            let (login, mut connections) =
-                (RedisConnectionInfo::default().set_password(token), Vec::new());
+            let login = RedisConnectionInfo::default().set_password(token);
+            let mut connections = Vec::new();
             for socket in sockets {
                 // The gateway applies its own timeouts.
                 let config = AsyncConnectionConfig::new().set_response_timeout(None);
-                let opened = Connection::new_with_config(&login, socket, config).await;
-                let (connection, driver) = opened.map_err(|error| error.to_string())?;
+                let (connection, driver) = Connection::new_with_config(&login, socket, config)
+                    .await
+                    .map_err(|error| error.to_string())?;
                 tokio::spawn(driver);
                 connections.push(connection);
             }
@@ -103,9 +104,9 @@ impl Target {
         Box::pin(async move {
             let mut cursor = 0;
             loop {
-                let page = retry(|| scan(self.connections[0].clone(), cursor)).await;
-                let (next, keys) =
-                    page.map_err(|error| format!("cannot scan the bucket: {error}"))?;
+                let (next, keys) = retry(|| scan(self.connections[0].clone(), cursor))
+                    .await
+                    .map_err(|error| format!("cannot scan the bucket: {error}"))?;
                 if next == 0 || !keys.is_empty() {
                     return Ok(keys.is_empty());
                 }
@@ -124,8 +125,9 @@ impl RedisCopy {
         Box::pin(async move {
             let shard = self.source.shards.get(position.server);
             let scanned = shard.unwrap_or(&self.target.connections[0]);
-            let page = retry(|| scan(scanned.clone(), position.cursor)).await;
-            let (cursor, mut keys) = page.map_err(|error| format!("SCAN failed: {error}"))?;
+            let (cursor, mut keys) = retry(|| scan(scanned.clone(), position.cursor))
+                .await
+                .map_err(|error| format!("SCAN failed: {error}"))?;
             keys.sort_unstable();
             keys.dedup();
             let targets = self.target.connections.iter().cycle();

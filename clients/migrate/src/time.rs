@@ -16,7 +16,8 @@ const PLAUSIBLE_MS: Range<f64> = 1e12..1e13;
 /// # Errors
 /// The reason, with the accepted forms.
 pub fn parse(text: &str, zone: Option<FixedOffset>) -> Result<i64, String> {
-    let (text, parse_zoned) = (text.trim(), str::parse::<DateTime<FixedOffset>>);
+    let text = text.trim();
+    let parse_zoned = str::parse::<DateTime<FixedOffset>>;
     if let Ok(number) = text.parse::<f64>() {
         let ms = if PLAUSIBLE_SECONDS.contains(&number) { number * 1000.0 } else { number };
         if PLAUSIBLE_SECONDS.contains(&number) || PLAUSIBLE_MS.contains(&number) {

@@ -155,14 +155,14 @@ pub struct Assessment {
     /// The failures that the setting tolerates.
     pub may_fail: MayFail,
     /// The owners that must be up. A saved report of 0.2.0 lacks them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub owners_needed: Option<OwnersNeeded>,
     /// The latency and the freshness on the cluster as it is.
     #[serde(flatten)]
     pub behavior: Behavior,
     /// The uncertainty of a measured mean latency, as the logarithm of a factor. Omitted unless the
     /// setting was measured in several rounds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub noise: Option<f64>,
     /// The goals that the setting does not meet, now or during a failure that they name.
     pub misses: Vec<Goal>,

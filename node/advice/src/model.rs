@@ -119,7 +119,8 @@ impl ClauseSetting {
                 })
                 .collect()
         };
-        let (read, write) = (expand(read.read_requirements()), expand(write.write_requirements()));
+        let read = expand(read.read_requirements());
+        let write = expand(write.write_requirements());
         ClauseSetting { read, write, bound_ms, strategy }
     }
 }
@@ -164,11 +165,14 @@ pub fn predict(
 ) -> Vec<ModelPrediction> {
     let replicas = model.replicas();
     let mut predictions = vec![ModelPrediction::default(); settings.len()];
-    let (mut trial, mut buffer) = (ModelTrial::default(), Vec::new());
+    let mut trial = ModelTrial::default();
+    let mut buffer = Vec::new();
     for _ in 0..trials {
         model.draw(rng, &mut trial);
         for (setting, prediction) in settings.iter().zip(&mut predictions) {
-            let (mut commit, mut read_time, mut visible_after) = (0.0f64, 0.0f64, f64::INFINITY);
+            let mut commit = 0.0f64;
+            let mut read_time = 0.0f64;
+            let mut visible_after = f64::INFINITY;
             for clause in &setting.write {
                 let (hops, acks) = clause.select(&trial, replicas, &mut buffer);
                 let from_owners = commit_time(hops, clause.owner_acks.min(acks), None);
@@ -180,17 +184,20 @@ pub fn predict(
                     None => read_times(hops, acks, setting.strategy),
                     Some(bound_ms) => bounded_read_times(hops, acks, bound_ms, rng),
                 };
-                (read_time, visible_after) = (read_time.max(time), visible_after.min(visible));
+                read_time = read_time.max(time);
+                visible_after = visible_after.min(visible);
             }
             let [writer_ms, reader_ms] = trial.client_ms;
             let [is_writer_isolated, is_reader_isolated] = trial.is_isolated;
-            match commit.is_finite() {
-                true => prediction.write.add(commit + writer_ms),
-                false => prediction.failed_writes += u64::from(!is_writer_isolated),
+            if commit.is_finite() {
+                prediction.write.add(commit + writer_ms)
+            } else {
+                prediction.failed_writes += u64::from(!is_writer_isolated)
             }
-            match read_time.is_finite() {
-                true => prediction.read.add(read_time + reader_ms),
-                false => prediction.failed_reads += u64::from(!is_reader_isolated),
+            if read_time.is_finite() {
+                prediction.read.add(read_time + reader_ms)
+            } else {
+                prediction.failed_reads += u64::from(!is_reader_isolated)
             }
             if commit.is_finite() && read_time.is_finite() {
                 prediction.fresh.add(visible_after - commit - (writer_ms + reader_ms) / 2.0);
@@ -231,7 +238,9 @@ fn bounded_read_times(
     rng: &mut impl RngExt,
 ) -> (f64, f64) {
     let mut without_vote = [WarsLatencies::default(); REPLICAS_MAX as usize];
-    let (mut count, mut missing, mut visible_after) = (0, needed, f64::INFINITY);
+    let mut count = 0;
+    let mut missing = needed;
+    let mut visible_after = f64::INFINITY;
     for hop in hops {
         let round_trip = hop.read + hop.response;
         if round_trip == 0.0 {
@@ -250,7 +259,8 @@ fn bounded_read_times(
 
 /// Returns the delay before a read queries one more replica: the p95 of remote response times.
 pub fn default_hedge_delay(model: &impl LatencyModel, rng: &mut impl RngExt) -> f64 {
-    let (mut response_times, mut trial) = (Curve::default(), ModelTrial::default());
+    let mut response_times = Curve::default();
+    let mut trial = ModelTrial::default();
     for _ in 0..20_000 {
         model.draw(rng, &mut trial);
         let times = trial.hops[..model.replicas()].iter().map(|hop| hop.read + hop.response);

@@ -39,7 +39,8 @@ pub struct Observation {
 impl Observation {
     /// Returns the bucket with its clients and these goals.
     pub fn subject(&self, goals: Goals) -> Subject<'_> {
-        let (writers, readers) = (vec![self.writer], vec![self.reader]);
+        let writers = vec![self.writer];
+        let readers = vec![self.reader];
         Subject { view: &self.view, bucket: &self.bucket, writers, readers, goals }
     }
 
@@ -62,8 +63,10 @@ impl Observation {
         let subject = self.subject(goals);
         let current = subject.current()?;
         let candidates = subject.candidates(current)?;
-        let model = self.model(None, &self.samples).ok_or(AdviceError::NoSamples)?;
-        let predictions = model.predict(&Vec::from_iter(candidates.iter().map(|it| it.quorums)));
+        let predictions = self
+            .model(None, &self.samples)
+            .ok_or(AdviceError::NoSamples)?
+            .predict(&Vec::from_iter(candidates.iter().map(|it| it.quorums)));
         let mut useful = Vec::<Candidate>::new();
         for (mut candidate, prediction) in candidates.into_iter().zip(predictions) {
             let setting = candidate.derived.setting;
@@ -81,9 +84,10 @@ impl Observation {
                 useful.push(candidate);
             }
         }
-        match useful.is_empty() {
-            true => Err(AdviceError::NoSamples),
-            false => Ok(self.add_failures(useful, &goals)),
+        if useful.is_empty() {
+            Err(AdviceError::NoSamples)
+        } else {
+            Ok(self.add_failures(useful, &goals))
         }
     }
 
@@ -113,7 +117,8 @@ impl Observation {
 
     /// Adds the outcome of every failure to the candidates, and judges them.
     fn add_failures(&self, mut candidates: Vec<Candidate>, goals: &Goals) -> Vec<Assessment> {
-        let (healed, nodes) = (self.samples.healed(), self.nodes_to_fail());
+        let healed = self.samples.healed();
+        let nodes = self.nodes_to_fail();
         let mut faults = Vec::new();
         for (index, &node) in nodes.iter().enumerate() {
             faults.extend([
@@ -189,9 +194,12 @@ fn behavior(derived: &Assessment, prediction: &ModelPrediction, goals: &Goals) -
         })
     };
     let share = |ms: f64| {
-        (prediction.fresh.count() > 0).then(|| match derived.guarantees(ms) {
-            true => 1.0,
-            false => (prediction.fresh.share_up_to(ms) * 1e4).floor() / 1e4,
+        (prediction.fresh.count() > 0).then(|| {
+            if derived.guarantees(ms) {
+                1.0
+            } else {
+                (prediction.fresh.share_up_to(ms) * 1e4).floor() / 1e4
+            }
         })
     };
     let after_ms = prediction.fresh.quantile(goals.fresh.min(FRESH_SUGGESTED_MAX));

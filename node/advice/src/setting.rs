@@ -30,25 +30,25 @@ impl<'de> Deserialize<'de> for Level {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
     /// The number of participating owners. Omitted if all take part.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub n: Option<u8>,
     /// The level of reads. With a bound, the level to which the bound refers.
     pub r: Level,
     /// The level of writes.
     pub w: Level,
     /// The acknowledgements that must be synced. Omitted if the bucket's `dw` applies and is not 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub dw: Option<Level>,
     /// The responses that must come from owners. Omitted unless only `r` counts owners.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub pr: Option<Level>,
     /// The acknowledgements that must come from owners. Omitted unless only `w` counts owners.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub pw: Option<Level>,
     /// True if fallbacks may not substitute for owners.
     pub strict: bool,
     /// The staleness bound of reads in milliseconds. Omitted if there is none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_staleness_ms: Option<u32>,
 }
 
@@ -71,7 +71,9 @@ impl Setting {
     /// Returns the quorum options of a request with this setting.
     pub fn request(&self) -> QuorumRequest {
         let [dw, pr, pw] = [self.dw, self.pr, self.pw].map(|level| Some(level?.0));
-        let (r, w, sloppy) = (Some(self.r.0), Some(self.w.0), Some(!self.strict));
+        let r = Some(self.r.0);
+        let w = Some(self.w.0);
+        let sloppy = Some(!self.strict);
         QuorumRequest { n: self.n, r, w, pr, pw, dw, sloppy, datacenter: None }
     }
 

@@ -77,7 +77,8 @@ impl Subject<'_> {
     /// # Errors
     /// That datacenter is unknown, or cannot meet the bucket's levels.
     pub fn current(&self) -> Result<Setting, QuorumError> {
-        let (request, properties) = (QuorumRequest::default(), &self.bucket.properties);
+        let request = QuorumRequest::default();
+        let properties = &self.bucket.properties;
         let quorum = self.resolve(request, self.writers[0])?;
         let [r, w] = [quorum.read_requirements().acks, quorum.write_requirements().acks]
             .map(|acks| if self.spans_datacenters() { acks.level() } else { Count(acks.total) });
@@ -95,11 +96,10 @@ impl Subject<'_> {
 
     /// Returns the valid settings. Those with a bound are in ascending order of it.
     pub(crate) fn candidates(&self, current: Setting) -> Result<Vec<Candidate>, QuorumError> {
-        let levels: Vec<ConsistencyLevel> = match self.spans_datacenters() {
-            true => vec![LocalOne, LocalQuorum, ConsistencyLevel::Quorum, EachQuorum, All],
-            false => (1..=self.view.replica_count(self.bucket.replication(self.view)))
-                .map(Count)
-                .collect(),
+        let levels: Vec<ConsistencyLevel> = if self.spans_datacenters() {
+            vec![LocalOne, LocalQuorum, ConsistencyLevel::Quorum, EachQuorum, All]
+        } else {
+            (1..=self.view.replica_count(self.bucket.replication(self.view))).map(Count).collect()
         };
         let within = self.goals.within_ms.min(STALENESS_MS_MAX.into()) as u32;
         let mut bounds = Vec::from_iter(Some(within).filter(|ms| *ms >= BOUNDS_MS[0]));
@@ -117,7 +117,8 @@ impl Subject<'_> {
                 .extend(levels.iter().map(|r| Setting { strict: true, ..self.setting(*r, *w) }));
             settings.extend(bounds.iter().map(|bound| self.bounded(*w, *bound)));
         }
-        let (mut valid, mut refusal) = (Vec::<Candidate>::new(), None);
+        let mut valid = Vec::<Candidate>::new();
+        let mut refusal = None;
         for setting in settings {
             // The bucket's `pr`, `pw` and `dw` are taken as given, and may rule out lower levels.
             let properties = self.bucket.properties.with_update(&setting.update());
@@ -144,10 +145,12 @@ impl Subject<'_> {
     /// # Errors
     /// The setting is invalid for the bucket or for one of the datacenters.
     pub fn candidate(&self, setting: Setting) -> Result<Candidate, QuorumError> {
-        let (request, bound_ms) = (setting.request(), setting.max_staleness_ms);
+        let request = setting.request();
+        let bound_ms = setting.max_staleness_ms;
         let resolve = |request: QuorumRequest, site: Datacenter| {
             let reading = if bound_ms.is_some() { strict(&request) } else { request };
-            let (read, write) = (self.resolve(reading, site)?, self.resolve(request, site)?);
+            let read = self.resolve(reading, site)?;
+            let write = self.resolve(request, site)?;
             Ok(ModelSetting { read, write, bound_ms })
         };
         let resolve_all = |request| {
@@ -228,8 +231,12 @@ impl Subject<'_> {
         for (owners, site) in self.owners().flat_map(|it| sites.iter().map(move |site| (it, site)))
         {
             let fallbacks = |id| {
-                let members = self.view.members().iter().map(|member| member.id);
-                let near = members.filter(|node| self.view.datacenter_of(*node) == Some(id));
+                let near = self
+                    .view
+                    .members()
+                    .iter()
+                    .map(|member| member.id)
+                    .filter(|node| self.view.datacenter_of(*node) == Some(id));
                 near.filter(|node| !owners.first(site.write.n()).contains(*node) && !is_down(*node))
                     .count()
             };

@@ -69,7 +69,8 @@ impl WhatIf {
         if n == 0 || n > largest || layout.values().any(|count| *count == 0) {
             return refuse("every datacenter needs a node, and one of them needs N nodes");
         }
-        let (mut samples, mut rtt_ms) = (real.samples.healed(), self.rtt.map(milliseconds));
+        let mut samples = real.samples.healed();
+        let mut rtt_ms = self.rtt.map(milliseconds);
         if layout != present {
             let names = layout.iter().flat_map(|(name, count)| (0..*count).map(|_| *name));
             if names.clone().count() > NODES_MAX {
@@ -127,7 +128,8 @@ fn is_wan(view: &View, (from, to): (NodeId, NodeId)) -> bool {
 fn pooled(samples: &HopSamples, real: &Observation, members: &[Member]) -> HopSamples {
     let ids = || members.iter().map(|member| member.id);
     let [reads, writes] = [&samples.reads, &samples.writes].map(|hops| {
-        let (mut local, mut remote) = (Vec::new(), Vec::new());
+        let mut local = Vec::new();
+        let mut remote = Vec::new();
         for ((from, to), times) in hops.iter().filter(|(pair, _)| !is_wan(&real.view, **pair)) {
             if from == to { local.extend(times) } else { remote.extend(times) }
         }

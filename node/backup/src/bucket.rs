@@ -109,19 +109,24 @@ impl BackupBucket {
     /// # Errors
     /// See [`BackupBucketError`].
     pub fn open(set: &BackupSet, name: &str) -> Result<BackupBucket, BackupBucketError> {
-        let (mut registry, mut nodes) = (Registry::new(set.view().bucket_n()), BTreeMap::new());
+        let mut registry = Registry::new(set.view().bucket_n());
+        let mut nodes = BTreeMap::new();
         let mut coverage = BackupCoverage::default();
         for node in set.nodes().filter(|node| set.has_node_dir(*node)) {
-            let (store, failed) = (set.open_store(node)?, set.store_error(node));
+            let store = set.open_store(node)?;
+            let failed = set.store_error(node);
             let metadata = StoredMetadata::read(&store, set.view()).map_err(&failed)?;
             let hint_targets = hint_targets(&store).map_err(&failed)?;
             registry.join(&metadata.registry);
             nodes.insert(node, BackupNode { store, metadata, hint_targets });
             coverage.nodes.insert(node, set.incomplete_partitions(node));
         }
-        let found = registry.resolve(name).and_then(|(id, entry)| match entry.is_staged {
-            true => Err(ResolveBucketError::Unknown { name: name.into() }),
-            false => Ok((id, entry)),
+        let found = registry.resolve(name).and_then(|(id, entry)| {
+            if entry.is_staged {
+                Err(ResolveBucketError::Unknown { name: name.into() })
+            } else {
+                Ok((id, entry))
+            }
         });
         let (id, entry) = found.map_err(|source| {
             let live =
@@ -172,8 +177,8 @@ impl BackupBucket {
         }
         let watermarks = self.watermarks(partition)?;
         let mut ranges = self.ranges(&prefix);
-        let heads = ranges.iter_mut().map(|range| range.next().transpose());
-        let mut heads: Vec<_> = heads.collect::<Result<_, _>>()?;
+        let mut heads: Vec<_> =
+            ranges.iter_mut().map(|range| range.next().transpose()).collect::<Result<_, _>>()?;
         while let Some(row) = heads.iter().flatten().map(|(row, _)| row).min().cloned() {
             let mut copies = Vec::new();
             for (head, range) in heads.iter_mut().zip(&mut ranges) {
@@ -213,8 +218,10 @@ impl BackupBucket {
                     Ok((if is_hint { rows::data_of_hint(&row) } else { row }, copy))
                 })));
             }
-            let quarantined = metadata.quarantined.range(prefix.clone()..);
-            let quarantined = quarantined.take_while(move |row| row.starts_with(prefix));
+            let quarantined = metadata
+                .quarantined
+                .range(prefix.clone()..)
+                .take_while(move |row| row.starts_with(prefix));
             let lost = move || RangeRow { node, is_hint: false, state: None };
             ranges.push(Box::new(quarantined.map(move |row| Ok((row.clone(), lost())))));
         }
@@ -234,8 +241,11 @@ impl BackupBucket {
         mut copies: Vec<RangeRow>,
         watermarks: &BTreeMap<NodeId, GcWatermark>,
     ) -> Option<CrdtState> {
-        let corrupt = copies.iter().filter(|copy| !copy.is_hint && copy.state.is_none());
-        let corrupt: BTreeSet<NodeId> = corrupt.map(|copy| copy.node).collect();
+        let corrupt: BTreeSet<NodeId> = copies
+            .iter()
+            .filter(|copy| !copy.is_hint && copy.state.is_none())
+            .map(|copy| copy.node)
+            .collect();
         let is_trusted = |owner: NodeId| {
             let is_intact = |node: &BackupNode| {
                 !node.metadata.quarantined.contains(row)
@@ -281,7 +291,8 @@ impl BackupBucket {
         if bucket == self.id || mutation::is_on(Mutation::RestoreIgnoresForeignAnchor) {
             return self.strong_record(&key);
         }
-        let (set, nodes) = (self.set.clone(), self.nodes.clone());
+        let set = self.set.clone();
+        let nodes = self.nodes.clone();
         let definition = Definition::for_decisions(bucket, set.view());
         BackupBucket { set, id: bucket, definition, nodes, ..*self }.strong_record(&key)
     }
@@ -289,7 +300,8 @@ impl BackupBucket {
     /// Looks up the newest record of a strong key. Returns `None` if it is corrupt.
     fn strong_record(&self, key: &[u8]) -> Result<Option<RegisterRecord>, BackupFileError> {
         let partition = self.set.view().partition(self.id.token(key));
-        let (row, watermarks) = (rows::data(partition, self.id, key), self.watermarks(partition)?);
+        let row = rows::data(partition, self.id, key);
+        let watermarks = self.watermarks(partition)?;
         let mut copies = Vec::new();
         for &node in watermarks.keys() {
             let value = self.nodes[&node].store.read(Keyspace::Data, &row);
@@ -306,7 +318,8 @@ impl BackupBucket {
         &self,
         partition: Partition,
     ) -> Result<BTreeMap<NodeId, GcWatermark>, BackupFileError> {
-        let (view, bucket) = (self.set.view(), self.id.on_ring(&self.definition));
+        let view = self.set.view();
+        let bucket = self.id.on_ring(&self.definition);
         let row = rows::watermark(Shard::new(view, partition, bucket, self.definition.kind));
         let owners = view.bucket_owners(partition, bucket);
         let read = |(id, node): (&NodeId, &BackupNode)| {
@@ -321,8 +334,11 @@ impl BackupBucket {
     /// Returns the ranges in which a node may have lost records of this bucket.
     fn lost_ranges<'a>(&self, node: &'a BackupNode) -> impl Iterator<Item = &'a RowRange> {
         let n = self.set.view().replication(self.id.on_ring(&self.definition)).narrower().n;
-        let ranges = node.metadata.ranges.iter();
-        let lost = ranges.filter(move |(_, loss)| loss.copies().is_some_and(|copies| n <= copies));
+        let lost = node
+            .metadata
+            .ranges
+            .iter()
+            .filter(move |(_, loss)| loss.copies().is_some_and(|copies| n <= copies));
         lost.map(|(range, _)| range)
     }
 
@@ -344,7 +360,8 @@ impl BackupBucket {
 
 /// Returns the owners for which a store has hints, with one seek for each.
 fn hint_targets(store: &EngineStore) -> Result<Vec<NodeId>, StoreError> {
-    let (mut targets, mut after) = (Vec::new(), None);
+    let mut targets = Vec::new();
+    let mut after = None;
     while let Some((row, _)) = scan_rows(store, Keyspace::Hints, b"", after.as_deref(), 1)?.pop() {
         let Some(target) = rows::target_of_hint(&row) else { break };
         targets.push(target);

@@ -60,9 +60,10 @@ impl BackupCoverage {
             let Replication { n, datacenters } = replication;
             // A decision bucket has the highest N, so that it follows the ring's.
             let n = n.min(view.max_replicas_in(datacenters));
-            let datacenters = match replication.is_pinned() {
-                true => view.datacenter_names(datacenters),
-                false => String::new(),
+            let datacenters = if replication.is_pinned() {
+                view.datacenter_names(datacenters)
+            } else {
+                String::new()
             };
             let mut uncovered = CoverageGap { n, datacenters, is_strong, ..CoverageGap::default() };
             for partition in view.partitions().all() {
@@ -88,9 +89,10 @@ impl BackupCoverage {
         if !owners.is_empty() && missing.len() >= limit {
             uncovered.partitions.insert(partition);
             for owner in missing {
-                match self.nodes.contains_key(&owner) {
-                    true => uncovered.incomplete.insert(owner),
-                    false => uncovered.absent.insert(owner),
+                if self.nodes.contains_key(&owner) {
+                    uncovered.incomplete.insert(owner)
+                } else {
+                    uncovered.absent.insert(owner)
                 };
             }
         }
@@ -101,9 +103,10 @@ impl fmt::Display for CoverageGap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let count = self.partitions.len();
         let n = self.n;
-        let (kind, lack) = match self.is_strong {
-            true => ("strong buckets", "lack a majority of their owners"),
-            false => ("buckets", "lack all of their owners"),
+        let (kind, lack) = if self.is_strong {
+            ("strong buckets", "lack a majority of their owners")
+        } else {
+            ("buckets", "lack all of their owners")
         };
         write!(f, "{count} partitions of {kind} with n={n} ")?;
         if !self.datacenters.is_empty() {

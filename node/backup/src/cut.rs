@@ -192,7 +192,9 @@ impl ConsistentCut {
         rate: Option<NonZeroU64>,
         progress: impl Fn(u64, u64),
     ) -> Result<BTreeMap<NodeId, CopiedSnapshot>, BackupError<N::Error>> {
-        let (backup, done, total) = (self.backup, Cell::new(0), Cell::new(0));
+        let backup = self.backup;
+        let done = Cell::new(0);
+        let total = Cell::new(0);
         let progress = &|bytes| {
             done.set(done.get() + bytes);
             progress(done.get(), total.get());
@@ -222,7 +224,11 @@ impl ConsistentCut {
 
 /// Sends a step to all members. Returns the number of those that have performed it.
 pub async fn notify_all(nodes: &impl BackupTransport, backup: u128, step: BackupStep) -> usize {
-    let (view, request) = (nodes.view(), BackupRequest { backup, step });
-    let call = |node| nodes.call(node, request.clone(), RESUME_TIMEOUT);
-    join_all(view.member_ids().map(call)).await.iter().flatten().count()
+    let view = nodes.view();
+    let request = BackupRequest { backup, step };
+    join_all(view.member_ids().map(|node| nodes.call(node, request.clone(), RESUME_TIMEOUT)))
+        .await
+        .iter()
+        .flatten()
+        .count()
 }

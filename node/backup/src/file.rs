@@ -211,7 +211,8 @@ pub fn open_store(
                 let piece = pieces.get(index).ok_or(io::ErrorKind::UnexpectedEof)?;
                 let length = buffer.len().min((piece.end() - offset) as usize);
                 read_piece(piece, &mut buffer[..length], offset - piece.offset)?;
-                (buffer, offset) = (&mut buffer[length..], offset + length as u64);
+                buffer = &mut buffer[length..];
+                offset += length as u64;
             }
             Ok(())
         };

@@ -74,7 +74,8 @@ pub(super) async fn raise(
     #[expect(clippy::disallowed_methods, reason = "it can only raise a minimum that is stored")]
     let now_us = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_micros());
     let now_us = u64::try_from(now_us).unwrap_or(u64::MAX);
-    let (backup, node) = (&set.manifest().backup, config.node.0);
+    let backup = &set.manifest().backup;
+    let node = config.node.0;
     let raised = choose(&files, backup, node, stored.highest().max(highest), now_us)?;
     let minimum = MinRevision { minimum: raised.minimum, ..stored };
     let writes = vec![

@@ -181,7 +181,8 @@ impl<'a> RestorePlan<'a> {
         config: &'a NodeConfig,
         scope: RestoreScope,
     ) -> Result<RestorePlan<'a>, RestoreError> {
-        let (node, listen) = (config.node, config.advertise.clone());
+        let node = config.node;
+        let listen = config.advertise.clone();
         let read = |path: &PathBuf| {
             read_view(path).map_err(|reason| RestoreError::View { path: path.clone(), reason })
         };

@@ -49,8 +49,10 @@ pub fn read_replaced(set: &BackupSet, config: &NodeConfig) -> Option<ReplacedAcc
 /// Returns the access state in the first readable store of a backup. Returns the default state
 /// if there is none, for example because only the manifest was copied to this host.
 pub fn in_backup(set: &BackupSet) -> AccessControl {
-    let read_from_node = |node| read_access(&set.open_store(node).ok()?);
-    set.view().member_ids().find_map(read_from_node).unwrap_or_default()
+    set.view()
+        .member_ids()
+        .find_map(|node| read_access(&set.open_store(node).ok()?))
+        .unwrap_or_default()
 }
 
 fn read_access(store: &EngineStore) -> Option<AccessControl> {

@@ -56,7 +56,7 @@ pub struct BackupManifest {
     /// The cluster.
     pub cluster: ClusterId,
     /// The name of the testnet, if the cluster was one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub testnet: Option<String>,
     /// The start time of the backup, in human-readable form.
     pub taken: String,
@@ -178,7 +178,8 @@ impl BackupSet {
     /// See [`BackupSetError`].
     pub fn open(dir: impl Into<BackupLocation>) -> Result<BackupSet, BackupSetError> {
         let dir = dir.into();
-        let (file, path) = (dir.join(MANIFEST), dir.path.join(MANIFEST));
+        let file = dir.join(MANIFEST);
+        let path = dir.path.join(MANIFEST);
         let Some(text) = if_found(file.read_text(VIEW_BYTES_MAX)).map_err(io_error(&file))? else {
             return Err(BackupSetError::Incomplete { dir: dir.path });
         };
@@ -277,8 +278,9 @@ impl BackupSet {
             .map_err(|source| BackupFileError::Io { path: path.clone(), source })?;
         let entry = self.node(node).filter(|entry| entry.seal == checksum_of(&text));
         let files = entry.and_then(|_| serde_json::from_str::<Vec<BackupFile>>(&text).ok());
-        let files = files.filter(|files| files.iter().all(BackupFile::is_complete));
-        files.ok_or(BackupFileError::OtherFile { path, node })
+        files
+            .filter(|files| files.iter().all(BackupFile::is_complete))
+            .ok_or(BackupFileError::OtherFile { path, node })
     }
 
     /// Opens the store of a node for reading. Verifies only the pieces that opening depends on; the
@@ -287,7 +289,8 @@ impl BackupSet {
     /// # Errors
     /// See [`BackupFileError`].
     pub fn open_store(&self, node: NodeId) -> Result<EngineStore, BackupFileError> {
-        let (dir, files) = (self.dir.clone(), self.files(node)?);
+        let dir = self.dir.clone();
+        let files = self.files(node)?;
         for piece in files.iter().filter(|file| file.is_replayed).flat_map(|file| &file.pieces) {
             piece.read(&dir, node)?;
         }

@@ -53,7 +53,9 @@ pub(crate) struct StoredMetadata {
 impl StoredMetadata {
     /// Reads the metadata, and verifies every row that a restore keeps.
     pub(crate) fn read(store: &dyn Store, view: &View) -> Result<StoredMetadata, StoreError> {
-        let (mut epoch, mut ranges, mut quarantined) = (None, Vec::new(), BTreeSet::new());
+        let mut epoch = None;
+        let mut ranges = Vec::new();
+        let mut quarantined = BTreeSet::new();
         let mut registry = Registry::new(view.bucket_n());
         for row in scan(store, Keyspace::Meta, b"") {
             let (row, sealed) = row?;

@@ -164,7 +164,8 @@ impl<N: BackupTransport, S: BackupSink> SnapshotTransfer<'_, N, S> {
         if bytes.len() != length as usize || checksum(&bytes) != checked.checksum {
             return Err(BackupError::Mismatch(self.node, format!("{name} at offset {offset}")));
         }
-        let (file, checksum) = (name.into(), checked.checksum);
+        let file = name.into();
+        let checksum = checked.checksum;
         let piece = BackupPiece { file, offset, bytes: length, checksum, stored_in: None };
         self.sink.store(self.node, &piece, bytes).await.map_err(BackupError::Set)?;
         Ok((piece, false))
@@ -184,8 +185,10 @@ impl<N: BackupTransport, S: BackupSink> SnapshotTransfer<'_, N, S> {
 
     async fn call(&self, step: BackupStep) -> Result<BackupPage, BackupError<N::Error>> {
         let request = BackupRequest { backup: self.backup, step };
-        let reply = self.nodes.call(self.node, request, READ_TIMEOUT).await;
-        reply.map_err(|error| BackupError::Node(self.node, error))
+        self.nodes
+            .call(self.node, request, READ_TIMEOUT)
+            .await
+            .map_err(|error| BackupError::Node(self.node, error))
     }
 }
 
@@ -198,12 +201,15 @@ fn plan<'a>(
 ) -> Vec<(BackupExtent, Option<&'a BackupPiece>)> {
     let by_start: BTreeMap<(&str, u64), &BackupPiece> =
         candidates.iter().rev().map(|piece| ((&*piece.file, piece.offset), piece)).collect();
-    let (mut extents, grid) = (Vec::new(), u64::from(BackupExtent::BYTES_MAX));
+    let mut extents = Vec::new();
+    let grid = u64::from(BackupExtent::BYTES_MAX);
     for (number, file) in (0..).zip(files) {
         let mut offset = 0;
         while offset < file.bytes {
-            let known = by_start.get(&(&*file.name, offset)).copied();
-            let known = known.filter(|piece| piece.end() <= file.bytes);
+            let known = by_start
+                .get(&(&*file.name, offset))
+                .copied()
+                .filter(|piece| piece.end() <= file.bytes);
             let end = known.map_or(file.bytes.min((offset / grid + 1) * grid), BackupPiece::end);
             let bytes = (end - offset) as u32;
             extents.push((BackupExtent { file: number, offset, bytes }, known));

@@ -106,14 +106,17 @@ pub fn verify(
     };
     let nodes: Vec<NodeId> = set.nodes().filter(is_selected).collect();
     let bytes_of = |node: &NodeId| set.node(*node).map_or(0, |entry| entry.bytes);
-    let (mut done, total) = (0, 2 * nodes.iter().map(bytes_of).sum::<u64>());
+    let mut done = 0;
+    let total = 2 * nodes.iter().map(bytes_of).sum::<u64>();
     let mut advance = |bytes: u64| {
         done += bytes;
         progress(done, total);
     };
-    let (mut problems, mut contents) = (Vec::new(), BackupContents::new(set.view()));
+    let mut problems = Vec::new();
+    let mut contents = BackupContents::new(set.view());
     for node in &nodes {
-        let (dir, before) = (set.node_dir(*node), problems.len());
+        let dir = set.node_dir(*node);
+        let before = problems.len();
         let files = set.files(*node).map_err(|problem| problems.push(problem.into()));
         for piece in files.iter().flatten().flat_map(|file| &file.pieces) {
             match piece.read(set.dir(), *node) {
@@ -276,7 +279,8 @@ impl<'a> BackupContents<'a> {
             let mut report = |id, anchor: &KeyAddress, other: &KeyAddress| {
                 if let Some(entry) = self.registry.entry(other.bucket).filter(|it| !it.dropped) {
                     let bucket = entry.definition.name.to_string();
-                    let (anchor, key) = (anchor.key.clone(), other.key.clone());
+                    let anchor = anchor.key.clone();
+                    let key = other.key.clone();
                     partial.push(PartialTransaction { id, bucket, anchor, key });
                 }
             };

@@ -144,10 +144,8 @@ impl BackupSetWriter {
     }
 
     fn check_claim(&self) -> Result<(), BackupSetError> {
-        match claimed_by(&self.dir)? == Some(self.backup) {
-            true => Ok(()),
-            false => Err(BackupSetError::InUse { dir: self.dir.path.clone() }),
-        }
+        (claimed_by(&self.dir)? == Some(self.backup))
+            .ok_or_else(|| BackupSetError::InUse { dir: self.dir.path.clone() })
     }
 
     /// Removes the pieces of an interrupted backup that this one does not use, and checks that all
@@ -163,7 +161,8 @@ impl BackupSetWriter {
             files.flat_map(|file| &file.pieces).collect::<BTreeSet<&BackupPiece>>()
         };
         for (node, pieces) in stored {
-            let (dir, used) = (self.dir.join(node), pieces_of(node));
+            let dir = self.dir.join(node);
+            let used = pieces_of(node);
             let unused = pieces.iter().filter(|piece| !used.contains(piece));
             for name in unused.map(ToString::to_string).chain([FILE_LIST.into()]) {
                 drop(dir.join(name).remove());
@@ -251,19 +250,24 @@ impl BackupSetWriter {
 impl BackupSink for BackupSetWriter {
     fn candidates(&self, node: NodeId) -> Vec<BackupPiece> {
         let stored = |backup: &BackupLocation| pieces_in(&backup.join(node)).unwrap_or_default();
-        let previous =
-            self.previous.iter().flat_map(|previous| match previous.storage.is_remote() {
-                true => references_to(previous, node).unwrap_or_default(),
-                false => stored(previous),
-            });
+        let previous = self.previous.iter().flat_map(|previous| {
+            if previous.storage.is_remote() {
+                references_to(previous, node).unwrap_or_default()
+            } else {
+                stored(previous)
+            }
+        });
         stored(&self.dir).into_iter().chain(previous).collect()
     }
 
     async fn reuse(&self, node: NodeId, piece: &BackupPiece) -> Result<bool, BackupSetError> {
-        let (dir, previous, piece) = (self.dir.clone(), self.previous.clone(), piece.clone());
+        let dir = self.dir.clone();
+        let previous = self.previous.clone();
+        let piece = piece.clone();
         let is_damaged = self.is_previous_damaged.clone();
         let reuse = move || {
-            let (own, is_intact) = (piece.location(&dir, node), piece.read(&dir, node).is_ok());
+            let own = piece.location(&dir, node);
+            let is_intact = piece.read(&dir, node).is_ok();
             if dir.storage.is_remote() {
                 is_damaged.fetch_or(!is_intact && piece.stored_in.is_some(), Relaxed);
                 return Ok(is_intact);
@@ -310,15 +314,16 @@ fn check_previous(dir: &BackupLocation, previous: &BackupLocation) -> Result<(),
     if dir.storage.is_remote() || previous.storage.is_remote() {
         // The first two components are the scheme and the bucket.
         if dir.path.parent() != previous.path.parent() || dir.path.components().count() <= 2 {
-            let (dir, previous) = (dir.path.clone(), previous.path.clone());
+            let dir = dir.path.clone();
+            let previous = previous.path.clone();
             return Err(BackupSetError::NotSibling { dir, previous });
         }
         return BackupSet::open(previous.clone()).map(drop);
     }
-    match [MANIFEST, INCOMPLETE].iter().any(|name| previous.path.join(name).exists()) {
-        true => Ok(()),
-        false => Err(BackupSetError::Incomplete { dir: previous.path.clone() }),
-    }
+    [MANIFEST, INCOMPLETE]
+        .iter()
+        .any(|name| previous.path.join(name).exists())
+        .ok_or_else(|| BackupSetError::Incomplete { dir: previous.path.clone() })
 }
 
 /// Fails unless the directory is missing or empty, or holds an incomplete backup.
@@ -326,7 +331,7 @@ fn check_unused(dir: &BackupLocation) -> Result<(), BackupSetError> {
     let names = dir.list().map_err(io_error(dir))?;
     let has = |wanted| names.iter().any(|name| name == wanted);
     let is_unused = names.is_empty() || (has(INCOMPLETE) && !has(MANIFEST));
-    is_unused.then_some(()).ok_or_else(|| BackupSetError::NotEmpty { dir: dir.path.clone() })
+    is_unused.ok_or_else(|| BackupSetError::NotEmpty { dir: dir.path.clone() })
 }
 
 /// Creates and locks the `incomplete` file of a local directory.

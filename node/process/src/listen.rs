@@ -73,7 +73,7 @@ pub async fn advertised(config: &NodeConfig, view: Option<&View>) -> Address {
     if !config.is_advertise_guessed {
         return config.advertise.clone();
     }
-    let members = view.map_or(&[][..], View::members);
+    let members = view.map_or_default(View::members);
     let current = view.and_then(|view| view.member(config.node)).map(|member| &member.address);
     let is_own = |sockets: &[SocketAddr]| {
         let is_listened_on = |socket: &SocketAddr| {
@@ -87,8 +87,11 @@ pub async fn advertised(config: &NodeConfig, view: Option<&View>) -> Address {
     {
         return current.clone();
     }
-    let seeds = join_all(config.join.iter().map(resolve)).await;
-    let seeds: Vec<_> = seeds.into_iter().map(Result::unwrap_or_default).collect();
+    let seeds: Vec<_> = join_all(config.join.iter().map(resolve))
+        .await
+        .into_iter()
+        .map(Result::unwrap_or_default)
+        .collect();
     // A single entry is a name for the whole cluster, even while it resolves to one node.
     if let Some(index) = seeds.iter().position(|sockets| is_own(sockets) && seeds.len() > 1) {
         return config.join[index].clone();
@@ -118,9 +121,10 @@ fn is_local(socket: SocketAddr) -> bool {
     let can_bind = |at: SocketAddr| UdpSocket::bind((at.ip(), 0)).is_ok();
     // With `ip_nonlocal_bind`, every address can be bound. The route then decides, although it does
     // not reveal secondary addresses.
-    match can_bind(DEFAULT_ROUTES[usize::from(socket.is_ipv6())]) {
-        false => can_bind(socket),
-        true => socket.ip().is_loopback() || source_address(socket) == Some(socket.ip()),
+    if can_bind(DEFAULT_ROUTES[usize::from(socket.is_ipv6())]) {
+        socket.ip().is_loopback() || source_address(socket) == Some(socket.ip())
+    } else {
+        can_bind(socket)
     }
 }
 

@@ -242,8 +242,9 @@ async fn serve(
     monitor.set_starting("binding the listen addresses");
     let binding = async {
         let links = injectors.as_ref().map(|injectors| injectors.links.clone());
-        let bound = listen::bind(&config, &identity, links).await;
-        let quic = bound.map_err(|error| cannot_listen(&config, &directory, error))?;
+        let quic = listen::bind(&config, &identity, links)
+            .await
+            .map_err(|error| cannot_listen(&config, &directory, error))?;
         Ok::<_, NodeRunError>((quic, listen::advertised(&config, Some(&view)).await))
     };
     let (quic, advertised) = tokio::select! { biased;
@@ -316,7 +317,8 @@ async fn serve(
         tokio::spawn(Scope::Background.wrap(async move { active_faults.poll_file().await }))
     });
     let serving = tokio::spawn({
-        let (quic, node) = (quic.clone(), node.clone());
+        let quic = quic.clone();
+        let node = node.clone();
         async move { quic.serve(node).await }
     });
     let renewing = tokio::spawn({
@@ -427,7 +429,7 @@ fn storage_failed(store: Arc<dyn Store>, error: StoreError) -> NodeRunError {
 /// Time that a stopping node waits for its peers to be notified.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
-pub(crate) fn stored_view(store: &dyn Store) -> Result<Option<View>, StoreError> {
+fn stored_view(store: &dyn Store) -> Result<Option<View>, StoreError> {
     let Some(sealed) = store.read(Keyspace::Meta, rows::VIEW)? else { return Ok(None) };
     meta::open_value(rows::VIEW, &sealed).map(Some)
 }
@@ -452,7 +454,8 @@ async fn check_view(
         let reason = format!("the view has no member {}", config.node);
         return Err(ConfigError::View { path: path.into(), reason }.into());
     };
-    let (node, actual) = (member.id, member.datacenter);
+    let node = member.id;
+    let actual = member.datacenter;
     if let Some(setting) = config.bootstrap.datacenter.filter(|setting| *setting != actual) {
         let reason = format!(
             "the setting `datacenter` (or ATOLL_DATACENTER) is {setting}, but {node} belongs to \
@@ -483,7 +486,8 @@ async fn apply_and_follow(node: &Node, config: &NodeConfig) -> Result<(), StoreE
     let mut changes = node.access();
     tokio::spawn(async move {
         loop {
-            let (path, access) = (path.clone(), changes.borrow_and_update().clone());
+            let path = path.clone();
+            let access = changes.borrow_and_update().clone();
             let update = move || removal_record::update(&path, &access);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(update).await {
                 tracing::warn!(%error, "cannot update the removal record; revocations are stored \

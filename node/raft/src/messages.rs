@@ -130,8 +130,9 @@ impl Message {
 
     pub(crate) fn encode(&self) -> Bytes {
         let header = [&[VERSION][..], &self.to.0.to_be_bytes()].concat();
-        let message = postcard::serialize_with_flavor(&self.request, header);
-        message.expect("serializing to memory cannot fail").into()
+        postcard::serialize_with_flavor(&self.request, header)
+            .expect("serializing to memory cannot fail")
+            .into()
     }
 }
 
@@ -159,8 +160,7 @@ impl Request {
         if vote.leader.member.node() != from {
             return Err(format!("{from} sent a Raft message on behalf of another node"));
         }
-        let is_invalid = |id: &&LogId| id.index > INDEX_MAX || id.leader.term > vote.leader.term;
-        match log_ids.iter().find(is_invalid) {
+        match log_ids.iter().find(|id| id.index > INDEX_MAX || id.leader.term > vote.leader.term) {
             Some(LogId { leader, index }) => {
                 Err(format!("{from} sent the invalid log index {index} of term {}", leader.term))
             }

@@ -109,8 +109,14 @@ impl StoredLog {
     /// Returns the changes that restart the log from `view`, with `member` as its only voter. The
     /// new log has a higher term than any in the rows, and starts after their last index.
     pub fn restart_with_single_voter(&self, member: RaftMember, view: &View) -> Vec<RowChange> {
-        let entries = self.log.entries.values().map(|entry| entry.id);
-        let ids: Vec<LogId> = entries.chain(self.log.purged).chain(self.applied.last).collect();
+        let ids: Vec<LogId> = self
+            .log
+            .entries
+            .values()
+            .map(|entry| entry.id)
+            .chain(self.log.purged)
+            .chain(self.applied.last)
+            .collect();
         let leaders = ids.iter().map(|id| id.leader).chain(self.log.vote.map(|vote| vote.leader));
         let term = leaders.map(|leader| leader.term).max().unwrap_or(0) + 1;
         let index = ids.iter().map(|id| id.index).max().unwrap_or(0) + 1;

@@ -172,7 +172,7 @@ mod packed {
     use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer, de::Error as _};
 
     pub(super) fn pack(view: Option<&Arc<View>>) -> Vec<u8> {
-        view.map_or_else(Vec::new, |view| view.encode())
+        view.map_or_default(|view| view.encode())
     }
 
     pub(super) fn unpack(bytes: &[u8]) -> Result<Option<Arc<View>>, String> {

@@ -136,8 +136,9 @@ impl Voter {
             let machine = ViewStateMachine::new(host.clone(), stored.applied);
             let initialized = machine.initialized.clone();
             let network = Network { host: host.clone(), min_log_id };
-            let raft = Raft::new(me.0, Arc::new(config()), network, log.clone(), machine);
-            let raft = raft.await.map_err(io::Error::other)?;
+            let raft = Raft::new(me.0, Arc::new(config()), network, log.clone(), machine)
+                .await
+                .map_err(io::Error::other)?;
             if is_blank && founders.contains(&me) {
                 let founders: BTreeSet<u64> = founders.iter().map(|member| member.0).collect();
                 if let Err(error) = raft.initialize(founders).await {

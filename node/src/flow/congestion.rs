@@ -28,7 +28,8 @@ pub(super) struct CongestionWindow {
 impl CongestionWindow {
     /// Creates a window of `size` requests within its limits, for a link with the given ping time.
     pub(super) fn new(size: usize, limits: RangeInclusive<usize>, round_trip: Duration) -> Self {
-        let (units, latency_min) = (size * UNITS_PER_REQUEST, Duration::MAX);
+        let units = size * UNITS_PER_REQUEST;
+        let latency_min = Duration::MAX;
         CongestionWindow { units, limits, round_trip, latency_min, is_slow_start: true }
     }
 
@@ -44,11 +45,13 @@ impl CongestionWindow {
         // A request that just misses an fsync waits for two, without any overload.
         let service_time = self.latency_min.saturating_sub(self.round_trip);
         if latency > self.latency_min + service_time.max(TARGET_DELAY) {
-            (self.units, self.is_slow_start) = (self.units.saturating_sub(1), false);
+            self.units = self.units.saturating_sub(1);
+            self.is_slow_start = false;
         } else if is_in_use {
             self.units += if self.is_slow_start { UNITS_PER_REQUEST } else { 1 };
         }
-        let (min, max) = (*self.limits.start(), *self.limits.end());
+        let min = self.limits.start();
+        let max = self.limits.end();
         self.units = self.units.clamp(min * UNITS_PER_REQUEST, max * UNITS_PER_REQUEST);
     }
 }

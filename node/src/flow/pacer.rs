@@ -13,7 +13,7 @@ use std::{
     pin::pin,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     task::Poll,
     time::Duration,
@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
     time::Instant,
+    time::sleep_until,
 };
 
 use crate::request::load_shedding::LoadShedder;
@@ -84,17 +85,18 @@ pub(crate) struct WorkSlice<'a> {
 
 impl Pacer {
     pub(crate) fn new(load_shedder: Arc<LoadShedder>) -> Self {
-        let (started, turn) = (Instant::now(), Semaphore::new(1));
+        let started = Instant::now();
+        let turn = Semaphore::new(1);
         Pacer { load_shedder, started, served_ms: 0.into(), turn, next_start: started.into() }
     }
 
     /// Records a client request that arrived directly or through another coordinator.
     pub(crate) fn record_request(&self, now: Instant) {
         let ms = now.saturating_duration_since(self.started).as_millis();
-        let served_ms = u64::try_from(ms).unwrap_or(u64::MAX - 1) + 1;
+        let served_ms = ms as u64 + 1;
         // A store would take the cache line from the other threads at every request.
-        if self.served_ms.load(Ordering::Relaxed) != served_ms {
-            self.served_ms.store(served_ms, Ordering::Relaxed);
+        if self.served_ms.load(Relaxed) != served_ms {
+            self.served_ms.store(served_ms, Relaxed);
         }
     }
 
@@ -104,7 +106,7 @@ impl Pacer {
     }
 
     fn load(&self) -> ClientLoad {
-        let served_ms = self.served_ms.load(Ordering::Relaxed).checked_sub(1);
+        let served_ms = self.served_ms.load(Relaxed).checked_sub(1);
         match served_ms.map(|ms| (self.started + Duration::from_millis(ms)).elapsed()) {
             Some(idle) if idle < HEAVY_LOAD_INTERVAL => ClientLoad::Heavy,
             Some(idle) if idle < LIGHT_LOAD_INTERVAL => ClientLoad::Light,
@@ -128,7 +130,7 @@ impl Pacer {
             turn = Some(self.turn.acquire().await.expect("the semaphore is never closed"));
             let next_start = *self.next_start.lock();
             if next_start > Instant::now() + TIMER_RESOLUTION {
-                tokio::time::sleep_until(next_start).await;
+                sleep_until(next_start).await;
             }
         }
         WorkSlice { pacer: self, started_at: Instant::now(), turn }
@@ -157,7 +159,7 @@ impl Pacer {
                 load => {
                     let pause = pause_after(worked, Duration::ZERO, load);
                     let latest = Instant::now() + pause * SHARERS_MAX;
-                    tokio::time::sleep_until(self.charge(worked, pause).min(latest)).await;
+                    sleep_until(self.charge(worked, pause).min(latest)).await;
                 }
             }
         }
@@ -184,9 +186,10 @@ impl WorkSlice<'_> {
             return;
         }
         let now = Instant::now();
-        let pause = match pacer.load_shedder.all_keep_up(now) {
-            true => pause_after(ready - started_at, now - ready, pacer.load()),
-            false => PAUSE_MAX,
+        let pause = if pacer.load_shedder.all_keep_up(now) {
+            pause_after(ready - started_at, now - ready, pacer.load())
+        } else {
+            PAUSE_MAX
         };
         pacer.charge(now - started_at, pause);
     }

@@ -155,7 +155,8 @@ impl Window {
         rows: usize,
         sizes: &RangeInclusive<usize>,
     ) -> Result<Permit<'_>, Option<Instant>> {
-        let (now, mut state) = (Instant::now(), self.state.lock());
+        let now = Instant::now();
+        let mut state = self.state.lock();
         let bytes_limit = state.bytes_limit;
         let bytes = (bytes_limit / PAGES).clamp(*sizes.start(), *sizes.end());
         let rows_limit = state.congestion.size().min(bytes_limit / ROW_BYTES_MIN);

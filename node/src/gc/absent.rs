@@ -35,7 +35,7 @@ use atoll_wire::{GcStep, Shard, ShardWatermarks, relay::hinted_datacenter};
 use itertools::Itertools;
 use parking_lot::MutexGuard;
 use serde::{Deserialize, Serialize};
-use tokio::time::Instant;
+use tokio::{time::Instant, time::sleep};
 
 use super::{GarbageCollector, call_member, partition_ranges, step_request};
 use crate::{
@@ -156,12 +156,13 @@ pub(crate) async fn report_loop(
     member: NodeId,
     period: Duration,
 ) {
-    let (cluster, started_at) = (&collector.cluster, collector.clock.now());
+    let cluster = &collector.cluster;
+    let started_at = collector.clock.now();
     let mut refresh_at = started_at;
     if cluster.is_large() {
         // Spread the requests over one period, because all members may have started together.
         let (position, peers) = probe_schedule::position(&cluster.view(), cluster.id, member);
-        tokio::time::sleep(period * position / peers).await;
+        sleep(period * position / peers).await;
     }
     while cluster.view().member(member).is_some() {
         let is_starting = collector.clock.now() < started_at + period * STARTUP_PERIODS;
@@ -180,7 +181,7 @@ pub(crate) async fn report_loop(
         let is_missing = !reports(&collector).by_member.contains_key(&member);
         let divisor = if is_starting && is_missing { STARTUP_REQUESTS_PER_PERIOD } else { 1 };
         let slowdown = probe_schedule::slowdown(&cluster.view());
-        tokio::time::sleep(period / (divisor / slowdown).max(1)).await;
+        sleep(period / (divisor / slowdown).max(1)).await;
     }
     reports(&collector).by_member.remove(&member);
 }
@@ -213,7 +214,7 @@ async fn request_report(collector: &Arc<GarbageCollector>, member: NodeId) -> Op
             && older.as_ref().is_none_or(|older| !older.covers(&view, *partition))
     };
     let pending = view.partitions().all().filter(is_pending).collect();
-    let mut delivered = older.map(|older| older.delivered).unwrap_or_default();
+    let mut delivered = older.map_or_default(|older| older.delivered);
     for (partition, dots) in clean.into_iter().filter(|(_, dots)| !dots.is_none()) {
         delivered.entry(partition).or_default().join(&dots);
     }
@@ -229,7 +230,8 @@ pub(super) fn build_report(
     range: RangeInclusive<Partition>,
     epoch: Epoch,
 ) -> ShardWatermarks {
-    let (view, incarnation) = (replica.cluster.view(), replica.lifecycle.incarnation_state());
+    let view = replica.cluster.view();
+    let incarnation = replica.lifecycle.incarnation_state();
     let mut report = ShardWatermarks::new();
     // The dots come first: the hint of each is stored in the step that assigns it.
     for partition in view.partitions().all().filter(|partition| range.contains(partition)) {
@@ -329,15 +331,17 @@ pub(super) fn find_risk(
     shard: Shard,
     proposed: &GcWatermark,
 ) -> Option<String> {
-    let (me, view) = (collector.cluster.id, collector.cluster.view());
+    let me = collector.cluster.id;
+    let view = collector.cluster.view();
     let absent = in_datacenters_of(&view, me, absent, shard);
     let is_owner = owns(&view, me, shard);
     if !is_owner && proposed.context().iter().all(|interval| interval.actor.node != me.0) {
         return None; // Any other event that this node has held is also on its coordinator.
     }
-    let new_dots = match is_owner && !mutation::is_on(Mutation::CoverAbsentDots) {
-        true => proposed.context().without(collector.replica.watermarks.get(shard).context()),
-        false => CausalContext::new(),
+    let new_dots = if is_owner && !mutation::is_on(Mutation::CoverAbsentDots) {
+        proposed.context().without(collector.replica.watermarks.get(shard).context())
+    } else {
+        CausalContext::new()
     };
     let reports = reports(collector);
     absent.iter().find_map(|member| {
@@ -371,13 +375,14 @@ pub(super) fn find_risk(
 fn advice(view: &View, absent: &[NodeId]) -> String {
     let (dead, down): (Vec<&NodeId>, Vec<&NodeId>) =
         absent.iter().partition(|id| view.is_dead(**id));
-    let (nodes, advice) = match down.is_empty() {
-        true => (dead, "must finish leaving the ring first (see `atoll ring moves`)"),
-        false => (
+    let (nodes, advice) = if down.is_empty() {
+        (dead, "must finish leaving the ring first (see `atoll ring moves`)")
+    } else {
+        (
             down,
             "must be started or reconnected before the next round; use `atoll cluster leave \
              --dead` only for a node that is permanently lost",
-        ),
+        )
     };
     let names = nodes.iter().join(" and ");
     format!("{names} {advice}")

@@ -71,7 +71,8 @@ struct DueKey {
 
 impl Expirer<'_> {
     async fn pass(&mut self) -> Result<(), StoreError> {
-        let (cluster, index) = (&self.collector.cluster, &self.collector.replica.indexes.lifetimes);
+        let cluster = &self.collector.cluster;
+        let index = &self.collector.replica.indexes.lifetimes;
         let is_retry_due = |(since, count): &mut (Instant, u32)| {
             cluster.clock.now() >= *since + (RETRY_DELAY_PER_KEY * *count).min(RETRY_DELAY_MAX)
         };
@@ -131,7 +132,8 @@ impl Expirer<'_> {
     }
 
     async fn delete_due(&mut self) -> Result<(), StoreError> {
-        let (collector, due) = (self.collector, std::mem::take(&mut self.due));
+        let collector = self.collector;
+        let due = std::mem::take(&mut self.due);
         if due.is_empty() {
             return Ok(());
         }

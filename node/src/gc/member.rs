@@ -124,8 +124,11 @@ fn required_watermarks(
     last: Partition,
 ) -> ShardWatermarks {
     let state = collector.state.lock();
-    let required = state.required.range(shards_of(first, last));
-    required.map(|(shard, (watermark, _))| (*shard, watermark.clone())).collect()
+    state
+        .required
+        .range(shards_of(first, last))
+        .map(|(shard, (watermark, _))| (*shard, watermark.clone()))
+        .collect()
 }
 
 /// Joins a round. Responds with the shards for which all data on this node is in an owner's

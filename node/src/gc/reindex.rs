@@ -8,7 +8,6 @@ use std::{sync::Arc, time::Duration};
 
 use atoll_ring::Partition;
 use atoll_wire::bucket::IndexKind;
-use bytes::Bytes;
 
 use super::GarbageCollector;
 use crate::{
@@ -46,8 +45,10 @@ async fn rebuild_requested(replica: &LocalReplica) -> Result<(), StoreError> {
             u32::from(*range.start())..partitions.count().min(u32::from(*range.end()) + 1);
         replica.buckets.builds.restart(|(_, kind)| kind == IndexKind::Values, affected);
         if rows::is_every_partition(&range) {
-            let is_secondary = |(_, kind)| matches!(kind, IndexKind::Secondary(_));
-            replica.buckets.builds.restart(is_secondary, ALL_PARTITIONS);
+            replica
+                .buckets
+                .builds
+                .restart(|(_, kind)| matches!(kind, IndexKind::Secondary(_)), ALL_PARTITIONS);
         }
         for partition in partitions.all() {
             if range.contains(&partition.0) {
@@ -63,7 +64,7 @@ async fn rebuild(replica: &LocalReplica, partition: Partition) -> Result<(), Sto
     let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), None);
     let mut pages = replica.disk.pages(RowScan { rows_max: PAGE_ROWS, ..scan });
     while let Some(page) = pages.next().await? {
-        let mut indexed: Vec<Bytes> = Vec::new();
+        let mut indexed = Vec::new();
         for (digest_row, value) in &page {
             let row = rows::data_of_digest(digest_row);
             if lifetime_rows::entry(&row, RecordSummary::read(value).lifetime).is_some() {

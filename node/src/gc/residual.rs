@@ -36,8 +36,10 @@ async fn bucket_residuals(
     replica: &LocalReplica,
     bucket: BucketId,
 ) -> Result<ResidualReport, StoreError> {
-    let (trees, now_ms) = (&replica.trees, replica.cluster.time.estimate_ms());
-    let (mut expired, mut pages_left) = (0, PAGES_MAX);
+    let trees = &replica.trees;
+    let now_ms = replica.cluster.time.estimate_ms();
+    let mut expired = 0;
+    let mut pages_left = PAGES_MAX;
     let is_due = |row: &Bytes| lifetime_rows::expiry_ms(row).is_some_and(|end| end <= now_ms);
     for partition in replica.cluster.view().partitions().all() {
         trees.built(partition).await; // Until then, its tombstones are not counted.
@@ -47,8 +49,11 @@ async fn bucket_residuals(
         while pages_left > 0 && after.as_ref().is_some_and(is_due) {
             let scan = RowScan::new(Keyspace::Lifetimes, &prefix, after);
             let page = replica.disk.read_page(RowScan { rows_max: 256, ..scan }).await?;
-            let due = page.rows.iter().filter(|(entry, _)| is_due(entry));
-            let due = due.filter_map(|(entry, _)| lifetime_rows::decode(entry));
+            let due = page
+                .rows
+                .iter()
+                .filter(|(entry, _)| is_due(entry))
+                .filter_map(|(entry, _)| lifetime_rows::decode(entry));
             expired += due.filter(|(row, _)| bucket_of_row(row) == bucket).count() as u64;
             after = page.next;
             pages_left -= usize::from(after.as_ref().is_some_and(is_due));
@@ -65,7 +70,8 @@ async fn bucket_residuals(
 }
 
 fn key_residuals(replica: &LocalReplica, row: &Bytes) -> Result<ResidualReport, StoreError> {
-    let (disk, mut residual_rows) = (&replica.disk, Vec::new());
+    let disk = &replica.disk;
+    let mut residual_rows = Vec::new();
     let mut add = |kind, value: Option<Bytes>| {
         residual_rows.extend(value.map(|bytes| (kind, bytes.len() as u64)))
     };

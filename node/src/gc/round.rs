@@ -26,8 +26,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_antientropy::GcWatermark;
 use atoll_ring::{NodeId, Partition, View};
-use atoll_wire::{GcBlocker, GcReply, GcRequest, GcStep, Shard, ShardWatermarks};
+use atoll_wire::{GcBlocker, GcReply, GcRequest, GcStep, ShardWatermarks};
 use futures_util::future::try_join_all;
+use tokio::time::sleep;
 
 use super::{
     BlockedPartitions, GarbageCollector, GcStepError, RING_CHANGING, absent, call_member, leader,
@@ -52,7 +53,7 @@ pub(crate) async fn leader_loop(collector: Arc<GarbageCollector>, period: Durati
     let mut blocked = BlockedPartitions::new();
     let mut idle_periods = 0;
     loop {
-        tokio::time::sleep(period).await;
+        sleep(period).await;
         let previous = std::mem::take(&mut blocked);
         let is_requested = std::mem::take(&mut collector.state.lock().is_round_requested);
         if leader(cluster) != cluster.id {
@@ -108,10 +109,10 @@ impl GcRound<'_> {
         if self.watermarks.is_empty() {
             return Ok(());
         }
-        tokio::time::sleep(period / FENCE_DELAY_DIVISOR).await;
+        sleep(period / FENCE_DELAY_DIVISOR).await;
         self.retain_verified(self.call_all(GcStep::Fence).await?);
         while self.call_all(GcStep::Compare).await?.values().any(|(response, _)| response.pending) {
-            tokio::time::sleep(period / POLLS_PER_PERIOD).await;
+            sleep(period / POLLS_PER_PERIOD).await;
         }
         // Confirm: an owner that finished early may have lost a record before the last owner
         // fetched it.
@@ -131,7 +132,7 @@ impl GcRound<'_> {
             highest.entry(*shard).or_default().join(watermark);
         }
         for (shard, watermark) in highest {
-            let Shard { partition, .. } = shard;
+            let partition = shard.partition;
             let has_watermark = |owner| {
                 current.get(owner).and_then(|(_, watermarks)| watermarks.get(&shard))
                     == Some(&watermark)
@@ -179,8 +180,8 @@ impl GcRound<'_> {
             },
             ..step_request(step_kind, self.number, self.partitions, &self.watermarks)
         };
-        let members = self.view.member_ids();
-        let members: Vec<NodeId> = members.filter(|id| !self.absent.contains(id)).collect();
+        let members: Vec<NodeId> =
+            self.view.member_ids().filter(|id| !self.absent.contains(id)).collect();
         let calls: Vec<_> = members
             .iter()
             .map(|member| call_member(self.collector, *member, request.clone()))

@@ -20,7 +20,7 @@ use atoll_wire::{BucketId, Shard, ShardWatermarks};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{time::Instant, time::sleep};
 
 use super::{GarbageCollector, PASSES_PER_PERIOD};
 use crate::{
@@ -104,8 +104,9 @@ enum SweepOutcome {
 
 impl GcSweeper<'_> {
     async fn run(&self, period: Duration) -> Result<(), StoreError> {
-        let (collector, mut reclaimed_at) = (self.collector, 0);
-        tokio::time::sleep(period / PASSES_PER_PERIOD).await;
+        let collector = self.collector;
+        let mut reclaimed_at = 0;
+        sleep(period / PASSES_PER_PERIOD).await;
         self.for_each_partition(|partition| discover_buckets(&collector.replica, partition))
             .await?;
         loop {
@@ -120,7 +121,7 @@ impl GcSweeper<'_> {
                 collector.replica.disk.reclaim();
                 reclaimed_at = collected;
             }
-            tokio::time::sleep(period / PASSES_PER_PERIOD).await;
+            sleep(period / PASSES_PER_PERIOD).await;
         }
     }
 
@@ -129,7 +130,8 @@ impl GcSweeper<'_> {
         &self,
         work: impl Fn(Partition) -> F,
     ) -> Result<(), StoreError> {
-        let (partitions, work) = (self.collector.cluster.view().partitions(), &work);
+        let partitions = self.collector.cluster.view().partitions();
+        let work = &work;
         let worker = |first| async move {
             for partition in partitions.all().skip(first).step_by(CONCURRENT_PARTITIONS) {
                 work(partition).await?;
@@ -140,7 +142,8 @@ impl GcSweeper<'_> {
     }
 
     async fn sweep_partition(&self, partition: Partition) -> Result<(), StoreError> {
-        let (collector, replica) = (self.collector, &self.collector.replica);
+        let collector = self.collector;
+        let replica = &collector.replica;
         let (waiting, is_raised) = waiting_shards(collector, partition);
         let mut required = ShardWatermarks::new();
         for bucket in replica.indexes.lifetimes.buckets_with_tombstones(partition) {
@@ -155,7 +158,8 @@ impl GcSweeper<'_> {
                 self.sweep_bucket(partition, bucket, &mut required).await?;
             }
         }
-        let (now, mut state) = (collector.clock.now(), collector.state.lock());
+        let now = collector.clock.now();
+        let mut state = collector.state.lock();
         for (shard, watermark) in required {
             state.required.entry(shard).or_insert((GcWatermark::NONE, now)).0.join(&watermark);
         }
@@ -168,12 +172,14 @@ impl GcSweeper<'_> {
         bucket: BucketId,
         required: &mut ShardWatermarks,
     ) -> Result<(), StoreError> {
-        let (collector, replica) = (self.collector, &self.collector.replica);
+        let collector = self.collector;
+        let replica = &collector.replica;
         let prefix = lifetime_rows::tombstones(partition, &bucket.0);
         // Each page waits twice for the I/O pool, which is slow on a busy node. Large pages let the
         // rate of the sweep rise with its backlog.
         let mut pages = replica.disk.pages(RowScan::new(Keyspace::Lifetimes, &prefix, None));
-        let (mut has_remaining, mut postponed) = (false, 0u32);
+        let mut has_remaining = false;
+        let mut postponed = 0u32;
         replica.indexes.lifetimes.begin_tombstone_scan(partition, bucket);
         while let Some(page) = pages.next().await? {
             let entries = page.iter().filter_map(|(entry, _)| lifetime_rows::decode(entry));
@@ -263,7 +269,8 @@ fn collect(
 /// Forgets the required watermarks of a partition that are no longer needed. Returns the shards
 /// that still wait for a round, and whether a watermark was raised since the last call.
 fn waiting_shards(collector: &GarbageCollector, partition: Partition) -> (BTreeSet<Shard>, bool) {
-    let (cluster, replica) = (&collector.cluster, &collector.replica);
+    let cluster = &collector.cluster;
+    let replica = &collector.replica;
     let mut state = collector.state.lock();
     let is_raised = state.raised.remove(&partition);
     let is_obsolete = |shard: &Shard, (watermark, _): &mut (GcWatermark, Instant)| {

@@ -69,8 +69,8 @@ const DEFAULT_REPLICAS: u8 = 3;
 impl Proposal {
     /// Returns each founder with its ID. Founders without one take the lowest unused IDs in order.
     pub fn members(&self) -> impl Iterator<Item = (NodeId, &Host)> {
-        let is_unused = |id: &NodeId| self.founders.iter().all(|host| host.node != Some(*id));
-        let mut unused = (1..).map(NodeId).filter(is_unused);
+        let mut unused =
+            (1..).map(NodeId).filter(|id| self.founders.iter().all(|host| host.node != Some(*id)));
         self.founders.iter().map(move |host| {
             (host.node.or_else(|| unused.next()).expect("the sequence is infinite"), host)
         })
@@ -78,17 +78,19 @@ impl Proposal {
 
     /// Computes the initial view. The error is a human-readable reason.
     pub fn view(&self) -> Result<View, String> {
-        let members = self.members().map(|(id, host)| Member {
-            id,
-            incarnation: 0,
-            address: host.address.clone(),
-            client_address: host.client_address.clone(),
-            datacenter: host.datacenter.unwrap_or_default(),
-            zone: host.zone.clone(),
-            weight: host.weight,
-            state: MemberState::Active,
-        });
-        let members: Vec<Member> = members.collect();
+        let members: Vec<Member> = self
+            .members()
+            .map(|(id, host)| Member {
+                id,
+                incarnation: 0,
+                address: host.address.clone(),
+                client_address: host.client_address.clone(),
+                datacenter: host.datacenter.unwrap_or_default(),
+                zone: host.zone.clone(),
+                weight: host.weight,
+                state: MemberState::Active,
+            })
+            .collect();
         let replicas = match &self.parameters.replicas {
             Some(counts) => counts.for_new_cluster(&members).map_err(|error| error.to_string())?,
             None => members.iter().fold(Replicas::default(), |mut counts, member| {
@@ -98,8 +100,9 @@ impl Proposal {
             }),
         };
         let partitions = Partitions::new(self.parameters.partitions).map_err(|e| e.to_string())?;
-        let created = View::create_with(self.cluster, partitions, &replicas, members);
-        created.map(|(view, _)| view).map_err(|error| error.to_string())
+        Ok(View::create_with(self.cluster, partitions, &replicas, members)
+            .map_err(|error| error.to_string())?
+            .0)
     }
 }
 
@@ -184,7 +187,8 @@ pub(crate) async fn answer(
     caller: Caller,
     inquiry: Inquiry,
 ) -> Response {
-    let (cluster, view) = (&membership.cluster, membership.cluster.view());
+    let cluster = &membership.cluster;
+    let view = cluster.view();
     let Some(me) = view.member(cluster.id) else {
         return Response::Refused(format!("{} was removed from the ring", cluster.id));
     };
@@ -247,8 +251,9 @@ async fn register(membership: &Membership, caller: &Caller, host: Host) -> Resul
     if let Some(member) = view.members().iter().find(|member| member.address == address) {
         return Err(format!("{} is registered at {address}", member.id));
     }
-    let datacenter = datacenter.map_or_else(|| view.default_datacenter(), Ok);
-    let datacenter = datacenter.map_err(|error| error.to_string())?;
+    let datacenter = datacenter
+        .map_or_else(|| view.default_datacenter(), Ok)
+        .map_err(|error| error.to_string())?;
     let node = fixed.or_else(|| view.next_id()).ok_or("all node IDs are used")?;
     let command = MembershipCommand::Register { node, address, datacenter, zone, weight };
     membership.log.propose(command).await.map_err(|error| error.to_string())?;
@@ -307,7 +312,8 @@ impl Survey {
     /// Returns the transitive closure of the `join` lists: its addresses, and the other candidates
     /// that answered there. The advertised address of each candidate counts as listed.
     fn listed<'a>(&'a self, me: &'a Candidate) -> (BTreeSet<&'a Address>, Vec<&'a Candidate>) {
-        let (mut addresses, mut candidates) = (BTreeSet::new(), BTreeMap::new());
+        let mut addresses = BTreeSet::new();
+        let mut candidates = BTreeMap::new();
         let mut queue: Vec<&Address> = me.join.iter().collect();
         while let Some(address) = queue.pop() {
             if *address == me.host.address || !addresses.insert(address) {
@@ -369,7 +375,9 @@ pub fn decide(me: &Candidate, survey: &Survey, new_cluster: Option<ClusterId>) -
 /// Founds the promised cluster if all founders have promised it. Withdraws if one never will, but
 /// only after all have answered, because a silent one may have founded the cluster.
 fn follow_promise(me: &Candidate, promise: &Proposal, survey: &Survey) -> Step {
-    let (mut silent, mut undecided, mut is_refused) = (Vec::new(), Vec::new(), false);
+    let mut silent = Vec::new();
+    let mut undecided = Vec::new();
+    let mut is_refused = false;
     for founder in promise.founders.iter().filter(|founder| founder.ticket != me.host.ticket) {
         let same = survey.candidates().find(|other| other.host.ticket == founder.ticket);
         let successor = || survey.candidates().find(|other| other.host.address == founder.address);
@@ -432,7 +440,8 @@ fn founders<'a>(me: &'a Candidate, survey: &'a Survey) -> Result<Vec<&'a Candida
         }
     }
     if all.len() < parameters.expect as usize {
-        let (found, expect) = (all.len(), parameters.expect);
+        let found = all.len();
+        let expect = parameters.expect;
         return Err(format!("waiting for {expect} hosts, but `join` leads to only {found}"));
     }
     Ok(all)
@@ -447,9 +456,10 @@ fn agree(me: &Candidate, founders: &[&Candidate], new_cluster: Option<ClusterId>
     let hosts: Vec<Host> = founders.iter().map(|founder| founder.host.clone()).collect();
     let mut promises = founders.iter().filter_map(|founder| founder.promise.as_ref());
     if let Some(proposal) = promises.find(|proposal| proposal.founders.contains(&me.host)) {
-        return match proposal.founders == hosts {
-            true => Step::Promise(proposal.clone()),
-            false => Step::Withdraw,
+        return if proposal.founders == hosts {
+            Step::Promise(proposal.clone())
+        } else {
+            Step::Withdraw
         };
     }
     let tickets: Vec<Ticket> = hosts.iter().map(|host| host.ticket).collect();

@@ -36,7 +36,7 @@ use atoll_transport::BoxFuture;
 use bytes::Bytes;
 use itertools::Itertools;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{time::Instant, time::sleep};
 
 use super::{LogStatus, Membership, MembershipLog, MembershipProposeError, identity};
 use crate::cluster::Cluster;
@@ -136,7 +136,7 @@ impl MembershipLog for RaftLog {
     }
 
     fn status(&self) -> LogStatus {
-        self.0.membership().map(|membership| self.0.status(&membership)).unwrap_or_default()
+        self.0.membership().map_or_default(|membership| self.0.status(&membership))
     }
 
     fn set_voters(&self, voters: Vec<NodeId>) -> BoxFuture<Result<(), MembershipProposeError>> {
@@ -244,7 +244,7 @@ impl RaftShared {
                     "no leader was elected; {summary}"
                 )));
             }
-            tokio::time::sleep(LEADER_POLL_INTERVAL).await;
+            sleep(LEADER_POLL_INTERVAL).await;
         }
     }
 
@@ -287,8 +287,11 @@ impl RaftShared {
                 && status.has_recent_majority
                 && reachability.is_majority()
         });
-        let leader = running.as_ref().and_then(|running| running.status().leader);
-        let leader = leader.map(RaftMember::node).filter(|_| reachability.is_majority());
+        let leader = running
+            .as_ref()
+            .and_then(|running| running.status().leader)
+            .map(RaftMember::node)
+            .filter(|_| reachability.is_majority());
         let frozen = match (reachability.is_majority(), &running) {
             (false, _) => reachability.summary(),
             (true, Some(_)) if leader.is_none() => {
@@ -319,19 +322,22 @@ impl RaftShared {
         if membership.lifecycle.actor().is_none() {
             return Err("the node is not serving yet".into());
         }
-        let me = membership.raft_member()?;
-        let me = me.ok_or("the node has lost its votes and needs a new voter ID")?;
+        let me = membership
+            .raft_member()?
+            .ok_or("the node has lost its votes and needs a new voter ID")?;
         // A voter ID obtained since startup has no earlier votes that could be lost.
-        let highest = match membership.lifecycle.boot_info.voter == Some(me.voter_id().into()) {
-            true => rejoin::highest_position(membership).await?,
-            false => LogPosition::default(),
+        let highest = if membership.lifecycle.boot_info.voter == Some(me.voter_id().into()) {
+            rejoin::highest_position(membership).await?
+        } else {
+            LogPosition::default()
         };
         let stored = membership.read_log().await?;
         let host =
             NodeHost { disk: membership.disk.clone(), membership: Arc::downgrade(membership) };
         let founders = founders(&membership.cluster.view());
-        let running = Voter::start(Arc::new(host), me, stored, highest, founders).await;
-        let running = running.map_err(|error| error.to_string())?;
+        let running = Voter::start(Arc::new(host), me, stored, highest, founders)
+            .await
+            .map_err(|error| error.to_string())?;
         tracing::info!(node = %me.node(), voter_id = me.voter_id(), "started voting on the membership log");
         let mut state = self.state.lock();
         state.running = Some(running.clone());
@@ -377,14 +383,14 @@ async fn confirm_leadership(
             {
                 return Err(MembershipProposeError::NotLeader(leader));
             }
-            tokio::time::sleep(MAJORITY_RETRY_DELAY).await;
+            sleep(MAJORITY_RETRY_DELAY).await;
         }
         Ok(())
     };
     let frozen = async {
         let until = membership.clock.now() + MAJORITY_TIMEOUT;
         loop {
-            tokio::time::sleep(MAJORITY_RETRY_DELAY).await;
+            sleep(MAJORITY_RETRY_DELAY).await;
             let reachability = voter_reachability(membership);
             if !reachability.is_majority() {
                 return reachability.summary();
@@ -419,9 +425,12 @@ struct VoterReachability {
 
 fn voter_reachability(membership: &Membership) -> VoterReachability {
     let view = membership.cluster.view();
-    let is_reachable = |voter: &NodeId| match *voter == membership.cluster.id {
-        true => membership.lifecycle.actor().is_some(),
-        false => membership.cluster.failure_detector.is_up(*voter),
+    let is_reachable = |voter: &NodeId| {
+        if *voter == membership.cluster.id {
+            membership.lifecycle.actor().is_some()
+        } else {
+            membership.cluster.failure_detector.is_up(*voter)
+        }
     };
     let voters = view.voters().iter().copied().filter(is_reachable).collect();
     VoterReachability { voters, total: view.voters().len() }
@@ -465,7 +474,7 @@ async fn supervise(membership: Arc<Membership>, shared: Arc<RaftShared>) {
     let mut last_reason = String::new();
     let mut leader_seen_at = membership.clock.now();
     loop {
-        tokio::time::sleep(SUPERVISOR_INTERVAL).await;
+        sleep(SUPERVISOR_INTERVAL).await;
         if shared.state.lock().closed {
             return;
         }

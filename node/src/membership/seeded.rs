@@ -107,8 +107,7 @@ struct SeededLogHandle {
 
 impl MembershipLog for SeededLogHandle {
     fn attach(&self, membership: &Arc<Membership>) {
-        let mut state = self.log.state.lock();
-        state.nodes.insert(self.me, Arc::downgrade(membership));
+        self.log.state.lock().nodes.insert(self.me, Arc::downgrade(membership));
     }
 
     fn propose(
@@ -144,8 +143,10 @@ impl MembershipLog for SeededLogHandle {
             let unknown = |reason: &str| MembershipProposeError::Unknown(reason.to_owned());
             let membership = membership.ok_or_else(|| unknown("the node is stopping"))?;
             let history = log.entries_since(membership.cluster.view().epoch());
-            let adopted = membership.adopt(View::clone(&head), history, Vec::new()).await;
-            adopted.map_err(|error| unknown(&error.to_string()))?;
+            membership
+                .adopt(View::clone(&head), history, Vec::new())
+                .await
+                .map_err(|error| unknown(&error.to_string()))?;
             let (entry, view, is_delivered) = {
                 let mut state = log.state.lock();
                 if !state.has_majority {
@@ -156,14 +157,15 @@ impl MembershipLog for SeededLogHandle {
                 let view = state.head.apply(&entry)?;
                 state.head = Arc::new(view.clone());
                 state.entries.push(entry.clone());
-                let lost = state.lost_replies_per_mille;
-                let is_delivered = state.rng.below(1000) >= lost;
+                let is_delivered = state.rng.below(1000) >= state.lost_replies_per_mille;
                 (entry, view, is_delivered)
             };
             let epoch = entry.epoch;
             // Later entries may already have been adopted.
-            let adopted = membership.adopt(view, vec![entry], Vec::new()).await;
-            adopted.map_err(|error| unknown(&error.to_string()))?;
+            membership
+                .adopt(view, vec![entry], Vec::new())
+                .await
+                .map_err(|error| unknown(&error.to_string()))?;
             if is_delivered { Ok(epoch) } else { Err(unknown("the reply was lost")) }
         })
     }
@@ -174,10 +176,8 @@ impl MembershipLog for SeededLogHandle {
 
     fn status(&self) -> LogStatus {
         let state = self.log.state.lock();
-        let frozen = match state.has_majority {
-            true => String::new(),
-            false => frozen(&state.head).to_string(),
-        };
+        let frozen =
+            if state.has_majority { String::new() } else { frozen(&state.head).to_string() };
         LogStatus {
             leader: state.leader,
             is_leader: state.leader == Some(self.me) && state.has_majority,

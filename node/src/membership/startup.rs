@@ -107,7 +107,7 @@ pub(crate) async fn record_start(
         Some(reason) => DiskHistory::Lost(String::from_utf8_lossy(reason).into_owned()),
         None => disk_history,
     };
-    let marked = disk.volatile_mark().map(VolatileMark::take).unwrap_or_default();
+    let marked = disk.volatile_mark().map_or_default(VolatileMark::take);
     let disk_history = match mark::describe_lost_commits(disk.commit(), marked.commit) {
         // A cluster's only node could never recover, and its operator has chosen this copy.
         Some(reason)
@@ -140,10 +140,8 @@ pub(crate) async fn record_start(
             }
             writes.push(meta::write(rows::LOST, reason.as_bytes()));
         }
-        DiskHistory::None | DiskHistory::Intact if is_first => {
-            writes.push(identity::write(incarnation));
-        }
-        DiskHistory::None | DiskHistory::Intact => {}
+        _ if is_first => writes.push(identity::write(incarnation)),
+        _ => {}
     }
     disk.write_durably(writes).await?;
     let voter = identity::stored_voter_id(disk)?;
@@ -247,8 +245,9 @@ fn apply_reply(
     peer: NodeId,
     reply: &RecallReply,
 ) -> Result<Option<String>, StoreError> {
-    let (cluster, boot_info, known_start) =
-        (&replica.cluster, &replica.lifecycle.boot_info, reply.start);
+    let cluster = &replica.cluster;
+    let boot_info = &replica.lifecycle.boot_info;
+    let known_start = reply.start;
     if reply.is_duplicate {
         return Err(StoreError(format!(
             "another process is running as {}: {peer} just reached it. One of the two uses a copy \
@@ -370,7 +369,8 @@ async fn call_with_retry<M: Message + Clone>(
     peer: NodeId,
     request: M,
 ) -> Option<M::Reply> {
-    let (started_at, view) = (cluster.clock.now(), cluster.view());
+    let started_at = cluster.clock.now();
+    let view = cluster.view();
     let is_remote = view.datacenter_of(peer) != view.datacenter_of(cluster.id);
     let allowance = if is_remote { WAN_ALLOWANCE } else { Duration::ZERO };
     let terms = Policy::CONTROL.until(started_at + RESPONSE_TIMEOUT + allowance);

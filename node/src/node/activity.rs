@@ -46,7 +46,8 @@ impl Node {
         let may_read = permissions::readable_buckets(&self.permissions, caller)?;
         let requested = query.buckets.as_chunks().0.iter().map(|id| BucketId(*id));
         let visible: BTreeSet<BucketId> = requested.filter(|bucket| may_read(*bucket)).collect();
-        let (now, is_visible) = (self.clock.now(), |bucket: &BucketId| visible.contains(bucket));
+        let now = self.clock.now();
+        let is_visible = |bucket: &BucketId| visible.contains(bucket);
         let (since, earlier) = self.resource_readings.lock()[0].clone();
         let is_surveyed = !visible.is_empty() && self.replica.lifecycle.actor().is_some();
         let survey = is_surveyed.then(|| self.surveys.report(&self.replica, is_visible));
@@ -79,13 +80,14 @@ impl Node {
 
     /// Reads the counters once per window, and logs what the node is waiting for.
     pub(super) async fn observe(self: Arc<Self>) {
-        let (mut logged, mut logged_at) = (String::new(), self.clock.now());
+        let mut logged = String::new();
+        let mut logged_at = self.clock.now();
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let now = self.clock.now();
             if now >= self.resource_readings.lock()[1].0 + WINDOW {
-                let (counts, mut readings) =
-                    (self.resource_counts(), self.resource_readings.lock());
+                let counts = self.resource_counts();
+                let mut readings = self.resource_readings.lock();
                 readings[0] = std::mem::replace(&mut readings[1], (now, counts));
             }
             let reasons = self.waiting_reasons().join("; ");
@@ -98,7 +100,8 @@ impl Node {
             } else {
                 continue;
             }
-            (logged, logged_at) = (reasons, now);
+            logged = reasons;
+            logged_at = now;
         }
     }
 
@@ -109,7 +112,8 @@ impl Node {
             return Vec::new();
         }
         let names = |peers: Vec<NodeId>| (!peers.is_empty()).then(|| peers.iter().join(", "));
-        let (trust, mut down) = (self.replica.trust.report(), self.cluster.others());
+        let trust = self.replica.trust.report();
+        let mut down = self.cluster.others();
         down.retain(|peer| !self.cluster.failure_detector.is_up(*peer));
         let reasons = [
             names(down).map(|peers| format!("a connection to {peers}")),

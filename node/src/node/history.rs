@@ -26,8 +26,9 @@ impl Node {
     /// Starts recording statistics and events until the node stops. `saved` is an earlier result of
     /// [`Node::save_history`]. It is ignored if it is corrupt or belongs to another node.
     pub fn record_history(self: &Arc<Self>, saved: Option<Bytes>) {
-        let saved = saved.and_then(|sealed| meta::open(&self.history_label(), &sealed).ok());
-        let saved = saved.and_then(|bytes| postcard::from_bytes::<History>(&bytes).ok());
+        let saved = saved
+            .and_then(|sealed| meta::open(&self.history_label(), &sealed).ok())
+            .and_then(|bytes| postcard::from_bytes::<History>(&bytes).ok());
         let (kind, detail) = match &saved {
             None => (HistoryEventKind::Started, ""),
             Some(history) if history.ends_with_stop() => (HistoryEventKind::Restarted, ""),

@@ -62,7 +62,8 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
         "Always 1. The labels `node`, `zone` and `cluster` identify the node.",
         |NodeSnapshot { node, view, .. }, out| {
             let zone = view.member(node.id()).map_or("", |member| &member.zone);
-            let (node, cluster) = (node.id().to_string(), view.cluster().to_string());
+            let node = node.id().to_string();
+            let cluster = view.cluster().to_string();
             out.add(&[("node", &node), ("zone", zone), ("cluster", &cluster)], 1);
         },
     ),
@@ -104,7 +105,8 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
         |source, out| {
             for MissedGoals { bucket, goals, remedy } in &source.status.missed_goals {
                 let Some(name) = source.shown_name(*bucket) else { continue };
-                let (goals, remedy) = (goals.iter().join(", "), remedy.as_deref().unwrap_or(""));
+                let goals = goals.iter().join(", ");
+                let remedy = remedy.as_deref().unwrap_or("");
                 out.add(&[("bucket", name), ("goals", &goals), ("remedy", remedy)], 1);
             }
         },
@@ -448,10 +450,13 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
         "The same among the replicas in the node's own `datacenter`; 0 unless several datacenters \
          have replicas and local levels are available in this one.",
         |source, out| {
-            let (view, id) = (&source.view, source.view.datacenter_of(source.node.id()));
+            let view = &source.view;
+            let id = view.datacenter_of(source.node.id());
             let name = id.and_then(|id| view.datacenter_name(id)).unwrap_or_default();
-            let local = id.filter(|id| view.serving_datacenters().contains(*id));
-            let local = local.filter(|_| view.has_several_datacenters()).map(DatacenterSet::only);
+            let local = id
+                .filter(|id| view.serving_datacenters().contains(*id))
+                .filter(|_| view.has_several_datacenters())
+                .map(DatacenterSet::only);
             let count = local.map_or(0, |local| source.partitions_without_majority(local));
             out.add(&[("datacenter", name.as_str())], count);
         },
@@ -497,8 +502,9 @@ impl NodeSnapshot {
         let left_out = &self.node.replica.indexes.left_out;
         for (id, entry) in self.registry.entries() {
             for index in entry.definition.layout.secondary_indexes() {
-                let counts = left_out.get((id, index.kind(IndexFormat::Exact)));
-                let Some((counts, bucket)) = counts.zip(self.shown_name(id)) else {
+                let Some((counts, bucket)) =
+                    left_out.get((id, index.kind(IndexFormat::Exact))).zip(self.shown_name(id))
+                else {
                     continue;
                 };
                 let total = counts.into_values().fold(LeftOut::default(), LeftOut::plus);
@@ -526,7 +532,8 @@ impl NodeSnapshot {
         let lacks_majority = |owners: &[NodeId]| {
             owners.iter().filter(|owner| up.contains(owner)).count() <= owners.len() / 2
         };
-        let (partitions, bucket) = (self.view.partitions().all(), self.view.default_bucket());
+        let partitions = self.view.partitions().all();
+        let bucket = self.view.default_bucket();
         let stored = self.view.replication(bucket);
         if stored.narrower().datacenters.intersection(datacenters).is_empty() {
             return 0;
@@ -545,8 +552,11 @@ pub fn metric_descriptions() -> Vec<MetricDescription> {
 impl Node {
     /// Returns the metrics in the Prometheus text format.
     pub(super) fn metrics(self: &Arc<Self>, series: BucketSeries) -> String {
-        let (view, status, raft) = (self.view(), self.status(), self.membership.log.status());
-        let (engine, resources) = (self.disk().guard().engine_stats(), self.resource_counts());
+        let view = self.view();
+        let status = self.status();
+        let raft = self.membership.log.status();
+        let engine = self.disk().guard().engine_stats();
+        let resources = self.resource_counts();
         let registry = self.replica.buckets.registry();
         let exists = |bucket| registry.entry(bucket).is_some_and(|entry| !entry.dropped);
         let label = |bucket: Option<BucketId>| match bucket
@@ -558,8 +568,11 @@ impl Node {
                 name => format!("{name}@{id}"),
             },
         };
-        let buckets = self.bucket_activity.labeled_totals(exists).into_iter();
-        let buckets = buckets.map(|(bucket, totals)| (label(bucket), totals));
+        let buckets = self
+            .bucket_activity
+            .labeled_totals(exists)
+            .into_iter()
+            .map(|(bucket, totals)| (label(bucket), totals));
         let buckets = buckets.filter(|(label, _)| self.shows(series, label)).collect();
         let node = self.clone();
         let snapshot =

@@ -86,7 +86,8 @@ impl Surveys {
         replica: &Arc<LocalReplica>,
         is_visible: impl Fn(&BucketId) -> bool,
     ) -> SurveyReport {
-        let (now, mut state) = (replica.clock.now(), self.0.lock());
+        let now = replica.clock.now();
+        let mut state = self.0.lock();
         let is_due = state.complete.as_ref().is_none_or(|(_, next)| now >= *next);
         if is_due && state.runs_until.replace(now + IDLE_TIMEOUT).is_none() {
             state.unfinished.take_if(|survey| now - survey.started > RESUME_AGE_MAX);
@@ -95,19 +96,21 @@ impl Surveys {
         }
         let latest =
             state.complete.as_ref().map(|(survey, _)| survey).or(state.unfinished.as_ref());
-        let report = latest.map(|survey| survey.report(now, is_visible)).unwrap_or_default();
+        let report = latest.map_or_default(|survey| survey.report(now, is_visible));
         SurveyReport { is_running: state.runs_until.is_some(), ..report }
     }
 
     async fn run(self: Arc<Self>, replica: Arc<LocalReplica>) {
         loop {
             let after = self.0.lock().unfinished.as_ref().and_then(|survey| survey.after.clone());
-            let (began, slice) = (replica.clock.now(), replica.pacer.begin().await);
+            let began = replica.clock.now();
+            let slice = replica.pacer.begin().await;
             let bytes_max = replica.pacer.slice_bytes();
             let scan = RowScan { bytes_max, ..RowScan::new(Keyspace::Data, b"", after) };
             let Ok(page) = replica.disk.read_page(scan).await else { return }; // The node stops.
             {
-                let (now, mut state) = (replica.clock.now(), self.0.lock());
+                let now = replica.clock.now();
+                let mut state = self.0.lock();
                 let mut survey = state.unfinished.take().expect("only this task completes it");
                 page.rows.iter().for_each(|(row, value)| survey.add_row(&replica, row, value));
                 survey.duration += now - began;
@@ -122,7 +125,8 @@ impl Surveys {
                     survey.finish_key();
                     survey.covered_permille = 1000;
                     let next = now + (survey.duration * PAUSE_PER_WORK).max(PAUSE_MIN);
-                    (state.complete, state.runs_until) = (Some((survey, next)), None);
+                    state.complete = Some((survey, next));
+                    state.runs_until = None;
                 }
                 if state.runs_until.is_none() {
                     return;
@@ -153,7 +157,8 @@ impl Survey {
         }
         let is_deleted =
             matches!(state.lifetime(), Lifetime::Tombstone | Lifetime::PermanentTombstone);
-        let (rows, tombstones) = (u64::from(!is_deleted), u64::from(is_deleted));
+        let rows = u64::from(!is_deleted);
+        let tombstones = u64::from(is_deleted);
         let size = StoredSize { bytes, rows, tombstones, siblings: state.siblings() as u64 };
         total.add(&size);
         let key = user_key(&entry.definition, &record_key);

@@ -151,7 +151,8 @@ async fn survey(replica: &LocalReplica, clean: &mut CleanPartitions) -> Result<(
 /// Returns true if this node does not own the partition, is beyond the first N owners for some
 /// bucket, or does not store some altered bucket.
 fn may_have_orphans(replica: &LocalReplica, partition: Partition) -> bool {
-    let (view, me) = (replica.cluster.view(), replica.cluster.id);
+    let view = replica.cluster.view();
+    let me = replica.cluster.id;
     let Some(from) = view.owners(partition).min_n(me) else { return true };
     let is_elsewhere = |bucket| !view.bucket_owners(partition, bucket).contains(me);
     replica.buckets.any_with_copies(&view, 1..from)
@@ -218,7 +219,8 @@ async fn scan_orphans(
     let scan = RowScan::new(Keyspace::Digests, &partition.0.to_be_bytes(), after);
     let scan = RowScan { rows_max: PAGE_ROWS, bytes_max: PAGE_BYTES, ..scan };
     let page = replica.disk.read_page(scan).await?;
-    let (mut orphans, mut bytes) = (Vec::new(), 0);
+    let mut orphans = Vec::new();
+    let mut bytes = 0;
     for (digest_row, value) in page.rows {
         let row = rows::data_of_digest(&digest_row);
         if is_orphan(replica, partition, &row) {
@@ -253,15 +255,17 @@ async fn hand_off_partition(
         }
         let work = replica.pacer.begin().await;
         let (page, next) = scan_orphans(replica, partition, after).await?;
-        let (mut strong, mut by_class) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut strong = Vec::new();
+        let mut by_class = BTreeMap::<_, Vec<_>>::new();
         for (row, digest) in page {
             let bucket = bucket_of_row(&row);
             let class = rebalance.cluster.view().class_of(replica.buckets.on_ring(bucket));
             let has_owners = || !replica.buckets.owners_of(partition, bucket).all().is_empty();
             // A decision bucket loses its owners only after all buckets that depended on it.
-            match replica.buckets.is_strong(bucket) && (has_owners() || bucket.holds_decisions()) {
-                true => strong.push((row, digest)),
-                false => by_class.entry(class).or_default().push((row, digest)),
+            if replica.buckets.is_strong(bucket) && (has_owners() || bucket.holds_decisions()) {
+                strong.push((row, digest))
+            } else {
+                by_class.entry(class).or_default().push((row, digest))
             }
         }
         delete_orphans(replica, partition, &strong).await?; // The owners have them.
@@ -320,7 +324,7 @@ async fn hand_off_page(
     let work = replica.pacer.begin().await;
     delete_orphans(replica, partition, &covered).await?;
     work.end().await;
-    let sent: Vec<Result<bool, StoreError>> = stream::iter(missing)
+    let sent: Vec<_> = stream::iter(missing)
         .map(|(row, digest)| send(replica, partition, owner, row, digest))
         .buffered(CONCURRENT_SENDS_MAX)
         .collect()

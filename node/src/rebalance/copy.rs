@@ -26,6 +26,7 @@ use futures_util::{
     future::{AbortHandle, abortable},
     stream::{self, FuturesUnordered, StreamExt as _},
 };
+use tokio::time::sleep;
 
 use super::{
     Rebalance,
@@ -89,7 +90,7 @@ struct RemainingCopy {
 
 /// Starts and cancels copies as the view changes. Never returns.
 pub(crate) async fn copy_loop(rebalance: Arc<Rebalance>) {
-    let mut copies: BTreeMap<Partition, (CopyJob, AbortHandle)> = BTreeMap::new();
+    let mut copies = BTreeMap::<Partition, (CopyJob, AbortHandle)>::new();
     let mut running = FuturesUnordered::new();
     loop {
         let changed = rebalance.cluster.catch_up.changed.notified();
@@ -105,9 +106,10 @@ pub(crate) async fn copy_loop(rebalance: Arc<Rebalance>) {
         let mut required: BTreeMap<Partition, CopyJob> = jobs.collect();
         copies.retain(|partition, (job, handle)| {
             let should_continue = required.get(partition) == Some(job);
-            match should_continue {
-                true => drop(required.remove(partition)),
-                false => handle.abort(),
+            if should_continue {
+                drop(required.remove(partition))
+            } else {
+                handle.abort()
             }
             should_continue
         });
@@ -143,18 +145,22 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
         }
         recover_after_copy(&rebalance, &job).await;
         while !replica.trust.counts(Rows::Partition(partition), Purpose::FinishCopy) {
-            tokio::time::sleep(RETRY_DELAY_MAX).await; // The former owner is needed for the repair.
+            sleep(RETRY_DELAY_MAX).await; // The former owner is needed for the repair.
         }
         // Rows found to be corrupt locally after they were copied must be copied again.
         let new = &local_corrupt_rows(replica, partition) - &known_corrupt;
         if new.is_empty() {
             break;
         }
-        let tokens = new.iter().filter_map(|(row, _)| Some(rows::token_of_data(row)?.0));
-        let tokens: BTreeSet<u64> = tokens.collect();
+        let tokens: BTreeSet<u64> =
+            new.iter().filter_map(|(row, _)| Some(rows::token_of_data(row)?.0)).collect();
         for (_, remaining) in &mut all {
-            let part = |token: &u64| RangeCopy::new(CopyRows::Tokens(*token, *token));
-            remaining.parts = Some(tokens.iter().map(part).collect());
+            remaining.parts = Some(
+                tokens
+                    .iter()
+                    .map(|token| RangeCopy::new(CopyRows::Tokens(*token, *token)))
+                    .collect(),
+            );
         }
         known_corrupt.extend(new);
     }
@@ -164,7 +170,7 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
             return;
         }
         while !replica.trust.counts(Rows::Partition(partition), Purpose::Record) {
-            tokio::time::sleep(RETRY_DELAY_MAX).await;
+            sleep(RETRY_DELAY_MAX).await;
         }
     }
     if replica.disk.synced().done().await.is_err() {
@@ -174,7 +180,7 @@ async fn copy(rebalance: Arc<Rebalance>, job: CopyJob) {
         && let Err(failure) = resolve_outgrown(&rebalance.strong, partition).await
     {
         tracing::warn!(%partition, %failure, "the move waits for an unfinished transaction");
-        tokio::time::sleep(RETRY_DELAY_MAX).await;
+        sleep(RETRY_DELAY_MAX).await;
     }
     rebalance.hold(partition, MoveStep::Done).await;
     if job.is_required(replica) {
@@ -212,13 +218,14 @@ async fn recover_after_copy(rebalance: &Rebalance, job: &CopyJob) {
         if owners.is_empty() {
             return replica.trust.record_synchronized_after_copy(job.partition, job.session);
         }
-        tokio::time::sleep(backoff.next_delay(RETRY_DELAY, RETRY_DELAY_MAX)).await;
+        sleep(backoff.next_delay(RETRY_DELAY, RETRY_DELAY_MAX)).await;
     }
 }
 
 /// Returns true if the move leaves this node as the only owner of a bucket that it shares so far.
 fn becomes_sole_owner(replica: &LocalReplica, partition: Partition) -> bool {
-    let (view, me) = (replica.cluster.view(), replica.cluster.id);
+    let view = replica.cluster.view();
+    let me = replica.cluster.id;
     replica.buckets.registry().in_use(&view).any(|(id, entry)| {
         match view.bucket_owners(partition, id.on_ring(&entry.definition)) {
             PartitionOwners::Joint { old, new } => *new == [me] && old.len() > 1,
@@ -277,9 +284,10 @@ async fn copy_from(
         let replica = &rebalance.replica;
         remaining.corrupt_tokens = remote_corrupt_tokens(replica, job, source).await?;
         let skips_comparison = mutation::is_on(Mutation::SkipBarrier);
-        let mut ranges = match skips_comparison {
-            true => vec![(0, u64::MAX)],
-            false => differing_ranges(replica, job, source).await?,
+        let mut ranges = if skips_comparison {
+            vec![(0, u64::MAX)]
+        } else {
+            differing_ranges(replica, job, source).await?
         };
         if !remaining.is_streamed && is_most_of_partition(replica, &ranges) {
             stream_records(rebalance, job, source, |_, _| {}).await?;
@@ -291,8 +299,12 @@ async fn copy_from(
         }
         // A key that the source has quarantined in the meantime was missing from its tree.
         remaining.corrupt_tokens.extend(remote_corrupt_tokens(replica, job, source).await?);
-        let part = |(first, last)| RangeCopy::new(CopyRows::Tokens(first, last));
-        remaining.parts = Some(ranges.into_iter().map(part).collect());
+        remaining.parts = Some(
+            ranges
+                .into_iter()
+                .map(|(first, last)| RangeCopy::new(CopyRows::Tokens(first, last)))
+                .collect(),
+        );
     }
     let parts = remaining.parts.as_mut().expect("the ranges were computed above");
     let copies: Vec<_> = parts.iter_mut().map(|it| copy_part(rebalance, job, source, it)).collect();
@@ -308,8 +320,9 @@ async fn copy_from(
     }
     // Retry the corrupt rows later, when they may have been repaired.
     let corrupt_tokens = std::mem::take(&mut remaining.corrupt_tokens);
-    let part = |token| RangeCopy::new(CopyRows::Tokens(token, token));
-    parts.extend(corrupt_tokens.into_iter().map(part));
+    parts.extend(
+        corrupt_tokens.into_iter().map(|token| RangeCopy::new(CopyRows::Tokens(token, token))),
+    );
     Err(CopyInterruption::WaitFor(source))
 }
 

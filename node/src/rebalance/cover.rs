@@ -52,7 +52,8 @@ async fn compare(
 ) -> Result<(Vec<u8>, BTreeSet<BucketId>), StoreError> {
     let mut flags = Vec::with_capacity(rows.len());
     let mut buckets = BTreeSet::new();
-    let (mut bytes, mut work) = (0, replica.pacer.begin().await);
+    let mut bytes = 0;
+    let mut work = replica.pacer.begin().await;
     let is_owned = |row: &Bytes| {
         rows::partition_of_data(row) == Some(partition)
             && fence::stores_bucket(&replica.buckets, partition, bucket_of_row(row))
@@ -61,9 +62,10 @@ async fn compare(
         let owned: Vec<Bytes> = batch.iter().map(|(row, _)| row.clone()).filter(is_owned).collect();
         replica.disk.prefetch(owned).await;
         for (row, digest) in batch {
-            let local = match is_owned(row) {
-                true => Scope::Partition(partition).run(|| replica::read(replica, row))?,
-                false => None,
+            let local = if is_owned(row) {
+                Scope::Partition(partition).run(|| replica::read(replica, row))?
+            } else {
+                None
             };
             let is_identical =
                 local.as_ref().is_some_and(|local| local.summary().digest.0 == *digest);
@@ -75,7 +77,8 @@ async fn compare(
         }
         if bytes >= SLICE_BYTES {
             work.end().await;
-            (bytes, work) = (0, replica.pacer.begin().await);
+            bytes = 0;
+            work = replica.pacer.begin().await;
         }
     }
     work.end().await;

@@ -43,8 +43,9 @@ pub(super) async fn differing_ranges(
     let trees = &replica.trees;
     trees.resized(partition).await;
     let shared = trees.shared_of(source, partition).into_iter();
-    let cells = try_join_all(shared.map(|name| differing_in(replica, name, source))).await;
-    let cells = cells.map_err(|error| CopyInterruption::after_failure(source, &error))?;
+    let cells = try_join_all(shared.map(|name| differing_in(replica, name, source)))
+        .await
+        .map_err(|error| CopyInterruption::after_failure(source, &error))?;
     Ok(merge_adjacent(cells.into_iter().flatten().map(tokens).collect()))
 }
 
@@ -61,13 +62,15 @@ async fn differing_in(
     name: TreeName,
     source: NodeId,
 ) -> Result<Vec<CellId>, ExchangeError> {
-    let (tree, depth) = (ComparedTree::Keys(name), replica.trees.depth(name).max(1));
+    let tree = ComparedTree::Keys(name);
+    let depth = replica.trees.depth(name).max(1);
     // Use full-width hashes: a missed difference would lose data.
     let mut descent = Descent::new(replica, source, tree, HashWidth::Full, CALL_TIMEOUT);
     let mut to_copy = Vec::new();
     while !descent.cells.is_empty() {
         descent.step(1).await?;
-        let (level, cells) = (descent.level, &mut descent.cells);
+        let level = descent.level;
+        let cells = &mut descent.cells;
         let is_last = level == depth || cells.iter().filter(|it| !it.is_empty).count() > CELLS_MAX;
         let finished = cells.extract_if(.., |cell| is_last || cell.is_empty);
         to_copy.extend(finished.map(|cell| CellId { level, path: cell.path }));

@@ -47,9 +47,10 @@ impl CopyJob {
         let needs_all = |node: NodeId| {
             required.iter().any(|(from, to)| *to == node && from.as_ref().is_none_or(is_dead))
         };
-        let strong_sources =
-            strong.iter().flat_map(|strong| moves::sources(view, node, partition, *strong));
-        let strong_sources: Vec<NodeId> = strong_sources.collect();
+        let strong_sources: Vec<NodeId> = strong
+            .iter()
+            .flat_map(|strong| moves::sources(view, node, partition, *strong))
+            .collect();
         let is_source = |owner: &NodeId| {
             let is_needed = needs_all(node)
                 || required.contains(&(Some(*owner), node))

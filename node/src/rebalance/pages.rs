@@ -69,7 +69,8 @@ pub(super) async fn stream_records(
     source: NodeId,
     on_page: impl Fn(u64, u64),
 ) -> Result<(), CopyInterruption> {
-    let (disk, row) = (&rebalance.replica.disk, rows::copy_position(job.partition));
+    let disk = &rebalance.replica.disk;
+    let row = rows::copy_position(job.partition);
     let session = job.session.0.to_be_bytes();
     let stored = disk.get(Keyspace::Meta, &row).ok().flatten();
     let mut is_stored = stored.is_some();
@@ -123,7 +124,8 @@ async fn copy_page(
     source: NodeId,
     part: &mut RangeCopy,
 ) -> Result<(u64, u64), CopyInterruption> {
-    let (replica, full) = (&rebalance.replica, CopyRequest::PAGE_BYTES_MAX as usize);
+    let replica = &rebalance.replica;
+    let full = CopyRequest::PAGE_BYTES_MAX as usize;
     let sizes = match part.expects_large_row {
         true => full..=full, // Only the largest size admits a single larger row.
         false => 0..=part.page_bytes.min(page_bytes_max(replica)) as usize,
@@ -147,7 +149,8 @@ async fn copy_page(
     part.page_bytes = (2 * part.page_bytes).min(CopyRequest::PAGE_BYTES_MAX);
     part.expects_large_row =
         page.last().is_none_or(|last| bytes_of(last) > FIRST_PAGE_BYTES as usize);
-    let (keys, bytes) = (page.len() as u64, page.iter().map(bytes_of).sum::<usize>() as u64);
+    let keys = page.len() as u64;
+    let bytes = page.iter().map(bytes_of).sum::<usize>() as u64;
     rebalance.update_progress(job.partition, job.session, |progress| {
         progress.keys += keys;
         progress.bytes += bytes;
@@ -175,7 +178,8 @@ async fn join_page(
     while !rest.is_empty() {
         replica.disk.wait_for_room().await.map_err(storage_failed)?;
         let work = replica.pacer.begin().await;
-        let (mut bytes, bytes_max) = (0, replica.pacer.slice_bytes());
+        let mut bytes = 0;
+        let bytes_max = replica.pacer.slice_bytes();
         let fits = |dumped: &&DumpedRow| {
             bytes += bytes_of(dumped);
             bytes <= bytes_max
@@ -212,16 +216,20 @@ pub(super) async fn fetch_page(
         bytes_max,
         after: after.clone(),
     };
-    let page = replica.cluster.call(source, request, Policy::BULK.within(CALL_TIMEOUT)).await;
-    let page = page.map_err(|failure| CopyInterruption::after_failure(source, &failure))?;
+    let page = replica
+        .cluster
+        .call(source, request, Policy::BULK.within(CALL_TIMEOUT))
+        .await
+        .map_err(|failure| CopyInterruption::after_failure(source, &failure))?;
     let rows = page.decode_rows().ok_or(CopyInterruption::WaitFor(source))?;
     let should_continue = match (rows.last(), selection) {
         (None, _) => bytes_max < CopyRequest::PAGE_BYTES_MAX,
         (Some(last), CopyRows::AllRecords | CopyRows::Quarantined) => last.row > *after,
         (Some(last), CopyRows::Tokens(..)) => rows::digest(&last.row) > rows::digest(after),
     };
-    match should_continue || !page.more {
-        true => Ok((rows, page.more)),
-        false => Err(CopyInterruption::WaitFor(source)),
+    if should_continue || !page.more {
+        Ok((rows, page.more))
+    } else {
+        Err(CopyInterruption::WaitFor(source))
     }
 }

@@ -31,8 +31,8 @@ pub(super) async fn retain_safe_moves(
     }
     let remaining = |partition| view.owner_list(view.target_owners(partition)).datacenters();
     let removed_owners = |partition: Partition| {
-        let (mut owners, remaining) =
-            (view.live_owners(view.owners(partition)), remaining(partition));
+        let mut owners = view.live_owners(view.owners(partition));
+        let remaining = remaining(partition);
         owners.retain(|owner| view.datacenter_of(*owner).is_some_and(|id| !remaining.contains(id)));
         owners
     };

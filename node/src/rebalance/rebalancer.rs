@@ -83,12 +83,10 @@ impl VoterChange {
 /// Runs rebalancer rounds while this node is the leader. Never returns.
 pub(crate) async fn leader_loop(rebalance: Arc<Rebalance>) {
     let cluster = &rebalance.cluster;
-    let mut down_since: BTreeMap<NodeId, Instant> = BTreeMap::new();
+    let mut down_since = BTreeMap::new();
     let mut change = VoterChange::default();
     loop {
-        let view = cluster.view();
-        let moves = !view.moves().is_empty() || !view.scheduled_moves().is_empty();
-        let pause = match (moves, rebalance.replica.pacer.is_busy()) {
+        let pause = match (cluster.view().has_moves(), rebalance.replica.pacer.is_busy()) {
             (true, true) => ROUND_INTERVAL_BUSY,
             (true, false) => ROUND_INTERVAL,
             (false, _) => ROUND_INTERVAL_IDLE,
@@ -171,7 +169,7 @@ async fn finish(rebalance: &Rebalance) -> Result<(), MembershipProposeError> {
     if view.moves().is_empty() {
         return Ok(());
     }
-    let mut done: Vec<(Partition, Epoch)> = Vec::new();
+    let mut done = Vec::new();
     // The sessions that each joining node must report as copied.
     let mut waiting: BTreeMap<NodeId, BTreeSet<_>> = BTreeMap::new();
     for &partition in view.moves().keys() {
@@ -207,8 +205,8 @@ async fn retire(rebalance: &Rebalance) -> Result<(), MembershipProposeError> {
             MemberState::Leaving => false,
             MemberState::Dead => true,
         };
-        let owns = |partition| view.owners(partition).contains(member.id);
-        let is_owner = view.partitions().all().any(owns);
+        let is_owner =
+            view.partitions().all().any(|partition| view.owners(partition).contains(member.id));
         if is_owner || !view.scheduled_moves().is_empty() || view.voters().contains(&member.id) {
             continue; // A voter must first be replaced by the voter selection.
         }
@@ -231,7 +229,8 @@ async fn fetch_report(rebalance: &Rebalance, member: NodeId) -> Option<MovesRepo
         return Some(rebalance::report(rebalance));
     }
     let newest = rebalance.cluster.view().epoch();
-    let (query, terms) = (Request::Moves(MovesQuery {}), Policy::CONTROL.within(RESPONSE_TIMEOUT));
+    let query = Request::Moves(MovesQuery {});
+    let terms = Policy::CONTROL.within(RESPONSE_TIMEOUT);
     match rebalance.cluster.call_with_epoch(member, query, terms).await {
         Ok((epoch, Reply::Moves(report))) if epoch >= newest => Some(report),
         _ => None,

@@ -75,7 +75,8 @@ async fn stream_from(
     partition: Partition,
     source: NodeId,
 ) -> Result<(), CopyInterruption> {
-    let (replica, finished) = (&rebalance.replica, &rebalance.rebuilds.finished);
+    let replica = &rebalance.replica;
+    let finished = &rebalance.rebuilds.finished;
     let job = CopyJob::rebuild(partition, source);
     if !job.is_required(replica) || finished.lock().contains(&(partition, source)) {
         return Err(CopyInterruption::Cancelled);

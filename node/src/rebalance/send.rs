@@ -37,7 +37,8 @@ pub(crate) async fn send_page(
     peer: NodeId,
     request: &CopyRequest,
 ) -> Result<DumpReply, Failure> {
-    let (replica, partition) = (&*rebalance.replica, Partition(request.partition));
+    let replica = &*rebalance.replica;
+    let partition = Partition(request.partition);
     may_send(rebalance, peer, request)?;
     let _permit = rebalance.send_permits.acquire().await;
     may_send(rebalance, peer, request)?; // The state may have changed while waiting for the permit.
@@ -156,7 +157,8 @@ impl<'a> CopyPage<'a> {
         peer: NodeId,
         request: &'a CopyRequest,
     ) -> Result<CopyPage<'a>, StoreError> {
-        let (view, partition) = (replica.cluster.view(), Partition(request.partition));
+        let view = replica.cluster.view();
+        let partition = Partition(request.partition);
         let job =
             CopyJob::for_partition(&view, peer, partition, &replica.buckets.strong_classes(&view));
         let limit = page_bytes_max(replica);
@@ -234,13 +236,15 @@ impl<'a> CopyPage<'a> {
     /// Adds the keys with a digest or in quarantine whose tokens are in a range, in token order.
     async fn add_token_range(&mut self, first: u64, last: u64) -> Result<(), StoreError> {
         let prefix = self.partition.0.to_be_bytes();
-        let mut after = match self.request.after.is_empty() {
-            true => rows::digests_begin(self.partition, first),
-            false => rows::digest(&self.request.after),
+        let mut after = if self.request.after.is_empty() {
+            rows::digests_begin(self.partition, first)
+        } else {
+            rows::digest(&self.request.after)
         };
         let is_in_range =
             |row: &Bytes| rows::token_of_digest(row).is_some_and(|token| token.0 <= last);
-        let (replica, partition) = (self.replica, self.partition);
+        let replica = self.replica;
+        let partition = self.partition;
         let quarantined = || replica.trust.quarantined_keys(partition);
         while !self.full {
             // A key may enter or leave the quarantine during the scan.

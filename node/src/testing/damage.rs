@@ -162,8 +162,8 @@ pub fn truncate_wal(data: &Path, bytes: u64) -> Result<TruncatedWal, DamageError
         [(store.join(keys_name), 0), (path.clone(), wal_range.start + bytes_after)]
     {
         let file = File::options().write(true).open(&path);
-        let truncated = file.and_then(|file| file.set_len(length).and_then(|()| file.sync_all()));
-        truncated.map_err(|source| DamageError::Io { path, source })?;
+        file.and_then(|file| file.set_len(length).and_then(|()| file.sync_all()))
+            .map_err(|source| DamageError::Io { path, source })?;
     }
     Ok(TruncatedWal { path, bytes_before, bytes_after })
 }
@@ -183,7 +183,7 @@ fn choose(
     seed: u64,
 ) -> Result<Vec<CorruptionCandidate>, StoreError> {
     const PAGE_ROWS: usize = 1024;
-    let mut chosen: BinaryHeap<CorruptionCandidate> = BinaryHeap::new();
+    let mut chosen = BinaryHeap::new();
     let mut after: Option<Bytes> = None;
     loop {
         let page = scan_rows(store, Keyspace::Data, &[], after.as_deref(), PAGE_ROWS)?;

@@ -117,9 +117,10 @@ impl ActiveFaults {
             let detail = format!("cannot write {}: {error}", self.file.display());
             Failure::refused(ErrorCode::Internal, detail)
         })?;
-        match list == FaultList::default() {
-            true => tracing::warn!("all injected faults cleared by an operator"),
-            false => tracing::warn!(links = list.links.len(), "faults injected by an operator"),
+        if list == FaultList::default() {
+            tracing::warn!("all injected faults cleared by an operator")
+        } else {
+            tracing::warn!(links = list.links.len(), "faults injected by an operator")
         }
         self.apply(list);
         Ok(())
@@ -143,7 +144,7 @@ impl ActiveFaults {
     /// Passes the currently active faults to each injector.
     fn apply(&self, list: FaultList) {
         let current = list.active_at(self.clock.wall_ms());
-        let FaultInjectors { store, links, clock, wan: _ } = &self.injectors;
+        let FaultInjectors { store, links, clock, .. } = &self.injectors;
         store.set_free_bytes(current.free_bytes);
         store.set_sync_delay(Duration::from_millis(current.slow_ms.unwrap_or(0).into()));
         store.hold(current.hold);

@@ -26,7 +26,7 @@ use std::{
     num::NonZeroU64,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -81,7 +81,7 @@ impl StoreFaults {
     /// Makes the operation with this number (counted from 1) fail, along with all later writes and
     /// syncs.
     pub fn fail(&self, operation: StoreOperation, number: NonZeroU64) {
-        self.counter(operation).fails_at.store(number.get(), Ordering::Relaxed);
+        self.counter(operation).fails_at.store(number.get(), Relaxed);
     }
 
     /// Makes the next operation of this type fail.
@@ -92,13 +92,13 @@ impl StoreFaults {
 
     /// Returns the number of times the operation was attempted.
     pub fn count(&self, operation: StoreOperation) -> u64 {
-        self.counter(operation).attempts.load(Ordering::Relaxed)
+        self.counter(operation).attempts.load(Relaxed)
     }
 
     /// Returns the number of pages plus the number of rows read from the digests and the lifetime
     /// index.
     pub fn scanned(&self) -> u64 {
-        self.scanned.load(Ordering::Relaxed)
+        self.scanned.load(Relaxed)
     }
 
     /// Returns the injected error, if the disk has failed.
@@ -141,8 +141,8 @@ impl StoreFaults {
     /// already failed.
     fn record_attempt(&self, operation: StoreOperation) -> Result<(), StoreError> {
         let counter = self.counter(operation);
-        let number = counter.attempts.fetch_add(1, Ordering::Relaxed) + 1;
-        if number == counter.fails_at.load(Ordering::Relaxed) {
+        let number = counter.attempts.fetch_add(1, Relaxed) + 1;
+        if number == counter.fails_at.load(Relaxed) {
             let _ = self
                 .broken
                 .set(StoreError(format!("{operation} {number} failed (injected fault)")));
@@ -184,7 +184,7 @@ impl Store for FaultyStore {
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
         let page = self.store.read_page(scan)?;
         if matches!(scan.space, Keyspace::Digests | Keyspace::Lifetimes) {
-            self.faults.scanned.fetch_add(1 + page.rows.len() as u64, Ordering::Relaxed);
+            self.faults.scanned.fetch_add(1 + page.rows.len() as u64, Relaxed);
         }
         Ok(page)
     }

@@ -129,8 +129,8 @@ impl View {
         let target = self.target_datacenters();
         for partition in self.partitions.all() {
             let owners = self.owners(partition);
-            let live = self.live_owners(owners).into_iter();
-            let mut live = live.filter_map(|owner| self.datacenter_of(owner));
+            let mut live =
+                self.live_owners(owners).into_iter().filter_map(|owner| self.datacenter_of(owner));
             let removed = live.find(|id| !target.contains(*id));
             let added = target.iter().find(|id| !owners.datacenters().contains(*id));
             let name = |id: Option<DatacenterId>| self.datacenter_name(id?);

@@ -159,8 +159,7 @@ fn more_partitions(recommended: Option<Partitions>, nodes: u32) -> String {
 impl PlacementProblem {
     /// Returns the warnings for a placement with these quotas.
     pub(super) fn warnings(&self, quotas: &[usize]) -> Vec<PlacementWarning> {
-        let mut warnings = Vec::new();
-        warnings.extend(self.imbalance(quotas));
+        let mut warnings = Vec::from_iter(self.imbalance(quotas));
         warnings.extend(self.few_zones());
         warnings.extend(self.nodes().filter_map(|node| self.unattainable_weight(node)));
         warnings.extend(self.few_partitions());
@@ -180,18 +179,18 @@ impl PlacementProblem {
         (excess(fullest) > noticeable).then(|| PlacementWarning::ZonesForceImbalance {
             node: self.members[fullest].id,
             zone: self.members[fullest].zone.clone(),
-            replicas: saturating_u32(quotas[fullest]),
-            fair: saturating_u32(fair[fullest].max(1)),
+            replicas: quotas[fullest] as u32,
+            fair: fair[fullest].max(1) as u32,
         })
     }
 
     fn few_zones(&self) -> Option<PlacementWarning> {
         let zones = self.zone_limits.zone_count();
         let together = (0..zones).map(|zone| self.zone_limits.max_owners(zone)).max().unwrap_or(0);
-        (1 < zones && zones < self.replicas).then(|| PlacementWarning::FewZones {
-            zones: saturating_u32(zones),
-            replicas: self.replicas(),
-            together: saturating_u32(together),
+        (1 < zones && zones < self.replicas).then_some(PlacementWarning::FewZones {
+            zones: zones as u32,
+            replicas: self.replicas as u8,
+            together: together as u32,
         })
     }
 
@@ -210,12 +209,12 @@ impl PlacementProblem {
     }
 
     fn few_partitions(&self) -> Option<PlacementWarning> {
-        let nodes = saturating_u32(self.members.len());
-        let per_node = saturating_u32(self.partition_replicas() / self.members.len());
+        let nodes = self.members.len() as u32;
+        let per_node = self.partition_replicas() as u32 / nodes;
         (per_node < PER_NODE_MIN).then(|| PlacementWarning::FewPartitions {
             per_node,
             partitions: self.partitions.count(),
-            replicas: self.replicas(),
+            replicas: self.replicas as u8,
             nodes,
         })
     }
@@ -223,14 +222,6 @@ impl PlacementProblem {
     fn partition_replicas(&self) -> usize {
         self.partition_count() * self.replicas
     }
-
-    fn replicas(&self) -> u8 {
-        u8::try_from(self.replicas).expect("at most REPLICAS_MAX")
-    }
-}
-
-fn saturating_u32(count: usize) -> u32 {
-    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// The number of partition replicas per node below which a warning is issued. One replica is then

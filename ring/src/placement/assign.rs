@@ -151,10 +151,11 @@ impl<'a> Assignment<'a> {
             if self.loses_primary(partition) {
                 let receivers =
                     below.iter().copied().filter(|node| self.may_take(partition, *node));
-                let distance = |node: usize| problem.distance(partition, node);
-                let nearest = |a: usize, b: usize| distance(a).cmp(&distance(b));
+                let distance = |node| problem.distance(partition, node);
                 let by_primary_load = |a: &usize, b: &usize| {
-                    problem.cmp_load(*a, *b, |node| self.primary_counts[node]).then(nearest(*a, *b))
+                    problem
+                        .cmp_load(*a, *b, |node| self.primary_counts[node])
+                        .then(distance(*a).cmp(&distance(*b)))
                 };
                 if let Some(node) = receivers.min_by(by_primary_load) {
                     self.add(partition, node);
@@ -295,14 +296,12 @@ impl<'a> Assignment<'a> {
 
     /// Finds the cheapest chain from the origin to a node below its quota, preferring the shortest.
     fn search(&self, mut search: ChainSearch, origin: Origin) -> (ChainSearch, Option<usize>) {
+        let start = Chain { moves: 0, links: 0, last: None };
         match origin {
             Origin::Vacancy { partition } => {
-                let start = Chain { moves: 0, links: 0, last: None };
                 self.offer(&mut search, start, ChainLink { partition, donor: None });
             }
-            Origin::Surplus { node } => {
-                search.reach(node, Chain { moves: 0, links: 0, last: None });
-            }
+            Origin::Surplus { node } => search.reach(node, start),
         }
         while let Some((node, chain)) = search.pop_nearest() {
             if self.excess(node) < 0 {

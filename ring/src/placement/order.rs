@@ -44,8 +44,8 @@ impl OwnerSlots {
         let staying: Vec<Option<usize>> = (0..problem.replicas)
             .map(|index| previous_owner(index).filter(|node| owners.contains(node)))
             .collect();
-        let is_new = |node: &usize| !staying.contains(&Some(*node));
-        let mut newcomers: Vec<usize> = owners.iter().copied().filter(is_new).collect();
+        let mut newcomers: Vec<usize> =
+            owners.iter().copied().filter(|node| !staying.contains(&Some(*node))).collect();
         newcomers.sort_by_key(|node| problem.distance(partition, *node));
         OwnerSlots { newcomers, staying }
     }
@@ -60,10 +60,9 @@ impl OwnerSlots {
 
     fn filled(self) -> Vec<usize> {
         let mut newcomers = self.newcomers.into_iter();
-        let fill = |slot: Option<usize>| slot.or_else(|| newcomers.next());
         self.staying
             .into_iter()
-            .map(fill)
+            .map(|slot| slot.or_else(|| newcomers.next()))
             .map(|node| node.expect("there is one owner per slot"))
             .collect()
     }

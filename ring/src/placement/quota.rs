@@ -67,8 +67,7 @@ struct FractionalShare {
 
 impl FractionalShare {
     fn rounded_down(&self) -> usize {
-        usize::try_from(self.numerator / self.denominator)
-            .expect("a share is at most the partition count")
+        (self.numerator / self.denominator) as usize
     }
 
     fn is_integer(&self) -> bool {

@@ -151,7 +151,8 @@ impl QuorumRequirements {
     /// the partition is not moving. Fallbacks do not count.
     #[must_use]
     pub fn majority(replicas: u8) -> QuorumRequirements {
-        let (scope, size) = (QuorumScope::Global, QuorumSize::Majority);
+        let scope = QuorumScope::Global;
+        let size = QuorumSize::Majority;
         let majority = Threshold { scope, size, total: size.of(replicas) };
         QuorumRequirements { acks: majority, owners: majority, durable: majority }
     }
@@ -179,7 +180,8 @@ impl QuorumRequirements {
             }
             if clauses.len() == previous && self.acks.total > 0 {
                 // The bucket has no owners in this set, which must not count as a quorum.
-                let (owners, acks) = (OwnerSet::new(), self.acks.total);
+                let owners = OwnerSet::new();
+                let acks = self.acks.total;
                 clauses.push(QuorumClause {
                     owners,
                     datacenter: None,
@@ -204,8 +206,9 @@ impl QuorumRequirements {
                 || (threshold.scope == QuorumScope::Each && datacenter.is_some());
             if applies { threshold.size.of(owners.count()) } else { 0 }
         };
-        let (acks, owner_acks, durable) =
-            (needed(self.acks), needed(self.owners), needed(self.durable));
+        let acks = needed(self.acks);
+        let owner_acks = needed(self.owners);
+        let durable = needed(self.durable);
         let acks = acks.max(owner_acks).max(durable);
         let owners = (acks > 0).then(|| OwnerSet::from(&owners[..]))?;
         Some(QuorumClause { owners, datacenter, acks, owner_acks, durable })

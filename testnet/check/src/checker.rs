@@ -59,7 +59,8 @@ impl Checker {
     /// Runs all checks on the events so far. More events may be recorded afterwards; each call
     /// starts from scratch.
     pub fn verdict(&self) -> CheckResult {
-        let (history, mut findings) = (&self.history, Findings::default());
+        let history = &self.history;
+        let mut findings = Findings::default();
         checks::phantom::check(history, &mut findings);
         checks::errors::check(history, &mut findings);
         checks::dots::check(history, &mut findings);

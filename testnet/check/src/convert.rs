@@ -47,8 +47,10 @@ fn context_with_watermark(context: &CausalContext, watermark: &GcWatermark) -> C
 /// Converts a context.
 #[must_use]
 pub fn to_ranges(context: &CausalContext) -> ContextRanges {
-    let spans = context.iter();
-    spans.map(|range| (range.actor.node, range.actor.incarnation, range.lo, range.hi)).collect()
+    context
+        .iter()
+        .map(|range| (range.actor.node, range.actor.incarnation, range.lo, range.hi))
+        .collect()
 }
 
 /// Converts a dot.
@@ -70,11 +72,13 @@ pub fn to_replica_event(
     digest: Option<u64>,
 ) -> HistoryEvent {
     let readable = state.is_some();
-    let context =
-        state.map(|state| context_with_watermark(state.context(), watermark)).unwrap_or_default();
+    let context = state.map_or_default(|state| context_with_watermark(state.context(), watermark));
     let Some(digest) = digest else {
-        let values = state.into_iter().flat_map(CrdtState::values);
-        let values = values.map(|(id, value)| (ValueCodec::decode(value), dot(id))).collect();
+        let values = state
+            .into_iter()
+            .flat_map(CrdtState::values)
+            .map(|(id, value)| (ValueCodec::decode(value), dot(id)))
+            .collect();
         return HistoryEvent::Replica(RegisterReplica {
             node,
             key,
@@ -84,7 +88,7 @@ pub fn to_replica_event(
             context,
         });
     };
-    let fields = state.map(|state| to_fields(&state.read(0))).unwrap_or_default();
+    let fields = state.map_or_default(|state| to_fields(&state.read(0)));
     HistoryEvent::CrdtReplica(CrdtReplicaState {
         node,
         key,

@@ -63,7 +63,7 @@ pub enum HistoryEvent {
         /// The kind of operation.
         operation: RegisterOperation,
         /// The operation whose response supplied the context of this request, if it has one.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none")]
         context_from: Option<Op>,
         /// The requested consistency levels.
         levels: Levels,
@@ -130,7 +130,7 @@ pub enum HistoryEvent {
         at_us: u64,
         /// The kind of the injected fault, e.g. `kill` or `partition`. Absent for healing and
         /// delays.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none")]
         kind: Option<String>,
         /// A short description.
         description: String,
@@ -163,7 +163,7 @@ pub enum RegisterReply {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         maybe_resent: bool,
         /// The discrepancy that the recorder found in the receipt, if any.
-        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[serde(skip_serializing_if = "Option::is_none")]
         receipt_error: Option<String>,
     },
     /// The read succeeded.
@@ -215,5 +215,5 @@ pub struct RegisterReplica {
     pub values: Vec<(ValueId, HistoryDot)>,
     /// The causal context, as sorted, disjoint ranges: (node, incarnation, exclusive start,
     /// inclusive end).
-    pub context: Vec<(u32, u32, u64, u64)>,
+    pub context: kinds::ContextRanges,
 }

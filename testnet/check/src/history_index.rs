@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     history::{
         FORMAT, FailureEffect, HistoryDot, HistoryEvent, Levels, Op, RegisterOperation,
-        RegisterReplica, RegisterReply, ValueId,
+        RegisterReplica,
+        RegisterReply::{self, Failed, Found, NoResponse, Stored},
+        ValueId,
     },
     kinds::CrdtIndex,
     strong::StrongIndex,
@@ -98,7 +100,7 @@ impl RegisterEntry {
 
     /// Returns true if the response states that the operation had no effect.
     pub fn is_not_applied(&self) -> bool {
-        matches!(self.reply, RegisterReply::Failed { effect: FailureEffect::NotApplied, .. })
+        matches!(self.reply, Failed { effect: FailureEffect::NotApplied, .. })
     }
 
     /// Returns true for a write that certainly took effect.
@@ -107,15 +109,14 @@ impl RegisterEntry {
             && !self.is_exempt
             && matches!(
                 self.reply,
-                RegisterReply::Stored { .. }
-                    | RegisterReply::Failed { effect: FailureEffect::Applied(1..), .. }
+                Stored { .. } | Failed { effect: FailureEffect::Applied(1..), .. }
             )
     }
 
     /// Returns the dot of an acknowledged write.
     pub fn dot(&self) -> Option<HistoryDot> {
         match self.reply {
-            RegisterReply::Stored { dot, .. } => Some(dot),
+            Stored { dot, .. } => Some(dot),
             _ => None,
         }
     }
@@ -123,13 +124,13 @@ impl RegisterEntry {
     /// Returns the values of a successful read. Empty for all other operations.
     pub fn read_values(&self) -> &[(ValueId, HistoryDot)] {
         match &self.reply {
-            RegisterReply::Found { values, .. } => values,
+            Found { values, .. } => values,
             _ => &[],
         }
     }
 
     pub fn is_successful_read(&self) -> bool {
-        matches!(self.reply, RegisterReply::Found { .. })
+        matches!(self.reply, Found { .. })
     }
 }
 
@@ -181,24 +182,24 @@ impl HistoryIndex {
                     started_us: *at_us,
                     proven_age_us: None,
                     ended: NEVER,
-                    reply: RegisterReply::NoResponse,
+                    reply: NoResponse,
                     is_exempt: false,
                 });
                 self.push_event(self.entries.len() - 1, false, *at_us);
             }
             HistoryEvent::End { op, at_us, reply } => {
                 self.require_not_converged("the end of an operation")?;
-                let (index, now) = (self.index_of(*op)?, self.now());
+                let index = self.index_of(*op)?;
+                let now = self.now();
                 let entry = &mut self.entries[index];
                 if entry.ended != NEVER {
                     return Err(InvalidHistory::DuplicateResponse(*op));
                 }
-                if let (RegisterReply::Stored { .. }, false) | (RegisterReply::Found { .. }, true) =
-                    (reply, entry.is_write())
-                {
+                if let (Stored { .. }, false) | (Found { .. }, true) = (reply, entry.is_write()) {
                     return Err(InvalidHistory::MismatchedResponse(*op));
                 }
-                (entry.ended, entry.reply) = (now, reply.clone());
+                entry.ended = now;
+                entry.reply = reply.clone();
                 self.push_event(index, true, *at_us);
             }
             HistoryEvent::ProvenAge { op, age_us } => {
@@ -322,10 +323,10 @@ impl HistoryIndex {
                 RegisterOperation::Get => &mut stats.gets,
             } += 1;
             *match &entry.reply {
-                RegisterReply::Stored { .. } => &mut stats.acknowledged,
-                RegisterReply::Found { .. } => &mut stats.reads,
-                RegisterReply::Failed { effect, .. } => stats.failures_mut(*effect),
-                RegisterReply::NoResponse => &mut stats.unanswered,
+                Stored { .. } => &mut stats.acknowledged,
+                Found { .. } => &mut stats.reads,
+                Failed { effect, .. } => stats.failures_mut(*effect),
+                NoResponse => &mut stats.unanswered,
             } += 1;
             stats.exempt += u64::from(entry.is_exempt);
         }
@@ -362,22 +363,21 @@ impl HistoryIndex {
         let source = &self.entries[index];
         let reason = match &source.reply {
             _ if source.key != key => "is for another key",
-            RegisterReply::Stored { context: true, .. }
-            | RegisterReply::Found { context: true, .. } => {
+            Stored { context: true, .. } | Found { context: true, .. } => {
                 return Ok(index);
             }
-            RegisterReply::Stored { .. } | RegisterReply::Found { .. } => "had no context",
-            RegisterReply::Failed { .. } => "was a failure",
-            RegisterReply::NoResponse => "has not been received yet",
+            Stored { .. } | Found { .. } => "had no context",
+            Failed { .. } => "was a failure",
+            NoResponse => "has not been received yet",
         };
         Err(InvalidHistory::NoContext { op, context_from, reason })
     }
 
     fn require_converged(&self, event_name: &'static str) -> Result<(), InvalidHistory> {
-        if self.converged { Ok(()) } else { Err(InvalidHistory::TooEarly(event_name)) }
+        self.converged.ok_or(InvalidHistory::TooEarly(event_name))
     }
 
     fn require_not_converged(&self, event_name: &'static str) -> Result<(), InvalidHistory> {
-        if self.converged { Err(InvalidHistory::TooLate(event_name)) } else { Ok(()) }
+        (!self.converged).ok_or(InvalidHistory::TooLate(event_name))
     }
 }

@@ -9,8 +9,9 @@ use crate::{
     history::{
         FailureEffect, HistoryDot, Levels, Op,
         kinds::{
-            CrdtAction, CrdtReplicaState, CrdtReply, CrdtRequest, CrdtResponse, CrdtUpdate,
-            CrdtValue,
+            CrdtAction, CrdtReplicaState,
+            CrdtReply::{self, Failed, Found, NoResponse, Stored},
+            CrdtRequest, CrdtResponse, CrdtUpdate, CrdtValue,
         },
     },
     history_index::{EventTime, InvalidHistory, NEVER},
@@ -39,22 +40,20 @@ impl CrdtEntry {
 
     /// Returns true for a write that has taken or may still take effect.
     pub fn may_have_applied(&self) -> bool {
-        self.is_write()
-            && !matches!(self.reply, CrdtReply::Failed { effect: FailureEffect::NotApplied, .. })
+        self.is_write() && !matches!(self.reply, Failed { effect: FailureEffect::NotApplied, .. })
     }
 
     pub fn is_certain(&self) -> bool {
         self.is_write()
             && matches!(
                 self.reply,
-                CrdtReply::Stored { .. }
-                    | CrdtReply::Failed { effect: FailureEffect::Applied(1..), .. }
+                Stored { .. } | Failed { effect: FailureEffect::Applied(1..), .. }
             )
     }
 
     pub fn dot(&self) -> Option<HistoryDot> {
         match self.reply {
-            CrdtReply::Stored { dot } => Some(dot),
+            Stored { dot } => Some(dot),
             _ => None,
         }
     }
@@ -103,7 +102,7 @@ impl CrdtIndex {
             levels: event.levels,
             started: self.now,
             ended: NEVER,
-            reply: CrdtReply::NoResponse,
+            reply: NoResponse,
         });
         Ok(())
     }
@@ -115,8 +114,7 @@ impl CrdtIndex {
         if request.ended != NEVER {
             return Err(InvalidHistory::DuplicateResponse(op));
         }
-        if let (CrdtReply::Stored { .. }, false) | (CrdtReply::Found { .. }, true) =
-            (&response.reply, request.is_write())
+        if let (Stored { .. }, false) | (Found { .. }, true) = (&response.reply, request.is_write())
         {
             return Err(InvalidHistory::MismatchedResponse(op));
         }
@@ -141,15 +139,12 @@ impl CrdtIndex {
         stats.records_compared +=
             self.replicas.values().map(|replicas| replicas.len() as u64).sum::<u64>();
         for request in &self.requests {
-            *match request.is_write() {
-                true => &mut stats.changes,
-                false => &mut stats.gets,
-            } += 1;
+            *if request.is_write() { &mut stats.changes } else { &mut stats.gets } += 1;
             *match &request.reply {
-                CrdtReply::Stored { .. } => &mut stats.acknowledged,
-                CrdtReply::Found { .. } => &mut stats.reads,
-                CrdtReply::Failed { effect, .. } => stats.failures_mut(*effect),
-                CrdtReply::NoResponse => &mut stats.unanswered,
+                Stored { .. } => &mut stats.acknowledged,
+                Found { .. } => &mut stats.reads,
+                Failed { effect, .. } => stats.failures_mut(*effect),
+                NoResponse => &mut stats.unanswered,
             } += 1;
         }
     }
@@ -208,7 +203,7 @@ impl<'a> CrdtKeyHistory<'a> {
         path: &'a str,
     ) -> impl Iterator<Item = (&'a CrdtEntry, Option<&'a CrdtValue>)> {
         self.requests.iter().filter_map(move |request| match &request.reply {
-            CrdtReply::Found { fields: values, .. } => Some((*request, value_at(values, path))),
+            Found { fields: values, .. } => Some((*request, value_at(values, path))),
             _ => None,
         })
     }

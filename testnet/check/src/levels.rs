@@ -33,10 +33,10 @@ pub struct Levels {
     pub blocking: bool,
     /// With several datacenters, the owners that certainly answered the read or fsynced the write.
     /// It replaces the counts in all comparisons.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub named: Option<NamedQuorum>,
     /// The staleness bound of a read, in milliseconds.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub max_staleness_ms: Option<u32>,
 }
 
@@ -91,7 +91,9 @@ impl Levels {
     /// Returns the levels of a write with this quorum.
     #[must_use]
     pub fn for_write(quorum: &Quorum) -> Levels {
-        let (need, owners, durable) = (quorum.w(), quorum.pw(), quorum.dw());
+        let need = quorum.w();
+        let owners = quorum.pw();
+        let durable = quorum.dw();
         let requirements = quorum.write_requirements();
         let named = has_named_levels(quorum).then(|| match requirements.durable {
             durable if durable == requirements.acks => name(requirements.owners),

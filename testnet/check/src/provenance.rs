@@ -62,7 +62,7 @@ impl SupersededValues {
                         }
                     }
                 }
-                (RegisterOperation::Get, true | false) => {}
+                (RegisterOperation::Get, _) => {}
                 (RegisterOperation::Put | RegisterOperation::Delete, true) => {
                     values[index] = values[index].min(followed[index]);
                     if let Some(dot) = entry.dot().filter(|_| followed[index] != UNKNOWN) {

@@ -5,7 +5,10 @@ use std::collections::BTreeMap;
 use crate::{
     history::{
         FailureEffect, Op,
-        strong::{StrongCompletion, StrongInvocation, StrongOperation, StrongResult},
+        strong::{
+            StrongCompletion, StrongInvocation, StrongOperation,
+            StrongResult::{self, Done, Failed, Found, Met, NoResponse, NotMet, Outdated},
+        },
     },
     history_index::{EventTime, InvalidHistory, NEVER},
     verdict::CheckStats,
@@ -28,13 +31,9 @@ impl StrongEntry {
     /// Returns true if the outcome is unknown, so the operation has taken or may still take effect.
     pub fn is_outcome_unknown(&self) -> bool {
         match &self.reply {
-            StrongResult::Failed { effect, .. } => *effect != FailureEffect::NotApplied,
-            StrongResult::NoResponse => true,
-            StrongResult::Done { .. }
-            | StrongResult::Met { .. }
-            | StrongResult::NotMet { .. }
-            | StrongResult::Outdated
-            | StrongResult::Found { .. } => false,
+            Failed { effect, .. } => *effect != FailureEffect::NotApplied,
+            NoResponse => true,
+            Done { .. } | Met { .. } | NotMet { .. } | Outdated | Found { .. } => false,
         }
     }
 }
@@ -61,9 +60,15 @@ impl StrongIndex {
         self.positions.insert(invocation.op, (invocation.key.clone(), entries.len()));
         self.now += 1;
         let StrongInvocation { op, operation, transaction, token, .. } = *invocation;
-        let (group, started, reply) =
-            (transaction.unwrap_or(op), self.now, StrongResult::NoResponse);
-        entries.push(StrongEntry { op, group, operation, token, started, ended: NEVER, reply });
+        entries.push(StrongEntry {
+            op,
+            group: transaction.unwrap_or(op),
+            operation,
+            token,
+            started: self.now,
+            ended: NEVER,
+            reply: NoResponse,
+        });
         Ok(())
     }
 
@@ -80,15 +85,16 @@ impl StrongIndex {
         }
         let is_read = entry.operation == StrongOperation::Get;
         let is_matching = match completion.reply {
-            StrongResult::Found { .. } => is_read,
-            StrongResult::Failed { .. } | StrongResult::NoResponse => true,
+            Found { .. } => is_read,
+            Failed { .. } | NoResponse => true,
             _ => !is_read,
         };
         if !is_matching {
             return Err(InvalidHistory::MismatchedResponse(completion.op));
         }
         self.now += 1;
-        (entry.ended, entry.reply) = (self.now, completion.reply.clone());
+        entry.ended = self.now;
+        entry.reply = completion.reply.clone();
         Ok(())
     }
 
@@ -103,16 +109,11 @@ impl StrongIndex {
                 }
             } += 1;
             *match &entry.reply {
-                StrongResult::Done { .. }
-                | StrongResult::Met { .. }
-                | StrongResult::NotMet { .. }
-                | StrongResult::Outdated => &mut stats.acknowledged,
-                StrongResult::Found { .. } => &mut stats.reads,
-                StrongResult::Failed { effect: FailureEffect::NotApplied, .. } => {
-                    &mut stats.not_applied
-                }
-                StrongResult::Failed { .. } => &mut stats.unknown,
-                StrongResult::NoResponse => &mut stats.unanswered,
+                Done { .. } | Met { .. } | NotMet { .. } | Outdated => &mut stats.acknowledged,
+                Found { .. } => &mut stats.reads,
+                Failed { effect: FailureEffect::NotApplied, .. } => &mut stats.not_applied,
+                Failed { .. } => &mut stats.unknown,
+                NoResponse => &mut stats.unanswered,
             } += 1;
         }
     }

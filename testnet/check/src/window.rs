@@ -116,8 +116,7 @@ impl ContextCollector<'_> {
             }
             HistoryEvent::StrongBegin(invocation) if self.is_about(&invocation.key) => {
                 let StrongInvocation { op, at_us, session, operation, token, .. } = invocation;
-                let lock =
-                    token.map_or(String::new(), |token| format!(" with fencing token {token}"));
+                let lock = token.map_or_default(|token| format!(" with fencing token {token}"));
                 let text = format_strong_operation(*op, *operation);
                 self.record_start(*op, *at_us, format!("session {session:<3} {text}{lock}"));
             }
@@ -159,7 +158,8 @@ impl ContextCollector<'_> {
         if let Some(position) = self.positions.get(&op) {
             let entry = &mut self.entries[*position];
             let elapsed_us = at_us.saturating_sub(entry.at_us);
-            let (ms, us) = (elapsed_us / 1000, elapsed_us % 1000 / 100);
+            let ms = elapsed_us / 1000;
+            let us = elapsed_us % 1000 / 100;
             entry.response = format!("  {}, after {ms}.{us} ms", response());
         }
     }
@@ -220,7 +220,8 @@ impl TimelineEntry {
 
     fn line(&self, is_marked: bool) -> String {
         let mark = if is_marked { '>' } else { ' ' };
-        let (seconds, rest) = (self.at_us / 1_000_000, self.at_us % 1_000_000);
+        let seconds = self.at_us / 1_000_000;
+        let rest = self.at_us % 1_000_000;
         format!("{mark} {seconds:>4}.{rest:06} s  {}{}", self.description, self.response)
     }
 }
@@ -245,9 +246,10 @@ fn format_request(
 
 fn format_levels(levels: &Levels, is_read: bool) -> String {
     let Levels { n, need, owners, durable, blocking, named, max_staleness_ms } = levels;
-    let mut text = match is_read {
-        true => format!("n={n} r={need} pr={owners}"),
-        false => format!("n={n} w={need} pw={owners} dw={durable}"),
+    let mut text = if is_read {
+        format!("n={n} r={need} pr={owners}")
+    } else {
+        format!("n={n} w={need} pw={owners} dw={durable}")
     };
     text.extend(named.map(|named| format!(" owners={named:?}")));
     text.extend(max_staleness_ms.map(|bound| format!(" max-staleness={bound}ms")));

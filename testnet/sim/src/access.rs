@@ -13,9 +13,9 @@ use atoll_node::{DiskHistory, HintLimits, storage::memory::MemoryStore};
 use atoll_ring::{NodeId, QuorumRequest};
 use atoll_transport::{CertificateHolder, rng::SeededRng};
 use atoll_wire::{
-    AccessChange, AccessControl, BucketChange, BucketPattern, CertificateSelector, ExplainRequest,
-    GetRequest, Grant, Principal, Privilege, RegistryChange, Reply, Request, Revocation,
-    RevocationId, Right, Role, Roles, WriteRequest, bucket::Registry,
+    AccessChange, AccessControl, BucketPattern, CertificateSelector, ExplainRequest, GetRequest,
+    Grant, Principal, Privilege, RegistryChange, Reply, Request, Revocation, RevocationId, Right,
+    Role, Roles, WriteRequest, bucket::Registry,
 };
 use atoll_workload::Environment as _;
 use bytes::Bytes;
@@ -64,18 +64,14 @@ pub async fn run_scenario(seed: u64) -> SimResult {
 /// Suspends access on one node as a restore does, and checks that a user is served there only after
 /// the operator's confirmation.
 async fn check_suspension(world: &SharedWorld) {
-    let (via, user) = (NodeId(1), NodeId(FIRST_CLIENT_ID + 1));
-    let holder = CertificateHolder::named("user", Roles::new(&[Role::Client]));
-    world.borrow().cluster.network.set_user(user, holder);
-    let (mut registry, mut access) = (Registry::new(REPLICATION_FACTOR), AccessControl::default());
+    let via = NodeId(1);
+    let user = NodeId(FIRST_CLIENT_ID + 1);
+    add_user(world, user, "user");
+    let mut registry = Registry::new(REPLICATION_FACTOR);
+    let mut access = AccessControl::default();
     access.suspend(1);
     registry.set_access(access);
-    let registry = registry.encode().into();
-    let join = Request::BucketChange(BucketChange {
-        change: RegistryChange::Join,
-        requested_ms: 0,
-        registry,
-    });
+    let join = buckets::change_request(RegistryChange::Join, registry.encode().into());
     send_raw(world, (OPERATOR, via), "key", TIMEOUT, |_| join).await;
     let before = is_served(world, user, via).await;
     change_access(world, via, AccessChange::ConfirmRestore).await;
@@ -85,6 +81,12 @@ async fn check_suspension(world: &SharedWorld) {
             format!("user served before confirmation of a restore: {before}, after: {after}");
         world.report_violation(message);
     }
+}
+
+/// Gives the client at `port` the certificate of a user.
+fn add_user(world: &SharedWorld, port: NodeId, name: &str) {
+    let holder = CertificateHolder::named(name, Roles::new(&[Role::Client]));
+    world.borrow().cluster.network.set_user(port, holder);
 }
 
 /// Returns true if the node serves the user a request that needs read access and involves no other
@@ -118,18 +120,20 @@ impl AccessRound<'_> {
     }
 
     async fn run(&self, rng: &mut SeededRng) {
-        let (world, name) = (self.world, format!("user{}", self.number));
+        let world = self.world;
+        let name = format!("user{}", self.number);
         let nodes = world.nodes();
-        let holder = CertificateHolder::named(&name, Roles::new(&[Role::Client]));
-        world.borrow().cluster.network.set_user(self.port(), holder);
+        add_user(world, self.port(), &name);
         let user: Principal = name.parse().expect("the name is valid");
         let permission = Privilege::Right(Right::Read, BucketPattern::all());
         let grant = Grant { grantee: user.clone(), privilege: permission };
         change_access(world, rng.choose(&nodes), AccessChange::Grant(grant.clone())).await;
-        let (certificates, id) = (CertificateSelector::ByName(user), RevocationId(rng.next_u64()));
-        let removal = match rng.happens(500) {
-            true => AccessChange::Ungrant(grant),
-            false => AccessChange::Revoke(Revocation { certificates, id, only_if_known: false }),
+        let certificates = CertificateSelector::ByName(user);
+        let id = RevocationId(rng.next_u64());
+        let removal = if rng.happens(500) {
+            AccessChange::Ungrant(grant)
+        } else {
+            AccessChange::Revoke(Revocation { certificates, id, only_if_known: false })
         };
         let [register, strong] = self.keys();
         let reads = nodes
@@ -142,7 +146,8 @@ impl AccessRound<'_> {
     }
 
     async fn remove(&self, nodes: &[NodeId], removal: AccessChange, rng: &mut SeededRng) {
-        let (world, victim) = (self.world, rng.choose(nodes));
+        let world = self.world;
+        let victim = rng.choose(nodes);
         let others = world.borrow().cluster.other_nodes(victim);
         let network = world.borrow().cluster.network.clone();
         let isolate = || {
@@ -210,8 +215,7 @@ impl AccessRound<'_> {
 /// Changes access as the operator, and returns the nodes that have applied the change.
 async fn change_access(world: &SharedWorld, via: NodeId, change: AccessChange) -> Vec<u32> {
     world.log(format_args!("{change}, through {via}"));
-    let (change, registry) = (RegistryChange::Access(change), Bytes::new());
-    let request = Request::BucketChange(BucketChange { change, requested_ms: 0, registry });
+    let request = buckets::change_request(RegistryChange::Access(change), Bytes::new());
     for _ in 0..20 {
         if let Some(Reply::BucketChanged(changed)) =
             send_raw(world, (OPERATOR, via), "key", TIMEOUT, |_| request.clone()).await

@@ -84,7 +84,8 @@ impl BackupClient {
 
     /// Takes backups until the run is over, and returns those that completed.
     pub async fn run(&self, world: &SharedWorld) -> Vec<RestoredBackup> {
-        let (mut completed, mut id) = (Vec::new(), 0);
+        let mut completed = Vec::new();
+        let mut id = 0;
         while !world.is_finished() {
             id += 1;
             let (idle_ms, lifetime_ms) = {
@@ -105,19 +106,20 @@ impl BackupClient {
             let world = world.borrow();
             world.recovering.is_empty() && world.damaged.is_empty()
         };
-        let (started_us, were_disks_intact) =
-            (world.borrow().recorder.now_us(), are_disks_intact());
+        let started_us = world.borrow().recorder.now_us();
+        let were_disks_intact = are_disks_intact();
         let (excluded, stall_ms, max_pause_ms) = {
-            let (rng, members) = (&mut self.rng.borrow_mut(), world.borrow().cluster.members());
+            let rng = &mut self.rng.borrow_mut();
+            let members = world.borrow().cluster.members();
             let count = if were_disks_intact { rng.choose(&[0, 0, 0, 1, 1, 4]) } else { 0 };
             let excluded: Vec<NodeId> = (0..count).map(|_| rng.choose(&members)).collect();
             (excluded, rng.choose(&[0, 20, 150, 450]), rng.choose(&[500, 500, 2000]))
         };
         let connection = SimBackupConnection { client: self, world, stall_ms };
-        let cut =
+        let mut cut =
             ConsistentCut::take(&connection, id, &excluded, Duration::from_millis(max_pause_ms))
-                .await;
-        let mut cut = cut.ok()?;
+                .await
+                .ok()?;
         let snapshots = cut.copy(&connection, self, None, |_, _| ()).await.ok()?;
         if !excluded.is_empty() && !are_disks_intact() {
             return None;
@@ -142,7 +144,8 @@ impl BackupClient {
         view: &View,
         snapshots: BTreeMap<NodeId, CopiedSnapshot>,
     ) -> Result<BackedUpValues, Box<dyn std::error::Error>> {
-        let (mut contents, mut stores) = (BackupContents::new(view), BTreeMap::new());
+        let mut contents = BackupContents::new(view);
+        let mut stores = BTreeMap::new();
         for (node, snapshot) in snapshots {
             let pieces = self.pieces.borrow()[&node].clone();
             let store = open_store(snapshot.files, move |piece, buffer, offset| {
@@ -225,7 +228,7 @@ fn resolve(
         };
         let copies = owners.iter().filter_map(|owner| read(stores.get(owner)?));
         let newest = copies.max_by_key(|state| state.paxos_record().map(|it| it.stamp));
-        newest.map(|state| StrongState(state).record().expect("a record")).unwrap_or_default()
+        newest.map_or_default(|state| StrongState(state).record().expect("a record"))
     };
     let resolve_key = |key: &String| {
         let (bucket, record_key) = cluster.locate(key);
@@ -280,18 +283,18 @@ impl RestoredBackup {
         let violation = observed.into_iter().find_map(|(invocation, at_us, revision)| {
             let (restored, _) =
                 self.keys.get(&invocation.key).filter(|(own, _)| *own < revision)?;
-            let deletes = |other: &&StrongInvocation| {
+            let is_deleted = requests.values().any(|other| {
                 other.key == invocation.key && matches!(other.operation, StrongOperation::Delete(_))
-            };
-            if *restored == 0 && requests.values().any(deletes) {
+            });
+            if *restored == 0 && is_deleted {
                 return None; // The key may have been collected.
             }
-            let is_part = |put: &&&StrongInvocation| {
-                put.transaction.is_some() && put.transaction == invocation.transaction
-            };
+            let sibling = puts
+                .iter()
+                .find(|put| put.transaction.is_some() && put.transaction == invocation.transaction);
             let reason = if at_us < self.started_us {
                 "was acknowledged before the backup began".to_owned()
-            } else if let Some(put) = puts.iter().find(is_part) {
+            } else if let Some(put) = sibling {
                 format!("is in one transaction with operation {}, which it contains", put.op)
             } else {
                 let put = puts.iter().find(|put| at_us < put.at_us)?;

@@ -97,7 +97,7 @@ pub fn run(seed: u64, flips: u64, mutation: Option<Mutation>) -> BitRotReport {
         scenario.world.get_mut().cluster.terminate_all();
         let faults = scenario.last_faults.join(", ");
         let violation = result.err().map(|text| format!("seed {seed}, after {faults}: {text}"));
-        BitRotReport { violations: violation.into_iter().collect(), ..scenario.report }
+        BitRotReport { violations: Vec::from_iter(violation), ..scenario.report }
     })
 }
 
@@ -115,7 +115,7 @@ impl BitRotScenario {
     fn new(seed: u64) -> BitRotScenario {
         let mut rng = stream(seed, 0xb170);
         let mut cluster = SimCluster::new(3, HintLimits::default(), &mut rng);
-        cluster.use_engine(rng.split());
+        cluster.engine_seeds = Some(rng.split());
         cluster.gc_period = Some(Duration::from_secs(30));
 
         let names = |(prefix, count)| (0..count).map(move |number| format!("{prefix}k{number}"));
@@ -220,12 +220,12 @@ impl BitRotScenario {
         let restart_kind = if is_clean { "restart" } else { "power failure" };
         self.last_faults.push(format!("{restart_kind} of {nodes:?}"));
         for node in nodes {
-            let running = self.world.get_mut().cluster.node(*node).filter(|_| is_clean);
-            match running {
+            let cluster = &mut self.world.get_mut().cluster;
+            match cluster.node(*node).filter(|_| is_clean) {
                 Some(running) => drop(timeout(Duration::from_secs(5), running.stop()).await),
-                None => self.world.get_mut().cluster.crash(*node, 0),
+                None => cluster.crash(*node, 0),
             }
-            self.world.get_mut().cluster.terminate(*node);
+            cluster.terminate(*node);
         }
         for node in nodes {
             boot(&self.world, *node).await;
@@ -336,7 +336,7 @@ impl BitRotScenario {
     /// that have a value.
     async fn check_listings(&mut self, via: NodeId, keys: &[String]) -> Result<(), String> {
         let prefix_of = |key: &str| key[..key.find('/').map_or(0, |at| at + 1)].to_owned();
-        let prefixes: BTreeSet<String> = keys.iter().map(|key| prefix_of(key)).collect();
+        let prefixes = BTreeSet::from_iter(keys.iter().map(|key| prefix_of(key)));
         'buckets: for prefix in prefixes {
             let quorum = read_quorum(&prefix, 1);
             let mut list = ListRequest {
@@ -382,9 +382,11 @@ impl BitRotScenario {
         values.sort();
         let short =
             |values: &[String]| values.iter().map(|value| value.trim_start_matches('0')).join(", ");
-        match &self.expected[key] {
-            expected if *expected == values => Ok(()),
-            expected => Err(format!("{key} is [{}], not [{}]", short(&values), short(expected))),
+        let expected = &self.expected[key];
+        if *expected == values {
+            Ok(())
+        } else {
+            Err(format!("{key} is [{}], not [{}]", short(&values), short(expected)))
         }
     }
 
@@ -447,9 +449,10 @@ impl BitRotScenario {
 
 /// Returns `levels` as a strict quorum, or no levels for a strong key, which accepts none.
 fn strict(key: &str, levels: QuorumRequest) -> QuorumRequest {
-    match key.starts_with("strong/") {
-        true => QuorumRequest::default(),
-        false => QuorumRequest { sloppy: Some(false), ..levels },
+    if key.starts_with("strong/") {
+        QuorumRequest::default()
+    } else {
+        QuorumRequest { sloppy: Some(false), ..levels }
     }
 }
 

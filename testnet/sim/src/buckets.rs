@@ -79,8 +79,10 @@ impl BucketOptions {
         let BucketOptions { has_rows, feed_retention_ms, ttl_ms, alters_indexes, .. } = self;
         let first = if self == BucketOptions::default() { DEFAULT_BUCKET } else { REGISTER_BUCKET };
         let registers = [first, NARROW_BUCKET, WIDE_BUCKET].map(|name| (name, Kind::Register));
-        let others = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Register);
-        let others = others.map(|kind| (kind.as_str(), kind));
+        let others = Kind::ALL
+            .into_iter()
+            .filter(|kind| *kind != Kind::Register)
+            .map(|kind| (kind.as_str(), kind));
         let define = |(name, kind): (&str, Kind)| {
             let is_indexed = has_rows && name == REGISTER_BUCKET;
             let feed_retention_ms = feed_retention_ms.filter(|_| !alters_indexes || name == first);
@@ -112,8 +114,10 @@ impl BucketOptions {
             (definition.id(), definition)
         };
         let spread = SPREAD_KEYS.map(|(_, bucket)| bucket);
-        let strong = [LOCK_BUCKET, LOG_BUCKET, LEDGER_BUCKET].into_iter().chain(spread);
-        let strong = strong.map(|name| (name, Kind::Strong));
+        let strong = [LOCK_BUCKET, LOG_BUCKET, LEDGER_BUCKET]
+            .into_iter()
+            .chain(spread)
+            .map(|name| (name, Kind::Strong));
         registers.into_iter().chain(others).chain(strong).map(define).collect()
     }
 }
@@ -129,8 +133,10 @@ impl SimCluster {
             None if WIDE_KEYS.contains(&key) => WIDE_BUCKET,
             None => return &self.buckets[0],
         };
-        let found = self.buckets.iter().find(|(_, bucket)| bucket.name.as_str() == name);
-        found.expect("a bucket of this run")
+        self.buckets
+            .iter()
+            .find(|(_, bucket)| bucket.name.as_str() == name)
+            .expect("a bucket of this run")
     }
 
     /// Returns the bucket of a key.
@@ -162,7 +168,8 @@ impl SimCluster {
 
     /// Returns the bucket and the record key of a name.
     pub fn locate(&self, name: &str) -> (BucketId, Bytes) {
-        let (bucket, key) = (self.bucket(name), without_bucket(name).as_bytes());
+        let bucket = self.bucket(name);
+        let key = without_bucket(name).as_bytes();
         match name {
             OPERATION_SHARD => (bucket, operation_shard()),
             _ if bucket.is_sorted() => (bucket, row_key::encode(SORTED_KEY.as_bytes(), key)),
@@ -172,7 +179,8 @@ impl SimCluster {
 
     /// Describes a key to the workload.
     pub fn workload_key(&self, name: &str) -> Key {
-        let (bucket, key) = (self.definition(name), without_bucket(name));
+        let bucket = self.definition(name);
+        let key = without_bucket(name);
         Key::new(name, name, bucket, if bucket.layout.sorted { SORTED_KEY } else { key }, key)
     }
 
@@ -197,7 +205,7 @@ fn without_bucket(name: &str) -> &str {
 }
 
 /// Returns a plain key, or the sort key of a row, as text.
-pub fn key_text(key: &Bytes) -> String {
+fn key_text(key: &Bytes) -> String {
     let sort_key = row_key::decode(key).map(|(_, sort_key)| sort_key);
     String::from_utf8_lossy(sort_key.as_ref().unwrap_or(key)).into_owned()
 }
@@ -207,6 +215,11 @@ pub fn key_text(key: &Bytes) -> String {
 pub fn is_recorded(key: &str) -> bool {
     key != OPERATION_SHARD
         && !matches!(key.split_once('/'), Some((LOCK_BUCKET | LOG_BUCKET | LEDGER_BUCKET, _)))
+}
+
+/// Returns the request for a change of the registry.
+pub fn change_request(change: RegistryChange, registry: Bytes) -> Request {
+    Request::BucketChange(BucketChange { change, requested_ms: 0, registry })
 }
 
 /// Creates the buckets of these keys, trying the nodes in turn until one is serving.
@@ -223,11 +236,11 @@ pub async fn create<K: AsRef<str>>(world: &SharedWorld, from: NodeId, keys: &[K]
             layout: bucket.layout,
             properties: bucket.properties,
         });
-        let change = BucketChange { change, requested_ms: 0, registry: Bytes::new() };
+        let request = change_request(change, Bytes::new());
         while !created.contains(&id) {
-            let (via, limit) = (nodes.next().expect("a node"), Duration::from_secs(1));
-            let request = |_| Request::BucketChange(change.clone());
-            match send_raw(world, (from, via), "", limit, request).await {
+            let via = nodes.next().expect("a node");
+            let limit = Duration::from_secs(1);
+            match send_raw(world, (from, via), "", limit, |_| request.clone()).await {
                 Some(Reply::BucketChanged(reply)) => {
                     assert_eq!(reply.bucket, id, "the ID of the bucket of {key}");
                     created.push(id);

@@ -187,7 +187,8 @@ impl Environment for SharedWorld {
 
     fn weak_nodes(&self) -> WeakNodes {
         let SimWorld { cluster, restarted_node, disrupted_node, .. } = &*self.borrow();
-        let (head, mut lagging) = (cluster.head().epoch(), cluster.running_nodes());
+        let head = cluster.head().epoch();
+        let mut lagging = cluster.running_nodes();
         lagging.retain(|node| cluster.node(*node).is_some_and(|it| it.view().epoch() < head));
         let disrupted = disrupted_node.filter(|node| !cluster.is_removed(*node));
         WeakNodes { restarted: *restarted_node, disrupted, lagging }

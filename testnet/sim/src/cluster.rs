@@ -95,13 +95,13 @@ pub struct SimCluster {
     /// Generates start IDs.
     rng: SeededRng,
     /// Seeds the disk of each new machine, if the nodes use the real storage engine.
-    engine_seeds: Option<SeededRng>,
+    pub engine_seeds: Option<SeededRng>,
     wrong_trees: Vec<String>,
 }
 
 /// The simulated hardware that a node runs on.
 pub struct SimMachine {
-    datacenter: atoll_ring::Datacenter,
+    datacenter: Datacenter,
     /// The contents of the disk.
     pub store: Arc<MemoryStore>,
     /// The real storage engine, if the node uses it. `store` is then the model of its contents.
@@ -123,7 +123,7 @@ pub struct SimMachine {
     /// The view supplied by the operator, used until the node has persisted its own.
     initial_view: Arc<View>,
     /// True while a node is starting on this machine.
-    is_starting: bool,
+    pub is_starting: bool,
     /// True if the machine is permanently shut down. Its disk is then ignored.
     is_removed: bool,
     process: Option<SimNodeProcess>,
@@ -205,12 +205,8 @@ impl SimCluster {
 
     /// Selects the options of the buckets. Must be called before any bucket is created.
     pub fn use_bucket_options(&mut self, options: BucketOptions) {
-        (self.bucket_options, self.buckets) = (options, options.buckets(&self.layout));
-    }
-
-    /// Makes all nodes use the real storage engine. Must be called before the first start.
-    pub fn use_engine(&mut self, seeds: SeededRng) {
-        self.engine_seeds = Some(seeds);
+        self.bucket_options = options;
+        self.buckets = options.buckets(&self.layout);
     }
 
     /// Returns the node that has unrepaired file corruption. There is at most one.
@@ -297,8 +293,9 @@ impl SimCluster {
     pub fn set_leader(&self, leader: NodeId) {
         self.log.set_leader(Some(leader));
         let Some(node) = self.node(leader) else { return };
-        let (head, node_epoch) = (self.log.head(), node.view().epoch());
-        let missed: Vec<MembershipEntry> = self.log.entries_since(node_epoch);
+        let head = self.log.head();
+        let node_epoch = node.view().epoch();
+        let missed = self.log.entries_since(node_epoch);
         if !missed.is_empty() {
             tokio::spawn(async move { node.adopt(head, &missed, Vec::new()).await });
         }
@@ -426,30 +423,25 @@ impl SimCluster {
         self.machine_mut(id).hosts.swap(0, 1);
     }
 
-    /// Records that a node failed to start.
-    pub fn failed_to_start(&mut self, id: NodeId) {
-        self.machine_mut(id).is_starting = false;
-    }
-
     /// Connects a started node to the network and marks it as running.
     pub fn register_started(&mut self, started: StartedNode) {
         let StartedNode { node, writer } = started;
+        let id = node.id();
         // Reading the digests would reveal corruption that the node should find for itself.
-        if self.corrupt_node() != Some(node.id())
+        if self.corrupt_node() != Some(id)
             && let Ok(Some(partition)) = node.find_wrong_tree()
         {
-            let id = node.id();
             let violation = format!("{id} loaded a wrong Merkle tree for partition {partition}");
             self.wrong_trees.push(violation);
         }
-        let machine = self.machines.get_mut(&node.id()).expect("a node of this cluster");
+        let machine = self.machines.get_mut(&id).expect("a node of this cluster");
         machine.is_starting = false;
         if machine.is_removed {
             node.halt();
             writer.abort();
             return;
         }
-        assert!(machine.process.is_none(), "{} is already running", node.id());
+        assert!(machine.process.is_none(), "{id} is already running");
         self.network.plug(node.clone());
         let startup = node.clone();
         // Startup may wait for other nodes. Local storage failures are detected elsewhere.
@@ -562,8 +554,7 @@ fn partitions() -> Partitions {
 
 /// Returns a unique network address for a node.
 pub fn node_address(id: NodeId) -> Address {
-    let port = u16::try_from(id.0).expect("node ID fits in a port number");
-    Address::from(([127, 0, 0, 1], port))
+    Address::from(([127, 0, 0, 1], u16::try_from(id.0).expect("node ID fits in a port number")))
 }
 
 /// Returns true if the node is starting, recovering or repairing quarantined data.
@@ -584,7 +575,7 @@ pub fn stored_view(store: &MemoryStore) -> Option<View> {
 impl SimMachine {
     fn new(id: NodeId, initial_view: Arc<View>) -> Self {
         SimMachine {
-            datacenter: initial_view.member(id).map(|member| member.datacenter).unwrap_or_default(),
+            datacenter: initial_view.member(id).map_or_default(|member| member.datacenter),
             store: Arc::new(MemoryStore::new()),
             engine: None,
             is_corrupt: false,
@@ -628,8 +619,7 @@ impl StartedNode {
 /// Returns the cache of one start of a node. One start in three has a store that exceeds it.
 fn cold_reads(start_id: u64) -> Option<ColdReads> {
     let mut rng = SeededRng::from_seed(start_id ^ 0xc01d);
-    let is_cold = rng.happens(333);
-    is_cold.then(|| ColdReads {
+    rng.happens(333).then(|| ColdReads {
         seed: rng.next_u64(),
         misses_per_mille: if rng.happens(500) { 1000 } else { 200 },
         delay: (Duration::ZERO, Duration::from_millis(if rng.happens(250) { 20 } else { 2 })),
@@ -687,7 +677,8 @@ impl SimCluster {
     /// some partition. After a data loss, it cannot prove that the partition was empty and must
     /// wait for an operator.
     pub fn is_only_owner_of_partition(&self, node: NodeId) -> bool {
-        let (head, narrow) = (self.head(), self.on_ring(NARROW_KEYS[0]));
+        let head = self.head();
+        let narrow = self.on_ring(NARROW_KEYS[0]);
         let pinned = narrow.initial.is_pinned().then_some(narrow);
         let is_only_owner = |bucket| {
             let owners = |partition| head.owners(partition).of(head.replication(bucket).narrower());

@@ -29,14 +29,14 @@ impl DurableState {
         let mut joined = BTreeMap::new();
         let mut add = |row, copy| match joined.entry(row) {
             Entry::Vacant(vacant) => drop(vacant.insert(copy)),
-            Entry::Occupied(mut occupied) => WatermarkedState::join(occupied.get_mut(), copy),
+            Entry::Occupied(occupied) => WatermarkedState::join(occupied.into_mut(), copy),
         };
         for node in cluster.nodes() {
             let store = store_after(cluster, replacements, node);
             for row in candidate_rows(cluster, store) {
-                synced_replica(cluster, store, &row)
-                    .into_iter()
-                    .for_each(|own| add(row.clone(), own));
+                if let Some(own) = synced_replica(cluster, store, &row) {
+                    add(row, own);
+                }
             }
             for (row, value) in store.synced(Keyspace::Hints) {
                 if let Some(state) = decode_state(&row, &value) {
@@ -70,7 +70,8 @@ pub fn synced_watermark(cluster: &SimCluster, store: &MemoryStore, key: &str) ->
         let sealed = store.synced_row(Keyspace::Meta, &row).filter(|_| applies);
         sealed.and_then(|sealed| rows::read_watermark(&row, &sealed)).map(|(_, own)| own)
     };
-    let (head, bucket) = (cluster.head(), cluster.on_ring(key));
+    let head = cluster.head();
+    let bucket = cluster.on_ring(key);
     let shard = |view: &View| {
         Shard::new(view, cluster.partition(key), bucket, cluster.definition(key).kind)
     };
@@ -129,15 +130,15 @@ pub fn is_fault_safe(cluster: &SimCluster, replacements: &[(NodeId, MemoryStore)
     if cluster.corrupt_node().is_some() {
         return false; // the model of that disk still shows rows that are unreadable
     }
-    let (before, after) = (
-        DurableState::from_cluster(cluster, &[]),
-        DurableState::from_cluster(cluster, replacements),
-    );
-    let is_same =
-        |remaining: &WatermarkedState, all: &WatermarkedState| match all.watermark.is_none() {
-            true => remaining == all,
-            false => covers(remaining, all) && covers(all, remaining),
-        };
+    let before = DurableState::from_cluster(cluster, &[]);
+    let after = DurableState::from_cluster(cluster, replacements);
+    let is_same = |remaining: &WatermarkedState, all: &WatermarkedState| {
+        if all.watermark.is_none() {
+            remaining == all
+        } else {
+            covers(remaining, all) && covers(all, remaining)
+        }
+    };
     before
         .0
         .iter()
@@ -242,10 +243,12 @@ pub enum WriteDurability {
 pub fn write_durability(cluster: &SimCluster, key: &str, dot: &Dot) -> WriteDurability {
     let row = cluster.row(key);
     // A hint counts as a copy even if its target is no longer an owner.
-    let hints = cluster.nodes().into_iter().chain(cluster.members());
-    let hints = hints.map(|target| (Keyspace::Hints, rows::hint(target, &row)));
-    let locations: BTreeSet<(Keyspace, Bytes)> =
-        hints.chain([(Keyspace::Data, row.clone())]).collect();
+    let hints = cluster
+        .nodes()
+        .into_iter()
+        .chain(cluster.members())
+        .map(|target| (Keyspace::Hints, rows::hint(target, &row)));
+    let locations = BTreeSet::from_iter(hints.chain([(Keyspace::Data, row.clone())]));
     let mut durability = WriteDurability::Lost;
     for node in cluster.nodes() {
         let store = cluster.store(node);

@@ -15,6 +15,7 @@ use atoll_node::storage::{
 };
 use atoll_transport::rng::SeededRng;
 use bytes::Bytes;
+use itertools::Itertools;
 use parking_lot::{Mutex, RwLock};
 
 use crate::durable_copies;
@@ -119,11 +120,13 @@ impl EngineDisk {
         let rows = all_rows(&self.model);
         if rows != self.rows_at_close {
             self.fs = MemoryFs::default();
-            let writes = rows.into_iter();
-            let writes =
-                writes.map(|((space, row), value)| RowWrite { space, row, value: Some(value) });
+            let writes = rows.into_iter().map(|((space, row), value)| RowWrite {
+                space,
+                row,
+                value: Some(value),
+            });
             let engine = self.open_engine(&self.fs)?;
-            engine.apply(&writes.collect::<Vec<_>>())?;
+            engine.apply(&writes.collect_vec())?;
             engine.sync()?;
         }
         let store = Arc::new(CheckedStore {
@@ -224,7 +227,8 @@ impl EngineDisk {
         let copy = self.fs.copy();
         fault.inspect(|fault| copy.corrupt(&fault.file, &fault.corruption));
         let read = |engine: EngineStore| {
-            let (mut rows, mut damage) = (ModelRows::new(), engine.damage());
+            let mut rows = ModelRows::new();
+            let mut damage = engine.damage();
             for space in Keyspace::ALL {
                 let page = engine.read_page(&RowScan::unbounded(space))?;
                 rows.extend(page.rows.into_iter().map(|(row, value)| ((space, row), value)));
@@ -251,7 +255,7 @@ impl EngineDisk {
 
     /// Draws a file and an offset in it, skipping preallocated zeros and files that were set aside.
     fn draw_position(&mut self) -> Option<(String, usize)> {
-        let mut by_type: BTreeMap<String, Vec<(String, usize)>> = BTreeMap::new();
+        let mut by_type: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for (name, bytes) in self.fs.files("") {
             let is_set_aside = name.starts_with("damaged-") || name.starts_with("unreplayed-");
             if let Some(last) = bytes.iter().rposition(|byte| *byte != 0).filter(|_| !is_set_aside)
@@ -259,7 +263,7 @@ impl EngineDisk {
                 by_type.entry(file_type(&name).to_owned()).or_default().push((name, last + 1));
             }
         }
-        let types: Vec<_> = by_type.values().collect();
+        let types = by_type.values().collect_vec();
         let files = self.rng.pick(&types)?;
         let (name, length) = self.rng.choose(files);
         Some((name, self.rng.index(length)))
@@ -321,7 +325,7 @@ impl CheckedStore {
             let page = self.with_engine(|engine| engine.read_page(&RowScan::unbounded(space)))?;
             let is_damaged =
                 |row: &Bytes| page.damage.iter().any(|damage| damage.covers(space, row));
-            let mut rows: BTreeMap<Bytes, Option<Bytes>> = BTreeMap::new();
+            let mut rows = BTreeMap::new();
             for (row, _) in durable_copies::all_rows(&self.model, space) {
                 if !is_damaged(&row)
                     || self.with_engine(|engine| engine.read(space, &row)) == Ok(None)
@@ -354,20 +358,19 @@ impl Store for CheckedStore {
             let mut expected = self.model.read_page(&scan)?.rows;
             expected
                 .retain(|(row, _)| page.next.as_ref().is_none_or(|end| !scan.follows(row, end)));
-            let matches = |(actual, expected): (&(Bytes, Bytes), &(Bytes, Bytes))| {
+            let matches = page.rows.iter().zip(&expected).all(|(actual, expected)| {
                 let is_head =
                     actual.1.starts_with(&expected.1) || expected.1.starts_with(&actual.1);
                 actual == expected || (scan.heads_only && actual.0 == expected.0 && is_head)
-            };
-            let is_equal =
-                page.rows.len() == expected.len() && page.rows.iter().zip(&expected).all(matches);
+            });
+            let is_equal = matches && page.rows.len() == expected.len();
             self.check(is_equal, scan.space, &scan.prefix);
         }
         Ok(page)
     }
 
     fn damage(&self) -> Vec<StoreDamage> {
-        self.engine.read().as_ref().map(Store::damage).unwrap_or_default()
+        self.engine.read().as_ref().map_or_default(Store::damage)
     }
 
     fn resolve_damage(&self, ids: &[u64]) -> Result<(), StoreError> {

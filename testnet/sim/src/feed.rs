@@ -26,7 +26,7 @@ use atoll_transport::rng::SeededRng;
 use atoll_wire::bucket::Definition;
 use atoll_workload::{Environment as _, keys::QUEUE_KEYS, record::History as _};
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::{
     clients,
@@ -54,9 +54,10 @@ pub fn consumers(world: &SimWorld, mut rng: SeededRng, numbers: Range<u32>) -> V
         let bucket = world.cluster.definition(&key).clone();
         let mut keys = world.keys.clone();
         keys.retain(|key| *world.cluster.definition(key) == bucket);
-        let (filter, keys) = match index == 0 && !bucket.layout.sorted {
-            true => (Filter::key(&key), vec![key]),
-            false => (Filter::all(), keys),
+        let (filter, keys) = if index == 0 && !bucket.layout.sorted {
+            (Filter::key(&key), vec![key])
+        } else {
+            (Filter::all(), keys)
         };
         let (cursor, copy, strong) = Default::default();
         FeedConsumer { number, bucket, keys, filter, cursor, copy, strong, rng: rng.split() }
@@ -89,10 +90,7 @@ impl FeedConsumer {
             }
             let pause_ms =
                 if self.rng.happens(50) { longest_ms } else { self.rng.choose(&[5, 300]) };
-            let until = Instant::now() + Duration::from_millis(self.rng.between(1, pause_ms));
-            while Instant::now() < until && !world.is_finished() {
-                sleep((until - Instant::now()).min(Duration::from_secs(1))).await;
-            }
+            world.sleep_while_running(self.rng.between(1, pause_ms), Duration::from_secs(1)).await;
         }
     }
 
@@ -140,7 +138,8 @@ impl FeedConsumer {
                 }
                 continue;
             }
-            let (row, owner) = (world.cluster.row(key), world.cluster.owners(key)[0]);
+            let row = world.cluster.row(key);
+            let owner = world.cluster.owners(key)[0];
             let state = read_state(world.cluster.store(owner), &row);
             let stored = state.filter(|state| state.has_value(0)).map(|state| state.read(0));
             let copied = self.copy.values.get(key);
@@ -157,7 +156,8 @@ impl FeedConsumer {
     /// Requests and applies one page. Returns whether it has caught up, or `None` after an error.
     async fn page(&mut self, world: &SharedWorld, follower: &mut Follower<'_>) -> Option<bool> {
         self.strong.update(world.borrow().recorder.events());
-        let (acknowledged, reads) = (self.strong.latest.clone(), self.begin_reads(world));
+        let acknowledged = self.strong.latest.clone();
+        let reads = self.begin_reads(world);
         let page = follower.next().await;
         let caught_up = self.apply(&mut world.borrow_mut(), page);
         self.end_reads(world, reads, caught_up == Some(true));
@@ -192,9 +192,13 @@ impl FeedConsumer {
         let ChangesPage { changes, cursor, caught_up } = page.ok()?;
         for change in changes {
             let name = change.sort_key.unwrap_or(change.key);
-            let is_named = |key: &&String| key.rsplit('/').next().is_some_and(|key| name == key);
-            let key = self.keys.iter().find(is_named).expect("the consumer follows the key");
-            let (value, deleted) = (change.value, change.deleted);
+            let key = self
+                .keys
+                .iter()
+                .find(|key| key.rsplit('/').next().is_some_and(|key| name == key))
+                .expect("the consumer follows the key");
+            let value = change.value;
+            let deleted = change.deleted;
             let ids =
                 Vec::from_iter(siblings(&value).iter().map(|it| ValueCodec::decode(&it.value)));
             world.recorder.log(format_args!("{subject}: {key} {ids:?}, deleted: {deleted}"));
@@ -209,7 +213,8 @@ impl FeedConsumer {
 
     /// Records the start of a read of each register, from enough owners to meet every majority.
     fn begin_reads(&self, world: &SharedWorld) -> Vec<Op> {
-        let (n, get) = (self.bucket.initial_n, RegisterOperation::Get);
+        let n = self.bucket.initial_n;
+        let get = RegisterOperation::Get;
         let levels = Levels { n, need: n.div_ceil(2), owners: n.div_ceil(2), ..Levels::NONE };
         let begin = |key: &String| world.begin(self.number, key.as_bytes(), get, None, levels);
         self.keys.iter().filter(|_| self.bucket.kind == Kind::Register).map(begin).collect()
@@ -217,11 +222,12 @@ impl FeedConsumer {
 
     fn end_reads(&self, world: &SharedWorld, reads: Vec<Op>, caught_up: bool) {
         for (op, key) in reads.into_iter().zip(&self.keys) {
-            let copied = self.copy.values.get(key).map(siblings).unwrap_or_default().iter();
+            let copied = self.copy.values.get(key).map_or_default(siblings).iter();
             let values = copied.map(|it| (ValueCodec::decode(&it.value), convert::dot(&it.dot)));
-            let reply = match caught_up {
-                true => RegisterReply::Found { values: values.collect(), context: false },
-                false => RegisterReply::NoResponse,
+            let reply = if caught_up {
+                RegisterReply::Found { values: values.collect(), context: false }
+            } else {
+                RegisterReply::NoResponse
             };
             world.end(op, reply);
         }
@@ -240,10 +246,10 @@ struct FeedCopy {
 impl FeedCopy {
     /// Stores a delivered state. The error names its part that is older than the copy.
     fn apply(&mut self, key: &str, value: ReadValue, deleted: bool) -> Result<(), String> {
-        let dots = |value: &ReadValue| -> BTreeSet<(String, Dot)> {
+        let dots = |value: &ReadValue| -> BTreeSet<_> {
             siblings(value).iter().map(|sibling| (key.to_owned(), sibling.dot.clone())).collect()
         };
-        let before = self.values.remove(key).as_ref().map(dots).unwrap_or_default();
+        let before = self.values.remove(key).as_ref().map_or_default(dots);
         let now = dots(&value);
         let mut older = now.intersection(&self.replaced).next().map(|(_, dot)| dot.to_string());
         self.replaced.extend(&before - &now);

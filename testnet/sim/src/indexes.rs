@@ -35,7 +35,8 @@ pub async fn run(world: &SharedWorld, client: &Client, mut rng: SeededRng) {
             let options = Options { via, timeout: Some(TIMEOUT), ..Options::default() };
             let reply = client.alter_bucket(bucket.id(), update.clone(), &options).await;
             let (name, PropertyUpdate { index, unset, .. }) = (&bucket.name, update);
-            let (world, is_changed) = (&mut world.borrow_mut(), reply.is_ok_and(|it| it.changed));
+            let world = &mut world.borrow_mut();
+            let is_changed = reply.is_ok_and(|it| it.changed);
             world.recorder.log(format_args!("alter {name}: {index:?}, {unset:?}: {is_changed}"));
             if is_changed {
                 world.stats.count("alterations of indexes");
@@ -62,7 +63,8 @@ fn additions(world: &SharedWorld, bucket: &Definition, rng: &mut SeededRng) -> P
 pub async fn finish(world: &SharedWorld) {
     let mut rng = SeededRng::from_seed(CLIENT.into());
     let client = clients::connect(world, CLIENT, rng.split()).await;
-    let (keys, started_at) = (world.borrow().keys.clone(), Instant::now());
+    let keys = world.borrow().keys.clone();
+    let started_at = Instant::now();
     for key in &keys {
         let bucket = world.borrow().cluster.definition(key).clone();
         let update = additions(world, &bucket, &mut rng);
@@ -93,9 +95,10 @@ async fn check(
     bucket: &Definition,
     owner: NodeId,
 ) -> Option<()> {
-    let (one, name) = (Some(ConsistencyLevel::Count(1)), Some(bucket.name.to_string()));
+    let name = Some(bucket.name.to_string());
     let mut options = Options { bucket: name, via: Some(owner), ..Options::default() };
-    (options.quorum.r, options.timeout) = (one, Some(TIMEOUT));
+    options.quorum.r = Some(ConsistencyLevel::Count(1));
+    options.timeout = Some(TIMEOUT);
     let entry = async || client.buckets_of(owner, TIMEOUT).await.ok()?.entry(bucket.id()).cloned();
     let read = async |range: Range| {
         let page = client.range(SORTED_KEY, &range, &options).await.ok()?;
@@ -105,8 +108,8 @@ async fn check(
     };
     let started_at = Instant::now();
     let first = entry().await.filter(|entry| entry.definition.layout.index.is_some())?;
-    let (mut stable, mut listed) =
-        (read(Range::all()).await?, read(Range::all().by_value()).await?);
+    let mut stable = read(Range::all()).await?;
+    let mut listed = read(Range::all().by_value()).await?;
     let after = read(Range::all()).await?;
     entry().await.filter(|last| *last == first)?;
     // A crash can remove a row that a repair then brings back.

@@ -39,8 +39,6 @@ const WRITES_MAX: usize = 63;
 /// The result of all sequences.
 #[derive(Debug, Default)]
 pub struct Kv679Report {
-    /// Number of sequences run.
-    pub sequences: u64,
     /// Total number of steps.
     pub steps: u64,
     /// The seed and the violation of each failed sequence.
@@ -50,7 +48,7 @@ pub struct Kv679Report {
 /// Runs sequences 1 to `count`.
 pub fn run_all(count: u64, mutation: Option<Mutation>) -> Kv679Report {
     mutation::set(mutation);
-    let mut result = Kv679Report { sequences: count, ..Kv679Report::default() };
+    let mut result = Kv679Report::default();
     for seed in 1..=count {
         if let Err(reason) = run_sequence(seed, &mut result.steps) {
             result.violations.push((seed, reason));
@@ -80,7 +78,7 @@ struct ModelCopy {
 
 impl Default for ModelCopy {
     fn default() -> Self {
-        ModelCopy { state: CrdtState::unknown(Kind::Register), true_writes: WriteMask::default() }
+        ModelCopy { state: CrdtState::unknown(Kind::Register), true_writes: 0 }
     }
 }
 
@@ -349,10 +347,8 @@ impl ModelNode {
     }
 
     fn event(&self, counter: u64) -> (DotEvent, DotNote) {
-        let role_changes = match mutation::is_on(Mutation::TrustOtherRole) {
-            true => 0,
-            false => self.role_changes,
-        };
+        let role_changes =
+            if mutation::is_on(Mutation::TrustOtherRole) { 0 } else { self.role_changes };
         let actor_state =
             ActorState { actor: self.actor, unclean_starts: self.unclean_starts, role_changes };
         actor_state.event(self.rows[self.role as usize].note.as_ref(), counter)
@@ -372,7 +368,8 @@ impl ModelNode {
         self.role = role;
         self.role_changes += 1;
         if mutation::is_on(Mutation::ForgetReservation) {
-            (self.reservation, self.reservation_end) = (CounterReservation::resume(0), 0);
+            self.reservation = CounterReservation::resume(0);
+            self.reservation_end = 0;
         }
     }
 }

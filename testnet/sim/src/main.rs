@@ -6,7 +6,6 @@
 use std::{
     fs, io,
     io::{IsTerminal as _, Write as _},
-    ops::ControlFlow,
     path::{Path, PathBuf},
     process::ExitCode,
     time::{Duration, Instant},
@@ -125,7 +124,8 @@ struct FaultSelection(Vec<SimFaultKind>);
 fn parse_seeds(text: &str) -> Result<SeedList, String> {
     let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text:?}: {error}"));
     let (from, to) = text.split_once("..").unwrap_or((text, text));
-    let (from, to) = (number(from)?, number(to)?);
+    let from = number(from)?;
+    let to = number(to)?;
     if from > to {
         return Err(format!("invalid seed range: {from} is greater than {to}"));
     }
@@ -187,11 +187,7 @@ fn run_bit_rot(seeds: &[u64], jobs: usize, cli: &SimArgs) -> bool {
         report.violations.iter().for_each(|violation| println!("{CAUGHT}{violation}"));
         total.add(report);
         progress.advance(total.violations.len());
-        if cli.fail_fast && !total.violations.is_empty() {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
+        cli.fail_fast && !total.violations.is_empty()
     });
     progress.end();
     let flips: u64 = total.files.values().map(|counts| counts.flips).sum();
@@ -204,7 +200,7 @@ fn run_key_model(mutation: Option<Mutation>) -> bool {
     let result = kv679::run_all(kv679::SEQUENCES, mutation);
     println!(
         "kv679: {} sequences of {} steps in {:.1} s: {}",
-        result.sequences,
+        kv679::SEQUENCES,
         result.steps,
         started_at.elapsed().as_secs_f64(),
         if result.violations.is_empty() { "no writes lost" } else { "FAILED" }
@@ -252,12 +248,12 @@ fn run_seeds(seeds: &[u64], settings: &SimSettings, jobs: usize, cli: &SimArgs) 
             write_trace(file, &result);
             println!("trace {} written to {}", &result.record.hash[..16], file.display());
         }
-        if result.violations.is_empty() {
-            return ControlFlow::Continue(());
+        let has_failed = !result.violations.is_empty();
+        if has_failed {
+            failed.push(result.seed);
+            print_failure(&result, cli);
         }
-        failed.push(result.seed);
-        print_failure(&result, cli);
-        if cli.fail_fast { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        has_failed && cli.fail_fast
     });
     progress.end();
     let elapsed = started_at.elapsed().as_secs_f64().max(0.001);
@@ -269,13 +265,9 @@ fn run_seeds(seeds: &[u64], settings: &SimSettings, jobs: usize, cli: &SimArgs) 
         total.seeds as f64 / elapsed * 60.0,
         total.messages as f64 / elapsed
     );
-    match failed.as_slice() {
-        [] => println!("  no violations"),
-        failed_seeds => println!(
-            "  FAILED in {} of {} seeds: {failed_seeds:?}",
-            failed_seeds.len(),
-            total.seeds
-        ),
+    match failed.len() {
+        0 => println!("  no violations"),
+        count => println!("  FAILED in {count} of {} seeds: {failed:?}", total.seeds),
     }
     failed.is_empty()
 }
@@ -387,13 +379,13 @@ impl SeedProgress {
 
     fn advance(&mut self, failed: usize) {
         self.done += 1;
-        let interval =
-            if self.is_terminal { Duration::from_millis(200) } else { Duration::from_secs(20) };
+        let interval = Duration::from_millis(if self.is_terminal { 200 } else { 20_000 });
         if self.last_printed.elapsed() < interval {
             return;
         }
         self.last_printed = Instant::now();
-        let (done, total) = (self.done, self.total);
+        let done = self.done;
+        let total = self.total;
         let seconds = self.started_at.elapsed().as_secs();
         let line = format!("{done} of {total} seeds in {seconds} s, {failed} failed");
         if self.is_terminal {

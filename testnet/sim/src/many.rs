@@ -1,7 +1,6 @@
 //! Runs many seeds on a thread pool. Each run is single-threaded and independent of the others.
 
 use std::{
-    ops::ControlFlow,
     sync::{
         atomic::{AtomicBool, AtomicUsize, Ordering},
         mpsc,
@@ -10,14 +9,15 @@ use std::{
 };
 
 /// Runs the seeds in order, `jobs` at a time, and passes each result to `on_result`. Stops early if
-/// it returns [`ControlFlow::Break`].
+/// it returns true.
 pub fn for_each_seed<T: Send>(
     seeds: &[u64],
     jobs: usize,
     run: impl Fn(u64) -> T + Sync,
-    mut on_result: impl FnMut(T) -> ControlFlow<()>,
+    mut on_result: impl FnMut(T) -> bool,
 ) {
-    let (next, should_stop) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let next = AtomicUsize::new(0);
+    let should_stop = AtomicBool::new(false);
     let (sender, results) = mpsc::channel();
     thread::scope(|scope| {
         for _ in 0..jobs.max(1) {
@@ -31,7 +31,7 @@ pub fn for_each_seed<T: Send>(
         }
         drop(sender);
         for result in results {
-            if on_result(result).is_break() {
+            if on_result(result) {
                 should_stop.store(true, Ordering::Relaxed);
             }
         }

@@ -95,12 +95,14 @@ pub fn affects_strong_keys(mutation: Mutation) -> bool {
 }
 
 /// Returns true for a bug in recovery after a start.
-pub fn affects_recovery(mutation: Mutation) -> bool {
+fn affects_recovery(mutation: Mutation) -> bool {
     use Mutation::{
         CopyIsVote, RecoverFromOne, SkipPromiseTransfer, SkipRecovery, SkipRestartFence,
     };
-    [SkipRecovery, RecoverFromOne, SkipPromiseTransfer, SkipRestartFence, CopyIsVote]
-        .contains(&mutation)
+    matches!(
+        mutation,
+        SkipRecovery | RecoverFromOne | SkipPromiseTransfer | SkipRestartFence | CopyIsVote
+    )
 }
 
 /// Returns true for a bug in watches. Searches for other bugs run without watchers.
@@ -183,7 +185,7 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
 
 /// Returns true if a scripted test of `cargo test` covers the mutation instead of a seed.
 pub fn is_scripted(mutation: Mutation) -> bool {
-    matches!(search_scope(mutation), SearchScope::ScenarioTest)
+    search_scope(mutation) == SearchScope::ScenarioTest
 }
 
 /// Searches for a mutation in a child process. Returns the violation that caught it, if any.

@@ -121,8 +121,7 @@ impl Nemesis {
     /// Starts all nodes on healthy links.
     pub async fn begin(&mut self, world: &SharedWorld) {
         self.set_links(&mut world.borrow_mut());
-        let nodes = world.nodes();
-        for node in nodes {
+        for node in world.nodes() {
             boot(world, node).await;
         }
     }
@@ -180,19 +179,19 @@ impl Nemesis {
         for node in world.cluster.running_nodes() {
             let running = world.cluster.node(node).expect("the node is up");
             let Err(error) = running.disk().check_writable() else { continue };
-            if !world.cluster.is_member(node) {
-                world.recorder.log(format_args!("{node} exits: {error}"));
-                world.cluster.terminate(node); // the node has learned that it was removed
-                continue;
-            }
-            if world.cluster.machine(node).faults.broken().is_none() {
+            let is_member = world.cluster.is_member(node);
+            if is_member && world.cluster.machine(node).faults.broken().is_none() {
                 world.report_violation(format!(
                     "storage of {node} failed although no fault was injected: {error}"
                 ));
             }
             world.recorder.log(format_args!("{node} exits: {error}"));
-            self.kill(world, node);
-            self.schedule_restart(node, 5000);
+            if is_member {
+                self.kill(world, node);
+                self.schedule_restart(node, 5000);
+            } else {
+                world.cluster.terminate(node); // the node has learned that it was removed
+            }
         }
         if self.next_status_poll > Instant::now() {
             return; // status queries are expensive
@@ -451,13 +450,14 @@ impl Nemesis {
 
     async fn end_fault(&mut self, world: &SharedWorld, effect: NemesisEffect) {
         match effect {
-            NemesisEffect::Degraded(..) => {}
             NemesisEffect::Cut(_) => world.borrow_mut().restarted_node = None,
             NemesisEffect::Flapping(links, on, until) if Instant::now() < until => {
                 let millis = self.rng.between(20, 700);
                 self.activate(millis, NemesisEffect::Flapping(links, !on, until));
             }
-            NemesisEffect::Flapping(..) => {}
+            NemesisEffect::Degraded(..)
+            | NemesisEffect::Flapping(..)
+            | NemesisEffect::StaleView(_) => {}
             NemesisEffect::Paused(node) => {
                 if !self.is_active(&effect) {
                     world.borrow().cluster.network.resume(node);
@@ -475,7 +475,6 @@ impl Nemesis {
             NemesisEffect::FullDisk(node) => {
                 world.borrow().cluster.store(node).set_capacity(capacity_with_free(DISK_BYTES));
             }
-            NemesisEffect::StaleView(_) => {}
             NemesisEffect::PendingCrash(node) => {
                 let world = &mut world.borrow_mut();
                 if world.cluster.is_up(node) {
@@ -502,7 +501,7 @@ impl Nemesis {
     /// Sets the state of all links to the combined effect of the active faults.
     fn set_links(&self, world: &mut SimWorld) {
         let network = &world.cluster.network;
-        let mut conditions: BTreeMap<DirectedLink, LinkConditions> =
+        let mut conditions: BTreeMap<_, _> =
             self.all_links(world).into_iter().map(|link| (link, self.baseline)).collect();
         network.heal_all();
         let behind = self.active.iter().filter_map(|active| match active.effect {
@@ -540,15 +539,15 @@ impl Nemesis {
     /// Cuts the links between one datacenter and one or all others, possibly in one direction only.
     fn cut_datacenter(&mut self, world: &SimWorld, node: NodeId) -> String {
         let cluster = &world.cluster;
-        let (near, far) =
-            (cluster.datacenter_of(node), cluster.datacenter_of(self.rng.choose(&cluster.nodes())));
+        let near = cluster.datacenter_of(node);
+        let far = cluster.datacenter_of(self.rng.choose(&cluster.nodes()));
         let only = (far != near && self.rng.happens(300)).then_some(far);
         let is_far = |other: &NodeId| match only {
             Some(far) => cluster.datacenter_of(*other) == far,
             None => cluster.datacenter_of(*other) != near,
         };
         let far_nodes: Vec<NodeId> = cluster.nodes().into_iter().filter(is_far).collect();
-        let mut links: Vec<DirectedLink> = links_between(&cluster.nodes_in(near), &far_nodes);
+        let mut links = links_between(&cluster.nodes_in(near), &far_nodes);
         let is_one_way = self.rng.happens(200);
         links.retain(|(from, _)| !is_one_way || cluster.datacenter_of(*from) == near);
         let millis = self.rng.choose(&[300, 2000, 5000, 12_000, 30_000]);
@@ -618,10 +617,8 @@ fn links_between(near: &[NodeId], far: &[NodeId]) -> Vec<DirectedLink> {
 fn ring_of_majorities(nodes: &[NodeId]) -> Vec<DirectedLink> {
     let count = nodes.len();
     let reach = count.div_ceil(4);
-    let is_far = |(from, to): &(usize, usize)| {
-        let distance = from.abs_diff(*to);
-        distance.min(count - distance) > reach
-    };
+    let is_far =
+        |&(from, to): &(usize, usize)| (reach + 1..count - reach).contains(&from.abs_diff(to));
     iproduct!(0..count, 0..count)
         .filter(is_far)
         .map(|(from, to)| (nodes[from], nodes[to]))
@@ -677,8 +674,7 @@ impl Nemesis {
                 format!("a record on {node} is corrupted (key {})", world.cluster.key_name(row))
             }
         };
-        if !durable_copies::is_fault_safe(&world.cluster, &[(node, after_fault.copy())]) {
-            world.stats.skipped_faults += 1;
+        if !world.permits_fault(node, after_fault.copy()) {
             return None;
         }
         if kind == SimFaultKind::Damage {
@@ -705,9 +701,10 @@ impl Nemesis {
 
     /// Returns the keys that have a corrupt record which no node has detected.
     pub fn keys_with_hidden_damage(world: &SimWorld) -> Vec<String> {
-        let damaged = world.damaged.iter();
-        let hidden =
-            damaged.filter(|(node, row)| has_undetected_damage(world.cluster.store(*node), row));
+        let hidden = world
+            .damaged
+            .iter()
+            .filter(|(node, row)| has_undetected_damage(world.cluster.store(*node), row));
         let rows: Vec<&Bytes> = hidden.map(|(_, row)| row).collect();
         world.all_keys().filter(|key| rows.contains(&&world.cluster.row(key))).cloned().collect()
     }
@@ -756,10 +753,7 @@ impl Nemesis {
         {
             remaining.wipe();
         }
-        if !inspection.is_clean()
-            && !durable_copies::is_fault_safe(&world.cluster, &[(node, remaining)])
-        {
-            world.stats.skipped_faults += 1;
+        if !inspection.is_clean() && !world.permits_fault(node, remaining) {
             return None;
         }
         let machine = world.cluster.machine_mut(node);
@@ -786,7 +780,8 @@ impl Nemesis {
             return;
         }
         corrupt.next_check = Instant::now() + CHECK_INTERVAL;
-        let (cluster, node) = (&mut world.cluster, corrupt.node);
+        let cluster = &mut world.cluster;
+        let node = corrupt.node;
         // A node that has left the ring never repairs its files, and nothing depends on them.
         let has_left =
             cluster.is_removed(node) || !(cluster.is_member(node) || cluster.is_up(node));

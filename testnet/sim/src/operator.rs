@@ -47,6 +47,8 @@ const MOVE_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// The interval between checks of the progress of moves.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a pause checks whether the workload has ended.
+const SLEEP_STEP: Duration = Duration::from_millis(100);
 
 /// The client that changes the ring.
 pub struct Operator {
@@ -84,7 +86,7 @@ impl Operator {
                 0 => 0, // back to back
                 _ => self.rng.below(self.pause_ms),
             };
-            sleep_while_running(world, pause + 1).await;
+            world.sleep_while_running(pause + 1, SLEEP_STEP).await;
             if !world.is_finished() {
                 self.change(world).await;
             }
@@ -103,7 +105,7 @@ impl Operator {
             let head = world.view();
             let has = |state| head.members().iter().any(|member| member.state == state);
             let has_dead_owner = |at| head.owners(at).all().into_iter().any(|id| head.is_dead(id));
-            if !is_busy(&head) && undeclared_dead(&world.borrow(), &head).is_empty() {
+            if !head.has_moves() && undeclared_dead(&world.borrow(), &head).is_empty() {
                 if head.partitions().all().any(has_dead_owner) {
                     self.plan_and_propose(world, TopologyChange::Rebalance).await;
                 } else if !has(MemberState::Dead) && !has(MemberState::Leaving) {
@@ -119,7 +121,7 @@ impl Operator {
     async fn revert_blocked_removal(&mut self, world: &SharedWorld) {
         let head = world.view();
         let needed = removed_datacenter_in_use(&world.borrow(), &head);
-        let Some(datacenter) = needed.filter(|_| is_busy(&head)) else { return };
+        let Some(datacenter) = needed.filter(|_| head.has_moves()) else { return };
         self.propose(world, MembershipCommand::Cancel).await;
         let active = members_in(&head, datacenter).active.len();
         self.plan_and_propose(world, set_replicas(datacenter, REPLICATION_FACTOR, active)).await;
@@ -147,7 +149,7 @@ impl Operator {
     async fn change(&mut self, world: &SharedWorld) {
         self.remove_dead_nodes(world).await;
         let head = world.view();
-        if is_busy(&head) && !self.rng.happens(100) {
+        if head.has_moves() && !self.rng.happens(100) {
             return; // moves are pending; occasionally propose anyway, to test the rejection
         }
         if world.has_alterations() && self.rng.happens(750) {
@@ -234,10 +236,10 @@ impl Operator {
             (world.cluster.definition(key).name.to_string(), world.cluster.on_ring(key))
         };
         let buckets: BTreeSet<_> = (0..4).map(bucket).collect();
-        let available = head.replica_counts().0.into_keys().collect::<Vec<_>>();
+        let available = head.replica_counts().0.into_keys();
         let datacenters = (available.len() > 1 && self.rng.happens(600)).then(|| {
             // An empty list stands for all.
-            available.into_iter().filter(|_| self.rng.happens(400)).collect()
+            available.filter(|_| self.rng.happens(400)).collect()
         });
         let n = self.rng.between(1, head.max_replicas().into()) as u8;
         let n = (datacenters.is_none() || self.rng.happens(200)).then_some(n);
@@ -258,9 +260,9 @@ impl Operator {
                 wait_for_moves(world, Duration::from_millis(step_ms)).await;
                 if is_awaiting_moves(world) {
                     self.propose(world, MembershipCommand::Cancel).await;
-                    if self.rng.happens(600) && !has_pending_moves(world) {
+                    if self.rng.happens(600) && !world.view().has_moves() {
                         // Repeat the same moves. Progress from the canceled attempt must not count.
-                        sleep_while_running(world, step_ms).await;
+                        world.sleep_while_running(step_ms, SLEEP_STEP).await;
                         self.plan_and_propose(world, TopologyChange::Rebalance).await;
                         wait_for_moves(world, MOVE_TIMEOUT).await;
                     }
@@ -367,7 +369,7 @@ impl Operator {
         let start_epoch = world.view().epoch();
         for _ in 0..MAX_ATTEMPTS {
             let Some(response) = self.send_to_leader(world, &command).await else {
-                sleep_while_running(world, 200).await;
+                world.sleep_while_running(200, SLEEP_STEP).await;
                 continue;
             };
             let outcome = match response {
@@ -422,8 +424,8 @@ impl Operator {
                 continue;
             }
             response = send(world, self.address, Role::Operator, via, request.clone()).await;
-            let is_not_leader = |reply: &Reply| matches!(reply, Reply::Failed(failure) if failure.code == ErrorCode::RingFrozen);
-            if !response.as_ref().is_some_and(is_not_leader) {
+            let Some(Reply::Failed(failure)) = &response else { break };
+            if failure.code != ErrorCode::RingFrozen {
                 break;
             }
         }
@@ -439,20 +441,16 @@ async fn wait_for_moves(world: &SharedWorld, longest: Duration) {
     }
 }
 
-/// Sleeps, waking early if the run ends.
-async fn sleep_while_running(world: &SharedWorld, duration_ms: u64) {
-    let until = Instant::now() + Duration::from_millis(duration_ms);
-    while Instant::now() < until && !world.is_finished() {
-        sleep((until - Instant::now()).min(Duration::from_millis(100))).await;
-    }
-}
-
 /// Shuts a machine down permanently if the cluster can tolerate it. Returns true if it did.
 fn shut_down(world: &SharedWorld, node: NodeId) -> bool {
     let world = &mut world.borrow_mut();
     let head = world.cluster.head();
-    let gone = |voter: &&NodeId| **voter == node || world.cluster.is_removed(**voter);
-    let majority_stays = 2 * head.voters().iter().filter(gone).count() < head.voters().len();
+    let majority_stays = 2 * head
+        .voters()
+        .iter()
+        .filter(|voter| **voter == node || world.cluster.is_removed(**voter))
+        .count()
+        < head.voters().len();
     let has_removed_member = head.member_ids().any(|id| world.cluster.is_removed(id));
     if !majority_stays
         || has_removed_member
@@ -478,8 +476,7 @@ fn shut_down(world: &SharedWorld, node: NodeId) -> bool {
 /// Returns true once the host is a member.
 async fn register(world: &SharedWorld, node: NodeId, request: &Request) -> bool {
     for _ in 0..MAX_ATTEMPTS {
-        let nodes = world.nodes();
-        for via in nodes {
+        for via in world.nodes() {
             if !would_elect_non_voter(&world.borrow(), via) {
                 send(world, node, Role::Node, via, request.clone()).await;
             }
@@ -492,7 +489,7 @@ async fn register(world: &SharedWorld, node: NodeId, request: &Request) -> bool 
         if world.is_finished() {
             break;
         }
-        sleep_while_running(world, 200).await;
+        world.sleep_while_running(200, SLEEP_STEP).await;
     }
     world.log(format_args!("RING outcome unknown: {node} registers"));
     false
@@ -509,23 +506,20 @@ async fn send(
     let envelope = envelope(role, BucketId::default_bucket(REPLICATION_FACTOR), RESPONSE_TIMEOUT);
     let port = world.borrow().cluster.network.port(from);
     let call = port.call(to, Channel::Control, envelope, request);
-    let response = timeout(RESPONSE_TIMEOUT, call).await;
-    Some(response.ok()?.ok()?.1)
-}
-
-fn has_pending_moves(world: &SharedWorld) -> bool {
-    is_busy(&world.view())
+    Some(timeout(RESPONSE_TIMEOUT, call).await.ok()?.ok()?.1)
 }
 
 /// Returns true while moves are pending and the run has not finished.
 fn is_awaiting_moves(world: &SharedWorld) -> bool {
-    has_pending_moves(world) && !world.is_finished()
+    world.view().has_moves() && !world.is_finished()
 }
 
 /// Returns the members that were shut down permanently and are not yet marked dead.
 fn undeclared_dead<'a>(world: &SimWorld, head: &'a View) -> Vec<&'a Member> {
-    let members = head.members().iter();
-    members.filter(|it| world.cluster.is_removed(it.id) && it.state != MemberState::Dead).collect()
+    head.members()
+        .iter()
+        .filter(|it| world.cluster.is_removed(it.id) && it.state != MemberState::Dead)
+        .collect()
 }
 
 /// Returns the change that gives a datacenter `count` replicas, but at most one per active member.
@@ -544,8 +538,12 @@ struct DatacenterMembers {
 
 fn members_in(view: &View, datacenter: Datacenter) -> DatacenterMembers {
     let in_state = |state| {
-        let members = view.members().iter().filter(|member| member.datacenter == datacenter);
-        members.filter(|member| member.state == state).map(|member| member.id).collect()
+        view.members()
+            .iter()
+            .filter(|member| member.datacenter == datacenter)
+            .filter(|member| member.state == state)
+            .map(|member| member.id)
+            .collect()
     };
     DatacenterMembers {
         active: in_state(MemberState::Active),
@@ -569,11 +567,6 @@ fn removed_datacenter_in_use(world: &SimWorld, head: &View) -> Option<Datacenter
 /// leader, the simulated log elects the next proposer, even one that no other member knows yet.
 fn would_elect_non_voter(world: &SimWorld, via: NodeId) -> bool {
     world.cluster.log.leader().is_none() && !world.cluster.head().voters().contains(&via)
-}
-
-/// Returns true if any move is in progress or planned.
-fn is_busy(head: &View) -> bool {
-    !head.moves().is_empty() || !head.scheduled_moves().is_empty()
 }
 
 /// Records the outcome of a proposal in the statistics and the trace.

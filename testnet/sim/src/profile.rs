@@ -109,7 +109,8 @@ impl Layout {
     }
 
     fn new(sizes: &[(&str, u32, u8)]) -> Layout {
-        let (mut nodes, mut replicas) = (Vec::new(), Replicas::default());
+        let mut nodes = Vec::new();
+        let mut replicas = Replicas::default();
         for (name, node_count, replica_count) in sizes {
             let name: Datacenter = name.parse().expect("a valid name");
             nodes.extend((0..*node_count).map(|_| name));

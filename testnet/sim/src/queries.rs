@@ -10,11 +10,11 @@
 
 use std::{collections::BTreeSet, iter::repeat_n, time::Duration};
 
-use atoll_antientropy::{CrdtState, PaxosRecord, WatermarkedState};
+use atoll_antientropy::{CrdtState, WatermarkedState};
 use atoll_client::{
     Client,
     ConsistencyLevel::{self, All, Count, EachQuorum, LocalOne, LocalQuorum, Quorum},
-    FoundRow, IndexQuery, Kind, NodeId, Options, RequestError,
+    FoundRow, IndexQuery, Kind, NodeId, Options,
 };
 use atoll_node::storage::{Keyspace, strong_state::StrongState};
 use atoll_paxos::RegisterRecord;
@@ -74,7 +74,8 @@ impl Finder {
 
     /// Queries and alters the indexes until the faults end.
     pub async fn run(&self, world: &SharedWorld, mut rng: SeededRng) {
-        let (mut query_rng, per_mille) = (rng.split(), rng.choose(&[0, 100, 500]));
+        let mut query_rng = rng.split();
+        let per_mille = rng.choose(&[0, 100, 500]);
         let queries = async {
             while !world.is_finished() {
                 self.query(world, &mut query_rng).await;
@@ -121,19 +122,24 @@ impl Finder {
         let stored =
             settled.iter().flat_map(|(_, record)| index.list(&record.state.read(0)).values());
         let request = draw_request(stored.collect(), rng);
-        let (selection, reverse) = (request.select(index).expect("valid bounds"), request.reverse);
+        let selection = request.select(index).expect("valid bounds");
+        let reverse = request.reverse;
         let query = IndexQuery::new(name)
             .with_arguments(request.equal, [request.from, request.to, request.prefix])
             .reverse(reverse)
             .limit(request.limit.into());
 
-        let (mut rows, mut next) = (Vec::new(), Some(Bytes::new()));
+        let mut rows = Vec::new();
+        let mut next = Some(Bytes::new());
         while next.is_some() {
             let via = rng.happens(750).then(|| rng.choose(&world.nodes()));
             let options = Options { via, ..options.clone() };
-            let page = self.client.find(&query.clone().page(next), &options).await;
-            let count_error = |error: &RequestError| world.count_error(error.label());
-            let page = page.inspect_err(count_error).ok()?;
+            let page = self
+                .client
+                .find(&query.clone().page(next), &options)
+                .await
+                .inspect_err(|error| world.count_error(error.label()))
+                .ok()?;
             for FoundRow { key, row, .. } in page.rows {
                 let key = if page.is_sorted { row_key::encode(&key, &row.sort_key) } else { key };
                 rows.push((key, index.list(&row.value.expect("the query asks for values"))));
@@ -186,11 +192,12 @@ fn definition<'a>(bucket: &Definition, name: &'a str) -> &'a str {
 }
 
 fn draw_options(cluster: &SimCluster, bucket: &Definition, rng: &mut SeededRng) -> Options {
-    let (name, timeout) = (Some(bucket.name.to_string()), Some(TIMEOUT));
-    let mut options = Options { bucket: name, timeout, ..Options::default() };
+    let mut options =
+        Options { timeout: Some(TIMEOUT), ..Options::in_bucket(bucket.name.as_str()) };
     if bucket.kind != Kind::Strong {
         let levels = [Quorum, Quorum, LocalQuorum, EachQuorum, All, Count(1), LocalOne];
-        (options.quorum.r, options.quorum.sloppy) = (Some(rng.choose(&levels)), Some(false));
+        options.quorum.r = Some(rng.choose(&levels));
+        options.quorum.sloppy = Some(false);
         options.quorum.datacenter = Some(rng.choose(cluster.head().datacenters()).name);
         options.repair = Some(rng.choose(&ReadRepairMode::ALL));
     }
@@ -202,7 +209,8 @@ fn draw_request(mut stored: Vec<Bytes>, rng: &mut SeededRng) -> FindRequest {
     stored.push(row_key::encode(&[rng.next_u64() as u8], b""));
     let mut bounds = [(); 2].map(|()| row_key::decode(&rng.choose(&stored)).expect("one part").0);
     bounds.sort();
-    let ([low, high], limit) = (bounds, rng.choose(&[1, 2, 3, 100]));
+    let [low, high] = bounds;
+    let limit = rng.choose(&[1, 2, 3, 100]);
     let all = FindRequest { limit, reverse: rng.happens(500), ..FindRequest::default() };
     match rng.below(6) {
         0 => FindRequest { equal: vec![low], ..all },
@@ -220,7 +228,8 @@ fn settled_records(
     bucket: &Definition,
     level: Option<ConsistencyLevel>,
 ) -> Vec<(String, WatermarkedState)> {
-    let (cluster, head) = (&world.cluster, world.cluster.head());
+    let cluster = &world.cluster;
+    let head = world.cluster.head();
     let is_outdated =
         |node| stored_view(cluster.store(node)).is_some_and(|it| it.epoch() < head.epoch());
     // Former owners can meet these levels until they learn of the change.
@@ -237,8 +246,10 @@ fn settled_records(
                 _ => 2 * lacking.count() < owners.len(),
             }
         };
-        let has_intent = |it: &PaxosRecord| RegisterRecord::header(&it.operations).has_intent;
-        !record.state.paxos_record().is_some_and(has_intent)
+        !record
+            .state
+            .paxos_record()
+            .is_some_and(|it| RegisterRecord::header(&it.operations).has_intent)
             && cluster.owner_sets(key).lists().all(|list| {
                 let mut owners = list.to_vec();
                 owners.sort_by_key(|owner| head.datacenter_of(*owner));
@@ -248,8 +259,13 @@ fn settled_records(
             })
     };
     let durable = DurableState::from_cluster(cluster, &[]);
-    let keys = world.keys.iter().filter(|key| cluster.definition(key) == bucket);
-    keys.map(|key| (key.clone(), durable.of_key(cluster, key))).filter(is_settled).collect()
+    world
+        .keys
+        .iter()
+        .filter(|key| cluster.definition(key) == bucket)
+        .map(|key| (key.clone(), durable.of_key(cluster, key)))
+        .filter(is_settled)
+        .collect()
 }
 
 /// Returns true if each row, given as its key and its values, has a position within the bounds that
@@ -268,8 +284,8 @@ fn is_in_order(rows: &[(Bytes, Listing)], selection: &Selection, reverse: bool) 
 
 /// Waits until each node of the converged cluster has exactly the entries of its records.
 pub async fn check_entries(world: &SharedWorld, client: &Client) {
-    let (nodes, started_at) = (world.nodes(), Instant::now());
-    for node in nodes {
+    let started_at = Instant::now();
+    for node in world.nodes() {
         loop {
             let registry = client.buckets_of(node, TIMEOUT).await;
             let wrong = registry.map(|registry| wrong_entry(&world.borrow(), node, &registry));
@@ -287,10 +303,13 @@ pub async fn check_entries(world: &SharedWorld, client: &Client) {
 /// Returns an entry that a node lacks or should not have. The entries of a corrupt record are
 /// unknown, so they remain until their index is dropped or built again.
 fn wrong_entry(world: &SimWorld, node: NodeId, registry: &Registry) -> Option<Bytes> {
-    let (cluster, store) = (&world.cluster, world.cluster.store(node));
-    let (mut expected, mut prefixes) = (BTreeSet::new(), Vec::new());
+    let cluster = &world.cluster;
+    let store = world.cluster.store(node);
+    let mut expected = BTreeSet::new();
+    let mut prefixes = Vec::new();
     for key in &world.keys {
-        let ((bucket, record_key), row) = (cluster.locate(key), cluster.row(key));
+        let (bucket, record_key) = cluster.locate(key);
+        let row = cluster.row(key);
         let state = read_state(store, &row);
         let pending = state.as_ref().and_then(pending_value);
         for index in
@@ -298,7 +317,7 @@ fn wrong_entry(world: &SimWorld, node: NodeId, registry: &Registry) -> Option<By
         {
             let prefix = [&bucket.0[..], &index.hash(IndexFormat::Exact).to_be_bytes()].concat();
             let entry = |value: Bytes| [&prefix[..], &position(&value, &record_key)].concat();
-            let listing = state.as_ref().map(|it| index.list(&it.read(0))).unwrap_or_default();
+            let listing = state.as_ref().map_or_default(|it| index.list(&it.read(0)));
             let partition = cluster.partition(key).0.to_be_bytes();
             let marker =
                 |reason| [&prefix[..], &[0, 0], &partition, &[reason], &record_key].concat();

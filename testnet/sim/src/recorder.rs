@@ -48,7 +48,8 @@ impl Recorder {
 
     /// Appends a line to the trace.
     pub fn log(&mut self, message: impl fmt::Display) {
-        let (now, sent) = (self.now_us(), self.network.traffic().sent);
+        let now = self.now_us();
+        let sent = self.network.traffic().sent;
         let line = format!("{:>10}.{:03} {sent:>8}  {message}", now / 1000, now % 1000);
 
         self.lines.push(line);

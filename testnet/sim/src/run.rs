@@ -20,7 +20,7 @@ use atoll_node::{
 };
 use atoll_ring::{MemberState, MembershipCommand, NodeId, PartitionOwners, View};
 use atoll_transport::rng::SeededRng;
-use atoll_wire::millis_u64;
+use atoll_wire::{NodeStatus, millis_u64};
 use atoll_workload::{
     Environment as _, RegisterHabits, Role, Worker, Workload, keys, record::History as _,
 };
@@ -204,7 +204,8 @@ impl WorkloadPlan {
 }
 
 async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
-    let (mut rng, mutation) = (stream(seed, 0xa701), settings.mutation);
+    let SimSettings { profile, mutation, .. } = *settings;
+    let mut rng = stream(seed, 0xa701);
     let nodes = rng.choose(&[5, 5, 5, 4, 6, 3]);
     let layout = Layout::draw(settings.profile, seed, nodes);
     let nodes = u32::try_from(layout.nodes.len()).expect("a small cluster");
@@ -216,30 +217,27 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     };
     let mut cluster = SimCluster::with_layout(layout, limits, &mut rng);
     let hot_keys = &keys::HOT_KEYS[..rng.between(2, 4) as usize];
-    let readers = if settings.profile == SimProfile::Staleness { BOUNDED_READERS } else { 0 };
+    let readers = if profile == SimProfile::Staleness { BOUNDED_READERS } else { 0 };
     let writers = rng.between(3, 6) as u32;
     let mut fault_kinds = draw_fault_kinds(&mut rng, &settings.kinds);
     draw_disk_copy_faults(seed, &settings.kinds, &mut fault_kinds);
     if has_datacenters {
-        let is_allowed = |kind: &SimFaultKind| settings.kinds.contains(kind);
         let [cut, blackout] = SimFaultKind::DATACENTER_FAULTS;
-        let allowed = [cut, cut, blackout].into_iter().filter(is_allowed);
+        let allowed = [cut, cut, blackout].into_iter().filter(|kind| settings.kinds.contains(kind));
         fault_kinds.extend(allowed.filter(|_| rng.happens(600)));
     }
-    let is_spread = settings.profile == SimProfile::Transactions;
-    let has_alterations =
-        settings.profile == SimProfile::Alterations || (is_spread && seed % 3 == 1);
+    let is_spread = profile == SimProfile::Transactions;
+    let has_alterations = profile == SimProfile::Alterations || (is_spread && seed % 3 == 1);
     if has_alterations {
         // An alteration is a ring change; see `draw_disk_copy_faults`.
         let replaced = [SimFaultKind::Rollback, SimFaultKind::Twin, SimFaultKind::Ring];
         fault_kinds.retain(|kind| !replaced.contains(kind));
         fault_kinds.push(SimFaultKind::Ring);
     }
-    let has_ttl = settings.profile == SimProfile::Expiry;
-    let alters_indexes = settings.profile == SimProfile::Indexes;
-    let has_feeds =
-        settings.profile == SimProfile::Feed || alters_indexes || (has_ttl && seed % 3 == 1);
-    let has_rows = settings.profile == SimProfile::Rows
+    let has_ttl = profile == SimProfile::Expiry;
+    let alters_indexes = profile == SimProfile::Indexes;
+    let has_feeds = profile == SimProfile::Feed || alters_indexes || (has_ttl && seed % 3 == 1);
+    let has_rows = profile == SimProfile::Rows
         || alters_indexes
         || ((has_feeds || has_ttl || has_alterations || readers > 0) && seed.is_multiple_of(3));
     if has_ttl {
@@ -263,7 +261,8 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     }
     draw_engine(seed, settings, &mut cluster, &mut fault_kinds);
     // The guarantees of counters and sessions do not survive a rollback of the entire cluster.
-    let all_kinds = settings.all_kinds && !fault_kinds.contains(&SimFaultKind::Rollback);
+    let has_rollbacks = fault_kinds.contains(&SimFaultKind::Rollback);
+    let all_kinds = settings.all_kinds && !has_rollbacks;
     // The search for a bug runs only the clients that can detect it. The in-memory log supports
     // only one process per node.
     let has_strong = all_kinds
@@ -274,9 +273,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     let mut query_rng = stream(seed, 0xf19d);
     // A rollback of all disks can undo a write during a query.
     let has_queries = alters_indexes
-        || (mutation.is_none()
-            && !fault_kinds.contains(&SimFaultKind::Rollback)
-            && query_rng.happens(QUERIES_PER_MILLE));
+        || (mutation.is_none() && !has_rollbacks && query_rng.happens(QUERIES_PER_MILLE));
     let fault_pause_ms = rng.choose(&[800, 2500, 6000]);
     let register_pause_ms = rng.choose(&[100, 400, 1200]);
     let phase = Duration::from_secs(rng.choose(&[20, 30, 40, 90]));
@@ -435,9 +432,10 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
             queries::check_entries(&world, &client).await;
         }
     });
-    match has_watchers {
-        true => watch::run_during(scenario, &world, stream(seed, 0x3a7c), workers + 1).await,
-        false => scenario.await,
+    if has_watchers {
+        watch::run_during(scenario, &world, stream(seed, 0x3a7c), workers + 1).await
+    } else {
+        scenario.await
     }
     // A tombstone that a transaction has released since may be collected on only some owners yet.
     settle(&world, Instant::now()).await;
@@ -482,14 +480,10 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
 /// after an undetectable rollback only the clocks keep old and new counters apart.
 fn draw_disk_copy_faults(seed: u64, allowed: &[SimFaultKind], fault_kinds: &mut Vec<SimFaultKind>) {
     let mut rng = stream(seed, 0xc0b7);
-    let is_allowed = |kind: &SimFaultKind| allowed.contains(kind);
     let only_copy_faults = allowed.iter().all(|kind| SimFaultKind::DISK_COPY_FAULTS.contains(kind));
     let per_mille = if only_copy_faults { 700 } else { 250 };
-    let copy_faults = SimFaultKind::DISK_COPY_FAULTS
-        .into_iter()
-        .filter(is_allowed)
-        .filter(|_| rng.happens(per_mille));
-    fault_kinds.extend(copy_faults);
+    let copy_faults = SimFaultKind::DISK_COPY_FAULTS.into_iter();
+    fault_kinds.extend(copy_faults.filter(|kind| allowed.contains(kind) && rng.happens(per_mille)));
     if fault_kinds.contains(&SimFaultKind::Rollback) {
         fault_kinds.retain(|kind| !matches!(kind, SimFaultKind::Ring | SimFaultKind::Clock));
     }
@@ -510,7 +504,7 @@ fn draw_engine(
     let is_drawn =
         settings.kinds != SimFaultKind::all() || (settings.mutation.is_none() && rng.happens(250));
     if is_drawn && settings.kinds.contains(&SimFaultKind::Corruption) {
-        cluster.use_engine(rng);
+        cluster.engine_seeds = Some(rng);
         fault_kinds.retain(|kind| *kind != SimFaultKind::Damage);
         fault_kinds.extend([SimFaultKind::Corruption].repeat(1 + fault_kinds.len() / 6));
     }
@@ -525,7 +519,8 @@ fn count_promoted_owners(
     after: &View,
 ) -> u64 {
     let count_for_key = |key: &String| {
-        let (at, copies) = (cluster.partition(key), cluster.definition(key).initial_n);
+        let at = cluster.partition(key);
+        let copies = cluster.definition(key).initial_n;
         let (PartitionOwners::One(old) | PartitionOwners::Joint { old, .. }) = before.owners(at);
         let replica_set = after.owners(at).first(copies).all();
         let is_new = |(slot, node): &(usize, NodeId)| {
@@ -600,7 +595,8 @@ async fn await_convergence(
     consumers: &mut [feed::FeedConsumer],
 ) {
     let started_at = Instant::now();
-    let (keys, strong_keys) = (world.borrow().keys.clone(), world.borrow().strong_keys.clone());
+    let keys = world.borrow().keys.clone();
+    let strong_keys = world.borrow().strong_keys.clone();
     let mut divergence = Some("not checked yet".to_owned());
     while divergence.is_some() && started_at.elapsed() < CONVERGENCE_TIMEOUT {
         sleep(POLL_INTERVAL).await;
@@ -665,7 +661,8 @@ fn find_divergence(world: &SimWorld) -> Option<String> {
     if let Some(partition) = head.moves().keys().chain(head.scheduled_moves().keys()).next() {
         let moves = head.moves().len();
         let wanted = head.scheduled_moves().len();
-        let (owners, target) = (head.owners(*partition), head.scheduled_moves().get(partition));
+        let owners = head.owners(*partition);
+        let target = head.scheduled_moves().get(partition);
         let members: Vec<String> = head
             .members()
             .iter()
@@ -681,8 +678,12 @@ fn find_divergence(world: &SimWorld) -> Option<String> {
     }
     if let Some(node) = cluster.corrupt_node() {
         let state = cluster.status(node).map_or("it is down".into(), |status| {
-            let (partitions, keys) = (status.unverified_partitions, status.unverified_keys);
-            let ranges = status.quarantined_ranges;
+            let NodeStatus {
+                unverified_partitions: partitions,
+                unverified_keys: keys,
+                quarantined_ranges: ranges,
+                ..
+            } = status;
             format!("unverified: {partitions} partitions, {keys} keys and {ranges} ranges")
         });
         return Some(format!("the corrupt files of {node} are not repaired; {state}"));
@@ -719,13 +720,10 @@ fn find_divergence(world: &SimWorld) -> Option<String> {
             return Some(format!("{node} still has {} hints", status.hints));
         }
         if status.quarantined_ranges > 0 {
-            return Some(format!(
-                "n{} has {} quarantined ranges",
-                status.node, status.quarantined_ranges
-            ));
+            return Some(format!("{node} has {} quarantined ranges", status.quarantined_ranges));
         }
-        if status.unverified_partitions > 0 || status.unverified_keys > 0 {
-            let (partitions, keys) = (status.unverified_partitions, status.unverified_keys);
+        let NodeStatus { unverified_partitions: partitions, unverified_keys: keys, .. } = status;
+        if partitions > 0 || keys > 0 {
             let unverified = quarantined_keys(cluster).join(", ") + &world.describe_unconfirmed();
             return Some(format!(
                 "{node} has {partitions} unverified partitions and {keys} unverified keys: \
@@ -774,8 +772,12 @@ fn find_divergence(world: &SimWorld) -> Option<String> {
 /// Returns the median wall-clock time plus 5 s. A tombstone with a later timestamp outlasts the
 /// run.
 fn gc_horizon_ms(cluster: &SimCluster) -> u64 {
-    let clocks = cluster.nodes().into_iter().map(|node| cluster.machine(node).clock.wall_ms());
-    let clocks = clocks.sorted().collect_vec();
+    let clocks = cluster
+        .nodes()
+        .into_iter()
+        .map(|node| cluster.machine(node).clock.wall_ms())
+        .sorted()
+        .collect_vec();
     clocks[(clocks.len() - 1) / 2] + 5000
 }
 

@@ -63,9 +63,11 @@ impl Ledger {
     }
 
     async fn transfer(&self, world: &SharedWorld, client: &Client, rng: &mut SeededRng) {
-        let (payer, amount) = (rng.index(4), rng.between(1, 1000).cast_signed());
+        let payer = rng.index(4);
+        let amount = rng.between(1, 1000).cast_signed();
         let changes = [(payer, -amount), ((payer + rng.between(1, 3) as usize) % 4, amount)];
-        let (accounts, mut transaction) = (addresses(world), client.transaction());
+        let accounts = addresses(world);
+        let mut transaction = client.transaction();
         for (account, by) in changes {
             transaction = transaction.add(&accounts[account].1, by).in_bucket(&accounts[account].0);
         }
@@ -138,7 +140,8 @@ async fn replace_journal(world: &SharedWorld, client: &Client) {
         world.count("buckets dropped during transfers");
     }
     let (datacenters, layout, properties) = Default::default();
-    let (name, kind) = (JOURNAL.into(), Kind::Strong);
+    let name = JOURNAL.into();
+    let kind = Kind::Strong;
     let spec =
         BucketSpec { name, kind, n: Some(REPLICATION_FACTOR), datacenters, layout, properties };
     drop(client.create_bucket(spec, &options).await);

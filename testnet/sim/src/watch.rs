@@ -66,7 +66,7 @@ pub async fn run_during(
         // The key may have been collected after the final reads.
         if watchers.iter().any(|watcher| !history.ends_at(watcher.state())) {
             let key = world.borrow().cluster.locate(KEY).1;
-            let read = client.read(&key, &in_strong_bucket()).await;
+            let read = client.read(&key, &Options::in_bucket("strong")).await;
             history.ends_collected = read.is_ok_and(|read| decode_strong(&read.value).0 == 0);
         }
         watchers.iter().for_each(|watcher| watcher.check(&mut world.borrow_mut(), &history));
@@ -87,7 +87,7 @@ impl Watcher {
     /// Watches with the client library.
     async fn watch(&self, world: &SharedWorld, client: &Client) -> Infallible {
         let key = world.borrow().cluster.locate(KEY).1;
-        let mut watch = client.watch(&key, Some(0), &in_strong_bucket());
+        let mut watch = client.watch(&key, Some(0), &Options::in_bucket("strong"));
         loop {
             if let Ok(reply) = watch.next().await {
                 self.deliver(&mut world.borrow_mut(), decode_strong(&reply.value));
@@ -102,7 +102,8 @@ impl Watcher {
             let via = rng.choose(&world.nodes());
             let mut requested_at = Instant::now();
             while let Some(state) = self.poll_newer(world, via).await {
-                let (world, (last, _)) = (&mut world.borrow_mut(), self.state());
+                let world = &mut world.borrow_mut();
+                let (last, _) = self.state();
                 if state.0 > last || (state.0 == 0 && last > 0) {
                     self.deliver(world, state);
                 } else if requested_at.elapsed() < WAIT - SLACK {
@@ -141,7 +142,8 @@ impl Watcher {
         if let Some(state) = self.delivered.borrow().iter().find(|state| !history.allows(**state)) {
             world.report_violation(format!("a watcher received {state:?}, which {KEY} never had"));
         }
-        let (state, last) = (self.state(), history.last_revision());
+        let state = self.state();
+        let last = history.last_revision();
         let mut revisions = Vec::from_iter(self.delivered.borrow().iter().map(|state| state.0));
         revisions.retain(|revision| *revision > 0);
         if !revisions.is_sorted_by(|earlier, later| earlier < later) {
@@ -153,10 +155,6 @@ impl Watcher {
             ));
         }
     }
-}
-
-fn in_strong_bucket() -> Options {
-    Options { bucket: Some("strong".into()), ..Options::default() }
 }
 
 /// The states of the watched key, as observed by the other clients.
@@ -175,7 +173,8 @@ struct WatchedKeyHistory {
 
 impl WatchedKeyHistory {
     fn from_events(events: &[HistoryEvent]) -> WatchedKeyHistory {
-        let (mut history, mut pending) = (WatchedKeyHistory::default(), BTreeMap::new());
+        let mut history = WatchedKeyHistory::default();
+        let mut pending = BTreeMap::new();
         for event in events {
             if let HistoryEvent::StrongBegin(invocation) = event
                 && invocation.key == KEY
@@ -195,7 +194,8 @@ impl WatchedKeyHistory {
         match *response {
             StrongResult::Found { revision, value } => {
                 self.states.insert(revision, value);
-                (self.ends_deleted, self.ends_collected) = (value.is_none(), revision == 0);
+                self.ends_deleted = value.is_none();
+                self.ends_collected = revision == 0;
             }
             StrongResult::Done { revision, before, .. } => {
                 self.states.insert(revision, written);

@@ -5,14 +5,16 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
     ops::{Deref, DerefMut},
+    time::Duration,
 };
 
 use atoll_antientropy::{Actor, CrdtState, Dot, Kind};
 use atoll_check::{HistoryEvent, Op, convert};
-use atoll_node::storage::{Keyspace, rows};
+use atoll_node::storage::{Keyspace, memory::MemoryStore, rows};
 use atoll_ring::{NodeId, Partition};
 use atoll_wire::DotParts;
 use bytes::Bytes;
+use tokio::time::{Instant, sleep};
 
 use crate::{
     buckets,
@@ -28,6 +30,14 @@ use crate::{
 pub struct SharedWorld(pub RefCell<SimWorld>);
 
 impl SharedWorld {
+    /// Sleeps for `duration_ms` or until the workload ends, which it checks after each `step`.
+    pub async fn sleep_while_running(&self, duration_ms: u64, step: Duration) {
+        let until = Instant::now() + Duration::from_millis(duration_ms);
+        while Instant::now() < until && !self.borrow().is_finished {
+            sleep((until - Instant::now()).min(step)).await;
+        }
+    }
+
     /// Appends a line to the trace.
     pub fn log(&self, message: impl fmt::Display) {
         self.borrow_mut().recorder.log(message);
@@ -145,7 +155,8 @@ impl SimWorld {
     /// Exempts from checking the writes that were acknowledged without an fsync and are no longer
     /// on any disk. Called after a power failure or the corruption of unsynced data.
     pub fn exempt_lost_writes(&mut self) {
-        let (cluster, mut lost) = (&self.cluster, Vec::new());
+        let cluster = &self.cluster;
+        let mut lost = Vec::new();
         self.unsynced.retain(|(op, key, dot)| {
             let durability = durable_copies::write_durability(cluster, key, dot);
             if durability == WriteDurability::Lost {
@@ -160,6 +171,14 @@ impl SimWorld {
                 reason: "every unsynced copy was lost to a power failure or corruption".into(),
             });
         }
+    }
+
+    /// Returns whether no acknowledged write is lost if the disk of `node` becomes `after_fault`.
+    /// Otherwise, counts the fault as skipped.
+    pub fn permits_fault(&mut self, node: NodeId, after_fault: MemoryStore) -> bool {
+        let is_safe = durable_copies::is_fault_safe(&self.cluster, &[(node, after_fault)]);
+        self.stats.skipped_faults += u64::from(!is_safe);
+        is_safe
     }
 
     /// Returns true if the cluster can tolerate data loss on this node: enough other nodes remember
@@ -197,9 +216,12 @@ impl SimWorld {
     /// Returns the partitions that each node's disk lists as not yet synchronized with all owners.
     fn unconfirmed(&self) -> Vec<(NodeId, Partition)> {
         let listed_on = |node| {
-            let rows =
-                self.cluster.store(node).scan(Keyspace::Meta, rows::UNCONFIRMED, None, usize::MAX);
-            let rows = rows.expect("in-memory store cannot fail").into_iter();
+            let rows = self
+                .cluster
+                .store(node)
+                .scan(Keyspace::Meta, rows::UNCONFIRMED, None, usize::MAX)
+                .expect("in-memory store cannot fail")
+                .into_iter();
             rows.filter_map(move |(row, _)| Some((node, rows::partition_of_unconfirmed(&row)?)))
         };
         self.cluster.nodes().into_iter().flat_map(listed_on).collect()
@@ -212,8 +234,9 @@ impl SimWorld {
         if self.is_finished {
             self.accept_losses_without_an_intact_owner();
         }
-        let unconfirmed: BTreeSet<_> =
-            self.unconfirmed().into_iter().map(|(node, partition)| (partition, node)).collect();
+        let unconfirmed = BTreeSet::from_iter(
+            self.unconfirmed().into_iter().map(|(node, partition)| (partition, node)),
+        );
         let in_use: BTreeSet<_> = self
             .strong_keys
             .iter()
@@ -229,8 +252,11 @@ impl SimWorld {
                 set.iter().filter(is_confirmed).count() <= set.len() / 2
             };
             // The registers of the bucket names are strong keys on all owners.
-            let strong = self.strong_keys.first().map(|key| cluster.on_ring(key));
-            let strong = strong.map(|bucket| head.bucket_owners(*partition, bucket));
+            let strong = self
+                .strong_keys
+                .first()
+                .map(|key| cluster.on_ring(key))
+                .map(|bucket| head.bucket_owners(*partition, bucket));
             let mut groups = strong.into_iter().chain([head.owners(*partition)]);
             let is_lost = groups.any(|owners| owners.lists().any(|set| is_lost(set)));
             if is_lost && !in_use.contains(partition) {
@@ -243,7 +269,8 @@ impl SimWorld {
     /// are dead. The faults spare the keys that exist, unless all disks are rolled back, but the
     /// nodes cannot know that.
     fn accept_losses_without_an_intact_owner(&self) {
-        let (cluster, head) = (&self.cluster, self.cluster.head());
+        let cluster = &self.cluster;
+        let head = self.cluster.head();
         let mut waiting = cluster.nodes();
         waiting.retain(|node| {
             cluster.status(*node).is_some_and(|status| {
@@ -299,31 +326,30 @@ impl SimWorld {
 
     /// Appends the contents of all disks to the history.
     pub fn dump(&mut self) {
-        self.recorder.log(format_args!("the ring is at epoch {}", self.cluster.head().epoch()));
-        for node in self.cluster.nodes() {
-            let store = self.cluster.store(node);
+        let cluster = &self.cluster;
+        self.recorder.log(format_args!("the ring is at epoch {}", cluster.head().epoch()));
+        for node in cluster.nodes() {
+            let store = cluster.store(node);
             let rows = durable_copies::all_rows(store, Keyspace::Data);
-            let records = rows
-                .iter()
-                .map(|(row, value)| (self.cluster.key_name(row), decode_state(row, value)));
+            let records =
+                rows.iter().map(|(row, value)| (cluster.key_name(row), decode_state(row, value)));
             let records = Vec::from_iter(records.filter(|(key, _)| buckets::is_recorded(key)));
             // An owner without a record has only its GC watermark.
             let missing = self.keys.iter().filter(|key| {
-                self.cluster.owners(key).contains(&node)
-                    && !records.iter().any(|(name, _)| name == *key)
+                cluster.owners(key).contains(&node) && !records.iter().any(|(name, _)| name == *key)
             });
-            let empty = |key: &String| Some(CrdtState::unknown(self.cluster.definition(key).kind));
+            let empty = |key: &String| Some(CrdtState::unknown(cluster.definition(key).kind));
             let missing: Vec<_> = missing.map(|key| (key.clone(), empty(key))).collect();
             for (key, state) in records.into_iter().chain(missing) {
-                let owner = self.cluster.owners(&key).contains(&node);
-                let watermark = durable_copies::synced_watermark(&self.cluster, store, &key);
+                let owner = cluster.owners(&key).contains(&node);
+                let watermark = durable_copies::synced_watermark(cluster, store, &key);
                 let digest =
                     key.contains('/').then(|| state.as_ref().map_or(0, |it| digest(&it.encode())));
                 let event =
                     convert::to_replica_event(node, key, owner, state.as_ref(), &watermark, digest);
                 self.recorder.event(event);
             }
-            if let Some(status) = self.cluster.status(node) {
+            if let Some(status) = cluster.status(node) {
                 self.stats.collected += status.collected;
                 self.recorder.event(HistoryEvent::Hints { node: node.0, count: status.hints });
             }
@@ -357,7 +383,7 @@ pub async fn boot(world: &SharedWorld, node: NodeId) {
         Ok(started) => world.borrow_mut().cluster.register_started(started),
         Err(error) => {
             let world = &mut world.borrow_mut();
-            world.cluster.failed_to_start(node);
+            world.cluster.machine_mut(node).is_starting = false;
             world.report_violation(format!("{node} cannot start: {error}"));
         }
     }

@@ -3,7 +3,7 @@
 //! `testnet torture` uses both modules.
 
 use std::{
-    fs::{File, OpenOptions},
+    fs::File,
     io::{self, BufRead as _, BufReader, BufWriter, ErrorKind, Write as _},
     path::{Path, PathBuf},
     time::Duration,
@@ -153,25 +153,21 @@ pub async fn collect_final_state(
 
 /// Appends the final state to a history file.
 pub fn append(history: &Path, final_events: &[HistoryEvent]) -> io::Result<()> {
-    let mut file = BufWriter::new(OpenOptions::new().append(true).open(history)?);
+    let mut file = BufWriter::new(File::options().append(true).open(history)?);
     final_events.iter().try_for_each(|event| write_event(&mut file, event))?;
     file.flush()
 }
 
-fn save(history: &Path, final_events: &[HistoryEvent], out: &Path) -> CliResult<()> {
+fn save(history: &Path, final_events: &[HistoryEvent], out: &Path) -> CliResult {
     let copy_and_append = || {
         io::copy(&mut File::open(history)?, &mut File::create_new(out)?)?;
         append(out, final_events)
     };
     copy_and_append().map_err(|error| {
         let message = format!("cannot write {}: {error}", out.display());
-        let failed = CliError::refused(message);
-        match error.kind() {
-            ErrorKind::AlreadyExists => {
-                failed.hint("choose another file name; existing files are never overwritten")
-            }
-            _ => failed,
-        }
+        let hint = "choose another file name; existing files are never overwritten";
+        CliError::refused(message)
+            .hint_if((error.kind() == ErrorKind::AlreadyExists).then_some(hint))
     })
 }
 

@@ -42,7 +42,7 @@ pub fn corrupt(selection: &SelectedNodes, count: usize, seed: u64) -> CliResult<
         name: selection.testnet.name(),
         nodes: selection.list(),
         seed,
-        records: documents.collect::<Vec<_>>(),
+        records: documents.collect_vec(),
         next: &next,
     };
     let rows = records.iter().map(|(node, record)| {
@@ -70,7 +70,7 @@ pub fn truncate(selection: &SelectedNodes, bytes: u64) -> CliResult<Report> {
         name: selection.testnet.name(),
         nodes: selection.list(),
         ?seed: selection.seed,
-        wals: documents.collect::<Vec<_>>(),
+        wals: documents.collect_vec(),
         next: &next,
     };
     let rows = truncations.iter().map(|(node, truncation)| {
@@ -95,19 +95,21 @@ fn damage_error(
     if !damaged.is_empty() {
         message.push_str(&format!("\n  already damaged: {damaged}"));
     }
+    let refusal = CliError::refused(&message);
     match error {
         DamageError::TooFew { records: 0, .. } | DamageError::NoStore { .. } => {
-            CliError::refused(message).hint("start the node and write some data first")
+            refusal.hint("start the node and write some data first")
         }
         DamageError::TooFew { records, .. } => {
-            CliError::refused(message).hint(format!("corrupt at most {records} records"))
+            refusal.hint(format!("corrupt at most {records} records"))
         }
         DamageError::EmptyWal { .. } => {
-            CliError::refused(message).hint(format!("start {node} and write some data first"))
+            refusal.hint(format!("start {node} and write some data first"))
         }
-        DamageError::InUse { .. } => CliError::refused(message)
-            .hint("stop the manually started process that uses this directory, then retry"),
-        DamageError::Format(_) => CliError::refused(message),
+        DamageError::InUse { .. } => {
+            refusal.hint("stop the manually started process that uses this directory, then retry")
+        }
+        DamageError::Format(_) => refusal,
         DamageError::Store(_) => failed(message)
             .hint(format!("the data is already corrupt; start {node} and check its log")),
         DamageError::Io { .. } => failed(message),

@@ -54,7 +54,7 @@ pub fn run(state_dir: &StateDir, args: &EnvArgs) -> CliResult<Report> {
         http: testnet.url(),
         http_address: testnet.gateways()[0].http,
         curl: testnet.curl_config(),
-        nodes: documents.collect::<Vec<_>>(),
+        nodes: documents.collect_vec(),
         gateways: testnet.gateway_documents(),
     };
     let running = nodes.iter().filter(|(_, pid)| pid.is_some());

@@ -117,9 +117,8 @@ pub async fn heal(state_dir: &StateDir, args: &HealArgs) -> CliResult<Report> {
     if !expired.is_empty() {
         certificates::renew(&testnet, &Launcher::current()?, &expired).await?;
     }
-    let clear = |_, list: &mut FaultList| match args.all {
-        true => *list = FaultList::default(),
-        false => list.links.clear(),
+    let clear = |_, list: &mut FaultList| {
+        if args.all { *list = FaultList::default() } else { list.links.clear() }
     };
     let healed = faults::change(&testnet, &testnet.nodes(), clear).await?;
     keys::name_stale_replica(&testnet, &[])?;

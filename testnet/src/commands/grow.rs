@@ -79,9 +79,13 @@ pub async fn add(state_dir: &StateDir, args: AddArgs, cx: &Context) -> CliResult
     let launcher = args.launch.launcher()?;
     let zone = args.zone.as_deref().map(change_request::parse_zone).transpose()?;
     let mut testnet = args.testnet.open(state_dir)?;
-    let (during_start, during_moves) = (Interrupt::install()?, Interrupt::install()?);
+    let during_start = Interrupt::install()?;
+    let during_moves = Interrupt::install()?;
     let client = client(cx, &testnet).await?;
-    check_no_moves(&client)?;
+    let moves = change::watch::remaining_moves(&client.view());
+    if moves > 0 {
+        return Err(atoll_ring::Rejected::Busy { moves }.into());
+    }
     let added = grow::add(
         state_dir,
         &mut testnet,
@@ -182,7 +186,7 @@ async fn commit_and_wait(
     client: &Arc<Client>,
     topology_change: &TopologyChange,
     format: OutputFormat,
-) -> CliResult<()> {
+) -> CliResult {
     if format != OutputFormat::Table {
         // The caller prints a single document at the end.
         return grow::commit_silently(client, topology_change).await;
@@ -195,8 +199,8 @@ async fn commit_and_wait(
 
 async fn until_interrupted(
     interrupt: Interrupt,
-    change: impl Future<Output = CliResult<()>>,
-) -> CliResult<()> {
+    change: impl Future<Output = CliResult>,
+) -> CliResult {
     tokio::select! { biased;
         () = interrupt.wait() => {
             let message = "interrupted; the committed change continues in the background";
@@ -211,13 +215,4 @@ async fn client(cx: &Context, testnet: &Testnet) -> CliResult<Arc<Client>> {
     let client = cx.adopt(testnet.connect().await?);
     client.refresh(NODE_TIMEOUT).await;
     Ok(client)
-}
-
-/// Fails if partitions are moving. A new node could not join then, so this is checked before it is
-/// registered.
-fn check_no_moves(client: &Client) -> CliResult<()> {
-    match change::watch::remaining_moves(&client.view()) {
-        0 => Ok(()),
-        moves => Err(atoll_ring::Rejected::Busy { moves }.into()),
-    }
 }

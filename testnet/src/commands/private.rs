@@ -67,7 +67,7 @@ async fn serve(
     overrides: SpecOverrides,
     format: OutputFormat,
     (during_start, during_wait): (Interrupt, Interrupt),
-) -> CliResult<()> {
+) -> CliResult {
     let testnet = crate::up(state_dir, launcher, &overrides, during_start.wait()).await?.testnet;
     testnet.start_gateways(launcher, Right::Manage).await?;
     let http = testnet.url();

@@ -109,7 +109,7 @@ fn remaining_nodes(testnet: &Testnet, set: &BackupSet) -> Vec<TestnetNode> {
 }
 
 /// Fails if the testnet is running or does not match the backup.
-fn check_testnet(testnet: &Testnet, set: &BackupSet) -> CliResult<()> {
+fn check_testnet(testnet: &Testnet, set: &BackupSet) -> CliResult {
     let name = testnet.name();
     let rename_hint = "restore into a new testnet with --testnet NAME";
     let backup = set.manifest().cluster;

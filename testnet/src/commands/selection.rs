@@ -92,17 +92,17 @@ impl NodeSelectionArgs {
     /// # Errors
     /// A selector is invalid or matches no node.
     pub async fn resolve(self, state_dir: &StateDir) -> CliResult<SelectedNodes> {
-        if let (None, Some(seed)) = (self.selector_args.random, self.seed) {
+        let NodeSelectorArgs { selectors, random, .. } = self.selector_args;
+        if let (None, Some(seed)) = (random, self.seed) {
             let message = format!("--seed {seed} has no effect without --random");
             return Err(CliError::refused(message).hint("add --random, or leave it out"));
         }
         let testnet = self.testnet.open(state_dir)?;
         // A random seed is short enough to be typed again.
         let draw = || u64::from(rand::random::<u32>());
-        let seed = self.selector_args.random.map(|_| self.seed.unwrap_or_else(draw));
-        let random =
-            self.selector_args.random.zip(seed).map(|(count, seed)| RandomSample { count, seed });
-        let mut selectors = Selectors::union(self.selector_args.selectors);
+        let seed = random.map(|_| self.seed.unwrap_or_else(draw));
+        let random = random.zip(seed).map(|(count, seed)| RandomSample { count, seed });
+        let mut selectors = Selectors::union(selectors);
         let gateways =
             if random.is_none() { selectors.take_gateways(&testnet)? } else { Vec::new() };
         let are_node_names =

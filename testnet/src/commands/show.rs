@@ -12,7 +12,8 @@ use crate::{ProcessCondition, StateDir, Testnet};
 /// Runs `atoll testnet status --all`.
 pub fn list(state_dir: &StateDir, format: OutputFormat) -> CliResult<Report> {
     let current = state_dir.current()?;
-    let (mut documents, mut rows) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut rows = Vec::new();
     for name in state_dir.names()? {
         let testnet = match Testnet::open(state_dir, Some(&name)) {
             Ok(testnet) => testnet,
@@ -22,10 +23,13 @@ pub fn list(state_dir: &StateDir, format: OutputFormat) -> CliResult<Report> {
                 continue;
             }
         };
-        let (nodes, dir) = (testnet.nodes(), testnet.dir());
+        let nodes = testnet.nodes();
+        let dir = testnet.dir();
         let ports = nodes.iter().map(|node| node.address.port());
-        let (first_port, last_port) = (ports.clone().min().unwrap_or(0), ports.max().unwrap_or(0));
-        let (mut running, mut paused) = (0, 0);
+        let first_port = ports.clone().min().unwrap_or(0);
+        let last_port = ports.max().unwrap_or(0);
+        let mut running = 0;
+        let mut paused = 0;
         for node in &nodes {
             match node.condition()? {
                 ProcessCondition::Running(_) => running += 1,
@@ -33,7 +37,7 @@ pub fn list(state_dir: &StateDir, format: OutputFormat) -> CliResult<Report> {
                 ProcessCondition::Stopped | ProcessCondition::Dead => {}
             }
         }
-        let started_last = current.as_deref() == Some(name.as_str());
+        let started_last = current.as_ref() == Some(&name);
         let mut processes = format!("{running}/{}", nodes.len());
         if paused > 0 {
             processes += &format!(", {paused} paused");

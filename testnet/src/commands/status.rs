@@ -14,6 +14,7 @@ use atoll_cli::{
 };
 use atoll_output::status::{ownership, status_document};
 use clap::Args;
+use itertools::Itertools;
 use serde::Serialize;
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -137,12 +138,12 @@ pub fn table(snapshot: &TestnetSnapshot, format: OutputFormat) -> String {
     headings.extend(["KEYS", "HINTS", "REPAIR LAG", "NET", "EPOCH", "UPTIME", "RSS"]);
     let mut rows: Vec<Vec<Cell>> =
         with_shares(snapshot).map(|(it, share)| row(it, share)).collect();
-    if snapshot.reports.windows(2).all(|pair| pair[0].node.datacenter == pair[1].node.datacenter) {
+    if snapshot.reports.iter().map(|report| report.node.datacenter).all_equal() {
         headings.remove(DATACENTER_COLUMN);
         rows.iter_mut().for_each(|row| drop(row.remove(DATACENTER_COLUMN)));
     }
     let texts = rows.iter().map(|row| row.iter().map(|(text, _)| text.clone()).collect());
-    let table = output::render(format, &headings, &texts.collect::<Vec<_>>());
+    let table = output::render(format, &headings, &texts.collect_vec());
     if format != OutputFormat::Table {
         return table;
     }
@@ -274,7 +275,7 @@ fn net_document(net: &NodeConnectivity) -> impl Serialize + use<> {
             (true, true) => "ok",
         },
         cut_from: output::strings(&net.cut),
-        slow: slow.collect::<Vec<_>>(),
+        slow: slow.collect_vec(),
     }
 }
 

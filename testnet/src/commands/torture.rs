@@ -161,7 +161,7 @@ struct TortureRun {
 }
 
 /// Runs the command.
-pub async fn run(state_dir: &StateDir, args: TortureArgs, format: OutputFormat) -> CliResult<()> {
+pub async fn run(state_dir: &StateDir, args: TortureArgs, format: OutputFormat) -> CliResult {
     let kinds = args.kinds()?;
     let during_start = Interrupt::install()?;
     let end_load = Interrupt::install()?;
@@ -185,10 +185,7 @@ pub async fn run(state_dir: &StateDir, args: TortureArgs, format: OutputFormat) 
         );
         return Err(CliError::new(Exit::Interrupted, message));
     };
-    match check_result? {
-        true => Err(CliError::silent(Exit::Interrupted)),
-        false => Ok(()),
-    }
+    if check_result? { Err(CliError::silent(Exit::Interrupted)) } else { Ok(()) }
 }
 
 impl TortureArgs {
@@ -199,8 +196,10 @@ impl TortureArgs {
                 .hint("use --faults none on its own, or remove `none` from the list"));
         }
         let kinds = self.faults.iter().flat_map(|FaultKindsArg(kinds)| kinds);
-        let cuts = |FaultKindsArg(kinds): &FaultKindsArg| *kinds == [FaultKind::CutDatacenter];
-        if self.faults.iter().any(cuts) && self.datacenters.is_none() && self.name.is_none() {
+        if self.faults.iter().any(|FaultKindsArg(kinds)| *kinds == [FaultKind::CutDatacenter])
+            && self.datacenters.is_none()
+            && self.name.is_none()
+        {
             return Err(CliError::refused("`cut-datacenter` requires several datacenters")
                 .hint("add --datacenters eu=3,us=3"));
         }
@@ -250,8 +249,8 @@ impl TortureEnvironment {
             Ok(up) => up.testnet,
             Err(error) => {
                 // The new testnet has not been used, so remove it.
-                if let (true, Ok(testnet)) =
-                    (is_dedicated, Testnet::open(state_dir, overrides.name.as_deref()))
+                if is_dedicated
+                    && let Ok(testnet) = Testnet::open(state_dir, overrides.name.as_deref())
                 {
                     crate::down(state_dir, &launcher, &testnet, true).await?;
                 }
@@ -262,7 +261,7 @@ impl TortureEnvironment {
     }
 
     /// Checks that the testnet allows the requested faults. A dedicated testnet always does.
-    fn check(&self, kinds: &[FaultKind]) -> CliResult<()> {
+    fn check(&self, kinds: &[FaultKind]) -> CliResult {
         if !self.testnet.spec().allow_faults
             && let Some(kind) = kinds.iter().find(|kind| !kind.is_process_fault())
         {
@@ -316,10 +315,7 @@ impl TortureEnvironment {
             unexpected_losses: &self.unexpected_losses(kinds, &before),
         };
         report.print(format);
-        match report.exit() {
-            None => Ok(run_result.interrupted),
-            Some(exit) => Err(CliError::silent(exit)),
-        }
+        report.exit().map(CliError::silent).map_or(Ok(run_result.interrupted), Err)
     }
 
     /// Runs the workload and the fault plan concurrently, then heals all faults.
@@ -335,9 +331,10 @@ impl TortureEnvironment {
             clients: args.clients,
             rate: args.rate,
             seed: self.seed,
-            durable_min: match kinds.iter().any(|kind| kind.destroys_data()) {
-                true => self.testnet.spec().replicas.min(2),
-                false => 1,
+            durable_min: if kinds.iter().any(|kind| kind.destroys_data()) {
+                self.testnet.spec().replicas.min(2)
+            } else {
+                1
             },
             has_alterations: args.allow_alter,
             has_clock_faults: kinds.contains(&FaultKind::Clock),
@@ -421,8 +418,7 @@ impl TortureEnvironment {
             return Vec::new();
         }
         let after = self.losses();
-        let is_new = |(node, losses): &(NodeId, usize)| before.get(node) != Some(losses);
-        after.into_iter().filter(is_new).map(|(node, _)| node).collect()
+        after.keys().copied().filter(|node| before.get(node) != after.get(node)).collect()
     }
 
     /// Counts the data loss messages in each node's log.
@@ -435,7 +431,7 @@ impl TortureEnvironment {
     }
 
     /// Stops a dedicated testnet, and deletes it if `remove` is set.
-    async fn end(&self, state_dir: &StateDir, remove: bool) -> CliResult<()> {
+    async fn end(&self, state_dir: &StateDir, remove: bool) -> CliResult {
         if !self.is_dedicated {
             return Ok(());
         }
@@ -444,7 +440,8 @@ impl TortureEnvironment {
             state_dir.set_current(current)?;
         }
         if !remove {
-            let (name, dir) = (self.testnet.name(), self.testnet.dir().display());
+            let name = self.testnet.name();
+            let dir = self.testnet.dir().display();
             eprintln!("\nthe nodes are stopped; their data and logs are kept in {dir}");
             eprintln!("remove them: atoll testnet down {name} --remove");
         }

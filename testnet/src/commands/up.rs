@@ -35,7 +35,8 @@ pub async fn run(
     overrides.name = overrides.name.or_else(|| state_dir.selected().map(str::to_owned));
     let launcher = Launcher { executables: overrides.executables.clone(), ..Launcher::current()? };
     // Register both handlers up front so that no Ctrl-C is missed between the phases.
-    let (during_start, during_wait) = (Interrupt::install()?, Interrupt::install()?);
+    let during_start = Interrupt::install()?;
+    let during_wait = Interrupt::install()?;
     let mut up = crate::up(state_dir, &launcher, &overrides, during_start.wait()).await?;
     let spec = up.testnet.spec();
     let url = match up.testnet.start_gateways(&launcher, Right::Write).await {
@@ -82,7 +83,7 @@ async fn run_in_foreground(
     state_dir: &StateDir,
     testnet: &Testnet,
     interrupt: Interrupt,
-) -> CliResult<()> {
+) -> CliResult {
     let removed = async {
         while testnet.exists() {
             tokio::time::sleep(Duration::from_millis(200)).await;

@@ -62,7 +62,8 @@ Append `for TIME` to end a fault automatically, or `for TIME every TIME` to repe
 pub fn parse(parts: &[&str]) -> Result<(TestnetFault<Selectors>, Option<FaultTiming>), String> {
     let (parts, schedule) = match parts {
         [parts @ .., "for", duration, "every", period] => {
-            let (duration, period) = (parse_time(duration)?, parse_time(period)?);
+            let duration = parse_time(duration)?;
+            let period = parse_time(period)?;
             if period <= duration {
                 return Err(
                     "the time after `every` must be longer than the time after `for`".into()
@@ -83,8 +84,8 @@ pub fn parse(parts: &[&str]) -> Result<(TestnetFault<Selectors>, Option<FaultTim
     };
     let [name, arguments @ ..] = parts else { return Err("no fault is given".into()) };
     let (effect, groups) = parse_effect(name, arguments)?;
-    let groups = groups.iter().map(|group| group.parse::<Selectors>());
-    let mut groups = groups.collect::<Result<Vec<_>, _>>()?;
+    let mut groups =
+        groups.iter().map(|group| group.parse::<Selectors>()).collect::<Result<Vec<_>, _>>()?;
     let is_link = matches!(effect, Link(_));
     if !is_link {
         groups = vec![Selectors::union(groups)];
@@ -169,14 +170,18 @@ fn usage(name: &str) -> String {
 
 fn number<T: FromStr>(text: &str, minimum: u64) -> Result<T, String> {
     let is_valid = text.parse::<u64>().is_ok_and(|number| number >= minimum);
-    let number = text.parse().ok().filter(|_| is_valid);
-    number.ok_or_else(|| format!("invalid number {text:?}: expected {minimum} or more"))
+    text.parse()
+        .ok()
+        .filter(|_| is_valid)
+        .ok_or_else(|| format!("invalid number {text:?}: expected {minimum} or more"))
 }
 
 fn parse_time(text: &str) -> Result<Duration, String> {
     let valid = Duration::from_millis(1)..=Duration::from_secs(100 * 366 * 86_400);
-    let time = humantime::parse_duration(text).ok().filter(|time| valid.contains(time));
-    time.ok_or_else(|| format!("invalid time {text:?}: expected e.g. 500ms, 30s or 1h30m"))
+    humantime::parse_duration(text)
+        .ok()
+        .filter(|time| valid.contains(time))
+        .ok_or_else(|| format!("invalid time {text:?}: expected e.g. 500ms, 30s or 1h30m"))
 }
 
 fn milliseconds(text: &str) -> Result<u32, String> {
@@ -215,6 +220,7 @@ fn rate(text: &str) -> Result<u64, String> {
         [("kbit", 1e3), ("mbit", 1e6), ("gbit", 1e9)].into_iter().find_map(|(unit, bits)| {
             Some(lower.strip_suffix(unit)?.trim().parse::<f64>().ok()? * bits)
         });
-    let bits = bits.filter(|bits| (1e3..=1e12).contains(bits)).map(|bits| bits as u64);
-    bits.ok_or_else(|| format!("invalid rate {text:?}: expected 1kbit to 1000gbit, e.g. 1mbit"))
+    bits.filter(|bits| (1e3..=1e12).contains(bits))
+        .map(|bits| bits as u64)
+        .ok_or_else(|| format!("invalid rate {text:?}: expected 1kbit to 1000gbit, e.g. 1mbit"))
 }

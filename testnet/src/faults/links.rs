@@ -18,6 +18,9 @@ use super::{Direction, LinkEffect, TestnetFault, TestnetFaultEffect};
 /// A node ID and its zone.
 pub type ZonedNode = (NodeId, String);
 
+/// Directed links, each as a sender and a receiver.
+type Links = BTreeSet<(NodeId, NodeId)>;
+
 /// A predefined network partition, named as in Jepsen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartitionShape {
@@ -79,7 +82,7 @@ pub struct LinkPlan {
     /// The new rules, by node.
     pub rules: BTreeMap<NodeId, Vec<LinkFault>>,
     /// The name of the rules to remove, and the links to remove them from (`None` for all links).
-    replaced: (&'static str, Option<BTreeSet<(NodeId, NodeId)>>),
+    replaced: (&'static str, Option<Links>),
 }
 
 impl TestnetFault {
@@ -129,7 +132,7 @@ impl TestnetFault {
     }
 
     /// Keeps only the links in the direction of this fault.
-    fn directed(&self, mut links: BTreeSet<(NodeId, NodeId)>) -> BTreeSet<(NodeId, NodeId)> {
+    fn directed(&self, mut links: Links) -> Links {
         if let (Some(direction), Some(group)) = (self.direction, self.groups.first()) {
             links.retain(|(from, to)| match direction {
                 Direction::In => group.contains(to),
@@ -160,25 +163,19 @@ pub fn has_expired(rule: &LinkFault, now_ms: u64) -> bool {
 }
 
 /// Returns a plan that cuts the given links and replaces all earlier cuts.
-fn cuts(links: &BTreeSet<(NodeId, NodeId)>, when: Option<FaultWindow>) -> LinkPlan {
+fn cuts(links: &Links, when: Option<FaultWindow>) -> LinkPlan {
     let cut = LinkFault { cut: true, when, ..LinkFault::new(NodeId(0), PARTITION) };
     LinkPlan { rules: rules(&cut, links), replaced: (PARTITION, None) }
 }
 
 /// Returns rules that apply the same fault to each link.
-fn rules(
-    fault: &LinkFault,
-    links: &BTreeSet<(NodeId, NodeId)>,
-) -> BTreeMap<NodeId, Vec<LinkFault>> {
+fn rules(fault: &LinkFault, links: &Links) -> BTreeMap<NodeId, Vec<LinkFault>> {
     let rule = |(from, to): &(NodeId, NodeId)| (*from, LinkFault { peer: *to, ..fault.clone() });
     links.iter().map(rule).into_group_map().into_iter().collect()
 }
 
-fn between_groups(
-    groups: &[Vec<NodeId>],
-    nodes: &[NodeId],
-) -> Result<BTreeSet<(NodeId, NodeId)>, LinkPlanError> {
-    let mut side: BTreeMap<NodeId, usize> = BTreeMap::new();
+fn between_groups(groups: &[Vec<NodeId>], nodes: &[NodeId]) -> Result<Links, LinkPlanError> {
+    let mut side = BTreeMap::new();
     for (number, group) in groups.iter().enumerate() {
         for node in group {
             if side.insert(*node, number).is_some() {
@@ -202,24 +199,16 @@ impl PartitionShape {
         }
     }
 
-    /// Returns the minimum number of nodes for this shape.
-    fn min_nodes(self) -> usize {
-        match self {
+    /// Returns the links to cut, given the nodes in order.
+    fn cuts(self, nodes: &[NodeId]) -> Result<Links, LinkPlanError> {
+        let available = nodes.len();
+        let needed = match self {
             PartitionShape::Half | PartitionShape::Minority => 2,
             PartitionShape::Bridge => 3,
             PartitionShape::Ring => 4,
-        }
-    }
-
-    /// Returns the links to cut, given the nodes in order.
-    fn cuts(self, nodes: &[NodeId]) -> Result<BTreeSet<(NodeId, NodeId)>, LinkPlanError> {
-        let available = nodes.len();
-        if available < self.min_nodes() {
-            return Err(LinkPlanError::TooFew {
-                shape: self.as_str(),
-                needed: self.min_nodes(),
-                available,
-            });
+        };
+        if available < needed {
+            return Err(LinkPlanError::TooFew { shape: self.as_str(), needed, available });
         }
         // Whether the nodes at two positions remain connected.
         let are_connected = |first: usize, second: usize| -> bool {
@@ -247,10 +236,7 @@ impl PartitionShape {
 }
 
 /// Returns all links, the links of one group, or the links between two groups.
-fn selected_links(
-    groups: &[Vec<NodeId>],
-    nodes: &[NodeId],
-) -> Result<BTreeSet<(NodeId, NodeId)>, LinkPlanError> {
+fn selected_links(groups: &[Vec<NodeId>], nodes: &[NodeId]) -> Result<Links, LinkPlanError> {
     let (first_group, second_group) = match groups {
         [] => (nodes, nodes),
         [group] => (&group[..], nodes),
@@ -283,8 +269,12 @@ fn wan3(nodes: &[ZonedNode], when: Option<FaultWindow>) -> Result<LinkPlan, Link
     for ((from, from_region), (to, to_region)) in iproduct!(regions.clone(), regions) {
         if from_region != to_region {
             let (delay_ms, jitter_ms) = ONE_WAY_MS[from_region + to_region - 1];
-            let (delay_ms, jitter_ms) = (Some(delay_ms), Some(jitter_ms));
-            let rule = LinkFault { delay_ms, jitter_ms, when, ..LinkFault::new(to, WAN3) };
+            let rule = LinkFault {
+                delay_ms: Some(delay_ms),
+                jitter_ms: Some(jitter_ms),
+                when,
+                ..LinkFault::new(to, WAN3)
+            };
             rules.entry(from).or_default().push(rule);
         }
     }
@@ -295,7 +285,7 @@ fn wan3(nodes: &[ZonedNode], when: Option<FaultWindow>) -> Result<LinkPlan, Link
 const ONE_WAY_MS: [(u32, u32); 3] = [(35, 2), (75, 4), (105, 5)];
 
 /// Returns all directed links: each ordered pair of distinct nodes.
-fn pairs(nodes: &[NodeId]) -> impl Iterator<Item = (NodeId, NodeId)> + '_ {
+fn pairs(nodes: &[NodeId]) -> impl Iterator<Item = (NodeId, NodeId)> {
     iproduct!(nodes, nodes).filter(|(from, to)| from != to).map(|(from, to)| (*from, *to))
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use atoll_cli::exit::{CliError, CliResult, Exit};
 use atoll_ring::NodeId;
 use atoll_wire::FaultList;
+use itertools::Itertools;
 use tokio::time::{Instant, sleep_until};
 
 use super::{
@@ -18,7 +19,7 @@ use super::{
 use crate::{
     faults::{self, TestnetFault, TestnetFaultEffect},
     node::TestnetNode,
-    readiness::{self, names},
+    readiness,
     start::{self, Launcher},
     stop::{self, Outage},
     testnet::{Testnet, TestnetLock},
@@ -84,15 +85,17 @@ impl<'a> FaultRunner<'a> {
 
     /// Executes the plan for `length` or until the future is dropped. Call [`FaultRunner::undo`]
     /// afterwards.
-    pub async fn run_plan(&mut self, plan: &TorturePlan, length: Duration) -> CliResult<()> {
+    pub async fn run_plan(&mut self, plan: &TorturePlan, length: Duration) -> CliResult {
         let end = self.started_at + length;
         let mut upcoming = plan.steps.iter().peekable();
         let mut active: Vec<(Instant, &TortureStep)> = Vec::new();
         loop {
             let next_heal = active.iter().map(|(until, _)| *until).min();
             // A fault that started late also ends late, so the next step may have to wait for it.
-            let next = upcoming.peek().filter(|step| step.is_compatible_with(&active));
-            let next = next.map(|step| self.started_at + step.at + self.delay);
+            let next = upcoming
+                .peek()
+                .filter(|step| step.is_compatible_with(&active))
+                .map(|step| self.started_at + step.at + self.delay);
             let moment = next_heal.into_iter().chain(next).min().unwrap_or(end).min(end);
             let next_check = Instant::now() + CHECK_INTERVAL;
             sleep_until(moment.min(next_check)).await;
@@ -120,7 +123,7 @@ impl<'a> FaultRunner<'a> {
     }
 
     /// Heals all faults, starts all nodes and waits until they are ready.
-    pub async fn undo(&mut self) -> CliResult<()> {
+    pub async fn undo(&mut self) -> CliResult {
         let _lock = self.lock().await?;
         stop::resume(self.nodes.iter().map(TestnetNode::process), &self.launcher)?;
         let ended_faults = std::mem::take(&mut self.active);
@@ -129,18 +132,19 @@ impl<'a> FaultRunner<'a> {
             self.push_fault_lists().await?;
         }
         let forever = std::future::pending();
-        let start = start::start(self.testnet, &self.launcher, self.nodes.clone(), forever);
-        let ids: Vec<NodeId> = start.await.map_err(degraded)?.iter().map(|node| node.id).collect();
-        let started = match ids.is_empty() {
-            true => String::new(),
-            false => format!("; {} started", names(&ids)),
-        };
+        let names = start::start(self.testnet, &self.launcher, self.nodes.clone(), forever)
+            .await
+            .map_err(degraded)?
+            .iter()
+            .map(|node| node.id)
+            .join(" ");
+        let started = if names.is_empty() { names } else { format!("; {names} started") };
         self.report(format!("all faults healed{started}"));
         Ok(())
     }
 
     /// Updates the fault list of every node to match the active faults.
-    async fn push_fault_lists(&self) -> CliResult<()> {
+    async fn push_fault_lists(&self) -> CliResult {
         let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let put =
             |node, list: &mut FaultList| lists::apply_active_faults(list, node, &ids, &self.active);
@@ -153,7 +157,7 @@ impl<'a> FaultRunner<'a> {
         (self.on_event)(FaultEvent { kind: None, text });
     }
 
-    async fn inject(&mut self, step: &TortureStep) -> CliResult<()> {
+    async fn inject(&mut self, step: &TortureStep) -> CliResult {
         let _lock = self.lock().await?;
         (self.on_event)(FaultEvent { kind: Some(step.kind), text: step.to_string() });
         self.active.push(step.fault.clone());
@@ -167,14 +171,14 @@ impl<'a> FaultRunner<'a> {
         Ok(())
     }
 
-    async fn heal(&mut self, fault: &TestnetFault) -> CliResult<()> {
+    async fn heal(&mut self, fault: &TestnetFault) -> CliResult {
         let _lock = self.lock().await?;
         self.active.retain(|other| other != fault);
         let text = if let TestnetFaultEffect::Outage(outage) = fault.effect {
             // Do not wait for readiness: starting while other nodes are down is part of the test.
             outage.end(self.testnet, &self.launcher, &self.nodes_of(fault)).map_err(degraded)?;
             let verb = if outage == Outage::Pause { "resumed" } else { "started" };
-            format!("{} {verb}", names(&fault.groups.concat()))
+            format!("{} {verb}", fault.groups.iter().flatten().join(" "))
         } else {
             self.push_fault_lists().await?;
             format!("{fault} healed")
@@ -212,7 +216,7 @@ impl<'a> FaultRunner<'a> {
     }
 
     /// Records and restarts nodes that have exited unexpectedly.
-    async fn restart_crashed_nodes(&mut self) -> CliResult<()> {
+    async fn restart_crashed_nodes(&mut self) -> CliResult {
         let is_down_by_fault = |node: &TestnetNode| {
             let mut active = self.active.iter().filter(|fault| fault.involves(node.id));
             active.any(|fault| !fault.effect.uses_fault_list())
@@ -254,8 +258,8 @@ fn degraded(error: CliError) -> CliError {
 impl TortureStep {
     /// Returns true if this step does not conflict with the active steps.
     fn is_compatible_with(&self, active: &[(Instant, &TortureStep)]) -> bool {
-        let overlaps = |(_, other): &(Instant, &TortureStep)| other.fault.overlaps(&self.fault);
-        !active.iter().any(overlaps) && (!self.kind.destroys_data() || active.is_empty())
+        !active.iter().any(|(_, other)| other.fault.overlaps(&self.fault))
+            && (!self.kind.destroys_data() || active.is_empty())
     }
 }
 

@@ -16,10 +16,14 @@ pub(super) fn apply_active_faults(
     active: &[TestnetFault],
 ) {
     list.links.retain(|link| link.name != NAME);
-    (list.free_bytes, list.disk, list.clock) = (None, None, None);
+    list.free_bytes = None;
+    list.disk = None;
+    list.clock = None;
     let nodes: Vec<ZonedNode> = all.iter().map(|node| (*node, String::new())).collect();
     for fault in active {
-        if let (TestnetFaultEffect::Node(effect), true) = (fault.effect, fault.involves(node_id)) {
+        if let TestnetFaultEffect::Node(effect) = fault.effect
+            && fault.involves(node_id)
+        {
             effect.add_to(list, None);
         }
         // Planning fails only on a testnet of one node, which has no links.

@@ -11,7 +11,10 @@ use atoll_transport::rng::SeededRng;
 use atoll_wire::{faults::Probability, millis_u64};
 use derive_more::Display;
 
-use super::FaultKind;
+use super::FaultKind::{
+    self, Clock, CutDatacenter, DiskFull, DiskSlow, Flaky, Isolate, Kill, Partition, Pause, Slow,
+    Stop, Wipe,
+};
 use crate::{
     faults::TestnetFaultEffect::{Link, Node},
     faults::{Direction, LinkEffect, NodeFault, TestnetFault, TestnetFaultEffect},
@@ -61,7 +64,7 @@ impl TorturePlan {
         kinds: &[FaultKind],
     ) -> TorturePlan {
         let mut kinds = kinds.to_vec();
-        kinds.retain(|kind| *kind != FaultKind::CutDatacenter || datacenters.len() > 1);
+        kinds.retain(|kind| *kind != CutDatacenter || datacenters.len() > 1);
         let mut generator = PlanGenerator {
             rng: SeededRng::from_seed(seed),
             nodes: &datacenters.concat(),
@@ -99,7 +102,7 @@ impl PlanGenerator<'_> {
             };
             self.now += pause;
             let kind = self.kind()?;
-            if matches!(kind, FaultKind::Wipe | FaultKind::CutDatacenter) {
+            if matches!(kind, Wipe | CutDatacenter) {
                 // Start after all active faults have ended.
                 let last_end = self.active.iter().map(|(until, _)| *until).max().unwrap_or(0);
                 self.now = self.now.max(last_end);
@@ -114,7 +117,7 @@ impl PlanGenerator<'_> {
             let duration = self.rng.between(min_ms, max_ms).min(self.end.checked_sub(self.now)?);
             let Some(fault) = self.generate_fault(kind) else { continue };
             let until = self.now + duration;
-            if kind == FaultKind::Wipe {
+            if kind == Wipe {
                 self.next_wipe = until + millis_u64(MIN_WIPE_INTERVAL);
             }
             self.active.push((until, fault.groups.concat()));
@@ -125,14 +128,13 @@ impl PlanGenerator<'_> {
     }
 
     fn kind(&mut self) -> Option<FaultKind> {
-        let is_allowed =
-            |kind: &&FaultKind| **kind != FaultKind::Wipe || self.now >= self.next_wipe;
+        let is_allowed = |kind: &&FaultKind| **kind != Wipe || self.now >= self.next_wipe;
         // Each kind appears as often as its weight.
         let copies = |kind: &FaultKind| std::iter::repeat_n(*kind, kind.parameters().1 as usize);
         let kinds = Vec::from_iter(self.kinds.iter().filter(is_allowed).flat_map(copies));
         if kinds.is_empty() {
             self.now = self.next_wipe; // only wipes are enabled
-            return (!self.kinds.is_empty()).then_some(FaultKind::Wipe);
+            return (!self.kinds.is_empty()).then_some(Wipe);
         }
         Some(self.rng.choose(&kinds))
     }
@@ -141,15 +143,15 @@ impl PlanGenerator<'_> {
     /// nodes.
     fn generate_fault(&mut self, kind: FaultKind) -> Option<TestnetFault> {
         let wanted = match (kind, self.rng.below(20)) {
-            (FaultKind::Wipe | FaultKind::Isolate | FaultKind::DiskFull | FaultKind::Clock, _) => 1,
-            (FaultKind::Partition, _) => self.rng.between(2, 3) as usize,
+            (Wipe | Isolate | DiskFull | Clock, _) => 1,
+            (Partition, _) => self.rng.between(2, 3) as usize,
             (_, 0..=12) => 1,
             (_, 13..=16) => 2,
             (_, 17 | 18) => self.nodes.len() / 2 + 1,
             _ => self.nodes.len(),
         };
         let nodes = match kind {
-            FaultKind::CutDatacenter => self.rng.choose(self.datacenters),
+            CutDatacenter => self.rng.choose(self.datacenters),
             _ => self.pick_idle_nodes(wanted),
         };
         if nodes.is_empty() {
@@ -158,12 +160,12 @@ impl PlanGenerator<'_> {
         let rng = &mut self.rng;
         let mut direction = None;
         let effect = match kind {
-            FaultKind::Kill => TestnetFaultEffect::Outage(Outage::Kill),
-            FaultKind::Pause => TestnetFaultEffect::Outage(Outage::Pause),
-            FaultKind::Stop => TestnetFaultEffect::Outage(Outage::Stop),
-            FaultKind::Wipe => TestnetFaultEffect::Outage(Outage::Wipe),
-            FaultKind::Partition if nodes.len() < 2 => return None, // that would be an isolation
-            FaultKind::Partition | FaultKind::Isolate => {
+            Kill => TestnetFaultEffect::Outage(Outage::Kill),
+            Pause => TestnetFaultEffect::Outage(Outage::Pause),
+            Stop => TestnetFaultEffect::Outage(Outage::Stop),
+            Wipe => TestnetFaultEffect::Outage(Outage::Wipe),
+            Partition if nodes.len() < 2 => return None, // that would be an isolation
+            Partition | Isolate => {
                 direction = rng.happens(300).then_some(Direction::Out);
                 match nodes.len() {
                     count if count == self.nodes.len() => return None,
@@ -171,24 +173,24 @@ impl PlanGenerator<'_> {
                     _ => Link(LinkEffect::Partition),
                 }
             }
-            FaultKind::CutDatacenter => {
+            CutDatacenter => {
                 direction = rng.happens(200).then_some(Direction::Out);
                 Link(LinkEffect::Isolate)
             }
-            FaultKind::Slow => {
+            Slow => {
                 direction = Some(Direction::Out);
                 let delay_ms = rng.choose(&[5, 40, 40, 150, 400]);
                 let jitter_ms = delay_ms / rng.choose(&[1, 2, 4]);
                 Link(LinkEffect::Slow { delay_ms, jitter_ms })
             }
-            FaultKind::Flaky => {
+            Flaky => {
                 direction = Some(Direction::Out);
                 let millionths = rng.choose(&[10_000, 50_000, 50_000, 200_000]);
                 Link(LinkEffect::Flaky(Probability::from_millionths(millionths)?))
             }
-            FaultKind::DiskFull => Node(NodeFault::FreeSpace(0)),
-            FaultKind::DiskSlow => Node(NodeFault::SlowDisk(rng.choose(&[20, 100, 400]))),
-            FaultKind::Clock => Node(NodeFault::Clock(rng.choose(&[-HOUR_MS, -300, 300, HOUR_MS]))),
+            DiskFull => Node(NodeFault::FreeSpace(0)),
+            DiskSlow => Node(NodeFault::SlowDisk(rng.choose(&[20, 100, 400]))),
+            Clock => Node(NodeFault::Clock(rng.choose(&[-HOUR_MS, -300, 300, HOUR_MS]))),
         };
         Some(TestnetFault { effect, groups: vec![nodes], direction })
     }

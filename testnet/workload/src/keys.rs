@@ -104,7 +104,7 @@ impl Key {
 
     pub(crate) fn options(&self, timeout_ms: u64) -> Options {
         let timeout = Some(Duration::from_millis(timeout_ms));
-        Options { bucket: Some(self.bucket.name.as_str().into()), timeout, ..Options::default() }
+        Options { timeout, ..Options::in_bucket(self.bucket.name.as_str()) }
     }
 
     pub(crate) fn owners(&self, view: &View) -> Vec<NodeId> {

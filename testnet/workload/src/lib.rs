@@ -242,7 +242,8 @@ impl<'a> Worker<'a> {
     fn with_coordinator(&mut self, options: &Options) -> Options {
         let mut options = options.clone();
         if options.via.is_none() && !self.rng.happens(ROUTED_PER_MILLE) {
-            let (view, nodes) = (self.environment.view(), self.environment.nodes());
+            let view = self.environment.view();
+            let nodes = self.environment.nodes();
             let mut local = nodes.clone();
             local.retain(|node| {
                 view.member(*node)
@@ -265,9 +266,10 @@ impl<'a> Worker<'a> {
     fn resolve(&self, request: &QuorumRequest, key: &Key) -> Option<Quorum> {
         let view = self.environment.view();
         let transition = view.replication(key.on_ring);
-        match self.environment.has_alterations() {
-            true => Quorum::by_name(request, &view, transition, transition.narrower()).ok(),
-            false => Quorum::resolve(request, &view, transition.to).ok(),
+        if self.environment.has_alterations() {
+            Quorum::by_name(request, &view, transition, transition.narrower()).ok()
+        } else {
+            Quorum::resolve(request, &view, transition.to).ok()
         }
     }
 
@@ -279,7 +281,8 @@ impl<'a> Worker<'a> {
         if let datacenter @ Some(_) = self.datacenter() {
             let levels = [LocalQuorum, EachQuorum, Quorum, LocalOne, Count(1), All];
             let level = levels[self.rng.choose(&[0, 0, 0, 0, 0, 1, 1, 1, 2, 2, 3, 4, 5])];
-            let (level, sloppy) = (Some(level), Some(self.rng.happens(300)));
+            let level = Some(level);
+            let sloppy = Some(self.rng.happens(300));
             request =
                 QuorumRequest { r: level, w: level, sloppy, datacenter, ..Default::default() };
             if level == Some(Count(1)) && self.environment.has_alterations() {
@@ -288,7 +291,8 @@ impl<'a> Worker<'a> {
             }
             if self.resolve(&request, key).is_none() {
                 // The worker's datacenter has no replicas of the key.
-                (request.r, request.w) = (Some(EachQuorum), Some(EachQuorum));
+                request.r = Some(EachQuorum);
+                request.w = request.r;
             }
         }
         let is_too_low = |quorum: atoll_ring::Quorum| quorum.dw() < self.environment.durable_min();
@@ -300,7 +304,8 @@ impl<'a> Worker<'a> {
 
     /// Returns the options of a strict read from all owners.
     fn all_owners(&self, key: &Key) -> Options {
-        let (datacenter, all) = (self.datacenter(), Some(ConsistencyLevel::All));
+        let datacenter = self.datacenter();
+        let all = Some(ConsistencyLevel::All);
         let owners = u8::try_from(key.owners(&self.environment.view()).len()).unwrap_or(u8::MAX);
         let (r, w) = match datacenter {
             Some(_) => (all, all),
@@ -326,6 +331,7 @@ fn written_value(op: Op, padding: usize) -> Bytes {
 /// Returns letters that lengthen a value. Those of every third ID can be compressed, and the others
 /// keep the record long enough to stay in the WAL.
 pub fn padding_text(op: Op, bytes: usize) -> String {
-    let (mut rng, letters) = (SeededRng::from_seed(op), if op.is_multiple_of(3) { 1 } else { 26 });
+    let mut rng = SeededRng::from_seed(op);
+    let letters = if op.is_multiple_of(3) { 1 } else { 26 };
     (0..bytes).map(|_| char::from(b'a' + rng.below(letters) as u8)).collect()
 }

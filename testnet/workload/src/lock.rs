@@ -46,8 +46,10 @@ impl LockModel {
 }
 
 pub(crate) async fn run(mut worker: Worker<'_>) {
-    let (client, key) = (worker.client, worker.workload.key(LOCK_KEY));
-    let (name, ttl) = (worker.number.to_string(), Duration::from_millis(TTL_MS));
+    let client = worker.client;
+    let key = worker.workload.key(LOCK_KEY);
+    let name = worker.number.to_string();
+    let ttl = Duration::from_millis(TTL_MS);
     while worker.pause_below(TTL_MS).await {
         let deadline = Instant::now() + worker.rng.choose(&[0, 1, 6]) * ttl;
         match client.lock(&key.row, &name, ttl, deadline, &key.options(1000)).await {
@@ -61,7 +63,8 @@ pub(crate) async fn run(mut worker: Worker<'_>) {
 
 /// Writes under the lock, renews it at times, and usually releases it.
 async fn work(worker: &mut Worker<'_>, mut lock: Lock<'_>) {
-    let (environment, model) = (worker.environment, &worker.workload.lock);
+    let environment = worker.environment;
+    let model = &worker.workload.lock;
     let claim = |lock: &Lock<'_>| {
         let claimed = model.borrow_mut().claim(lock.token(), lock.holds_until());
         claimed.unwrap_or_else(|violation| environment.report_violation(violation));

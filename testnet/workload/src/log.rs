@@ -31,8 +31,9 @@ pub(crate) struct LogModel {
 
 impl LogModel {
     fn observe_entry(&mut self, offset: u64, value: Op) -> Result<(), String> {
-        let conflicts = |(at, other): &(&u64, &Op)| (**at == offset) != (**other == value);
-        if let Some((at, other)) = self.entries.iter().find(conflicts) {
+        if let Some((at, other)) =
+            self.entries.iter().find(|(at, other)| (**at == offset) != (**other == value))
+        {
             return Err(format!("has {value} at offset {offset} and {other} at offset {at}"));
         }
         if self.skipped.iter().any(|skipped| skipped.contains(&offset)) {
@@ -61,7 +62,8 @@ impl LogModel {
 }
 
 pub(crate) async fn run(mut worker: Worker<'_>, uses_operation_ids: bool) {
-    let (key, mut position) = (worker.workload.key(LOG_KEY), 0);
+    let key = worker.workload.key(LOG_KEY);
+    let mut position = 0;
     while worker.pause().await {
         let options = key.options(worker.rng.choose(&[400, 1000, 2000]));
         let log = worker.client.log(&key.key, &worker.with_coordinator(&options));
@@ -80,7 +82,8 @@ pub(crate) async fn run(mut worker: Worker<'_>, uses_operation_ids: bool) {
 }
 
 async fn append(worker: &mut Worker<'_>, log: &Log<'_>, may_repeat: bool) -> Result<(), String> {
-    let (op, model) = (worker.history().next_op(), &worker.workload.log);
+    let op = worker.history().next_op();
+    let model = &worker.workload.log;
     if may_repeat && worker.rng.happens(400) {
         for _ in 0..worker.rng.between(1, 3) {
             let offset = log.append_once(written_value(op, 0), op.into()).await;
@@ -105,17 +108,15 @@ async fn append(worker: &mut Worker<'_>, log: &Log<'_>, may_repeat: bool) -> Res
 }
 
 async fn read(worker: &mut Worker<'_>, log: &Log<'_>, position: &mut u64) -> Result<(), String> {
-    let (limit, model) = (worker.rng.choose(&[1, 3, 100]), &worker.workload.log);
+    let limit = worker.rng.choose(&[1, 3, 100]);
+    let model = &worker.workload.log;
     // A read must reach every offset that was returned before it began. A wait may lag.
-    let (known, page) = match worker.rng.happens(300) {
-        true => {
-            let Ok(page) = timeout(WAIT, log.wait(*position, limit)).await else { return Ok(()) };
-            (0, page)
-        }
-        false => {
-            let known = model.borrow().entries.keys().next_back().copied().unwrap_or(0);
-            (known, log.read(*position, limit).await)
-        }
+    let (known, page) = if worker.rng.happens(300) {
+        let Ok(page) = timeout(WAIT, log.wait(*position, limit)).await else { return Ok(()) };
+        (0, page)
+    } else {
+        let known = model.borrow().entries.keys().next_back().copied().unwrap_or(0);
+        (known, log.read(*position, limit).await)
     };
     worker.count("log reads", &page);
     match page {

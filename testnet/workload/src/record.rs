@@ -174,10 +174,7 @@ impl HistoryWriter {
     /// Returns the write error, if there was one.
     pub fn finish(&self) -> io::Result<()> {
         self.sender.borrow_mut().take();
-        match self.thread.take() {
-            Some(thread) => thread.join().expect("writing does not panic"),
-            None => Ok(()),
-        }
+        self.thread.take().map_or(Ok(()), |thread| thread.join().expect("writing does not panic"))
     }
 }
 

@@ -135,8 +135,9 @@ impl<'a> Planner<'a> {
     /// polls its peers and then answers alone while faults separate it from them.
     fn bounded_read(&mut self, worker: &mut Worker<'a>, timeout_ms: u64) -> RegisterRequest<'a> {
         use ConsistencyLevel::{All, EachQuorum, LocalQuorum, Quorum};
-        let (moving, all, datacenter) =
-            (moving_keys(worker), registers(worker), worker.datacenter());
+        let moving = moving_keys(worker);
+        let all = registers(worker);
+        let datacenter = worker.datacenter();
         let rng = &mut worker.rng;
         let (via, bound_ms) = match self.bounded.filter(|_| !rng.happens(10)) {
             Some(current) => current,
@@ -159,7 +160,8 @@ impl<'a> Planner<'a> {
 
     /// Selects a key. Returns true with it if it was selected because it is moving.
     fn key(&mut self, worker: &mut Worker<'a>) -> (&'a Key, bool) {
-        let (workload, moving) = (worker.workload, moving_keys(worker));
+        let workload = worker.workload;
+        let moving = moving_keys(worker);
         let rng = &mut worker.rng;
         self.hot_key_share = if rng.happens(100) { rng.below(4) } else { self.hot_key_share };
         if !moving.is_empty() && rng.happens(700) {
@@ -187,7 +189,8 @@ impl<'a> Planner<'a> {
         use RegisterOperation::{Delete, Get, Put};
         let weak = worker.environment.weak_nodes();
         if weak.restarted.is_some() && worker.rng.happens(400) {
-            let (keys, r) = (registers(worker), count(worker.rng.choose(&[1, 1, 2])));
+            let keys = registers(worker);
+            let r = count(worker.rng.choose(&[1, 1, 2]));
             let key = worker.rng.choose(&keys);
             let quorum = QuorumRequest { r, sloppy: Some(false), ..Default::default() };
             let options = Options { quorum, via: weak.restarted, ..key.options(400) };
@@ -245,7 +248,8 @@ impl<'a> Planner<'a> {
         is_read: bool,
         strict: bool,
     ) -> QuorumRequest {
-        let (rng, is_wide) = (&mut worker.rng, copies > 3);
+        let rng = &mut worker.rng;
+        let is_wide = copies > 3;
         let sloppy = rng.below(2) > 0 && !strict;
         // With fewer replicas, each one matters more.
         let n = copies.min(match strict {
@@ -264,9 +268,10 @@ impl<'a> Planner<'a> {
         let owners = count(rng.choose(&[0, 0, 1, 2]).min(required)).filter(|_| sloppy);
         let dw = count(rng.choose(&[required, required, required, required, 1, 0]));
         let request = QuorumRequest { n: Some(n), sloppy: Some(sloppy), ..Default::default() };
-        match is_read {
-            true => QuorumRequest { r: count(required), pr: owners, ..request },
-            false => QuorumRequest { w: count(required), pw: owners, dw, ..request },
+        if is_read {
+            QuorumRequest { r: count(required), pr: owners, ..request }
+        } else {
+            QuorumRequest { w: count(required), pw: owners, dw, ..request }
         }
     }
 }
@@ -277,7 +282,8 @@ async fn send(
     session: Option<&mut Session<'_>>,
     request: &RegisterRequest<'_>,
 ) -> bool {
-    let (key, options) = (request.key, &worker.with_coordinator(&request.options));
+    let key = request.key;
+    let options = &worker.with_coordinator(&request.options);
     let Some(quorum) = worker.resolve(&options.quorum, key) else { return true };
     let op = request.begin(worker, &quorum);
     if request.operation == RegisterOperation::Get {
@@ -287,7 +293,9 @@ async fn send(
             None => worker.client.get(&key.row, options).await,
         };
         request.end_read(worker, op, &reply);
-        if let (Ok(GetReply { context, .. }), false) = (&reply, required.is_empty()) {
+        if let Ok(GetReply { context, .. }) = &reply
+            && !required.is_empty()
+        {
             let covered = context.as_ref().and_then(|token| token.peek().ok()).unwrap_or_default();
             let is_fresh = required.iter().all(|dot| covered.contains(dot));
             worker.environment.count(if is_fresh { FRESH_READ } else { STALE_READ });
@@ -342,8 +350,8 @@ impl<'a> RegisterRequest<'a> {
             },
             RegisterOperation::Put | RegisterOperation::Delete => Levels::for_write(quorum),
         };
-        let (name, context_from) =
-            (self.key.name.as_bytes(), self.context.as_ref().map(|it| it.op));
+        let name = self.key.name.as_bytes();
+        let context_from = self.context.as_ref().map(|it| it.op);
         worker.history().begin(worker.number, name, self.operation, context_from, levels)
     }
 
@@ -354,9 +362,10 @@ impl<'a> RegisterRequest<'a> {
         let Ok(GetReply { context, receipt, .. }) = reply else { return };
         match receipt.staleness {
             None => self.key.issue(op, worker.number, context.as_ref()),
-            Some(proof) => worker.environment.count(match proof.from_one_replica {
-                true => "register reads with a bound, from one replica",
-                false => "register reads with a bound, from a quorum",
+            Some(proof) => worker.environment.count(if proof.from_one_replica {
+                "register reads with a bound, from one replica"
+            } else {
+                "register reads with a bound, from a quorum"
             }),
         }
     }

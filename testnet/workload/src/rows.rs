@@ -35,7 +35,8 @@ impl Scan {
             1 => vec![up_to(&bounds[1]), Interval::single(&bounds[2])],
             _ => vec![Interval::default()],
         };
-        let (limit, reverse) = (rng.choose(limits), rng.happens(500));
+        let limit = rng.choose(limits);
+        let reverse = rng.happens(500);
         let range = Range::intervals(list.clone()).limit(limit);
         let range = if reverse { range.reverse() } else { range };
         Scan { range, remaining: Intervals { list, reverse }, limit }
@@ -101,8 +102,10 @@ async fn scan<'a>(
 ) {
     let mut scan = Scan::draw(&mut worker.rng, rows, &[1, 2, 3, 4, 100]);
     loop {
-        let gets = rows.iter().filter(|key| scan.is_ahead(key));
-        let gets = gets.map(|key| RegisterRequest { key, ..planned.clone() });
+        let gets = rows
+            .iter()
+            .filter(|key| scan.is_ahead(key))
+            .map(|key| RegisterRequest { key, ..planned.clone() });
         let gets: Vec<_> = gets.map(|get| (get.begin(worker, quorum), get)).collect();
         let page = scan.next_page(worker, planned.key, &planned.options).await.ok();
         for (op, get) in gets {
@@ -134,9 +137,10 @@ async fn batch<'a>(
     for _ in 0..worker.rng.below(4) {
         let key = worker.rng.choose(rows);
         let context = key.issued.borrow().last().cloned();
-        let operation = match context.is_some() && worker.rng.happens(600) {
-            true => RegisterOperation::Delete,
-            false => RegisterOperation::Put,
+        let operation = if context.is_some() && worker.rng.happens(600) {
+            RegisterOperation::Delete
+        } else {
+            RegisterOperation::Put
         };
         if writes.iter().all(|write| write.key.id != key.id) {
             writes.push(RegisterRequest { key, operation, context, ..planned.clone() });
@@ -192,7 +196,8 @@ async fn read_all(
     range: Range,
     options: &Options,
 ) -> Vec<RowValue> {
-    let (mut all, mut next) = (Vec::new(), Some(range.limit(50)));
+    let mut all = Vec::new();
+    let mut next = Some(range.limit(50));
     while let Some(range) = next.take() {
         match worker.client.range(&key.key, &range, options).await {
             Ok(page) => {

@@ -5,7 +5,10 @@
 
 use atoll_check::{
     FailureEffect, Op,
-    history::strong::{StrongOperation, StrongPrecondition, StrongResult},
+    history::strong::{
+        StrongOperation, StrongPrecondition,
+        StrongResult::{self, Done, Failed, Found, Met, NoResponse, NotMet, Outdated},
+    },
 };
 use atoll_client::{
     ConsensusResult, ErrorCode, Options, RangeContent, ReadValue, RequestError, operation_shard_key,
@@ -73,7 +76,7 @@ pub(crate) async fn read_through_each_node(worker: &mut Worker<'_>, key: &Key) {
                 break;
             }
             if attempt == ATTEMPTS
-                && let StrongResult::Failed { code, .. } = &result
+                && let Failed { code, .. } = &result
                 && code == ErrorCode::DeadlinePassed.as_str()
             {
                 let message = format!("reads of {} through {node} keep timing out", key.id);
@@ -94,13 +97,13 @@ async fn cycle_collected_key(worker: &mut Worker<'_>, was_written: &mut bool) {
     let key = worker.workload.key(COLLECTED_KEY);
     let options = draw_options(worker, key);
     let next = match execute(worker, &[(key, StrongOperation::Get)], options.clone()).await.1 {
-        StrongResult::Found { revision: 0, .. } => {
+        Found { revision: 0, .. } => {
             if std::mem::take(was_written) {
                 worker.environment.count("strong keys found collected");
             }
             StrongOperation::Put(StrongPrecondition::Revision(0))
         }
-        StrongResult::Found { value: Some(_), .. } => {
+        Found { value: Some(_), .. } => {
             *was_written = true;
             StrongOperation::Delete(StrongPrecondition::Always)
         }
@@ -120,7 +123,8 @@ pub(crate) async fn execute(
     let is_change = parts[0].1 != StrongOperation::Get;
     if is_change && worker.workload.find(OPERATION_SHARD).is_some() && worker.rng.happens(250) {
         let key = if let [(key, _)] = parts { &key.row[..] } else { &[] };
-        let (shard, mut ids) = (operation_shard(), u128::from(ops[0]) << 64..);
+        let shard = operation_shard();
+        let mut ids = u128::from(ops[0]) << 64..;
         options.operation = ids.find(|id| operation_shard_key(*id, key) == shard);
     }
     let mut results = send(worker, parts, &ops, &options).await;
@@ -128,7 +132,7 @@ pub(crate) async fn execute(
         let repeated = send(worker, parts, &ops, &options).await;
         worker.environment.count("strong changes repeated with their operation ID");
         for (first, again) in results.iter_mut().zip(repeated).filter(|(_, it)| is_outcome(it)) {
-            if matches!(first, StrongResult::Done { .. }) && *first != again {
+            if matches!(first, Done { .. }) && *first != again {
                 let violation = format!("operation {} returned {first:?}, then {again:?}", ops[0]);
                 worker.environment.report_violation(violation);
             } else if !is_outcome(first) {
@@ -148,7 +152,8 @@ async fn send(
     ops: &[Op],
     options: &Options,
 ) -> Vec<StrongResult> {
-    let (client, options) = (worker.client, worker.with_failover(options));
+    let client = worker.client;
+    let options = worker.with_failover(options);
     let changes = parts.iter().zip(ops).map(|((key, operation), op)| {
         (&key.row, to_operation(op.cast_signed(), *operation), to_condition(*operation))
     });
@@ -203,12 +208,13 @@ async fn read_page(worker: &mut Worker<'_>, key: &Key) {
     scan.range = if is_snapshot { range.snapshot() } else { range };
     rows.retain(|row| scan.is_ahead(row));
     let gets = Vec::from_iter(rows.iter().map(|row| (*row, StrongOperation::Get)));
-    let (ops, options) = (begin(worker, &gets, is_snapshot, 0), draw_options(worker, key));
+    let ops = begin(worker, &gets, is_snapshot, 0);
+    let options = draw_options(worker, key);
     let page = scan.next_page(worker, key, &options).await.ok();
     for (op, row) in ops.into_iter().zip(rows) {
         let result = match page.as_ref().filter(|_| !scan.is_ahead(row)) {
             Some(page) => read_result(find_row(page, row).and_then(|row| row.value.as_ref())),
-            None => StrongResult::NoResponse,
+            None => NoResponse,
         };
         worker.history().end_strong(op, result);
     }
@@ -221,20 +227,19 @@ fn begin(worker: &Worker<'_>, parts: &[Part<'_>], is_atomic: bool, token: u64) -
 
 /// Converts the value of a key, or its absence from a page.
 fn read_result(value: Option<&ReadValue>) -> StrongResult {
-    let (revision, value) = value.map(decode_strong).unwrap_or_default();
-    StrongResult::Found { revision, value }
+    let (revision, value) = value.map_or_default(decode_strong);
+    Found { revision, value }
 }
 
 fn commit_result(commit: Option<&ConsensusResult>) -> StrongResult {
     match commit {
-        None => StrongResult::Failed {
-            effect: FailureEffect::Unknown,
-            code: "result no longer available".into(),
-        },
-        Some(&ConsensusResult { revision, previous_revision: Some(before), sum, .. }) => {
-            StrongResult::Done { revision, before, sum }
+        None => {
+            Failed { effect: FailureEffect::Unknown, code: "result no longer available".into() }
         }
-        Some(&ConsensusResult { revision, .. }) => StrongResult::Met { revision },
+        Some(&ConsensusResult { revision, previous_revision: Some(before), sum, .. }) => {
+            Done { revision, before, sum }
+        }
+        Some(&ConsensusResult { revision, .. }) => Met { revision },
     }
 }
 
@@ -242,7 +247,7 @@ fn commit_result(commit: Option<&ConsensusResult>) -> StrongResult {
 /// it is recorded as a plain failure.
 fn error_result(error: &RequestError, is_transaction: bool) -> StrongResult {
     match record::failure(error).filter(|_| is_transaction) {
-        Some((effect, code)) => StrongResult::Failed { effect, code },
+        Some((effect, code)) => Failed { effect, code },
         None => record::strong_failure(error),
     }
 }
@@ -250,17 +255,12 @@ fn error_result(error: &RequestError, is_transaction: bool) -> StrongResult {
 /// Returns true if the keys have decided the result, so that a repetition cannot change it.
 fn is_outcome(result: &StrongResult) -> bool {
     match result {
-        StrongResult::Failed { code, .. } => code == ErrorCode::ConditionNotMet.as_str(),
-        other => *other != StrongResult::NoResponse,
+        Failed { code, .. } => code == ErrorCode::ConditionNotMet.as_str(),
+        other => *other != NoResponse,
     }
 }
 
 /// Returns true if the call has certainly changed nothing.
 fn is_rejected(result: &StrongResult) -> bool {
-    matches!(
-        result,
-        StrongResult::NotMet { .. }
-            | StrongResult::Outdated
-            | StrongResult::Failed { effect: FailureEffect::NotApplied, .. }
-    )
+    matches!(result, NotMet { .. } | Outdated | Failed { effect: FailureEffect::NotApplied, .. })
 }

@@ -150,7 +150,9 @@ impl TortureLoad {
     /// See [`WorkloadError`].
     pub async fn prepare(run: &TortureSettings, profile: &Profile) -> Result<Self, WorkloadError> {
         let first = Client::connect(profile).await?;
-        let (view, mut clients, mut keys) = (first.view(), Vec::new(), Vec::new());
+        let view = first.view();
+        let mut clients = Vec::new();
+        let mut keys = Vec::new();
         let datacenters = view.datacenters().iter().cycle();
         for entry in datacenters.take(CONNECTIONS * view.datacenters().len()) {
             let profile = Profile { datacenter: Some(entry.name), ..profile.clone() };
@@ -169,7 +171,8 @@ impl TortureLoad {
         let (history, write_error) = HistoryWriter::create(&run.history).map_err(failed)?;
         history.write(HistoryEvent::Format(FORMAT));
         let (workers, is_finished, report) = Default::default();
-        let (run, run_id) = (run.clone(), rand::random());
+        let run = run.clone();
+        let run_id = rand::random();
         let testnet = TestnetEnvironment {
             run,
             clients,
@@ -226,8 +229,14 @@ async fn bucket_of(client: &Client, id: &str) -> Result<Definition, WorkloadErro
     let failed = |error| WorkloadError::Bucket { name: name.clone(), error };
     if client.bucket_named(&name).await.is_err() {
         let layout = Layout { sorted: id == keys::LOG_KEY, ..Layout::default() };
-        let (name, datacenters, properties) = (name.clone(), Vec::new(), Default::default());
-        let spec = BucketSpec { name, kind, n, datacenters, layout, properties };
+        let spec = BucketSpec {
+            name: name.clone(),
+            kind,
+            n,
+            datacenters: Vec::new(),
+            layout,
+            properties: Default::default(),
+        };
         client.create_bucket_as_stored(spec, &Options::default()).await.map_err(failed)?;
     }
     Ok(client.bucket_named(&name).await.map_err(failed)?.1)
@@ -237,7 +246,8 @@ impl TestnetEnvironment {
     /// Runs the workers until the run is finished. Then reads each strong key, because the history
     /// says nothing about a write that no read has followed.
     async fn run_workers(&self) {
-        let (first, mut rng) = (self.generation(0), SeededRng::from_seed(self.run.seed));
+        let first = self.generation(0);
+        let mut rng = SeededRng::from_seed(self.run.seed);
         join_all((0..self.run.clients).map(|slot| self.run_slot(slot, &first, rng.split()))).await;
         for generation in std::iter::successors(Some(&first), |it| it.next.get().map(Box::as_ref)) {
             let mut reader = generation.workload.worker(&self.clients[0], 0, rng.split());
@@ -262,13 +272,17 @@ impl TestnetEnvironment {
             }
             let number = 1 + self.workers.replace(self.workers.get() + 1);
             let client = &self.clients[number as usize % self.clients.len()];
-            let worker = generation.workload.worker(client, number, rng.split());
-            worker.run(self.role(role), pause_ms, Some(Instant::now() + lifetime)).await;
+            generation
+                .workload
+                .worker(client, number, rng.split())
+                .run(self.role(role), pause_ms, Some(Instant::now() + lifetime))
+                .await;
         }
     }
 
     fn role(&self, index: u32) -> Role {
-        let (in_session, uses_operation_ids) = (index / 2 % 2 == 1, !self.run.has_clock_faults);
+        let in_session = index / 2 % 2 == 1;
+        let uses_operation_ids = !self.run.has_clock_faults;
         let habits = RegisterHabits { in_session, uses_queue: index == 0, ..Default::default() };
         match index % ROLES {
             1 | 3 | 5 | 7 | 9 | 11 => Role::Typed { in_session },

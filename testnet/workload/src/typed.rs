@@ -49,13 +49,15 @@ pub(crate) async fn run(worker: Worker<'_>, in_session: bool) {
     let keys =
         worker.workload.keys_where(|key| !matches!(key.bucket.kind, Kind::Register | Kind::Strong));
     let mut session = worker.client.session();
-    match in_session {
-        true => worker.declare_session(),
-        false => session = session.for_counting(),
+    if in_session {
+        worker.declare_session()
+    } else {
+        session = session.for_counting()
     }
     let mut this = TypedWorker { worker, in_session, session, totals: BTreeMap::new() };
     while this.worker.pause().await {
-        let (key, is_write) = (this.worker.rng.choose(&keys), this.worker.rng.happens(600));
+        let key = this.worker.rng.choose(&keys);
+        let is_write = this.worker.rng.happens(600);
         let Some(request) = this.plan(key, is_write) else { continue };
         let worker = &mut this.worker;
         if key.bucket.layout.sorted && !in_session && worker.rng.happens(600) {
@@ -82,22 +84,26 @@ pub(crate) async fn read_from_all_owners(worker: &mut Worker<'_>, key: &Key) {
 impl<'a> TypedWorker<'a> {
     fn plan(&mut self, key: &'a Key, is_write: bool) -> Option<TypedRequest<'a>> {
         use ReadRepairMode::Async;
-        let (number, rng, issued) = (self.worker.number, &mut self.worker.rng, key.issued.borrow());
+        let number = self.worker.number;
+        let rng = &mut self.worker.rng;
+        let issued = key.issued.borrow();
         let mut newest_first = issued.iter().rev().filter(|_| is_write);
         let context = match rng.below(10) {
             0..=5 => newest_first.find(|issued| issued.worker == number),
             6 => newest_first.nth(rng.index(SHARED_CONTEXTS_MAX)),
             _ => None,
         };
-        let required = key.bucket.initial_n.min(match self.in_session {
-            true => rng.choose(&[1, 1, 1, 1, 1, 2]),
-            false => rng.choose(&[1, 2, 2, 2, 3]),
+        let required = key.bucket.initial_n.min(if self.in_session {
+            rng.choose(&[1, 1, 1, 1, 1, 2])
+        } else {
+            rng.choose(&[1, 2, 2, 2, 3])
         });
         let dw = count(rng.choose(&[required, required, 1]));
         let counted = QuorumRequest { sloppy: Some(rng.happens(500)), ..Default::default() };
-        let counted = match is_write {
-            true => QuorumRequest { w: count(required), dw, ..counted },
-            false => QuorumRequest { r: count(required), ..counted },
+        let counted = if is_write {
+            QuorumRequest { w: count(required), dw, ..counted }
+        } else {
+            QuorumRequest { r: count(required), ..counted }
         };
         let mut options = key.options(rng.choose(&[150, 400, 1000, 2000]));
         options.repair = Some(rng.choose(&[Async, Async, ReadRepairMode::None]));
@@ -107,7 +113,8 @@ impl<'a> TypedWorker<'a> {
     }
 
     async fn change(&mut self, mut request: TypedRequest<'a>) {
-        let (key, op) = (request.key, self.worker.history().next_op());
+        let key = request.key;
+        let op = self.worker.history().next_op();
         let padding = self.worker.environment.value_padding(&mut self.worker.rng);
         let change = changes::draw(&mut self.worker.rng, key, op, padding);
         let Operation::Increment(Increment::Once(by)) = change else {
@@ -116,7 +123,9 @@ impl<'a> TypedWorker<'a> {
         };
         if self.in_session || self.worker.rng.happens(400) {
             let (sequence, before) = self.totals.get(&*key.id).copied().unwrap_or_default();
-            let (session, sequence, total) = (self.worker.number.into(), sequence + 1, before + by);
+            let session = self.worker.number.into();
+            let sequence = sequence + 1;
+            let total = before + by;
             let counted = Operation::Increment(Increment::Session { session, sequence, total });
             let effect = self.send(op, &request, &change, &counted, true).await;
             let total = if effect == Some(WriteEffect::NotApplied) { before } else { total };
@@ -147,12 +156,15 @@ impl<'a> TypedWorker<'a> {
         recorded: &Operation,
         through_session: bool,
     ) -> Option<WriteEffect> {
-        let (worker, key, context) = (&mut self.worker, request.key, request.context.as_ref());
+        let worker = &mut self.worker;
+        let key = request.key;
+        let context = request.context.as_ref();
         let options = &worker.with_failover(&request.options);
         request.begin(worker, op, key, Some(recorded));
-        let reply = match through_session {
-            true => self.session.change(&key.row, change, context, options).await,
-            false => worker.client.change(&key.row, change, context, options).await,
+        let reply = if through_session {
+            self.session.change(&key.row, change, context, options).await
+        } else {
+            worker.client.change(&key.row, change, context, options).await
         };
         worker.count("writes of other kinds", &reply);
         end_write(worker, op, &reply);
@@ -167,7 +179,8 @@ async fn read(
     session: Option<&mut Session<'_>>,
     request: &TypedRequest<'_>,
 ) -> bool {
-    let (key, op) = (request.key, worker.history().next_op());
+    let key = request.key;
+    let op = worker.history().next_op();
     let options = &worker.with_coordinator(&request.options);
     request.begin(worker, op, key, None);
     let reply = match session {
@@ -183,13 +196,15 @@ async fn read(
 /// Reads or changes the set whose elements are the rows of a sorted bucket of flags. The history
 /// records one operation for each flag.
 async fn send_for_set(worker: &mut Worker<'_>, request: TypedRequest<'_>, is_write: bool) {
-    let (set, request) = (request.key, TypedRequest { context: None, ..request });
+    let set = request.key;
+    let request = TypedRequest { context: None, ..request };
     let mut flags = worker.workload.keys_where(|key| key.bucket.name == set.bucket.name);
     flags.retain(|flag| !is_write || flag.id == set.id || worker.rng.happens(500));
     let elements = Vec::from_iter(flags.iter().map(|flag| Bytes::from(flag.sort_key.clone())));
-    let (change, recorded) = match worker.rng.happens(500) {
-        true => (Operation::Add(elements.clone()), Operation::Enable),
-        false => (Operation::Remove(elements.clone()), Operation::Disable),
+    let (change, recorded) = if worker.rng.happens(500) {
+        (Operation::Add(elements.clone()), Operation::Enable)
+    } else {
+        (Operation::Remove(elements.clone()), Operation::Disable)
     };
     let ops = Vec::from_iter(flags.iter().map(|flag| {
         let op = worker.history().next_op();

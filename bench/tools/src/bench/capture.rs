@@ -35,7 +35,7 @@ buckets. It has no key and no value.
 
 Exit codes: 0 success, 1 there were no requests, 2 invalid arguments, 4 cannot connect.";
 
-pub async fn capture(args: CaptureArgs, cx: &Context) -> CliResult<()> {
+pub async fn capture(args: CaptureArgs, cx: &Context) -> CliResult {
     let file = args.file.as_deref().map(ReportFile::create_new).transpose()?;
     let client = cx.connect().await?;
     let interrupt = Interrupt::install()?;
@@ -45,8 +45,10 @@ pub async fn capture(args: CaptureArgs, cx: &Context) -> CliResult<()> {
     let is_selected =
         |name: &str| args.bucket.is_empty() || args.bucket.iter().any(|it| it == name);
     let end = async { drop(tokio::time::timeout(args.length, interrupt.wait()).await) };
-    let text = atoll_bench::capture(&client, is_selected, end).await.map_err(read_error)?;
-    let text = text.ok_or(CliError::other("the nodes have sampled no request"))?;
+    let text = atoll_bench::capture(&client, is_selected, end)
+        .await
+        .map_err(read_error)?
+        .ok_or(CliError::other("the nodes have sampled no request"))?;
     match file {
         Some(file) => file.write(&text)?,
         None => print!("{text}"),

@@ -53,7 +53,7 @@ impl ReportFile {
     }
 
     /// Replaces the file's contents and prints its path to stderr.
-    pub fn write(mut self, text: &str) -> CliResult<()> {
+    pub fn write(mut self, text: &str) -> CliResult {
         self.is_placeholder = false;
         let written = self.file.set_len(0).and_then(|()| self.file.write_all(text.as_bytes()));
         let path = self.path.display();

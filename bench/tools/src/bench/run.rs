@@ -238,7 +238,7 @@ read was staler than its bound, 130 interrupted. With the last four, the results
 printed.";
 
 /// Runs the workload and prints the reports.
-pub async fn run(args: BenchRunArgs, cx: &Context, stores: &[(&str, Connector)]) -> CliResult<()> {
+pub async fn run(args: BenchRunArgs, cx: &Context, stores: &[(&str, Connector)]) -> CliResult {
     let faults = args.faults.clone();
     let limits = args.limits.clone();
     let rounds = args.rounds()?;
@@ -303,7 +303,8 @@ pub async fn run(args: BenchRunArgs, cx: &Context, stores: &[(&str, Connector)])
     if let Some(file) = &settings.history {
         let file = ShellWord(file.display());
         eprintln!("history written to {file}; to check it: atoll testnet check {file}");
-        if let (None, Some(bucket)) = (&settings.bucket, &all.runs[0].configuration.bucket)
+        if settings.bucket.is_none()
+            && let Some(bucket) = &all.runs[0].configuration.bucket
             && bucket != DEFAULT_BUCKET
         {
             eprintln!("the check reads the keys; afterwards: atoll bucket drop {bucket}");
@@ -314,7 +315,7 @@ pub async fn run(args: BenchRunArgs, cx: &Context, stores: &[(&str, Connector)])
 }
 
 /// Fails unless a run has done its whole job.
-fn check_complete(report: &BenchReport) -> CliResult<()> {
+fn check_complete(report: &BenchReport) -> CliResult {
     let mut dropped = check_dropped(&report.remaining_buckets);
     if report.keys_remain {
         output::warn(format!("the keys {}* could not all be deleted", report.key_prefix));
@@ -330,7 +331,7 @@ fn check_complete(report: &BenchReport) -> CliResult<()> {
         return Err(CliError::new(Exit::Violated, violation));
     }
     let probed = report.probes.as_ref().map_or(0, |probes| probes.writes);
-    if report.reads.count + report.writes.count + probed == 0 {
+    if report.succeeded() + probed == 0 {
         return Err(CliError::other("no operation succeeded"));
     }
     match report.failed_part() {
@@ -415,11 +416,8 @@ impl BenchRunArgs {
         if let (LoadPace::Closed(None), Some(rate)) =
             (settings.pace, settings.file.as_ref().and_then(|it| it.rate))
         {
-            settings.pace = LoadPace::Open(OpenLoop {
-                rate: rate.get().div_ceil(settings.parts()),
-                arrivals: Arrivals::Poisson,
-                outstanding_max: OUTSTANDING_MAX_DEFAULT,
-            });
+            settings.pace =
+                LoadPace::poisson(rate.get().div_ceil(settings.parts()), OUTSTANDING_MAX_DEFAULT);
         }
         let is_mixed =
             settings.read_ratio > 0.0 && settings.read_ratio < 1.0 && settings.file.is_none();

@@ -59,7 +59,7 @@ Exit codes: 0 success, 2 a missing or invalid report or limit, 9 a limit was exc
 be checked.";
 
 /// Prints the reports, and optionally writes them as HTML.
-pub fn show(args: &BenchShowArgs, format: OutputFormat) -> CliResult<()> {
+pub fn show(args: &BenchShowArgs, format: OutputFormat) -> CliResult {
     let page = args.html.as_deref().map(ReportFile::create_or_overwrite).transpose()?;
     let mut runs = Vec::new();
     for path in &args.reports {
@@ -106,7 +106,7 @@ pub fn show(args: &BenchShowArgs, format: OutputFormat) -> CliResult<()> {
 
 impl LimitArgs {
     /// Refuses limits that cannot apply to this number of runs.
-    pub fn require(&self, runs: usize) -> CliResult<()> {
+    pub fn require(&self, runs: usize) -> CliResult {
         match self.fail_if.iter().find(|limit| limit.is_relative() && runs < 2) {
             Some(limit) => {
                 Err(CliError::refused(format!("--fail-if {limit} needs two reports to compare")))
@@ -117,7 +117,7 @@ impl LimitArgs {
     }
 
     /// Checks the only run, or each run after the first.
-    pub fn check(&self, runs: &[BenchReport]) -> CliResult<()> {
+    pub fn check(&self, runs: &[BenchReport]) -> CliResult {
         let mut violations = Vec::new();
         for run in &runs[usize::from(runs.len() > 1)..] {
             let mut results = LimitCheck::default();

@@ -44,7 +44,7 @@ pub struct SweepArgs {
     sloppy: bool,
     /// Operations per second for all settings, e.g. 2k or 1k,2k,4k [default: a third of the peak
     /// throughput of the slowest setting]
-    #[arg(long = "rate", alias = "rates", value_name = "RATES", value_delimiter = ',', value_parser = count)]
+    #[arg(long = "rate", value_name = "RATES", value_delimiter = ',', value_parser = count)]
     rates: Vec<u32>,
     /// Measurement duration for each rate
     #[arg(long = "for", value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration)]
@@ -128,12 +128,10 @@ impl FromStr for LevelList {
     fn from_str(text: &str) -> Result<LevelList, String> {
         let mut all = Vec::new();
         for part in text.split(',') {
-            match part.contains("..") {
-                true => all
-                    .extend(part.parse::<CountList>()?.0.into_iter().map(ConsistencyLevel::Count)),
-                false => {
-                    all.push(part.parse::<ConsistencyLevel>().map_err(|error| error.to_string())?)
-                }
+            if part.contains("..") {
+                all.extend(part.parse::<CountList>()?.0.into_iter().map(ConsistencyLevel::Count))
+            } else {
+                all.push(part.parse::<ConsistencyLevel>().map_err(|error| error.to_string())?)
             }
         }
         Ok(LevelList(all))
@@ -141,7 +139,7 @@ impl FromStr for LevelList {
 }
 
 /// Measures all settings and prints them.
-pub async fn sweep(args: SweepArgs, cx: &Context) -> CliResult<()> {
+pub async fn sweep(args: SweepArgs, cx: &Context) -> CliResult {
     let html = args.html.clone();
     let sweep = args.into_settings()?;
     let profile = crate::request::profile(cx.cluster())?;
@@ -158,15 +156,15 @@ pub async fn sweep(args: SweepArgs, cx: &Context) -> CliResult<()> {
     }
     let dropped = check_dropped(&report.remaining_buckets);
     let failed: Vec<_> = report.skipped.iter().filter(|setting| setting.failed).collect();
-    match (report.interrupted, report.rows.is_empty(), failed.first()) {
-        (true, _, _) => Err(CliError::silent(Exit::Interrupted)),
-        (false, true, _) => Err(CliError::other("no setting could be measured")),
-        (false, false, Some(SweepSkipped { setting, reason, .. })) => {
+    match failed.first() {
+        _ if report.interrupted => Err(CliError::silent(Exit::Interrupted)),
+        _ if report.rows.is_empty() => Err(CliError::other("no setting could be measured")),
+        Some(SweepSkipped { setting, reason, .. }) => {
             let count = failed.len();
             let message = format!("{count} settings failed; the first was {setting}: {reason}");
             Err(CliError::new(Exit::Degraded, message).hint("atoll status"))
         }
-        (false, false, None) => dropped,
+        None => dropped,
     }
 }
 

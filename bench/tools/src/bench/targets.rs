@@ -53,9 +53,10 @@ impl Contender {
                         )
                     })?;
                 let is_local = matches!(target.url.host_str(), Some("127.0.0.1" | "localhost"));
-                let conditions = match is_local && driver.describe().is_gateway {
-                    true => active_faults(cluster).await,
-                    false => Vec::new(),
+                let conditions = if is_local && driver.describe().is_gateway {
+                    active_faults(cluster).await
+                } else {
+                    Vec::new()
                 };
                 (Route::Driven(driver), conditions)
             }

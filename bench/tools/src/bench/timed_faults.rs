@@ -181,10 +181,10 @@ impl RunFaults {
         };
         let result = match edge {
             FaultEdge::Begin => injection.begin().await,
-            FaultEdge::End => match lock(&self.testnet).await {
-                Ok(_lock) => injection.end().await,
-                Err(failed) => Err(failed),
-            },
+            FaultEdge::End => {
+                let _lock = lock(&self.testnet).await.map_err(|failed| failed.message)?;
+                injection.end().await
+            }
         };
         result.map_err(|failed| failed.message)
     }
@@ -199,7 +199,7 @@ impl RunFaults {
     }
 
     /// Heals the faults, and waits for the changes of the ring.
-    pub async fn undo(&self) -> CliResult<()> {
+    pub async fn undo(&self) -> CliResult {
         self.heal().await?;
         for child in self.ring_changes.take() {
             let ended = child.wait_with_output().map_err(CliError::refused)?;
@@ -215,7 +215,7 @@ impl RunFaults {
     }
 
     /// Restores the fault lists, and waits until all nodes that were running are ready again.
-    async fn heal(&self) -> CliResult<()> {
+    async fn heal(&self) -> CliResult {
         let injections = Vec::from_iter(self.events.iter().filter_map(|event| match event {
             Event::Fault(injection) => Some(injection),
             Event::RingChange(_) => None,

@@ -33,7 +33,7 @@ pub async fn verify(
     profile: &Profile,
     cx: &Context,
     interrupt: &mut Interrupt,
-) -> CliResult<()> {
+) -> CliResult {
     let Some(best) = report.advice.best.clone() else { return Ok(()) };
     let delay_ms = delay_of_links(cx.cluster()).await.filter(|_| report.down.is_empty());
     let named = best.conditions.keys().filter(|it| settings.goals.during.contains(**it));
@@ -73,7 +73,8 @@ pub async fn verify(
 
 /// Returns the fault that produces a condition, on a testnet whose links have this delay.
 fn fault(condition: Condition, report: &TuneReport, delay_ms: u32) -> Option<String> {
-    let (goals, node) = (&report.advice.goals, report.nodes_to_fail.first()?);
+    let goals = &report.advice.goals;
+    let node = report.nodes_to_fail.first()?;
     let down = report.nodes_to_fail.iter().take(goals.nodes_down().into());
     Some(match condition {
         Condition::Healthy => return None,

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Waits until every member has built or removed the indexes of these buckets. Fails if only
 /// unreachable members remain.
-pub async fn wait(client: &Client, buckets: &[BucketId]) -> CliResult<()> {
+pub async fn wait(client: &Client, buckets: &[BucketId]) -> CliResult {
     let mut line = ProgressLine::default();
     loop {
         let all = client.index_builds(REQUEST_TIMEOUT).await;

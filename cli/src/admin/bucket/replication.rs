@@ -45,7 +45,7 @@ impl ReplicationArgs {
     }
 
     /// Refuses the arguments that need a plan if the change has none.
-    pub fn check(&self) -> CliResult<()> {
+    pub fn check(&self) -> CliResult {
         if self.is_given() || (self.others.is_empty() && !self.dry_run) {
             return Ok(());
         }
@@ -65,7 +65,9 @@ pub async fn run(args: &BucketAlterArgs, cx: &Context) -> CliResult<Report> {
         _ => names,
     });
     let mut alteration = Alteration { buckets: Vec::new(), n: *n, datacenters };
-    let (view, mut is_requested, mut is_settled) = (client.view(), true, true);
+    let view = client.view();
+    let mut is_requested = true;
+    let mut is_settled = true;
     for name in std::iter::once(&args.name).chain(others) {
         let (id, entry) = registry.resolve(name).map_err(CliError::unchanged)?;
         let bucket = id.on_ring(&entry.definition);

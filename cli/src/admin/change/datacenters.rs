@@ -7,11 +7,7 @@ use super::{MemberStatus, is_reachable};
 use crate::{CliError, CliResult};
 
 /// Refuses to declare a datacenter dead while one of its nodes is reachable.
-pub fn check_removal(
-    view: &View,
-    change: &TopologyChange,
-    statuses: &[MemberStatus],
-) -> CliResult<()> {
+pub fn check_removal(view: &View, change: &TopologyChange, statuses: &[MemberStatus]) -> CliResult {
     if let TopologyChange::RemoveDeadDatacenter { datacenter } = change
         && let Some(node) = dead_nodes(view, change).find(|node| is_reachable(*node, statuses))
     {

@@ -102,7 +102,7 @@ impl Followers {
         before: &View,
         change: &TopologyChange,
         commit: CommitOptions,
-    ) -> CliResult<()> {
+    ) -> CliResult {
         let commands = self.alterations.iter().map(Alteration::command).join("\n  ");
         eprintln!(
             "Waiting for the new replicas before raising the buckets. If this is interrupted, run \
@@ -124,7 +124,7 @@ impl Followers {
         before: &View,
         change: &TopologyChange,
         commit: CommitOptions,
-    ) -> CliResult<()> {
+    ) -> CliResult {
         watch::until_complete(client, change).await?;
         // A bucket may have been dropped during the moves.
         let Followers { alterations } = Followers::find(client, before, change, false).await?;

@@ -51,13 +51,15 @@ pub struct CostEstimate {
 
 impl CostEstimate {
     /// Estimates the cost from the disk usage that the nodes report.
-    pub fn for_plan(view: &View, plan: &RebalancePlan, statuses: &[MemberStatus]) -> CostEstimate {
+    fn for_plan(view: &View, plan: &RebalancePlan, statuses: &[MemberStatus]) -> CostEstimate {
         let mut stored_bytes = 0;
         let mut slots = 0;
         for (node, status) in responding(statuses) {
-            let owned =
-                view.partitions().all().filter(|partition| view.owners(*partition).contains(node));
-            let owned = owned.count() as u64;
+            let owned = view
+                .partitions()
+                .all()
+                .filter(|partition| view.owners(*partition).contains(node))
+                .count() as u64;
             if owned > 0 {
                 stored_bytes += status.disk_bytes;
                 slots += owned;

@@ -6,7 +6,8 @@ use std::{collections::BTreeSet, io::IsTerminal as _, sync::Arc, time::Duration}
 
 use atoll_client::{Client, MovesReport, NodeId, NodeStatus, View};
 use atoll_output::ring::frozen;
-use atoll_ring::{MemberState, Partition, TopologyChange, Transition};
+use atoll_ring::{MemberState, TopologyChange, Transition};
+use itertools::Itertools;
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -26,21 +27,19 @@ pub(crate) const PRINT_INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// The alteration was cancelled.
-pub async fn until_complete(
-    client: &Arc<Client>,
-    topology_change: &TopologyChange,
-) -> CliResult<()> {
+pub async fn until_complete(client: &Arc<Client>, topology_change: &TopologyChange) -> CliResult {
     let leaving = AffectedNodes::for_change(topology_change).leaving;
     let mut line = ProgressLine::default();
     loop {
         let view = client.refresh(NODE_TIMEOUT).await;
-        let still_leaving = leaving.filter(|node| view.member(*node).is_some());
-        let still_leaving =
-            still_leaving.or_else(|| datacenters::dead_nodes(&view, topology_change).next());
+        let still_leaving = leaving
+            .filter(|node| view.member(*node).is_some())
+            .or_else(|| datacenters::dead_nodes(&view, topology_change).next());
         let is_alteration = topology_change.is_alteration();
-        let has_moved = match is_alteration {
-            true => !view.is_alteration_running(),
-            false => remaining_moves(&view) == 0 && still_leaving.is_none(),
+        let has_moved = if is_alteration {
+            !view.is_alteration_running()
+        } else {
+            remaining_moves(&view) == 0 && still_leaving.is_none()
         };
         if has_moved && is_alteration && is_cancelled(&view, topology_change) {
             line.clear();
@@ -56,7 +55,7 @@ pub async fn until_complete(
         }
         let reports = client.moves(NODE_TIMEOUT).await;
         let responses = reports.iter().filter_map(|(_, report)| report.as_ref().ok());
-        let mut summary = progress(&view, &responses.collect::<Vec<_>>(), still_leaving);
+        let mut summary = progress(&view, &responses.collect_vec(), still_leaving);
         for (unreachable, _) in reports.iter().filter(|(_, report)| report.is_err()) {
             // keep it short: a wrapped line cannot be redrawn
             summary += &format!("; {unreachable} is unreachable");
@@ -89,15 +88,20 @@ async fn is_cleaned_up(client: &Arc<Client>, view: &View) -> bool {
 
 /// Returns the number of partitions that are moving or waiting to move.
 pub fn remaining_moves(view: &View) -> usize {
-    let is_waiting = |partition: &&Partition| !view.moves().contains_key(partition);
-    view.moves().len() + view.scheduled_moves().keys().filter(is_waiting).count()
+    view.moves().len()
+        + view
+            .scheduled_moves()
+            .keys()
+            .filter(|partition| !view.moves().contains_key(partition))
+            .count()
 }
 
 /// Formats the progress as one line.
 fn progress(view: &View, reports: &[&MovesReport], still_leaving: Option<NodeId>) -> String {
     let moving = view.moves().len();
-    let pending = remaining_moves(view) - view.moves().len();
-    let mut line = match (remaining_moves(view), still_leaving) {
+    let remaining = remaining_moves(view);
+    let pending = remaining - moving;
+    let mut line = match (remaining, still_leaving) {
         (0, Some(node)) => {
             let hints: u64 = reports.iter().map(|report| report.hints).sum();
             format!("{node} has handed off all partitions and is leaving; {hints} hints pending")
@@ -108,8 +112,7 @@ fn progress(view: &View, reports: &[&MovesReport], still_leaving: Option<NodeId>
         }
         (_, _) => format!("{moving} partitions moving, {pending} pending"),
     };
-    let moves: Vec<_> =
-        reports.iter().filter_map(|report| report.decode_moves()).flatten().collect();
+    let moves = reports.iter().filter_map(|report| report.decode_moves()).flatten().collect_vec();
     let keys: u64 = moves.iter().filter(|entry| entry.is_joining).map(|entry| entry.keys.0).sum();
     if keys > 0 {
         line += &format!(", {keys} keys copied");

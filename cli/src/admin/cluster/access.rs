@@ -103,13 +103,14 @@ pub struct UsersArgs {
 
 /// Parses the arguments into one grant per bucket or role.
 fn grants(args: &GrantArgs) -> CliResult<Vec<Grant>> {
-    let invalid =
-        |reason: String| CliError::refused(reason).hint("see `atoll cluster grant --help`");
+    fn invalid(reason: impl ToString) -> CliError {
+        CliError::refused(reason).hint("see `atoll cluster grant --help`")
+    }
     let grant = |privilege| Grant { grantee: args.principal.clone(), privilege };
     let (first, rest) = args.privileges.split_first().expect("clap requires at least one value");
     if first.starts_with('@') {
         let roles = args.privileges.iter().map(|role| role.parse().map(Privilege::Role).map(grant));
-        return roles.collect::<Result<_, _>>().map_err(|reason| invalid(reason.to_string()));
+        return roles.collect::<Result<_, _>>().map_err(invalid);
     }
     let Some(right) = Right::ALL.into_iter().find(|right| right.as_str() == first) else {
         return Err(invalid(format!(
@@ -123,14 +124,13 @@ fn grants(args: &GrantArgs) -> CliResult<Vec<Grant>> {
     }
     let grant_on = |bucket| grant(Privilege::Right(right, bucket));
     let grants = rest.iter().map(|text| text.parse::<BucketPattern>().map(grant_on));
-    grants.collect::<Result<_, _>>().map_err(|reason| invalid(reason.to_string()))
+    grants.collect::<Result<_, _>>().map_err(invalid)
 }
 
 /// Runs `atoll cluster grant`.
 pub async fn grant(args: GrantArgs, cx: &Context) -> CliResult<Report> {
     let grants = grants(&args)?;
-    let profile = cx.profile()?;
-    let client = cx.connect_as(&profile).await?;
+    let (profile, client) = cx.connect_with_profile().await?;
     let registry = client.buckets(None, REQUEST_TIMEOUT).await?;
     for grant in &grants {
         if let Privilege::Right(_, bucket) = &grant.privilege {
@@ -153,8 +153,7 @@ pub async fn grant(args: GrantArgs, cx: &Context) -> CliResult<Report> {
 /// Runs `atoll cluster ungrant`.
 pub async fn ungrant(args: GrantArgs, cx: &Context) -> CliResult<Report> {
     let grants = grants(&args)?;
-    let profile = cx.profile()?;
-    let client = cx.connect_as(&profile).await?;
+    let (profile, client) = cx.connect_with_profile().await?;
     let changes = grants.iter().cloned().map(AccessChange::Ungrant).collect();
     let missing = apply_changes(&client, &profile, changes, cx).await?;
     let registry = client.buckets(None, REQUEST_TIMEOUT).await?;
@@ -184,7 +183,7 @@ pub async fn revoke(args: RevokeArgs, cx: &Context) -> CliResult<Report> {
         CertificateSelector::BySerial(serial) => issued.serial == *serial,
     });
     let client = cx.connect_as(&profile).await?;
-    if let (CertificateSelector::BySerial(serial), false) = (&certificates_to_revoke, force) {
+    if !force && let CertificateSelector::BySerial(serial) = &certificates_to_revoke {
         check_not_an_issuer_in_use(&client, *serial).await?;
     }
     // A revoked node cannot propagate the change, so it is tried last.
@@ -222,7 +221,7 @@ pub async fn revoke(args: RevokeArgs, cx: &Context) -> CliResult<Report> {
 }
 
 /// Refuses to revoke an intermediate CA that nodes depend on, which would cut them off.
-async fn check_not_an_issuer_in_use(client: &Arc<Client>, serial: Serial) -> CliResult<()> {
+async fn check_not_an_issuer_in_use(client: &Arc<Client>, serial: Serial) -> CliResult {
     let statuses = statuses(client, &client.view()).await;
     let dependent =
         responding(&statuses).filter(|(_, status)| status.trust.issuers.contains(&serial));
@@ -263,8 +262,11 @@ fn unknown_certificate_error(
 ) -> CliError {
     let mut message =
         format!("no certificate found for {certificates_to_revoke}; nothing was revoked");
-    let users = issued.iter().filter(|issued| !issued.roles.contains(Role::Node));
-    let users: BTreeSet<&str> = users.map(|issued| issued.name.as_str()).collect();
+    let users: BTreeSet<&str> = issued
+        .iter()
+        .filter(|issued| !issued.roles.contains(Role::Node))
+        .map(|issued| issued.name.as_str())
+        .collect();
     if !users.is_empty() {
         message += &format!("; known users: {}", output::list(users.iter().take(SUGGESTIONS_MAX)));
     }
@@ -321,12 +323,11 @@ async fn propagate_and_report(
     };
     let applied_on = nodes.known_on.join(", ");
     let missing = nodes.missing.join(", ");
-    let summary = match (missing.is_empty(), change_reply.changed) {
-        (true, true) => format!("done: {message}, applied on {applied_on}"),
-        (true, false) => format!("unchanged: {message}, applied on {applied_on}"),
-        (false, _) => {
-            format!("incomplete: {message}, applied on {applied_on} but not on {missing}")
-        }
+    let summary = if missing.is_empty() {
+        let outcome = if change_reply.changed { "done" } else { "unchanged" };
+        format!("{outcome}: {message}, applied on {applied_on}")
+    } else {
+        format!("incomplete: {message}, applied on {applied_on} but not on {missing}")
     };
     let plain = format!("{message}\t{}\t{}", nodes.known_on.join(","), nodes.missing.join(","));
     cx.print(&Report::new(&document, plain, summary));
@@ -349,7 +350,7 @@ fn check_complete(missing: &BTreeSet<String>) -> CliResult<Report> {
 
 /// Checks that a bucket given by its exact name exists. A prefix pattern may refer to future
 /// buckets.
-fn check_bucket_exists(registry: &Registry, bucket: &BucketPattern) -> CliResult<()> {
+fn check_bucket_exists(registry: &Registry, bucket: &BucketPattern) -> CliResult {
     let name = bucket.as_str();
     if name.ends_with('*') || registry.resolve(name).is_ok() {
         return Ok(());
@@ -384,15 +385,16 @@ pub async fn confirm(cx: &Context) -> CliResult<Report> {
 
 /// Lists the grants and revocations.
 pub async fn show(principal: Option<Principal>, cx: &Context) -> CliResult<Report> {
-    let profile = cx.profile()?;
-    let client = cx.connect_as(&profile).await?;
+    let (profile, client) = cx.connect_with_profile().await?;
     let registry = client.buckets(None, REQUEST_TIMEOUT).await?;
     let access = registry.access();
     removals::save(&profile, access);
     let is_selected =
         |grant: &&Grant| principal.as_ref().is_none_or(|principal| *principal == grant.grantee);
     let selected: Vec<&Grant> = access.grants().filter(is_selected).collect();
-    if let (Some(principal), true) = (&principal, selected.is_empty()) {
+    if let Some(principal) = &principal
+        && selected.is_empty()
+    {
         let message = format!(
             "{principal} has no grants; users and roles with grants: {}",
             access.grantees().join(", ")
@@ -453,13 +455,20 @@ pub async fn users(args: UsersArgs, cx: &Context) -> CliResult<Report> {
         None => "-",
     };
     let fields = |issued: &IssuedCertificate| {
-        let role = [Role::Node, Role::Operator].into_iter().find(|it| issued.roles.contains(*it));
-        let role = role.unwrap_or(Role::Client);
+        let role = [Role::Node, Role::Operator]
+            .into_iter()
+            .find(|it| issued.roles.contains(*it))
+            .unwrap_or(Role::Client);
         let signed = output::timestamp(issued.signed_ms);
         let until = CertificateExpiry::at(issued.until).date();
-        let name = issued.name.clone();
-        let serial = issued.serial.to_string();
-        [name, role.as_str().into(), signed, until, state(issued).into(), serial]
+        [
+            issued.name.clone(),
+            role.as_str().into(),
+            signed,
+            until,
+            state(issued).into(),
+            issued.serial.to_string(),
+        ]
     };
     let certificates =
         issued.iter().map(fields).map(|[name, role, signed, until, state, serial]| {
@@ -481,9 +490,11 @@ pub async fn users(args: UsersArgs, cx: &Context) -> CliResult<Report> {
 pub async fn connect_for_dir(cluster_dir: &ClusterDir, cx: &Context) -> CliResult<Arc<Client>> {
     let operator = cluster_dir.user_dir(OPERATOR);
     // a testnet stores the profile in its top-level directory
-    let default_profile =
-        operator.ancestors().map(|dir| dir.join(PROFILE)).find(|file| file.exists());
-    let default_profile = default_profile.map(|file| file.display().to_string());
+    let default_profile = operator
+        .ancestors()
+        .map(|dir| dir.join(PROFILE))
+        .find(|file| file.exists())
+        .map(|file| file.display().to_string());
     let profile = profile(cx.cluster().or(default_profile.as_deref()))?;
     let id = cluster_dir.id();
     let other = profile.cluster;

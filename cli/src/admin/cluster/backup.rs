@@ -16,7 +16,13 @@ use atoll_client::{Client, ErrorCode, NodeId, RequestError};
 use atoll_node::backup::{IDLE_TIMEOUT, PAUSE_MAX};
 use atoll_node_backup::{
     cut::{BackupError, BackupTransport, ConsistentCut, notify_all},
-    set::{BackupManifest, BackupSet, BackupSetError, ManifestNode},
+    set::{
+        BackupManifest, BackupSet,
+        BackupSetError::{
+            self, Corrupt, Format, InUse, Incomplete, Io, NotEmpty, NotSibling, Write,
+        },
+        ManifestNode,
+    },
     storage::BackupLocation,
     verify::{self, FileSelection, RecordSelection, VerifyReport},
     writer::{BackupMetadata, BackupSetWriter, io_error},
@@ -26,6 +32,7 @@ use atoll_wire::{BackupPage, BackupRequest, BackupStep, unix_ms};
 use clap::{Args, ValueHint};
 use indicatif::{ProgressBar, ProgressStyle};
 use itertools::Itertools;
+use tokio::time::{sleep, timeout};
 
 use super::{
     s3::backup_location,
@@ -120,7 +127,7 @@ const CORRUPTION_RETRIES: (u32, Duration) = (5, Duration::from_secs(3));
 fn parse_max_pause(text: &str) -> Result<Duration, String> {
     let pause = humantime::parse_duration(text).map_err(|error| error.to_string())?;
     let is_valid = (Duration::from_millis(10)..=PAUSE_MAX).contains(&pause);
-    is_valid.then_some(pause).ok_or_else(|| "the pause must be from 10ms to 5s".into())
+    if is_valid { Ok(pause) } else { Err("the pause must be from 10ms to 5s".into()) }
 }
 
 /// Runs the command.
@@ -142,7 +149,7 @@ pub async fn run(args: BackupArgs, cx: &Context) -> CliResult<Report> {
             return Err(CliError::refused(message).hint(hint));
         }
         let dir = series::newest_complete(&dir).map_or(dir, |newest| newest.dir().clone());
-        if let Err(error @ BackupSetError::Format { .. }) = BackupSet::open(dir.clone()) {
+        if let Err(error @ Format { .. }) = BackupSet::open(dir.clone()) {
             return Err(error.into());
         }
         eprintln!("verifying the existing backup in {dir}; no new backup is taken");
@@ -153,33 +160,26 @@ pub async fn run(args: BackupArgs, cx: &Context) -> CliResult<Report> {
         eprintln!("no backup found in {dir}: taking a new one, then verifying it");
     }
     let client = BackupSource(cx.connect_current().await?);
-    let series = args.keep.map(|_| BackupSeries::open(dir.clone(), client.view().cluster()));
-    let series = series.transpose()?;
+    let series =
+        args.keep.map(|_| BackupSeries::open(dir.clone(), client.view().cluster())).transpose()?;
     if let Some(series) = &series {
-        (dir, previous) = (series.next.clone(), series.previous.clone());
+        dir = series.next.clone();
+        previous = series.previous.clone();
     }
     let metadata =
         BackupMetadata { testnet: testnet_name(cx.cluster()), taken: (taken, unix_ms(now)) };
     let backup = rand::random();
     check_excluded(&client.view(), &args.without)?;
     let set = BackupSetWriter::create(dir.clone(), backup, previous.clone())?;
-    if let Some(Err(error @ (BackupSetError::Format { .. } | BackupSetError::Corrupt { .. }))) =
-        previous.map(BackupSet::open)
-    {
+    if let Some(Err(error @ (Format { .. } | Corrupt { .. }))) = previous.map(BackupSet::open) {
         output::warn(format!("this backup may have to copy all data: {error}"));
     }
     let manifest = back_up(&client, (set, &dir), &args, metadata).await?;
-    let verification = if args.verify {
-        Some(
-            unblocked({
-                let dir = dir.clone();
-                move || verify_backup(&dir).1
-            })
-            .await,
-        )
-    } else {
-        None
-    };
+    let mut verification = None;
+    if args.verify {
+        let dir = dir.clone();
+        verification = Some(unblocked(move || verify_backup(&dir).1).await);
+    }
     let mut deleted = Vec::new();
     let mut failure = None;
     if verification.as_ref().is_none_or(|verification| verification.problems.is_empty()) {
@@ -209,7 +209,7 @@ pub async fn run(args: BackupArgs, cx: &Context) -> CliResult<Report> {
 pub fn open(argument: &Path) -> CliResult<BackupSet> {
     let dir = backup_location(argument)?;
     BackupSet::open(dir.clone()).map_err(|error| {
-        let is_missing = matches!(error, BackupSetError::Incomplete { .. });
+        let is_missing = matches!(error, Incomplete { .. });
         match is_missing.then(|| series::newest_complete(&dir)).flatten() {
             // Hosts that each chose the newest one could restore different backups.
             Some(newest) => {
@@ -225,7 +225,7 @@ pub fn open(argument: &Path) -> CliResult<BackupSet> {
     })
 }
 
-fn check_excluded(view: &View, excluded: &[NodeId]) -> CliResult<()> {
+fn check_excluded(view: &View, excluded: &[NodeId]) -> CliResult {
     let Some(unknown) = excluded.iter().find(|node| view.member(**node).is_none()) else {
         return Ok(());
     };
@@ -297,7 +297,7 @@ async fn back_up(
         && set.interrupted.is_some()
         && Instant::now() < deadline
     {
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        sleep(RETRY_INTERVAL).await;
         copied = copy().await;
     }
     for _ in 1..CORRUPTION_RETRIES.0 {
@@ -306,7 +306,7 @@ async fn back_up(
             break;
         }
         output::warn(format!("{node}: {}; retrying with a new snapshot", failure.detail));
-        tokio::time::sleep(CORRUPTION_RETRIES.1).await;
+        sleep(CORRUPTION_RETRIES.1).await;
         copied = copy().await;
     }
     // A snapshot does not survive a restart of its node. The new one reuses the copied pieces.
@@ -317,8 +317,7 @@ async fn back_up(
         };
         let Some(warning) = restart_warning(error, has_started.get()) else { break };
         output::warn(format!("{node} {warning}"));
-        if tokio::time::timeout(RESTART_TIMEOUT, wait_for_restart(&client.0, *node)).await.is_err()
-        {
+        if timeout(RESTART_TIMEOUT, wait_for_restart(&client.0, *node)).await.is_err() {
             break;
         }
         copied = copy().await;
@@ -374,7 +373,7 @@ async fn wait_for_restart(client: &Client, node: NodeId) {
         !status.is_draining && status.starting_reason.is_empty() && status.unconfirmed.is_empty()
     };
     while !client.status(node, Duration::from_secs(1)).await.is_ok_and(is_ready) {
-        tokio::time::sleep(Duration::from_millis(250)).await;
+        sleep(Duration::from_millis(250)).await;
     }
 }
 
@@ -575,14 +574,16 @@ fn node_error(node: NodeId, error: &RequestError) -> CliError {
         return failed;
     }
     let is_down = matches!(error, RequestError::Unreachable { .. } | RequestError::TimedOut { .. });
-    let reason = if is_down { error.reason() } else { failed.message };
-    let hint = if is_down {
-        format!(
-            "start {node}, or exclude it with --without {node}; the other nodes have replicas of \
-             its data"
+    let (reason, hint) = if is_down {
+        (
+            error.reason(),
+            format!(
+                "start {node}, or exclude it with --without {node}; the other nodes have replicas \
+                 of its data"
+            ),
         )
     } else {
-        "check `atoll status`, then retry".into()
+        (failed.message, "check `atoll status`, then retry".into())
     };
     let message = format!("cannot back up {node}: {reason}");
     CliError::new(failed.exit, message).and("no backup was made").hint(hint)
@@ -593,27 +594,27 @@ impl From<BackupSetError> for CliError {
     fn from(error: BackupSetError) -> Self {
         let failed = CliError::refused(&error);
         match error {
-            BackupSetError::Io { ref path, .. } | BackupSetError::Write { ref path, .. }
+            Io { ref path, .. } | Write { ref path, .. }
                 if path.starts_with("s3://") =>
             {
                 CliError::other(error).hint(
                     "check the S3 server, the bucket and the AWS_* variables, then repeat the command",
                 )
             }
-            BackupSetError::NotSibling { .. } => {
+            NotSibling { .. } => {
                 failed.hint("choose a name beside the earlier backup, or omit --incremental")
             }
-            BackupSetError::NotEmpty { .. } => {
+            NotEmpty { .. } => {
                 failed.hint("name a new directory, or add --verify to verify the existing backup")
             }
-            BackupSetError::Incomplete { .. } => failed.hint(
+            Incomplete { .. } => failed.hint(
                 "use the directory that `atoll cluster backup` reported, or an earlier backup if \
                  that command was interrupted",
             ),
-            BackupSetError::Corrupt { .. } => {
+            Corrupt { .. } => {
                 failed.hint("use another copy of this backup, or an earlier backup")
             }
-            BackupSetError::Write { ref source, .. } => {
+            Write { ref source, .. } => {
                 use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
                 let hint = match source.kind() {
                     StorageFull | QuotaExceeded | FileTooLarge => {
@@ -623,8 +624,8 @@ impl From<BackupSetError> for CliError {
                 };
                 CliError::other(format!("{error}\n  no backup was made")).hint(hint)
             }
-            BackupSetError::InUse { .. } => failed.hint("wait for it, or name a new directory"),
-            BackupSetError::Format { .. } | BackupSetError::Io { .. } => failed,
+            InUse { .. } => failed.hint("wait for it, or name a new directory"),
+            Format { .. } | Io { .. } => failed,
         }
     }
 }

@@ -60,7 +60,7 @@ pub struct CredentialsArgs {
         value_name = "[NAME=]HOST:PORT[,dc=NAME][,zone=ZONE][,weight=N]",
         conflicts_with_all = ["backup", "nodes", "out"]
     )]
-    add: Option<NodeArg>,
+    pub(super) add: Option<NodeArg>,
 
     /// Whether the new node takes its share of the data by itself; use false for a replacement
     #[arg(long, value_name = "BOOL", action = ArgAction::Set, default_value_t = true, conflicts_with = "backup")]
@@ -81,13 +81,6 @@ pub struct CredentialsArgs {
     /// Validity of the new certificates in days
     #[arg(long, default_value_t = 365)]
     days: u32,
-}
-
-impl CredentialsArgs {
-    /// Returns true if the command adds a node, for which it connects to the cluster.
-    pub fn adds_node(&self) -> bool {
-        self.add.is_some()
-    }
 }
 
 /// Runs the command.
@@ -145,9 +138,10 @@ async fn add_node(
     let client =
         connect_for_dir(cluster, cx).await.map_err(|error| error.and("nothing was written"))?;
     let view = client.refresh(NODE_TIMEOUT).await;
-    let datacenter = node.datacenter.map_or_else(|| view.default_datacenter(), Ok);
-    let datacenter =
-        datacenter.map_err(|reason| CliError::from(reason).hint("--add HOST:PORT,dc=NAME"))?;
+    let datacenter = node
+        .datacenter
+        .map_or_else(|| view.default_datacenter(), Ok)
+        .map_err(|reason| CliError::from(reason).hint("--add HOST:PORT,dc=NAME"))?;
     let member = node.into_member(cluster.next_node(&view)?, datacenter);
     let Member { id: node, address, zone, weight, .. } = member.clone();
     let command = MembershipCommand::Register { node, address, datacenter, zone, weight };

@@ -7,11 +7,7 @@ use atoll_ring::{Partitions, REPLICAS_MAX, ReplicaCounts, ShellWord};
 use super::{InitArgs, check_step, expires_in, local_path};
 use crate::{
     CliError, CliResult, Report,
-    admin::pki::{
-        ClusterDir, SharedSpec, ValidityDays,
-        cluster::{CLIENT, OPERATOR},
-        credentials::{PROFILE, SHARED_NODE_DIR},
-    },
+    admin::pki::{ClusterDir, SharedSpec, ValidityDays, credentials::SHARED_NODE_DIR},
     object,
     terminal::output,
 };
@@ -45,10 +41,7 @@ pub(super) fn run(args: InitArgs) -> CliResult<Report> {
         expires: &expires,
         credentials: &credentials,
         nodes: [(); 0],
-        users: [OPERATOR, CLIENT].map(|name| object! {
-            name,
-            profile: cluster.user_dir(name).join(PROFILE),
-        }),
+        users: super::initial_users(&cluster),
     };
     let hosts = output::strings(&spec.join);
     let (join, seeds) = if hosts.is_empty() {

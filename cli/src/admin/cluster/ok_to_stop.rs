@@ -80,17 +80,14 @@ async fn check(client: &Arc<Client>, nodes: &[NodeId]) -> CliResult<StopCheck> {
         return Err(CliError::other(format!("cannot check the cluster: {error}"))
             .hint("pass --cluster FILE with a profile that has the operator role"));
     }
-    Ok(match client.buckets(None, NODE_TIMEOUT).await {
-        Ok(registry) => {
-            let buckets = registry.in_use(&status.view).map(|(_, entry)| &entry.definition);
-            StopCheck::new(&status.view, &status.nodes, buckets, nodes)
-        }
-        Err(error) => {
-            let mut check = StopCheck::new(&status.view, &status.nodes, [], nodes);
-            check.reasons.push(format!("the bucket definitions cannot be read: {error}"));
-            check
-        }
-    })
+    let registry = client.buckets(None, NODE_TIMEOUT).await;
+    let entries = registry.iter().flat_map(|registry| registry.in_use(&status.view));
+    let buckets = entries.map(|(_, entry)| &entry.definition);
+    let mut check = StopCheck::new(&status.view, &status.nodes, buckets, nodes);
+    if let Err(error) = &registry {
+        check.reasons.push(format!("the bucket definitions cannot be read: {error}"));
+    }
+    Ok(check)
 }
 
 fn describe(check: &StopCheck) -> String {

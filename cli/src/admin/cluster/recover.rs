@@ -62,8 +62,7 @@ pub async fn run(args: RecoverArgs, cx: &Context) -> CliResult<Report> {
         atoll_node_process::known_node(&config).map_err(CliError::unchanged)?.unwrap_or(from);
     if config.node != from {
         let path = args.config.display();
-        let node = config.node;
-        let message = format!("{path} is the configuration of {node}, not of {from}");
+        let message = format!("{path} is the configuration of {}, not of {from}", config.node);
         let hint = "pass the configuration file of the --from node";
         return Err(CliError::unchanged(message).hint(hint));
     }
@@ -96,8 +95,13 @@ pub async fn run(args: RecoverArgs, cx: &Context) -> CliResult<Report> {
                 .hint("use the node with the highest epoch for --from; see `atoll status`"));
         }
     }
-    let is_lost = |voter: &&NodeId| **voter != from && !survivors.contains(voter);
-    let lost = output::list(recovery.view().voters().iter().filter(is_lost));
+    let lost = output::list(
+        recovery
+            .view()
+            .voters()
+            .iter()
+            .filter(|voter| **voter != from && !survivors.contains(voter)),
+    );
     eprintln!(
         "The membership log of cluster {cluster} will continue from {from} at epoch {epoch}."
     );
@@ -116,8 +120,7 @@ pub async fn run(args: RecoverArgs, cx: &Context) -> CliResult<Report> {
         return Err(CliError::other("aborted; nothing was changed"));
     }
     recovery.apply_removals(&access).await.map_err(failed)?;
-    let epoch = recovery.commit(unix_ms(SystemTime::now())).await;
-    let epoch = epoch.map_err(failed)?;
+    let epoch = recovery.commit(unix_ms(SystemTime::now())).await.map_err(failed)?;
     let document = object! {
         schema: "atoll.cluster-recover/v1",
         cluster,
@@ -159,8 +162,11 @@ async fn check_preconditions(client: &Arc<Client>, from: NodeId) -> CliResult<Ve
 fn recovery_error(from: NodeId, error: &RecoveryError) -> CliError {
     let failed = CliError::unchanged(error);
     match error {
-        RecoveryError::Open(NodeRunError::Directory(DirectoryError::Format { .. })) => failed,
-        RecoveryError::Open(NodeRunError::Engine { .. } | NodeRunError::Isolated(_)) => failed,
+        RecoveryError::Open(
+            NodeRunError::Directory(DirectoryError::Format { .. })
+            | NodeRunError::Engine { .. }
+            | NodeRunError::Isolated(_),
+        ) => failed,
         RecoveryError::Open(_) => {
             failed.hint(format!("stop {from}, and check that --config is its configuration file"))
         }

@@ -121,7 +121,7 @@ impl RestoreArgs {
 
 /// Parses a revision, a log offset or a fencing token, and returns the revision.
 fn parse_revision(text: &str) -> Result<u64, String> {
-    let number: u64 = text.parse().map_err(|_| "expected a non-negative integer".to_owned())?;
+    let number: u64 = text.parse().map_err(|_| "expected a non-negative integer")?;
     let revision = LockNumber::revision_of(number).unwrap_or(number);
     let max = MinRevision::REVISION_MAX - MinRevision::RESTORE_GAP;
     if revision > max {
@@ -194,7 +194,9 @@ async fn restore_one_node(
 /// user, who cannot open the files that this process creates.
 fn ownership_warning(data: &Path) -> Option<String> {
     let metadata = data.ancestors().take(2).flat_map(Path::metadata).find(|dir| dir.uid() != 0)?;
-    let (user, group, data) = (metadata.uid(), metadata.gid(), data.display());
+    let user = metadata.uid();
+    let group = metadata.gid();
+    let data = data.display();
     (user != rustix::process::geteuid().as_raw()).then(|| {
         format!(
             "user {user} cannot open the restored files; if the node runs as that user, first run: \
@@ -245,7 +247,9 @@ async fn check_peers(
         let message = format!("{node} is still running, on this host or another one");
         return Err(refused(message).hint(format!("stop {node}, wait a few seconds and retry")));
     }
-    if let (RestoreScope::Cluster, Some((running, _))) = (scope, responding(&statuses).next()) {
+    if scope == RestoreScope::Cluster
+        && let Some((running, _)) = responding(&statuses).next()
+    {
         let message = format!("{running} is running, so the cluster has not lost every node");
         return Err(refused(message)
             .hint("rerun without --whole-cluster; the node will catch up from the others"));
@@ -259,13 +263,13 @@ pub fn check(
     config: &NodeConfig,
     scope: RestoreScope,
     may_set_aside: bool,
-) -> CliResult<()> {
+) -> CliResult {
     RestorePlan::new(set, config, scope).map_err(|error| restore_error(config.node, &error))?;
     check_data(config, may_set_aside)
 }
 
 /// Verifies files of the backup. Must be called before anything is changed.
-pub fn verify(set: &BackupSet, files: FileSelection) -> CliResult<()> {
+pub fn verify(set: &BackupSet, files: FileSelection) -> CliResult {
     let problems =
         super::backup::verify_with_progress(set, files, RecordSelection::Strong).problems;
     if problems.is_empty() {
@@ -279,7 +283,7 @@ pub fn verify(set: &BackupSet, files: FileSelection) -> CliResult<()> {
 }
 
 /// Fails if the data directory contains data that cannot be set aside.
-pub fn check_data(config: &NodeConfig, may_set_aside: bool) -> CliResult<()> {
+pub fn check_data(config: &NodeConfig, may_set_aside: bool) -> CliResult {
     if may_set_aside || !contains_data(&config.data) {
         return Ok(());
     }
@@ -292,20 +296,20 @@ pub fn check_data(config: &NodeConfig, may_set_aside: bool) -> CliResult<()> {
 
 /// Moves existing data aside, if permitted. Repeats the check, because the node may have been
 /// started in the meantime.
-pub fn set_aside_existing_data(config: &NodeConfig, may_set_aside: bool) -> CliResult<()> {
+pub fn set_aside_existing_data(config: &NodeConfig, may_set_aside: bool) -> CliResult {
     check_data(config, may_set_aside)?;
-    if contains_data(&config.data) {
-        let aside = set_aside(&config.data).map_err(|error| restore_error(config.node, &error))?;
-        if let Some(aside) = aside {
-            eprintln!("moved {} to {}", config.data.display(), aside.display());
-        }
+    if contains_data(&config.data)
+        && let Some(aside) =
+            set_aside(&config.data).map_err(|error| restore_error(config.node, &error))?
+    {
+        eprintln!("moved {} to {}", config.data.display(), aside.display());
     }
     Ok(())
 }
 
 /// Prevents the node from starting before its restore completes, since no other node could supply
 /// the missing data.
-pub fn mark_restoring(config: &NodeConfig) -> CliResult<()> {
+pub fn mark_restoring(config: &NodeConfig) -> CliResult {
     DataDirectory::mark_restoring(&config.data)
         .map_err(|error| refused(format!("cannot write to {}: {error}", config.data.display())))
 }
@@ -323,8 +327,9 @@ pub async fn restore(
     progress.set_length(set.node(node).map_or(0, |entry| entry.bytes));
     progress.set_message(node.to_string());
     let restored = async {
-        let plan = RestorePlan::new(set, config, scope)?.with_access(access.clone());
-        let plan = plan.above_revision(args.highest_revision.unwrap_or(0));
+        let plan = RestorePlan::new(set, config, scope)?
+            .with_access(access.clone())
+            .above_revision(args.highest_revision.unwrap_or(0));
         plan.run(|bytes| progress.set_position(bytes)).await
     };
     let restored = restored.await;
@@ -366,10 +371,10 @@ pub fn report(
         taken: &manifest.taken,
         ?testnet: testnet,
         ?min_revision: min_revision,
-        nodes: nodes.collect::<Vec<_>>(),
+        nodes: nodes.collect_vec(),
         access: &access,
     };
-    let names: Vec<String> = results.iter().map(|(config, _)| config.node.to_string()).collect();
+    let names = output::strings(results.iter().map(|(config, _)| config.node));
     let size = format_bytes(results.iter().map(|(_, restored)| restored.bytes).sum());
     let nodes = names.join(", ");
     let taken = &manifest.taken;

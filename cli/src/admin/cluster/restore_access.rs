@@ -52,8 +52,11 @@ impl AccessArgs {
                  operator's profile",
             )
         };
-        let path = self.operator.clone().or(default);
-        let path = path.ok_or_else(|| unusable("no operator is named".into()))?;
+        let path = self
+            .operator
+            .clone()
+            .or(default)
+            .ok_or_else(|| unusable("no operator is named".into()))?;
         let certificate =
             IssuedCertificate::read(&path).map_err(|error| unusable(error.to_string()))?;
         let problem = match () {
@@ -129,8 +132,9 @@ impl AccessSinceBackup {
         let backup = u128::from_str_radix(&set.manifest().backup, 16).unwrap_or_default();
         restored.suspend(backup);
         if args.confirm_grants {
-            let confirmed = restored.apply_change(&AccessChange::ConfirmRestore, 0, 0);
-            confirmed.expect("a confirmation is never refused");
+            restored
+                .apply_change(&AccessChange::ConfirmRestore, 0, 0)
+                .expect("a confirmation is never refused");
             return Ok(restored);
         }
         let operator = match default_operator.filter(|_| args.operator.is_none()) {
@@ -167,7 +171,7 @@ impl AccessReport {
         AccessReport {
             suspended: access.is_suspended(),
             grants: output::strings(access.grants()),
-            revoked: access.revoked().map(|(certificates, _)| certificates.to_string()).collect(),
+            revoked: output::strings(access.revoked().map(|(certificates, _)| certificates)),
             users: issued.map(|all| {
                 all.into_iter().filter(is_valid).map(|certificate| certificate.name).collect()
             }),
@@ -182,7 +186,8 @@ impl AccessReport {
         if let Some(names) = &self.users {
             users = format!("{users}; issued here: {}", list(&output::strings(names)));
         }
-        let (grants, revoked) = (list(&self.grants), list(&self.revoked));
+        let grants = list(&self.grants);
+        let revoked = list(&self.revoked);
         format!("  grants:  {grants}\n  revoked: {revoked}\n  users:   {users}")
     }
 

@@ -304,7 +304,9 @@ async fn open_staged(
         let all = definition.properties.w.filter(|level| *level == ConsistencyLevel::All);
         let level = all.or(Some(ConsistencyLevel::EachQuorum));
         let quorum = &mut options.quorum;
-        (quorum.w, quorum.dw, quorum.sloppy) = (level, level, Some(false));
+        quorum.w = level;
+        quorum.dw = level;
+        quorum.sloppy = Some(false);
     }
     BulkClient::new(client, options).await
 }
@@ -316,8 +318,9 @@ async fn install(
     bulk: &BulkClient,
     records: u64,
     progress: &mut TransferProgress,
-) -> CliResult<()> {
-    let ((sender, mut receiver), partitions) = (mpsc::channel(SLOTS / 4), set.view().partitions());
+) -> CliResult {
+    let (sender, mut receiver) = mpsc::channel(SLOTS / 4);
+    let partitions = set.view().partitions();
     let reader = tokio::task::spawn_blocking(move || {
         let mut send = |entry| match entry {
             BackupEntry::Key(key, state) => sender

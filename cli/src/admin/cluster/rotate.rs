@@ -66,28 +66,34 @@ pub async fn run(
     let (name, instructions) = match step {
         RotationStep::Add => {
             cluster.add_ca()?;
-            let next = format!(
-                "Copy the new ca.pem to every node and user, then run:\n  atoll cluster renew \
-                 {shown} --rotate-ca switch"
-            );
-            ("add", next)
+            (
+                "add",
+                format!(
+                    "Copy the new ca.pem to every node and user, then run:\n  atoll cluster renew \
+                     {shown} --rotate-ca switch"
+                ),
+            )
         }
         RotationStep::Switch => {
             renewed = switch(&cluster, dir, validity, cx).await?;
-            let next = format!(
-                "Copy each directory to its nodes or user, then run:\n  atoll cluster renew \
-                 {shown} --rotate-ca finish"
-            );
-            ("switch", next)
+            (
+                "switch",
+                format!(
+                    "Copy each directory to its nodes or user, then run:\n  atoll cluster renew \
+                     {shown} --rotate-ca finish"
+                ),
+            )
         }
         RotationStep::Finish => {
             cluster.finish_ca()?;
-            let next = format!(
-                "Copy the new ca.pem to every node and user; they then refuse the old CA. Move {} \
-                 to secure storage, and destroy the copies of the old key.",
-                cluster.authority_key().display()
-            );
-            ("finish", next)
+            (
+                "finish",
+                format!(
+                    "Copy the new ca.pem to every node and user; they then refuse the old CA. \
+                     Move {} to secure storage, and destroy the copies of the old key.",
+                    cluster.authority_key().display()
+                ),
+            )
         }
     };
     let (RotationState::Idle(ca) | RotationState::Added(ca) | RotationState::Switched(ca)) =
@@ -154,7 +160,7 @@ async fn wait_until_loaded(
     cx: &Context,
     step: RotationStep,
     new: CaId,
-) -> CliResult<()> {
+) -> CliResult {
     let blockers = match access::connect_for_dir(cluster, cx).await {
         Ok(client) => poll_blockers(&client, step, new).await,
         Err(_) => vec!["the cluster is unreachable".to_owned()],
@@ -175,9 +181,10 @@ async fn poll_blockers(client: &Arc<Client>, step: RotationStep, new: CaId) -> V
     let deadline = Instant::now() + LOAD_TIMEOUT;
     loop {
         let statuses = statuses(client, &client.view()).await;
-        let found =
-            statuses.iter().flat_map(|(node, status)| blockers(*node, status.as_ref(), step, new));
-        let found: Vec<String> = found.collect();
+        let found: Vec<String> = statuses
+            .iter()
+            .flat_map(|(node, status)| blockers(*node, status.as_ref(), step, new))
+            .collect();
         if found.is_empty() || Instant::now() >= deadline {
             return found;
         }

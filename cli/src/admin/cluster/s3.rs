@@ -123,8 +123,10 @@ fn connect(bucket: &str) -> Result<AmazonS3, Box<dyn Error>> {
     }
     let endpoint = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
     if let Some(endpoint) = endpoint.iter().find_map(|key| builder.get_config_value(key)) {
-        let url = reqwest::Url::parse(&endpoint).ok().filter(|url| url.has_host());
-        let url = url.ok_or("AWS_ENDPOINT_URL must be a URL such as https://s3.example.com")?;
+        let url = reqwest::Url::parse(&endpoint)
+            .ok()
+            .filter(|url| url.has_host())
+            .ok_or("AWS_ENDPOINT_URL must be a URL such as https://s3.example.com")?;
         if url.scheme() == "http" {
             // A host without trusted CAs can still use such a server.
             let without_cas = AmazonS3ConfigKey::Client(ClientConfigKey::NoSystemCertificates);
@@ -235,8 +237,11 @@ fn describe(error: &object_store::Error) -> String {
         return format!("{code}: {message}");
     }
     let cause = causes(error).last().map(ToString::to_string).filter(|cause| !text.contains(cause));
-    let request = text.split(", max_retries").next().unwrap_or_default();
-    let request = request.trim_start_matches("Generic S3 error: ");
+    let request = text
+        .split(", max_retries")
+        .next()
+        .unwrap_or_default()
+        .trim_start_matches("Generic S3 error: ");
     cause.map_or(text.clone(), |cause| format!("{request}: {cause}"))
 }
 
@@ -248,11 +253,11 @@ impl BackupStorage for S3Storage {
     fn read(&self, path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
         let bytes = self.request(path, async move |store, key| {
             let object = store.get(&key).await?;
-            if object.meta.size <= bytes_max as u64 {
-                Ok(Some(object.bytes().await?))
+            Ok(if object.meta.size <= bytes_max as u64 {
+                Some(object.bytes().await?)
             } else {
-                Ok(None)
-            }
+                None
+            })
         })?;
         bytes.map(Vec::from).ok_or_else(|| io::ErrorKind::FileTooLarge.into())
     }
@@ -264,11 +269,14 @@ impl BackupStorage for S3Storage {
             let fetch =
                 || self.request(path, async move |store, key| store.get_range(&key, range).await);
             let chunk = self.chunks.get_or_insert_with(&(self.key(path)?, number), fetch)?;
-            let rest = chunk.get((offset % CHUNK_BYTES) as usize..).filter(|it| !it.is_empty());
-            let rest = rest.ok_or(io::ErrorKind::UnexpectedEof)?;
+            let rest = chunk
+                .get((offset % CHUNK_BYTES) as usize..)
+                .filter(|it| !it.is_empty())
+                .ok_or(io::ErrorKind::UnexpectedEof)?;
             let length = buffer.len().min(rest.len());
             buffer[..length].copy_from_slice(&rest[..length]);
-            (buffer, offset) = (&mut buffer[length..], offset + length as u64);
+            buffer = &mut buffer[length..];
+            offset += length as u64;
         }
         Ok(())
     }

@@ -51,7 +51,7 @@ pub(super) fn newest_complete(dir: &BackupLocation) -> Option<BackupSet> {
     numbers.into_iter().find_map(|number| BackupSet::open(dir.join(name_of(number))).ok())
 }
 
-fn check_cluster(backup: &BackupLocation, found: ClusterId, expected: ClusterId) -> CliResult<()> {
+fn check_cluster(backup: &BackupLocation, found: ClusterId, expected: ClusterId) -> CliResult {
     if found == expected {
         return Ok(());
     }
@@ -141,7 +141,9 @@ impl BackupSeries {
     /// Each manifest is deleted first, so a partly deleted backup does not appear complete. The
     /// next call continues an interrupted one.
     pub(super) fn prune(&self, keep: u32) -> CliResult<Vec<String>> {
-        let (mut kept, mut expired, mut deleted) = (1, Vec::new(), Vec::new());
+        let mut kept = 1;
+        let mut expired = Vec::new();
+        let mut deleted = Vec::new();
         // The target of a link lies outside the series.
         for backup in self.earlier.iter().filter(|backup| !backup.path.is_symlink()) {
             match identify(backup, self.cluster)? {

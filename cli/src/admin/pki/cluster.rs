@@ -86,8 +86,8 @@ impl ValidityDays {
     /// # Errors
     /// The number is out of range.
     pub fn days(days: u32) -> Result<Self, ClusterError> {
-        if days == 0 || days > Self::DAYS_MAX {
-            let max = Self::DAYS_MAX;
+        let max = Self::DAYS_MAX;
+        if days == 0 || days > max {
             let message = format!("invalid validity of {days} days: must be 1 to {max} days");
             return Err(ClusterError::invalid(message));
         }
@@ -97,7 +97,7 @@ impl ValidityDays {
     /// Returns the validity as a duration.
     #[must_use]
     pub fn duration(self) -> Duration {
-        Duration::from_secs(u64::from(self.days) * 86_400)
+        Duration::from_hours(24) * self.days
     }
 }
 
@@ -270,8 +270,7 @@ impl ClusterDir {
     pub fn seeds(&self) -> Result<BTreeSet<Address>, ClusterError> {
         let mut seeds: BTreeSet<Address> =
             self.members().iter().map(|member| member.address_for_clients().clone()).collect();
-        let users = subdirectories(&self.file(USERS))?;
-        let users = users.iter().map(|name| self.user_dir(name));
+        let users = subdirectories(&self.file(USERS))?.into_iter().map(|name| self.user_dir(&name));
         for dir in users.chain([self.dir.clone()]) {
             // Ignore invalid profiles, so that they do not prevent creating new ones.
             if let Ok(profile) = Profile::load(&dir.join(credentials::PROFILE)) {
@@ -562,7 +561,9 @@ impl ClusterDir {
         secret: &str,
         validity: ValidityDays,
     ) -> Result<PathBuf, ClusterError> {
-        let (node, address, dir) = (member.id, &member.address, self.node_dir(member.id));
+        let node = member.id;
+        let address = &member.address;
+        let dir = self.node_dir(member.id);
         files::create_private_dir(&dir)?;
         authority.write_certificate(&dir.join(CA))?;
         credentials::write_secret(&dir, secret)?;
@@ -652,7 +653,7 @@ fn check_user_name(name: &str) -> Result<(), ClusterError> {
         "invalid user name {name:?}: use 1 to 64 letters, digits, - and _, and avoid names that \
          look like a node or a serial number"
     );
-    if is_valid { Ok(()) } else { Err(ClusterError::invalid(message)) }
+    is_valid.ok_or(ClusterError::invalid(message))
 }
 
 /// Creates the directory if needed, and fails unless it is empty.

@@ -116,7 +116,8 @@ impl NodeCredentials<'_> {
         authority: &Authority,
         validity: Duration,
     ) -> Result<(), ClusterError> {
-        let (certificate, key) = (dir.join(NODE_CERTIFICATE), dir.join(NODE_KEY));
+        let certificate = dir.join(NODE_CERTIFICATE);
+        let key = dir.join(NODE_KEY);
         authority.issue_node(self.node, validity, &certificate, &key)?;
         Ok(files::write(&dir.join(NODE), &self.settings(), PUBLIC)?)
     }
@@ -158,7 +159,8 @@ pub fn write_user(
     cluster: ClusterId,
     seeds: Vec<Address>,
 ) -> Result<(), ClusterError> {
-    let (certificate, key) = (dir.join(USER_CERTIFICATE), dir.join(USER_KEY));
+    let certificate = dir.join(USER_CERTIFICATE);
+    let key = dir.join(USER_KEY);
     authority.issue_user_named(name, roles, validity, &certificate, &key)?;
     Ok(write_profile(dir, cluster, seeds)?)
 }

@@ -42,8 +42,7 @@ pub const SECRET: u32 = 0o600;
 pub fn write(path: &Path, text: &str, mode: u32) -> Result<(), FileError> {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(format!(".{:016x}.new", rand::random::<u64>()));
-    let temporary = PathBuf::from(temporary);
-    volume::replace(path, &temporary, text.as_bytes(), mode).map_err(|error| {
+    volume::replace(path, temporary.as_ref(), text.as_bytes(), mode).map_err(|error| {
         let _ = fs::remove_file(&temporary); // it may not have been created
         FileError::context("write", path)(error)
     })
@@ -67,10 +66,8 @@ pub fn create_private_dir(path: &Path) -> Result<(), FileError> {
 
 /// Removes a file or a directory tree. A missing path is not an error.
 pub fn remove(path: &Path) -> Result<(), FileError> {
-    let removed = match fs::symlink_metadata(path) {
-        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(error) => Err(error),
-    };
+    let removed = fs::symlink_metadata(path).and_then(|metadata| {
+        if metadata.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) }
+    });
     if_found(removed).map(drop).map_err(FileError::context("remove", path))
 }

@@ -50,7 +50,8 @@ pub async fn run(args: &HistoryArgs, cx: &Context) -> CliResult<Report> {
                 if candidate.is_empty() {
                     unavailable = depth;
                 } else {
-                    (available, entries) = (depth, candidate);
+                    available = depth;
+                    entries = candidate;
                 }
             }
         }

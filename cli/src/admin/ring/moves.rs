@@ -87,7 +87,9 @@ pub async fn run(args: &MovesArgs, cx: &Context) -> CliResult<Report> {
             Err(error) => last_error = Some(error),
         }
     }
-    if let (true, Some(error)) = (reports.is_empty(), last_error) {
+    if reports.is_empty()
+        && let Some(error) = last_error
+    {
         return Err(change::request_error(&error));
     }
     let document = MovesDocument::from_reports(&view, &reports);
@@ -101,10 +103,10 @@ const HEADINGS: &[&str] = &["PARTITION", "FROM", "TO", "KEYS", "BYTES", "STATE"]
 
 fn row(entry: &MoveDocument) -> Vec<String> {
     let names = |names: &[String]| if names.is_empty() { "-".into() } else { names.join(",") };
-    let state = match (entry.waits_for.is_empty(), entry.copied) {
-        (false, _) => format!("waiting for {}", entry.waits_for.join(", ")),
-        (true, true) => "copied".into(),
-        (true, false) => "copying".into(),
+    let state = match &entry.waits_for[..] {
+        [] if entry.copied => "copied".into(),
+        [] => "copying".into(),
+        nodes => format!("waiting for {}", nodes.join(", ")),
     };
     let keys = format!("{}/{}", entry.keys, entry.keys_estimated.max(entry.keys));
     cells![

@@ -92,11 +92,7 @@ pub async fn commit(args: CommitArgs, cx: &Context) -> CliResult<Report> {
 }
 
 /// Checks that a plan was created for this cluster and its current epoch.
-fn check(
-    document: &PlanFile,
-    cluster: ClusterId,
-    current_epoch: atoll_ring::Epoch,
-) -> CliResult<()> {
+fn check(document: &PlanFile, cluster: ClusterId, current_epoch: atoll_ring::Epoch) -> CliResult {
     if document.cluster != cluster {
         let message = format!(
             "this plan is for cluster {}, but the selected cluster is {cluster}",

@@ -7,6 +7,7 @@ use atoll_client::{
 };
 use atoll_gateway::service::{GatewayOwner, GatewayService, GatewayStartError};
 use atoll_ring::{Quorum, Replication};
+use atoll_transport::memory_limit;
 use atolld::{MonitoringAddress, MonitoringListen, Process, ProcessError, ServerSettings, Sources};
 use itertools::Itertools;
 use tokio::time::{Instant, sleep};
@@ -35,9 +36,9 @@ pub async fn serve(args: ServeArgs, cx: &Context) -> CliResult<Report> {
         }
         Some(MonitoringListen::Off) | None => None,
     };
-    atoll_transport::memory_limit::detect()
-        .into_iter()
-        .for_each(atoll_transport::memory_limit::set);
+    if let Some(limit) = memory_limit::detect() {
+        memory_limit::set(limit);
+    }
     let process =
         Process::start(monitoring, settings.drain_delay).map_err(|error| match &error {
             ProcessError::Listen { source, .. } => {
@@ -82,7 +83,7 @@ fn settings(args: ServeArgs) -> CliResult<ServerSettings> {
 }
 
 /// Rejects a datacenter that the cluster does not have, in which every request would fail.
-fn check_datacenter(client: &Client) -> CliResult<()> {
+fn check_datacenter(client: &Client) -> CliResult {
     warn_if_distant(client);
     let request = client.quorum_request(&Options::default());
     let view = client.view();
@@ -138,7 +139,7 @@ impl ServeOwner<'_> {
             *message == cause.message && at.elapsed() < REPORT_INTERVAL
         };
         if !self.last_report.as_ref().is_some_and(is_known) {
-            let hint = cause.hint.map(|hint| format!("\n  {hint}")).unwrap_or_default();
+            let hint = cause.hint.map_or_default(|hint| format!("\n  {hint}"));
             let urls = &self.urls;
             let message = cause.message;
             output::warn(format_args!("listening on {urls}, but not ready yet: {message}{hint}"));
@@ -176,7 +177,7 @@ impl GatewayOwner for ServeOwner<'_> {
         }
     }
 
-    async fn retry_databases(&mut self, cause: RequestError) -> CliResult<()> {
+    async fn retry_databases(&mut self, cause: RequestError) -> CliResult {
         if matches!(cause, RequestError::Limit(_)) {
             return Err(read_error(cause)); // the bucket has the wrong kind
         }

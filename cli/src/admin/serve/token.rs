@@ -72,8 +72,7 @@ pub struct CreateArgs {
 
 /// Runs the command.
 pub async fn run(command: TokenCommand, cx: &Context) -> CliResult<Report> {
-    let profile = cx.profile()?;
-    let client = cx.connect_as(&profile).await?;
+    let (profile, client) = cx.connect_with_profile().await?;
     match command {
         TokenCommand::Create(args) => create(&client, args).await,
         TokenCommand::List => list(&client).await,
@@ -118,9 +117,8 @@ async fn list(client: &Client) -> CliResult<Report> {
     let mut listed: Vec<&ApiToken> = access.tokens().values().collect();
     listed.retain(|token| !(token.is_revoked || token.spec.is_link && token.is_expired(now_ms)));
     listed.sort_by_key(|token| &token.spec.name);
-    let buckets = |spec: &TokenSpec| -> Vec<String> {
-        spec.buckets.iter().map(|pattern| pattern.as_str().to_owned()).collect()
-    };
+    let buckets =
+        |spec: &TokenSpec| output::strings(spec.buckets.iter().map(BucketPattern::as_str));
     let until = |spec: &TokenSpec| spec.until_ms.map(output::timestamp);
     let documents = listed.iter().map(|token| {
         let spec = &token.spec;

@@ -25,13 +25,13 @@ use atoll_output::{
     options::{parse_duration, parse_flag},
 };
 use atoll_wire::{millis_u32, millis_u64};
-use axum::{http::StatusCode, response::Response};
+use axum::http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::http::{
     keys::document,
-    problem::{HttpProblem, RequestKind},
+    problem::{HttpProblem, HttpResult, RequestKind},
     query::{parse, parse_repair},
     request::GatewayRequest,
 };
@@ -56,7 +56,7 @@ struct BucketSettings {
 }
 
 /// Handles GET: returns the bucket's current definition, and the builds of its indexes.
-pub(crate) async fn show(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn show(request: &GatewayRequest) -> HttpResult {
     let (_, mut bucket) = resolve(request, RequestKind::Read).await?;
     // An altered bucket may have had an index that is still being removed.
     if bucket.feed || bucket.index.is_some() || !bucket.indexes.is_empty() || bucket.version > 1 {
@@ -67,7 +67,7 @@ pub(crate) async fn show(request: &GatewayRequest) -> Result<Response, HttpProbl
 }
 
 /// Handles PUT: creates the bucket, unless an identical one exists.
-pub(crate) async fn create(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn create(request: &GatewayRequest) -> HttpResult {
     let name = &request.target.bucket;
     let spec = parse_creation(name, &request.body.bytes).map_err(HttpProblem::bad_request)?;
     let reply = request.gateway.client.create_bucket(spec, &options(request)).await;
@@ -80,7 +80,7 @@ pub(crate) async fn create(request: &GatewayRequest) -> Result<Response, HttpPro
 }
 
 /// Handles POST: sets properties, resets those that are `null`, and adds or removes indexes.
-pub(crate) async fn alter(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn alter(request: &GatewayRequest) -> HttpResult {
     let update = parse_alteration(&request.body.bytes).map_err(HttpProblem::bad_request)?;
     let (id, bucket) = resolve(request, RequestKind::BeforeWrite).await?;
     change_response(
@@ -90,11 +90,11 @@ pub(crate) async fn alter(request: &GatewayRequest) -> Result<Response, HttpProb
 }
 
 /// Handles DELETE: permanently drops the bucket and its data.
-pub(crate) async fn remove(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn remove(request: &GatewayRequest) -> HttpResult {
     let problem = HttpProblem::before_write;
     let registry = registry(request).await.map_err(problem)?;
-    let resolved = registry.resolve_for_drop(&request.target.bucket);
-    let (id, entry) = resolved.map_err(|error| problem(error.into()))?;
+    let (id, entry) =
+        registry.resolve_for_drop(&request.target.bucket).map_err(|error| problem(error.into()))?;
     let name = entry.definition.name.as_str();
     if !request.target.bucket.contains('@') {
         return Err(HttpProblem::bad_request(format!(
@@ -110,7 +110,7 @@ pub(crate) async fn remove(request: &GatewayRequest) -> Result<Response, HttpPro
 async fn resolve(
     request: &GatewayRequest,
     request_kind: RequestKind,
-) -> Result<(BucketId, BucketDocument), HttpProblem> {
+) -> HttpResult<(BucketId, BucketDocument)> {
     let problem = |error: RequestError| HttpProblem::from_error(request_kind, &error);
     let registry = registry(request).await.map_err(problem)?;
     let (id, entry) =
@@ -129,10 +129,7 @@ fn options(request: &GatewayRequest) -> Options {
     Options { bucket: None, ..request.query.options.clone() }
 }
 
-fn change_response(
-    name: &str,
-    reply: Result<BucketChangeReply, RequestError>,
-) -> Result<Response, HttpProblem> {
+fn change_response(name: &str, reply: Result<BucketChangeReply, RequestError>) -> HttpResult {
     let reply = reply.map_err(HttpProblem::from_write)?;
     Ok(document(&buckets::change(name, &reply)))
 }
@@ -153,8 +150,8 @@ fn parse_creation(name: &str, json: &[u8]) -> Result<BucketSpec, String> {
     if datacenters.as_ref().is_some_and(Vec::is_empty) {
         return Err("`datacenters` is empty; omit it to store the bucket in all of them".into());
     }
-    let datacenters = datacenters.iter().flatten().map(|name| parse(name));
-    let datacenters = datacenters.collect::<Result<_, _>>()?;
+    let datacenters =
+        datacenters.iter().flatten().map(|name| parse(name)).collect::<Result<_, _>>()?;
     let properties = parse_update(properties)?.set;
     let indexes = indexes.into_iter().filter_map(|(name, parts)| Some((name, parts?))).collect();
     Ok(BucketSpec {
@@ -210,8 +207,10 @@ fn parse_alteration(json: &[u8]) -> Result<PropertyUpdate, String> {
 fn parse_update(properties: BTreeMap<String, Value>) -> Result<PropertyUpdate, String> {
     let mut update = PropertyUpdate::default();
     for (name, value) in properties {
-        let property = BucketProperty::ALL.into_iter().find(|property| property.as_str() == name);
-        let property = property.ok_or_else(|| {
+        let property = BucketProperty::ALL
+            .into_iter()
+            .find(|property| property.as_str() == name)
+            .ok_or_else(|| {
             let all = BucketProperty::ALL.map(BucketProperty::as_str).join(", ");
             format!("unknown property `{name}`; expected one of {all}")
         })?;

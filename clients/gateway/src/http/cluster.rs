@@ -11,7 +11,6 @@ use atoll_output::{
     status::ClusterStatus,
 };
 use atoll_ring::DatacenterId;
-use atoll_wire::Right;
 use axum::response::Response;
 use futures_util::{
     FutureExt as _,
@@ -22,7 +21,7 @@ use parking_lot::Mutex;
 use crate::http::{
     gateway::HttpGateway,
     keys::document,
-    problem::{HttpProblem, RequestKind},
+    problem::{HttpProblem, HttpResult, RequestKind},
     request::GatewayRequest,
 };
 
@@ -65,19 +64,19 @@ impl HttpGateway {
 }
 
 /// Lists the buckets that the token may read.
-pub(crate) async fn buckets(request: &GatewayRequest) -> Result<Response, HttpProblem> {
-    let registry = super::buckets::registry(request).await;
-    let registry = registry.map_err(HttpProblem::from_read)?;
+pub(crate) async fn buckets(request: &GatewayRequest) -> HttpResult {
+    let registry = super::buckets::registry(request).await.map_err(HttpProblem::from_read)?;
     let all = documents::documents(&request.gateway.client.view(), &registry, |entry| {
         let name = entry.definition.name.as_str();
-        let may_read = request.grant.as_ref().is_some_and(|grant| grant.allows(Right::Read, name));
-        may_read && !entry.dropped && request.gateway.client.is_listed(&entry.definition)
+        request.may_read(name)
+            && !entry.dropped
+            && request.gateway.client.is_listed(&entry.definition)
     });
     Ok(document(&documents::list(&all)))
 }
 
 /// Explains how a request for the key would be routed.
-pub(crate) async fn explain(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn explain(request: &GatewayRequest) -> HttpResult {
     let client = &request.gateway.client;
     let mut options = request.options()?;
     let is_strong = request.bucket().kind == Kind::Strong;
@@ -86,13 +85,15 @@ pub(crate) async fn explain(request: &GatewayRequest) -> Result<Response, HttpPr
     }
     let row = request.name().row_for_placement(request.bucket().layout.sorted);
     request.check_row(&row, RequestKind::Read).await?;
-    let explanation = match request.query.cached {
-        true => client.explain(&row, &options).await,
-        false => client.explain_measured(&row, &options).await,
+    let explanation = if request.query.cached {
+        client.explain(&row, &options).await
+    } else {
+        client.explain_measured(&row, &options).await
     };
     let explanation = explanation.map_err(HttpProblem::from_read)?;
     let read_only = explain_output::read_only_nodes(client, &explanation.details).await;
-    let (what_if, details) = (request.query.what_if.clone(), &explanation.details);
+    let what_if = request.query.what_if.clone();
+    let details = &explanation.details;
     let is_assumed = what_if != Default::default();
     let forecast = Forecast::new(client, request.bucket().clone(), details, what_if);
     let forecast = match is_assumed {
@@ -100,19 +101,18 @@ pub(crate) async fn explain(request: &GatewayRequest) -> Result<Response, HttpPr
         false if request.query.cached => None,
         false => forecast.await.ok(),
     };
-    let (name, forecast) = (request.name(), forecast.as_ref());
+    let name = request.name();
+    let forecast = forecast.as_ref();
     Ok(document(&explain_output::document(&name, &explanation, &read_only, is_strong, forecast)))
 }
 
 /// Returns the status of all nodes.
-pub(crate) async fn status(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn status(request: &GatewayRequest) -> HttpResult {
     let status = match request.query.options.timeout {
         Some(timeout) => Arc::new(ClusterStatus::fetch(&request.gateway.client, timeout).await),
         None => request.gateway.cluster_status(None).await,
     };
-    let may_read =
-        |name: &str| request.grant.as_ref().is_some_and(|it| it.allows(Right::Read, name));
-    Ok(document(&status.document(None, &may_read)))
+    Ok(document(&status.document(None, &|name| request.may_read(name))))
 }
 
 /// Returns the partition ownership of all members.

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::http::{
     guard::{header_text, reject_headers},
-    problem::HttpProblem,
+    problem::{HttpProblem, HttpResult},
     resources::{Method, Resource},
 };
 
@@ -81,7 +81,7 @@ pub(crate) fn matches_if_none_match(headers: &HeaderMap, tag: Option<&HeaderValu
 }
 
 /// Rejects a conditional write to a resource that would ignore the condition.
-pub(crate) fn check_supported(resource: &Resource, headers: &HeaderMap) -> Result<(), HttpProblem> {
+pub(crate) fn check_supported(resource: &Resource, headers: &HeaderMap) -> HttpResult<()> {
     if resource.method == Method::Get
         || resource.headers.iter().any(|it| header::IF_MATCH == it.name)
     {
@@ -96,13 +96,15 @@ pub(crate) fn write_condition(
     headers: &HeaderMap,
     kind: Kind,
     options: &Options,
-) -> Result<ChangeCondition, HttpProblem> {
+) -> HttpResult<ChangeCondition> {
     let if_match = header_text(headers, &header::IF_MATCH)?;
     let if_none_match = header_text(headers, &header::IF_NONE_MATCH)?;
     let unmodified = header_text(headers, &header::IF_UNMODIFIED_SINCE)?;
     let in_query = options.only_if != ChangeCondition::None;
-    let given = [if_match.is_some(), if_none_match.is_some(), unmodified.is_some(), in_query];
-    let given = given.into_iter().filter(|is_given| *is_given).count();
+    let given = [if_match.is_some(), if_none_match.is_some(), unmodified.is_some(), in_query]
+        .into_iter()
+        .filter(|is_given| *is_given)
+        .count();
     if kind != Kind::Strong && (given > 0 || options.token != 0) {
         // the client relies on the condition, so it must not be ignored
         let detail = "conditional writes require a strong bucket; create one with `atoll bucket \
@@ -126,7 +128,7 @@ pub(crate) fn write_condition(
     }
 }
 
-fn parse_if_match(tag: &str) -> Result<ChangeCondition, HttpProblem> {
+fn parse_if_match(tag: &str) -> HttpResult<ChangeCondition> {
     // RFC 9110 lets no weak tag match, but a revision is exact however the response was encoded,
     // and a proxy that compresses a response weakens its tag.
     let tag = tag.strip_prefix("W/").unwrap_or(tag);

@@ -25,14 +25,19 @@ use axum::{
     Extension, Router,
     extract::{Path, RawQuery, State},
     http::{HeaderMap, header},
-    response::{Redirect, Response},
+    response::Redirect,
     routing::{MethodRouter, delete, get, put},
 };
 
 use crate::{
     http::{
-        gateway::HttpGateway, guard, keys::document, problem::HttpProblem, query::Query,
-        request::RequestUsage, resources::RequiredAccess,
+        gateway::HttpGateway,
+        guard,
+        keys::document,
+        problem::{HttpProblem, HttpResult},
+        query::Query,
+        request::RequestUsage,
+        resources::RequiredAccess,
     },
     quota::connections::ConnectionHandle,
     tokens::TokenGrant,
@@ -102,7 +107,7 @@ fn authorize(
     gateway: &HttpGateway,
     headers: &HeaderMap,
     access: RequiredAccess,
-) -> Result<Arc<TokenGrant>, HttpProblem> {
+) -> HttpResult<Arc<TokenGrant>> {
     gateway.hosts.check(headers)?;
     guard::authorize(&gateway.tokens, headers, access, "")
 }
@@ -112,7 +117,7 @@ fn identify(
     gateway: &HttpGateway,
     headers: &HeaderMap,
     connection: &ConnectionHandle,
-) -> Result<Arc<TokenGrant>, HttpProblem> {
+) -> HttpResult<Arc<TokenGrant>> {
     let grant = authorize(gateway, headers, RequiredAccess::Token)?;
     connection.identify(Some(&grant.name));
     Ok(grant)
@@ -122,7 +127,7 @@ async fn events(
     State(gateway): State<Arc<HttpGateway>>,
     Extension(connection): Extension<ConnectionHandle>,
     headers: HeaderMap,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     identify(&gateway, &headers, &connection)?;
     let permit = RequestUsage::new(connection.account()).begin_stream()?;
     Ok(live::follow(gateway, headers, permit))
@@ -135,14 +140,15 @@ async fn charts(
     Extension(connection): Extension<ConnectionHandle>,
     Path((seconds, scope)): Path<(String, String)>,
     headers: HeaderMap,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     let grant = identify(&gateway, &headers, &connection)?;
     let (Ok(seconds), "cluster" | "nodes") = (seconds.parse(), scope.as_str()) else {
         return Err(HttpProblem::bad_request("expected e.g. /ui/history/900/cluster"));
     };
     let _slot = connection.account().acquire_request().await;
-    let may_read = |bucket: &str| grant.allows(Right::Read, bucket);
-    let charts = gateway.history.document(&gateway.client, seconds, scope == "nodes", may_read);
+    let charts = gateway.history.document(&gateway.client, seconds, scope == "nodes", |bucket| {
+        grant.allows(Right::Read, bucket)
+    });
     Ok(document(&charts.await?))
 }
 
@@ -152,7 +158,7 @@ async fn access(
     State(gateway): State<Arc<HttpGateway>>,
     Path(bucket): Path<String>,
     headers: HeaderMap,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     let grant = authorize(&gateway, &headers, RequiredAccess::Token)?;
     let write = grant.allows(Right::Write, &bucket);
     Ok(document(&object! { write, now_ms: gateway.client.time().now_ms() }))
@@ -163,7 +169,7 @@ async fn set_isolated(
     State(gateway): State<Arc<HttpGateway>>,
     name: Option<Path<String>>,
     headers: HeaderMap,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     let grant = authorize(&gateway, &headers, RequiredAccess::Right(Right::Write))?;
     guard::check_operator(&grant)?;
     cut::set_isolated(&gateway.client, name.as_deref().map(String::as_str)).await?;
@@ -171,10 +177,7 @@ async fn set_isolated(
 }
 
 /// Returns the staleness that the nodes have measured for the real traffic of each bucket.
-async fn traffic(
-    State(gateway): State<Arc<HttpGateway>>,
-    headers: HeaderMap,
-) -> Result<Response, HttpProblem> {
+async fn traffic(State(gateway): State<Arc<HttpGateway>>, headers: HeaderMap) -> HttpResult {
     let grant = authorize(&gateway, &headers, RequiredAccess::Token)?;
     let may_read = |bucket: &str| grant.allows(Right::Read, bucket);
     Ok(document(&freshness::traffic(&gateway.client, may_read).await?))
@@ -185,12 +188,13 @@ async fn top(
     State(gateway): State<Arc<HttpGateway>>,
     Extension(connection): Extension<ConnectionHandle>,
     headers: HeaderMap,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     let grant = identify(&gateway, &headers, &connection)?;
     let _slot = connection.account().acquire_request().await;
     let may_read = |bucket: &str| grant.allows(Right::Read, bucket);
-    let activity = ClusterActivity::fetch(&gateway.client, may_read, None).await;
-    let activity = activity.map_err(HttpProblem::from_read)?;
+    let activity = ClusterActivity::fetch(&gateway.client, may_read, None)
+        .await
+        .map_err(HttpProblem::from_read)?;
     let tables = activity.tables(&CellStyle::READABLE_WITH_KEYS);
     Ok(document(&object! { summary: activity.summary(), tables }))
 }
@@ -200,7 +204,7 @@ async fn measure(
     State(gateway): State<Arc<HttpGateway>>,
     headers: HeaderMap,
     RawQuery(query): RawQuery,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     authorize(&gateway, &headers, RequiredAccess::Right(Right::Write))?;
     let accepted = ["n", "r", "w", "strict", "datacenter", "max-staleness"];
     let options = Query::parse(&query.unwrap_or_default(), &accepted)?.options;

@@ -92,7 +92,8 @@ pub(crate) struct KnownGateways(Mutex<BTreeSet<GatewayEntry>>);
 
 /// Announces the gateway at `url`, if it has one, and follows the directory. It never returns.
 pub(crate) async fn announce(gateway: Arc<HttpGateway>, url: Option<String>) {
-    let (client, mut has_warned) = (&gateway.client, false);
+    let client = &gateway.client;
+    let mut has_warned = false;
     loop {
         let own = url.clone().map(|url| GatewayEntry { url, datacenter: client.datacenter() });
         let query = |node| client.gateways(node, own.clone(), ANNOUNCE_INTERVAL / 2);
@@ -115,7 +116,8 @@ pub(crate) async fn announce(gateway: Arc<HttpGateway>, url: Option<String>) {
 /// Handles `GET /v1/gateways`. It queries the nodes, so that it includes a gateway that has just
 /// started.
 pub(crate) async fn list(request: &GatewayRequest) -> Response {
-    let (client, options) = (&request.gateway.client, &request.query.options);
+    let client = &request.gateway.client;
+    let options = &request.query.options;
     let nodes = options.via.map_or_else(|| directory_nodes(client), |via| vec![via]);
     let query = |node| client.gateways(node, None, options.timeout.unwrap_or(QUERY_TIMEOUT));
     let mut replies: FuturesUnordered<_> = nodes.into_iter().map(query).collect();

@@ -25,7 +25,7 @@ use tokio::time::{Instant, interval_at};
 
 use crate::http::{
     guard::header_text,
-    problem::{HttpProblem, RequestKind},
+    problem::{HttpProblem, HttpResult, RequestKind},
     request::GatewayRequest,
     response::{EVENT_STREAM, HEARTBEAT, PartSender, generate, typed_response},
 };
@@ -36,7 +36,7 @@ const RECONNECT_DELAY_EVENT: &str = "retry: 1000\n\n";
 pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// Handles a GET request for the event stream of a key.
-pub(crate) async fn watch(request: GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn watch(request: GatewayRequest) -> HttpResult {
     request.require_strong(
         "watch requires a strong bucket, because other buckets do not order their writes",
     )?;
@@ -47,8 +47,8 @@ pub(crate) async fn watch(request: GatewayRequest) -> Result<Response, HttpProbl
     }
     request.check_row(&request.row(), RequestKind::Read).await?;
     if request.query.sort.is_some() {
-        let checked = atoll_wire::row_key::check(&request.row(), request.bucket());
-        checked.map_err(|failure| HttpProblem::from_read(failure.into()))?;
+        atoll_wire::row_key::check(&request.row(), request.bucket())
+            .map_err(|failure| HttpProblem::from_read(failure.into()))?;
     }
     let since = last_event_id(&request)?.or(request.query.since);
     stream_events(request, move |request, sender| follow(request, since, sender))
@@ -61,7 +61,7 @@ pub(crate) async fn watch(request: GatewayRequest) -> Result<Response, HttpProbl
 pub(crate) fn stream_events<Producer: Future<Output = ()> + Send + 'static>(
     request: GatewayRequest,
     produce: impl FnOnce(GatewayRequest, PartSender) -> Producer + Send + 'static,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     let permit = request.usage.begin_stream()?;
     Ok(event_stream(generate(|sender| async move {
         sender.send(RECONNECT_DELAY_EVENT).await;
@@ -125,8 +125,10 @@ pub(crate) fn problem_stream(problem: &HttpProblem) -> Response {
 }
 
 /// Returns the position at which a client resumes a stream.
-pub(crate) fn last_event_id(request: &GatewayRequest) -> Result<Option<u64>, HttpProblem> {
-    let id = header_text(&request.headers, &LAST_EVENT_ID)?.filter(|id| !id.is_empty());
-    let id = id.map(str::parse).transpose();
+pub(crate) fn last_event_id(request: &GatewayRequest) -> HttpResult<Option<u64>> {
+    let id = header_text(&request.headers, &LAST_EVENT_ID)?
+        .filter(|id| !id.is_empty())
+        .map(str::parse)
+        .transpose();
     id.map_err(|_| HttpProblem::bad_request("`Last-Event-ID` must be the `id` of an earlier event"))
 }

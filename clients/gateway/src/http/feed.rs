@@ -8,14 +8,13 @@ use std::time::Duration;
 use atoll_client::Filter;
 use atoll_output::{compact, feed, key::page_text};
 use atoll_wire::Right;
-use axum::response::Response;
 use bytes::Bytes;
 
 use crate::http::{
     events::{LAST_EVENT_ID, problem_event, stream_events},
     guard::header_text,
     keys::document,
-    problem::HttpProblem,
+    problem::{HttpProblem, HttpResult},
     request::GatewayRequest,
     response::{EVENT_STREAM, PartSender},
 };
@@ -30,7 +29,7 @@ pub(crate) struct FeedQuery {
 }
 
 /// Handles the GET request for a page or an event stream.
-pub(crate) async fn changes(request: GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn changes(request: GatewayRequest) -> HttpResult {
     let query = &request.query;
     let client = &request.gateway.client;
     let mut filter = query.feed.key.as_ref().map_or_else(Filter::all, Filter::key);
@@ -53,8 +52,7 @@ pub(crate) async fn changes(request: GatewayRequest) -> Result<Response, HttpPro
                 return Err(HttpProblem::busy("the gateway is shutting down"));
             }
         };
-        let page = page.map_err(HttpProblem::from_read)?;
-        return Ok(document(&feed::page(&page)));
+        return Ok(document(&feed::page(&page.map_err(HttpProblem::from_read)?)));
     }
     // A browser reconnects unless the status is an error, so only a permanent problem gets one.
     let probe = filter.clone().limit(1).wait(Duration::ZERO);

@@ -29,7 +29,7 @@ use crate::{
         health, keys, listing, locks, logs, many, metrics, openapi,
         path::PathTarget,
         prepare::{self, CounterSessionPool},
-        problem::HttpProblem,
+        problem::{HttpProblem, HttpResult},
         query::Query,
         request::{GatewayRequest, RequestBody, RequestUsage, drain, read_body},
         resources::{BodyKind, Endpoint, Method, RESOURCES, RequiredAccess, Resource},
@@ -163,11 +163,11 @@ impl HttpGateway {
         connection: &ConnectionHandle,
         mut parts: Parts,
         body: &mut Body,
-    ) -> Result<Response, HttpProblem> {
+    ) -> HttpResult {
         if let Some(authority) = parts.uri.authority() {
             // an absolute URL takes precedence over the Host header (RFC 9112, section 3.2.2)
-            let host = HeaderValue::from_str(authority.as_str());
-            let host = host.map_err(|_| HttpProblem::bad_request("invalid host in the URL"))?;
+            let host = HeaderValue::from_str(authority.as_str())
+                .map_err(|_| HttpProblem::bad_request("invalid host in the URL"))?;
             parts.headers.insert(header::HOST, host);
         }
         // Probes come by IP address. They need no token and return no data.
@@ -259,7 +259,7 @@ impl HttpGateway {
 }
 
 /// Calls the handler of an endpoint. A handler whose response may outlive the request gets a copy.
-async fn dispatch(endpoint: Endpoint, request: &GatewayRequest) -> Result<Response, HttpProblem> {
+async fn dispatch(endpoint: Endpoint, request: &GatewayRequest) -> HttpResult {
     // The boxes keep the future of a plain read or put small, which is moved several times.
     let handler = match endpoint {
         Endpoint::Read => return keys::read(request).await,

@@ -16,7 +16,11 @@ use atoll_wire::Right;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header, uri::Authority};
 use itertools::Itertools;
 
-use crate::http::{problem::HttpProblem, request::GatewayRequest, resources::RequiredAccess};
+use crate::http::{
+    problem::{HttpProblem, HttpResult},
+    request::GatewayRequest,
+    resources::RequiredAccess,
+};
 
 /// The host names that the gateway accepts.
 pub(crate) struct AllowedHosts {
@@ -32,7 +36,7 @@ impl AllowedHosts {
     }
 
     /// Rejects requests for an unknown host and cross-origin requests.
-    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), HttpProblem> {
+    pub(crate) fn check(&self, headers: &HeaderMap) -> HttpResult<()> {
         let host = header_text(headers, &header::HOST)?.unwrap_or_default();
         let name = host_name(host).unwrap_or_default();
         if !self.is_allowed(&name) {
@@ -78,7 +82,7 @@ pub(crate) fn authorize(
     headers: &HeaderMap,
     access: RequiredAccess,
     bucket: &str,
-) -> Result<Arc<TokenGrant>, HttpProblem> {
+) -> HttpResult<Arc<TokenGrant>> {
     let Some(token) = presented_token(headers)? else {
         let detail = "missing `Authorization: Bearer TOKEN` header; create a token with `atoll \
                       serve token create NAME`";
@@ -90,7 +94,7 @@ pub(crate) fn authorize(
 }
 
 /// Returns the bearer token of a request or, without one, the token in its session cookie.
-pub(crate) fn presented_token(headers: &HeaderMap) -> Result<Option<&str>, HttpProblem> {
+pub(crate) fn presented_token(headers: &HeaderMap) -> HttpResult<Option<&str>> {
     let token = header_text(headers, &header::AUTHORIZATION)?
         .and_then(|header_value| header_value.split_once(' '))
         .and_then(|(scheme, token)| scheme.eq_ignore_ascii_case("bearer").then_some(token.trim()));
@@ -100,18 +104,17 @@ pub(crate) fn presented_token(headers: &HeaderMap) -> Result<Option<&str>, HttpP
 impl GatewayRequest {
     /// Checks that the request's token is still valid and still has the required permission on the
     /// bucket with this name.
-    pub(crate) fn check_access(
-        &self,
-        access: RequiredAccess,
-        bucket: &str,
-    ) -> Result<(), HttpProblem> {
+    pub(crate) fn check_access(&self, access: RequiredAccess, bucket: &str) -> HttpResult<()> {
         let Some(earlier) = &self.grant else { return Ok(()) };
         let tokens = &self.gateway.tokens;
-        let grant = tokens.revalidate(earlier).ok_or_else(|| match tokens.is_unavailable() {
-            true => HttpProblem::tokens_unavailable(
-                !matches!(access, RequiredAccess::Right(right) if right > Right::Read),
-            ),
-            false => unknown_token(),
+        let grant = tokens.revalidate(earlier).ok_or_else(|| {
+            if tokens.is_unavailable() {
+                HttpProblem::tokens_unavailable(
+                    !matches!(access, RequiredAccess::Right(right) if right > Right::Read),
+                )
+            } else {
+                unknown_token()
+            }
         })?;
         check(&grant, access, bucket)
     }
@@ -125,8 +128,9 @@ fn unknown_token() -> HttpProblem {
 /// Returns the token in the console's session cookie. `SameSite=Strict` stops other sites from
 /// sending it. [`AllowedHosts::check`] rejects pages on other ports, which browsers treat as the
 /// same site.
-fn cookie(headers: &HeaderMap) -> Result<Option<&str>, HttpProblem> {
-    let (name, header_value) = (cookie_name(headers), header_text(headers, &header::COOKIE)?);
+fn cookie(headers: &HeaderMap) -> HttpResult<Option<&str>> {
+    let name = cookie_name(headers);
+    let header_value = header_text(headers, &header::COOKIE)?;
     let mut all =
         header_value.unwrap_or_default().split("; ").filter_map(|pair| pair.split_once('='));
     Ok(all.find(|(other, _)| *other == name).map(|(_, token)| token))
@@ -141,7 +145,7 @@ pub(crate) fn cookie_name(headers: &HeaderMap) -> String {
 }
 
 /// Fails unless the token has the right on `bucket` that `access` requires.
-fn check(grant: &TokenGrant, access: RequiredAccess, bucket: &str) -> Result<(), HttpProblem> {
+fn check(grant: &TokenGrant, access: RequiredAccess, bucket: &str) -> HttpResult<()> {
     if let RequiredAccess::Right(right) = access
         && !grant.allows(right, bucket)
     {
@@ -154,7 +158,7 @@ fn check(grant: &TokenGrant, access: RequiredAccess, bucket: &str) -> Result<(),
 
 /// Fails unless an operator has created the token. The gateway's own certificate may be an
 /// operator's, so the cluster cannot make this check.
-pub(crate) fn check_operator(grant: &TokenGrant) -> Result<(), HttpProblem> {
+pub(crate) fn check_operator(grant: &TokenGrant) -> HttpResult<()> {
     grant
         .is_by_operator
         .ok_or_else(|| forbidden("not permitted", "this needs the token of an operator".into()))
@@ -174,7 +178,7 @@ pub(crate) fn reject_headers(
     headers: &HeaderMap,
     names: &[HeaderName],
     reason: &str,
-) -> Result<(), HttpProblem> {
+) -> HttpResult<()> {
     match names.iter().find(|name| headers.contains_key(*name)) {
         None => Ok(()),
         Some(name) => Err(HttpProblem::bad_request(format!("header `{name}` {reason}"))),
@@ -185,12 +189,16 @@ pub(crate) fn reject_headers(
 pub(crate) fn header_text<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
-) -> Result<Option<&'a str>, HttpProblem> {
-    let value = headers.get_all(name).iter().at_most_one();
-    let value =
-        value.map_err(|_| HttpProblem::bad_request(format!("duplicate header `{name}`")))?;
-    let text = value.map(HeaderValue::to_str).transpose();
-    text.map_err(|_| HttpProblem::bad_request(format!("header `{name}` is not printable ASCII")))
+) -> HttpResult<Option<&'a str>> {
+    let value = headers
+        .get_all(name)
+        .iter()
+        .at_most_one()
+        .map_err(|_| HttpProblem::bad_request(format!("duplicate header `{name}`")))?;
+    value
+        .map(HeaderValue::to_str)
+        .transpose()
+        .map_err(|_| HttpProblem::bad_request(format!("header `{name}` is not printable ASCII")))
 }
 
 #[cfg(test)]

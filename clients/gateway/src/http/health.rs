@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use atoll_client::Options;
 use atoll_ring::QuorumScope;
-use axum::{
-    http::StatusCode,
-    response::{IntoResponse as _, Response},
-};
+use axum::{http::StatusCode, response::IntoResponse as _};
 
-use crate::http::{problem::HttpProblem, request::GatewayRequest};
+use crate::http::{
+    problem::{HttpProblem, HttpResult},
+    request::GatewayRequest,
+};
 
 /// Handles `GET /readyz`, which succeeds if every partition has enough connected, serving owners
 /// for the default quorum. With `?node=`, that node must be serving, and only the peers that are
@@ -19,15 +19,15 @@ use crate::http::{problem::HttpProblem, request::GatewayRequest};
 ///
 /// Read-only nodes count, so that a load balancer keeps sending reads and the deletes that free
 /// disk space.
-pub(crate) async fn ready(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn ready(request: &GatewayRequest) -> HttpResult {
     let requested_node = request.node()?;
     let not_ready =
         |reason: String| HttpProblem::new(StatusCode::SERVICE_UNAVAILABLE, "not ready", reason);
     if request.gateway.is_draining.load(Relaxed) {
         return Err(not_ready("the gateway is shutting down".into()));
     }
-    let quorum = request.gateway.client.quorum(&Options::default()).await;
-    let quorum = quorum.map_err(HttpProblem::from_read)?;
+    let quorum =
+        request.gateway.client.quorum(&Options::default()).await.map_err(HttpProblem::from_read)?;
     // Local quorums do not depend on other datacenters, so the check does not wait for them.
     let scopes = (quorum.read_requirements().acks.scope, quorum.write_requirements().acks.scope);
     let local = match scopes {

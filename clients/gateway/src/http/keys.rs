@@ -30,7 +30,7 @@ use crate::http::{
     conditions::{self, EntityTag},
     idempotency::run_to_completion,
     operation, prepare,
-    problem::{HttpProblem, RequestKind},
+    problem::{HttpProblem, HttpResult, RequestKind},
     request::{CONTEXT, ContextHeader, GatewayRequest, REPRESENTATION, SESSION},
     response::typed_response,
 };
@@ -61,7 +61,7 @@ pub(crate) fn linearizable_receipt() -> impl Serialize {
 }
 
 /// Handles GET: reads the key.
-pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn read(request: &GatewayRequest) -> HttpResult {
     request.check_row(&request.row(), RequestKind::Read).await?;
     let session = request.session()?;
     let options = request.options()?;
@@ -75,8 +75,8 @@ pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProbl
     };
     let read = read.map_err(HttpProblem::from_read)?;
     // The read may have followed the name to a new bucket.
-    let current = request.gateway.client.bucket_named(&request.target.bucket).await;
-    let bucket = current.map_or_else(|_| request.bucket().id(), |(id, _)| id);
+    let bucket =
+        request.current_bucket().await.map_or_else(|_| request.bucket().id(), |(id, _)| id);
     let mut response = read_response(request, bucket, &read)?;
     if response.status().is_success()
         && conditions::matches_if_none_match(&request.headers, response.headers().get(header::ETAG))
@@ -102,7 +102,8 @@ async fn read_key(
     session: Option<&ContextToken>,
     options: &Options,
 ) -> Result<ReadReply, RequestError> {
-    let (client, key) = (&request.gateway.client, &request.row());
+    let client = &request.gateway.client;
+    let key = &request.row();
     match session {
         None => client.read(key, options).await,
         Some(session_token) => client.read_in_session(key, session_token, options).await,
@@ -110,11 +111,7 @@ async fn read_key(
 }
 
 /// Formats the result of a read according to the `Accept` header and the kind of value.
-fn read_response(
-    request: &GatewayRequest,
-    bucket: BucketId,
-    read: &ReadReply,
-) -> Result<Response, HttpProblem> {
+fn read_response(request: &GatewayRequest, bucket: BucketId, read: &ReadReply) -> HttpResult {
     let siblings = match &read.value {
         ReadValue::Register(siblings) => siblings.as_slice(),
         ReadValue::Lww(latest) => latest.as_slice(),
@@ -193,7 +190,7 @@ fn siblings_response(request: &GatewayRequest, read: &ReadReply, siblings: &[Sib
 }
 
 /// Handles PUT: stores a value that supersedes the versions in the context.
-pub(crate) async fn put(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn put(request: &GatewayRequest) -> HttpResult {
     let value = request.body.bytes.clone();
     let definition = request.bucket();
     let bytes_max = definition.properties.value_bytes_max();
@@ -209,15 +206,12 @@ pub(crate) async fn put(request: &GatewayRequest) -> Result<Response, HttpProble
 }
 
 /// Applies a put. If the request has no context, the gateway reads the current one.
-async fn replace(
-    request: &GatewayRequest,
-    schema: &'static str,
-    put: &Operation,
-) -> Result<Response, HttpProblem> {
+async fn replace(request: &GatewayRequest, schema: &'static str, put: &Operation) -> HttpResult {
     request.check_row(&request.row(), RequestKind::BeforeWrite).await?;
     let options = write_options(request)?;
     let session = request.session()?;
-    let (mut context, mut missed) = (None, None);
+    let mut context = None;
+    let mut missed = None;
     match request.context()? {
         ContextHeader::Token(supplied) => context = Some(supplied),
         ContextHeader::None => {}
@@ -228,7 +222,8 @@ async fn replace(
             let read = |options: Options| async move { read_key(request, session, &options).await };
             let prewrite =
                 PrewriteRead::perform(&options, read).await.map_err(HttpProblem::before_write)?;
-            (context, missed) = (prewrite.context, prewrite.missed);
+            context = prewrite.context;
+            missed = prewrite.missed;
         }
     }
     let mut response = write(request, schema, put, context, session.as_ref(), options).await?;
@@ -239,7 +234,7 @@ async fn replace(
 }
 
 /// Handles POST: applies one operation.
-pub(crate) async fn change(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn change(request: &GatewayRequest) -> HttpResult {
     let operation = operation::parse(&request.body.bytes).map_err(HttpProblem::bad_request)?;
     if matches!(operation, Operation::Put { .. }) {
         return replace(request, "atoll.change/v1", &operation).await;
@@ -250,7 +245,7 @@ pub(crate) async fn change(request: &GatewayRequest) -> Result<Response, HttpPro
 }
 
 /// Handles DELETE: deletes the versions in the context.
-pub(crate) async fn delete(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn delete(request: &GatewayRequest) -> HttpResult {
     write_with_context(request, "atoll.del/v1", &Operation::Clear).await
 }
 
@@ -260,7 +255,7 @@ pub(crate) async fn write_with_context(
     request: &GatewayRequest,
     schema: &'static str,
     operation: &Operation,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     request.check_row(&request.row(), RequestKind::BeforeWrite).await?;
     let options = write_options(request)?;
     let (context, operation) = match request.context()? {
@@ -300,7 +295,7 @@ async fn write(
     context: Option<ContextToken>,
     session: Option<&ContextToken>,
     options: Options,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     let owned = (request.row(), operation.clone(), session.cloned());
     let gateway = request.gateway.clone();
     let change = async move {
@@ -355,7 +350,7 @@ async fn write(
 }
 
 /// Returns the options for a write, including its condition.
-fn write_options(request: &GatewayRequest) -> Result<Options, HttpProblem> {
+fn write_options(request: &GatewayRequest) -> HttpResult<Options> {
     let mut options = request.options()?;
     options.returning = request.prefers_representation();
     options.only_if =
@@ -381,7 +376,8 @@ pub(crate) fn add_receipt_headers(headers: &mut HeaderMap, receipt: &Receipt) {
     });
     let times = responded
         .map(|replica| {
-            let (node, outcome) = (replica.node, replica.outcome.as_str());
+            let node = replica.node;
+            let outcome = replica.outcome.as_str();
             format!("n{node};desc=\"{outcome}\";dur={}", f64::from(replica.micros) / 1000.0)
         })
         .join(", ");

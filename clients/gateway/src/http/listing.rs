@@ -11,13 +11,12 @@ use atoll_output::{
     object,
 };
 use atoll_wire::{Right, limits::LIST_KEYS_MAX};
-use axum::response::Response;
 use bytes::Bytes;
 use tokio::time::{Duration, Instant};
 
 use crate::http::{
     keys::document,
-    problem::HttpProblem,
+    problem::{HttpProblem, HttpResult},
     request::GatewayRequest,
     response::{NDJSON, PartSender, generate, typed_response},
 };
@@ -27,7 +26,7 @@ use crate::http::{
 const SCAN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Handles a GET request for the keys of a bucket.
-pub(crate) async fn keys(request: GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn keys(request: GatewayRequest) -> HttpResult {
     if request.accepts(NDJSON) {
         return Ok(typed_response(NDJSON, generate(|sender| send_keys(request, sender))));
     }
@@ -44,18 +43,19 @@ pub(crate) async fn keys(request: GatewayRequest) -> Result<Response, HttpProble
             let bucket = &request.target.bucket;
             return Ok(document(&list(bucket, &prefix, &keys_page)));
         }
-        (page, earlier) = (keys_page.next.clone(), Some(keys_page));
+        page = keys_page.next.clone();
+        earlier = Some(keys_page);
     }
 }
 
-async fn next_page(
-    request: &GatewayRequest,
-    page: Option<&Bytes>,
-) -> Result<KeysPage, HttpProblem> {
+async fn next_page(request: &GatewayRequest, page: Option<&Bytes>) -> HttpResult<KeysPage> {
     let limit = request.query.limit.unwrap_or(LIST_KEYS_MAX);
-    let listed =
-        request.gateway.client.keys(&request.query.prefix, page, limit, &request.query.options);
-    listed.await.map_err(HttpProblem::from_read)
+    request
+        .gateway
+        .client
+        .keys(&request.query.prefix, page, limit, &request.query.options)
+        .await
+        .map_err(HttpProblem::from_read)
 }
 
 /// Sends all keys, fetching each page after the client has consumed the previous one.
@@ -65,9 +65,10 @@ async fn send_keys(request: GatewayRequest, sender: PartSender) {
         let slot = request.usage.account.acquire_request().await;
         let listed = next_page(&request, page.as_ref()).await;
         drop(slot);
-        let listed = match *request.gateway.closing.borrow() {
-            true => Err(HttpProblem::busy("the gateway is shutting down")),
-            false => request.check_right(Right::Read).and(listed),
+        let listed = if *request.gateway.closing.borrow() {
+            Err(HttpProblem::busy("the gateway is shutting down"))
+        } else {
+            request.check_right(Right::Read).and(listed)
         };
         let KeysPage { keys, next, .. } = match listed {
             Ok(keys_page) => keys_page,

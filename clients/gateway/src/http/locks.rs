@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::http::{
     keys::linearizable,
-    problem::{HttpProblem, RequestKind},
+    problem::{HttpProblem, HttpResult, RequestKind},
     request::GatewayRequest,
 };
 
@@ -33,7 +33,7 @@ const WAIT_MAX: Duration = Duration::from_secs(60 * 60);
 const ACCESS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Handles POST: acquires the lock.
-pub(crate) async fn acquire(request: GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn acquire(request: GatewayRequest) -> HttpResult {
     require_strong_bucket(&request)?;
     let query = &request.query;
     let ttl = match query.options.ttl {
@@ -56,10 +56,7 @@ pub(crate) async fn acquire(request: GatewayRequest) -> Result<Response, HttpPro
         keep_place: query.keep_place,
         ..LockRequest::new(name, ttl, Instant::now() + query.wait)
     };
-    let permit = match query.wait.is_zero() {
-        true => None,
-        false => Some(request.usage.begin_stream()?),
-    };
+    let permit = if query.wait.is_zero() { None } else { Some(request.usage.begin_stream()?) };
     // This future is dropped if the client disconnects, but the task must still leave the queue.
     let (sender, receiver) = oneshot::channel();
     tokio::spawn(async move {
@@ -72,7 +69,7 @@ pub(crate) async fn acquire(request: GatewayRequest) -> Result<Response, HttpPro
 async fn wait_for_lock(
     request: &GatewayRequest,
     parameters: &LockRequest,
-    mut sender: oneshot::Sender<Result<Response, HttpProblem>>,
+    mut sender: oneshot::Sender<HttpResult>,
 ) {
     let revoked = async {
         while request.check_right(Right::Write).is_ok() {
@@ -102,22 +99,24 @@ async fn wait_for_lock(
 }
 
 /// Handles PUT: renews the lease.
-pub(crate) async fn renew(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn renew(request: &GatewayRequest) -> HttpResult {
     let token = fencing_token(request)?;
     let started_at = Instant::now();
-    let key = &request.target.key;
-    let options = &request.query.options;
-    let renewed = request.gateway.client.renew_lock(key, token, options).await;
-    let holder = renewed.map_err(HttpProblem::from_write)?.ok_or_else(|| lost(token))?;
+    let holder = request
+        .gateway
+        .client
+        .renew_lock(&request.target.key, token, &request.query.options)
+        .await
+        .map_err(HttpProblem::from_write)?
+        .ok_or_else(|| lost(token))?;
     Ok(granted(request, &holder, started_at + holder.ttl))
 }
 
 /// Handles DELETE: releases the lock.
-pub(crate) async fn release(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn release(request: &GatewayRequest) -> HttpResult {
     let token = fencing_token(request)?;
-    let key = &request.target.key;
-    let options = &request.query.options;
-    match request.gateway.client.release_lock(key, token, options).await {
+    let client = &request.gateway.client;
+    match client.release_lock(&request.target.key, token, &request.query.options).await {
         Ok(true) => Ok(StatusCode::NO_CONTENT.into_response()),
         Ok(false) => Err(lost(token)),
         Err(error) => Err(HttpProblem::from_write(error)),
@@ -125,10 +124,14 @@ pub(crate) async fn release(request: &GatewayRequest) -> Result<Response, HttpPr
 }
 
 /// Handles GET: shows the holder and the waiters.
-pub(crate) async fn show(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn show(request: &GatewayRequest) -> HttpResult {
     require_strong_bucket(request)?;
-    let status = request.gateway.client.lock_status(&request.target.key, &request.query.options);
-    let status = status.await.map_err(|error| problem(RequestKind::Read, error))?;
+    let status = request
+        .gateway
+        .client
+        .lock_status(&request.target.key, &request.query.options)
+        .await
+        .map_err(|error| problem(RequestKind::Read, error))?;
     let waiters = Some(status.waiters.as_slice());
     Ok(linearizable(&state(&request.key(), status.holder.as_ref(), status.remaining, waiters)))
 }
@@ -138,11 +141,11 @@ fn granted(request: &GatewayRequest, holder: &LockHolder, until: Instant) -> Res
     linearizable(&state(&request.key(), Some(holder), remaining, None))
 }
 
-fn require_strong_bucket(request: &GatewayRequest) -> Result<(), HttpProblem> {
+fn require_strong_bucket(request: &GatewayRequest) -> HttpResult<()> {
     request.require_strong("locks require a strong bucket")
 }
 
-fn fencing_token(request: &GatewayRequest) -> Result<u64, HttpProblem> {
+fn fencing_token(request: &GatewayRequest) -> HttpResult<u64> {
     require_strong_bucket(request)?;
     match request.query.options.token {
         0 => Err(HttpProblem::bad_request("`token` is required: the fencing token of the holder")),

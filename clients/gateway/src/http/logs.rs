@@ -8,13 +8,12 @@ use std::time::Duration;
 use atoll_client::{Kind, Log, LogEntry};
 use atoll_output::{compact, log, object};
 use atoll_wire::Right;
-use axum::response::Response;
 use tokio::time::{sleep, timeout};
 
 use crate::http::{
     events::{last_event_id, problem_event, stream_events},
     keys::{linearizable, linearizable_receipt},
-    problem::HttpProblem,
+    problem::{HttpProblem, HttpResult},
     request::GatewayRequest,
     response::{EVENT_STREAM, HEARTBEAT, PartSender},
 };
@@ -26,7 +25,7 @@ const PAGE_ENTRIES: usize = 100;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Handles the POST request that appends an entry.
-pub(crate) async fn append(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn append(request: &GatewayRequest) -> HttpResult {
     let log = open(request)?;
     let value = request.body.bytes.clone();
     let appended = match request.options()?.operation {
@@ -38,7 +37,7 @@ pub(crate) async fn append(request: &GatewayRequest) -> Result<Response, HttpPro
 }
 
 /// Handles the DELETE request that trims a log.
-pub(crate) async fn trim(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn trim(request: &GatewayRequest) -> HttpResult {
     let log = open(request)?;
     let before = request.query.before.ok_or_else(|| {
         HttpProblem::bad_request("`before` is required: the offset of the first entry to keep")
@@ -48,7 +47,7 @@ pub(crate) async fn trim(request: &GatewayRequest) -> Result<Response, HttpProbl
 }
 
 /// Handles the GET request for a page or an event stream.
-pub(crate) async fn read(request: GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn read(request: GatewayRequest) -> HttpResult {
     let log = open(&request)?;
     let is_stream = request.accepts(EVENT_STREAM);
     let after = last_event_id(&request)?.or(request.query.after);
@@ -64,7 +63,7 @@ pub(crate) async fn read(request: GatewayRequest) -> Result<Response, HttpProble
     }
 }
 
-fn follow(request: GatewayRequest, after: Option<u64>) -> Result<Response, HttpProblem> {
+fn follow(request: GatewayRequest, after: Option<u64>) -> HttpResult {
     stream_events(request, move |request, sender| send_entries(request, after, sender))
 }
 
@@ -111,13 +110,14 @@ fn entry_event(entry: LogEntry) -> String {
     format!("id: {}\ndata: {data}\n\n", entry.number)
 }
 
-fn open(request: &GatewayRequest) -> Result<Log<'_>, HttpProblem> {
+fn open(request: &GatewayRequest) -> HttpResult<Log<'_>> {
     if request.bucket().kind != Kind::Strong || !request.bucket().layout.sorted {
         let detail = "logs require a sorted strong bucket";
         return Err(HttpProblem::unsupported("wrong kind", detail));
     }
-    let name = std::str::from_utf8(&request.target.key).ok().filter(|name| !name.is_empty());
-    let name =
-        name.ok_or_else(|| HttpProblem::bad_request("the log name must be nonempty UTF-8 text"))?;
+    let name = std::str::from_utf8(&request.target.key)
+        .ok()
+        .filter(|name| !name.is_empty())
+        .ok_or_else(|| HttpProblem::bad_request("the log name must be nonempty UTF-8 text"))?;
     Ok(request.gateway.client.log(name, &request.query.options))
 }

@@ -33,7 +33,7 @@ use crate::http::{
     guard::reject_headers,
     keys, operation,
     path::PathTarget,
-    problem::HttpProblem,
+    problem::{HttpProblem, HttpResult},
     query::Query,
     request::{CONTEXT, GatewayRequest, IDEMPOTENCY_KEY, RequestBody, SESSION},
     response::{AlreadyCharged, PartSender, attach, generate, too_many_unread, typed_response},
@@ -83,7 +83,7 @@ struct BatchWrite {
 }
 
 /// Handles the POST request of a batch.
-pub(crate) async fn handle(request: GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn handle(request: GatewayRequest) -> HttpResult {
     let BatchRequest { change, get } = BatchRequest::parse(&request)?;
     if !change.is_empty() {
         request.check_right(Right::Write)?;
@@ -114,7 +114,8 @@ pub(crate) async fn handle(request: GatewayRequest) -> Result<Response, HttpProb
 /// Sends the outcomes of reading `keys`, separated by commas. Every value is charged as soon as it
 /// arrives, and no read is in progress while the client is being waited for.
 async fn send_reads(request: &GatewayRequest, keys: &[RowName], sender: &PartSender) {
-    let (mut sent, mut concurrency) = (0, READ_CONCURRENCY);
+    let mut sent = 0;
+    let mut concurrency = READ_CONCURRENCY;
     while sent < keys.len() {
         let reads = keys[sent..].iter().take(concurrency).map(|key| async move {
             let outcome = read(request, key).await;
@@ -180,7 +181,7 @@ async fn body_of(outcome: Response) -> Bytes {
 }
 
 impl BatchRequest {
-    fn parse(request: &GatewayRequest) -> Result<BatchRequest, HttpProblem> {
+    fn parse(request: &GatewayRequest) -> HttpResult<BatchRequest> {
         // the client relies on these headers, so they must not be ignored
         let single_key_headers = [CONTEXT, SESSION, IDEMPOTENCY_KEY];
         reject_headers(&request.headers, &single_key_headers, "cannot be used in a batch request")?;

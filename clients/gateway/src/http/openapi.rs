@@ -36,7 +36,7 @@ pub(crate) fn handle() -> Response {
 }
 
 fn document() -> Value {
-    let mut paths: Map<String, Value> = Map::new();
+    let mut paths = Map::new();
     for resource in RESOURCES {
         let method = format!("{:?}", resource.method).to_lowercase();
         let mut add = |path: &str, location| {
@@ -100,7 +100,7 @@ fn operation(resource: &Resource, key: KeyLocation) -> Value {
         };
         json!({"name": name, "in": "header", "description": description, "schema": schema})
     }));
-    let mut responses: Map<String, Value> = Map::new();
+    let mut responses = Map::new();
     for ResponseSpec(status, description, content) in resource.responses.iter().flatten() {
         let mut response = json!({"description": description});
         for (media_type, name) in *content {
@@ -236,8 +236,8 @@ fn schemas() -> Value {
         "Operation": exactly_one_of(operations(), &[]),
         "Field": exactly_one_of(field_operations(), &["field", "kind"]),
         "BucketSettings": buckets::settings_schema(),
-        "Batch": batch(&bytes),
-        "RowBatch": row_batch(&bytes),
+        "Batch": batch(),
+        "RowBatch": row_batch(),
         "Transaction": closed_object(&["changes"], json!({
             "changes": nonempty_list(change(&bytes), TRANSACTION_KEYS_MAX),
         })),
@@ -271,7 +271,8 @@ fn exactly_one_of(properties: Value, always: &[&str]) -> Value {
 }
 
 fn operations() -> Value {
-    let (bytes, number) = (reference("Bytes"), reference("WholeNumber"));
+    let bytes = reference("Bytes");
+    let number = reference("WholeNumber");
     // Without `x-nullable`, generated Java clients send an unset list as an empty one.
     let list = |items: &Value| json!({"type": "array", "items": items, "x-nullable": true});
     json!({
@@ -294,10 +295,10 @@ fn field_operations() -> Value {
 }
 
 /// Returns the schema of a change in a batch: its `name`, one operation and an optional context.
-fn batch_change(name: &str, bytes: &Value) -> Value {
+fn batch_change(name: &str) -> Value {
     let mut properties = operations();
     properties["delete"] = json!({"const": true});
-    properties[name] = bytes.clone();
+    properties[name] = reference("Bytes");
     properties["context"] = json!({"type": "string"});
     let mut change = exactly_one_of(properties, &[name]);
     change["maxProperties"] = json!(3);
@@ -305,15 +306,15 @@ fn batch_change(name: &str, bytes: &Value) -> Value {
 }
 
 /// Returns the schema of a batch of changes to the rows of one key.
-fn row_batch(bytes: &Value) -> Value {
-    let changes = nonempty_list(batch_change("sort", bytes), ROWS_MAX);
+fn row_batch() -> Value {
+    let changes = nonempty_list(batch_change("sort"), ROWS_MAX);
     closed_object(&["change"], json!({"change": changes}))
 }
 
 /// Returns the schema of a batch of independent changes and reads.
-fn batch(bytes: &Value) -> Value {
-    let mut change = batch_change("key", bytes);
-    change["properties"]["sort"] = bytes.clone();
+fn batch() -> Value {
+    let mut change = batch_change("key");
+    change["properties"]["sort"] = reference("Bytes");
     change["properties"]["idempotency-key"] = json!({"type": "string", "minLength": 1});
     change["maxProperties"] = json!(5);
     let name = reference("KeyOrRow");

@@ -19,7 +19,7 @@ use atoll_client::{FieldChange, Increment, Kind, MapField, Operation, export::Js
 use atoll_output::options::parse_operation;
 use bytes::Bytes;
 use itertools::Itertools;
-use serde::{Deserialize, Deserializer, de::Error};
+use serde::{Deserialize, Deserializer, de::DeserializeOwned, de::Error};
 use serde_json::{Map, Value};
 
 /// The parser's limit on map nesting. The store enforces its own limit.
@@ -35,8 +35,9 @@ impl<'de, T: std::str::FromStr> Deserialize<'de> for JsonInteger<T> {
             Value::String(text) => text,
             other => other.to_string(),
         };
-        let number = text.parse().map(JsonInteger);
-        number.map_err(|_| D::Error::custom(format!("`{text}` is not a 64-bit integer")))
+        text.parse()
+            .map(JsonInteger)
+            .map_err(|_| D::Error::custom(format!("`{text}` is not a 64-bit integer")))
     }
 }
 
@@ -46,9 +47,10 @@ pub(crate) struct TrueOnly;
 
 impl<'de> Deserialize<'de> for TrueOnly {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        match bool::deserialize(deserializer)? {
-            true => Ok(TrueOnly),
-            false => Err(D::Error::custom("must be `true` or omitted")),
+        if bool::deserialize(deserializer)? {
+            Ok(TrueOnly)
+        } else {
+            Err(D::Error::custom("must be `true` or omitted"))
         }
     }
 }
@@ -90,7 +92,7 @@ fn from_object(document: Map<String, Value>, depth: usize) -> Result<Operation, 
             .map(|all| all.into_iter().map(|bytes| bytes.0).collect())
     };
     Ok(match name.as_str() {
-        "put" => Operation::Put { value: read::<JsonBytes>(&name, value)?.0, expires_ms: None },
+        "put" => Operation::put(read::<JsonBytes>(&name, value)?.0),
         "increment" => Operation::Increment(increment(&name, value)?),
         "add" => Operation::Add(names(value)?),
         "remove" => Operation::Remove(names(value)?),
@@ -124,10 +126,12 @@ fn increment(name: &str, value: Value) -> Result<Increment, String> {
     }
     let RunningTotal { session, sequence, total, resumes } = read(name, value)?;
     let session = parse_operation(&session).map_err(|reason| format!("`session`: {reason}"))?;
-    let (sequence, total) = (sequence.0, total.0);
-    Ok(match resumes {
-        true => Increment::Resumed { session, sequence, total },
-        false => Increment::Session { session, sequence, total },
+    let sequence = sequence.0;
+    let total = total.0;
+    Ok(if resumes {
+        Increment::Resumed { session, sequence, total }
+    } else {
+        Increment::Session { session, sequence, total }
     })
 }
 
@@ -154,7 +158,7 @@ fn field_change(
     Ok((field, FieldChange::Change(from_object(change, depth)?)))
 }
 
-fn read<T: for<'de> Deserialize<'de>>(name: &str, value: Value) -> Result<T, String> {
+fn read<T: DeserializeOwned>(name: &str, value: Value) -> Result<T, String> {
     serde_json::from_value(value).map_err(|error| format!("`{name}`: {error}"))
 }
 

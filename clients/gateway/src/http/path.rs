@@ -31,7 +31,8 @@ impl PathTarget {
     /// # Errors
     /// Fails if the bucket name is empty or not valid UTF-8.
     pub(crate) fn parse(template: &str, path: &str) -> Result<PathTarget, String> {
-        let (mut target, mut rest) = (PathTarget::default(), path);
+        let mut target = PathTarget::default();
+        let mut rest = path;
         for part in template.split('/') {
             if matches!(part, "{key}" | "{index}") {
                 target.key = percent_decode_str(rest).collect();
@@ -53,21 +54,16 @@ impl PathTarget {
 
     /// Returns the URL path of the key, and a query string if one is needed.
     pub(crate) fn url(&self) -> (String, Option<String>) {
-        let bucket = escaped(self.bucket.as_bytes());
+        let bucket = percent_encode(self.bucket.as_bytes(), ESCAPED);
         let is_fragile = self.key.contains(&0)
             || self.key.split(|byte| *byte == b'/').any(|part| matches!(part, b"" | b"." | b".."));
-        match is_fragile {
-            true => {
-                let key = BASE64URL_NOPAD.encode(&self.key);
-                (format!("/v1/buckets/{bucket}/keys/"), Some(format!("key64={key}")))
-            }
-            false => (format!("/v1/buckets/{bucket}/keys/{}", escaped(&self.key)), None),
+        if is_fragile {
+            let key = BASE64URL_NOPAD.encode(&self.key);
+            (format!("/v1/buckets/{bucket}/keys/"), Some(format!("key64={key}")))
+        } else {
+            (format!("/v1/buckets/{bucket}/keys/{}", percent_encode(&self.key, ESCAPED)), None)
         }
     }
-}
-
-fn escaped(bytes: &[u8]) -> String {
-    percent_encode(bytes, ESCAPED).to_string()
 }
 
 #[cfg(test)]

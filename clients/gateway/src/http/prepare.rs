@@ -33,7 +33,7 @@ use serde_json::{Value, json};
 use crate::http::{
     keys::document,
     operation,
-    problem::{HttpProblem, RequestKind},
+    problem::{HttpProblem, HttpResult, RequestKind},
     request::GatewayRequest,
 };
 
@@ -91,7 +91,8 @@ impl CounterSessionPool {
         else {
             return false;
         };
-        let (mut sessions, lent) = (self.sessions.lock(), (counter, LoanState::Lent, session));
+        let mut sessions = self.sessions.lock();
+        let lent = (counter, LoanState::Lent, session);
         let is_lent = sessions.get(&lent) == Some(&(sequence, total));
         if is_lent {
             sessions.remove(&lent);
@@ -108,14 +109,13 @@ impl CounterSessionPool {
 }
 
 /// Handles POST: returns the operation with a lent session in place of each plain increment.
-pub(crate) async fn handle(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn handle(request: &GatewayRequest) -> HttpResult {
     request.check_row(&request.row(), RequestKind::BeforeWrite).await?;
     let body = &request.body.bytes;
     let parsed = operation::parse(body).map_err(HttpProblem::bad_request)?;
     let mut operation: Value = serde_json::from_slice(body)
         .map_err(|error| HttpProblem::bad_request(error.to_string()))?;
-    let bucket = request.gateway.client.bucket_named(&request.target.bucket).await;
-    let (id, definition) = bucket.map_err(HttpProblem::before_write)?;
+    let (id, definition) = request.current_bucket().await.map_err(HttpProblem::before_write)?;
     if matches!(definition.kind, Kind::Counter | Kind::Map) {
         let increments = increments(id, &request.row(), &parsed);
         for (field, (counter, increment)) in
@@ -124,7 +124,8 @@ pub(crate) async fn handle(request: &GatewayRequest) -> Result<Response, HttpPro
             if let Increment::Once(by) = increment {
                 let (session, sequence, total) =
                     request.gateway.counter_sessions.lend(counter, *by);
-                let (session, total) = (format!("{session:x}"), total.to_string());
+                let session = format!("{session:x}");
+                let total = total.to_string();
                 *field = json!({"session": session, "sequence": sequence, "total": total});
                 if sequence > 1 {
                     field["resumes"] = true.into();
@@ -147,13 +148,12 @@ pub(crate) async fn release(
     operation: &Operation,
     response: &mut Response,
 ) {
-    let gateway = &request.gateway;
     if !matches!(request.bucket().kind, Kind::Counter | Kind::Map) {
         return;
     }
-    let Ok((id, _)) = gateway.client.bucket_named(&request.target.bucket).await else { return };
+    let Ok((id, _)) = request.current_bucket().await else { return };
     for (counter, increment) in increments(id, &request.row(), operation) {
-        if gateway.counter_sessions.release(counter, increment) {
+        if request.gateway.counter_sessions.release(counter, increment) {
             response.headers_mut().insert(PREPARED, HeaderValue::from_static("released"));
         }
     }
@@ -161,10 +161,9 @@ pub(crate) async fn release(
 
 /// Stops lending the sessions of counters that have rejected a resumed session.
 pub(crate) async fn forget(request: &GatewayRequest, operation: &Operation) {
-    let gateway = &request.gateway;
-    let Ok((id, _)) = gateway.client.bucket_named(&request.target.bucket).await else { return };
+    let Ok((id, _)) = request.current_bucket().await else { return };
     for (counter, _) in increments(id, &request.row(), operation) {
-        gateway.counter_sessions.forget(counter);
+        request.gateway.counter_sessions.forget(counter);
     }
 }
 
@@ -177,16 +176,16 @@ fn increments<'a>(
     fn within(parent: CounterDigest, operation: &Operation) -> Vec<(CounterDigest, &Increment)> {
         match operation {
             Operation::Increment(increment) => vec![(parent, increment)],
-            Operation::Update(changes) => {
-                let per_field = changes.iter().flat_map(|(field, change)| match change {
+            Operation::Update(changes) => changes
+                .iter()
+                .flat_map(|(field, change)| match change {
                     FieldChange::Change(operation) => {
                         let name = [&[field.kind.number()][..], &field.name[..]].concat();
                         within(blake3::keyed_hash(&parent, &name).into(), operation)
                     }
                     FieldChange::Remove => Vec::new(),
-                });
-                per_field.collect()
-            }
+                })
+                .collect(),
             _ => Vec::new(),
         }
     }
@@ -196,15 +195,18 @@ fn increments<'a>(
 /// Returns the values of the `increment` fields of a valid operation, in the same order as
 /// [`increments`].
 fn increment_fields(operation: &mut Value) -> Vec<&mut Value> {
-    let fields = operation.as_object_mut().into_iter().flatten();
-    let per_field = fields.flat_map(|(name, value)| match (name.as_str(), value) {
-        ("increment", value) => vec![value],
-        ("update", Value::Array(changes)) => {
-            changes.iter_mut().flat_map(increment_fields).collect()
-        }
-        _ => Vec::new(),
-    });
-    per_field.collect()
+    operation
+        .as_object_mut()
+        .into_iter()
+        .flatten()
+        .flat_map(|(name, value)| match (name.as_str(), value) {
+            ("increment", value) => vec![value],
+            ("update", Value::Array(changes)) => {
+                changes.iter_mut().flat_map(increment_fields).collect()
+            }
+            _ => Vec::new(),
+        })
+        .collect()
 }
 
 #[cfg(test)]

@@ -58,6 +58,9 @@ pub const GATEWAY_PROBLEMS: &[(u16, &str)] = &[
     (504, "timed out"),
 ];
 
+/// The result of a handler, or of a step that can end the request with a problem.
+pub(crate) type HttpResult<T = Response> = Result<T, HttpProblem>;
+
 /// An error response.
 #[derive(Debug, Default)]
 pub(crate) struct HttpProblem {
@@ -171,8 +174,8 @@ impl HttpProblem {
     /// Converts an error from the cluster or from the connection to it.
     pub(crate) fn from_error(request_kind: RequestKind, error: &RequestError) -> Self {
         let effect = match request_kind {
-            RequestKind::Read | RequestKind::BeforeWrite => WriteEffect::NotApplied,
             RequestKind::Write => error.effect(),
+            _ => WriteEffect::NotApplied,
         };
         let failure = error.failure();
         let code = match error {

@@ -402,8 +402,10 @@ fn decoded(text: &str) -> Vec<u8> {
 }
 
 fn base64url(text: &str) -> Result<Bytes, String> {
-    let bytes = BASE64URL_NOPAD.decode(text.as_bytes());
-    Ok(bytes.map_err(|_| "expected base64url without padding")?.into())
+    Ok(BASE64URL_NOPAD
+        .decode(text.as_bytes())
+        .map_err(|_| "expected base64url without padding")?
+        .into())
 }
 
 /// Parses a value with its `FromStr` implementation.
@@ -413,8 +415,10 @@ pub(crate) fn parse<T: std::str::FromStr<Err: ToString>>(text: &str) -> Result<T
 
 /// Parses the name of a read repair mode.
 pub(crate) fn parse_repair(text: &str) -> Result<ReadRepairMode, &'static str> {
-    let mode = ReadRepairMode::ALL.into_iter().find(|mode| mode.as_str() == text);
-    mode.ok_or("expected async, blocking or none")
+    ReadRepairMode::ALL
+        .into_iter()
+        .find(|mode| mode.as_str() == text)
+        .ok_or("expected async, blocking or none")
 }
 
 fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {

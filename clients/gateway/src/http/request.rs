@@ -6,7 +6,9 @@ use crate::{
     quota::{ClientAccount, Pool, Reservation},
     tokens::TokenGrant,
 };
-use atoll_client::{ContextToken, Kind, NodeId, Options, Row, bucket::Definition};
+use atoll_client::{
+    BucketId, ContextToken, Kind, NodeId, Options, RequestError, Row, bucket::Definition,
+};
 use atoll_output::{
     name::{ByteName, RowName},
     options::parse_context,
@@ -26,7 +28,7 @@ use crate::http::{
     gateway::HttpGateway,
     guard::header_text,
     path::PathTarget,
-    problem::{HttpProblem, RequestKind},
+    problem::{HttpProblem, HttpResult, RequestKind},
     query::Query,
     resources::{BodyKind, RequiredAccess},
     response::too_many_unread,
@@ -93,15 +95,16 @@ impl RequestUsage {
     }
 
     /// Reserves memory for a response, if the client's share allows it.
-    pub(crate) fn reserve_response(&self, bytes: usize) -> Result<Reservation, HttpProblem> {
+    pub(crate) fn reserve_response(&self, bytes: usize) -> HttpResult<Reservation> {
         self.account.reserve(Pool::ResponseBytes, bytes).map_err(|_| too_many_unread())
     }
 
     /// Exchanges the slot for the permit that an event stream or a long poll must hold.
-    pub(crate) fn begin_stream(&self) -> Result<Reservation, HttpProblem> {
+    pub(crate) fn begin_stream(&self) -> HttpResult<Reservation> {
         self.release_slot();
-        let permit = self.account.reserve(Pool::Streams, 1);
-        permit.map_err(|_| HttpProblem::busy("too many open event streams and waiting requests"))
+        self.account
+            .reserve(Pool::Streams, 1)
+            .map_err(|_| HttpProblem::busy("too many open event streams and waiting requests"))
     }
 }
 
@@ -144,29 +147,35 @@ impl GatewayRequest {
 
     /// Parses the body as JSON. If it is invalid, the problem has the document's `name` and an
     /// `example`.
-    pub(crate) fn json<T: DeserializeOwned>(
-        &self,
-        name: &str,
-        example: &str,
-    ) -> Result<T, HttpProblem> {
+    pub(crate) fn json<T: DeserializeOwned>(&self, name: &str, example: &str) -> HttpResult<T> {
         serde_json::from_slice(&self.body.bytes).map_err(|error| {
             HttpProblem::bad_request(format!("invalid {name}; expected {example}: {error}"))
         })
     }
 
+    /// Whether the request's token allowed reading `bucket` when the request began.
+    pub(crate) fn may_read(&self, bucket: &str) -> bool {
+        self.grant.as_ref().is_some_and(|grant| grant.allows(Right::Read, bucket))
+    }
+
+    /// Resolves the name of the bucket again.
+    pub(crate) async fn current_bucket(&self) -> Result<(BucketId, Definition), RequestError> {
+        self.gateway.client.bucket_named(&self.target.bucket).await
+    }
+
     /// Checks that the request's token currently has `right` on the bucket.
-    pub(crate) fn check_right(&self, right: Right) -> Result<(), HttpProblem> {
+    pub(crate) fn check_right(&self, right: Right) -> HttpResult<()> {
         self.check_access(RequiredAccess::Right(right), &self.target.bucket)
     }
 
     /// Checks that the bucket is strong. `detail` is the explanation if it is not.
-    pub(crate) fn require_strong(&self, detail: &str) -> Result<(), HttpProblem> {
+    pub(crate) fn require_strong(&self, detail: &str) -> HttpResult<()> {
         (self.bucket().kind == Kind::Strong)
             .ok_or_else(|| HttpProblem::unsupported("wrong kind", detail))
     }
 
     /// Returns the `node` parameter, which must name a cluster member.
-    pub(crate) fn node(&self) -> Result<Option<NodeId>, HttpProblem> {
+    pub(crate) fn node(&self) -> HttpResult<Option<NodeId>> {
         let node = self.query.node;
         match node.filter(|node| self.gateway.client.view().member(*node).is_none()) {
             None => Ok(node),
@@ -193,20 +202,24 @@ impl GatewayRequest {
     }
 
     /// Checks that a row has a sort key exactly if the bucket requires one.
-    pub(crate) async fn check_row(&self, row: &Row, kind: RequestKind) -> Result<(), HttpProblem> {
-        let checked = self.gateway.client.check_row(row, &self.query.options).await;
-        checked.map_err(|error| HttpProblem::from_error(kind, &error))
+    pub(crate) async fn check_row(&self, row: &Row, kind: RequestKind) -> HttpResult<()> {
+        self.gateway
+            .client
+            .check_row(row, &self.query.options)
+            .await
+            .map_err(|error| HttpProblem::from_error(kind, &error))
     }
 
     /// Returns the request options, with the operation ID from `Idempotency-Key`.
-    pub(crate) fn options(&self) -> Result<Options, HttpProblem> {
-        let header_value = header_text(&self.headers, &IDEMPOTENCY_KEY)?;
-        let operation = header_value.map(super::idempotency::operation_id).transpose()?;
+    pub(crate) fn options(&self) -> HttpResult<Options> {
+        let operation = header_text(&self.headers, &IDEMPOTENCY_KEY)?
+            .map(super::idempotency::operation_id)
+            .transpose()?;
         Ok(Options { operation, ..self.query.options.clone() })
     }
 
     /// Returns the session token, which lists the writes that the response must reflect.
-    pub(crate) fn session(&self) -> Result<Option<ContextToken>, HttpProblem> {
+    pub(crate) fn session(&self) -> HttpResult<Option<ContextToken>> {
         match header_text(&self.headers, &SESSION)? {
             None => Ok(None),
             Some(_) if self.query.sort.is_none() && atoll_client::is_set_bucket(self.bucket()) => {
@@ -225,16 +238,15 @@ impl GatewayRequest {
     }
 
     /// Parses the `Atoll-Context` header.
-    pub(crate) fn context(&self) -> Result<ContextHeader, HttpProblem> {
+    pub(crate) fn context(&self) -> HttpResult<ContextHeader> {
         match header_text(&self.headers, &CONTEXT)? {
             None => Ok(ContextHeader::Absent),
             Some("none") => Ok(ContextHeader::None),
             Some(token) => parse_context(token).map(ContextHeader::Token).map_err(|reason| {
-                let detail = format!(
+                HttpProblem::bad_request(format!(
                     "`Atoll-Context` must be `none` or the value from a response for this key: \
                      {reason}"
-                );
-                HttpProblem::bad_request(detail)
+                ))
             }),
         }
     }
@@ -275,7 +287,7 @@ pub(crate) async fn read_body(
     kind: BodyKind,
     headers: &HeaderMap,
     body: &mut Body,
-) -> Result<RequestBody, HttpProblem> {
+) -> HttpResult<RequestBody> {
     let bytes_max = match kind {
         BodyKind::Value => VALUE_BYTES_MAX,
         BodyKind::Operation | BodyKind::Bucket => OPERATION_BYTES_MAX,

@@ -16,7 +16,7 @@ use atoll_client::{
 };
 use atoll_output::{options::parse_context, receipt, rows};
 use atoll_wire::{Right, limits::ROWS_MAX};
-use axum::{http::header, response::Response};
+use axum::http::header;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::{Map, Value};
@@ -28,7 +28,7 @@ use crate::http::{
     idempotency::run_to_completion,
     keys::{WARNING, add_receipt_headers, document, header_value, with_receipt},
     operation,
-    problem::HttpProblem,
+    problem::{HttpProblem, HttpResult},
     request::{CONTEXT, GatewayRequest, SESSION},
 };
 
@@ -46,7 +46,7 @@ struct RowBatch {
 struct JsonRowChange(RowChange);
 
 /// Handles GET: returns the first page that has rows, or a count.
-pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn read(request: &GatewayRequest) -> HttpResult {
     check_headers(request)?;
     let problem = HttpProblem::from_read;
     let client = &request.gateway.client;
@@ -63,24 +63,23 @@ pub(crate) async fn read(request: &GatewayRequest) -> Result<Response, HttpProbl
         if !page.rows.is_empty() || page.next.is_none() || started.elapsed() >= SCAN_TIME {
             break page;
         }
-        (range, downgraded) =
-            (range.page(page.next), Some(page.receipt).filter(|it| it.downgraded));
+        range = range.page(page.next);
+        downgraded = Some(page.receipt).filter(|it| it.downgraded);
     };
-    let mut response = match query.range.count {
-        true => with_receipt(
+    let mut response = if query.range.count {
+        with_receipt(
             &rows::counted(&key, count, page.next.as_ref(), page.receipt.downgraded),
             receipt::for_read(&page.receipt),
-        ),
-        false => {
-            document(&rows::page(&key, public_kind(request.bucket()), &page, query.range.compact))
-        }
+        )
+    } else {
+        document(&rows::page(&key, public_kind(request.bucket()), &page, query.range.compact))
     };
     add_receipt_headers(response.headers_mut(), &page.receipt);
     Ok(response)
 }
 
 /// Handles GET of a secondary index: returns the first page that has rows.
-pub(crate) async fn find(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn find(request: &GatewayRequest) -> HttpResult {
     check_headers(request)?;
     let query = &request.query;
     let flags = &request.query.range;
@@ -94,8 +93,12 @@ pub(crate) async fn find(request: &GatewayRequest) -> Result<Response, HttpProbl
         .page(query.page.clone());
     let started = Instant::now();
     loop {
-        let page = request.gateway.client.find(&find, &query.options).await;
-        let page = page.map_err(HttpProblem::from_read)?;
+        let page = request
+            .gateway
+            .client
+            .find(&find, &query.options)
+            .await
+            .map_err(HttpProblem::from_read)?;
         if !page.rows.is_empty() || page.next.is_none() || started.elapsed() >= SCAN_TIME {
             let mut response = document(&rows::found(&index, &page, flags.compact));
             add_receipt_headers(response.headers_mut(), &page.receipt);
@@ -106,7 +109,7 @@ pub(crate) async fn find(request: &GatewayRequest) -> Result<Response, HttpProbl
 }
 
 /// Handles DELETE: deletes the pages of a range until it ends or the time is over.
-pub(crate) async fn delete(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn delete(request: &GatewayRequest) -> HttpResult {
     check_headers(request)?;
     let problem = HttpProblem::from_write;
     let client = &request.gateway.client;
@@ -117,8 +120,10 @@ pub(crate) async fn delete(request: &GatewayRequest) -> Result<Response, HttpPro
     let started = Instant::now();
     let mut deleted = 0;
     loop {
-        let page = client.delete_page(key.as_bytes(), &range, &query.options).await;
-        let page = page.map_err(|error| problem(error.after_deleting(deleted)))?;
+        let page = client
+            .delete_page(key.as_bytes(), &range, &query.options)
+            .await
+            .map_err(|error| problem(error.after_deleting(deleted)))?;
         deleted += page.deleted;
         if page.next.is_none() || started.elapsed() >= SCAN_TIME {
             let fields = rows::deleted(&key, deleted, page.next.as_ref());
@@ -130,7 +135,7 @@ pub(crate) async fn delete(request: &GatewayRequest) -> Result<Response, HttpPro
 }
 
 /// Handles POST: applies a batch. A put without a context replaces the row's current values.
-pub(crate) async fn batch(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn batch(request: &GatewayRequest) -> HttpResult {
     check_headers(request)?;
     let RowBatch { change } =
         request.json("batch", r#"{"change": [{"sort": "a", "put": "b"}]}"#)?;
@@ -139,12 +144,13 @@ pub(crate) async fn batch(request: &GatewayRequest) -> Result<Response, HttpProb
     let key = request.target.key.clone();
     let options = request.options()?;
     let count = changes.len();
-    let missed = client.read_batch_contexts(&key, &mut changes, &options).await;
-    let missed = missed.map_err(HttpProblem::before_write)?;
+    let missed = client
+        .read_batch_contexts(&key, &mut changes, &options)
+        .await
+        .map_err(HttpProblem::before_write)?;
 
     let write = async move { client.batch(key, &changes, &options).await };
-    let reply = run_to_completion(request, write).await;
-    let reply = reply.map_err(HttpProblem::from_write)?;
+    let reply = run_to_completion(request, write).await.map_err(HttpProblem::from_write)?;
     let mut response = document(&rows::batch(&request.key(), count, &reply));
     let headers = response.headers_mut();
     add_receipt_headers(headers, &reply.receipt);
@@ -165,7 +171,8 @@ pub(crate) fn query_problem(error: QueryError) -> HttpProblem {
 }
 
 fn selected_range(request: &GatewayRequest) -> Result<Range, RequestError> {
-    let (query, flags) = (&request.query, &request.query.range);
+    let query = &request.query;
+    let flags = &request.query.range;
     let prefix = Some(query.prefix.clone()).filter(|prefix| !prefix.is_empty());
     let content = match (flags.count, flags.keys_only) {
         (true, _) => RangeContent::Count,
@@ -187,7 +194,7 @@ fn selected_range(request: &GatewayRequest) -> Result<Range, RequestError> {
 }
 
 /// Rejects the headers that apply to one row. The client relies on them, so they cannot be ignored.
-fn check_headers(request: &GatewayRequest) -> Result<(), HttpProblem> {
+fn check_headers(request: &GatewayRequest) -> HttpResult<()> {
     let names =
         [CONTEXT, SESSION, header::IF_MATCH, header::IF_NONE_MATCH, header::IF_UNMODIFIED_SINCE];
     let reason = "applies to a single row; omit it, or use `keys/KEY?sort=`";

@@ -142,7 +142,8 @@ async fn respond(
     connection: ConnectionHandle,
     mut request: Request<Incoming>,
 ) -> Response {
-    let (busy, is_read) = (connection.busy(), request.method().is_safe());
+    let busy = connection.busy();
+    let is_read = request.method().is_safe();
     let measured = MeasuredRequest::begin(&request);
     let is_proxied = request.version() == Version::HTTP_10; // the default of nginx
     request.extensions_mut().insert(connection.clone());

@@ -27,8 +27,14 @@ pub(crate) async fn with_token(
     next: Next,
 ) -> Response {
     let is_probe = matches!(request.uri().path(), "/livez" | "/readyz");
-    let token = guard::presented_token(request.headers()).ok().flatten().filter(|_| !is_probe);
-    let Some(token) = token.map(str::to_owned) else { return next.run(request).await };
+    let Some(token) = guard::presented_token(request.headers())
+        .ok()
+        .flatten()
+        .filter(|_| !is_probe)
+        .map(str::to_owned)
+    else {
+        return next.run(request).await;
+    };
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let wants_events = is_read && accepts_events(request.headers());
     let is_known = tokens.prepare(&token).await.is_ok();

@@ -20,7 +20,7 @@ use atoll_output::{
     options::parse_ttl,
 };
 use atoll_wire::Right;
-use axum::{body::HttpBody as _, response::Response};
+use axum::body::HttpBody as _;
 use itertools::Itertools;
 use serde::Deserialize;
 
@@ -28,7 +28,7 @@ use crate::http::{
     idempotency::run_to_completion,
     keys::linearizable,
     operation::{JsonInteger, TrueOnly},
-    problem::{HttpProblem, RequestKind},
+    problem::{HttpProblem, HttpResult, RequestKind},
     request::GatewayRequest,
     resources::RequiredAccess,
 };
@@ -74,21 +74,24 @@ struct SnapshotKey {
 }
 
 /// Handles the POST request of a transaction.
-pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn commit(request: &GatewayRequest) -> HttpResult {
     request.require_strong("transactions require a strong bucket")?;
     let example = r#"{"changes": [{"key": "a", "put": "b"}, …]}"#;
     let TransactionRequest { changes } = request.json("transaction", example)?;
-    let options = request.options()?;
-    let default_timeout = DEFAULT_TIMEOUT + Transaction::extra_time(changes.len());
-    let options = Options { timeout: options.timeout.or(Some(default_timeout)), ..options };
-    let name = |change: &TransactionEntry| entry_name(request, &change.bucket, change.name());
-    let keys: Vec<EntryName> = changes.iter().map(name).collect();
+    let mut options = request.options()?;
+    options.timeout.get_or_insert(DEFAULT_TIMEOUT + Transaction::extra_time(changes.len()));
+    let keys: Vec<EntryName> =
+        changes.iter().map(|change| entry_name(request, &change.bucket, change.name())).collect();
     check_entries(request, &keys, Right::Write, RequestKind::BeforeWrite).await?;
     let gateway = request.gateway.clone();
     let names = keys.clone();
     let commit = async move {
-        let transaction = changes.into_iter().try_fold(gateway.client.transaction(), add);
-        let outcomes = transaction.map_err(HttpProblem::bad_request)?.commit(&options).await;
+        let outcomes = changes
+            .into_iter()
+            .try_fold(gateway.client.transaction(), add)
+            .map_err(HttpProblem::bad_request)?
+            .commit(&options)
+            .await;
         outcomes.map_err(|error| problem(RequestKind::Write, &names, error.entry(), &error))
     };
     let outcomes = run_to_completion(request, commit).await;
@@ -100,7 +103,7 @@ pub(crate) async fn commit(request: &GatewayRequest) -> Result<Response, HttpPro
 pub(crate) const SNAPSHOT_KEYS_MAX: usize = 100;
 
 /// Handles the POST request of a snapshot.
-pub(crate) async fn snapshot(request: &GatewayRequest) -> Result<Response, HttpProblem> {
+pub(crate) async fn snapshot(request: &GatewayRequest) -> HttpResult {
     let invalid = |cause: String| {
         let expected = r#"{"keys": [{"key": "a"}, {"key": "b", "bucket": "other"}]}"#;
         HttpProblem::bad_request(format!("invalid snapshot; expected {expected}: {cause}"))
@@ -115,7 +118,7 @@ pub(crate) async fn snapshot(request: &GatewayRequest) -> Result<Response, HttpP
     };
     let keys: Vec<EntryName> = keys.iter().map(name).collect();
     check_entries(request, &keys, Right::Read, RequestKind::Read).await?;
-    let addresses: Vec<_> = keys.iter().map(EntryName::address).collect();
+    let addresses = keys.iter().map(EntryName::address).collect_vec();
     let reads = request.gateway.client.snapshot_across(&addresses, &request.query.options).await;
     check_rights(request, &keys, Right::Read)?;
     let reads = reads.map_err(|error| problem(RequestKind::Read, &keys, error.entry(), &error))?;
@@ -131,14 +134,9 @@ fn entry_name(request: &GatewayRequest, bucket: &Option<String>, name: RowName) 
 }
 
 /// Checks that the token has `right` on every bucket. It may lose it while the request runs.
-fn check_rights(
-    request: &GatewayRequest,
-    keys: &[EntryName],
-    right: Right,
-) -> Result<(), HttpProblem> {
+fn check_rights(request: &GatewayRequest, keys: &[EntryName], right: Right) -> HttpResult<()> {
     keys.iter().enumerate().try_for_each(|(index, name)| {
-        let checked = request.check_access(RequiredAccess::Right(right), &name.bucket);
-        checked.map_err(|denied| {
+        request.check_access(RequiredAccess::Right(right), &name.bucket).map_err(|denied| {
             denied.with_field("entry", key::failed_entry(keys, Some(index), None))
         })
     })
@@ -150,12 +148,16 @@ async fn check_entries(
     keys: &[EntryName],
     right: Right,
     kind: RequestKind,
-) -> Result<(), HttpProblem> {
+) -> HttpResult<()> {
     check_rights(request, keys, right)?;
     for (index, EntryName { bucket, name }) in keys.iter().enumerate() {
         let options = Options::in_bucket(bucket);
-        let checked = request.gateway.client.check_row(&name.row(), &options).await;
-        checked.map_err(|error| problem(kind, keys, Some(index), &error))?;
+        request
+            .gateway
+            .client
+            .check_row(&name.row(), &options)
+            .await
+            .map_err(|error| problem(kind, keys, Some(index), &error))?;
     }
     Ok(())
 }
@@ -191,8 +193,12 @@ fn add(transaction: Transaction<'_>, change: TransactionEntry) -> Result<Transac
             ));
         }
     };
-    let ttl = change.ttl.as_deref().map(parse_ttl).transpose();
-    let ttl = ttl.map_err(|error| format!("key `{}`: `ttl`: {error}", change.name()))?;
+    let ttl = change
+        .ttl
+        .as_deref()
+        .map(parse_ttl)
+        .transpose()
+        .map_err(|error| format!("key `{}`: `ttl`: {error}", change.name()))?;
     let transaction = transaction.ttl(ttl.unwrap_or_default()).only_if(condition);
     Ok(change.bucket.into_iter().fold(transaction, Transaction::in_bucket))
 }
@@ -209,7 +215,10 @@ impl TransactionEntry {
             self.if_value.as_ref().map(|JsonBytes(value)| ChangeCondition::value(value)),
             self.if_at_least.map(|JsonInteger(min)| ChangeCondition::AtLeast(min)),
         ];
-        let given = all.into_iter().flatten().at_most_one().map(Option::unwrap_or_default);
-        given.map_err(|_| format!("key `{}` can have at most one condition", self.name()))
+        all.into_iter()
+            .flatten()
+            .at_most_one()
+            .map(Option::unwrap_or_default)
+            .map_err(|_| format!("key `{}` can have at most one condition", self.name()))
     }
 }

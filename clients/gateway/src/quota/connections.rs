@@ -127,13 +127,15 @@ impl Quotas {
                 table.descriptors.clone().acquire_owned().await.expect("it is never closed")
             }
         };
-        let (client, (alive, evicted)) = (ClientId::from_address(address), oneshot::channel());
+        let client = ClientId::from_address(address);
+        let (alive, evicted) = oneshot::channel();
         let mut index = table.index.lock();
         if index.unauthenticated >= UNAUTHENTICATED_MAX {
             index.evict(table.limit);
         }
         index.next_id += 1;
-        let (id, since) = (index.next_id, Instant::now());
+        let id = index.next_id;
+        let since = Instant::now();
         index.insert(
             id,
             ConnectionEntry { client: client.clone(), requests: 0, since, _alive: alive },
@@ -179,9 +181,10 @@ impl ConnectionIndex {
 
     fn evict(&mut self, limit: usize) {
         let candidate = |is_token: bool| {
-            let clients = self.by_client.iter();
-            let clients =
-                clients.filter(|(client, _)| matches!(client, ClientId::Token(_)) == is_token);
+            let clients = self
+                .by_client
+                .iter()
+                .filter(|(client, _)| matches!(client, ClientId::Token(_)) == is_token);
             let firsts = clients
                 .filter_map(|(_, ranks)| Some((std::cmp::Reverse(ranks.len()), *ranks.first()?)));
             firsts.min().map(|(_, rank)| rank)

@@ -149,8 +149,9 @@ pub(crate) fn apply_leading_options<'a>(
     while let [name, rest @ ..] = argv {
         let name = keyword(name).to_lowercase();
         let value = || {
-            let value = rest.first().map(|value| keyword(value).to_lowercase());
-            value.ok_or_else(|| format!("ERR `{name}` requires a value"))
+            rest.first()
+                .map(|value| keyword(value).to_lowercase())
+                .ok_or_else(|| format!("ERR `{name}` requires a value"))
         };
         if name == "strict" || name == "sloppy" {
             options.quorum.sloppy = Some(name == "sloppy");

@@ -20,7 +20,7 @@ impl MemoryReservation {
     }
 
     /// Sets the reserved size. Shrinking never fails, unless the connection's client has changed.
-    pub(crate) fn resize(&mut self, bytes: usize) -> RedisResult<()> {
+    pub(crate) fn resize(&mut self, bytes: usize) -> RedisResult {
         if bytes > RESERVATION_BYTES_MAX {
             return Err(RedisError::too_large());
         }

@@ -23,9 +23,8 @@ pub(crate) use strings::index_range;
 
 use crate::redis::{
     arguments::integer,
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     keys::KeySet,
-    reply::RespReply,
     scripting::ScriptCall,
     selection::Selection,
     session::RedisSession,
@@ -47,8 +46,8 @@ pub(crate) struct CommandSpec {
 /// Returns the elements that a command with these arguments needs. It returns `None` if it needs
 /// none, which includes invalid arguments: the command itself reports those.
 type Selector = fn(&[Bytes]) -> Option<Selection>;
-type SessionHandler = fn(&mut RedisSession<'_>, &[Bytes]) -> RedisResult<RespReply>;
-type DataHandler = fn(&mut KeySet<'_>, &[Bytes]) -> RedisResult<RespReply>;
+type SessionHandler = fn(&mut RedisSession<'_>, &[Bytes]) -> CommandResult;
+type DataHandler = fn(&mut KeySet<'_>, &[Bytes]) -> CommandResult;
 
 #[derive(Clone, Copy)]
 pub(crate) enum CommandAction {
@@ -56,7 +55,7 @@ pub(crate) enum CommandAction {
     Unauthenticated(SessionHandler),
     Session(SessionHandler),
     /// A function of its arguments and of the cluster time in milliseconds.
-    Stateless(fn(&[Bytes], i64) -> RedisResult<RespReply>),
+    Stateless(fn(&[Bytes], i64) -> CommandResult),
     /// Reads or writes the keys in its arguments. A failed command edits none of them.
     Data(KeyAccess, KeyPositions, DataHandler),
     Listing(ListingCommand),
@@ -215,7 +214,7 @@ impl CommandCall {
 
     /// Like [`CommandCall::run`], but also runs scripts, whose edits must be committed even if
     /// they fail.
-    pub(crate) async fn execute(&self, keys: &mut KeySet<'_>) -> RedisResult<RespReply> {
+    pub(crate) async fn execute(&self, keys: &mut KeySet<'_>) -> CommandResult {
         match &self.script {
             Some(script) => Box::pin(script.execute(keys)).await,
             None => self.run(keys),
@@ -223,7 +222,7 @@ impl CommandCall {
     }
 
     /// Runs the command on keys in memory, which must include all of [`CommandCall::keys`].
-    pub(crate) fn run(&self, keys: &mut KeySet<'_>) -> RedisResult<RespReply> {
+    pub(crate) fn run(&self, keys: &mut KeySet<'_>) -> CommandResult {
         match self.command.action {
             CommandAction::Data(access, _, run) => {
                 if access == KeyAccess::Ordered {
@@ -239,7 +238,7 @@ impl CommandCall {
     }
 }
 
-pub(crate) fn check_input_elements(elements: usize) -> RedisResult<()> {
+pub(crate) fn check_input_elements(elements: usize) -> RedisResult {
     if elements <= INPUT_ELEMENTS_MAX {
         return Ok(());
     }
@@ -251,6 +250,7 @@ pub(crate) fn check_input_elements(elements: usize) -> RedisResult<()> {
 
 /// Splits `numkeys key... rest...` into the keys and the rest.
 pub(crate) fn counted_keys(arguments: &[Bytes]) -> RedisResult<(&[Bytes], &[Bytes])> {
-    let split = arguments[1..].split_at_checked(integer(&arguments[0])?);
-    split.ok_or(RedisError::new("ERR Number of keys can't be greater than number of args"))
+    arguments[1..]
+        .split_at_checked(integer(&arguments[0])?)
+        .ok_or(RedisError::new("ERR Number of keys can't be greater than number of args"))
 }

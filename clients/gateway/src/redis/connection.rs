@@ -34,7 +34,7 @@ use crate::{
         RedisGateway,
         budget::MemoryReservation,
         commands::CommandCall,
-        error::RedisResult,
+        error::{CommandResult, RedisResult},
         protocol::RespParser,
         reply::RespReply,
         session::{RedisSession, TOKEN_ENDED},
@@ -144,7 +144,7 @@ impl RedisConnection<'_> {
     }
 
     /// Runs all complete commands in the input. An error closes the connection.
-    async fn process_input(&mut self) -> RedisResult<()> {
+    async fn process_input(&mut self) -> RedisResult {
         self.session.gateway.tokens.wait_if_overdue().await;
         let mut batch = CommandBatch::default();
         while self.is_open() {
@@ -183,7 +183,8 @@ impl RedisConnection<'_> {
                         break;
                     }
                     let right = other.as_ref().ok().and_then(CommandCall::right);
-                    let (started, run) = (Instant::now(), Box::pin(self.session.run_alone(other)));
+                    let started = Instant::now();
+                    let run = Box::pin(self.session.run_alone(other));
                     let reply = self.stream.transfer_during(run).await;
                     GATEWAY_METRICS.record_command(right, reply.is_err(), started.elapsed());
                     self.stream.track(&self.session, self.parser.bytes);
@@ -200,10 +201,11 @@ impl RedisConnection<'_> {
     }
 
     /// Runs a data command that is not part of a pipeline, and therefore needs no groups.
-    async fn run_single(&mut self, call: CommandCall) -> RedisResult<()> {
+    async fn run_single(&mut self, call: CommandCall) -> RedisResult {
         let RedisConnection { session, parser, stream } = self;
         stream.track(session, parser.bytes + call.argument_bytes());
-        let (calls, started) = ([Arc::new(call)], Instant::now());
+        let calls = [Arc::new(call)];
+        let started = Instant::now();
         let mut replies = stream.transfer_during(pin!(session.run_leading(&calls))).await;
         let reply = RespReply::from(replies.pop().expect("one reply per command"));
         let is_error = matches!(reply, RespReply::Error(_));
@@ -214,16 +216,18 @@ impl RedisConnection<'_> {
 
     /// Runs and empties a batch. If the client goes away, no further command starts.
     /// `has_next` is true if a further command, or a part of one, has left the input.
-    async fn run_batch(&mut self, batch: &mut CommandBatch, has_next: bool) -> RedisResult<()> {
+    async fn run_batch(&mut self, batch: &mut CommandBatch, has_next: bool) -> RedisResult {
         let CommandBatch { is_ordered, groups, order, last_write, bytes } = std::mem::take(batch);
         let RedisConnection { session, parser, stream } = self;
         stream.track(session, parser.bytes + bytes);
         if order.is_empty() {
             return Ok(());
         }
-        let (session, groups) = (&*session, &groups);
+        let session = &*session;
+        let groups = &groups;
         let mut progress: Vec<_> = groups.iter().map(|_| GroupProgress::default()).collect();
-        let (mut running, started) = (FuturesUnordered::new(), Instant::now());
+        let mut running = FuturesUnordered::new();
+        let started = Instant::now();
         for (position, next) in order.into_iter().enumerate() {
             while progress[next].replies.is_empty() && !stream.is_gone() {
                 for (index, group) in progress.iter_mut().enumerate() {
@@ -231,9 +235,10 @@ impl RedisConnection<'_> {
                     if !group.is_running && !calls.is_empty() && !group.is_full() {
                         group.is_running = true;
                         running.push(async move {
-                            let replies = match is_ordered {
-                                true => Box::pin(session.run_next_step(calls)).await,
-                                false => session.run_leading(calls).await,
+                            let replies = if is_ordered {
+                                Box::pin(session.run_next_step(calls)).await
+                            } else {
+                                session.run_leading(calls).await
                             };
                             (index, replies)
                         });
@@ -299,7 +304,7 @@ impl CommandBatch {
 }
 
 impl GroupProgress {
-    fn complete(&mut self, replies: Vec<RedisResult<RespReply>>) {
+    fn complete(&mut self, replies: Vec<CommandResult>) {
         self.is_running = false;
         self.completed += replies.len();
         self.replies.extend(replies.into_iter().map(RespReply::from));

@@ -5,9 +5,12 @@ use std::{borrow::Cow, fmt::Display};
 use atoll_client::{ErrorCode, RequestError, WriteEffect};
 use derive_more::Display;
 
-use crate::redis::budget::RESERVATION_BYTES_MAX;
+use crate::redis::{budget::RESERVATION_BYTES_MAX, reply::RespReply};
 
-pub(crate) type RedisResult<T> = Result<T, RedisError>;
+pub(crate) type RedisResult<T = ()> = Result<T, RedisError>;
+
+/// The reply to a command, or its error.
+pub(crate) type CommandResult = RedisResult<RespReply>;
 
 /// An error reply. It is displayed as an upper-case code followed by a message.
 #[derive(Clone, Debug, PartialEq, Display)]

@@ -108,7 +108,8 @@ impl RedisGateway {
         client: Arc<Client>,
         options: &Options,
     ) -> Result<(Arc<RedisGateway>, String), RequestError> {
-        let (quorum, mut defaults) = (options.quorum, String::new());
+        let quorum = options.quorum;
+        let mut defaults = String::new();
         let levels = [
             ("r", quorum.r),
             ("w", quorum.w),
@@ -140,7 +141,8 @@ impl RedisGateway {
     /// Succeeds if at least one database allows the quorum in `options`. Otherwise returns the
     /// reason why the database with the most replicas does not.
     pub(crate) fn check_quorum(&self, options: &Options) -> Result<(), QuorumError> {
-        let (request, view) = (self.client.quorum_request(options), self.client.view());
+        let request = self.client.quorum_request(options);
+        let view = self.client.view();
         let results = self.buckets.iter().map(|bucket| {
             let replication = view.replication(*bucket).to;
             (Quorum::resolve(&request, &view, replication), view.replica_count(replication))
@@ -264,7 +266,8 @@ async fn create_database(client: &Client, name: &str) -> Result<(), RequestError
         LARGE_DATABASE => (Kind::Map, Layout { index: Some(INDEX.into()), ..Layout::sorted() }),
         _ => (Kind::Strong, Layout::default()),
     };
-    let (name, properties) = (name.to_owned(), Properties::default());
+    let name = name.to_owned();
+    let properties = Properties::default();
     let creation = BucketSpec { name, kind, n: None, datacenters: Vec::new(), layout, properties };
     client.create_bucket(creation, &Options::default()).await.map(drop)
 }

@@ -29,9 +29,11 @@ impl<'a> Glob<'a> {
         let mut retry = None;
         while let [byte, name_rest @ ..] = name {
             if let [b'*', rest @ ..] = pattern {
-                (retry, pattern) = (Some((pattern, name_rest)), rest);
+                retry = Some((pattern, name_rest));
+                pattern = rest;
             } else if let Some(rest) = consume(pattern, *byte) {
-                (pattern, name) = (rest, name_rest);
+                pattern = rest;
+                name = name_rest;
             } else if let Some(later) = retry {
                 (pattern, name) = later;
             } else {

@@ -85,7 +85,7 @@ impl KeySet<'_> {
 
     /// Fails unless the bucket is strong. In other buckets two owners could each find a condition
     /// met, and both writes would succeed.
-    pub(crate) fn require_strong(&self, command: &str) -> RedisResult<()> {
+    pub(crate) fn require_strong(&self, command: &str) -> RedisResult {
         self.non_strong_gateway
             .map_or(Ok(()), |gateway| Err(gateway.strong_required_error(command)))
     }

@@ -46,7 +46,8 @@ pub fn serve_loading(
 
 async fn reject_commands(socket: Box<dyn Socket>) -> io::Result<()> {
     let mut socket = socket.take(INPUT_BYTES_MAX);
-    let (mut parser, mut input) = (RespParser::default(), BytesMut::new());
+    let mut parser = RespParser::default();
+    let mut input = BytesMut::new();
     while socket.read_buf(&mut input).await? > 0 {
         while parser.next(&mut input).map_err(|_| io::ErrorKind::InvalidData)?.is_some() {
             socket.get_mut().write_all(LOADING).await?;

@@ -149,9 +149,11 @@ fn split_inline(mut line: &[u8]) -> Option<Vec<Bytes>> {
         if line.is_empty() {
             return Some(argv);
         }
-        let ends_plain_text = |byte: &u8| byte.is_ascii_whitespace() || b"\"'".contains(byte);
-        let (plain, rest) =
-            line.split_at(line.iter().position(ends_plain_text).unwrap_or(line.len()));
+        let (plain, rest) = line.split_at(
+            line.iter()
+                .position(|byte| byte.is_ascii_whitespace() || b"\"'".contains(byte))
+                .unwrap_or(line.len()),
+        );
         let mut argument = plain.to_vec();
         line = match rest {
             [quote @ (b'"' | b'\''), quoted @ ..] => unquote(*quote, quoted, &mut argument)?,
@@ -192,8 +194,10 @@ fn is_http(name: &[u8]) -> bool {
 }
 
 fn length(digits: &[u8], label: &str) -> RedisResult<usize> {
-    let length = integer(digits).ok().filter(|length| *length <= PROTOCOL_LENGTH_MAX);
-    length.ok_or_else(|| malformed(&format!("invalid {label} length")))
+    integer(digits)
+        .ok()
+        .filter(|length| *length <= PROTOCOL_LENGTH_MAX)
+        .ok_or_else(|| malformed(&format!("invalid {label} length")))
 }
 
 fn malformed(reason: &str) -> RedisError {

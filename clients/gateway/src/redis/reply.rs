@@ -5,7 +5,7 @@ use std::fmt::{Display, Write as _};
 
 use bytes::{Bytes, BytesMut};
 
-use crate::redis::error::{RedisError, RedisResult};
+use crate::redis::error::{CommandResult, RedisError};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RespVersion {
@@ -14,7 +14,7 @@ pub(crate) enum RespVersion {
 }
 
 /// A reply, using the RESP3 types. For RESP2 it is encoded as the closest available type.
-#[derive(Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum RespReply {
     Status(&'static str),
     /// The status reply of a script. It contains no line break.
@@ -61,11 +61,6 @@ impl RespReply {
     /// is checked before encoding.
     pub(crate) fn bytes(&self) -> usize {
         let payload = match self {
-            RespReply::Status(_)
-            | RespReply::Boolean(_)
-            | RespReply::Integer(_)
-            | RespReply::Null
-            | RespReply::NullArray => 0,
             RespReply::Error(error) => error.bytes(),
             RespReply::StatusText(text) => text.len(),
             RespReply::Bulk(bytes)
@@ -76,6 +71,7 @@ impl RespReply {
             | RespReply::Set(items)
             | RespReply::Map(items)
             | RespReply::Pairs(items) => items.iter().map(RespReply::bytes).sum(),
+            _ => 0,
         };
         size_of::<RespReply>() + payload
     }
@@ -172,8 +168,8 @@ impl<T: Into<RespReply>> From<Option<T>> for RespReply {
     }
 }
 
-impl From<RedisResult<RespReply>> for RespReply {
-    fn from(outcome: RedisResult<RespReply>) -> RespReply {
+impl From<CommandResult> for RespReply {
+    fn from(outcome: CommandResult) -> RespReply {
         outcome.unwrap_or_else(RespReply::Error)
     }
 }

@@ -51,7 +51,7 @@ use crate::{
     redis::{
         arguments::{integer, is_flush_mode, keyword},
         commands::{CommandCall, counted_keys},
-        error::{ErrorKind, RedisError, RedisResult},
+        error::{CommandResult, ErrorKind, RedisError, RedisResult},
         keys::{KeySet, KeySlot},
         reply::RespReply,
     },
@@ -179,7 +179,7 @@ impl ScriptEngine {
 
 /// The handler of the script commands in the command table. Only a script can reach it, because
 /// [`CommandCall::execute`] runs these commands for a connection.
-pub(crate) fn reject(_: &mut KeySet<'_>, _: &[Bytes]) -> RedisResult<RespReply> {
+pub(crate) fn reject(_: &mut KeySet<'_>, _: &[Bytes]) -> CommandResult {
     Err(NOT_IN_SCRIPT)
 }
 
@@ -197,9 +197,10 @@ impl TokenScripts {
             return Err(RedisError::new("ERR Number of keys can't be negative"));
         }
         let (keys, arguments) = counted_keys(&args[1..])?;
-        let script = match is_digest {
-            true => self.cache.lock().find(&args[0]).ok_or(NO_SCRIPT)?,
-            false => self.cache.lock().insert(&args[0], false)?,
+        let script = if is_digest {
+            self.cache.lock().find(&args[0]).ok_or(NO_SCRIPT)?
+        } else {
+            self.cache.lock().insert(&args[0], false)?
         };
         let is_read_only = command.ends_with("_RO");
         if is_read_only && script.declares_writes == Some(true) {
@@ -214,7 +215,8 @@ impl TokenScripts {
                 "the script writes, but the token has no write permission on this database",
             ))
         };
-        let (keys, arguments) = (keys.to_vec(), arguments.to_vec());
+        let keys = keys.to_vec();
+        let arguments = arguments.to_vec();
         Ok(ScriptAction::Run(ScriptInput { script, keys, arguments, write_error }))
     }
 
@@ -235,8 +237,11 @@ impl TokenScripts {
             }
             ("KILL", []) => {
                 let running = self.running.lock();
-                let slow = running.iter().filter_map(Weak::upgrade);
-                let slow: Vec<_> = slow.filter(|run| run.age() >= KILLABLE_AFTER).collect();
+                let slow: Vec<_> = running
+                    .iter()
+                    .filter_map(Weak::upgrade)
+                    .filter(|run| run.age() >= KILLABLE_AFTER)
+                    .collect();
                 if slow.is_empty() {
                     return Err(RedisError::new("NOTBUSY No scripts in execution right now."));
                 }
@@ -262,7 +267,7 @@ impl ScriptCall {
 
     /// Runs the command on keys in memory. Unlike other commands, a script that fails may have
     /// edited keys, and these edits must be committed.
-    pub(crate) async fn execute(&self, keys: &mut KeySet<'_>) -> RedisResult<RespReply> {
+    pub(crate) async fn execute(&self, keys: &mut KeySet<'_>) -> CommandResult {
         match self.action.as_ref().map_err(Clone::clone)? {
             ScriptAction::Run(input) => {
                 if let Some(error) = self.final_error.get() {
@@ -291,7 +296,7 @@ impl ScriptCall {
         }
     }
 
-    async fn run(&self, input: ScriptInput, keys: &mut KeySet<'_>) -> RedisResult<RespReply> {
+    async fn run(&self, input: ScriptInput, keys: &mut KeySet<'_>) -> CommandResult {
         keys.require_strong("EVAL")?;
         // the script works on copies, so a script that is stopped changes nothing
         let now_ms = keys.now_ms;
@@ -304,7 +309,8 @@ impl ScriptCall {
         let outcome = self.on_worker(run).await?;
         for (key, edited) in outcome.edited {
             let slot = keys.at_mut(&key);
-            (slot.entry, slot.edit) = (edited.entry, edited.edit);
+            slot.entry = edited.entry;
+            slot.edit = edited.edit;
         }
         outcome.reply
     }

@@ -21,8 +21,11 @@ use crate::{
     redis::{
         RedisGateway,
         arguments::{apply_leading_options, integer, sets_staleness_bound},
-        commands::{CommandAction, CommandCall, TransactionCommand},
-        error::{ErrorKind, RedisError, RedisResult},
+        commands::{
+            CommandAction::{Data, Listing, Session, Stateless, Transaction, Unauthenticated},
+            CommandCall, TransactionCommand,
+        },
+        error::{CommandResult, ErrorKind, RedisError, RedisResult},
         gateway::check_database,
         pipeline::PipelineState,
         reply::{RespReply, RespVersion},
@@ -114,7 +117,7 @@ impl<'a> RedisSession<'a> {
     }
 
     /// Fetches the token in an AUTH or HELLO command from the cluster.
-    pub(crate) async fn look_up_token(&self, argv: &[Bytes]) -> RedisResult<()> {
+    pub(crate) async fn look_up_token(&self, argv: &[Bytes]) -> RedisResult {
         let is = |argument: &Bytes, name: &str| argument.eq_ignore_ascii_case(name.as_bytes());
         let token = match argv {
             [name, .., token] if is(name, "AUTH") => Some(token),
@@ -170,7 +173,7 @@ impl<'a> RedisSession<'a> {
         }
         let mut call = CommandCall::new(argv, options, self.sequence)?;
         call.is_bound_explicit = is_bound_explicit;
-        if matches!(call.command.action, CommandAction::Unauthenticated(_)) {
+        if matches!(call.command.action, Unauthenticated(_)) {
             return Ok(call);
         }
         let grant = self.login.as_ref().ok_or(RedisError::NO_AUTH)?;
@@ -192,10 +195,7 @@ impl<'a> RedisSession<'a> {
 
     /// Runs one or more of the first `calls`, which are data commands on any keys, so that they
     /// take effect in order. Returns their replies.
-    pub(crate) async fn run_next_step(
-        &self,
-        calls: &[Arc<CommandCall>],
-    ) -> Vec<RedisResult<RespReply>> {
+    pub(crate) async fn run_next_step(&self, calls: &[Arc<CommandCall>]) -> Vec<CommandResult> {
         let calls = leading_alike(calls);
         loop {
             let Some(step) = self.pipeline.lock().combine(calls) else { break };
@@ -210,7 +210,7 @@ impl<'a> RedisSession<'a> {
                 }
                 Err(error) if error.is_uncertain() => {
                     self.pipeline.lock().record_unavailable();
-                    return combined.iter().map(|_| Err(error.clone())).collect();
+                    return vec![Err(error); combined.len()];
                 }
                 Err(_) => self.pipeline.lock().shrink(step),
             }
@@ -229,10 +229,7 @@ impl<'a> RedisSession<'a> {
 
     /// Runs one or more of the first `calls`, which are data commands that name the same keys, and
     /// returns their replies.
-    pub(crate) async fn run_leading(
-        &self,
-        calls: &[Arc<CommandCall>],
-    ) -> Vec<RedisResult<RespReply>> {
+    pub(crate) async fn run_leading(&self, calls: &[Arc<CommandCall>]) -> Vec<CommandResult> {
         let calls = leading_alike(calls);
         let right = calls.iter().filter_map(|call| call.right()).max();
         let run = pin!(async {
@@ -258,7 +255,7 @@ impl<'a> RedisSession<'a> {
         });
         let outcome = self.while_permitted(right, run).await;
         self.record_replies(outcome.iter().flatten());
-        outcome.unwrap_or_else(|error| calls.iter().map(|_| Err(error.clone())).collect())
+        outcome.unwrap_or_else(|error| vec![Err(error); calls.len()])
     }
 
     /// Returns true if a command should run again, because it has failed without effect and the
@@ -287,7 +284,7 @@ impl<'a> RedisSession<'a> {
     }
 
     /// Records the size of the largest successful reply, which weights the token's next commands.
-    fn record_replies<'r>(&self, replies: impl Iterator<Item = &'r RedisResult<RespReply>>) {
+    fn record_replies<'r>(&self, replies: impl Iterator<Item = &'r CommandResult>) {
         if let Some(bytes) = replies.flatten().map(RespReply::bytes).max() {
             self.connection.account().record_response(bytes);
         }
@@ -310,20 +307,21 @@ impl<'a> RedisSession<'a> {
         }
     }
 
-    fn recheck_permission(&self, right: Option<Right>) -> RedisResult<()> {
-        let grant = self.login.as_ref().and_then(|grant| self.gateway.tokens.revalidate(grant));
-        let grant = grant.ok_or(RedisError::NO_AUTH)?;
+    fn recheck_permission(&self, right: Option<Right>) -> RedisResult {
+        let grant = self
+            .login
+            .as_ref()
+            .and_then(|grant| self.gateway.tokens.revalidate(grant))
+            .ok_or(RedisError::NO_AUTH)?;
         check_permission(&grant, right, &self.gateway.databases[self.database])
     }
 
     /// Runs or queues the result of [`RedisSession::admit`] while no other command of the
     /// connection runs.
-    pub(crate) async fn run_alone(
-        &mut self,
-        admitted: RedisResult<CommandCall>,
-    ) -> RedisResult<RespReply> {
+    pub(crate) async fn run_alone(&mut self, admitted: RedisResult<CommandCall>) -> CommandResult {
         if admitted.as_ref().err() == Some(&RedisError::arity("EXEC")) {
-            (self.multi, self.watched) = (None, KeyVersions::new());
+            self.multi = None;
+            self.watched.clear();
             return Err(RedisError::new(
                 "EXECABORT Transaction discarded because of: wrong number of arguments for \
                  'exec' command",
@@ -338,26 +336,20 @@ impl<'a> RedisSession<'a> {
         }
         let call = admitted?;
         match call.command.action {
-            CommandAction::Unauthenticated(run) | CommandAction::Session(run) => {
-                run(self, call.arguments())
-            }
-            CommandAction::Stateless(run) => run(call.arguments(), now_ms(&self.gateway.client)),
-            CommandAction::Data(..) => {
+            Unauthenticated(run) | Session(run) => run(self, call.arguments()),
+            Stateless(run) => run(call.arguments(), now_ms(&self.gateway.client)),
+            Data(..) => {
                 self.run_leading(&[Arc::new(call)]).await.pop().expect("at least one command runs")
             }
-            CommandAction::Listing(listing) => {
+            Listing(listing) => {
                 let run = async { listing.run(&self.store(&call).await?, call.arguments()).await };
                 self.while_permitted(call.right(), run).await
             }
-            CommandAction::Transaction(step) => self.transaction(step, &call).await,
+            Transaction(step) => self.transaction(step, &call).await,
         }
     }
 
-    async fn transaction(
-        &mut self,
-        step: TransactionCommand,
-        call: &CommandCall,
-    ) -> RedisResult<RespReply> {
+    async fn transaction(&mut self, step: TransactionCommand, call: &CommandCall) -> CommandResult {
         match (step, self.multi.is_some()) {
             (TransactionCommand::Multi, true) => {
                 Err(RedisError::new("ERR MULTI calls can not be nested"))
@@ -388,15 +380,17 @@ impl<'a> RedisSession<'a> {
                 Ok(RespReply::OK)
             }
             (TransactionCommand::Discard, true) => {
-                (self.multi, self.watched) = (None, KeyVersions::new());
+                self.multi = None;
+                self.watched.clear();
                 Ok(RespReply::OK)
             }
             (TransactionCommand::Exec, true) => {
                 let watched = std::mem::take(&mut self.watched);
-                let multi =
-                    self.multi.take().filter(|multi| !multi.is_aborted && !multi.is_rejected);
-                let multi =
-                    multi.ok_or("EXECABORT Transaction discarded because of previous errors.")?;
+                let multi = self
+                    .multi
+                    .take()
+                    .filter(|multi| !multi.is_aborted && !multi.is_rejected)
+                    .ok_or("EXECABORT Transaction discarded because of previous errors.")?;
                 self.execute(multi, watched, call).await
             }
         }
@@ -408,9 +402,9 @@ impl<'a> RedisSession<'a> {
         multi: QueuedTransaction,
         watched: KeyVersions,
         exec: &CommandCall,
-    ) -> RedisResult<RespReply> {
+    ) -> CommandResult {
         let mut stored = multi.calls.clone();
-        stored.retain(|call| !matches!(call.command.action, CommandAction::Session(_)));
+        stored.retain(|call| !matches!(call.command.action, Session(_)));
         let right = stored.iter().filter_map(|call| call.right()).max();
         let selected = self.database;
         self.database = multi.target.unwrap_or(selected);
@@ -421,7 +415,7 @@ impl<'a> RedisSession<'a> {
         let Some(replies) = outcome? else { return Ok(RespReply::NullArray) };
         let mut replies = replies.into_iter();
         Ok(RespReply::array(multi.calls.iter().map(|call| match call.command.action {
-            CommandAction::Session(run) => run(self, call.arguments()),
+            Session(run) => run(self, call.arguments()),
             _ => replies.next().expect("one reply per command"),
         })))
     }
@@ -429,8 +423,8 @@ impl<'a> RedisSession<'a> {
     async fn store(&self, call: &CommandCall) -> RedisResult<DatabaseHandle<'_>> {
         let RedisSession { gateway, history, .. } = self;
         let name = &gateway.databases[self.database];
-        let found = gateway.client.bucket_named(name).await;
-        let (mut bucket, mut definition) = found.map_err(RedisError::from_read)?;
+        let (mut bucket, mut definition) =
+            gateway.client.bucket_named(name).await.map_err(RedisError::from_read)?;
         if check_database(&definition).is_err()
             && let Some(revised) = Box::pin(gateway.client.revised_bucket(name, &definition)).await
         {
@@ -495,23 +489,21 @@ impl<'a> RedisSession<'a> {
 }
 
 impl QueuedTransaction {
-    fn queue(&mut self, call: CommandCall, databases: usize) -> RedisResult<RespReply> {
+    fn queue(&mut self, call: CommandCall, databases: usize) -> CommandResult {
         if self.is_rejected {
             return Err(RedisError::unsupported(
                 "MULTI was rejected, so commands are ignored until EXEC or DISCARD",
             ));
         }
         match call.command.action {
-            CommandAction::Data(..)
-                if *self.target.get_or_insert(self.selected) != self.selected =>
-            {
+            Data(..) if *self.target.get_or_insert(self.selected) != self.selected => {
                 return Err(RedisError::unsupported("a transaction can use only one database"));
             }
-            CommandAction::Session(_) if call.command.name == "SELECT" => {
+            Session(_) if call.command.name == "SELECT" => {
                 let index = integer(&call.arguments()[0]).ok().filter(|index| *index < databases);
                 self.selected = index.unwrap_or(self.selected);
             }
-            CommandAction::Data(..) | CommandAction::Stateless(_) | CommandAction::Session(_) => {}
+            Data(..) | Stateless(_) | Session(_) => {}
             _ => return Err(RedisError::new("ERR Command not allowed inside a transaction")),
         }
         self.bytes += size_of::<CommandCall>() + size_of_val(call.arguments());
@@ -535,7 +527,7 @@ fn leading_alike(calls: &[Arc<CommandCall>]) -> &[Arc<CommandCall>] {
 }
 
 /// Checks that the token has `right` on the bucket, if the command needs one.
-fn check_permission(grant: &TokenGrant, right: Option<Right>, bucket: &str) -> RedisResult<()> {
+fn check_permission(grant: &TokenGrant, right: Option<Right>, bucket: &str) -> RedisResult {
     let Some(right) = right.filter(|right| !grant.allows(*right, bucket)) else { return Ok(()) };
     let remedy = format!("create a token with `atoll serve token create NAME --allow {right}`");
     Err(ErrorKind::NotPermitted.error(format_args!(

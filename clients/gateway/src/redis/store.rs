@@ -31,9 +31,8 @@ use crate::{
         RedisGateway,
         budget::MemoryReservation,
         commands::CommandCall,
-        error::{RedisError, RedisResult},
+        error::{CommandResult, RedisError, RedisResult},
         keys::{KeySet, KeySlot},
-        reply::RespReply,
         selection::Selection,
     },
 };
@@ -80,7 +79,7 @@ pub(crate) struct LoadedKeys<'a> {
 
 impl<'a> DatabaseHandle<'a> {
     /// Runs a data command.
-    pub(crate) async fn run(&self, call: CommandCall) -> RedisResult<RespReply> {
+    pub(crate) async fn run(&self, call: CommandCall) -> CommandResult {
         self.run_leading(&[Arc::new(call)]).await?.pop().expect("at least one command runs")
     }
 
@@ -89,7 +88,7 @@ impl<'a> DatabaseHandle<'a> {
     pub(crate) async fn run_leading(
         &self,
         calls: &[Arc<CommandCall>],
-    ) -> RedisResult<Vec<RedisResult<RespReply>>> {
+    ) -> RedisResult<Vec<CommandResult>> {
         if self.kind == Kind::Strong {
             return Box::pin(self.run_leading_strong(calls)).await;
         }
@@ -127,7 +126,9 @@ impl<'a> DatabaseHandle<'a> {
     ) -> RedisResult<LoadedKeys<'a>> {
         self.gateway.time_reports.ensure_recent(&self.gateway.client).await;
         let now_ms = now_ms(&self.gateway.client);
-        let (mut slots, mut reads, mut rows) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut slots = BTreeMap::new();
+        let mut reads = BTreeMap::new();
+        let mut rows = BTreeMap::new();
         let budget = Mutex::new(LoadBudget::new(MemoryReservation::new(self.connection)));
         let fan_out = if self.kind == Kind::Strong { STRONG_FAN_OUT_MAX } else { FAN_OUT_MAX };
         for names in Vec::from_iter(names).chunks(fan_out) {

@@ -87,8 +87,9 @@ impl TokenSource for Client {
         known_digest: u64,
         via: Option<NodeId>,
     ) -> BoxFuture<'a, Result<TokenLookup, String>> {
-        let lookup = self.look_up_tokens(hashes, known_digest, via, QUERY_TIMEOUT);
-        lookup.map_err(|error| error.to_string()).boxed()
+        self.look_up_tokens(hashes, known_digest, via, QUERY_TIMEOUT)
+            .map_err(|error| error.to_string())
+            .boxed()
     }
 
     fn change(&self, change: TokenChange) -> BoxFuture<'_, Result<(), String>> {
@@ -151,8 +152,10 @@ impl TokenStore {
     /// Returns a store that accepts only one new token, and that token. It may write all buckets
     /// that the client may, with these default options.
     pub(crate) fn private(client: Arc<Client>, options: String) -> (TokenStore, String) {
-        let (store, token) = (TokenStore::without_refreshes(client), generate_token());
-        let (name, all) = ("private".into(), TokenGrant::unregistered(&token, Right::Write));
+        let store = TokenStore::without_refreshes(client);
+        let token = generate_token();
+        let name = "private".into();
+        let all = TokenGrant::unregistered(&token, Right::Write);
         let grant = TokenGrant { name, options, ..all };
         let mut cache = store.0.cache.write();
         cache.grants.insert(grant.hash, Arc::new(grant));
@@ -211,7 +214,7 @@ impl TokenStore {
         self.0.wake.notify_one();
         let _ = timeout(LOOKUP_WAIT, outcome.changed()).await;
         let has_succeeded = *outcome.borrow() == Some(true);
-        if has_succeeded && !self.is_unavailable() { Ok(()) } else { Err(TokensUnavailable) }
+        (has_succeeded && !self.is_unavailable()).ok_or(TokensUnavailable)
     }
 
     /// Waits briefly if a refresh is overdue, for example because the process was not scheduled.
@@ -324,7 +327,8 @@ async fn run_cross_checks(shared: Weak<Shared>) {
     loop {
         sleep(CROSS_CHECK_INTERVAL).await;
         let Some(shared) = shared.upgrade() else { return };
-        let (hashes, members) = (shared.cached_hashes(), shared.source.members());
+        let hashes = shared.cached_hashes();
+        let members = shared.source.members();
         if !shared.is_in_use.swap(false, Relaxed) || hashes.is_empty() || members.is_empty() {
             continue;
         }
@@ -371,7 +375,8 @@ impl Shared {
         // Replace the state instead of joining it, because a restore may have dropped tokens.
         self.update(|cache| {
             access.join(&cache.access.removals());
-            (cache.access, cache.digest) = (access, digest);
+            cache.access = access;
+            cache.digest = digest;
             true
         });
         Ok(())
@@ -404,7 +409,8 @@ impl Shared {
         if !change(&mut cache) {
             return;
         }
-        let (access, now_ms) = (&cache.access, self.source.now_ms());
+        let access = &cache.access;
+        let now_ms = self.source.now_ms();
         let valid =
             access.tokens().iter().filter(|(_, token)| access.is_token_valid(token, now_ms));
         let grants: BTreeMap<_, _> = valid

@@ -68,9 +68,10 @@ impl JsonReader {
             }
             self.input.consume(1);
         }
-        match self.is_in_array {
-            true => Err(malformed(self.next_line, "the input is truncated; its array has no end")),
-            false => Ok(None),
+        if self.is_in_array {
+            Err(malformed(self.next_line, "the input is truncated; its array has no end"))
+        } else {
+            Ok(None)
         }
     }
 
@@ -78,10 +79,13 @@ impl JsonReader {
     /// the opening brace, so that a broken line does not take the next ones with it.
     fn read_record(&mut self, first: u8) -> io::Result<()> {
         self.text.clear();
-        let (mut nesting, mut printed) = (Nesting::default(), 0usize);
+        let mut nesting = Nesting::default();
+        let mut printed = 0usize;
         let mut spans_lines = self.is_in_array;
         loop {
-            let (input, mut length, mut is_complete) = (self.input.fill_buf()?, 0, false);
+            let input = self.input.fill_buf()?;
+            let mut length = 0;
+            let mut is_complete = false;
             for &byte in input {
                 let is_outside = nesting.depth == 0 && !nesting.is_in_string;
                 spans_lines |= byte == b'\n' && printed == 1 && first == b'{';
@@ -124,8 +128,10 @@ impl RecordSource for JsonReader {
 /// Parses a JSON object. Its values keep their text, and thus all their digits.
 pub(super) fn members(text: &str) -> Result<Fields<'_>, String> {
     let mut parser = serde_json::Deserializer::from_str(text);
-    let fields = parser.deserialize_map(Members).and_then(|fields| parser.end().map(|()| fields));
-    fields.map_err(|error| format!("malformed JSON: {error} of the record"))
+    parser
+        .deserialize_map(Members)
+        .and_then(|fields| parser.end().map(|()| fields))
+        .map_err(|error| format!("malformed JSON: {error} of the record"))
 }
 
 struct Members;

@@ -3,7 +3,10 @@
 use std::borrow::Cow;
 
 use atoll_client::{
-    ExportEntry, ExportSibling, ExportValue, Kind, bucket::Definition, public_kind, row_key,
+    ExportEntry, ExportSibling, ExportValue,
+    Kind::{self, Counter, Flag, Lww, Map, Max, Register, Set, Strong},
+    bucket::Definition,
+    public_kind, row_key,
 };
 use bytes::Bytes;
 use serde_json::value::RawValue;
@@ -61,14 +64,15 @@ impl Mapping {
 
     /// Checks that the mapping has what this kind of bucket needs.
     pub(super) fn check(&self, bucket: &Definition) -> Result<(), String> {
-        let (name, kind) = (&bucket.name, public_kind(bucket));
-        let problem = match (kind, bucket.layout.sorted && kind != Kind::Set) {
+        let name = &bucket.name;
+        let kind = public_kind(bucket);
+        let problem = match (kind, bucket.layout.sorted && kind != Set) {
             (_, true) if self.sort.is_empty() => "is sorted; name the sort key with --sort",
             (_, false) if !self.sort.is_empty() => "has no sort keys; omit --sort",
-            (Kind::Counter | Kind::Max, _) if self.value.is_none() => {
+            (Counter | Max, _) if self.value.is_none() => {
                 "holds numbers; name their field with --value"
             }
-            (Kind::Set, _) if self.value.is_none() => {
+            (Set, _) if self.value.is_none() => {
                 "holds sets; name the field of the elements with --value"
             }
             _ => return Ok(()),
@@ -104,13 +108,14 @@ impl Mapping {
             _ => ExportEntry { key, value, expires_ms },
         };
         let kind = public_kind(bucket);
-        if let (Kind::Set, Some(cell)) = (kind, &selected) {
+        if let (Set, Some(cell)) = (kind, &selected) {
             let row = |element: Vec<u8>| entry(row_key::encode(&key, &element), ExportValue::Flag);
             return Ok(elements(cell)?.into_iter().map(row).map(Wanted::Entry).collect());
         }
-        let key = match bucket.layout.sorted {
-            true => row_key::encode(&key, &self.join(&fields, &self.sort)?),
-            false => key.into(),
+        let key = if bucket.layout.sorted {
+            row_key::encode(&key, &self.join(&fields, &self.sort)?)
+        } else {
+            key.into()
         };
         Ok(vec![match value(kind, &fields, selected.as_deref())? {
             Some(value) => Wanted::Entry(entry(key, value)),
@@ -181,21 +186,19 @@ fn value(
         text.trim().parse::<i64>().map_err(|_| format!("`{text:.60}` is not a 64-bit integer"))
     };
     Ok(Some(match (kind, selected) {
-        (Kind::Register, _) => {
+        (Register, _) => {
             ExportValue::Register(vec![ExportSibling { value: bytes()?, expires_ms: None }])
         }
-        (Kind::Lww, _) => ExportValue::Lww(bytes()?),
-        (Kind::Strong, _) => ExportValue::Strong(bytes()?),
-        (Kind::Counter, _) => ExportValue::Counter(integer()?.into()),
-        (Kind::Max, _) => ExportValue::Max(integer()?),
-        (Kind::Flag, Some(cell))
-            if cell.convert(FieldType::Boolean, None)?.to_text()? != "true" =>
-        {
+        (Lww, _) => ExportValue::Lww(bytes()?),
+        (Strong, _) => ExportValue::Strong(bytes()?),
+        (Counter, _) => ExportValue::Counter(integer()?.into()),
+        (Max, _) => ExportValue::Max(integer()?),
+        (Flag, Some(cell)) if cell.convert(FieldType::Boolean, None)?.to_text()? != "true" => {
             return Ok(None);
         }
-        (Kind::Flag | Kind::Set, _) => ExportValue::Flag,
-        (Kind::Map, Some(cell)) => map(&json::members(&cell.to_text()?)?)?,
-        (Kind::Map, None) => map(record)?,
+        (Flag | Set, _) => ExportValue::Flag,
+        (Map, Some(cell)) => map(&json::members(&cell.to_text()?)?)?,
+        (Map, None) => map(record)?,
     }))
 }
 
@@ -203,13 +206,15 @@ fn value(
 fn map(fields: &Fields) -> Result<ExportValue, String> {
     let mut entries = Vec::with_capacity(fields.len());
     for (name, cell) in fields.iter().rev().filter(|(_, cell)| !cell.is_null()) {
-        let (key, value) = (Bytes::copy_from_slice(name.as_bytes()), cell.to_bytes()?);
+        let key = Bytes::copy_from_slice(name.as_bytes());
+        let value = cell.to_bytes()?;
         entries.push(ExportEntry { key, value: ExportValue::Lww(value.into()), expires_ms: None });
     }
     entries.sort_by(|a, b| a.key.cmp(&b.key));
     entries.dedup_by(|a, b| a.key == b.key);
-    match entries.is_empty() {
-        true => Err("a map needs at least one field".into()),
-        false => Ok(ExportValue::Map(entries)),
+    if entries.is_empty() {
+        Err("a map needs at least one field".into())
+    } else {
+        Ok(ExportValue::Map(entries))
     }
 }

@@ -14,7 +14,8 @@ impl SeenKeys {
     /// Adds a key. Returns false if it was added before.
     pub(super) fn insert(&mut self, key: &[u8]) -> bool {
         let hash = xxh3_128(key);
-        let (list, rest) = (&mut self.0[usize::from((hash >> u64::BITS) as u16)], hash as u64);
+        let list = &mut self.0[usize::from((hash >> u64::BITS) as u16)];
+        let rest = hash as u64;
         let Err(position) = list.binary_search(&rest) else { return false };
         if list.len() == list.capacity() {
             list.reserve_exact(list.len() / 8 + 4);

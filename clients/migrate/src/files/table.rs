@@ -189,8 +189,9 @@ fn same_name(a: &str, b: &str) -> bool {
 
 fn no_column(name: &str, header: &[String]) -> String {
     let row = String::from_iter(header.join(", ").chars().take(300));
-    let other = [(';', "';'"), ('\t', "tab"), ('|', "'|'"), (',', ",")].into_iter();
-    let mut other = other.filter(|(it, _)| header.iter().any(|name| name.contains(*it)));
+    let mut other = [(';', "';'"), ('\t', "tab"), ('|', "'|'"), (',', ",")]
+        .into_iter()
+        .filter(|(it, _)| header.iter().any(|name| name.contains(*it)));
     let advice = match other.next() {
         _ if header.is_empty() => return "the input is empty; expected a header".into(),
         Some((_, delimiter)) => {
@@ -209,7 +210,8 @@ fn unescape_cqlsh(cell: &str) -> Cow<'_, str> {
     if !cell.contains('\\') {
         return cell.into();
     }
-    let (mut text, mut rest) = (String::new(), cell);
+    let mut text = String::new();
+    let mut rest = cell;
     while let Some((before, escape)) = rest.split_once('\\') {
         let code = || u8::from_str_radix(escape.strip_prefix('x')?.get(..2)?, 16).ok();
         let (character, length) = match escape.chars().next() {

@@ -300,8 +300,11 @@ impl Side<'_> {
         if first.next == 0 || elements.is_empty() {
             return Ok(elements.keys().map(|name| first.elements.get(name).cloned()).collect());
         }
-        let get = |name| self.command(collection.get).arg(name).clone();
-        let replies: Vec<Value> = self.query(Vec::from_iter(elements.keys().map(get))).await?;
+        let replies: Vec<Value> = self
+            .query(Vec::from_iter(
+                elements.keys().map(|name| self.command(collection.get).arg(name).clone()),
+            ))
+            .await?;
         let value = |reply| match reply {
             Value::BulkString(bytes) => Some(bytes),
             Value::Int(1) => Some(b"1".into()),

@@ -101,13 +101,12 @@ impl Source {
         {
             let counts: String = info.get(name).unwrap_or_default();
             let mut counts = counts.split(',').filter_map(|pair| pair.split_once('='));
-            match name == database {
-                true => {
-                    self.has_expiring_fields |= counts.any(|(name, count)| {
-                        ["subexpiry", "keys_with_volatile_items"].contains(&name) && count != "0"
-                    });
-                }
-                false => drop(self.other_databases.insert(name.clone())),
+            if name == database {
+                self.has_expiring_fields |= counts.any(|(name, count)| {
+                    ["subexpiry", "keys_with_volatile_items"].contains(&name) && count != "0"
+                });
+            } else {
+                self.other_databases.insert(name.clone());
             }
         }
         let time = cmd("TIME").query_async::<(u64, u64)>(&mut shard).await;

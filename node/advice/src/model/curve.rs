@@ -61,7 +61,8 @@ impl Curve {
         let mut below = self.at_zero as f64;
         if ms > 0.0 {
             let last = bucket(ms);
-            let (from, to) = (lower_edge(last), lower_edge(last + 1));
+            let from = lower_edge(last);
+            let to = lower_edge(last + 1);
             let within = ((ms - from) / (to - from)).clamp(0.0, 1.0);
             below += self.counts[..last].iter().sum::<u64>() as f64;
             below += self.counts[last] as f64 * within;
@@ -77,7 +78,8 @@ impl Curve {
         }
         let mut highest = 0.0;
         for (index, count) in self.counts.iter().enumerate().filter(|(_, count)| **count > 0) {
-            let (from, to) = (lower_edge(index), lower_edge(index + 1));
+            let from = lower_edge(index);
+            let to = lower_edge(index + 1);
             if left <= *count as f64 {
                 return from + (to - from) * left / *count as f64;
             }

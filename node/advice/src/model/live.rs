@@ -90,7 +90,8 @@ impl<'a> MeasuredLatencies<'a> {
     /// Builds the model of a bucket. Returns `None` if there are too few samples, or if no node is
     /// up.
     pub fn new(view: &'a View, placement: ModelPlacement, samples: &'a HopSamples) -> Option<Self> {
-        let (paths, strategy) = (paths(view, samples)?, ReadStrategy::Fewest);
+        let paths = paths(view, samples)?;
+        let strategy = ReadStrategy::Fewest;
         let model = MeasuredLatencies { view, placement, samples, paths, strategy };
         let mut rng = SmallRng::seed_from_u64(1);
         let delay = default_hedge_delay(&model.simulation(Fault::None)?, &mut rng);
@@ -124,15 +125,21 @@ impl<'a> MeasuredLatencies<'a> {
         let MeasuredLatencies { view, placement, samples, .. } = *self;
         let phases = fault.phases();
         let [writers, readers] = phases.map(|phase| {
-            let is_up = |node: &NodeId| !samples.down.contains(node) && !phase.is_down(*node);
-            Vec::from_iter(view.member_ids().filter(is_up))
+            Vec::from_iter(
+                view.member_ids()
+                    .filter(|node| !samples.down.contains(node) && !phase.is_down(*node)),
+            )
         });
         let takes_writes = |node: &NodeId| {
             writers.contains(node) && !samples.isolated.contains(node) && !fault.is_isolated(*node)
         };
         let current_owners = |partition| {
-            let owners = view.owners(partition).of(placement.replication);
-            owners.lists().next().copied().expect("a partition has owners")
+            view.owners(partition)
+                .of(placement.replication)
+                .lists()
+                .next()
+                .copied()
+                .expect("a partition has owners")
         };
         let lists: Vec<OwnerList> = view.partitions().all().map(current_owners).collect();
         let shape = |list: &OwnerList| list.entries().map(|(_, id)| id).collect::<Vec<_>>();
@@ -216,7 +223,8 @@ impl LatencyModel for Simulation<'_> {
             None => [f64::INFINITY; 2],
         };
         for (index, (owner, datacenter)) in order.into_iter().enumerate() {
-            let ([write, ack], [read, response]) = (draw(WRITE, owner), draw(READ, owner));
+            let [write, ack] = draw(WRITE, owner);
+            let [read, response] = draw(READ, owner);
             trial.hops[index] = WarsLatencies { write, ack, read, response };
             trial.datacenters[index] = datacenter;
         }

@@ -31,7 +31,8 @@ impl OneWaySplitter {
     /// Fits the distribution to round-trip times, which must be sorted and not empty.
     pub fn fit(round_trips: &[f64]) -> OneWaySplitter {
         // Exclude the slowest 2 %, so that outliers do not use up the bins.
-        let (minimum, maximum) = (round_trips[0], round_trips[round_trips.len() * 49 / 50]);
+        let minimum = round_trips[0];
+        let maximum = round_trips[round_trips.len() * 49 / 50];
         let width = (maximum - minimum) / BINS as f64;
         if width <= 0.0 {
             return OneWaySplitter { minimum, width: 0.0, firsts: Vec::new() };

@@ -45,7 +45,8 @@ pub(super) fn paths(view: &View, samples: &HopSamples) -> Option<[Paths; 2]> {
     let [reads, writes] = [&samples.reads, &samples.writes].map(|it| Quantiles::new(view, it));
     let mut paths = [Paths::new(), Paths::new()];
     for pair in up.iter().flat_map(|source| up.iter().map(move |target| (*source, *target))) {
-        let (reading, writing) = (reads.of(pair)?, writes.of(pair)?);
+        let reading = reads.of(pair)?;
+        let writing = writes.of(pair)?;
         let commits = writes.of((pair.1, pair.1))?;
         let is_local = pair.0 == pair.1;
         let is_disk_bound = commits[STEPS / 2] > 4.0 * reading[STEPS / 2];

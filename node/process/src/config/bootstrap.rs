@@ -29,7 +29,8 @@ pub struct BootstrapSettings {
 
 impl BootstrapSettings {
     pub(super) fn new(file: &NodeConfigFile) -> Result<Self, String> {
-        let (expect, replicas) = (file.bootstrap_expect, file.replicas.clone());
+        let expect = file.bootstrap_expect;
+        let replicas = file.replicas.clone();
         if let Some(expect) = expect {
             if !(1..=MEMBERS_MAX).contains(&(expect as usize)) {
                 return Err(format!("bootstrap_expect = {expect}: must be 1 to {MEMBERS_MAX}"));
@@ -57,8 +58,10 @@ impl BootstrapSettings {
         if weight == 0 {
             return Err("weight = 0: must be at least 1".into());
         }
-        let partitions = file.partitions.map_or(Ok(Partitions::DEFAULT), Partitions::new);
-        let partitions = partitions.map_err(|error| format!("invalid `partitions`: {error}"))?;
+        let partitions = file
+            .partitions
+            .map_or(Ok(Partitions::DEFAULT), Partitions::new)
+            .map_err(|error| format!("invalid `partitions`: {error}"))?;
         Ok(BootstrapSettings {
             expect,
             datacenter: file.datacenter,

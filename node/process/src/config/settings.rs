@@ -317,7 +317,8 @@ pub(super) fn suggestion(unknown: &str, known: impl Iterator<Item = String>) -> 
 
 /// Returns the error for a setting that has no value and no default.
 pub(super) fn missing(name: &str) -> String {
-    let (flag, variable) = (name.replace('_', "-"), name.to_uppercase());
+    let flag = name.replace('_', "-");
+    let variable = name.to_uppercase();
     format!(
         "the setting `{name}` is required: pass --{flag}, set ATOLL_{variable}, or add it to the \
          configuration file"

@@ -56,10 +56,12 @@ pub(super) async fn refuse_duplicate(
     let Some(witness) = duplicate::find(view, config.node, &config.join, identity).await else {
         return Ok(());
     };
-    let (node, data) = (config.node, config.data.display());
-    let evidence = match witness == node {
-        true => "it has just responded".to_owned(),
-        false => format!("{witness} has just reached it"),
+    let node = config.node;
+    let data = config.data.display();
+    let evidence = if witness == node {
+        "it has just responded".to_owned()
+    } else {
+        format!("{witness} has just reached it")
     };
     let origin = match original {
         Some(original) => format!("{data} is a copy of {}", original.display()),

@@ -231,9 +231,10 @@ pub fn known_node(config: &NodeConfig) -> Result<Option<NodeId>, NodeRunError> {
 pub(super) fn load_identity(config: &NodeConfig, node: NodeId) -> Result<Identity, ConfigError> {
     let identity =
         Identity::load_for_node(&config.ca, &config.certificate, &config.key, Some(node))?;
-    match identity.is_for_node(node) {
-        true => Ok(identity),
-        false => Err(ConfigError::OtherNode { path: config.certificate.clone(), node }),
+    if identity.is_for_node(node) {
+        Ok(identity)
+    } else {
+        Err(ConfigError::OtherNode { path: config.certificate.clone(), node })
     }
 }
 

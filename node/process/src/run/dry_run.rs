@@ -26,7 +26,8 @@ pub(super) fn check_recoverable(
 }
 
 fn find_loss(directory: &DataDirectory, initial_view: Option<&View>) -> Option<NodeRunError> {
-    let (path, has_peers) = (directory.store(), |view: &View| view.members().len() > 1);
+    let path = directory.store();
+    let has_peers = |view: &View| view.members().len() > 1;
     let store = Arc::new(checkpoint::inspect(&path).ok()?);
     // A node with peers does not need the next step, which scans all damaged key ranges.
     if stored_view(&*store).is_ok_and(|view| view.as_ref().is_some_and(has_peers)) {

@@ -50,7 +50,8 @@ impl Drop for HistoryFile {
 
 async fn save_loop(node: Arc<Node>, path: Arc<Mutex<Option<PathBuf>>>) {
     loop {
-        let (node, path) = (node.clone(), path.clone());
+        let node = node.clone();
+        let path = path.clone();
         let _ = tokio::task::spawn_blocking(move || save(&node, &path, false)).await;
         tokio::time::sleep(SAVE_INTERVAL).await;
     }

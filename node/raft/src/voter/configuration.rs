@@ -75,7 +75,10 @@ impl Voter {
         let is_decided = |metrics: &RaftMetrics<Group>| {
             has_caught_up(metrics) || metrics.state != ServerState::Leader
         };
-        let wait = self.raft.wait(Some(until - Instant::now()));
-        wait.metrics(is_decided, "a new voter").await.is_ok_and(|metrics| has_caught_up(&metrics))
+        self.raft
+            .wait(Some(until - Instant::now()))
+            .metrics(is_decided, "a new voter")
+            .await
+            .is_ok_and(|metrics| has_caught_up(&metrics))
     }
 }

@@ -68,8 +68,11 @@ impl Voter {
         let last_log_id = transfer.last_log_id.map(LogId::into);
         let rpc =
             TransferLeaderRequest::new(transfer.vote.into(), transfer.successor.0, last_log_id);
-        let outcome = self.raft.handle_transfer_leader(rpc).await;
-        outcome.map_err(|error| error.to_string())?.map_err(|refusal| refusal.to_string())
+        self.raft
+            .handle_transfer_leader(rpc)
+            .await
+            .map_err(|error| error.to_string())?
+            .map_err(|refusal| refusal.to_string())
     }
 
     /// Takes over from a leader of Atoll 0.2.0 during a rolling upgrade. That leader asks one voter
@@ -91,8 +94,11 @@ impl Voter {
 
     /// Returns true if this voter learns of a later leader within `limit`.
     async fn wait_for_successor(&self, leader: Vote, limit: Duration) -> bool {
-        let is_replaced = |metrics: &RaftMetrics<Group>| has_successor(metrics, leader);
-        self.raft.wait(Some(limit)).metrics(is_replaced, "a new leader").await.is_ok()
+        self.raft
+            .wait(Some(limit))
+            .metrics(|metrics| has_successor(metrics, leader), "a new leader")
+            .await
+            .is_ok()
     }
 }
 

@@ -72,8 +72,13 @@ impl Voter {
             last_membership: request.configuration.into(),
         };
         let snapshot = Snapshot { meta, snapshot: request.view };
-        let response = self.raft.install_full_snapshot(request.vote.into(), snapshot).await;
-        Ok(response.map_err(|error| error.to_string())?.vote.into())
+        Ok(self
+            .raft
+            .install_full_snapshot(request.vote.into(), snapshot)
+            .await
+            .map_err(|error| error.to_string())?
+            .vote
+            .into())
     }
 
     async fn handle_vote(

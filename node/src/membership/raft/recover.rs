@@ -59,7 +59,8 @@ pub fn single_voter_log(
     at_ms: u64,
 ) -> Result<SingleVoterLog, RecoverError> {
     let member = RaftMember::in_view(view, me).ok_or(RecoverError::NotMember(me))?;
-    let (mut history, mut next) = (Vec::new(), view.clone());
+    let mut history = Vec::new();
+    let mut next = view.clone();
     for command in
         [MembershipCommand::Recovered { by: me }, MembershipCommand::Voters { voters: vec![me] }]
     {

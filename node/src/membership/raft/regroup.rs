@@ -96,11 +96,11 @@ pub(super) async fn regroup_if_needed(
     let calls = others
         .iter()
         .map(|voter| call_voter::<()>(cluster, *voter, RegroupRequest::DiscardVote(view.epoch())));
-    join_all(calls).await.into_iter().collect::<Result<Vec<()>, _>>()?;
+    join_all(calls).await.into_iter().collect::<Result<(), _>>()?;
     discard_vote(shared, membership).await?;
     let new_log =
-        recover::single_voter_log(&membership.disk, &view, me, cluster.time.estimate_ms());
-    let new_log = new_log.map_err(|error| error.to_string())?;
+        recover::single_voter_log(&membership.disk, &view, me, cluster.time.estimate_ms())
+            .map_err(|error| error.to_string())?;
     Ok(membership.adopt(new_log.view, new_log.history, new_log.writes).await?)
 }
 
@@ -122,16 +122,13 @@ pub(super) async fn handle_message(
         RegroupRequest::LogPosition => {
             let stored = membership.read_log().await?;
             let member = membership.raft_member()?;
-            let position = member.map(|member| stored.position(member)).unwrap_or_default();
+            let position = member.map_or_default(|member| stored.position(member));
             to_postcard(&PositionReport { epoch: view.epoch(), position })
         }
-        RegroupRequest::Status => {
-            let status = VoterStatus {
-                has_vote: membership.raft_member()?.is_some(),
-                epoch: cluster.view().epoch(),
-            };
-            to_postcard(&status)
-        }
+        RegroupRequest::Status => to_postcard(&VoterStatus {
+            has_vote: membership.raft_member()?.is_some(),
+            epoch: cluster.view().epoch(),
+        }),
         RegroupRequest::DiscardVote(epoch) => {
             if !view.voters().contains(&from)
                 || !is_better((epoch, from), (view.epoch(), cluster.id))

@@ -36,11 +36,12 @@ pub(super) async fn highest_position(membership: &Membership) -> Result<LogPosit
     let others = living(&view, view.voters().iter().copied().filter(|voter| *voter != cluster.id));
     let position_of = |voter: NodeId| async move {
         // The reply to the start announcement may show that this node needs a new voter ID.
-        match cluster.starts.is_acknowledged_by(voter) && !cluster.failure_detector.is_down(voter) {
-            true => call_voter::<PositionReport>(cluster, voter, RegroupRequest::LogPosition)
+        if cluster.starts.is_acknowledged_by(voter) && !cluster.failure_detector.is_down(voter) {
+            call_voter::<PositionReport>(cluster, voter, RegroupRequest::LogPosition)
                 .await
-                .map_err(|_| voter),
-            false => Err(voter),
+                .map_err(|_| voter)
+        } else {
+            Err(voter)
         }
     };
     let mut highest = LogPosition::default();

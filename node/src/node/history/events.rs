@@ -171,13 +171,13 @@ fn view_changes(earlier: &View, later: &View) -> Vec<Change> {
             changes.push((Kind::Leaving, member.id.0, String::new()));
         }
     }
-    let is_moving = |view: &View| !view.moves().is_empty() || !view.scheduled_moves().is_empty();
     // A short rebalancing can begin and end between two observations.
     let has_moved = || {
         let owners = |view, partition| View::target_owners(view, partition);
         later.partitions().all().any(|at| owners(earlier, at) != owners(later, at))
     };
-    let (was_moving, is_moving) = (is_moving(earlier), is_moving(later));
+    let was_moving = earlier.has_moves();
+    let is_moving = later.has_moves();
     let is_short = !was_moving && !is_moving && has_moved();
     if is_short || !was_moving && is_moving {
         changes.push((Kind::MovesStarted, 0, String::new()));

@@ -59,7 +59,8 @@ fn check_key(name: &str, replicas: &[RegisterReplica], findings: &mut Findings) 
         let first = first.get_or_insert_with(|| sorted.clone());
         if sorted.values != first.values || sorted.context != first.context {
             let ids = |it: &RegisterReplica| Vec::from_iter(it.values.iter().map(|(id, _)| *id));
-            let (current_values, first_values) = (ids(&sorted), ids(first));
+            let current_values = ids(&sorted);
+            let first_values = ids(first);
             let other = first.node;
             report(if current_values == first_values {
                 format!("nodes {other} and {node} have different contexts")

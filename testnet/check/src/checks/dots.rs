@@ -63,11 +63,7 @@ fn may_be_duplicated(reply: &RegisterReply) -> bool {
             effect: FailureEffect::Unknown | FailureEffect::Applied(0),
             ..
         } => true,
-        RegisterReply::Failed {
-            effect: FailureEffect::NotApplied | FailureEffect::Applied(_),
-            ..
-        }
-        | RegisterReply::Found { .. } => false,
         RegisterReply::Stored { maybe_resent, .. } => *maybe_resent,
+        _ => false,
     }
 }

@@ -137,7 +137,8 @@ fn check_sessions(name: &str, key: &CrdtKeyHistory<'_>, findings: &mut Findings)
                     ),
                 );
             }
-            (*previous, *own) = (context, Vec::new());
+            *previous = context;
+            *own = Vec::new();
         }
         own.extend(request.dot().map(|dot| (request.op, dot)));
     }
@@ -191,9 +192,9 @@ impl<'a> Removals<'a> {
 
     /// Returns true if a removal other than `change` itself may have observed `change`.
     fn may_have_observed(&self, change: &CrdtEntry) -> bool {
-        let without_context =
-            |(ended, op): &(u64, u64)| *op != change.op && *ended > change.started;
-        self.last_without_context.iter().any(without_context)
+        self.last_without_context
+            .iter()
+            .any(|(ended, op)| *op != change.op && *ended > change.started)
             || match change.dot() {
                 Some(dot) => self.possibly_observed.contains(dot),
                 None => self.all.last().is_some_and(|(_, ended)| *ended > change.started),

@@ -120,7 +120,8 @@ impl ReadClass<'_> {
         required: &BTreeSet<(EventTime, EntryIndex)>,
         findings: &mut Findings,
     ) {
-        let (history, key) = (self.history, self.history.key_of(read));
+        let history = self.history;
+        let key = self.history.key_of(read);
         let mut returned: Option<BTreeSet<EntryIndex>> = None;
         for (since, put) in required.range(..(history.visibility_horizon(read), 0)) {
             findings.step();

@@ -116,7 +116,8 @@ impl SessionObligationTracker<'_> {
         findings.step();
         let obligations = self.by_session.get(&(read.session, read.key));
         let Some(obligations) = obligations.filter(|_| read.is_successful_read()) else { return };
-        let (history, key) = (self.history, self.history.key_of(read));
+        let history = self.history;
+        let key = self.history.key_of(read);
         let returned = returned_puts(history, read);
         for (_, put) in obligations.required.range(..(read.started, 0)) {
             findings.step();
@@ -277,10 +278,9 @@ fn check_writes_follow_reads(history: &HistoryIndex, findings: &mut Findings) {
                     for (value, _) in read.read_values() {
                         findings.step();
                         let earlier = history.writer(entry.key, *value);
-                        let is_missing = |put: &EntryIndex| {
+                        if earlier.as_ref().is_some_and(|put| {
                             !returned.contains(put) && replaceable.since(*put) > now
-                        };
-                        if earlier.as_ref().is_some_and(is_missing) {
+                        }) {
                             let later_op = history.entries[*put].op;
                             findings.add(
                                 Property::WritesFollowReads,

@@ -25,10 +25,10 @@ pub struct StrongInvocation {
     /// The operation.
     pub operation: StrongOperation,
     /// The first operation of the same transaction or snapshot. `None` for a single operation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub transaction: Option<Op>,
     /// The fencing token, if the operation runs under a lock.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub token: Option<u64>,
 }
 

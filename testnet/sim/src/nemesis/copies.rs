@@ -125,9 +125,10 @@ impl Nemesis {
             rollback.copies.push((node, world.cluster.store(node).copy()));
             let damaged = world.damaged.iter().filter(|(at, _)| *at == node).cloned();
             rollback.damaged.extend(damaged);
-            rollback.next += match rollback.missing.is_empty() {
-                true => rollback.restore_delay,
-                false => rollback.copy_interval,
+            rollback.next += if rollback.missing.is_empty() {
+                rollback.restore_delay
+            } else {
+                rollback.copy_interval
             };
         }
         let is_ready = rollback.missing.is_empty() && rollback.next <= Instant::now();

@@ -12,8 +12,14 @@ use atoll_ring::{NodeId, Partition};
 use atoll_transport::memory::LinkConditions;
 use tokio::time::Instant;
 
-use super::{DirectedLink, Nemesis, NemesisEffect, links_between};
-use crate::{durable_copies, operator, world::SimWorld};
+use super::{
+    DirectedLink, Nemesis,
+    NemesisEffect::{
+        Cut, Degraded, LostResponses, NoMajority, Paused, PendingCrash, SlowDisk, StaleView,
+    },
+    links_between,
+};
+use crate::{operator, world::SimWorld};
 
 /// The maximum duration of a leader election.
 const ELECTION_MS_MAX: u64 = 2500;
@@ -31,7 +37,7 @@ impl Nemesis {
         }
         let reachable = self.reachable_voters(world);
         let voters = world.cluster.head().voters().len();
-        let lost = self.is_active(&NemesisEffect::NoMajority);
+        let lost = self.is_active(&NoMajority);
         let has_majority = !lost && 2 * reachable.len() > voters;
         world.cluster.log.set_majority(has_majority);
         let has_leader =
@@ -57,7 +63,7 @@ impl Nemesis {
         let is_running = |node: &NodeId| {
             !world.cluster.is_removed(*node)
                 && world.cluster.is_up(*node)
-                && !self.is_active(&NemesisEffect::Paused(*node))
+                && !self.is_active(&Paused(*node))
         };
         let up: Vec<NodeId> = head.voters().iter().copied().filter(is_running).collect();
         let cut: BTreeSet<DirectedLink> = self.cut_links().collect();
@@ -78,14 +84,14 @@ impl Nemesis {
                 Some(format!("{leader} becomes the leader"))
             }
             1 => {
-                self.activate_randomly(NemesisEffect::NoMajority);
+                self.activate_randomly(NoMajority);
                 self.maintain_log(world);
                 Some("the membership log loses its quorum".into())
             }
             2 => {
                 let per_mille = self.rng.choose(&[100, 500, 1000]);
                 world.cluster.log.set_reply_loss(per_mille);
-                self.activate_randomly(NemesisEffect::LostResponses);
+                self.activate_randomly(LostResponses);
                 Some(format!("{per_mille} of 1000 responses to proposals are lost"))
             }
             _ => {
@@ -101,7 +107,7 @@ impl Nemesis {
         let head = cluster.head();
         let with_keys: Vec<Partition> =
             world.all_keys().map(|key| cluster.partition(key)).collect();
-        let moving = |all: bool| -> Vec<(NodeId, NodeId)> {
+        let moving = |all: bool| -> Vec<_> {
             let partitions = head.moves().keys().filter(|at| all || with_keys.contains(at));
             let slots = partitions.filter_map(|at| {
                 let (old, new) = head.moving_owners(*at)?;
@@ -116,7 +122,8 @@ impl Nemesis {
                 .collect()
         };
         let nodes = cluster.nodes();
-        let (first, second) = (self.rng.choose(&nodes), self.rng.choose(&nodes));
+        let first = self.rng.choose(&nodes);
+        let second = self.rng.choose(&nodes);
         let choices = match (moving(false), moving(true)) {
             (with_keys, _) if !with_keys.is_empty() => with_keys,
             (_, any) if !any.is_empty() => any,
@@ -136,7 +143,7 @@ impl Nemesis {
             // The pause may span one or two epochs.
             0 | 1 => {
                 world.cluster.network.pause(victim);
-                self.activate(millis, NemesisEffect::Paused(victim));
+                self.activate(millis, Paused(victim));
                 Some(format!("{victim}, involved in a move, is paused for {millis} ms"))
             }
             2 => {
@@ -153,38 +160,38 @@ impl Nemesis {
                 let conditions =
                     LinkConditions { delay: (delay / 4, delay), ..LinkConditions::default() };
                 let links = vec![(old, new), (new, old)];
-                self.activate_randomly(NemesisEffect::Degraded(links, conditions));
+                self.activate_randomly(Degraded(links, conditions));
                 Some(format!("messages from {old} to {new} take up to {delay:?}"))
             }
             4 => {
                 let links = self.rng.choose(&[vec![(old, new)], links_between(&[old], &[new])]);
-                self.activate_randomly(NemesisEffect::Cut(links));
+                self.activate_randomly(Cut(links));
                 Some(format!("the link from {old} to {new} is cut"))
             }
             // The node receives no new views but still receives client requests.
             5 => {
                 let others = world.cluster.other_nodes(victim);
-                self.activate(millis, NemesisEffect::Cut(links_between(&[victim], &others)));
+                self.activate(millis, Cut(links_between(&[victim], &others)));
                 Some(format!("{victim}, involved in a move, is isolated"))
             }
             // The node stays connected but receives no new views.
             6 | 7 => {
-                self.activate(millis, NemesisEffect::StaleView(victim));
+                self.activate(millis, StaleView(victim));
                 Some(format!("{victim}, involved in a move, receives no new views for {millis} ms"))
             }
             8 => {
                 let sync_ms = self.rng.choose(&[20, 60, 150]);
                 world.cluster.machine(victim).sync_latency.set(Duration::from_millis(sync_ms));
-                self.activate(millis, NemesisEffect::SlowDisk(victim));
+                self.activate(millis, SlowDisk(victim));
                 Some(format!("fsync on {victim}, involved in a move, takes {sync_ms} ms"))
             }
             // The node loses power before its newest view is synced, and is slow to receive it
             // again.
             9 | 10 => {
                 world.cluster.machine(old).sync_latency.set(Duration::from_millis(600));
-                self.activate(500, NemesisEffect::SlowDisk(old));
+                self.activate(500, SlowDisk(old));
                 let delay_ms = self.rng.between(20, 450);
-                self.activate(delay_ms, NemesisEffect::PendingCrash(old));
+                self.activate(delay_ms, PendingCrash(old));
                 Some(format!(
                     "{old}, involved in a move, syncs slowly and loses power in {delay_ms} ms"
                 ))
@@ -192,13 +199,13 @@ impl Nemesis {
             // Partitions the departing owner with some other nodes, which may form a quorum of old
             // owners.
             _ => {
-                let (near, far): (Vec<NodeId>, Vec<NodeId>) = world
+                let (near, far): (Vec<_>, Vec<_>) = world
                     .cluster
                     .nodes()
                     .into_iter()
                     .partition(|node| *node == old || self.rng.happens(350));
                 let leader = world.cluster.log.leader();
-                self.activate(millis, NemesisEffect::Cut(links_between(&near, &far)));
+                self.activate(millis, Cut(links_between(&near, &far)));
                 Some(format!(
                     "{near:?} are partitioned off at epoch {}, leader {leader:?}",
                     world.cluster.head().epoch()
@@ -222,8 +229,7 @@ impl Nemesis {
             if !knows_removal || self.rng.happens(700) {
                 continue;
             }
-            if !durable_copies::is_fault_safe(&world.cluster, &[(node, MemoryStore::new())]) {
-                world.stats.skipped_faults += 1;
+            if !world.permits_fault(node, MemoryStore::new()) {
                 continue;
             }
             world.recorder.log(format_args!("{node} was removed and is shut down permanently"));
@@ -234,7 +240,7 @@ impl Nemesis {
 
     /// Ends all faults of the membership log.
     pub(super) fn heal_log(&mut self, world: &mut SimWorld) {
-        self.active.retain(|active| active.effect != NemesisEffect::NoMajority);
+        self.active.retain(|active| active.effect != NoMajority);
         world.cluster.log.set_reply_loss(0);
         self.maintain_log(world);
     }

@@ -8,7 +8,7 @@ use atoll_sim::kv679::run_all;
 fn model_loses_no_writes() {
     let report = run_all(3000, None);
     assert!(report.violations.is_empty(), "{:?}", report.violations.first());
-    assert!(report.steps > 20 * report.sequences);
+    assert!(report.steps > 20 * 3000);
 }
 
 /// The model detects mutations of the rules that apply only when roles change.

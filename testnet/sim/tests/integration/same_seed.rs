@@ -1,6 +1,6 @@
 //! Tests that a seed determines the entire run, even across processes.
 
-use std::{ops::ControlFlow, process::Command};
+use std::process::Command;
 
 use atoll_sim::{
     faults::SimFaultKind,
@@ -62,7 +62,7 @@ fn ten_seeds_pass_and_cover_most_faults() {
     for_each_seed(&seeds, 2, run_seed, |result| {
         assert!(result.violations.is_empty(), "seed {}: {:?}", result.seed, result.violations);
         all.add(&result.stats);
-        ControlFlow::Continue(())
+        false
     });
     assert!(all.events["register writes acknowledged"] > 100 * all.seeds, "{all}");
     assert!(all.events["register writes that used a fallback"] > 10 * all.seeds, "{all}");
@@ -91,7 +91,7 @@ fn topology_changes_cause_no_violations() {
     for_each_seed(&Vec::from_iter(1..=10), 2, run_seed, |result| {
         assert!(result.violations.is_empty(), "seed {}: {:?}", result.seed, result.violations);
         all.add(&result.stats);
-        ControlFlow::Continue(())
+        false
     });
     assert!(all.ring_changes > 10 * all.seeds && all.moved > 100 * all.seeds, "{all}");
     assert!(all.quorum_overlap_reads > 100 * all.seeds, "{all}");
@@ -106,7 +106,7 @@ fn only_the_allowed_faults_are_injected() {
         let injected: Vec<SimFaultKind> = result.stats.faults.keys().copied().collect();
         assert!(injected.iter().all(|kind| settings.kinds.contains(kind)), "{injected:?}");
         assert!(!injected.is_empty());
-        ControlFlow::Continue(())
+        false
     });
 }
 

@@ -83,7 +83,7 @@ impl FaultSpec {
             selection::choose_groups(&testnet, groups, random, self.bucket.as_deref()).await?;
         let ids = |group: &Vec<TestnetNode>| group.iter().map(|node| node.id).collect();
         let fault = TestnetFault { effect, groups: groups.iter().map(ids).collect(), direction };
-        if let (true, Some(seed)) = (needs_seed, seed) {
+        if needs_seed && let Some(seed) = seed {
             eprintln!("chosen with --seed {seed}: {fault}");
         }
         let target = SelectedNodes { testnet, nodes: groups.concat(), gateways: Vec::new(), seed };
@@ -95,7 +95,7 @@ impl FaultSpec {
 
 impl Injection {
     /// Checks the preconditions of the fault.
-    async fn check(&self) -> CliResult<()> {
+    async fn check(&self) -> CliResult {
         let SelectedNodes { testnet, nodes, .. } = &self.target;
         match self.fault.effect {
             ExpireCertificate if !testnet.spec().allow_faults => {
@@ -107,7 +107,8 @@ impl Injection {
                 if let Some(report) =
                     reports.iter().find(|report| report.state != TestnetNodeState::Ready)
                 {
-                    let (node, state) = (report.node.id, report.state.as_str());
+                    let node = report.node.id;
+                    let state = report.state.as_str();
                     let message =
                         format!("wan3 needs all nodes to be ready, but {node} is {state}");
                     return Err(CliError::refused(message).hint("atoll testnet up"));
@@ -120,7 +121,7 @@ impl Injection {
 
     /// Applies the fault silently. It does not wait for restarted nodes, so that a benchmark can
     /// measure their recovery.
-    pub async fn begin(&self) -> CliResult<()> {
+    pub async fn begin(&self) -> CliResult {
         self.apply(Launcher::current()?.silent(), false).await.map(drop)
     }
 
@@ -163,7 +164,7 @@ impl Injection {
     }
 
     /// Ends the fault, unless the nodes end it on their own. The testnet's lock must be held.
-    pub async fn end(&self) -> CliResult<()> {
+    pub async fn end(&self) -> CliResult {
         let SelectedNodes { testnet, nodes, .. } = &self.target;
         let launcher = Launcher::current()?.silent();
         match self.fault.effect {
@@ -201,12 +202,12 @@ impl Injection {
 
     /// Computes the link rules. For a shape, a seed shuffles the order of the nodes.
     fn link_plan(&self, fault_window: Option<FaultWindow>) -> CliResult<links::LinkPlan> {
-        let nodes = self.target.testnet.nodes().into_iter();
-        let mut nodes: Vec<links::ZonedNode> = nodes.map(|node| (node.id, node.zone)).collect();
+        let mut nodes: Vec<links::ZonedNode> =
+            self.target.testnet.nodes().into_iter().map(|node| (node.id, node.zone)).collect();
         if let (Link(LinkEffect::Shape(_)), Some(seed)) = (self.fault.effect, self.target.seed) {
             let mut rng = atoll_transport::rng::SeededRng::from_seed(seed);
             for index in (1..nodes.len()).rev() {
-                nodes.swap(index, usize::try_from(rng.below(index as u64 + 1)).unwrap_or(0));
+                nodes.swap(index, rng.below(index as u64 + 1) as usize);
             }
         }
         Ok(self.fault.plan(&nodes, fault_window)?)

@@ -39,8 +39,11 @@ pub async fn run(
     arguments: &[String],
     bucket: &str,
 ) -> CliResult<Report> {
-    let arguments = arguments.iter().map(|text| ByteName::parse(text.as_bytes()));
-    let arguments = arguments.collect::<Result<Vec<_>, _>>().map_err(CliError::refused)?;
+    let arguments = arguments
+        .iter()
+        .map(|text| ByteName::parse(text.as_bytes()))
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(CliError::refused)?;
     let client = testnet.connect().await?;
     let mut target = SelectedNodes { testnet, nodes: Vec::new(), gateways: Vec::new(), seed: None };
     match (name, &arguments[..]) {
@@ -61,7 +64,7 @@ async fn stale_read(
     client: &Client,
     key: &ByteName,
     bucket: &str,
-) -> CliResult<()> {
+) -> CliResult {
     let testnet = &target.testnet;
     if client.bucket_named(bucket).await?.1.kind == Kind::Strong {
         let message = format!("`{bucket}` is a strong bucket, whose reads are never stale");
@@ -110,7 +113,7 @@ async fn write_siblings(
     key: &ByteName,
     values: &[ByteName],
     bucket: &str,
-) -> CliResult<()> {
+) -> CliResult {
     let (_, definition) = client.bucket_named(bucket).await?;
     if definition.kind != Kind::Register || definition.layout.sorted {
         let sorted = if definition.layout.sorted { "sorted " } else { "" };

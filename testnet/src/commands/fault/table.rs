@@ -67,7 +67,7 @@ pub fn ls(
 pub fn describe_faults(lists: &[NodeFaultList]) -> Vec<String> {
     let mut nodes = BTreeMap::<String, BTreeSet<String>>::new();
     for row in lists.iter().flat_map(|list| fault_rows(list, super::now_ms())) {
-        let place = row.from + &row.to.map_or(String::new(), |to| format!(" to {to}"));
+        let place = row.from + &row.to.map_or_default(|to| format!(" to {to}"));
         nodes.entry(format!("{} ({})", row.fault, row.details)).or_default().insert(place);
     }
     let describe =
@@ -101,12 +101,8 @@ fn fault_rows(node_faults: &NodeFaultList, now_ms: u64) -> Vec<FaultRow> {
                 takes_effect(*delivery).0
             }
             // A node with an expired certificate polls its fault file, so the fault is active.
-            FaultDelivery::Active | FaultDelivery::ExpiredNodeFile
-                if fault_window.is_none_or(|fault_window| fault_window.is_active_at(now_ms)) =>
-            {
-                "now"
-            }
-            FaultDelivery::Active | FaultDelivery::ExpiredNodeFile => "later",
+            _ if fault_window.is_none_or(|fault_window| fault_window.is_active_at(now_ms)) => "now",
+            _ => "later",
         },
         since_ms: fault_window.map(|fault_window| fault_window.from_ms),
         until_ms: fault_window.and_then(|fault_window| fault_window.until_ms),
@@ -124,9 +120,8 @@ fn fault_rows(node_faults: &NodeFaultList, now_ms: u64) -> Vec<FaultRow> {
         let (label, details) = fault.describe();
         line(None, label, details, when)
     }));
-    let step = |step: &atoll_wire::faults::MoveStep| format!("{step:?}").to_lowercase();
     if !list.hold.is_empty() {
-        let steps = list.hold.iter().map(step).join(", ");
+        let steps = list.hold.iter().map(|step| format!("{step:?}").to_lowercase()).join(", ");
         all.push(line(None, "hold", steps, None));
     }
     all
@@ -138,14 +133,13 @@ fn describe_link(rule: &LinkFault) -> String {
         Some(jitter) => format!("{delay} ms ± {jitter} ms"),
         None => format!("{delay} ms"),
     });
-    let rate = |bits: u64| format!("{} kbit/s", bits / 1000);
     let all = [
         rule.cut.then(|| "cut".to_owned()),
         delay,
         rule.drop.map(|probability| format!("loss {probability}")),
         rule.duplicate.map(|probability| format!("duplication {probability}")),
         rule.reorder.map(|probability| format!("reordering {probability}")),
-        rule.bandwidth_bits.map(rate),
+        rule.bandwidth_bits.map(|bits| format!("{} kbit/s", bits / 1000)),
     ];
     all.into_iter().flatten().join(", ")
 }
@@ -153,36 +147,25 @@ fn describe_link(rule: &LinkFault) -> String {
 fn row(line: &FaultRow, now_ms: u64) -> Vec<String> {
     let until = match (line.until_ms, line.every_ms) {
         (None, _) => "healed".to_owned(),
-        (Some(until), None) => format_deadline(until, now_ms),
+        (Some(until), None) => {
+            let remaining = format_duration(until.saturating_sub(now_ms));
+            format!("{} (in {remaining})", output::timestamp(until))
+        }
         (Some(_), Some(every)) => format!("repeats every {}", format_duration(every)),
     };
-    vec![
-        line.from.clone(),
-        line.to.clone().unwrap_or_else(|| "-".into()),
-        line.fault.clone(),
-        line.details.clone(),
-        line.state.to_owned(),
-        line.since_ms.map_or_else(|| "-".into(), output::timestamp),
-        until,
+    output::cells![
+        line.from,
+        line.to.as_deref().unwrap_or("-"),
+        line.fault,
+        line.details,
+        line.state,
+        line.since_ms.map_or("-".into(), output::timestamp),
+        until
     ]
-}
-
-fn format_deadline(until_ms: u64, now_ms: u64) -> String {
-    format!(
-        "{} (in {})",
-        output::timestamp(until_ms),
-        format_duration(until_ms.saturating_sub(now_ms))
-    )
 }
 
 fn format_duration(ms: u64) -> String {
     humantime::format_duration(Duration::from_millis(ms)).to_string()
-}
-
-/// Returns the rules of a plan, each with the node that applies it.
-fn link_rules(plan: Option<&LinkPlan>) -> Vec<(NodeId, &LinkFault)> {
-    let rules = plan.into_iter().flat_map(|plan| &plan.rules);
-    rules.flat_map(|(from, rules)| rules.iter().map(|rule| (*from, rule))).collect()
 }
 
 /// Returns the JSON form of a fault that was injected or healed.
@@ -204,10 +187,10 @@ fn change_document(
         schema: "atoll.testnet-fault/v1",
         name: testnet,
         fault,
-        links: links.collect::<Vec<_>>(),
+        links: links.collect_vec(),
         ?until_ms: fault_window.and_then(|when| when.until_ms),
         ?every_ms: fault_window.and_then(|when| when.every_ms),
-        nodes: nodes.collect::<Vec<_>>(),
+        nodes: nodes.collect_vec(),
         next,
     }
 }
@@ -221,11 +204,13 @@ pub fn injected(
     fault_window: Option<FaultWindow>,
     updated: &[NodeFaultList],
 ) -> Report {
-    let links = link_rules(plan);
+    let rules = plan.into_iter().flat_map(|plan| &plan.rules);
+    let links =
+        rules.flat_map(|(from, rules)| rules.iter().map(|rule| (*from, rule))).collect_vec();
     let heal = if plan.is_some() { "heal" } else { "heal --all" };
     let next = format!("atoll testnet {heal} --name {}", testnet.name());
     let document = change_document(testnet.name(), fault, &links, fault_window, updated, &next);
-    let count = plan.map_or(String::new(), |_| format!(": {} links", links.len()));
+    let count = plan.map_or_default(|_| format!(": {} links", links.len()));
     Report::verbatim(&document, String::new(), String::new())
         .remarks([format!("  {fault}{count}{}", describe_schedule(fault_window))])
         .remarks(describe_nodes(updated, "active on"))
@@ -245,12 +230,13 @@ fn describe_schedule(fault_window: Option<FaultWindow>) -> String {
 
 /// Returns the result of `testnet heal`.
 pub fn healed(testnet: &Testnet, updated: &[NodeFaultList], all: bool) -> Report {
-    let (fault, unchanged) = match all {
-        true => ("heal --all", "no link, disk or clock fault was active"),
-        false => (
+    let (fault, unchanged) = if all {
+        ("heal --all", "no link, disk or clock fault was active")
+    } else {
+        (
             "heal",
             "no link fault was active; use `heal --all` for disk, clock and certificate faults",
-        ),
+        )
     };
     let document =
         change_document(testnet.name(), fault, &[], None, updated, "atoll testnet fault ls");

@@ -2,7 +2,10 @@
 
 use atoll_check::history::{
     Op,
-    strong::{StrongOperation, StrongPrecondition, StrongResult},
+    strong::{
+        StrongOperation::{self, Add, Check, Delete, Get, Put},
+        StrongPrecondition, StrongResult,
+    },
 };
 use atoll_client::{ChangeCondition, Increment, Operation, ReadValue};
 use atoll_transport::rng::SeededRng;
@@ -28,7 +31,7 @@ impl ObservedState {
         match *reply {
             StrongResult::Found { revision, value } => Some(ObservedState { revision, value }),
             StrongResult::Done { revision, sum, .. } => {
-                let own = matches!(operation, StrongOperation::Put(_)).then(|| op.cast_signed());
+                let own = matches!(operation, Put(_)).then(|| op.cast_signed());
                 Some(ObservedState { revision, value: sum.or(own) })
             }
             _ => None,
@@ -43,10 +46,10 @@ pub fn draw(
     observed: Option<ObservedState>,
 ) -> StrongOperation {
     if rng.happens(350) {
-        return StrongOperation::Get;
+        return Get;
     }
     if is_counter {
-        return StrongOperation::Add(rng.choose(&[1, 1, 2]));
+        return Add(rng.choose(&[1, 1, 2]));
     }
     let only_if = match (rng.below(10), observed) {
         (0..=2, Some(observed)) => StrongPrecondition::Revision(observed.revision),
@@ -54,7 +57,7 @@ pub fn draw(
         (4 | 5, _) => StrongPrecondition::Absent,
         _ => StrongPrecondition::Always,
     };
-    if rng.happens(200) { StrongOperation::Delete(only_if) } else { StrongOperation::Put(only_if) }
+    if rng.happens(200) { Delete(only_if) } else { Put(only_if) }
 }
 
 /// Generates one operation of a transaction.
@@ -64,10 +67,8 @@ pub fn draw_for_transaction(
     observed: Option<ObservedState>,
 ) -> StrongOperation {
     match (draw(rng, is_counter, observed), observed) {
-        (StrongOperation::Get, Some(observed)) => {
-            StrongOperation::Check(StrongPrecondition::Revision(observed.revision))
-        }
-        (StrongOperation::Get, None) => StrongOperation::Check(StrongPrecondition::Always),
+        (Get, Some(observed)) => Check(StrongPrecondition::Revision(observed.revision)),
+        (Get, None) => Check(StrongPrecondition::Always),
         (operation, _) => operation,
     }
 }
@@ -75,10 +76,10 @@ pub fn draw_for_transaction(
 /// Converts an operation to the change that is sent, or `None` if it changes nothing.
 pub fn to_operation(op: i64, operation: StrongOperation) -> Option<Operation> {
     Some(match operation {
-        StrongOperation::Get | StrongOperation::Check(_) => return None,
-        StrongOperation::Put(_) => Operation::Put { value: encode_number(op), expires_ms: None },
-        StrongOperation::Delete(_) => Operation::Clear,
-        StrongOperation::Add(by) => Operation::Increment(Increment::Once(by)),
+        Get | Check(_) => return None,
+        Put(_) => Operation::Put { value: encode_number(op), expires_ms: None },
+        Delete(_) => Operation::Clear,
+        Add(by) => Operation::Increment(Increment::Once(by)),
     })
 }
 

@@ -1,7 +1,11 @@
 //! Generates random changes of counters, sets, flags, maxima, LWW values and maps.
 
 use atoll_check::Op;
-use atoll_client::{FieldChange, Increment, Kind, MapField, Operation};
+use atoll_client::{
+    FieldChange, Increment,
+    Kind::{self, Counter, Flag, Lww, Map, Max, Register, Set, Strong},
+    MapField, Operation,
+};
 use atoll_transport::rng::SeededRng;
 use bytes::Bytes;
 
@@ -12,13 +16,13 @@ const ELEMENT_LIFETIME: u64 = 60;
 
 /// The fields of a map.
 const FIELDS: [(&str, Kind); 7] = [
-    ("count", Kind::Counter),
-    ("tags", Kind::Set),
-    ("on", Kind::Flag),
-    ("name", Kind::Register),
-    ("last", Kind::Lww),
-    ("in", Kind::Map),
-    ("top", Kind::Max),
+    ("count", Counter),
+    ("tags", Set),
+    ("on", Flag),
+    ("name", Register),
+    ("last", Lww),
+    ("in", Map),
+    ("top", Max),
 ];
 
 /// Generates the change that the operation `op` makes to a key. A value in it has `padding` more
@@ -45,29 +49,29 @@ impl ChangeGenerator<'_> {
     /// Generates a change at the given map depth.
     fn at_depth(&mut self, depth: u32, kind: Kind) -> Operation {
         match kind {
-            Kind::Counter if self.rng.happens(60) => Operation::Clear,
-            Kind::Counter => {
+            Counter if self.rng.happens(60) => Operation::Clear,
+            Counter => {
                 Operation::Increment(Increment::Once(self.rng.choose(&[1, 1, 2, 5, -1, -3])))
             }
-            Kind::Set => match self.rng.below(100) {
+            Set => match self.rng.below(100) {
                 0..=2 => Operation::Clear,
                 3..=54 => Operation::Add(self.elements()),
                 _ => Operation::Remove(self.elements()),
             },
-            Kind::Flag => {
+            Flag => {
                 use Operation::{Clear, Disable, Enable};
                 self.rng.choose(&[Enable, Enable, Disable, Clear])
             }
-            Kind::Max => {
+            Max => {
                 let behind = self.rng.below(200) as i64;
-                Operation::Raise(i64::try_from(self.op).expect("operation IDs fit in i64") - behind)
+                Operation::Raise(self.op.cast_signed() - behind)
             }
-            Kind::Lww if self.rng.happens(100) => Operation::Clear,
-            Kind::Lww | Kind::Register => {
+            Lww if self.rng.happens(100) => Operation::Clear,
+            Lww | Register => {
                 Operation::Put { value: written_value(self.op, self.padding), expires_ms: None }
             }
-            Kind::Map => self.update(depth + 1),
-            Kind::Strong => unreachable!("strong operations have their own generator"),
+            Map => self.update(depth + 1),
+            Strong => unreachable!("strong operations have their own generator"),
         }
     }
 
@@ -84,22 +88,23 @@ impl ChangeGenerator<'_> {
     /// Generates changes to one or two fields of a map.
     fn update(&mut self, depth: u32) -> Operation {
         let is_available = |(_, kind): &(&str, Kind)| match kind {
-            Kind::Map => depth == 1,
-            Kind::Max => self.has_maximum,
+            Map => depth == 1,
+            Max => self.has_maximum,
             _ => true,
         };
-        let fields: Vec<(&str, Kind)> = FIELDS.into_iter().filter(is_available).collect();
-        let mut changes: Vec<(MapField, FieldChange)> = Vec::new();
+        let fields = Vec::from_iter(FIELDS.into_iter().filter(is_available));
+        let mut changes = Vec::new();
         for _ in 0..=self.rng.below(2) {
             let (name, kind) = self.rng.choose(&fields);
             let field = MapField { name: Bytes::from_static(name.as_bytes()), kind };
             if changes.iter().any(|(other, _)| *other == field) {
                 continue;
             }
-            let is_removable = !(kind == Kind::Max || kind == Kind::Map && self.has_maximum);
-            let change = match is_removable && self.rng.happens(80) {
-                true => FieldChange::Remove,
-                false => FieldChange::Change(self.at_depth(depth, kind)),
+            let is_removable = !(kind == Max || kind == Map && self.has_maximum);
+            let change = if is_removable && self.rng.happens(80) {
+                FieldChange::Remove
+            } else {
+                FieldChange::Change(self.at_depth(depth, kind))
             };
             changes.push((field, change));
         }

@@ -13,7 +13,7 @@ use futures_util::future::{join_all, try_join_all};
 use itertools::Itertools;
 use serde::Serialize;
 
-use crate::http::problem::HttpProblem;
+use crate::http::problem::{HttpProblem, HttpResult};
 
 /// Long enough to try a write and a read and to study the result. The fault then expires.
 const ISOLATION_DURATION: Duration = Duration::from_secs(30);
@@ -54,8 +54,8 @@ fn groups(view: &View) -> BTreeMap<String, Vec<NodeId>> {
 /// Returns the isolated nodes and datacenters.
 pub(crate) async fn isolated(client: &Client) -> Isolation {
     let members: Vec<NodeId> = client.view().member_ids().collect();
-    let fetch_faults = |node: &NodeId| client.faults(*node, None, NODE_TIMEOUT);
-    let reports = join_all(members.iter().map(fetch_faults)).await;
+    let reports =
+        join_all(members.iter().map(|node| client.faults(*node, None, NODE_TIMEOUT))).await;
     let reports: BTreeMap<NodeId, FaultsReport> = members
         .iter()
         .zip(reports)
@@ -98,7 +98,7 @@ fn remaining_ms(
 }
 
 /// Ends the console's earlier isolation, and isolates the node or datacenter `name` if given.
-pub(crate) async fn set_isolated(client: &Client, name: Option<&str>) -> Result<(), HttpProblem> {
+pub(crate) async fn set_isolated(client: &Client, name: Option<&str>) -> HttpResult<()> {
     let view = client.view();
     let members: Vec<NodeId> = view.member_ids().collect();
     let groups = groups(&view);
@@ -124,6 +124,8 @@ pub(crate) async fn set_isolated(client: &Client, name: Option<&str>) -> Result<
         }));
         client.faults(node, Some(list), CHANGE_TIMEOUT).await
     };
-    let changed = try_join_all(members.iter().map(|node| update_node(*node))).await;
-    changed.map(drop).map_err(HttpProblem::from_read)
+    try_join_all(members.iter().map(|node| update_node(*node)))
+        .await
+        .map(drop)
+        .map_err(HttpProblem::from_read)
 }

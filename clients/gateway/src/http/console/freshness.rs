@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use tokio::sync::Mutex;
 
-use crate::http::problem::HttpProblem;
+use crate::http::problem::{HttpProblem, HttpResult};
 
 const DURATION: Duration = Duration::from_secs(10);
 const PROBES_PER_S: u32 = 200;
@@ -38,9 +38,11 @@ impl Freshness {
         &self,
         client: &Client,
         options: Options,
-    ) -> Result<impl Serialize + use<>, HttpProblem> {
-        let busy = |_| HttpProblem::busy("another measurement is running");
-        let _running = self.running.try_lock().map_err(busy)?;
+    ) -> HttpResult<impl Serialize + use<>> {
+        let _running = self
+            .running
+            .try_lock()
+            .map_err(|_| HttpProblem::busy("another measurement is running"))?;
         let failed = HttpProblem::before_write;
         let bucket = BucketSpec {
             name: BUCKET.to_owned(),
@@ -62,8 +64,8 @@ impl Freshness {
         points.retain(|point| point.reads > 0);
         let micros = |time: Duration| time.as_micros() as u64;
         let stats = |it: &StalenessPoint| {
-            let (reads, fresh) = (it.reads.into(), (it.reads - it.stale).into());
-            ProbeDelayStats::new(micros(it.delay), micros(it.actual_delay), reads, fresh)
+            let fresh = (it.reads - it.stale).into();
+            ProbeDelayStats::new(micros(it.delay), micros(it.actual_delay), it.reads.into(), fresh)
         };
         let points: Vec<ProbeDelayStats> = points.iter().map(stats).collect();
         Ok(object! {
@@ -79,9 +81,9 @@ impl Freshness {
 pub(crate) async fn traffic(
     client: &Client,
     may_read: impl Fn(&str) -> bool,
-) -> Result<impl Serialize + 'static, HttpProblem> {
-    let registry = client.poll_buckets(Duration::from_secs(1)).await;
-    let registry = registry.map_err(HttpProblem::from_read)?;
+) -> HttpResult<impl Serialize + 'static> {
+    let registry =
+        client.poll_buckets(Duration::from_secs(1)).await.map_err(HttpProblem::from_read)?;
     let live =
         registry.user_entries().filter(|(_, it)| !it.dropped && it.definition.kind != Kind::Strong);
     let names = live.map(|(_, entry)| entry.definition.name.to_string());

@@ -20,6 +20,7 @@ use atoll_wire::history::{
     HistoryQuery, HistoryReport, HistorySample,
 };
 use futures_util::future::join_all;
+use itertools::Itertools;
 use parking_lot::Mutex;
 use serde::Serialize;
 
@@ -79,12 +80,12 @@ impl HistoryCache {
         let state = self.state.lock();
         let window = Window::new(resolution, range_ms, state.now_ms);
         let node_chart = |(id, node)| (NodeId::to_string(id), window.chart(&[(node, false)]));
-        let all: Vec<_> = state.nodes.iter().map(|(id, it)| (it, members.contains(id))).collect();
+        let all = state.nodes.iter().map(|(id, it)| (it, members.contains(id))).collect_vec();
         Ok(object! {
             now_ms: state.now_ms,
             start_ms: window.start_ms,
             step_ms: window.step_ms,
-            members: members.iter().map(NodeId::to_string).collect::<Vec<_>>(),
+            members: members.iter().map(NodeId::to_string).collect_vec(),
             cluster: window.chart(&all),
             ?nodes: by_node.then(|| state.nodes.iter().map(node_chart).collect::<BTreeMap<_, _>>()),
             events: merge(&state.nodes, may_read),
@@ -96,8 +97,12 @@ impl HistoryCache {
         if self.state.lock().fetched_at[resolution].is_some_and(|at| at.elapsed() < CACHE_TTL) {
             return;
         }
-        let clocks = join_all(members.iter().map(|id| self.fetch(client, *id, resolution))).await;
-        let mut clocks: Vec<u64> = clocks.into_iter().flatten().collect();
+        let mut clocks: Vec<u64> =
+            join_all(members.iter().map(|id| self.fetch(client, *id, resolution)))
+                .await
+                .into_iter()
+                .flatten()
+                .collect();
         clocks.sort_unstable();
         let mut state = self.state.lock();
         state.now_ms =
@@ -115,7 +120,8 @@ impl HistoryCache {
             let wall_ms = report.wall_ms;
             self.state.lock().nodes.entry(id).or_default().merge(resolution, report);
             let Some(last_ms) = next else { return Some(wall_ms) };
-            (query.samples_from_ms, query.events_from_ms) = (last_ms.saturating_add(1), u64::MAX);
+            query.samples_from_ms = last_ms.saturating_add(1);
+            query.events_from_ms = u64::MAX;
         }
         None
     }
@@ -143,7 +149,8 @@ impl NodeHistory {
     }
 
     fn merge(&mut self, resolution: usize, mut report: HistoryReport) {
-        let (series, now_ms) = (&mut self.series[resolution], report.wall_ms);
+        let series = &mut self.series[resolution];
+        let now_ms = report.wall_ms;
         series.extend(report.samples.into_iter().map(|sample| (sample.start_ms, sample)));
         // Entries are in the future if the node's clock was set back, and would hide newer ones.
         series.retain(|start_ms, _| *start_ms <= now_ms);

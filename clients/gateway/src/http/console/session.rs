@@ -7,14 +7,13 @@ use atoll_wire::Right;
 use axum::{
     extract::{RawQuery, State},
     http::{HeaderMap, HeaderName, header},
-    response::{IntoResponse as _, Redirect, Response},
+    response::{IntoResponse as _, Redirect},
 };
 
 use super::authorize;
 use crate::{
     http::{
-        gateway::HttpGateway, guard, keys::document, problem::HttpProblem,
-        resources::RequiredAccess,
+        gateway::HttpGateway, guard, keys::document, problem::HttpResult, resources::RequiredAccess,
     },
     tokens::{self, SESSION_TTL},
 };
@@ -25,7 +24,7 @@ pub(super) async fn log_in(
     State(gateway): State<Arc<HttpGateway>>,
     headers: HeaderMap,
     RawQuery(query): RawQuery,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     gateway.hosts.check(&headers)?;
     if let Some(link) = query.as_deref().and_then(|query| query.strip_prefix("link="))
         && let Some(token) = gateway.tokens.redeem_link(link).await
@@ -40,7 +39,7 @@ pub(super) async fn log_in(
 pub(super) async fn show(
     State(gateway): State<Arc<HttpGateway>>,
     headers: HeaderMap,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     let grant = authorize(&gateway, &headers, RequiredAccess::Token)?;
     let may_measure = grant.allows(Right::Write, "");
     Ok(document(&object! {
@@ -57,7 +56,7 @@ pub(super) async fn show(
 pub(super) async fn log_out(
     State(gateway): State<Arc<HttpGateway>>,
     headers: HeaderMap,
-) -> Result<Response, HttpProblem> {
+) -> HttpResult {
     gateway.hosts.check(&headers)?;
     let revoked = match authorize(&gateway, &headers, RequiredAccess::Token) {
         Ok(grant) => tokens::revoke_session(&gateway.client, &grant).await,

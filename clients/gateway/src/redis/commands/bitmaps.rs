@@ -6,17 +6,17 @@ use bytes::Bytes;
 use super::strings::{overwrite, string_or_empty, substring_range};
 use crate::redis::{
     arguments::{integer, keyword},
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     keys::KeySet,
     reply::RespReply,
 };
 
-pub(super) fn getbit(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn getbit(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let (index, mask) = locate(&args[1])?;
     Ok(string_or_empty(keys, &args[0])?.get(index).is_some_and(|byte| byte & mask != 0).into())
 }
 
-pub(super) fn setbit(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn setbit(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let (index, mask) = locate(&args[1])?;
     let bit = match &args[2][..] {
         b"0" => 0,
@@ -29,7 +29,7 @@ pub(super) fn setbit(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespR
 }
 
 /// `BITCOUNT key [first last [BYTE | BIT]]`
-pub(super) fn bitcount(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn bitcount(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let (first, last) = match args {
         [_] => (0, -1),
         [_, first, last] | [_, first, last, _] => (integer(first)?, integer(last)?),
@@ -52,7 +52,9 @@ pub(super) fn bitcount(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<Res
 
 /// Converts a bit offset to the index of its byte and its mask.
 fn locate(offset: &[u8]) -> RedisResult<(usize, u8)> {
-    let offset = integer::<usize>(offset).ok().filter(|offset| offset / 8 < VALUE_BYTES_MAX);
-    let offset = offset.ok_or("ERR bit offset is not an integer or out of range")?;
+    let offset = integer::<usize>(offset)
+        .ok()
+        .filter(|offset| offset / 8 < VALUE_BYTES_MAX)
+        .ok_or("ERR bit offset is not an integer or out of range")?;
     Ok((offset / 8, 0x80 >> (offset % 8)))
 }

@@ -8,7 +8,7 @@ use crate::redis::{
         apply_all_options, integer, integer_in, keyword, parse_options, quotable,
         sets_staleness_bound,
     },
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     reply::{RespReply, RespVersion},
     session::{ClientLabels, RedisSession},
 };
@@ -17,16 +17,19 @@ use crate::redis::{
 const LABEL_BYTES_MAX: usize = 256;
 
 /// `AUTH [name] token`. Clients without a configured user name send `default`.
-pub(super) fn auth(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn auth(session: &mut RedisSession<'_>, args: &[Bytes]) -> CommandResult {
     let (name, token) = match args {
         [token] => (&b"default"[..], token),
         [name, token] => (&name[..], token),
         _ => return Err(RedisError::SYNTAX),
     };
     let token = str::from_utf8(token).unwrap_or_default();
-    let grant = session.gateway.tokens.find(token);
-    let grant = grant.filter(|grant| name == b"default" || name == grant.name.as_bytes());
-    let grant = grant.ok_or("WRONGPASS invalid username-password pair or user is disabled.")?;
+    let grant = session
+        .gateway
+        .tokens
+        .find(token)
+        .filter(|grant| name == b"default" || name == grant.name.as_bytes())
+        .ok_or("WRONGPASS invalid username-password pair or user is disabled.")?;
     session.options = parse_options(&grant.options)
         .map_err(|reason| format!("ERR invalid default options in the token: {reason}"))?;
     session.is_bound_explicit = false;
@@ -36,7 +39,7 @@ pub(super) fn auth(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResul
 }
 
 /// `HELLO [2 | 3 [AUTH name token] [SETNAME name]]`
-pub(super) fn hello(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn hello(session: &mut RedisSession<'_>, args: &[Bytes]) -> CommandResult {
     let protocol = match args.first().map(|version| integer::<i64>(version)) {
         None => session.protocol,
         Some(Ok(2)) => RespVersion::Resp2,
@@ -46,12 +49,15 @@ pub(super) fn hello(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResu
             return Err(RedisError::new("ERR Protocol version is not an integer or out of range"));
         }
     };
-    let (mut options, mut credentials, mut name) = (args.get(1..).unwrap_or_default(), None, None);
+    let mut options = args.get(1..).unwrap_or_default();
+    let mut credentials = None;
+    let mut name = None;
     while let [option, values @ ..] = options {
         match (keyword(option).as_str(), values) {
             ("AUTH", [_, _, rest @ ..]) => (credentials, options) = (Some(&values[..2]), rest),
             ("SETNAME", [text, rest @ ..]) => {
-                (name, options) = (Some(label("Client names", text)?), rest);
+                name = Some(label("Client names", text)?);
+                options = rest;
             }
             _ => {
                 let option = quotable(option);
@@ -82,7 +88,7 @@ pub(super) fn hello(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResu
     ]))
 }
 
-pub(super) fn client(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn client(session: &mut RedisSession<'_>, args: &[Bytes]) -> CommandResult {
     let RedisSession { id, database, protocol, login, labels, .. } = session;
     let ClientLabels { name, library, version } = labels;
     match (keyword(&args[0]).as_str(), &args[1..]) {
@@ -125,9 +131,9 @@ fn label(subject: &str, text: &[u8]) -> RedisResult<String> {
     Ok(String::from_utf8_lossy(text).into_owned())
 }
 
-pub(super) fn select(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let index = usize::try_from(integer_in(&args[0], i32::MIN.into(), i32::MAX.into())?).ok();
-    let index = index
+pub(super) fn select(session: &mut RedisSession<'_>, args: &[Bytes]) -> CommandResult {
+    let index = usize::try_from(integer_in(&args[0], i32::MIN.into(), i32::MAX.into())?)
+        .ok()
         .filter(|index| *index < session.gateway.databases.len())
         .ok_or("ERR DB index is out of range; add databases with `atoll serve --databases`")?;
     if index != session.database && !session.watched.is_empty() {
@@ -139,23 +145,23 @@ pub(super) fn select(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisRes
     Ok(RespReply::OK)
 }
 
-pub(super) fn unwatch(session: &mut RedisSession<'_>, _: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn unwatch(session: &mut RedisSession<'_>, _: &[Bytes]) -> CommandResult {
     session.watched.clear();
     Ok(RespReply::OK)
 }
 
-pub(super) fn reset(session: &mut RedisSession<'_>, _: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn reset(session: &mut RedisSession<'_>, _: &[Bytes]) -> CommandResult {
     *session = RedisSession::new(session.gateway, session.connection.clone(), session.id);
     Ok(RespReply::Status("RESET"))
 }
 
-pub(super) fn quit(session: &mut RedisSession<'_>, _: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn quit(session: &mut RedisSession<'_>, _: &[Bytes]) -> CommandResult {
     session.has_quit = true;
     Ok(RespReply::OK)
 }
 
 /// Replies immediately, because each write has already waited for `w` replicas.
-pub(super) fn wait(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn wait(session: &mut RedisSession<'_>, args: &[Bytes]) -> CommandResult {
     integer::<i64>(&args[0])?;
     let timeout_ms: i64 =
         integer(&args[1]).map_err(|_| "ERR timeout is not an integer or out of range")?;
@@ -167,10 +173,7 @@ pub(super) fn wait(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResul
 
 /// `ATOLL.USE [option...]`: sets the connection's options to the token's defaults plus these
 /// overrides.
-pub(super) fn use_options(
-    session: &mut RedisSession<'_>,
-    args: &[Bytes],
-) -> RedisResult<RespReply> {
+pub(super) fn use_options(session: &mut RedisSession<'_>, args: &[Bytes]) -> CommandResult {
     let grant = session.login.as_ref().ok_or(RedisError::NO_AUTH)?;
     let defaults = parse_options(&grant.options).unwrap_or_default();
     let is_bound_explicit = sets_staleness_bound(&defaults, args);
@@ -179,10 +182,11 @@ pub(super) fn use_options(
         .gateway
         .check_quorum(&options)
         .map_err(|reason| format!("ERR no database allows these options: {reason}"))?;
-    (session.options, session.is_bound_explicit) = (options, is_bound_explicit);
+    session.options = options;
+    session.is_bound_explicit = is_bound_explicit;
     Ok(RespReply::OK)
 }
 
-pub(super) fn receipt(session: &mut RedisSession<'_>, _: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn receipt(session: &mut RedisSession<'_>, _: &[Bytes]) -> CommandResult {
     Ok(session.history.get_mut().receipt().map(RespReply::text).into())
 }

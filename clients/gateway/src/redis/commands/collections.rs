@@ -9,7 +9,7 @@ use super::{
 };
 use crate::redis::{
     arguments::{float, integer, integer_in, keyword, pairs, unsigned},
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     keys::{
         CollectionType::{self, Hash, Set, SortedSet},
         KeySet,
@@ -41,7 +41,7 @@ pub(super) fn len(
     keys: &KeySet<'_>,
     args: &[Bytes],
     collection_type: CollectionType,
-) -> RedisResult<RespReply> {
+) -> CommandResult {
     let slot = keys.at(&args[0]);
     Ok(slot.counted().unwrap_or(slot.elements(collection_type)?.len()).into())
 }
@@ -50,7 +50,7 @@ pub(super) fn contains(
     keys: &KeySet<'_>,
     args: &[Bytes],
     collection_type: CollectionType,
-) -> RedisResult<RespReply> {
+) -> CommandResult {
     Ok(keys.at(&args[0]).elements(collection_type)?.contains_key(&args[1]).into())
 }
 
@@ -58,7 +58,7 @@ pub(super) fn values(
     keys: &KeySet<'_>,
     args: &[Bytes],
     collection_type: CollectionType,
-) -> RedisResult<RespReply> {
+) -> CommandResult {
     let elements = keys.at(&args[0]).elements(collection_type)?;
     Ok(RespReply::array(
         args[1..].iter().map(|name| Some(value(collection_type, elements.get(name)?))),
@@ -69,7 +69,7 @@ pub(super) fn remove(
     keys: &mut KeySet<'_>,
     args: &[Bytes],
     collection_type: CollectionType,
-) -> RedisResult<RespReply> {
+) -> CommandResult {
     Ok(keys.at_mut(&args[0]).remove(collection_type, &args[1..])?.into())
 }
 
@@ -78,10 +78,11 @@ pub(super) fn scan(
     keys: &KeySet<'_>,
     args: &[Bytes],
     collection_type: CollectionType,
-) -> RedisResult<RespReply> {
+) -> CommandResult {
     parse_cursor(&args[1])?;
     let slot = keys.at(&args[0]);
-    let (elements, mut page) = (slot.elements(collection_type)?, Vec::new());
+    let elements = slot.elements(collection_type)?;
+    let mut page = Vec::new();
     // Redis checks the options only if the key exists
     if slot.exists() {
         let scan = KeyScan::parse(&args[1..], Some(collection_type))?;
@@ -98,7 +99,7 @@ pub(super) fn random(
     keys: &KeySet<'_>,
     args: &[Bytes],
     collection_type: CollectionType,
-) -> RedisResult<RespReply> {
+) -> CommandResult {
     if collection_type == Set && args.len() > 2 {
         return Err(RedisError::SYNTAX);
     }
@@ -135,9 +136,10 @@ pub(super) fn elements_reply<'a>(
     elements: Vec<(&'a Bytes, &'a Bytes)>,
     returns_values: bool,
 ) -> RespReply {
-    match returns_values {
-        true => RespReply::Pairs(with_values(collection_type, elements)),
-        false => RespReply::array(elements.into_iter().map(|(name, _)| name)),
+    if returns_values {
+        RespReply::Pairs(with_values(collection_type, elements))
+    } else {
+        RespReply::array(elements.into_iter().map(|(name, _)| name))
     }
 }
 
@@ -155,25 +157,25 @@ fn value(collection_type: CollectionType, stored: &Bytes) -> RespReply {
     if collection_type == SortedSet { RespReply::Double(stored.clone()) } else { stored.into() }
 }
 
-pub(super) fn hset(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn hset(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     Ok(keys.at_mut(&args[0]).insert(Hash, pairs(&args[1..], "hset")?.collect())?.into())
 }
 
-pub(super) fn hmset(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn hmset(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     keys.at_mut(&args[0]).insert(Hash, pairs(&args[1..], "hmset")?.collect())?;
     Ok(RespReply::OK)
 }
 
-pub(super) fn hsetnx(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn hsetnx(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let exists = keys.at(&args[0]).elements(Hash)?.contains_key(&args[1]);
     if exists { Ok(false.into()) } else { hset(keys, args) }
 }
 
-pub(super) fn hincrby(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn hincrby(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     keys.at_mut(&args[0]).increment_field(&args[1], integer(&args[2])?).map(RespReply::Integer)
 }
 
-pub(super) fn hincrbyfloat(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn hincrbyfloat(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     if float(&args[2])?.is_infinite() {
         return Err(RedisError::new("ERR value is NaN or Infinity"));
     }
@@ -185,26 +187,26 @@ pub(super) fn hincrbyfloat(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult
     Ok(RespReply::Bulk(sum))
 }
 
-pub(super) fn hgetall(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn hgetall(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     Ok(RespReply::Map(with_values(Hash, keys.at(&args[0]).elements(Hash)?)))
 }
 
-pub(super) fn hstrlen(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn hstrlen(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     Ok(keys.at(&args[0]).elements(Hash)?.get(&args[1]).map_or(0, Bytes::len).into())
 }
 
 /// Also writes members that already exist, so that this addition wins over a concurrent removal.
-pub(super) fn sadd(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn sadd(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let members = args[1..].iter().map(|member| (member.clone(), Bytes::new()));
     Ok(keys.at_mut(&args[0]).insert(Set, members.collect())?.into())
 }
 
-pub(super) fn smismember(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn smismember(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let members = keys.at(&args[0]).elements(Set)?;
     Ok(RespReply::array(args[1..].iter().map(|member| members.contains_key(member))))
 }
 
-pub(super) fn spop(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn spop(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let count = pop_count(args)?;
     let members = keys.at(&args[0]).elements(Set)?;
     let sample_size = count.unwrap_or(1).min(members.len());
@@ -226,7 +228,7 @@ pub(super) fn pop_count(args: &[Bytes]) -> RedisResult<Option<usize>> {
 }
 
 /// `SMOVE source destination member`
-pub(super) fn smove(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn smove(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     if !keys.at(&args[0]).exists() {
         return Ok(false.into());
     }

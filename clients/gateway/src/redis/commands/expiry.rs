@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::redis::{
     arguments::{integer, keyword, quotable},
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     keys::{KeySet, KeySlot, RedisEntry},
     reply::RespReply,
 };
@@ -34,7 +34,7 @@ impl<'a> ExpiryOption<'a> {
         option: &str,
         flag: &str,
         argv: &mut impl Iterator<Item = &'a Bytes>,
-    ) -> RedisResult<()> {
+    ) -> RedisResult {
         let mut time = |format| argv.next().map(|time| ExpiryOption::Time(format, time));
         let new = match (*self, ExpiryFormat::from_option(option)) {
             (ExpiryOption::Absent | ExpiryOption::Flag, None) if option == flag => {
@@ -95,7 +95,7 @@ impl ExpiryFormat {
     }
 
     /// `EXPIRE key time [NX | XX | GT | LT]`
-    pub(super) fn expire(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    pub(super) fn expire(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
         const OPTIONS: [&str; 4] = ["NX", "XX", "GT", "LT"];
         let options = Vec::from_iter(args[2..].iter().map(|arg| keyword(arg)));
         if let Some(index) = options.iter().position(|option| !OPTIONS.contains(&&**option)) {
@@ -112,8 +112,10 @@ impl ExpiryFormat {
                 "ERR GT and LT options at the same time are not compatible",
             ));
         }
-        let (slot, now_ms) = (keys.at(&args[0]), keys.now_ms);
-        let (old, new) = (slot.expires_ms(), self.to_unix_ms(&args[1], now_ms)?);
+        let slot = keys.at(&args[0]);
+        let now_ms = keys.now_ms;
+        let old = slot.expires_ms();
+        let new = self.to_unix_ms(&args[1], now_ms)?;
         if let Some(option) = options.first() {
             keys.require_strong(&format!("EXPIRE {option}"))?;
         }
@@ -125,7 +127,7 @@ impl ExpiryFormat {
         Ok(condition_met.into())
     }
 
-    pub(super) fn ttl(self, keys: &KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    pub(super) fn ttl(self, keys: &KeySet<'_>, args: &[Bytes]) -> CommandResult {
         let slot = keys.at(&args[0]);
         Ok(RespReply::Integer(
             match slot.expires_ms().map(|end| end - self.origin_ms(keys.now_ms)) {
@@ -141,8 +143,9 @@ fn invalid_expire_time(command: &str) -> RedisError {
     format!("ERR invalid expire time in '{command}' command").into()
 }
 
-pub(super) fn persist(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let (now_ms, slot) = (keys.now_ms, keys.at_mut(&args[0]));
+pub(super) fn persist(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
+    let now_ms = keys.now_ms;
+    let slot = keys.at_mut(&args[0]);
     let expires = slot.expires_ms().is_some();
     if expires {
         slot.expire(None, now_ms);
@@ -151,12 +154,14 @@ pub(super) fn persist(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<Resp
 }
 
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
-pub(super) fn getex(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let (mut expiry, mut argv) = (ExpiryOption::Absent, args[1..].iter());
+pub(super) fn getex(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
+    let mut expiry = ExpiryOption::Absent;
+    let mut argv = args[1..].iter();
     while let Some(option) = argv.next() {
         expiry.parse(&keyword(option), "PERSIST", &mut argv)?;
     }
-    let (now_ms, slot) = (keys.now_ms, keys.at_mut(&args[0]));
+    let now_ms = keys.now_ms;
+    let slot = keys.at_mut(&args[0]);
     let Some(value) = slot.string()?.cloned() else { return Ok(RespReply::Null) };
     match expiry {
         ExpiryOption::Absent => {}
@@ -168,15 +173,15 @@ pub(super) fn getex(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespRe
     Ok(RespReply::Bulk(value))
 }
 
-pub(super) fn exists(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn exists(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     Ok(args.iter().filter(|key| keys.at(key).exists()).count().into())
 }
 
-pub(super) fn del(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn del(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     Ok(args.iter().filter_map(|key| keys.at_mut(key).delete()).count().into())
 }
 
-pub(super) fn rename(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn rename(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     if !keys.at(&args[0]).exists() {
         return Err(RedisError::new("ERR no such key"));
     }
@@ -185,7 +190,7 @@ pub(super) fn rename(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespR
     Ok(RespReply::OK)
 }
 
-pub(super) fn renamenx(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn renamenx(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     if keys.at(&args[0]).exists() && keys.at(&args[1]).exists() {
         return Ok(false.into());
     }
@@ -193,7 +198,7 @@ pub(super) fn renamenx(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<Res
 }
 
 /// `COPY source destination [REPLACE]`
-pub(super) fn copy(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn copy(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     for (index, option) in args.iter().enumerate().skip(2) {
         match keyword(option).as_str() {
             "REPLACE" => {}

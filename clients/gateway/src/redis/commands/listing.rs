@@ -15,7 +15,7 @@ use super::CommandCall;
 use crate::redis::{
     arguments::{integer, is_flush_mode, keyword},
     budget::MemoryReservation,
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     glob::Glob,
     keys::CollectionType,
     reply::RespReply,
@@ -63,11 +63,7 @@ enum ScanPosition {
 }
 
 impl ListingCommand {
-    pub(crate) async fn run(
-        self,
-        store: &DatabaseHandle<'_>,
-        args: &[Bytes],
-    ) -> RedisResult<RespReply> {
+    pub(crate) async fn run(self, store: &DatabaseHandle<'_>, args: &[Bytes]) -> CommandResult {
         let mut scan = KeyScan::of_all_keys();
         match self {
             ListingCommand::Scan => {
@@ -78,8 +74,9 @@ impl ListingCommand {
             }
             ListingCommand::Keys => {
                 scan.pattern = Glob::new(&args[0])?;
-                let (mut keys, mut bytes, mut memory) =
-                    (Vec::new(), 0, MemoryReservation::new(store.connection));
+                let mut keys = Vec::new();
+                let mut bytes = 0;
+                let mut memory = MemoryReservation::new(store.connection);
                 while let Some(page) = scan.next_live(store).await? {
                     bytes +=
                         page.iter().map(|key| key.len() + size_of::<RespReply>()).sum::<usize>();
@@ -102,7 +99,7 @@ impl ListingCommand {
 }
 
 /// Returns one of the first keys after a random ring position, wrapping around if there is none.
-async fn random_key(store: &DatabaseHandle<'_>) -> RedisResult<RespReply> {
+async fn random_key(store: &DatabaseHandle<'_>) -> CommandResult {
     let mut start = rand::random_range(0..CURSOR_END);
     if store.has_rows() {
         // Within a partition, a cursor would select keys in proportion to their elements.
@@ -124,7 +121,7 @@ async fn random_key(store: &DatabaseHandle<'_>) -> RedisResult<RespReply> {
 
 /// Deletes every key, including expired ones. A strong database does so in one transaction if the
 /// keys fit in one. Otherwise a failure may leave some keys deleted.
-async fn flush(store: &DatabaseHandle<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+async fn flush(store: &DatabaseHandle<'_>, args: &[Bytes]) -> CommandResult {
     if !is_flush_mode(args) {
         return Err(RedisError::SYNTAX);
     }
@@ -135,12 +132,13 @@ async fn flush(store: &DatabaseHandle<'_>, args: &[Bytes]) -> RedisResult<RespRe
         return Ok(RespReply::OK);
     }
     let mut has_deleted = false;
-    let outcome = delete_key_by_key(store, &mut has_deleted).await;
-    outcome.map_err(|error| if has_deleted { error.after_write() } else { error })?;
+    delete_key_by_key(store, &mut has_deleted)
+        .await
+        .map_err(|error| if has_deleted { error.after_write() } else { error })?;
     Ok(RespReply::OK)
 }
 
-async fn delete_key_by_key(store: &DatabaseHandle<'_>, has_deleted: &mut bool) -> RedisResult<()> {
+async fn delete_key_by_key(store: &DatabaseHandle<'_>, has_deleted: &mut bool) -> RedisResult {
     // A DEL of several strong keys would fail whenever one of them is being written.
     let (concurrent_keys, keys_per_command) =
         if store.kind == Kind::Strong { (CONCURRENT_DELETES, 1) } else { (CHUNK_KEYS, CHUNK_KEYS) };
@@ -189,8 +187,9 @@ async fn keys_of_small_database(store: &DatabaseHandle<'_>) -> RedisResult<Optio
 /// Parses a cursor. Unlike other integers, it may have leading spaces, zeros and a plus sign.
 pub(super) fn parse_cursor(arg: &[u8]) -> RedisResult<u64> {
     let number = str::from_utf8(arg.trim_ascii_start()).ok().and_then(|text| text.parse().ok());
-    let cursor = number.and_then(|number: i128| number.try_into().ok());
-    cursor.ok_or(RedisError::new("ERR invalid cursor"))
+    number
+        .and_then(|number: i128| number.try_into().ok())
+        .ok_or(RedisError::new("ERR invalid cursor"))
 }
 
 impl<'a> KeyScan<'a> {

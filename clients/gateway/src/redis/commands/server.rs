@@ -14,7 +14,7 @@ use super::{
 };
 use crate::redis::{
     arguments::{keyword, quotable},
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     glob::Glob,
     reply::RespReply,
     session::RedisSession,
@@ -23,7 +23,7 @@ use crate::redis::{
 /// The reported Redis version, which clients use to select their handshake and commands.
 pub(super) const REDIS_VERSION: &str = "7.2.0";
 
-pub(super) fn ping(args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn ping(args: &[Bytes]) -> CommandResult {
     match args {
         [] => Ok(RespReply::Status("PONG")),
         [message] => Ok(message.into()),
@@ -31,11 +31,11 @@ pub(super) fn ping(args: &[Bytes]) -> RedisResult<RespReply> {
     }
 }
 
-pub(super) fn time(_: &[Bytes], now_ms: i64) -> RedisResult<RespReply> {
+pub(super) fn time(_: &[Bytes], now_ms: i64) -> CommandResult {
     Ok(RespReply::array([now_ms / 1000, now_ms % 1000 * 1000].map(RespReply::text)))
 }
 
-pub(super) fn info(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn info(session: &mut RedisSession<'_>, args: &[Bytes]) -> CommandResult {
     let gateway = session.gateway;
     let all = format!(
         "# Server\nredis_version:{REDIS_VERSION}\natoll_version:{version}\nredis_mode:standalone\n\
@@ -49,7 +49,7 @@ pub(super) fn info(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResul
          # Cluster\ncluster_enabled:0\natoll_nodes:{nodes}\n\n\
          # Keyspace\n",
         version = env!("CARGO_PKG_VERSION"),
-        memory = resident_bytes().map_or(String::new(), |bytes| format!("used_memory:{bytes}\n")),
+        memory = resident_bytes().map_or_default(|bytes| format!("used_memory:{bytes}\n")),
         limit = session.connection.quotas().connections.limit,
         bits = usize::BITS,
         pid = std::process::id(),
@@ -70,7 +70,7 @@ pub(super) fn info(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResul
     Ok(RespReply::text(wanted.replace('\n', "\r\n")))
 }
 
-pub(super) fn config(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn config(session: &mut RedisSession<'_>, args: &[Bytes]) -> CommandResult {
     if keyword(&args[0]) != "GET" || args.len() < 2 {
         return Err(subcommand_error("CONFIG", &args[0], "GET"));
     }
@@ -91,7 +91,7 @@ pub(super) fn config(session: &mut RedisSession<'_>, args: &[Bytes]) -> RedisRes
 }
 
 /// Handles COMMAND. DOCS is not supported, so redis-cli falls back to its built-in help.
-pub(super) fn command(args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn command(args: &[Bytes]) -> CommandResult {
     let subcommand = args.first().map_or("INFO".into(), |arg| keyword(arg));
     match (subcommand.as_str(), args.get(1..).unwrap_or_default()) {
         ("INFO", []) => Ok(RespReply::array(COMMANDS.iter().map(describe))),

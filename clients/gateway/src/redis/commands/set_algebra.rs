@@ -12,7 +12,7 @@ use super::{
 };
 use crate::redis::{
     arguments::{float, integer, keyword, unsigned},
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     keys::{
         CollectionType::{self, Set, SortedSet},
         Elements, KeySet, KeySlot,
@@ -54,14 +54,17 @@ struct WeightedInputs<'a> {
 type WeightedInput<'a> = (&'a Elements, f64);
 
 impl SetOperation {
-    pub(super) fn reply(self, keys: &KeySet<'_>, names: &[Bytes]) -> RedisResult<RespReply> {
+    pub(super) fn reply(self, keys: &KeySet<'_>, names: &[Bytes]) -> CommandResult {
         Ok(RespReply::Set(self.evaluate(keys, names)?.into_iter().map(RespReply::from).collect()))
     }
 
     /// `destination key...`
-    pub(super) fn store(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-        let members = self.evaluate(keys, &args[1..])?;
-        let members = members.into_iter().map(|name| (name.clone(), Bytes::new())).collect();
+    pub(super) fn store(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
+        let members = self
+            .evaluate(keys, &args[1..])?
+            .into_iter()
+            .map(|name| (name.clone(), Bytes::new()))
+            .collect();
         store_elements(keys, &args[0], Set, members)
     }
 
@@ -92,7 +95,7 @@ impl SetOperation {
         keys: &mut KeySet<'_>,
         args: &[Bytes],
         output: SetOutput,
-    ) -> RedisResult<RespReply> {
+    ) -> CommandResult {
         let sources = &args[usize::from(output == SetOutput::Store)..];
         let WeightedInputs { inputs, aggregate, with_scores, limit } =
             self.parse(keys, sources, output)?;
@@ -190,11 +193,12 @@ impl SetOperation {
 }
 
 /// `SINTERCARD numkeys key... [LIMIT count]`
-pub(super) fn sintercard(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn sintercard(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     if !integer::<i64>(&args[0]).is_ok_and(i64::is_positive) {
         return Err(RedisError::new("ERR numkeys should be greater than 0"));
     }
-    let ((names, options), mut limit) = (counted_keys(args)?, 0);
+    let (names, options) = counted_keys(args)?;
+    let mut limit = 0;
     for option in options.chunks(2) {
         limit = match option {
             [name, count] if keyword(name) == "LIMIT" => unsigned(count, NEGATIVE_LIMIT)?,
@@ -211,7 +215,7 @@ pub(super) fn store_elements(
     key: &[u8],
     collection_type: CollectionType,
     elements: Elements,
-) -> RedisResult<RespReply> {
+) -> CommandResult {
     let mut new = KeySlot::default();
     let count = new.insert(collection_type, elements)?;
     replace(keys.at_mut(key), new.entry);

@@ -12,7 +12,7 @@ use super::{
 };
 use crate::redis::{
     arguments::{float, format_double, integer, keyword, score_bound},
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     keys::{CollectionType::SortedSet, Elements, KeySet},
     reply::RespReply,
     selection::{MemberBounds, Selection, Window},
@@ -45,11 +45,7 @@ enum RangeBound<'a> {
 }
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member...`. With `increments`, INCR is implied.
-pub(super) fn zadd(
-    keys: &mut KeySet<'_>,
-    args: &[Bytes],
-    increments: bool,
-) -> RedisResult<RespReply> {
+pub(super) fn zadd(keys: &mut KeySet<'_>, args: &[Bytes], increments: bool) -> CommandResult {
     const OPTIONS: [&str; 6] = ["NX", "XX", "GT", "LT", "CH", "INCR"];
     let argv = args[1..].iter().map(|arg| keyword(arg));
     let options = Vec::from_iter(argv.take_while(|arg| OPTIONS.contains(&arg.as_str())));
@@ -69,12 +65,16 @@ pub(super) fn zadd(
     if increments && members.len() > 1 {
         return Err(RedisError::new("ERR INCR option supports a single increment-element pair"));
     }
-    let members = members.iter().map(|[score, name]| Ok((float(score)?, name)));
-    let members: Vec<_> = members.collect::<RedisResult<_>>()?;
+    let members: Vec<_> = members
+        .iter()
+        .map(|[score, name]| Ok((float(score)?, name)))
+        .collect::<RedisResult<_>>()?;
     if let Some(option) = options.first() {
         keys.require_strong(&format!("ZADD {option}"))?;
     }
-    let (slot, mut written, mut changed) = (keys.at_mut(&args[0]), Elements::new(), 0);
+    let slot = keys.at_mut(&args[0]);
+    let mut written = Elements::new();
+    let mut changed = 0;
     let mut last_score = None;
     for (mut new, name) in members {
         let old = written.get(name).or(slot.elements(SortedSet)?.get(name)).map(parse_score);
@@ -91,17 +91,18 @@ pub(super) fn zadd(
         }
     }
     let added = slot.insert(SortedSet, written)?;
-    Ok(match increments {
-        true => last_score.map(|score| RespReply::Double(format_double(score).into())).into(),
-        false => RespReply::from(if ch { changed } else { added }),
+    Ok(if increments {
+        last_score.map(|score| RespReply::Double(format_double(score).into())).into()
+    } else {
+        RespReply::from(if ch { changed } else { added })
     })
 }
 
-pub(super) fn zscore(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn zscore(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     Ok(keys.at(&args[0]).elements(SortedSet)?.get(&args[1]).cloned().map(RespReply::Double).into())
 }
 
-pub(super) fn zrank(keys: &KeySet<'_>, args: &[Bytes], reverse: bool) -> RedisResult<RespReply> {
+pub(super) fn zrank(keys: &KeySet<'_>, args: &[Bytes], reverse: bool) -> CommandResult {
     let with_score = match &args[2..] {
         [] => false,
         [with] if keyword(with) == "WITHSCORE" => true,
@@ -118,7 +119,7 @@ pub(super) fn zrank(keys: &KeySet<'_>, args: &[Bytes], reverse: bool) -> RedisRe
 }
 
 /// `ZPOPMIN key [count]`, or ZPOPMAX if `reverse` is true.
-pub(super) fn zpop(keys: &mut KeySet<'_>, args: &[Bytes], reverse: bool) -> RedisResult<RespReply> {
+pub(super) fn zpop(keys: &mut KeySet<'_>, args: &[Bytes], reverse: bool) -> CommandResult {
     let count = pop_count(args)?;
     let mut members = sorted(keys.at(&args[0]).elements(SortedSet)?, reverse);
     members.truncate(count.unwrap_or(1));
@@ -129,7 +130,7 @@ pub(super) fn zpop(keys: &mut KeySet<'_>, args: &[Bytes], reverse: bool) -> Redi
 }
 
 /// `ZRANGE key from to [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
-pub(super) fn zrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn zrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     RangeQuery::parse(&args[3..], None, true)?.reply(keys, args)
 }
 
@@ -138,9 +139,12 @@ pub(super) fn zrange_selection(args: &[Bytes]) -> Option<Selection> {
 }
 
 /// `ZRANGESTORE destination key from to [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
-pub(super) fn zrangestore(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let members = RangeQuery::parse(&args[4..], None, false)?.select(keys, &args[1..])?;
-    let members = members.into_iter().map(|(name, score)| (name.clone(), score.clone())).collect();
+pub(super) fn zrangestore(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
+    let members = RangeQuery::parse(&args[4..], None, false)?
+        .select(keys, &args[1..])?
+        .into_iter()
+        .map(|(name, score)| (name.clone(), score.clone()))
+        .collect();
     store_elements(keys, &args[0], SortedSet, members)
 }
 
@@ -152,7 +156,9 @@ impl RangeQuery {
         allows_scores: bool,
     ) -> RedisResult<RangeQuery> {
         let (mut by, mut reverse) = fixed.unzip();
-        let (mut with_scores, mut offset, mut count) = (false, 0_i64, -1_i64);
+        let mut with_scores = false;
+        let mut offset = 0_i64;
+        let mut count = -1_i64;
         while let [option, rest @ ..] = options {
             options = rest;
             match (keyword(option).as_str(), rest) {
@@ -161,7 +167,9 @@ impl RangeQuery {
                 ("REV", _) if reverse.is_none() => reverse = Some(true),
                 ("WITHSCORES", _) if allows_scores => with_scores = true,
                 ("LIMIT", [first, second, rest @ ..]) => {
-                    (offset, count, options) = (integer(first)?, integer(second)?, rest);
+                    offset = integer(first)?;
+                    count = integer(second)?;
+                    options = rest;
                 }
                 _ => return Err(RedisError::SYNTAX),
             }
@@ -195,39 +203,38 @@ impl RangeQuery {
     ) -> RedisResult<Vec<ScoredMember<'a>>> {
         let Window { reverse, skip, take } = self.window;
         let members = self.by.select(keys, args, reverse)?;
-        Ok(match is_range_loaded(keys, &args[0]) {
-            true => members,
-            false => members.into_iter().skip(skip).take(take).collect(),
+        Ok(if is_range_loaded(keys, &args[0]) {
+            members
+        } else {
+            members.into_iter().skip(skip).take(take).collect()
         })
     }
 
     fn selection(&self, args: &[Bytes]) -> Option<Selection> {
-        let (from, to, reverse) = (&args[1], &args[2], self.window.reverse);
+        let from = &args[1];
+        let to = &args[2];
+        let reverse = self.window.reverse;
         if self.by == RangeBy::Rank {
-            let (first, last) = (integer(from).ok()?, integer(to).ok()?);
+            let first = integer(from).ok()?;
+            let last = integer(to).ok()?;
             return Some(Selection::Ranks { first, last, reverse });
         }
         let bounds = if reverse { self.by.bounds(to, from) } else { self.by.bounds(from, to) };
         Some(Selection::Window(bounds?, self.window))
     }
 
-    fn reply(&self, keys: &KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    fn reply(&self, keys: &KeySet<'_>, args: &[Bytes]) -> CommandResult {
         Ok(elements_reply(SortedSet, self.select(keys, args)?, self.with_scores))
     }
 }
 
 impl RangeBy {
     /// `key from to [LIMIT offset count] [WITHSCORES]`
-    pub(super) fn range(
-        self,
-        keys: &KeySet<'_>,
-        args: &[Bytes],
-        reverse: bool,
-    ) -> RedisResult<RespReply> {
+    pub(super) fn range(self, keys: &KeySet<'_>, args: &[Bytes], reverse: bool) -> CommandResult {
         RangeQuery::parse(&args[3..], Some((self, reverse)), true)?.reply(keys, args)
     }
 
-    pub(super) fn count(self, keys: &KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    pub(super) fn count(self, keys: &KeySet<'_>, args: &[Bytes]) -> CommandResult {
         let loaded = self.select(keys, args, false)?.len();
         Ok(keys.at(&args[0]).counted().unwrap_or(loaded).into())
     }
@@ -263,7 +270,7 @@ impl RangeBy {
         })
     }
 
-    pub(super) fn remove(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+    pub(super) fn remove(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
         let members = self.select(keys, args, false)?;
         let names: Vec<Bytes> = members.into_iter().map(|(name, _)| name.clone()).collect();
         Ok(keys.at_mut(&args[0]).remove(SortedSet, &names)?.into())
@@ -281,10 +288,14 @@ impl RangeBy {
             return members;
         }
         if self == RangeBy::Rank {
-            let (first, last, members) = (integer(&args[1])?, integer(&args[2])?, members?);
+            let first = integer(&args[1])?;
+            let last = integer(&args[2])?;
+            let members = members?;
             return Ok(members[index_range(first, last, members.len())].to_vec());
         }
-        let (from, to, mut members) = (self.bound(&args[1])?, self.bound(&args[2])?, members?);
+        let from = self.bound(&args[1])?;
+        let to = self.bound(&args[2])?;
+        let mut members = members?;
         let direction = if reverse { Ordering::Less } else { Ordering::Greater };
         for (bound, text, inward) in
             [(from, &args[1], direction), (to, &args[2], direction.reverse())]

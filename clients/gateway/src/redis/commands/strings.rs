@@ -9,7 +9,7 @@ use rust_decimal::Decimal;
 use super::expiry::{ExpiryFormat, ExpiryOption};
 use crate::redis::{
     arguments::{float, integer, keyword, pairs},
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     keys::KeySet,
     reply::RespReply,
 };
@@ -18,9 +18,12 @@ use crate::redis::{
 const DECIMAL_PLACES: u32 = 17;
 
 /// `SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
-pub(super) fn set(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let (slot, now_ms) = (keys.at(&args[0]), keys.now_ms);
-    let (mut condition, mut expected, mut returns_old) = (None, None, false);
+pub(super) fn set(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
+    let slot = keys.at(&args[0]);
+    let now_ms = keys.now_ms;
+    let mut condition = None;
+    let mut expected = None;
+    let mut returns_old = false;
     let mut expiry = ExpiryOption::Absent;
     let mut argv = args[2..].iter();
     while let Some(option) = argv.next().map(|arg| keyword(arg)) {
@@ -64,48 +67,49 @@ pub(super) fn setex(
     keys: &mut KeySet<'_>,
     args: &[Bytes],
     expiry_format: ExpiryFormat,
-) -> RedisResult<RespReply> {
+) -> CommandResult {
     let command = if expiry_format == ExpiryFormat::EX { "setex" } else { "psetex" };
     let end = expiry_format.positive_to_unix_ms(&args[1], keys.now_ms, command)?;
     keys.at_mut(&args[0]).set(args[2].clone(), Some(end));
     Ok(RespReply::OK)
 }
 
-pub(super) fn mset(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn mset(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     pairs(args, "mset")?.for_each(|(key, value)| keys.at_mut(&key).set(value, None));
     Ok(RespReply::OK)
 }
 
-pub(super) fn msetnx(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn msetnx(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     if pairs(args, "msetnx")?.any(|(key, _)| keys.at(&key).exists()) {
         return Ok(false.into());
     }
     mset(keys, args).map(|_| true.into())
 }
 
-pub(super) fn mget(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn mget(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     Ok(RespReply::array(args.iter().map(|key| keys.at(key).string().unwrap_or(None))))
 }
 
-pub(super) fn getset(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn getset(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let old = keys.at(&args[0]).string()?.into();
     keys.at_mut(&args[0]).set(args[1].clone(), None);
     Ok(old)
 }
 
-pub(super) fn getdel(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn getdel(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let old = keys.at(&args[0]).string()?.into();
     keys.at_mut(&args[0]).delete();
     Ok(old)
 }
 
-pub(super) fn getrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
-    let (first, last) = (integer(&args[1])?, integer(&args[2])?);
+pub(super) fn getrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
+    let first = integer(&args[1])?;
+    let last = integer(&args[2])?;
     let string = string_or_empty(keys, &args[0])?;
     Ok(RespReply::Bulk(string.slice(substring_range(first, last, string.len()))))
 }
 
-pub(super) fn setrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn setrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let offset =
         usize::try_from(integer::<i64>(&args[1])?).map_err(|_| "ERR offset is out of range")?;
     if args[2].is_empty() {
@@ -114,7 +118,7 @@ pub(super) fn setrange(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<Res
     overwrite(keys, &args[0], offset, &args[2]).map(RespReply::from)
 }
 
-pub(super) fn append(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn append(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let end = string_or_empty(keys, &args[0])?.len();
     overwrite(keys, &args[0], end, &args[1]).map(RespReply::from)
 }
@@ -126,7 +130,8 @@ pub(super) fn overwrite(
     offset: usize,
     part: &[u8],
 ) -> RedisResult<usize> {
-    let (mut string, end) = (string_or_empty(keys, key)?.to_vec(), offset + part.len());
+    let mut string = string_or_empty(keys, key)?.to_vec();
+    let end = offset + part.len();
     if end > VALUE_BYTES_MAX {
         return Err(RedisError::new(
             "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
@@ -134,12 +139,13 @@ pub(super) fn overwrite(
     }
     string.resize(string.len().max(end), 0);
     string[offset..end].copy_from_slice(part);
-    let (length, slot) = (string.len(), keys.at_mut(key));
+    let length = string.len();
+    let slot = keys.at_mut(key);
     slot.set(string.into(), slot.expires_ms());
     Ok(length)
 }
 
-pub(super) fn incr(keys: &mut KeySet<'_>, args: &[Bytes], by: i64) -> RedisResult<RespReply> {
+pub(super) fn incr(keys: &mut KeySet<'_>, args: &[Bytes], by: i64) -> CommandResult {
     keys.at_mut(&args[0]).increment(by).map(RespReply::Integer)
 }
 
@@ -147,7 +153,7 @@ pub(super) fn negated(arg: &[u8]) -> RedisResult<i64> {
     integer::<i64>(arg)?.checked_neg().ok_or(RedisError::new("ERR decrement would overflow"))
 }
 
-pub(super) fn incrbyfloat(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn incrbyfloat(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let slot = keys.at_mut(&args[0]);
     let sum = add_floats(slot.string()?.map_or(&b"0"[..], |old| old), &args[1])?;
     slot.set(sum.clone(), slot.expires_ms());
@@ -164,8 +170,10 @@ pub(super) fn add_floats(left: &[u8], right: &[u8]) -> RedisResult<Bytes> {
         return Err(RedisError::new("ERR increment would produce NaN or Infinity"));
     }
     let decimal = |number: &[u8]| {
-        let exact = str::from_utf8(number).ok().filter(|text| text.len() <= 64);
-        let exact = exact.and_then(|text| Decimal::from_str_exact(text).ok());
+        let exact = str::from_utf8(number)
+            .ok()
+            .filter(|text| text.len() <= 64)
+            .and_then(|text| Decimal::from_str_exact(text).ok());
         exact.or_else(|| float(number).ok()?.to_string().parse().ok())
     };
     Ok(match decimal(left).zip(decimal(right)).and_then(|(left, right)| left.checked_add(right)) {
@@ -197,7 +205,7 @@ pub(super) fn substring_range(first: i64, last: i64, length: usize) -> Range<usi
     range
 }
 
-pub(super) fn delifeq(keys: &mut KeySet<'_>, args: &[Bytes]) -> RedisResult<RespReply> {
+pub(super) fn delifeq(keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
     let slot = keys.at_mut(&args[0]);
     Ok((slot.string()? == Some(&args[1]) && slot.delete().is_some()).into())
 }

@@ -3,7 +3,7 @@
 use std::{collections::HashMap, sync::LazyLock};
 
 use super::{
-    CommandAction::{self, Session, Stateless, Unauthenticated},
+    CommandAction::{self, Listing, Session, Stateless, Unauthenticated},
     CommandSpec, DataHandler,
     KeyAccess::{self, Ordered, Read, Write},
     KeyPositions::{self, All, Counted, EveryOther, First, FirstAndCounted, FirstTwo},
@@ -17,7 +17,10 @@ use super::{
         SetOperation::{Difference, Intersection, Union},
         SetOutput::{Count, Reply, Store},
     },
-    sorted_sets::{self, RangeBy},
+    sorted_sets::{
+        self,
+        RangeBy::{Name, Rank, Score},
+    },
     strings,
 };
 use crate::redis::{
@@ -114,12 +117,12 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     data("ZADD", -4, Write, First, |k, a| sorted_sets::zadd(k, a, false))
         .loads(|a| named(SortedSet, &a[2..], 2)),
     data("ZREM", -3, Write, First, |k, a| collections::remove(k, a, SortedSet)).loads(NAMED_SCORES),
-    data("ZREMRANGEBYRANK", 4, Write, First, |k, a| RangeBy::Rank.remove(k, a))
-        .loads(|a| RangeBy::Rank.selection(a, false)),
-    data("ZREMRANGEBYSCORE", 4, Write, First, |k, a| RangeBy::Score.remove(k, a))
-        .loads(|a| RangeBy::Score.selection(a, false)),
-    data("ZREMRANGEBYLEX", 4, Write, First, |k, a| RangeBy::Name.remove(k, a))
-        .loads(|a| RangeBy::Name.selection(a, false)),
+    data("ZREMRANGEBYRANK", 4, Write, First, |k, a| Rank.remove(k, a))
+        .loads(|a| Rank.selection(a, false)),
+    data("ZREMRANGEBYSCORE", 4, Write, First, |k, a| Score.remove(k, a))
+        .loads(|a| Score.selection(a, false)),
+    data("ZREMRANGEBYLEX", 4, Write, First, |k, a| Name.remove(k, a))
+        .loads(|a| Name.selection(a, false)),
     data("ZCARD", 2, Read, First, |k, a| collections::len(k, a, SortedSet))
         .loads(|_| Some(Selection::Count(SortedSet))),
     data("ZSCORE", 3, Read, First, sorted_sets::zscore).loads(NAMED_SCORES),
@@ -129,21 +132,21 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
         .loads(|a| Some(Selection::Rank { member: a[1].clone(), reverse: false })),
     data("ZREVRANK", -3, Read, First, |k, a| sorted_sets::zrank(k, a, true))
         .loads(|a| Some(Selection::Rank { member: a[1].clone(), reverse: true })),
-    data("ZCOUNT", 4, Read, First, |k, a| RangeBy::Score.count(k, a))
-        .loads(|a| RangeBy::Score.count_selection(a)),
-    data("ZLEXCOUNT", 4, Read, First, |k, a| RangeBy::Name.count(k, a))
-        .loads(|a| RangeBy::Name.count_selection(a)),
+    data("ZCOUNT", 4, Read, First, |k, a| Score.count(k, a))
+        .loads(|a| Score.count_selection(a)),
+    data("ZLEXCOUNT", 4, Read, First, |k, a| Name.count(k, a))
+        .loads(|a| Name.count_selection(a)),
     data("ZRANGE", -4, Read, First, sorted_sets::zrange).loads(sorted_sets::zrange_selection),
-    data("ZREVRANGE", -4, Read, First, |k, a| RangeBy::Rank.range(k, a, true))
-        .loads(|a| RangeBy::Rank.selection(a, true)),
-    data("ZRANGEBYSCORE", -4, Read, First, |k, a| RangeBy::Score.range(k, a, false))
-        .loads(|a| RangeBy::Score.selection(a, false)),
-    data("ZREVRANGEBYSCORE", -4, Read, First, |k, a| RangeBy::Score.range(k, a, true))
-        .loads(|a| RangeBy::Score.selection(a, true)),
-    data("ZRANGEBYLEX", -4, Read, First, |k, a| RangeBy::Name.range(k, a, false))
-        .loads(|a| RangeBy::Name.selection(a, false)),
-    data("ZREVRANGEBYLEX", -4, Read, First, |k, a| RangeBy::Name.range(k, a, true))
-        .loads(|a| RangeBy::Name.selection(a, true)),
+    data("ZREVRANGE", -4, Read, First, |k, a| Rank.range(k, a, true))
+        .loads(|a| Rank.selection(a, true)),
+    data("ZRANGEBYSCORE", -4, Read, First, |k, a| Score.range(k, a, false))
+        .loads(|a| Score.selection(a, false)),
+    data("ZREVRANGEBYSCORE", -4, Read, First, |k, a| Score.range(k, a, true))
+        .loads(|a| Score.selection(a, true)),
+    data("ZRANGEBYLEX", -4, Read, First, |k, a| Name.range(k, a, false))
+        .loads(|a| Name.selection(a, false)),
+    data("ZREVRANGEBYLEX", -4, Read, First, |k, a| Name.range(k, a, true))
+        .loads(|a| Name.selection(a, true)),
     data("ZRANDMEMBER", -2, Read, First, |k, a| collections::random(k, a, SortedSet))
         .loads(|a| collections::random_selection(a, SortedSet)),
     data("ZSCAN", -3, Read, First, |k, a| collections::scan(k, a, SortedSet))
@@ -181,11 +184,11 @@ pub(super) static COMMANDS: &[CommandSpec] = &[
     data("RENAME", 3, Ordered, FirstTwo, expiry::rename),
     data("RENAMENX", 3, Ordered, FirstTwo, expiry::renamenx),
     data("COPY", -3, Ordered, FirstTwo, expiry::copy),
-    other("SCAN", -2, CommandAction::Listing(ListingCommand::Scan)),
-    other("KEYS", 2, CommandAction::Listing(ListingCommand::Keys)),
-    other("RANDOMKEY", 1, CommandAction::Listing(ListingCommand::Random)),
-    other("DBSIZE", 1, CommandAction::Listing(ListingCommand::Count)),
-    other("FLUSHDB", -1, CommandAction::Listing(ListingCommand::Flush)),
+    other("SCAN", -2, Listing(ListingCommand::Scan)),
+    other("KEYS", 2, Listing(ListingCommand::Keys)),
+    other("RANDOMKEY", 1, Listing(ListingCommand::Random)),
+    other("DBSIZE", 1, Listing(ListingCommand::Count)),
+    other("FLUSHDB", -1, Listing(ListingCommand::Flush)),
 
     data("DELIFEQ", 3, Ordered, First, strings::delifeq),
     data("EVAL", -3, Ordered, Counted(1), scripting::reject),
@@ -238,10 +241,10 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ),
 ];
 
-pub(super) fn find(name: &[u8]) -> RedisResult<&'static CommandSpec> {
+pub(super) fn find(spelling: &[u8]) -> RedisResult<&'static CommandSpec> {
     static BY_NAME: LazyLock<HashMap<&str, &CommandSpec>> =
         LazyLock::new(|| COMMANDS.iter().map(|command| (command.name, command)).collect());
-    let (name, spelling) = (keyword(name), name);
+    let name = keyword(spelling);
     BY_NAME.get(name.as_str()).copied().ok_or_else(|| {
         match UNSUPPORTED
             .iter()

@@ -138,7 +138,8 @@ impl<'a> ClientStream<'a> {
     /// completes if there is nothing to do. Cancel-safe.
     pub(super) async fn transfer(&mut self, may_read: bool) {
         let is_open = !self.is_gone();
-        let (sends, reads) = (is_open && !self.is_flushed, is_open && may_read && !self.is_at_end);
+        let sends = is_open && !self.is_flushed;
+        let reads = is_open && may_read && !self.is_at_end;
         if reads {
             self.input.reserve(READ_BYTES);
         }
@@ -176,7 +177,7 @@ impl<'a> ClientStream<'a> {
 
     /// Waits until the client has read a full output buffer. To avoid a deadlock with a client that
     /// is still sending, it reads input until the budget is exhausted.
-    pub(super) async fn wait_for_capacity(&mut self) -> RedisResult<()> {
+    pub(super) async fn wait_for_capacity(&mut self) -> RedisResult {
         if self.is_full() {
             while !self.is_flushed && !self.is_gone() {
                 self.transfer(true).await;
@@ -193,7 +194,7 @@ impl<'a> ClientStream<'a> {
         mut reply: RespReply,
         call: Option<&CommandCall>,
         precedes_write: bool,
-    ) -> RedisResult<()> {
+    ) -> RedisResult {
         if let RespReply::Error(error) = &mut reply
             && let Some(replacement) = error.before_pipelined_write()
             && (precedes_write || Box::pin(self.has_further_input()).await)
@@ -265,7 +266,8 @@ impl<'a> ClientStream<'a> {
     /// Frees large buffers after a flush. They never shrink, so an idle connection would otherwise
     /// keep the memory of its largest command.
     fn release_buffers(&mut self) {
-        (self.output_peak, self.is_flushed) = (0, true);
+        self.output_peak = 0;
+        self.is_flushed = true;
         for buffer in [&mut self.input, &mut self.output] {
             if buffer.len() <= READ_BYTES && buffer.try_reclaim(4 * READ_BYTES) {
                 *buffer = BytesMut::from(&buffer[..]);
@@ -274,12 +276,12 @@ impl<'a> ClientStream<'a> {
     }
 
     /// Reserves the connection's current memory usage plus `extra` bytes of output.
-    pub(super) fn update_reservation(&mut self, extra: usize) -> RedisResult<()> {
+    pub(super) fn update_reservation(&mut self, extra: usize) -> RedisResult {
         self.output_peak = self.output_peak.max(self.output.len() + extra);
         self.reserve(self.input.len())
     }
 
-    fn reserve(&mut self, input_bytes: usize) -> RedisResult<()> {
+    fn reserve(&mut self, input_bytes: usize) -> RedisResult {
         let bytes = input_bytes + self.command_bytes + self.output_peak;
         if !self.is_authenticated && bytes > UNAUTHENTICATED_BYTES_MAX {
             return Err(RedisError::NO_AUTH);

@@ -16,7 +16,7 @@ use super::{
 use crate::redis::{
     arguments::format_double,
     commands::{CommandAction, CommandCall},
-    error::{ErrorKind, RedisError, RedisResult},
+    error::{CommandResult, ErrorKind, RedisError, RedisResult},
     keys::KeySet,
     reply::{RespReply, RespVersion},
 };
@@ -54,7 +54,7 @@ fn raise(call: &NativeCall<'_>, error: impl Into<RedisError>) -> Error {
 }
 
 /// Runs the command in the arguments. The outer error aborts the script.
-fn command(call: &NativeCall<'_>) -> Result<RedisResult<RespReply>> {
+fn command(call: &NativeCall<'_>) -> Result<CommandResult> {
     let command = match parse_command(call)? {
         Ok(command) => command,
         Err(error) => return Ok(Err(error)),
@@ -90,7 +90,8 @@ fn command(call: &NativeCall<'_>) -> Result<RedisResult<RespReply>> {
 }
 
 fn parse_command(call: &NativeCall<'_>) -> Result<RedisResult<CommandCall>> {
-    let (mut argv, mut bytes) = (Vec::with_capacity(call.values.len()), 0);
+    let mut argv = Vec::with_capacity(call.values.len());
+    let mut bytes = 0;
     for value in &call.values {
         argv.push(match (value, as_number(value)) {
             (Value::String(text), _) => {
@@ -186,7 +187,11 @@ fn set_repl(call: &NativeCall<'_>) -> Result<MultiValue> {
 
 fn acl_check_cmd(call: &NativeCall<'_>) -> Result<MultiValue> {
     let command = parse_command(call)?.map_err(|error| raise(call, error))?;
-    let write_error = call.run.input.write_error.as_ref();
-    let is_denied = write_error.is_some_and(|error| error.kind == ErrorKind::NotPermitted);
+    let is_denied = call
+        .run
+        .input
+        .write_error
+        .as_ref()
+        .is_some_and(|error| error.kind == ErrorKind::NotPermitted);
     call.returns(!(is_denied && command.writes()))
 }

@@ -59,15 +59,19 @@ impl LuaScript {
                 SOURCE_BYTES_MAX >> 10
             )));
         }
-        let (mut code, mut declares_writes) = (source, None);
+        let mut code = source;
+        let mut declares_writes = None;
         if source.starts_with(b"#!") {
-            let end = source.iter().position(|byte| *byte == b'\n');
-            let end = end.ok_or("ERR Invalid script shebang")?;
+            let end = source
+                .iter()
+                .position(|byte| *byte == b'\n')
+                .ok_or("ERR Invalid script shebang")?;
             declares_writes =
                 Some(shebang_allows_writes(&String::from_utf8_lossy(&source[..end]))?);
             code = &source[end..];
         }
-        let (digest, code) = (sha1_hex(source), code.to_vec());
+        let digest = sha1_hex(source);
+        let code = code.to_vec();
         Ok(LuaScript { digest, code, declares_writes, is_invalid: AtomicBool::new(false) })
     }
 
@@ -88,8 +92,9 @@ fn shebang_allows_writes(line: &str) -> RedisResult<bool> {
     }
     let mut allows_writes = true;
     for option in words {
-        let flags = option.strip_prefix("flags=");
-        let flags = flags.ok_or_else(|| format!("ERR Unknown lua shebang option: {option}"))?;
+        let flags = option
+            .strip_prefix("flags=")
+            .ok_or_else(|| format!("ERR Unknown lua shebang option: {option}"))?;
         for flag in flags.split_terminator(',') {
             if !SHEBANG_FLAGS.contains(&flag) {
                 return Err(format!("ERR Unexpected flag in script shebang: {flag}").into());

@@ -10,7 +10,7 @@ use super::native::{NESTING_MAX, NativeCall, NativeLibrary, as_number, type_name
 pub(super) const CJSON: NativeLibrary = &[("encode", encode), ("decode", decode)];
 
 fn check_one_argument(call: &NativeCall<'_>) -> Result<()> {
-    if call.values.len() == 1 { Ok(()) } else { Err(call.bad_argument(0, "expected 1 argument")) }
+    (call.values.len() == 1).ok_or_else(|| call.bad_argument(0, "expected 1 argument"))
 }
 
 fn encode(call: &NativeCall<'_>) -> Result<MultiValue> {
@@ -66,7 +66,8 @@ impl JsonEncoder<'_> {
 
     /// Returns the greatest key if all keys are positive integers, and otherwise 0.
     fn array_length(&self, table: &Table) -> Result<usize> {
-        let (mut length, mut count) = (0, 0);
+        let mut length = 0;
+        let mut count = 0;
         for pair in table.pairs::<Value, Value>() {
             self.call.run.limits.step(1)?;
             match as_number(&pair?.0).filter(|key| *key >= 1.0 && key.fract() == 0.0) {
@@ -287,8 +288,10 @@ fn utf16_unit(escape: &[u8]) -> Option<u16> {
 /// Returns the number at the start of `text` and its length. Like CJSON, accepts whatever `strtod`
 /// does, including hexadecimal numbers, `inf` and `nan`.
 fn number(lua: &Lua, text: &[u8]) -> Result<(JsonToken, usize)> {
-    let is_part = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
-    let word = &text[..text.iter().take_while(is_part).count()];
+    let word = &text[..text
+        .iter()
+        .take_while(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(byte))
+        .count()];
     let number = lua.coerce_number(Value::String(lua.create_string(word)?))?;
     let token = match (number, word) {
         (Some(number), [b'+' | b'-' | b'0'..=b'9' | b'i' | b'I' | b'n' | b'N', ..]) => {

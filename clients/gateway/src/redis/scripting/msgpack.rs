@@ -1,7 +1,13 @@
 //! The `cmsgpack` library (lua-cmsgpack 0.4).
 
 use mlua::{Error, MultiValue, Result, Table, Value};
-use rmp::{Marker, encode};
+use rmp::{
+    Marker::{
+        self, Array16, Array32, False, FixArray, FixMap, FixNeg, FixPos, FixStr, Map16, Map32,
+        Null, Str8, Str16, Str32, True,
+    },
+    encode,
+};
 
 use super::native::{NESTING_MAX, NativeCall, NativeLibrary, as_number};
 
@@ -55,10 +61,12 @@ fn pack_value(call: &NativeCall<'_>, value: &Value, depth: usize, out: &mut Vec<
 }
 
 fn pack_table(call: &NativeCall<'_>, table: &Table, depth: usize, out: &mut Vec<u8>) -> Result<()> {
-    let (mut count, mut greatest) = (0, 0.0_f64);
+    let mut count = 0;
+    let mut greatest = 0.0_f64;
     table.for_each(|key: Value, _: Value| {
         let index = as_number(&key).filter(|key| *key >= 1.0 && key.fract() == 0.0);
-        (count, greatest) = (count + 1, greatest.max(index.unwrap_or(f64::INFINITY)));
+        count += 1;
+        greatest = greatest.max(index.unwrap_or(f64::INFINITY));
         call.run.limits.step(1)
     })?;
     if greatest == f64::from(count) {
@@ -85,7 +93,8 @@ fn unpack(call: &NativeCall<'_>, limit: i64, offset: i64) -> Result<(i64, MultiV
     let rest = packed.get(offset as usize..).ok_or_else(|| {
         Error::runtime(format_args!("Start offset {offset} greater than input length {length}."))
     })?;
-    let (mut reader, mut values) = (MsgpackReader { call, rest }, MultiValue::new());
+    let mut reader = MsgpackReader { call, rest };
+    let mut values = MultiValue::new();
     while !reader.rest.is_empty() && (values.len() as i64) < limit {
         if values.len() == RESULTS_MAX {
             return Err(Error::runtime("too many results to unpack"));
@@ -102,8 +111,9 @@ struct MsgpackReader<'a> {
 
 impl<'a> MsgpackReader<'a> {
     fn take(&mut self, count: u64) -> Result<&'a [u8]> {
-        let taken = self.rest.split_off(..count as usize);
-        taken.ok_or_else(|| Error::runtime("Missing bytes in input."))
+        self.rest
+            .split_off(..count as usize)
+            .ok_or_else(|| Error::runtime("Missing bytes in input."))
     }
 
     /// Reads a big-endian integer of `size` bytes.
@@ -119,41 +129,37 @@ impl<'a> MsgpackReader<'a> {
         let marker = Marker::from_u8(self.take(1)?[0]);
         // the number or the length that belongs to the marker
         let field = match marker {
-            Marker::FixPos(field)
-            | Marker::FixStr(field)
-            | Marker::FixArray(field)
-            | Marker::FixMap(field) => field.into(),
-            Marker::U8 | Marker::I8 | Marker::Str8 => self.unsigned(1)?,
-            Marker::U16 | Marker::I16 | Marker::Str16 | Marker::Array16 | Marker::Map16 => {
-                self.unsigned(2)?
+            FixPos(field) | FixStr(field) | FixArray(field) | FixMap(field) => field.into(),
+            Marker::U8 | Marker::I8 | Str8 => self.unsigned(1)?,
+            Marker::U16 | Marker::I16 | Str16 | Array16 | Map16 => self.unsigned(2)?,
+            Marker::U32 | Marker::I32 | Marker::F32 | Str32 | Array32 | Map32 => {
+                self.unsigned(4)?
             }
-            Marker::U32 | Marker::I32 | Marker::F32 => self.unsigned(4)?,
-            Marker::Str32 | Marker::Array32 | Marker::Map32 => self.unsigned(4)?,
             Marker::U64 | Marker::I64 | Marker::F64 => self.unsigned(8)?,
             _ => 0,
         };
         Ok(match marker {
-            Marker::Null => Value::Nil,
-            Marker::True | Marker::False => Value::Boolean(marker == Marker::True),
-            Marker::FixPos(_) | Marker::U8 | Marker::U16 | Marker::U32 | Marker::U64 => {
+            Null => Value::Nil,
+            True | False => Value::Boolean(marker == True),
+            FixPos(_) | Marker::U8 | Marker::U16 | Marker::U32 | Marker::U64 => {
                 Value::Number(field as f64)
             }
-            Marker::FixNeg(number) => Value::Number(number.into()),
+            FixNeg(number) => Value::Number(number.into()),
             Marker::I8 => Value::Number((field as i8).into()),
             Marker::I16 => Value::Number((field as i16).into()),
             Marker::I32 => Value::Number((field as i32).into()),
             Marker::I64 => Value::Number(field.cast_signed() as f64),
             Marker::F32 => Value::Number(f32::from_bits(field as u32).into()),
             Marker::F64 => Value::Number(f64::from_bits(field)),
-            Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
+            FixStr(_) | Str8 | Str16 | Str32 => {
                 Value::String(self.call.lua.create_string(self.take(field)?)?)
             }
-            Marker::FixArray(_) | Marker::Array16 | Marker::Array32 => {
+            FixArray(_) | Array16 | Array32 => {
                 let table = self.call.lua.create_table()?;
                 (1..=field).try_for_each(|index| table.raw_set(index, self.value(depth + 1)?))?;
                 Value::Table(table)
             }
-            Marker::FixMap(_) | Marker::Map16 | Marker::Map32 => {
+            FixMap(_) | Map16 | Map32 => {
                 let table = self.call.lua.create_table()?;
                 for _ in 0..field {
                     table.raw_set(self.value(depth + 1)?, self.value(depth + 1)?)?;

@@ -114,8 +114,11 @@ impl NativeCall<'_> {
     }
 
     pub(super) fn string(&self, index: usize) -> Result<BorrowedBytes> {
-        let text = self.lua.coerce_string(self.value(index))?;
-        Ok(text.ok_or_else(|| self.wrong_type(index, "string"))?.as_bytes())
+        Ok(self
+            .lua
+            .coerce_string(self.value(index))?
+            .ok_or_else(|| self.wrong_type(index, "string"))?
+            .as_bytes())
     }
 
     pub(super) fn number(&self, index: usize) -> Result<f64> {

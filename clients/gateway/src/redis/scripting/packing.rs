@@ -39,7 +39,8 @@ impl<'a> StructFormat<'a> {
             if i32::try_from(next).is_err() {
                 return Err(Error::runtime("integral size overflow"));
             }
-            (number, self.rest) = (Some(next), rest);
+            number = Some(next);
+            self.rest = rest;
         }
         Ok(number.unwrap_or(default))
     }
@@ -104,7 +105,9 @@ impl<'a> StructFormat<'a> {
 
 fn pack(call: &NativeCall<'_>) -> Result<MultiValue> {
     let format = call.string(0)?;
-    let (mut format, mut packed, mut index) = (StructFormat::new(call, &format), Vec::new(), 0);
+    let mut format = StructFormat::new(call, &format);
+    let mut packed = Vec::new();
+    let mut index = 0;
     while let Some(StructField { letter, size, padding }) = format.next(packed.len())? {
         packed.resize(packed.len() + padding, 0);
         index += usize::from(letter != b'x');
@@ -135,8 +138,10 @@ fn pack(call: &NativeCall<'_>) -> Result<MultiValue> {
 }
 
 fn unpack(call: &NativeCall<'_>) -> Result<MultiValue> {
-    let (format, data) = (call.string(0)?, call.string(1)?);
-    let (mut format, mut values) = (StructFormat::new(call, &format), MultiValue::new());
+    let format = call.string(0)?;
+    let data = call.string(1)?;
+    let mut format = StructFormat::new(call, &format);
+    let mut values = MultiValue::new();
     let mut offset = match call.integer_or(2, 1)? {
         position @ 1.. => position as usize - 1,
         _ => return Err(call.bad_argument(2, "offset must be 1 or greater")),
@@ -183,7 +188,8 @@ fn number(letter: u8, bytes: &[u8]) -> f64 {
 
 fn size(call: &NativeCall<'_>) -> Result<MultiValue> {
     let format = call.string(0)?;
-    let (mut format, mut total) = (StructFormat::new(call, &format), 0);
+    let mut format = StructFormat::new(call, &format);
+    let mut total = 0;
     while let Some(field) = format.next(total)? {
         match (field.letter, field.size) {
             (b's', _) => return Err(call.bad_argument(0, "option 's' has no fixed size")),

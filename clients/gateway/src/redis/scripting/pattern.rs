@@ -105,7 +105,8 @@ impl<'a> PatternMatcher<'a> {
                 }
             };
             let Some(end) = end else { return Ok(None) };
-            (at, rest) = (end, after);
+            at = end;
+            rest = after;
         }
     }
 

@@ -40,7 +40,7 @@ use super::{
     numbers, packing, strings,
 };
 use crate::redis::{
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     keys::{KeySet, KeySlot},
     reply::{RespReply, RespVersion},
 };
@@ -69,7 +69,7 @@ pub(super) struct ScriptInput {
 }
 
 pub(super) struct ScriptOutcome {
-    pub(super) reply: RedisResult<RespReply>,
+    pub(super) reply: CommandResult,
     /// The keys to commit, even if the reply is an error.
     pub(super) edited: Vec<(Bytes, KeySlot)>,
 }
@@ -103,7 +103,7 @@ const HOST: NativeLibrary = &[
 ];
 
 /// Compiles a script without running it.
-pub(super) fn check_syntax(script: &LuaScript) -> RedisResult<()> {
+pub(super) fn check_syntax(script: &LuaScript) -> RedisResult {
     let lua = new_state(StdLib::NONE).map_err(from_interpreter)?;
     compile_script(&lua, script).map(drop)
 }
@@ -156,7 +156,7 @@ fn from_interpreter(error: Error) -> RedisError {
     }
 }
 
-fn evaluate(lua: &Lua, run: &Rc<ScriptRun>) -> Result<RedisResult<RespReply>> {
+fn evaluate(lua: &Lua, run: &Rc<ScriptRun>) -> Result<CommandResult> {
     let script = match compile_script(lua, &run.input.script) {
         Ok(script) => script,
         Err(error) => return Ok(Err(error)),
@@ -206,7 +206,9 @@ fn create_environment(lua: &Lua, run: &Rc<ScriptRun>) -> Result<(Table, Function
             setup
         }
     };
-    let (globals, host, redis) = (lua.globals(), lua.create_table()?, lua.create_table()?);
+    let globals = lua.globals();
+    let host = lua.create_table()?;
+    let redis = lua.create_table()?;
     lua.set_named_registry_value(RAW_PCALL, globals.raw_get::<Function>("pcall")?)?;
     lua.set_named_registry_value("messages", UNPROTECTED_MESSAGES)?;
     register(lua, run, &host, HOST)?;
@@ -270,7 +272,8 @@ fn locate(call: &NativeCall<'_>) -> Result<MultiValue> {
 /// Returns the library with the given name, or nothing. Few scripts use these libraries, so they
 /// are created on first use.
 fn open_library(call: &NativeCall<'_>) -> Result<MultiValue> {
-    let (name, table) = (call.value(0), call.lua.create_table()?);
+    let name = call.value(0);
+    let table = call.lua.create_table()?;
     let library = match name.as_string().map(|name| name.as_bytes()).as_deref() {
         Some(b"bit") => numbers::BIT,
         Some(b"cjson") => table.raw_set("null", Value::NULL).map(|()| json::CJSON)?,

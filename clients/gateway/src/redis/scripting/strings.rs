@@ -38,8 +38,10 @@ fn split_anchor(pattern: &[u8]) -> (&[u8], bool) {
 
 /// Implements `string.find` if `is_find` is true, and otherwise `string.match`.
 fn search(call: &NativeCall<'_>, is_find: bool) -> Result<MultiValue> {
-    let (subject, pattern) = (call.string(0)?, call.string(1)?);
-    let (position, length) = (call.integer_or(2, 1)?, subject.len() as i64);
+    let subject = call.string(0)?;
+    let pattern = call.string(1)?;
+    let position = call.integer_or(2, 1)?;
+    let length = subject.len() as i64;
     let from = if position < 0 { length + position } else { position - 1 };
     let from = from.clamp(0, length) as usize;
     let is_plain = || {
@@ -68,7 +70,8 @@ fn search(call: &NativeCall<'_>, is_find: bool) -> Result<MultiValue> {
 /// Performs one step of `string.gmatch`. Takes the subject, the pattern and an offset, and returns
 /// the next offset and the captures, or nothing.
 pub(super) fn match_from(call: &NativeCall<'_>) -> Result<MultiValue> {
-    let (subject, pattern) = (call.string(0)?, call.string(1)?);
+    let subject = call.string(0)?;
+    let pattern = call.string(1)?;
     let mut matcher = PatternMatcher::new(&subject, &pattern, &call.run.limits);
     let Some((start, end)) = matcher.find(call.integer(2)? as usize, false)? else {
         return call.returns(());
@@ -77,7 +80,8 @@ pub(super) fn match_from(call: &NativeCall<'_>) -> Result<MultiValue> {
 }
 
 fn gsub(call: &NativeCall<'_>) -> Result<MultiValue> {
-    let (subject, pattern) = (call.string(0)?, call.string(1)?);
+    let subject = call.string(0)?;
+    let pattern = call.string(1)?;
     let replacement = match call.value(2) {
         callback @ (Value::Function(_) | Value::Table(_)) => callback,
         other => match call.lua.coerce_string(other) {
@@ -105,7 +109,9 @@ fn gsub(call: &NativeCall<'_>) -> Result<MultiValue> {
                 }
             }
         }
-        (count, copied, from) = (count + 1, end, end.max(start + 1));
+        count += 1;
+        copied = end;
+        from = end.max(start + 1);
     }
     call.append(&mut result, &subject[copied..])?;
     call.returns((call.lua.create_string(result)?, count))
@@ -165,8 +171,9 @@ impl Match<'_> {
 
 fn append_value(call: &NativeCall<'_>, value: Value, result: &mut Vec<u8>) -> Result<()> {
     let name = type_name(&value);
-    let text = call.lua.coerce_string(value)?;
-    let text =
-        text.ok_or_else(|| Error::runtime(format!("invalid replacement value (a {name})")))?;
+    let text = call
+        .lua
+        .coerce_string(value)?
+        .ok_or_else(|| Error::runtime(format!("invalid replacement value (a {name})")))?;
     call.append(result, &text.as_bytes())
 }

@@ -65,7 +65,8 @@ impl LastWrite {
             replica.fallback_for.is_none()
                 && matches!(replica.outcome, ReplicaOutcome::Durable | ReplicaOutcome::Written)
         });
-        let (coordinator, copies) = (NodeId(receipt.coordinator), owners.count() as u8);
+        let coordinator = NodeId(receipt.coordinator);
+        let copies = owners.count() as u8;
         let holders = Some(Holders { coordinator, copies, n: receipt.n });
         LastWrite { context, blind_until, holders }
     }
@@ -87,7 +88,8 @@ impl ConnectionHistory {
         let replaced = newer.insert((bucket, Bytes::copy_from_slice(key)), written);
         self.newer_bytes -= replaced.as_ref().map_or(0, bytes);
         if self.newer_bytes > GENERATION_BYTES_MAX {
-            (*older, self.newer_bytes) = (std::mem::take(newer), 0);
+            *older = std::mem::take(newer);
+            self.newer_bytes = 0;
         }
     }
 
@@ -164,7 +166,8 @@ impl ConnectionHistory {
 
     pub(super) fn record_copies(&mut self, copies: usize) {
         let earlier = self.copies.filter(|_| !self.has_waited);
-        (self.copies, self.has_waited) = (Some(copies.min(earlier.unwrap_or(copies))), false);
+        self.copies = Some(copies.min(earlier.unwrap_or(copies)));
+        self.has_waited = false;
     }
 
     /// Keeps the receipt with the highest sequence number, since pipelined commands finish in any
@@ -184,9 +187,12 @@ impl ConnectionHistory {
 
     /// Returns the last receipt as JSON.
     pub(crate) fn receipt(&self) -> Option<String> {
-        self.last.as_ref().map(|(_, is_write, last)| match is_write {
-            true => compact(&receipt::for_write(last)),
-            false => compact(&receipt::for_read(last)),
+        self.last.as_ref().map(|(_, is_write, last)| {
+            if *is_write {
+                compact(&receipt::for_write(last))
+            } else {
+                compact(&receipt::for_read(last))
+            }
         })
     }
 }

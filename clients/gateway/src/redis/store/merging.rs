@@ -13,6 +13,7 @@ use atoll_client::{
 use atoll_wire::limits::VALUE_BYTES_MAX;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use itertools::Itertools;
 
 use super::{
     DatabaseHandle, FAN_OUT_MAX, LoadedKeys,
@@ -23,7 +24,7 @@ use super::{
 use crate::redis::{
     arguments::integer,
     commands::CommandCall,
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     keys::KeyEdit,
     reply::RespReply,
 };
@@ -44,7 +45,7 @@ struct KeyWrite<'a> {
 }
 
 impl DatabaseHandle<'_> {
-    pub(super) async fn merge(&self, call: &CommandCall) -> RedisResult<RespReply> {
+    pub(super) async fn merge(&self, call: &CommandCall) -> CommandResult {
         if let Some((key, by)) = call.increment()
             && let Some(sum) = Box::pin(self.increment_blindly(key, by)).await?
         {
@@ -67,7 +68,7 @@ impl DatabaseHandle<'_> {
         &self,
         call: &CommandCall,
         loaded: &LoadedKeys<'_>,
-    ) -> RedisResult<()> {
+    ) -> RedisResult {
         for key in loaded.rows.keys() {
             if self.rows(key).has_more_bytes_than(VALUE_BYTES_MAX).await? {
                 return Err(RedisError::unsupported(format_args!(
@@ -83,13 +84,17 @@ impl DatabaseHandle<'_> {
     /// Writes the keys independently. After a failure, no further writes are started. Returns the
     /// coordinator's sum or count, which only commands with one key have.
     async fn write_edits(&self, loaded: &LoadedKeys<'_>) -> RedisResult<Option<i64>> {
-        let slots = loaded.keys.slots.iter();
-        let edits: Vec<_> =
-            slots.filter_map(|(key, slot)| Some((key, slot.edit.as_ref()?))).collect();
-        let (mut number, mut nothing_applied) = (None, true);
+        let edits = loaded
+            .keys
+            .slots
+            .iter()
+            .filter_map(|(key, slot)| Some((key, slot.edit.as_ref()?)))
+            .collect_vec();
+        let mut number = None;
+        let mut nothing_applied = true;
         for edits in edits.chunks(FAN_OUT_MAX) {
-            let writes: Vec<_> =
-                edits.iter().map(|(key, edit)| self.write_edit(key, edit, loaded)).collect();
+            let writes =
+                edits.iter().map(|(key, edit)| self.write_edit(key, edit, loaded)).collect_vec();
             let outcomes = join_all(writes).await;
             let is_not_applied = |error: &RedisError| !error.is_uncertain();
             nothing_applied &=
@@ -154,13 +159,13 @@ impl DatabaseHandle<'_> {
         if until <= Instant::now() || i32::try_from(by).is_err() {
             return Ok(None); // a large increment must be checked for overflow before it is applied
         }
-        let (edit, context, ttl) = (&KeyEdit::Increment(by), Some(&context), Ttl::default());
+        let edit = &KeyEdit::Increment(by);
         let write = |by| KeyWrite {
             key,
             edit,
             operation: layout::blind_increment(self.kind, by),
-            context,
-            ttl,
+            context: Some(&context),
+            ttl: Ttl::default(),
             returning: true,
         };
         let after = self.write(&write(by)).await.map_err(RedisError::from_write)?;
@@ -201,9 +206,11 @@ impl DatabaseHandle<'_> {
             .change_in_session(&self.record_key(key), operation, context, &session, &options)
             .await?;
 
-        let is_plain = |after: &UpdatedValue| layout::is_plain_number(&after.value);
-        let blind_until =
-            written.after.as_ref().is_some_and(is_plain).then(|| started + BLIND_WRITE_WINDOW);
+        let blind_until = written
+            .after
+            .as_ref()
+            .is_some_and(|after| layout::is_plain_number(&after.value))
+            .then(|| started + BLIND_WRITE_WINDOW);
         let mut history = self.history.lock();
         history.set_last_write(
             self.bucket,

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use atoll_client::{
     BucketId, Client, ConsistencyLevel, ContextToken, ErrorCode, Interval, Kind, Operation,
-    Options, Range, RangeContent, RangePage, Receipt, RequestError, Row, RowChange, RowValue, Ttl,
-    WriteReply, row_key,
+    Options, Range, RangeContent, RangePage, ReadReply, Receipt, RequestError, Row, RowChange,
+    RowValue, Ttl, WriteReply, row_key,
 };
 use atoll_wire::{
     limits::{ROW_BATCH_BYTES_MAX, ROWS_MAX},
@@ -26,6 +26,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use format::{ELEMENTS, Generation, HEAD, Head, TRIM_POINT};
+use itertools::Itertools;
 pub(super) use load::{LoadBudget, StoredRows};
 use parking_lot::Mutex;
 
@@ -147,8 +148,11 @@ impl KeyRows<'_> {
 
     /// Reads one page, and reads it again if its quorum may have missed a write of this connection.
     async fn page(&self, range: &Range) -> RedisResult<RangePage> {
-        let page = self.client.range(self.key, range, &self.options).await;
-        let mut page = page.map_err(RedisError::from_read)?;
+        let mut page = self
+            .client
+            .range(self.key, range, &self.options)
+            .await
+            .map_err(RedisError::from_read)?;
         let mut repetition = self.history.lock().repetition(self.bucket, self.key, &page.receipt);
         if let Some(Repetition::FromOwners { count, coordinator }) = repetition {
             let mut options = self.options.clone();
@@ -177,7 +181,8 @@ impl KeyRows<'_> {
     /// Reads the first `limit` rows of a range. The limit must be small, because the rows are not
     /// charged to the client's memory.
     async fn first(&self, range: Range, limit: usize) -> RedisResult<Vec<RowValue>> {
-        let (mut scan, mut rows) = (RowScan::new(range), Vec::new());
+        let mut scan = RowScan::new(range);
+        let mut rows = Vec::new();
         while let Some(page) = scan.next(self, limit.saturating_sub(rows.len())).await? {
             rows.extend(page.rows);
         }
@@ -204,14 +209,18 @@ impl KeyRows<'_> {
     /// Applies the changes in as few batches as possible. Returns the number of rows that gained or
     /// lost their value.
     async fn change_all(&self, changes: &[RowChange], ttl: Ttl) -> RedisResult<i64> {
-        let (options, mut done, mut count) = (self.write_options(ttl), 0, 0);
+        let options = self.write_options(ttl);
+        let mut done = 0;
+        let mut count = 0;
         while done < changes.len() {
             let batch = leading_batch(&changes[done..]);
-            let written = Box::pin(self.client.batch(self.key, batch, &options)).await;
-            let written = written.map_err(|error| match done {
-                0 => RedisError::from_write(error),
-                _ => RedisError::uncertain(error),
-            })?;
+            let written =
+                Box::pin(self.client.batch(self.key, batch, &options)).await.map_err(|error| {
+                    match done {
+                        0 => RedisError::from_write(error),
+                        _ => RedisError::uncertain(error),
+                    }
+                })?;
             self.record_write(&written.receipt);
             count += i64::from(written.added) + i64::from(written.removed);
             done += batch.len();
@@ -220,7 +229,8 @@ impl KeyRows<'_> {
     }
 
     async fn change_one(&self, change: &RowChange, ttl: Ttl) -> RedisResult<WriteReply> {
-        let (row, options) = (Row::new(self.key, &change.sort_key), self.write_options(ttl));
+        let row = Row::new(self.key, &change.sort_key);
+        let options = self.write_options(ttl);
         let write = self.client.change(row, &change.operation, change.context.as_ref(), &options);
         let written = Box::pin(write).await.map_err(RedisError::from_write)?;
         self.record_write(&written.receipt);
@@ -304,7 +314,7 @@ impl KeyRows<'_> {
     /// Applies idempotent changes that give rows this expiry time, which needs a majority of the
     /// owners. If the bucket's time to live has called for it, the nodes otherwise extend the rows
     /// by that time themselves, so that the insertion stays available.
-    async fn change_expiry(&self, changes: &[RowChange], end: Option<u64>) -> RedisResult<()> {
+    async fn change_expiry(&self, changes: &[RowChange], end: Option<u64>) -> RedisResult {
         match self.change_all(changes, end.map_or(Ttl::Forever, Ttl::Until)).await {
             Err(_) if self.may_extend() && end.is_some() => {
                 self.change_all(changes, Ttl::BucketDefault).await.map(drop)
@@ -358,12 +368,14 @@ impl KeyRows<'_> {
         &self,
         inserted: Vec<RowChange>,
         expires_ms: Option<u64>,
-    ) -> RedisResult<()> {
+    ) -> RedisResult {
         if expires_ms.is_none() {
             return Ok(());
         }
-        let touch = |row: RowChange| RowChange::new(row.sort_key, Operation::Touch);
-        let touches: Vec<_> = inserted.into_iter().map(touch).collect();
+        let touches = inserted
+            .into_iter()
+            .map(|row| RowChange::new(row.sort_key, Operation::Touch))
+            .collect_vec();
         Box::pin(self.follow_head(&touches, expires_ms)).await.map_err(RedisError::after_write)?;
         if rand::random_range(0..ROWS_PER_SIZE_CHECK) < touches.len() {
             Box::pin(self.copy_deadline_if_large()).await.map_err(RedisError::after_write)?;
@@ -372,7 +384,7 @@ impl KeyRows<'_> {
     }
 
     /// Copies the head's deadline to the trim point if the collection has become large.
-    async fn copy_deadline_if_large(&self) -> RedisResult<()> {
+    async fn copy_deadline_if_large(&self) -> RedisResult {
         let elements = self.range(&Interval::default()).content(RangeContent::SortKeys);
         if self.first(elements, ROWS_MAX).await?.len() < ROWS_MAX {
             return Ok(());
@@ -389,11 +401,7 @@ impl KeyRows<'_> {
     }
 
     /// Repeats `touches` until the expiry time that they have `written` is that of the head.
-    async fn follow_head(
-        &self,
-        touches: &[RowChange],
-        mut written: Option<u64>,
-    ) -> RedisResult<()> {
+    async fn follow_head(&self, touches: &[RowChange], mut written: Option<u64>) -> RedisResult {
         for _ in 0..CORRECTIONS_MAX {
             let current = self.head().await?.expires_ms;
             // A head that has just expired must not make the rows permanent.
@@ -475,7 +483,7 @@ const RESET_DELAY: Duration = Duration::from_secs(24 * 3600);
 
 impl KeyRows<'_> {
     /// Ends the head's generation, which hides its elements, and tries to delete them.
-    async fn delete_generation(&self, head: &Head) -> RedisResult<()> {
+    async fn delete_generation(&self, head: &Head) -> RedisResult {
         self.change_one(&head.raise(head.generation.next()), Ttl::Forever).await?;
         if let Err(cause) = self.purge().await {
             tracing::debug!("a sweep will purge a deleted collection: {cause}");
@@ -485,7 +493,7 @@ impl KeyRows<'_> {
 
     /// Deletes the elements of all generations that have ended. After a failure, the remaining ones
     /// are still hidden, and the next purge deletes them.
-    async fn purge(&self) -> RedisResult<()> {
+    async fn purge(&self) -> RedisResult {
         let rows = self.strict();
         let Head { generation, has_expired, reset_ms, .. } = rows.trim_point().await?;
         if generation == Generation::FIRST {
@@ -494,7 +502,8 @@ impl KeyRows<'_> {
         if has_expired {
             rows.change_one(&generation.raise(), Ttl::Forever).await?;
         }
-        let (from, to) = (Generation::FIRST.prefix(b""), generation.prefix(b""));
+        let from = Generation::FIRST.prefix(b"");
+        let to = generation.prefix(b"");
         let mut scan = RowScan::new(Range::between(from, to).content(RangeContent::BeforeRemoval));
         while let Some(page) = scan.next(&rows, ROWS_MAX).await? {
             if rows.trim_point().await?.generation < generation {
@@ -507,7 +516,7 @@ impl KeyRows<'_> {
     }
 
     /// Ensures that the trim point has a time to live exactly if the key has no elements.
-    async fn schedule_reset(&self, current: Generation, mut is_scheduled: bool) -> RedisResult<()> {
+    async fn schedule_reset(&self, current: Generation, mut is_scheduled: bool) -> RedisResult {
         let elements = Range::starting_at(current.prefix(b"")).content(RangeContent::BeforeRemoval);
         if !is_scheduled && self.first(elements.clone(), 1).await?.is_empty() {
             self.change_one(&current.raise(), Ttl::For(RESET_DELAY)).await?;
@@ -526,10 +535,12 @@ impl KeyRows<'_> {
         let context = self.first(range, 1).await?.pop().and_then(|row| row.context);
         let Some(context) = context else { return Ok(Head::default()) };
         let record_key = row_key::encode(self.key, TRIM_POINT);
-        let read = self.client.read_in_session(&record_key, &context, &self.options).await;
-        let read = read.map_err(RedisError::from_read)?;
-        let (value, context, expires_ms) = (Some(read.value), read.context, read.expires_ms);
-        let row = RowValue { sort_key: TRIM_POINT.into(), value, context, expires_ms };
+        let ReadReply { value, context, expires_ms, .. } = self
+            .client
+            .read_in_session(&record_key, &context, &self.options)
+            .await
+            .map_err(RedisError::from_read)?;
+        let row = RowValue { sort_key: TRIM_POINT.into(), value: Some(value), context, expires_ms };
         Ok(Head::take_from(&mut vec![row], now_ms(self.client)))
     }
 
@@ -586,7 +597,7 @@ impl KeyRows<'_> {
                     );
                     stored.change(*collection_type, name, operation)
                 };
-                let changes: Vec<_> = new.iter().map(insert).collect();
+                let changes = new.iter().map(insert).collect_vec();
                 let expires_ms = self.expiry_of_new_rows(head, has_elements).await?;
                 let added = self.change_all(&changes, self.insertion_ttl(expires_ms)).await?;
                 self.confirm_expiry(changes, expires_ms).await?;
@@ -604,8 +615,10 @@ impl KeyRows<'_> {
                 after.and_then(|after| integer(&layout::string_in_map(&after.value)?).ok())
             }
             KeyEdit::Remove(collection_type, names) => {
-                let remove = |name: &Bytes| stored.change(*collection_type, name, Operation::Clear);
-                let changes: Vec<_> = names.iter().map(remove).collect();
+                let changes = names
+                    .iter()
+                    .map(|name| stored.change(*collection_type, name, Operation::Clear))
+                    .collect_vec();
                 Some(self.change_all(&changes, Ttl::BucketDefault).await?)
             }
             KeyEdit::Expire(end) if has_elements => {
@@ -623,8 +636,9 @@ impl KeyRows<'_> {
         };
         let may_be_reset = !has_elements || stored.head.reset_ms.is_some();
         if inserts && may_be_reset && self.generation > Generation::FIRST {
-            let raised = self.change_one(&stored.head.raise(self.generation), Ttl::Forever).await;
-            raised.map_err(RedisError::after_write)?;
+            self.change_one(&stored.head.raise(self.generation), Ttl::Forever)
+                .await
+                .map_err(RedisError::after_write)?;
         }
         Ok(RowsOutcome::Done(number))
     }
@@ -650,7 +664,7 @@ impl KeyRows<'_> {
 
     /// Deletes all elements and the deadline. A collection that needs several batches first ends
     /// its generation, so that no client sees a part of it.
-    async fn delete_collection(&self) -> RedisResult<()> {
+    async fn delete_collection(&self) -> RedisResult {
         let (head, rows) = self.read_if_small().await?;
         let Some(rows) = rows else { return self.delete_generation(&head).await };
         let mut changes = RowChange::for_each(rows, &Operation::Clear);

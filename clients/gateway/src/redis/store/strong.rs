@@ -29,9 +29,8 @@ use super::{DatabaseHandle, LoadedKeys, layout, now_ms, rows::LoadBudget};
 use crate::redis::{
     budget::MemoryReservation,
     commands::CommandCall,
-    error::{RedisError, RedisResult},
+    error::{CommandResult, RedisError, RedisResult},
     keys::{KeySet, KeySlot, RedisValue},
-    reply::RespReply,
 };
 use queue::JobKind;
 
@@ -76,7 +75,7 @@ impl DatabaseHandle<'_> {
         &self,
         calls: &[Arc<CommandCall>],
         watched: KeyVersions,
-    ) -> RedisResult<Option<Vec<RedisResult<RespReply>>>> {
+    ) -> RedisResult<Option<Vec<CommandResult>>> {
         self.submit(calls, JobKind::Transaction, watched).await
     }
 
@@ -84,9 +83,11 @@ impl DatabaseHandle<'_> {
     pub(super) async fn run_leading_strong(
         &self,
         calls: &[Arc<CommandCall>],
-    ) -> RedisResult<Vec<RedisResult<RespReply>>> {
-        let replies = self.submit(calls, JobKind::SameKeys, KeyVersions::new()).await?;
-        Ok(replies.expect("nothing is watched"))
+    ) -> RedisResult<Vec<CommandResult>> {
+        Ok(self
+            .submit(calls, JobKind::SameKeys, KeyVersions::new())
+            .await?
+            .expect("nothing is watched"))
     }
 
     /// Makes one attempt to run the first commands of a [combined step](crate::redis::pipeline).
@@ -94,13 +95,15 @@ impl DatabaseHandle<'_> {
     pub(crate) async fn run_combined(
         mut self,
         calls: &[Arc<CommandCall>],
-    ) -> RedisResult<Vec<RedisResult<RespReply>>> {
+    ) -> RedisResult<Vec<CommandResult>> {
         if self.kind != Kind::Strong {
             return Err(self.gateway.strong_required_error("an ordered pipeline"));
         }
         self.retry_time = Duration::ZERO;
-        let replies = self.submit(calls, JobKind::Combined, KeyVersions::new()).await?;
-        Ok(replies.expect("nothing is watched"))
+        Ok(self
+            .submit(calls, JobKind::Combined, KeyVersions::new())
+            .await?
+            .expect("nothing is watched"))
     }
 
     /// Deletes keys in one transaction, whatever their values are. Returns false, without any
@@ -180,7 +183,8 @@ impl DatabaseHandle<'_> {
         }
         let deadline = self.started.unwrap_or_else(Instant::now) + start_timeout(self.timeout());
         let retry_until = deadline.min(Instant::now() + self.retry_time);
-        let (mut timeout, mut failures) = (FIRST_READ_TIMEOUT, 0);
+        let mut timeout = FIRST_READ_TIMEOUT;
+        let mut failures = 0;
         loop {
             let sent = Instant::now();
             let limit = timeout.min(deadline.saturating_duration_since(sent));
@@ -217,7 +221,7 @@ impl DatabaseHandle<'_> {
 
     /// Returns the timeout for a write, which is long enough to learn its outcome.
     fn time_left(&self) -> Duration {
-        let elapsed = self.started.map_or(Duration::ZERO, |started| started.elapsed());
+        let elapsed = self.started.map_or_default(|started| started.elapsed());
         self.timeout() - elapsed.min(start_timeout(self.timeout()))
     }
 }
@@ -250,7 +254,7 @@ fn revision(read: &ReadReply) -> u64 {
     if let ReadValue::Strong { revision, .. } = read.value { revision } else { 0 }
 }
 
-pub(crate) fn check_key_count(keys: usize) -> RedisResult<()> {
+pub(crate) fn check_key_count(keys: usize) -> RedisResult {
     if keys <= TRANSACTION_KEYS_MAX {
         return Ok(());
     }

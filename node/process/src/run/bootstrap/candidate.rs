@@ -16,7 +16,7 @@ use atoll_ring::{Address, ClusterId, Epoch, Member, MemberState, NodeId, View};
 use atoll_transport::{Caller, Handler, HandlerReply, Identity, Renewal};
 use atoll_wire::{Envelope, ErrorCode, Failure, Request};
 use parking_lot::Mutex;
-use tokio::{task::JoinSet, time::Instant};
+use tokio::{task::JoinSet, time::Instant, time::sleep};
 
 use super::{
     FoundingObstacle, InitialGrants, Start,
@@ -109,7 +109,8 @@ pub(super) async fn run(
     let mut tasks = JoinSet::new();
     tasks.spawn(Renewal::new(quic.clone(), identity, None).run_with(|| {}));
     tasks.spawn({
-        let (quic, listener) = (quic.clone(), listener.clone());
+        let quic = quic.clone();
+        let listener = listener.clone();
         async move { quic.serve(listener).await }
     });
     let surveyor = Surveyor::new(quic.clone());
@@ -163,7 +164,8 @@ async fn rounds(
     obstacle: Option<FoundingObstacle>,
     on_wait: &dyn Fn(&str),
 ) -> Result<Start, NodeRunError> {
-    let (started, mut logged) = (Instant::now(), (String::new(), Instant::now()));
+    let started = Instant::now();
+    let mut logged = (String::new(), Instant::now());
     let save = |me: &Candidate| {
         let promise = me.promise.clone().map(|proposal| (me.host.ticket, proposal));
         Stored { promise, known: me.known.clone(), node: me.host.node }.save(&config.data)
@@ -175,7 +177,8 @@ async fn rounds(
         let before = {
             let mut me = listener.state.lock();
             if me.promise.is_none() && me.host.address != address {
-                (me.host.address, me.host.ticket) = (address, rand::random());
+                me.host.address = address;
+                me.host.ticket = rand::random();
             }
             me.clone()
         };
@@ -208,16 +211,20 @@ async fn rounds(
                 }
                 save(&me)?;
                 let mut state = listener.state.lock();
-                (state.host, state.promise) = (me.host, me.promise);
+                state.host = me.host;
+                state.promise = me.promise;
                 continue;
             }
             Step::Found(proposal) => {
-                let own = proposal.members().find(|(_, host)| host.ticket == me.host.ticket);
-                let (node, _) = own.expect("a host promises only proposals that contain it");
-                let (cluster, founders) = (proposal.cluster, proposal.founders.len());
+                let (node, _) = proposal
+                    .members()
+                    .find(|(_, host)| host.ticket == me.host.ticket)
+                    .expect("a host promises only proposals that contain it");
+                let cluster = proposal.cluster;
+                let founders = proposal.founders.len();
                 tracing::info!(%cluster, %node, founders, "founded the cluster");
                 if founders > 1 {
-                    tokio::time::sleep(FOUNDING_DELAY).await;
+                    sleep(FOUNDING_DELAY).await;
                 }
                 let view = proposal.view().map_err(cannot_found)?;
                 let writers = INITIAL_WRITERS.map(|name| name.parse().expect("a valid name"));
@@ -252,7 +259,7 @@ async fn rounds(
             tracing::info!("{reason}");
             logged = (reason, Instant::now());
         }
-        tokio::time::sleep(ROUND_PAUSE).await;
+        sleep(ROUND_PAUSE).await;
     }
 }
 
@@ -280,7 +287,8 @@ async fn enter(
     Report { view, is_address_up }: Report,
     surveyor: &Surveyor,
 ) -> Result<Result<Start, String>, NodeRunError> {
-    let (cluster, address) = (view.cluster(), &me.host.address);
+    let cluster = view.cluster();
+    let address = &me.host.address;
     let member = match me.host.node {
         Some(node) => check_removed(&view, node).map(|()| view.member(node))?,
         None => match find_own_member(config, me, &view, surveyor).await {

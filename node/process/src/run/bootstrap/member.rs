@@ -31,8 +31,12 @@ const CALLS_MAX: usize = 3;
 pub(crate) async fn run(node: Arc<Node>, quic: Quic, config: NodeConfig) -> NodeRunError {
     let mut reported = node.older_cluster();
     let reported = async move {
-        let older = reported.wait_for(Option::is_some).await.ok().and_then(|older| older.clone());
-        older.expect("the node holds the sender")
+        reported
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|older| older.clone())
+            .expect("the node holds the sender")
     };
     let joining = async {
         if config.bootstrap.join_ring {
@@ -62,7 +66,8 @@ async fn call(quic: &Quic, address: &Address, inquiry: Inquiry) -> Option<Respon
 
 /// Calls unreachable members in turn. Returns when one of them belongs to an older cluster.
 async fn call_unreachable(node: &Node, quic: &Quic) -> Contact {
-    let (mut turn, mut reported) = (0, None);
+    let mut turn = 0;
+    let mut reported = None;
     loop {
         tokio::time::sleep(PAUSE).await;
         let view = node.view();
@@ -110,12 +115,15 @@ async fn take_share(node: &Node, quic: &Quic) {
 async fn try_join(node: &Node, quic: &Quic) -> Result<(), String> {
     let view = node.view();
     let own = view.member(node.id()).ok_or("this node was removed")?.address.clone();
-    if !view.moves().is_empty() || !view.scheduled_moves().is_empty() {
+    if view.has_moves() {
         return Err("another change of the ring is in progress".into());
     }
     // Moves to a node that the others cannot reach would block all later changes.
-    let voters = view.voters().iter().filter_map(|voter| view.member(*voter));
-    let calls = voters.map(|voter| call(quic, &voter.address, Inquiry::State(own.clone())));
+    let calls = view
+        .voters()
+        .iter()
+        .filter_map(|voter| view.member(*voter))
+        .map(|voter| call(quic, &voter.address, Inquiry::State(own.clone())));
     let is_confirmed = |response: &Option<Response>| {
         matches!(response, Some(Response::Member { is_address_up: true, .. }))
     };
@@ -123,7 +131,9 @@ async fn try_join(node: &Node, quic: &Quic) -> Result<(), String> {
         return Err(format!("no voter reaches this node at {own}; check `advertise`"));
     }
     let change = TopologyChange::Join { node: node.id() };
-    let planning = tokio::task::spawn_blocking(move || RebalancePlan::new(&view, &change));
-    let plan = planning.await.map_err(|e| e.to_string())?.map_err(|e| e.to_string())?;
+    let plan = tokio::task::spawn_blocking(move || RebalancePlan::new(&view, &change))
+        .await
+        .map_err(|e| e.to_string())?
+        .map_err(|e| e.to_string())?;
     node.propose_about_itself(plan.command()).await.map(drop)
 }

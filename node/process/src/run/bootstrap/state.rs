@@ -63,8 +63,9 @@ pub(super) fn leave_if_superseded(data: &Path) -> Result<(), NodeRunError> {
     tracing::warn!(cluster = %older.cluster, "leaving an empty cluster to rejoin the older one");
     Stored { promise: None, known: Some(older), node: None }.save(data)?;
     DataDirectory::disown(data)?;
-    let removed = fs::remove_file(&marker).and_then(|()| volume::sync_dir(data));
-    Ok(removed.map_err(|source| DirectoryError::Io { path: marker, source })?)
+    Ok(fs::remove_file(&marker)
+        .and_then(|()| volume::sync_dir(data))
+        .map_err(|source| DirectoryError::Io { path: marker, source })?)
 }
 
 fn holds_client_data(data: &Path) -> Result<bool, NodeRunError> {

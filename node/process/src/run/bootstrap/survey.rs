@@ -94,7 +94,7 @@ impl Surveyor {
         for (socket, response) in sockets.iter().zip(responses) {
             let outcome = response.and_then(|response| self.record(response, &mut answer));
             if let Err(reason) = outcome {
-                let at = address.name().map(|_| format!("{}: ", socket.ip())).unwrap_or_default();
+                let at = address.name().map_or_default(|_| format!("{}: ", socket.ip()));
                 answer.failure.get_or_insert(format!("{at}{reason}"));
             }
         }
@@ -149,12 +149,16 @@ impl Surveyor {
     ) -> Result<(NodeId, View), String> {
         /// The leader may have to be elected first, and then commits an entry.
         const TIMEOUT: Duration = Duration::from_secs(20);
-        let (inquiry, mut reasons) = (Inquiry::Register(me.host.clone()), Vec::new());
+        let inquiry = Inquiry::Register(me.host.clone());
+        let mut reasons = Vec::new();
         for voter in view.voters().iter().filter_map(|voter| view.member(*voter)) {
             let attempt = async {
                 let expected = ExpectedPeer::Node(voter.id);
-                let dial = self.quic.dial(&voter.address, expected, Role::Node, me.host.node);
-                let link = dial.await.map_err(|error| error.to_string())?;
+                let link = self
+                    .quic
+                    .dial(&voter.address, expected, Role::Node, me.host.node)
+                    .await
+                    .map_err(|error| error.to_string())?;
                 if link.cluster() != view.cluster() {
                     return Err(format!("it belongs to cluster {}", link.cluster()));
                 }

@@ -78,10 +78,12 @@ pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
             _ => {}
         }
     }
-    let (mut min, mut max) = (0_i128, 0_i128);
+    let mut min = 0_i128;
+    let mut max = 0_i128;
     for increments in sessions.values() {
         let (low, high) = session_bounds(increments, reset_until);
-        (min, max) = (min + low, max + high);
+        min += low;
+        max += high;
     }
     for (request, by) in &plain_increments {
         let by = i128::from(*by);
@@ -92,7 +94,8 @@ pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
             (true, _) if !may_be_reset => (by, by),
             (true | false, true) => (by.min(0), by.max(0)),
         };
-        (min, max) = (min + low, max + high);
+        min += low;
+        max += high;
     }
     for (node, observed) in field.key.final_values(field.path) {
         findings.step();
@@ -136,7 +139,8 @@ fn session_bounds(increments: &BTreeMap<u64, SessionIncrement>, reset_until: u64
 /// Checks the reads of a counter that only increases.
 fn check_reads(field: &CrdtField<'_>, findings: &mut Findings) {
     // The sum of the increments started up to each point in time.
-    let (mut sum, mut totals) = (0_i128, BTreeMap::new());
+    let mut sum = 0_i128;
+    let mut totals = BTreeMap::new();
     let mut started: Vec<(u64, i128)> = vec![(0, 0)];
     for (request, action) in field.actions.iter().filter(|(request, _)| request.may_have_applied())
     {

@@ -55,7 +55,8 @@ pub(super) fn check(keys: &BTreeMap<String, Vec<StrongEntry>>, findings: &mut Fi
 impl PrecedenceGraph {
     /// Adds the edges implied by the revisions of one key.
     fn add_revision_edges(&mut self, entries: &[StrongEntry]) {
-        let (mut created_by, mut replaced_by) = (BTreeMap::new(), BTreeMap::new());
+        let mut created_by = BTreeMap::new();
+        let mut replaced_by = BTreeMap::new();
         let by_value: BTreeMap<i64, &StrongEntry> = entries
             .iter()
             .filter(|entry| matches!(entry.operation, StrongOperation::Put(_)))

@@ -7,7 +7,10 @@ use itertools::Itertools;
 use crate::{
     history::{
         FailureEffect,
-        strong::{StrongOperation, StrongPrecondition, StrongResult},
+        strong::{
+            StrongOperation::{Add, Check, Delete, Get, Put},
+            StrongPrecondition, StrongResult,
+        },
     },
     history_index::NEVER,
     strong::StrongEntry,
@@ -31,9 +34,9 @@ pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings)
     for entry in entries {
         let StrongResult::Done { revision, before, sum } = entry.reply else { continue };
         let value = match entry.operation {
-            StrongOperation::Put(_) => i64::try_from(entry.op).ok(),
-            StrongOperation::Add(_) => sum,
-            StrongOperation::Delete(_) | StrongOperation::Get | StrongOperation::Check(_) => None,
+            Put(_) => i64::try_from(entry.op).ok(),
+            Add(_) => sum,
+            Delete(_) | Get | Check(_) => None,
         };
         if before >= revision {
             report(&[entry], format!("revision {revision} replaced {before}, which is not older"));
@@ -80,11 +83,8 @@ pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings)
                     }
                 }
             },
-            (
-                StrongOperation::Put(only_if) | StrongOperation::Delete(only_if),
-                StrongResult::Done { before: current, .. },
-            )
-            | (StrongOperation::Check(only_if), StrongResult::Met { revision: current }) => {
+            (Put(only_if) | Delete(only_if), StrongResult::Done { before: current, .. })
+            | (Check(only_if), StrongResult::Met { revision: current }) => {
                 let is_met = match only_if {
                     StrongPrecondition::Always => true,
                     StrongPrecondition::Revision(wanted) => wanted == *current,
@@ -106,8 +106,8 @@ pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings)
                 }
             }
             (
-                StrongOperation::Put(StrongPrecondition::Revision(wanted))
-                | StrongOperation::Delete(StrongPrecondition::Revision(wanted)),
+                Put(StrongPrecondition::Revision(wanted))
+                | Delete(StrongPrecondition::Revision(wanted)),
                 StrongResult::NotMet { revision },
             ) if wanted == *revision => {
                 report(
@@ -127,8 +127,7 @@ pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings)
 /// Returns true if `observer` may find revision 0 after the key had `revision`, because a delete at
 /// or after that revision may have been collected.
 fn may_be_collected(entries: &[StrongEntry], revision: u64, observer: &StrongEntry) -> bool {
-    let deletes =
-        entries.iter().filter(|entry| matches!(entry.operation, StrongOperation::Delete(_)));
+    let deletes = entries.iter().filter(|entry| matches!(entry.operation, Delete(_)));
     deletes.filter(|delete| delete.op != observer.op && delete.started < observer.ended).any(
         |delete| match delete.reply {
             StrongResult::Done { revision: deleted, .. } => {
@@ -177,24 +176,21 @@ fn check_fencing<'a>(
 /// Returns the reason why `value` cannot come from a write with an unknown outcome, if there is
 /// one. Any counter sum can.
 fn unexplained_value(entries: &[StrongEntry], value: Option<i64>) -> Option<&'static str> {
-    let is_counter = entries.iter().any(|entry| matches!(entry.operation, StrongOperation::Add(_)));
+    let is_counter = entries.iter().any(|entry| matches!(entry.operation, Add(_)));
     let Some(value) = value.filter(|_| !is_counter) else {
         let removes = |entry: &StrongEntry| {
-            matches!(entry.operation, StrongOperation::Delete(_)) && entry.is_outcome_unknown()
+            matches!(entry.operation, Delete(_)) && entry.is_outcome_unknown()
         };
         return (!is_counter && !entries.iter().any(removes))
             .then_some("but no delete can explain that");
     };
     let writer = entries.iter().find(|entry| i64::try_from(entry.op) == Ok(value));
     match writer.map(|entry| (&entry.operation, &entry.reply)) {
-        Some((
-            StrongOperation::Put(_),
-            StrongResult::Failed { effect: FailureEffect::NotApplied, .. },
-        )) => Some("whose put was reported as `not applied`"),
-        Some((StrongOperation::Put(_), StrongResult::NotMet { .. })) => {
-            Some("whose put was rejected")
+        Some((Put(_), StrongResult::Failed { effect: FailureEffect::NotApplied, .. })) => {
+            Some("whose put was reported as `not applied`")
         }
-        Some((StrongOperation::Put(_), _)) => None,
+        Some((Put(_), StrongResult::NotMet { .. })) => Some("whose put was rejected"),
+        Some((Put(_), _)) => None,
         _ => Some("which was never written"),
     }
 }

@@ -69,7 +69,8 @@ impl LinearizationSearch<'_> {
     /// Returns whether a linearization exists, or `None` if the budget is exhausted.
     fn run(&mut self) -> Option<bool> {
         let mut applied = vec![0u64; self.entries.len().div_ceil(64)];
-        let (mut value, mut choices): (KeyValueState, Vec<SearchChoice>) = (None, Vec::new());
+        let mut value = None;
+        let mut choices = Vec::new();
         let mut from = 0;
         let mut latest = 0;
         loop {
@@ -84,7 +85,8 @@ impl LinearizationSearch<'_> {
                 return Some(true);
             };
             if end > latest {
-                (latest, self.furthest) = (end, Some(self.entries[earliest].op));
+                latest = end;
+                self.furthest = Some(self.entries[earliest].op);
             }
             let candidates =
                 (from..self.entries.len()).take_while(|entry| self.entries[*entry].started < end);
@@ -105,11 +107,13 @@ impl LinearizationSearch<'_> {
             if let Some((entry, after)) = next {
                 applied[entry / 64] |= 1 << (entry % 64);
                 choices.push(SearchChoice { entry, before: value });
-                (value, from) = (after, 0);
+                value = after;
+                from = 0;
             } else {
                 let Some(last) = choices.pop() else { return Some(false) };
                 applied[last.entry / 64] &= !(1 << (last.entry % 64));
-                (value, from) = (last.before, last.entry + 1);
+                value = last.before;
+                from = last.entry + 1;
             }
         }
     }

@@ -52,7 +52,8 @@ impl Window {
     }
 
     fn point(&self, nodes: &[(&NodeHistory, bool)], start_ms: u64) -> Option<Point> {
-        let (mut point, mut sum) = (Point::default(), HistorySample::default());
+        let mut point = Point::default();
+        let mut sum = HistorySample::default();
         for (node, keeps_data) in nodes {
             let latest = node.series[self.resolution].range(..=start_ms).next_back();
             let Some((_, sample)) = latest else { continue };

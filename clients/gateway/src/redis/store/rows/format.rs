@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::redis::{
     arguments::{float, format_double, integer},
-    keys::CollectionType,
+    keys::CollectionType::{self, Hash, Set, SortedSet},
     store::layout::{self, lww},
 };
 
@@ -46,8 +46,7 @@ pub(super) const TRIM_POINT: &[u8] = COLLECTION_TRIM_POINT.as_bytes();
 pub(super) const ELEMENTS: &[u8] = b"e";
 
 /// The types in the order of their sort keys.
-pub(super) const TYPES: [CollectionType; 3] =
-    [CollectionType::Hash, CollectionType::Set, CollectionType::SortedSet];
+pub(super) const TYPES: [CollectionType; 3] = [Hash, Set, SortedSet];
 
 /// The bound of all cursors. A cursor is the start of a hash, short enough to be exact as a double.
 pub(super) const CURSOR_END: u64 = 1 << (u64::BITS - CURSOR_SHIFT);
@@ -127,19 +126,21 @@ impl Generation {
 impl Head {
     /// Removes the rows that are not elements from the start of `rows`, and decodes them.
     pub(super) fn take_from(rows: &mut Vec<RowValue>, now_ms: i64) -> Head {
-        let (mut head, count) =
-            (Head::default(), rows.partition_point(|row| row.sort_key < ELEMENTS));
+        let mut head = Head::default();
+        let count = rows.partition_point(|row| row.sort_key < ELEMENTS);
         for RowValue { sort_key, value, context, expires_ms } in rows.drain(..count) {
             let Some(value) = value else { continue };
             if sort_key == HEAD {
-                (head.string, head.small_deadline_ms) =
-                    (layout::string_in_map(&value), deadline(&value));
-                (head.expires_ms, head.context) = (expires_ms, context);
+                head.string = layout::string_in_map(&value);
+                head.small_deadline_ms = deadline(&value);
+                head.expires_ms = expires_ms;
+                head.context = context;
             } else if sort_key == TRIM_POINT
                 && expires_ms.is_none_or(|end| now_ms.unsigned_abs() < end)
             {
                 head.decode_trim_point(&value, now_ms);
-                (head.reset_ms, head.trim_point_context) = (expires_ms, context);
+                head.reset_ms = expires_ms;
+                head.trim_point_context = context;
             }
         }
         head
@@ -153,7 +154,8 @@ impl Head {
         let mut deadlines = [&DEADLINE, &COPIED_DEADLINE].into_iter().filter_map(decode);
         match deadlines.find(|stored| stored.generation == self.generation) {
             Some(stored) if stored.unix_ms <= now_ms => {
-                (self.generation, self.has_expired) = (self.generation.next(), true);
+                self.generation = self.generation.next();
+                self.has_expired = true;
             }
             stored => self.large_deadline = stored,
         }
@@ -201,8 +203,8 @@ impl Head {
         let generation = self.generation;
         let changes = if let Some(unix_ms) = unix_ms {
             let deadline = LargeDeadline { generation, unix_ms, rows_expire };
-            let encoded = to_postcard(&deadline);
-            let put = (fields[0].clone(), FieldChange::Change(Operation::put(encoded)));
+            let put =
+                (fields[0].clone(), FieldChange::Change(Operation::put(to_postcard(&deadline))));
             let raise = (generation > Generation::FIRST).then(|| generation.raise_field());
             [put].into_iter().chain(raise).collect()
         } else {
@@ -227,9 +229,9 @@ pub(crate) fn deadline(head: &ReadValue) -> Option<i64> {
 
 fn tag(collection_type: CollectionType) -> u8 {
     match collection_type {
-        CollectionType::Hash => b'h',
-        CollectionType::Set => b's',
-        CollectionType::SortedSet => b'z',
+        Hash => b'h',
+        Set => b's',
+        SortedSet => b'z',
     }
 }
 
@@ -251,8 +253,9 @@ pub(super) fn all_of(collection_type: CollectionType) -> Interval {
 
 /// Returns the sort keys before a cursor and those from it on. The cursor is below [`CURSOR_END`].
 pub(super) fn split_at(collection_type: CollectionType, cursor: u64) -> [Interval; 2] {
-    let at = [&[tag(collection_type)][..], &(cursor << CURSOR_SHIFT).to_be_bytes()].concat();
-    let (at, Interval { from, to }) = (Bytes::from(at), all_of(collection_type));
+    let at: Bytes =
+        [&[tag(collection_type)][..], &(cursor << CURSOR_SHIFT).to_be_bytes()].concat().into();
+    let Interval { from, to } = all_of(collection_type);
     [Interval { from, to: Some(at.clone()) }, Interval { from: at, to }]
 }
 
@@ -265,9 +268,9 @@ pub(super) fn cursor_of(name: &[u8]) -> u64 {
 /// Returns the name and the value of an element, as in [`Elements`](crate::redis::keys::Elements).
 pub(super) fn element(row: &RowValue) -> Option<(Bytes, Bytes)> {
     let value = match type_of(row)? {
-        CollectionType::Hash => layout::string_in_map(row.value.as_ref()?)?,
-        CollectionType::Set => Bytes::new(),
-        CollectionType::SortedSet => format_double(score(row)?).into(),
+        Hash => layout::string_in_map(row.value.as_ref()?)?,
+        Set => Bytes::new(),
+        SortedSet => format_double(score(row)?).into(),
     };
     Some((Bytes::copy_from_slice(&row.sort_key[NAME_OFFSET..]), value))
 }
@@ -282,9 +285,9 @@ pub(super) fn insertion(
     has_counter: bool,
 ) -> Operation {
     let (field, operation) = match collection_type {
-        CollectionType::Hash => return layout::set_in_map(value.clone(), has_counter),
-        CollectionType::Set => (&MEMBER, Operation::Enable),
-        CollectionType::SortedSet => {
+        Hash => return layout::set_in_map(value.clone(), has_counter),
+        Set => (&MEMBER, Operation::Enable),
+        SortedSet => {
             let indexed = indexed_value(float(value).unwrap_or(0.0), name);
             (&SCORE, Operation::put(generation.prefix(&indexed)))
         }
@@ -330,7 +333,8 @@ fn within<T>(bounds: &[Bound<T>; 2], position: impl Fn(&T, bool) -> Bytes) -> Op
         Bound::Excluded(bound) => Some(position(bound, !is_upper)),
         Bound::Unbounded => None,
     };
-    let (from, to) = (convert(&bounds[0], false).unwrap_or_default(), convert(&bounds[1], true));
+    let from = convert(&bounds[0], false).unwrap_or_default();
+    let to = convert(&bounds[1], true);
     to.as_ref().is_none_or(|to| from < *to).then_some(Interval { from, to })
 }
 

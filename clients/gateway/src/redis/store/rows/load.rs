@@ -79,7 +79,7 @@ impl LoadBudget {
     }
 
     /// Adds loaded data. Fails if the command exceeds a limit.
-    pub(crate) fn charge(&mut self, bytes: usize, elements: usize) -> RedisResult<()> {
+    pub(crate) fn charge(&mut self, bytes: usize, elements: usize) -> RedisResult {
         self.bytes += bytes;
         self.elements += elements;
         check_input_elements(self.elements)?;
@@ -132,7 +132,8 @@ impl KeyRows<'_> {
 
     /// Returns true if the key's elements, even hidden ones, would exceed this size as one value.
     pub(crate) async fn has_more_bytes_than(&self, bytes_max: usize) -> RedisResult<bool> {
-        let ((_, mut scan), mut bytes) = (self.open(&[Interval::default()], 1).await?, 0);
+        let (_, mut scan) = self.open(&[Interval::default()], 1).await?;
+        let mut bytes = 0;
         while bytes <= bytes_max
             && let Some(page) = scan.next(self, bytes_max + 1).await?
         {
@@ -143,7 +144,8 @@ impl KeyRows<'_> {
     }
 
     async fn count(&self, range: Range) -> RedisResult<usize> {
-        let (mut scan, mut count) = (RowScan::new(range.content(RangeContent::Count)), 0);
+        let mut scan = RowScan::new(range.content(RangeContent::Count));
+        let mut count = 0;
         while let Some(page) = scan.next(self, ROWS_MAX).await? {
             count += page.count as usize;
         }
@@ -152,7 +154,7 @@ impl KeyRows<'_> {
 }
 
 impl Loader<'_> {
-    async fn select(&mut self, selection: &Selection) -> RedisResult<()> {
+    async fn select(&mut self, selection: &Selection) -> RedisResult {
         match selection {
             Selection::Named(wanted, names) => return self.named(*wanted, names).await,
             Selection::All(wanted) => return self.all(wanted).await,
@@ -196,7 +198,7 @@ impl Loader<'_> {
     }
 
     /// Reads the head and the first element, which determine the type.
-    async fn probe(&mut self) -> RedisResult<()> {
+    async fn probe(&mut self) -> RedisResult {
         self.stored = StoredRows::default();
         let mut scan = self.open(&[Interval::default()], 1).await?;
         while !self.is_type_known()
@@ -221,7 +223,8 @@ impl Loader<'_> {
         if head.generation != self.rows.generation {
             (self.stored, self.elements) = Default::default();
         }
-        (self.rows.generation, self.stored.is_string) = (head.generation, head.string.is_some());
+        self.rows.generation = head.generation;
+        self.stored.is_string = head.string.is_some();
         self.stored.head = head;
         Ok(scan)
     }
@@ -260,11 +263,11 @@ impl Loader<'_> {
         Ok(true)
     }
 
-    async fn all(&mut self, wanted: &[CollectionType]) -> RedisResult<()> {
+    async fn all(&mut self, wanted: &[CollectionType]) -> RedisResult {
         self.read_with_head(&[Interval::default()], ROWS_MAX, wanted).await.map(drop)
     }
 
-    async fn named(&mut self, wanted: CollectionType, names: &[Bytes]) -> RedisResult<()> {
+    async fn named(&mut self, wanted: CollectionType, names: &[Bytes]) -> RedisResult {
         let names = names.iter().filter(|name| name.len() <= REDIS_ROW_NAME_BYTES_MAX);
         let sort_keys: BTreeSet<_> = names.map(|name| format::sort_key(wanted, name)).collect();
         // The rows before and after those of the wanted type belong to the other types.
@@ -289,7 +292,7 @@ impl Loader<'_> {
         if needs_probe { self.probe().await } else { Ok(()) }
     }
 
-    async fn rank(&mut self, member: &Bytes, reverse: bool) -> RedisResult<()> {
+    async fn rank(&mut self, member: &Bytes, reverse: bool) -> RedisResult {
         self.named(SortedSet, std::slice::from_ref(member)).await?;
         let Some(score) = self.elements.get(member) else { return Ok(()) };
         let mut bounds = [Bound::Unbounded, Bound::Excluded(member.clone())];
@@ -307,7 +310,7 @@ impl Loader<'_> {
         collection_type: CollectionType,
         cursor: u64,
         count: usize,
-    ) -> RedisResult<()> {
+    ) -> RedisResult {
         if cursor >= CURSOR_END {
             return Ok(());
         }
@@ -332,7 +335,8 @@ impl Loader<'_> {
     /// ends and the window reaches neither end.
     async fn window_of_ranks(&self, first: i64, last: i64, reverse: bool) -> RedisResult<Window> {
         let between = |first: i64, last: i64, reverse| {
-            let (skip, end) = (first as usize, last as usize + 1);
+            let skip = first as usize;
+            let end = last as usize + 1;
             Window { reverse, skip, take: end.saturating_sub(skip) }
         };
         // `!rank` converts a negative rank to the rank in the opposite direction.
@@ -367,29 +371,31 @@ impl Loader<'_> {
         self.read(self.rows.range(&format::all_of(SortedSet)), 0, usize::MAX).await.map(|()| None)
     }
 
-    async fn window(&mut self, interval: Interval, window: Window) -> RedisResult<()> {
-        let (members, Window { reverse, skip, take }) =
-            (self.rows.range(&interval).by_field(INDEX), window);
+    async fn window(&mut self, interval: Interval, window: Window) -> RedisResult {
+        let members = self.rows.range(&interval).by_field(INDEX);
+        let Window { reverse, skip, take } = window;
         self.result.is_range = true;
         self.read(if reverse { members.reverse() } else { members }, skip, take).await
     }
 
     /// Loads up to `take` elements that follow the first `skip` rows of a range.
-    async fn read(&mut self, range: Range, mut skip: usize, mut take: usize) -> RedisResult<()> {
+    async fn read(&mut self, range: Range, mut skip: usize, mut take: usize) -> RedisResult {
         let mut scan = RowScan::new(range);
         while take > 0
             && let Some(page) = scan.next(&self.rows, skip.saturating_add(take)).await?
         {
             let (skipped, taken) = page.rows.split_at(skip.min(page.rows.len()));
             self.keep(taken)?;
-            (skip, take) = (skip - skipped.len(), take.saturating_sub(taken.len()));
+            skip -= skipped.len();
+            take = take.saturating_sub(taken.len());
         }
         Ok(())
     }
 
     /// Adds the rows of the visible type to the loaded elements.
-    fn keep(&mut self, rows: &[RowValue]) -> RedisResult<()> {
-        let (visible, mut bytes) = (self.stored.collection_type, 0);
+    fn keep(&mut self, rows: &[RowValue]) -> RedisResult {
+        let visible = self.stored.collection_type;
+        let mut bytes = 0;
         for row in rows.iter().filter(|row| format::type_of(row) == visible) {
             let Some((name, value)) = format::element(row) else { continue };
             bytes += name.len() + value.len() + 2 * size_of::<Bytes>();

@@ -40,12 +40,15 @@ pub(crate) struct PurgeQueue {
 impl DatabaseHandle<'_> {
     /// Purges a key in the background. If that fails, the next sweep tries again.
     pub(crate) fn purge_later(&self, key: &Bytes) {
-        let (gateway, name) = (self.gateway.shared(), self.options.bucket.clone());
-        let (bucket, key) = (self.bucket, Bytes::copy_from_slice(key));
+        let gateway = self.gateway.shared();
+        let name = self.options.bucket.clone();
+        let bucket = self.bucket;
+        let key = Bytes::copy_from_slice(key);
         let mut keys = self.gateway.purges.keys.lock();
         if keys.len() < REQUESTED_PURGES_MAX && keys.insert((bucket, key.clone())) {
             tokio::spawn(async move {
-                let (_turn, history) = (gateway.purges.turn.lock().await, Mutex::default());
+                let _turn = gateway.purges.turn.lock().await;
+                let history = Mutex::default();
                 drop(
                     background_rows(&gateway.client, (name, bucket), &key, &history).purge().await,
                 );
@@ -83,17 +86,22 @@ pub(crate) async fn run(client: &Client, databases: &[String]) {
 }
 
 /// Visits each key once. The failure of one key is reported after the others have been visited.
-async fn sweep(client: &Client, name: &str) -> RedisResult<()> {
+async fn sweep(client: &Client, name: &str) -> RedisResult {
     let (bucket, definition) = client.bucket_named(name).await.map_err(RedisError::from_read)?;
     if definition.layout.index.as_deref() != Some(INDEX) {
         return Ok(());
     }
     let options = Options { timeout: Some(REQUEST_TIMEOUT), ..Options::in_bucket(name) };
-    let (history, mut next, mut outcome) = (&Mutex::default(), None, Ok(()));
+    let history = &Mutex::default();
+    let mut next = None;
+    let mut outcome = Ok(());
     loop {
-        let (started, mut expired) = (Instant::now(), Vec::new());
-        let page = client.keys(b"", next.as_ref(), PAGE_KEYS, &options).await;
-        let page = page.map_err(RedisError::from_read)?;
+        let started = Instant::now();
+        let mut expired = Vec::new();
+        let page = client
+            .keys(b"", next.as_ref(), PAGE_KEYS, &options)
+            .await
+            .map_err(RedisError::from_read)?;
         for key in &page.keys {
             let rows = background_rows(client, (Some(name.into()), bucket), key, history);
             match rows.head().await {

@@ -34,8 +34,7 @@ use crate::quota::{Quotas, connections::ConnectionHandle};
 use crate::redis::{
     RedisGateway,
     commands::CommandCall,
-    error::{ErrorKind, RedisError, RedisResult},
-    reply::RespReply,
+    error::{CommandResult, ErrorKind, RedisError, RedisResult},
     store::{DatabaseHandle, history::ConnectionHistory, now_ms},
 };
 
@@ -118,7 +117,7 @@ pub(super) enum JobKind {
 }
 
 /// The replies to the commands that ran, or `None` if a watched key has changed.
-pub(super) type JobReplies = Option<Vec<RedisResult<RespReply>>>;
+pub(super) type JobReplies = Option<Vec<CommandResult>>;
 
 /// The state of the task that serves one queue.
 struct QueueTask {
@@ -137,8 +136,8 @@ impl DatabaseHandle<'_> {
         kind: JobKind,
         watched: KeyVersions,
     ) -> RedisResult<JobReplies> {
-        let keys = calls.iter().flat_map(|call| call.keys()).chain(watched.keys());
-        let mut keys: Vec<Bytes> = keys.cloned().collect();
+        let mut keys: Vec<Bytes> =
+            calls.iter().flat_map(|call| call.keys()).chain(watched.keys()).cloned().collect();
         keys.sort_unstable();
         keys.dedup();
         let writes = calls.iter().any(|call| call.writes());
@@ -161,9 +160,12 @@ impl DatabaseHandle<'_> {
             keys,
         };
         let has_many_keys = name.keys.len() > SMALL_TRANSACTION_KEYS_MAX;
-        let add_advice = |error: RedisError| match has_many_keys && error.is_transient() {
-            true => error.with_advice(MANY_KEYS_ADVICE),
-            false => error,
+        let add_advice = |error: RedisError| {
+            if has_many_keys && error.is_transient() {
+                error.with_advice(MANY_KEYS_ADVICE)
+            } else {
+                error
+            }
         };
         let (outcome, receiver) = oneshot::channel();
         let job = QueuedJob {
@@ -208,8 +210,11 @@ impl DatabaseHandle<'_> {
 impl QueueTask {
     async fn run(mut self) {
         let gateway = self.gateway.clone();
-        let (mut known, mut pacer) = (None::<KnownValue>, WritePacer::default());
-        let (mut last_error, mut failures, mut is_combining) = (CONTENDED, 0, true);
+        let mut known = None::<KnownValue>;
+        let mut pacer = WritePacer::default();
+        let mut last_error = CONTENDED;
+        let mut failures = 0;
+        let mut is_combining = true;
         let start_timeout = super::start_timeout(self.name.timeout);
         let mut torn_reads = 0;
         while let Some(oldest) = self.oldest_submission().await {
@@ -223,7 +228,8 @@ impl QueueTask {
             self.fail_older(if latches.is_ok() { start_timeout } else { wait }, &last_error);
             let (Ok(latches), Some(first)) = (latches, self.jobs.front()) else { continue };
 
-            let (history, started) = (Mutex::default(), Instant::now());
+            let history = Mutex::default();
+            let started = Instant::now();
             let store = DatabaseHandle {
                 gateway: &gateway,
                 connection: &first.connection,
@@ -255,8 +261,10 @@ impl QueueTask {
                     for (job, replies) in jobs.zip(committed.replies) {
                         let _ = job.outcome.send(Ok((replies, history.clone())));
                     }
-                    (known, last_error, failures, is_combining) =
-                        (committed.known, CONTENDED, 0, true);
+                    known = committed.known;
+                    last_error = CONTENDED;
+                    failures = 0;
+                    is_combining = true;
                     if !committed.has_written {
                         continue;
                     }
@@ -286,7 +294,8 @@ impl QueueTask {
                     if self.jobs.is_empty() {
                         continue;
                     }
-                    (last_error, failures) = (error, failures + 1);
+                    last_error = error;
+                    failures += 1;
                     super::backoff(failures)
                 }
                 // find the command that is at fault, for example by making a value too large

@@ -100,7 +100,8 @@ impl Round<'_> {
             }
         }
         if let Some(KnownValue { revision, entry }) = known {
-            let (was_stored, mut keys) = (entry.is_some(), self.key_set(entry));
+            let was_stored = entry.is_some();
+            let mut keys = self.key_set(entry);
             // an expired value must be deleted before a command may see the key as missing
             if keys.at(&self.keys[0]).exists() == was_stored {
                 let versions = [(self.keys[0].clone(), revision)].into();
@@ -112,14 +113,17 @@ impl Round<'_> {
             }
         }
         let mut calls = self.jobs.iter().flat_map(|queued| &queued.calls);
-        let selection = match calls.all(|call| METADATA_COMMANDS.contains(&call.command.name)) {
-            true => Selection::NoElements,
-            false => Selection::All(&[]),
+        let selection = if calls.all(|call| METADATA_COMMANDS.contains(&call.command.name)) {
+            Selection::NoElements
+        } else {
+            Selection::All(&[])
         };
         let load = async || {
             let names = self.keys.iter().collect();
-            let loaded = self.store.load_selection(names, &selection, false).await;
-            loaded.map_err(|error| RoundFailure::Error { error, jobs: 1 })
+            self.store
+                .load_selection(names, &selection, false)
+                .await
+                .map_err(|error| RoundFailure::Error { error, jobs: 1 })
         };
         let locked =
             if self.locks_keys { Box::pin(self.store.load_locked(self.keys)).await } else { None };
@@ -153,7 +157,9 @@ impl Round<'_> {
         keys: &mut KeySet<'_>,
         versions: Option<&KeyVersions>,
     ) -> Result<Option<Vec<JobReplies>>, RoundFailure> {
-        let (mut all_replies, mut bytes, started) = (Vec::new(), 0, Instant::now());
+        let mut all_replies = Vec::new();
+        let mut bytes = 0;
+        let started = Instant::now();
         let mut resumed = started;
         let mut elements = keys.slots.values().map(KeySlot::element_count).sum::<usize>();
         let is_full = |bytes| {
@@ -259,19 +265,23 @@ impl Round<'_> {
     }
 
     /// Fails if a changed collection exceeds the bucket's limit on the size of a value.
-    async fn check_collection_sizes(
-        &self,
-        keys: &KeySet<'_>,
-        changes: &KeyChanges,
-    ) -> RedisResult<()> {
+    async fn check_collection_sizes(&self, keys: &KeySet<'_>, changes: &KeyChanges) -> RedisResult {
         for (key, change) in changes {
             let Operation::Put { value, .. } = change else { continue };
             if keys.at(key).element_count() == 0 {
                 continue;
             }
             let name = self.store.options.bucket.as_deref().unwrap_or_default();
-            let bucket = self.store.gateway.client.bucket_named(name).await;
-            let bytes_max = bucket.map_err(RedisError::from_read)?.1.properties.value_bytes_max();
+            let bytes_max = self
+                .store
+                .gateway
+                .client
+                .bucket_named(name)
+                .await
+                .map_err(RedisError::from_read)?
+                .1
+                .properties
+                .value_bytes_max();
             if value.len() > bytes_max {
                 return Err(RedisError::unsupported(format_args!(
                     "the collection would have {} bytes, but a key of this database can hold at \
