@@ -37,7 +37,7 @@ pub(crate) mod time;
 
 use access_barrier::AccessBarrier;
 use authorization::IsolationTracker;
-use batch::BatchQueues;
+use batch::OpenBatches;
 use catch_up::CatchUp;
 use distance::DatacenterLinks;
 use failure_detector::FailureDetector;
@@ -74,7 +74,7 @@ pub(crate) struct Cluster {
     pub(crate) time: ClusterTime,
     isolated: IsolationTracker,
     isolation_monitor: IsolationMonitor,
-    batches: BatchQueues,
+    open_batches: OpenBatches,
     datacenter_links: DatacenterLinks,
 }
 
@@ -114,7 +114,7 @@ impl Cluster {
             failure_detector: FailureDetector::new(members.filter(|other| *other != id)),
             isolated: IsolationTracker::default(),
             isolation_monitor: IsolationMonitor::default(),
-            batches: BatchQueues::default(),
+            open_batches: OpenBatches::default(),
             datacenter_links: DatacenterLinks::default(),
             disk,
             view: PerThread::new(|thread| RwLock::new(copy_for(thread, &view))),
@@ -198,11 +198,6 @@ impl Cluster {
             MessageScope::Shared => Scope::Shared,
             MessageScope::Background => Scope::Background,
         }
-    }
-
-    /// Fails the requests that wait to be sent in a batch.
-    pub(crate) fn halt(&self) {
-        self.batches.close();
     }
 }
 

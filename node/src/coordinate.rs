@@ -44,7 +44,6 @@ mod forward;
 pub(crate) mod get;
 pub(crate) mod goals;
 pub(crate) mod hop_latencies;
-mod in_flight;
 pub(crate) mod list;
 mod local_write;
 pub(crate) mod many;
@@ -82,6 +81,7 @@ pub(crate) struct Coordinator {
     pub(crate) traffic: traffic::Traffic,
     pub(crate) goals: goals::GoalMonitor,
     session_quotas: session_quota::SessionQuotas,
+    write_batches: replicate::OpenBatches,
     large_reads: get::LargeReads,
     sufficient_sets: find::candidates::SufficientSets,
     read_repair_permits: Arc<Semaphore>,
@@ -112,6 +112,7 @@ impl Coordinator {
             hedge,
             peer_latencies: PeerLatencies::default(),
             session_quotas: session_quota::SessionQuotas::default(),
+            write_batches: Default::default(),
             large_reads: get::LargeReads::default(),
             sufficient_sets: Default::default(),
             read_repair_permits: Arc::new(Semaphore::new(READ_REPAIRS_MAX)),

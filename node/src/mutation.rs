@@ -275,6 +275,8 @@ mutations! {
     OwnSetContext,
     /// A record's cached causal summary is not invalidated when the record is overwritten.
     StaleCausalCache,
+    /// A durable read does not wait for the sync of the record that it returns.
+    ReadUnsyncedRecord,
     /// WAL replay treats the first corrupt batch as the end of the log.
     StopReplayAtDamage,
     /// The storage engine treats a corrupt table block as empty.

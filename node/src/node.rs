@@ -430,7 +430,6 @@ impl Node {
     /// Aborts the background tasks without any cleanup, as in a crash.
     pub fn halt(&self) {
         self.tasks.abort_all();
-        self.cluster.halt();
     }
 
     /// Returns this node's ID.

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 pub(crate) mod bucket_activity;
 pub(crate) mod fair_share;
 pub(crate) mod hedge;
+pub(crate) mod in_flight;
 pub(crate) mod load_shedding;
 pub(crate) mod outcomes;
 pub(crate) mod peer_latency;

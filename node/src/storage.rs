@@ -22,7 +22,7 @@ use std::cell::RefCell;
 pub use atoll_engine::EngineStats;
 use bytes::{Bytes, BytesMut};
 
-pub(crate) mod causal_cache;
+pub(crate) mod causal_summary;
 pub mod checkpoint;
 pub mod commit;
 mod damage;
@@ -37,7 +37,7 @@ pub mod mark;
 pub mod memory;
 pub mod meta;
 pub mod record;
-pub(crate) mod reply_cache;
+pub(crate) mod row_table;
 pub mod rows;
 mod scan;
 pub mod strong_state;
@@ -154,6 +154,10 @@ pub trait Store: Send + Sync {
         self.read(space, row).ok()
     }
 
+    /// Like [`Store::read_cached`] for a record, but may return only its head. Returns `None` for a
+    /// missing record too.
+    fn read_cached_head(&self, row: &[u8]) -> Option<Bytes>;
+
     /// Returns one page of a scan. Corrupt ranges are skipped and reported, and only intact rows
     /// count against the row limit.
     ///
@@ -166,10 +170,9 @@ pub trait Store: Send + Sync {
         Vec::new()
     }
 
-    /// Returns the size of the record cache in bytes.
-    fn cache_bytes(&self) -> u64 {
-        0
-    }
+    /// Returns a counter that increases when corruption is found, before the call that has found it
+    /// returns.
+    fn found_damage(&self) -> u64;
 
     /// Returns the state of the engine's background work.
     fn engine_stats(&self) -> EngineStats {

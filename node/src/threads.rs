@@ -54,7 +54,7 @@ use tokio::runtime::{Builder, Handle};
 
 mod locks;
 
-pub(crate) use locks::{ReadMostly, Striped};
+pub(crate) use locks::{ReadMostly, STRIPE_COUNT, Striped};
 
 /// The blocking threads beyond [`io_threads`], for the pool's minimum sizes and for small files.
 const SPARE_BLOCKING_THREADS: usize = 8;
@@ -134,6 +134,11 @@ pub(crate) fn wait_for_steps() {
 /// Returns true in a background step that has not entered a partition or the node.
 pub(crate) fn is_beside_requests() -> bool {
     THREAD.with_borrow(|thread| thread.held.is_some_and(|held| held.scope == Scope::Background))
+}
+
+/// Returns true in a step of background work, also while it has entered a partition.
+pub(crate) fn is_background() -> bool {
+    THREAD.with_borrow(|thread| thread.held.is_some_and(|held| held.has_background))
 }
 
 /// The state to which a step has exclusive access.

@@ -265,7 +265,7 @@ fn random_request(rng: &mut SeededRng) -> Request {
         11 => Request::Entries(EntriesRequest { partition, n, level, fingerprints: tail }),
         12 if number.is_multiple_of(2) => Request::Inquire(InquiryMessage { message: tail }),
         12 => Request::Raft(RaftRequest { message: tail }),
-        15 => Request::Batch(InternodeBatch { frames: tail }),
+        15 => Request::Batch(InternodeBatch { items: tail }),
         13 => Request::Propose(ProposeRequest { command: tail }),
         14 => {
             let start = atoll_wire::NodeStart { number, id: number };

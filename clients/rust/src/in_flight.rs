@@ -16,10 +16,11 @@
 //! requests faster than other nodes serve them, so it would otherwise always appear least loaded
 //! and attract even more traffic.
 //!
-//! A burst of reads with the same owners goes to one node, so that they share packets, system calls
-//! and wake-ups, as with Kafka's sticky partitioner (KIP-480). The burst ends when that node has
-//! half of the client's requests. Writes form no bursts, because a crash would leave more of them
-//! with an unknown outcome.
+//! A burst of requests goes to one node, so that they share packets, system calls, messages between
+//! the nodes and syncs, as with Kafka's sticky partitioner (KIP-480). The burst ends when that node
+//! has half of the client's requests, or none. A crash affects more requests of a burst, so only
+//! those that can be sent again form one. Reads and writes have separate bursts, because a read
+//! would otherwise be fresher than that of another client.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -28,7 +29,7 @@ use parking_lot::Mutex;
 use rand::{RngExt, seq::SliceRandom as _};
 use tokio::time::Instant;
 
-use crate::distance::{Distance, NearRange};
+use crate::distance::{Distance, NearRange, SAME_SITE};
 
 /// The time without any reply, in addition to the round-trip time, after which a node with requests
 /// in flight is avoided.
@@ -41,11 +42,15 @@ const UNRESPONSIVE_AFTER: Duration = Duration::from_millis(30);
 /// silent: a read before a write, the write, and the same again as a margin.
 const REPLICA_ROUND_TRIPS: u32 = 4;
 
-/// The longest pause between two requests of a burst.
-const BURST_GAP: Duration = Duration::from_micros(100);
+/// The number of requests in flight at which a burst ends, which is the size of a node's batches.
+const BURST_REQUESTS_MAX: u32 = atoll_wire::limits::BATCH_MAX as u32;
 
-/// The maximum number of requests in a burst. Longer bursts save little more.
-const BURST_REQUESTS_MAX: u32 = 32;
+/// The requests that form bursts.
+#[derive(Clone, Copy)]
+pub(crate) enum BurstKind {
+    Reads,
+    Writes,
+}
 
 /// A node and the properties by which it is ordered.
 struct Candidate {
@@ -66,14 +71,8 @@ struct InFlightState {
     loads: BTreeMap<NodeId, NodeInFlight>,
     /// The overloaded nodes, and the time until which each is avoided.
     overloaded: BTreeMap<NodeId, Instant>,
-    burst: Option<Burst>,
-}
-
-/// Consecutive reads that share one order of their owners.
-struct Burst {
-    order: OwnerSet,
-    requests: u32,
-    last_request: Instant,
+    /// The nodes that receive a burst of each kind, oldest first.
+    bursts: [OwnerSet; 2],
 }
 
 /// The in-flight requests of one node.
@@ -142,20 +141,23 @@ impl InFlight {
         }
     }
 
-    /// Orders nodes for a read like the previous read if both belong to one burst. Otherwise calls
-    /// `order`, and starts a new burst.
-    pub(crate) fn order_read(
+    /// Moves a node that receives a burst to the front. If there is none, orders the nodes like
+    /// [`InFlight::order`], and starts a burst.
+    pub(crate) fn order_in_burst(
         &self,
+        kind: BurstKind,
         nodes: &mut [NodeId],
-        now: Instant,
-        order: impl FnOnce(&mut [NodeId]),
+        distance_to: impl Fn(NodeId) -> Distance,
+        rng: &mut impl RngExt,
     ) {
-        if nodes.len() < 2 || self.0.lock().try_join_burst(nodes, now) {
+        if nodes.len() < 2 || self.0.lock().try_join_burst(kind, nodes) {
             return;
         }
-        order(nodes);
-        let order = nodes.iter().copied().collect();
-        self.0.lock().burst = Some(Burst { order, requests: 1, last_request: now });
+        self.order(nodes, &distance_to, rng);
+        // The next key may have a nearer owner than a distant node.
+        if distance_to(nodes[0]).propagation <= SAME_SITE {
+            self.0.lock().bursts[kind as usize].push(nodes[0]);
+        }
     }
 
     fn assess(&self, nodes: &[NodeId], distance_to: impl Fn(NodeId) -> Distance) -> Vec<Candidate> {
@@ -181,20 +183,16 @@ impl InFlight {
 }
 
 impl InFlightState {
-    fn try_join_burst(&mut self, nodes: &mut [NodeId], now: Instant) -> bool {
-        let Some(burst) = &mut self.burst else { return false };
-        let total = || self.loads.values().map(|load| load.requests).sum::<u32>();
-        let joins = burst.requests < BURST_REQUESTS_MAX
-            && now <= burst.last_request + BURST_GAP
-            && burst.order.len() == nodes.len()
-            && nodes.iter().all(|node| burst.order.contains(node))
-            && !self.overloaded.contains_key(&burst.order[0])
-            && self.loads.get(&burst.order[0]).is_some_and(|load| 2 * load.requests < total());
-        if joins {
-            (burst.requests, burst.last_request) = (burst.requests + 1, now);
-            nodes.copy_from_slice(&burst.order);
-        }
-        joins
+    fn try_join_burst(&mut self, kind: BurstKind, nodes: &mut [NodeId]) -> bool {
+        let total: u32 = self.loads.values().map(|load| load.requests).sum();
+        let has_room =
+            |load: &NodeInFlight| load.requests < BURST_REQUESTS_MAX.min(total.div_ceil(2));
+        let bursts = &mut self.bursts[kind as usize];
+        bursts.retain(|it| {
+            self.loads.get(it).is_some_and(has_room) && !self.overloaded.contains_key(it)
+        });
+        let index = bursts.iter().find_map(|burst| nodes.iter().position(|node| node == burst));
+        index.inspect(|index| nodes.swap(0, *index)).is_some()
     }
 }
 
@@ -362,28 +360,34 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn burst_ends_at_its_limits_and_at_a_pause_other_owners_or_overload() {
-        // Counts the reads that follow a first one to node 2, while node 1 has `others` requests.
-        let followers = |others, gap, owners: [u32; 2], is_overloaded| {
-            let (in_flight, now) = (InFlight::default(), Instant::now());
+    async fn burst_stays_with_a_near_owner_until_it_has_half_of_the_requests() {
+        let followers = |others: usize, kind, round_trip_ms, is_overloaded| {
+            let in_flight = InFlight::default();
+            let mut rng = SmallRng::seed_from_u64(1);
+            let time = Duration::from_millis(round_trip_ms);
+            let distance_to = |_| Distance { propagation: time, smoothed: time };
             let mut sent: Vec<_> = (0..others).map(|_| in_flight.send(NodeId(1))).collect();
-            in_flight.order_read(&mut [1, 2].map(NodeId), now, <[_]>::reverse);
+            in_flight.order_in_burst(
+                BurstKind::Reads,
+                &mut [1, 2].map(NodeId),
+                distance_to,
+                &mut rng,
+            );
             if is_overloaded {
                 in_flight.mark_overloaded(NodeId(2), Duration::from_secs(1));
             }
             let follows = |_: &u32| {
                 sent.push(in_flight.send(NodeId(2)));
-                let mut nodes = owners.map(NodeId);
-                in_flight.order_read(&mut nodes, now + gap, |_| ());
-                nodes[0] == NodeId(2)
+                let mut nodes = [3, 2].map(NodeId);
+                in_flight.0.lock().try_join_burst(kind, &mut nodes) && nodes[0] == NodeId(2)
             };
             (0..100).take_while(follows).count()
         };
-        assert_eq!(followers(10, BURST_GAP, [1, 2], false), 9);
-        assert_eq!(followers(99, BURST_GAP, [1, 2], false), BURST_REQUESTS_MAX as usize - 1);
-        assert_eq!(followers(10, 2 * BURST_GAP, [1, 2], false), 0);
-        assert_eq!(followers(10, BURST_GAP, [3, 2], false), 0);
-        assert_eq!(followers(10, BURST_GAP, [1, 2], true), 0);
+        assert_eq!(followers(10, BurstKind::Reads, 0, false), 9);
+        assert_eq!(followers(99, BurstKind::Reads, 0, false), BURST_REQUESTS_MAX as usize - 1);
+        assert_eq!(followers(10, BurstKind::Writes, 0, false), 0);
+        assert_eq!(followers(10, BurstKind::Reads, 30, false), 0);
+        assert_eq!(followers(10, BurstKind::Reads, 0, true), 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -35,6 +35,7 @@ use crate::{
     Client, Options, RequestError,
     buckets::ResolvedBucket,
     error::attempt_reason,
+    in_flight::BurstKind,
     network::NodeLink,
     resend::{CallOutcome, ResendableWrite, is_register_write},
 };
@@ -712,17 +713,20 @@ impl Client {
         let has_proposer = bucket.is_strong() && is_write;
         // Increments that share a coordinator return distinct sums.
         let is_returning = matches!(request, Request::Write(write) if write.returning);
-        let order = |nodes: &mut [NodeId]| {
-            let distance_to = |node| self.routes.distance_at(node, now).unwrap_or_default();
-            self.in_flight.order(nodes, distance_to, &mut &self.random);
+        let distance_to = |node| self.routes.distance_at(node, now).unwrap_or_default();
+        let order =
+            |nodes: &mut [NodeId]| self.in_flight.order(nodes, distance_to, &mut &self.random);
+        let burst = match request {
+            Request::Get(_) => Some(BurstKind::Reads),
+            _ => is_register_write(bucket, request).then_some(BurstKind::Writes),
         };
         if !has_proposer && !is_returning {
             // An embedded gateway reaches its own node without the network.
             let host = self.host_node().filter(|host| self.in_flight.is_responsive(*host, now));
             match first.iter().position(|node| Some(*node) == host) {
                 Some(index) => first.swap(0, index),
-                None if matches!(request, Request::Get(_)) => {
-                    self.in_flight.order_read(&mut first, now, order);
+                None if let Some(kind) = burst => {
+                    self.in_flight.order_in_burst(kind, &mut first, distance_to, &mut &self.random);
                 }
                 None => order(&mut first),
             }

@@ -18,8 +18,8 @@ use crate::{
     Damage, EngineDir, EngineError, EngineMutation, EngineResult, EngineRows, FilteredPrefix,
     ScanOptions, VerifyProgress,
     damage::{self, SharedEngineState},
-    files::ReadFailure,
-    key::{BatchRow, KeySpan, RowKey},
+    files::{ReadFailure, ReadMode},
+    key::{BatchRow, KeySpan, RowKey, StoredValue},
     log::{KeyLog, Segment},
     maintenance::{self, MaintenanceSignal},
     manifest::{EngineManifest, ManifestRange},
@@ -191,6 +191,16 @@ impl Engine {
             Ok(value) => Some(Ok(value)),
             Err(ReadFailure::Damaged(damage)) => Some(Err(damage.into())),
             Err(ReadFailure::WouldBlock) => None,
+        }
+    }
+
+    /// Like [`Engine::get_cached`], but returns only the first [`HEAD_BYTES`](crate::HEAD_BYTES) of
+    /// a long value, which are stored with its key. Returns `None` for a missing row too.
+    pub fn get_cached_head(&self, key: &[u8]) -> Option<Bytes> {
+        match self.core.version().find(&RowKey::new(key), ReadMode::CachedOnly).ok()?? {
+            StoredValue::Separated(pointer) => Some(Bytes::copy_from_slice(&pointer.head)),
+            StoredValue::Inline(value) => Some(value.into_vec().into()),
+            StoredValue::Tombstone => None,
         }
     }
 

@@ -314,15 +314,23 @@ impl OsFile {
 impl EngineFile for OsFile {
     #[cfg(target_os = "linux")]
     fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
+        use rustix::fs::{Advice, fadvise};
         use rustix::io::{Errno, ReadWriteFlags, preadv2};
-        use std::sync::atomic::Ordering::Relaxed;
+        use std::{num::NonZero, sync::atomic::Ordering::Relaxed};
         if self.supports_nowait.load(Relaxed) {
+            let length = buffer.len();
             let buffers = &mut [io::IoSliceMut::new(buffer)];
             match preadv2(&self.file, buffers, offset, ReadWriteFlags::NOWAIT) {
                 Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL | Errno::PERM) => {
                     self.supports_nowait.store(false, Relaxed);
                 }
-                read => return read == Ok(buffer.len()),
+                Ok(bytes) if bytes == length => return true,
+                _ => {
+                    // The caller will wait for these bytes, and can start other reads meanwhile.
+                    let _ =
+                        fadvise(&self.file, offset, NonZero::new(length as u64), Advice::WillNeed);
+                    return false;
+                }
             }
         }
         self.read_at(buffer, offset).is_ok()

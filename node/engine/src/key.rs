@@ -98,7 +98,7 @@ pub(crate) enum StoredValue {
     /// The row was removed.
     Tombstone,
     /// A value of at most [`INLINE_BYTES_MAX`] bytes.
-    Inline(Box<[u8]>),
+    Inline(SmallVec<u8, 32>),
     /// A longer value that is stored in the WAL.
     Separated(ValuePointer),
 }

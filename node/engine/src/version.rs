@@ -64,7 +64,7 @@ impl EngineVersion {
                 let value = self.segment(pointer).and_then(|segment| segment.cached_value(pointer));
                 value.map(Some).ok_or(ReadFailure::WouldBlock)
             }
-            StoredValue::Inline(value) => Ok(Some(value.into())),
+            StoredValue::Inline(value) => Ok(Some(value.into_vec().into())),
             StoredValue::Tombstone => Ok(None),
         }
     }
@@ -111,7 +111,7 @@ impl EngineVersion {
     pub fn value(&self, key: &[u8], stored: StoredValue) -> Result<Option<Bytes>, Damage> {
         match stored {
             StoredValue::Tombstone => Ok(None),
-            StoredValue::Inline(value) => Ok(Some(value.into())),
+            StoredValue::Inline(value) => Ok(Some(value.into_vec().into())),
             StoredValue::Separated(pointer) => {
                 // Garbage collection leaves a damaged row pointing at the segment that it removes.
                 let segment = self.segment(pointer).ok_or_else(|| "the file is missing".to_owned());

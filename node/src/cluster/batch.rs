@@ -1,211 +1,237 @@
-//! Batching: requests to the same node within one event loop iteration share one message and one
-//! reply.
+//! Batching: the requests for single keys that go to the same replica in one turn of the event loop
+//! share one message, one envelope and one reply.
 //!
-//! Most of the cost of a replicate request is the message, the task and the wake-up, not the merge.
-//! Under load, several keys go to the same owner at once and share this cost. A single request is
-//! not delayed and is sent unbatched, because the queue is flushed as soon as all currently ready
-//! tasks have run.
+//! Most of the cost of a replicate or fetch request is the message, the task and the wake-up. A
+//! batch is sent as soon as the tasks that were ready before it have run, so no request is delayed.
+//! A batch of one is sent as the plain request.
 //!
-//! Batching is transparent to callers. Each request keeps its own envelope, deadline, reply and
-//! error, and a request that the peer leaves unanswered is retried individually. The receiving side
-//! is [`crate::replica::batch`].
+//! Each request keeps its own deadline, reply and error. One that the peer skips is repeated alone,
+//! and so are all requests to a peer that is too old for batches. The receiving side is
+//! [`crate::replica::batch`].
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, mem::DropGuard, sync::Arc};
 
-use atoll_ring::NodeId;
-use atoll_transport::{CallError, DownReason};
+use atoll_ring::{Epoch, NodeId};
+use atoll_transport::CallError;
 use atoll_wire::{
-    AckLevel, Channel, Envelope, InternodeBatch, Reply, Request,
-    frame::{EncodedFrame, encode_request},
+    AckLevel, BatchedReply, BatchedRequest, BucketId, InternodeBatch, Reply, ReplyRun, Request,
     limits::{BATCH_BYTES_MAX, BATCH_MAX},
 };
-use futures_util::{FutureExt as _, future::join_all};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::{sync::SetOnce, time::Instant};
 
+use super::{
+    Cluster,
+    call::{Policy, Response, Terms},
+};
 use crate::{
-    cluster::{Cluster, call::Response},
     fast_paths,
     threads::{PerThread, Scope},
 };
 
-/// The requests waiting for each thread's next flush; `None` once the node has stopped.
-pub(crate) struct BatchQueues(PerThread<Mutex<Option<QueuedByPeer>>>);
+/// The batches of each thread that still accept requests.
+pub(super) type OpenBatches = PerThread<Mutex<BTreeMap<BatchKey, Arc<Batch>>>>;
 
-type QueuedByPeer = BTreeMap<(Destination, BatchClass), Vec<QueuedRequest>>;
-
-type Destination = (NodeId, Channel);
-
-impl Default for BatchQueues {
-    fn default() -> Self {
-        BatchQueues(PerThread::new(|_| Mutex::new(Some(QueuedByPeer::new()))))
-    }
+/// The properties that all requests of a batch have in common.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct BatchKey {
+    peer: NodeId,
+    class: BatchClass,
+    policy: Policy,
+    has_client: bool,
+    bucket: Option<BucketId>,
+    planned: Epoch,
+    definition: Option<u64>,
 }
 
-impl BatchQueues {
-    /// Stops batching and fails all queued requests.
-    pub(crate) fn close(&self) {
-        self.0.iter().for_each(|queues| drop(queues.lock().take()));
-    }
-}
-
-/// A class of requests that are answered at the same point and can share a batch.
+/// A class of requests that are answered at the same point.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum BatchClass {
     Fetch,
     DurableFetch,
+    /// A Paxos prepare, which always waits for a sync.
+    Promise,
     Replicate(AckLevel),
 }
 
 impl BatchClass {
     /// Returns the class of a request, or `None` if it is too large or unusual to batch.
-    fn for_request(envelope: &Envelope, request: &Request) -> Option<BatchClass> {
+    fn of(request: &BatchedRequest) -> Option<BatchClass> {
         match request {
-            _ if envelope.trace || !fast_paths::are_on() => None,
-            Request::Replicate(body) if body.hint_for.is_none() => {
-                let is_small = body.state.len() + body.key.len() < BATCH_BYTES_MAX / 4;
-                is_small.then_some(BatchClass::Replicate(body.ack))
+            _ if request.bytes() > BATCH_BYTES_MAX / 4 => None,
+            BatchedRequest::Replicate(body) => {
+                body.hint_for.is_none().then_some(BatchClass::Replicate(body.ack))
             }
-            Request::Fetch(body) if !body.durable => Some(BatchClass::Fetch),
-            // Anti-entropy, which limits the size of the replies.
-            Request::Fetch(body)
-                if envelope.operation == 0 && body.bytes_max > 0 && body.ballot.is_none() =>
-            {
-                Some(BatchClass::DurableFetch)
-            }
-            _ => None,
+            BatchedRequest::Fetch(body) if body.ballot.is_some() => Some(BatchClass::Promise),
+            BatchedRequest::Fetch(body) if body.durable => Some(BatchClass::DurableFetch),
+            BatchedRequest::Fetch(_) => Some(BatchClass::Fetch),
         }
     }
 }
 
-struct QueuedRequest {
-    envelope: Envelope,
-    request: Request,
-    reply_sender: oneshot::Sender<Response>,
+/// The requests of one message, and their replies.
+pub(super) struct Batch {
+    key: BatchKey,
+    content: Mutex<BatchContent>,
+    replies: SetOnce<Result<BatchReplies, CallError>>,
+}
+
+struct BatchContent {
+    requests: Vec<BatchedRequest>,
+    bytes: usize,
+    /// The terms of the first request, with the latest deadline.
+    terms: Terms,
+}
+
+/// The replies to a batch. Requests after the last run were skipped.
+struct BatchReplies {
+    epoch: Epoch,
+    runs: Vec<ReplyRun>,
+    received_at: Instant,
+}
+
+/// A request that has joined a batch. It is sent even if nothing waits for its reply.
+#[derive(Clone)]
+pub(crate) struct BatchedCall {
+    batch: Arc<Batch>,
+    index: usize,
+}
+
+impl BatchedCall {
+    /// Returns the node to which the request goes.
+    pub(crate) fn peer(&self) -> NodeId {
+        self.batch.key.peer
+    }
+
+    /// Waits for the reply to the batch, and returns that of this request if the batch has one.
+    pub(crate) async fn reply(&self) -> Option<&BatchedReply> {
+        self.batch.replies.wait().await;
+        self.arrived_reply()
+    }
+
+    /// Like [`BatchedCall::reply`], but does not wait.
+    pub(crate) fn arrived_reply(&self) -> Option<&BatchedReply> {
+        let runs = &self.batch.replies.get()?.as_ref().ok()?.runs;
+        Some(&runs.get(runs.partition_point(|run| run.end <= self.index))?.reply)
+    }
+
+    /// Returns the time at which the reply to the batch has arrived.
+    pub(crate) fn received_at(&self) -> Option<Instant> {
+        Some(self.batch.replies.get()?.as_ref().ok()?.received_at)
+    }
+
+    /// Waits for the response to the request, which is repeated alone if necessary.
+    pub(super) async fn response(self, cluster: &Cluster, terms: Terms) -> Response {
+        let epoch = self.batch.replies.wait().await.as_ref().map_err(Clone::clone)?.epoch;
+        if let Some(reply) = self.arrived_reply().cloned().and_then(BatchedReply::into_reply) {
+            return Ok((epoch, reply));
+        }
+        let request = self.batch.content.lock().requests[self.index].clone();
+        let response = cluster.send(self.peer(), request.into(), terms).await;
+        cluster.observe_response(self.peer(), &response, terms.policy);
+        response
+    }
 }
 
 impl Cluster {
-    /// Sends a request to another node, batching it if possible.
-    pub(super) fn send_batched(
+    /// Adds a request to the batch for a peer.
+    ///
+    /// # Errors
+    /// Returns the request if it must be sent alone.
+    #[expect(clippy::result_large_err, reason = "the caller sends the request that it gets back")]
+    pub(crate) fn join_batch(
         self: &Arc<Self>,
-        node: NodeId,
-        channel: Channel,
-        envelope: Envelope,
-        request: Request,
-    ) -> impl Future<Output = Response> + Send + use<> {
-        if matches!(request, Request::Replicate(_) | Request::Relay(_)) {
-            self.count_copy(node);
-        }
-        let Some(class) = BatchClass::for_request(&envelope, &request) else {
-            return self.send(node, channel, envelope, request).left_future();
+        peer: NodeId,
+        request: BatchedRequest,
+        terms: Terms,
+    ) -> Result<BatchedCall, Request> {
+        let Terms { policy, bucket, definition, .. } = terms;
+        let is_allowed = policy.is_batched && !terms.trace && fast_paths::are_on();
+        let Some(class) = BatchClass::of(&request).filter(|_| is_allowed) else {
+            return Err(request.into());
         };
-        let to = (node, channel);
-        let (reply_sender, reply_receiver) = oneshot::channel();
-        let is_first = match &mut *self.batches.0.local().lock() {
-            Some(queue) => {
-                let queue = queue.entry((to, class)).or_default();
-                queue.push(QueuedRequest { envelope, request, reply_sender });
-                queue.len() == 1
+        if let BatchedRequest::Replicate(_) = request {
+            self.count_copy(peer);
+        }
+        let planned = terms.planned.unwrap_or_else(|| self.with_view(|view| view.epoch()));
+        let has_client = terms.operation != 0;
+        let key = BatchKey { peer, class, policy, has_client, bucket, planned, definition };
+        let mut open = self.open_batches.local().lock();
+        let batch = match open.get(&key).filter(|batch| batch.has_room_for(&request)) {
+            Some(batch) => batch.clone(),
+            None => {
+                let batch = self.start_batch(key, terms.planned(planned));
+                open.insert(key, batch.clone());
+                batch
             }
-            None => false,
         };
-        if is_first {
-            let cluster = self.clone();
-            self.tasks.spawn_in(Scope::Shared, async move { cluster.flush_batch(to, class).await });
-        }
-        let stopping = |_| Err(CallError::Lost("the node is stopping".into()));
-        reply_receiver.map(move |reply| reply.unwrap_or_else(stopping)).right_future()
+        let mut content = batch.content.lock();
+        let index = content.requests.len();
+        content.bytes += request.bytes();
+        content.terms.deadline = terms.deadline.max(content.terms.deadline);
+        content.requests.push(request);
+        drop(content);
+        Ok(BatchedCall { batch, index })
     }
 
-    async fn flush_batch(self: Arc<Self>, to: Destination, class: BatchClass) {
-        tokio::task::yield_now().await; // Let all ready tasks queue their requests.
-        let mut queue = {
-            let mut all = self.batches.0.local().lock();
-            let queue = all.as_mut().and_then(|all| all.get_mut(&(to, class)));
-            let take = |queue: &mut Vec<_>| {
-                std::mem::replace(queue, Vec::with_capacity(queue.len().min(BATCH_MAX)))
+    /// Creates an empty batch, and the task that sends it.
+    fn start_batch(self: &Arc<Self>, key: BatchKey, terms: Terms) -> Arc<Batch> {
+        let content = Mutex::new(BatchContent { requests: Vec::new(), bytes: 0, terms });
+        let batch = Arc::new(Batch { key, content, replies: SetOnce::new() });
+        // A node that halts drops the task.
+        let guarded = DropGuard::new(batch.clone(), |batch| {
+            if !batch.replies.initialized() {
+                drop(batch.replies.set(Err(CallError::Lost("the node is stopping".into()))));
+            }
+        });
+        let cluster = self.clone();
+        self.tasks.spawn_in(Scope::Shared, async move {
+            let replies = cluster.send_batch(&guarded).await;
+            drop(guarded.replies.set(replies));
+        });
+        batch
+    }
+
+    /// Closes a batch, sends it, and records what the replies reveal about the peer.
+    async fn send_batch(&self, batch: &Arc<Batch>) -> Result<BatchReplies, CallError> {
+        let BatchKey { peer, policy, .. } = batch.key;
+        {
+            let mut open = self.open_batches.local().lock();
+            if open.get(&batch.key).is_some_and(|newest| Arc::ptr_eq(newest, batch)) {
+                open.remove(&batch.key);
+            }
+        }
+        let (request, count, terms) = {
+            let BatchContent { requests, terms, .. } = &*batch.content.lock();
+            let request = match &requests[..] {
+                [only] => only.clone().into(),
+                several => Request::Batch(InternodeBatch::of_requests(several)),
             };
-            queue.map(take).unwrap_or_default()
+            (request, requests.len(), *terms)
         };
-        let mut groups = Vec::with_capacity(1);
-        while !queue.is_empty() {
-            groups.push(self.send_group(to, BatchGroup::take_first(&mut queue)));
-        }
-        join_all(groups).await;
-    }
-
-    /// Sends a group and delivers the replies.
-    async fn send_group(&self, to: Destination, BatchGroup { requests, frames }: BatchGroup) {
-        if requests.len() < 2 {
-            return self.call_individually(to, requests).await;
-        }
-        let mut envelope = requests[0].envelope.clone();
-        envelope.remaining_ms =
-            requests.iter().map(|queued| queued.envelope.remaining_ms).max().unwrap_or(0);
-        let batch = Request::Batch(InternodeBatch::new(&frames));
-        let result = self.send(to.0, to.1, envelope, batch).await;
-        let mut requests: Vec<Option<QueuedRequest>> = requests.into_iter().map(Some).collect();
-        match result {
-            Ok((_, Reply::Batched(batched))) => {
-                for frame in batched.decode_frames().unwrap_or_default() {
-                    let index = usize::try_from(frame.id).unwrap_or(usize::MAX);
-                    if let Some(queued) = requests.get_mut(index).and_then(Option::take) {
-                        let reply =
-                            frame.reply().map_err(|e| CallError::Lost(DownReason::other(e)));
-                        // The caller may have been cancelled.
-                        let _ = queued.reply_sender.send(reply);
+        let response = self.send(peer, request, terms).await;
+        let (epoch, runs) = match response {
+            Err(CallError::Unsendable(_)) => (batch.key.planned, Vec::new()),
+            response => {
+                self.observe_response(peer, &response, policy);
+                match response? {
+                    (epoch, Reply::Batched(replies)) => {
+                        (epoch, replies.replies().unwrap_or_default())
                     }
+                    (epoch, reply) => (epoch, vec![ReplyRun { end: count, reply: reply.into() }]),
                 }
             }
-            // Nothing was sent, so the requests are sent individually.
-            Err(CallError::Unsendable(_)) => {}
-            other => {
-                for queued in requests.iter_mut().filter_map(Option::take) {
-                    let _ = queued.reply_sender.send(other.clone());
-                }
-            }
+        };
+        for token in runs.iter().filter_map(|run| run.reply.fence()) {
+            self.restart_fence.observe(peer, token);
         }
-        self.call_individually(to, requests.into_iter().flatten()).await;
-    }
-
-    async fn call_individually(
-        &self,
-        (to, channel): Destination,
-        requests: impl IntoIterator<Item = QueuedRequest>,
-    ) {
-        let calls = requests.into_iter().map(
-            |QueuedRequest { envelope, request, reply_sender }| async move {
-                let call = self.send(to, channel, envelope, request);
-                let _ = reply_sender.send(call.await);
-            },
-        );
-        join_all(calls).await;
+        Ok(BatchReplies { epoch, runs, received_at: self.clock.now() })
     }
 }
 
-/// The requests for one message and their encoded frames. A request that cannot be batched has no
-/// frame.
-struct BatchGroup {
-    requests: Vec<QueuedRequest>,
-    frames: Vec<EncodedFrame>,
-}
-
-impl BatchGroup {
-    /// Takes as many requests from the front as fit. Their frame IDs are their indexes within this
-    /// batch.
-    fn take_first(queue: &mut Vec<QueuedRequest>) -> Self {
-        let (mut frames, mut bytes) = (Vec::with_capacity(queue.len().min(BATCH_MAX)), 0);
-        for (id, queued) in (0..).zip(queue.iter().take(BATCH_MAX)) {
-            let Ok([head, tail]) = encode_request(id, &queued.envelope, &queued.request) else {
-                break; // Sending it individually reports the error.
-            };
-            bytes += head.len() + tail.len();
-            if bytes > BATCH_BYTES_MAX {
-                break;
-            }
-            frames.push([head, tail]);
-        }
-        let rest = queue.split_off(frames.len().max(1));
-        BatchGroup { requests: std::mem::replace(queue, rest), frames }
+impl Batch {
+    fn has_room_for(&self, request: &BatchedRequest) -> bool {
+        let content = self.content.lock();
+        content.requests.len() < BATCH_MAX && content.bytes + request.bytes() <= BATCH_BYTES_MAX
     }
 }

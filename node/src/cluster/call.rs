@@ -7,7 +7,7 @@
 //!
 //! Only this module and the [access barrier](super::access_barrier) use the transport.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use atoll_ring::{Address, Epoch, NodeId};
 use atoll_transport::{BoxFuture, ByteCounts, CallError, Link};
@@ -18,15 +18,15 @@ use atoll_wire::{
 use futures_util::FutureExt as _;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::{Cluster, catch_up};
+use super::{Cluster, batch::BatchedCall, catch_up};
 use crate::request::HOP_TIMEOUT;
 
 /// The way in which a request is sent, and what this node concludes from the result.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Policy {
     channel: Channel,
     /// If true, a replicate or fetch request may share a message with others; see [`super::batch`].
-    is_batched: bool,
+    pub(super) is_batched: bool,
     /// If true, the failure detector learns of a response or a broken connection. A timeout is
     /// never reported, because the peer may only be busy.
     reports_liveness: bool,
@@ -35,7 +35,7 @@ pub(crate) struct Policy {
 }
 
 /// The time at which a call stops waiting for the reply.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Timeout {
     /// Never; the caller has one timer for all of its calls.
     Caller,
@@ -46,7 +46,7 @@ enum Timeout {
 }
 
 /// The use of the epoch in the reply.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ViewRule {
     /// The epoch is ignored, and so is the fence token.
     Ignore,
@@ -226,6 +226,12 @@ fn unexpected_reply() -> CallFailure {
 /// A reply with its sender's epoch, as the transport returns it.
 pub(super) type Response = Result<(Epoch, Reply), CallError>;
 
+/// A request that is on its way.
+enum SentRequest {
+    Batched(BatchedCall),
+    Alone(BoxFuture<Response>),
+}
+
 impl Cluster {
     /// Sends a request to a peer and waits for its reply. The request may be sent even if the
     /// future is never polled.
@@ -238,34 +244,75 @@ impl Cluster {
         self.call_with_epoch(peer, request.wrap(), terms).map(|result| unwrap_reply::<M>(result?.1))
     }
 
+    /// Like [`Cluster::call`], for a request that has already joined a batch.
+    pub(crate) fn resume_call<M: Message>(
+        self: &Arc<Self>,
+        call: BatchedCall,
+        terms: Terms,
+    ) -> impl Future<Output = Result<M::Reply, CallFailure>> + Send + use<M> {
+        let sent = self.await_reply(call.peer(), SentRequest::Batched(call), terms);
+        sent.map(|result| unwrap_reply::<M>(result?.1))
+    }
+
     /// Like [`Cluster::call`], and also returns the peer's epoch. It is not generic, so that it is
     /// compiled once.
     pub(crate) fn call_with_epoch(
         self: &Arc<Self>,
         peer: NodeId,
         request: Request,
+        mut terms: Terms,
+    ) -> impl Future<Output = Result<(Epoch, Reply), CallFailure>> + Send + use<> {
+        terms.planned.get_or_insert_with(|| self.with_view(atoll_ring::View::epoch));
+        let batched = match request {
+            Request::Replicate(request) => self.join_batch(peer, request.into(), terms),
+            Request::Fetch(request) => self.join_batch(peer, request.into(), terms),
+            request => Err(request),
+        };
+        let sent = batched.map(SentRequest::Batched).unwrap_or_else(|request| {
+            if matches!(request, Request::Replicate(_) | Request::Relay(_))
+                && terms.policy.is_batched
+            {
+                self.count_copy(peer);
+            }
+            SentRequest::Alone(self.send(peer, request, terms))
+        });
+        self.await_reply(peer, sent, terms)
+    }
+
+    /// Waits for the reply to a request, under the rules of its policy.
+    fn await_reply(
+        self: &Arc<Self>,
+        peer: NodeId,
+        sent: SentRequest,
         terms: Terms,
     ) -> impl Future<Output = Result<(Epoch, Reply), CallFailure>> + Send + use<> {
-        let (cluster, envelope) = (self.clone(), self.envelope(terms));
-        let (Terms { policy, deadline, .. }, planned) = (terms, envelope.epoch);
+        let (cluster, Terms { policy, deadline, .. }) = (self.clone(), terms);
         let give_up_at = match policy.timeout {
             Timeout::Caller => None,
             Timeout::Deadline => Some(deadline),
             Timeout::Hop => Some(deadline.min(self.clock.now() + HOP_TIMEOUT)),
         };
-        let sent = match policy.is_batched {
-            true => self.send_batched(peer, policy.channel, envelope, request).left_future(),
-            false => self.send(peer, policy.channel, envelope, request).right_future(),
-        };
         async move {
             let (epoch, result) = {
+                let response = pin!(async {
+                    match sent {
+                        SentRequest::Batched(call) => call.response(&cluster, terms).await,
+                        SentRequest::Alone(call) => {
+                            let response = call.await;
+                            cluster.observe_response(peer, &response, policy);
+                            response
+                        }
+                    }
+                });
                 let response = match give_up_at {
-                    Some(at) => timeout_at(at, sent).await.map_err(|_| CallFailure::TimedOut)?,
-                    None => sent.await,
+                    Some(at) => {
+                        timeout_at(at, response).await.map_err(|_| CallFailure::TimedOut)?
+                    }
+                    None => response.await,
                 };
-                cluster.observe_response(peer, &response, policy);
                 match response.map_err(CallFailure::Unreachable)? {
                     (epoch, Reply::Failed(failure)) => {
+                        let planned = terms.planned.expect("a call has an epoch");
                         (epoch, Err(CallFailure::new(failure, epoch, planned)))
                     }
                     (epoch, reply) => (epoch, Ok((epoch, reply))),
@@ -284,7 +331,7 @@ impl Cluster {
     }
 
     /// Records what a response reveals about a peer.
-    fn observe_response(&self, peer: NodeId, response: &Response, policy: Policy) {
+    pub(super) fn observe_response(&self, peer: NodeId, response: &Response, policy: Policy) {
         if policy.reports_liveness {
             self.failure_detector.record_result(peer, response);
         }
@@ -323,13 +370,8 @@ impl Cluster {
     }
 
     /// Sends one message, after the access state if the message carries data.
-    pub(super) fn send(
-        &self,
-        peer: NodeId,
-        channel: Channel,
-        envelope: Envelope,
-        request: Request,
-    ) -> BoxFuture<Response> {
+    pub(super) fn send(&self, peer: NodeId, request: Request, terms: Terms) -> BoxFuture<Response> {
+        let (channel, envelope) = (terms.policy.channel, self.envelope(terms));
         if !request.kind().rules().carries_data || !self.access_barrier.blocks(peer) {
             return self.transport.call(peer, channel, envelope, request);
         }

@@ -1,5 +1,7 @@
 //! The coordinator's read path.
 //!
+//! Most reads end in their first stage, [`confirm`]. The rules below apply to all others.
+//!
 //! A read queries `r` owners: the local replica first if this node is an owner, then the nearest
 //! others. An owner that fails is replaced by the next one immediately. A slower response than
 //! usual triggers a hedged request, and an owner that has not responded
@@ -37,19 +39,16 @@
 use std::{collections::VecDeque, pin::pin, sync::Arc, time::Duration};
 
 use atoll_antientropy::{CausalContext, CrdtState, GcWatermark, WatermarkedState};
-use atoll_ring::{
-    NodeId, PartitionOwners, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote, View,
-};
+use atoll_ring::{NodeId, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, ReplicaVote, View};
 use atoll_transport::memory_limit::MemoryShare;
 use atoll_wire::{
-    ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, Receipt, RecoveryStatus,
-    ReplicaOutcome, ReplicaReport, Reply, TraceEvent, WriteEffect, histogram,
+    ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, RecoveryStatus, ReplicaOutcome,
+    ReplicaReport, Reply, TraceEvent, WriteEffect, histogram,
     limits::{NO_STALENESS_BOUND, VALUE_BYTES_MAX},
 };
 use bytes::Bytes;
 use futures_util::stream::StreamExt as _;
 use query::sent_at;
-use reply::present;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
@@ -57,22 +56,21 @@ use tokio::{
 
 use super::{
     Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, downgrade_time, fallbacks::Fallbacks,
-    in_flight::InFlight, replanning_exhausted,
+    replanning_exhausted,
 };
 use crate::{
     catalog::{fence, route::KeyRoute},
-    fast_paths,
     mutation::{self, Mutation},
     replica::{self, KeyState, watermarks::KeyWatermark},
     request::{
-        RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, hedge, micros, not_contacted,
+        RESPONSE_TIMEOUT_DIVISOR, RequestContext, failed, hedge, in_flight::InFlight, micros,
         peer_latency::Hop, trace::TraceHandle,
     },
-    storage::{record::StoredRecord, reply_cache::CachedReply},
+    storage::{commit::CommitTicket, record::StoredRecord},
     strong,
-    trust::{Purpose, Rows},
 };
 mod bounded;
+mod confirm;
 mod distant;
 mod fetch;
 mod query;
@@ -80,6 +78,7 @@ mod repair;
 mod replica_selection;
 mod reply;
 
+use confirm::Confirmation;
 use fetch::{EncodedState, FetchOutcome, ReplicaState};
 
 /// Reads a key from `r` of its owners.
@@ -91,8 +90,7 @@ pub(crate) async fn get(
     let (started_at, key) = (coordinator.clock.now(), get.key.clone());
     // Such a read inspects a replica, as the web console does, and is not application traffic.
     let is_inspection = ctx.traced != TraceHandle::Off && get.repair == ReadRepairMode::None;
-    let read = pin!(try_get(&coordinator, get, ctx));
-    match coordinator.cluster.read_unless_isolated(ctx, read).await {
+    match try_get(&coordinator, get, ctx).await {
         result if is_inspection => result.map_or_else(failed, Reply::Found),
         Ok(response) => {
             coordinator.request_stats.record_read(coordinator.clock.now() - started_at, &response);
@@ -117,7 +115,8 @@ pub(super) async fn try_get(
     let is_bounded = get.max_staleness_ms.is_some_and(|ms| ms != NO_STALENESS_BOUND);
     let is_relaxed = is_bounded || get.downgrade_after_ms.is_some();
     if !is_relaxed && coordinator.replica.buckets.is_strong(ctx.bucket) {
-        return Box::pin(strong::read::get(&coordinator.strong, get, ctx)).await;
+        return unless_isolated(coordinator, ctx, strong::read::get(&coordinator.strong, get, ctx))
+            .await;
     }
     loop {
         let route = KeyRoute::new(&coordinator.replica.buckets, ctx.bucket, get.key.clone())?;
@@ -125,18 +124,21 @@ pub(super) async fn try_get(
         let bound =
             route.definition().properties.staleness_bound(get.max_staleness_ms, &get.quorum);
         let failure = if let Some(bound_ms) = bound {
-            match Box::pin(bounded::get(coordinator, &get, route, bound_ms, ctx)).await {
+            let read = bounded::get(coordinator, &get, route, bound_ms, ctx);
+            match unless_isolated(coordinator, ctx, read).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             }
         } else {
             let quorum = super::quorum(&get.quorum, &route)?;
             let options = ReadOptions::for_request(coordinator, &get, quorum, &route)?;
-            if let Some(response) = read_alone(coordinator, &route, &options, ctx) {
+            let mut confirmation = Confirmation::new(coordinator.clock.now());
+            if let Some(response) = confirmation.read(coordinator, &route, &options, ctx).await {
                 coordinator.request_stats.count_read();
                 return Ok(response);
             }
-            match Box::pin(read(coordinator, route, options, ctx)).await {
+            let read = read_after(Some(confirmation), coordinator, route, options, ctx);
+            match unless_isolated(coordinator, ctx, read).await {
                 Ok((read, joined)) => {
                     coordinator.request_stats.count_read();
                     return read.into_reply(joined);
@@ -150,6 +152,16 @@ pub(super) async fn try_get(
             return Err(failure);
         }
     }
+}
+
+/// Runs a read unless this node is found to be isolated. The box keeps its caller's future small.
+fn unless_isolated<T>(
+    coordinator: &Coordinator,
+    ctx: RequestContext,
+    read: impl Future<Output = Result<T, Failure>>,
+) -> impl Future<Output = Result<T, Failure>> {
+    let mut read = Box::pin(read);
+    async move { coordinator.cluster.read_unless_isolated(ctx, read.as_mut()).await }
 }
 
 /// Returns true if a level may have other totals in the `current` view than in the `planned` one.
@@ -182,20 +194,22 @@ pub(super) async fn read_state_or_downgrade(
     options: ReadOptions,
     ctx: RequestContext,
 ) -> Result<(WatermarkedState, bool), Failure> {
-    let read = pin!(read(coordinator, route.clone(), options, ctx));
+    let read = pin!(read_after(None, coordinator, route.clone(), options, ctx));
     let (read, joined) = coordinator.cluster.read_unless_isolated(ctx, read).await?;
     let result = (joined.clone(), read.is_downgraded);
     drop(read.into_reply(joined)); // Stale replicas are repaired as after any other read.
     Ok(result)
 }
 
-/// Retries a read until it succeeds or the deadline passes. It replans after each view change, and
-/// retries while writes that the session has observed are still propagating.
+/// Retries a read, after its first stage if it had one, until it succeeds or the deadline passes.
+/// It replans after each view change, and retries while writes that the session has observed are
+/// still propagating.
 ///
 /// Fails with `StaleView` if the bucket's replication, the datacenters or their replica counts
 /// changed, because the quorum in `options` was resolved for the previous ones: a majority of three
 /// owners is not one of six.
-async fn read(
+async fn read_after(
+    mut confirmation: Option<Confirmation>,
     coordinator: &Arc<Coordinator>,
     mut route: KeyRoute,
     options: ReadOptions,
@@ -205,8 +219,16 @@ async fn read(
     let mut permit = None;
     loop {
         let fence = coordinator.cluster.restart_fence.mark();
-        let read =
-            QuorumRead::start(coordinator, route.clone(), options.clone(), ctx, permit.clone());
+        let first_stage =
+            confirmation.take().unwrap_or_else(|| Confirmation::new(coordinator.clock.now()));
+        let read = QuorumRead::start(
+            coordinator,
+            route.clone(),
+            options.clone(),
+            ctx,
+            permit.clone(),
+            first_stage,
+        );
         match read.outcome().await? {
             // A blocking read counts replicas like a write.
             ReadAttemptOutcome::Read(..)
@@ -309,6 +331,7 @@ struct QuorumRead {
     options: ReadOptions,
     ctx: RequestContext,
     started: Instant,
+    first_stage: Confirmation,
     tally: QuorumTally,
     reports: Vec<ReplicaReport>,
     /// Owners that count toward a clause and have not been queried yet, best first.
@@ -568,7 +591,11 @@ impl QuorumRead {
     }
 
     fn update_report(&mut self, target: ReadTarget, outcome: ReplicaOutcome) {
-        let micros = micros(self.started, self.coordinator.clock.now());
+        self.update_report_at(target, outcome, self.coordinator.clock.now());
+    }
+
+    fn update_report_at(&mut self, target: ReadTarget, outcome: ReplicaOutcome, at: Instant) {
+        let micros = micros(self.started, at);
         if let Some(report) = self.reports.iter_mut().find(|report| report.node == target.node().0)
         {
             report.outcome = outcome;
@@ -596,7 +623,9 @@ impl QuorumRead {
             return None;
         }
         self.coordinator.hedge.count_read();
-        self.pending_owners().filter_map(|(owner, sent)| Some(sent + self.p95(owner)?)).min()
+        self.pending_owners()
+            .filter_map(|(owner, sent)| Some(sent + hedge_delay(&self.coordinator, owner)?))
+            .min()
     }
 
     /// Sends the hedged request if an owner is late. Otherwise returns the time to check again.
@@ -605,7 +634,10 @@ impl QuorumRead {
         let due = |(owner, sent): (NodeId, Instant)| {
             let spare =
                 self.reserve.iter().find(|spare| self.tally.share_clause(owner, **spare))?;
-            Some((sent + self.p95(owner)?.max(detector.round_trip(*spare)), owner))
+            Some((
+                sent + hedge_delay(&self.coordinator, owner)?.max(detector.round_trip(*spare)),
+                owner,
+            ))
         };
         let (due_at, late) = self.pending_owners().filter_map(due).min()?;
         if self.coordinator.clock.now() < due_at {
@@ -627,26 +659,20 @@ impl QuorumRead {
             })
             .map(|report| (NodeId(report.node), sent_at(self.started, report)))
     }
+}
 
-    /// Returns the p95 of an owner's response times. The p95 of all nearby owners substitutes for
-    /// it if there are too few samples, and for the local disk, whose samples are mostly cache
-    /// hits.
-    fn p95(&self, owner: NodeId) -> Option<Duration> {
-        let coordinator = &self.coordinator;
-        if owner != coordinator.cluster.id
-            && let Some(p95) = coordinator.peer_latencies.percentile(
-                owner,
-                Hop::Fetch,
-                95,
-                hedge::SAMPLES_MIN.into(),
-            )
-        {
-            // Rounding up spares a replica whose latency is constant.
-            return Some(histogram::upper_bound(histogram::bucket(p95)));
-        }
-        let round_trip = coordinator.cluster.failure_detector.round_trip(owner);
-        Some(coordinator.hedge.p95()?.max(round_trip * 5 / 4))
+/// Returns the p95 of an owner's response times. The p95 of all nearby owners substitutes for it if
+/// there are too few samples, and for the local disk, whose samples are mostly cache hits.
+fn hedge_delay(coordinator: &Coordinator, owner: NodeId) -> Option<Duration> {
+    let samples_min = hedge::SAMPLES_MIN.into();
+    if owner != coordinator.cluster.id
+        && let Some(p95) = coordinator.peer_latencies.percentile(owner, Hop::Fetch, 95, samples_min)
+    {
+        // Rounding up spares a replica whose latency is constant.
+        return Some(histogram::upper_bound(histogram::bucket(p95)));
     }
+    let round_trip = coordinator.cluster.failure_detector.round_trip(owner);
+    Some(coordinator.hedge.p95()?.max(round_trip * 5 / 4))
 }
 
 // Limits the memory used by concurrent reads of large states.
@@ -743,7 +769,8 @@ impl QuorumRead {
                         return (target, FetchOutcome::Refused);
                     };
                     record_local_read(&coordinator, ctx, started_at);
-                    let has_failed = is_durable && disk.synced().done().await.is_err();
+                    let has_failed = is_durable
+                        && local_synced(&coordinator, &route, target).done().await.is_err();
                     (target, if has_failed { FetchOutcome::Refused } else { fetched })
                 }));
                 return;
@@ -755,7 +782,7 @@ impl QuorumRead {
         }
         if self.options.durable() && !matches!(fetched, FetchOutcome::Stale) {
             // The state that was read may still be in the commit queue.
-            let synced = self.coordinator.replica.disk.synced();
+            let synced = local_synced(&self.coordinator, &self.route, target);
             self.in_flight.push(Box::pin(async move {
                 (target, if synced.done().await.is_ok() { fetched } else { FetchOutcome::Refused })
             }));
@@ -765,56 +792,12 @@ impl QuorumRead {
     }
 }
 
-/// Answers a read without the state of a [`QuorumRead`] if the local owner alone meets its quorum,
-/// with a record that is cached and verified.
-fn read_alone(
-    coordinator: &Coordinator,
-    route: &KeyRoute,
-    options: &ReadOptions,
-    ctx: RequestContext,
-) -> Option<ReadResponse> {
-    let (me, quorum) = (coordinator.cluster.id, &options.quorum);
-    if quorum.r() > 1 || options.durable() || !fast_paths::are_on() {
-        return None;
+/// Returns the ticket for the sync of what [`read_local`] has returned in this step.
+fn local_synced(coordinator: &Coordinator, route: &KeyRoute, target: ReadTarget) -> CommitTicket {
+    match target {
+        ReadTarget::Owner(_) => coordinator.replica.disk.record_synced(&route.row),
+        ReadTarget::Fallback(..) => coordinator.replica.disk.synced(),
     }
-    let owners = route.owners(quorum.n());
-    let PartitionOwners::One(list) = &owners else { return None };
-    let mut tally = QuorumTally::new(owners, quorum.read_requirements(), quorum.sloppy());
-    if !tally.counts(me) || tally.add(me, ReplicaVote::Durable) != TallyOutcome::Reached {
-        return None;
-    }
-    let started_at = coordinator.clock.now();
-    let (CachedReply { context, reading }, expires_ms) = local_reply(coordinator, route)?;
-    let elapsed = micros(started_at, record_local_read(coordinator, ctx, started_at));
-    coordinator.traces.record(ctx, TraceEvent::Decided);
-    let report = |&owner: &NodeId| match owner == me {
-        true => {
-            ReplicaReport { outcome: ReplicaOutcome::Current, micros: elapsed, ..not_contacted(me) }
-        }
-        false => not_contacted(owner),
-    };
-    let receipt =
-        Receipt::for_read(&route.view, owners, quorum, me, list.iter().map(report).collect());
-    Some(ReadResponse { context, receipt, expires_ms, reading })
-}
-
-/// Returns what a get shows of the local record, and its expiry time, if it is cached and verified.
-fn local_reply(coordinator: &Coordinator, route: &KeyRoute) -> Option<(CachedReply, Option<u64>)> {
-    let (replica, row) = (&coordinator.replica, &route.row);
-    if let Some(cached) = replica.disk.cached_reply(row)
-        && fence::check_local_plan(&coordinator.cluster, route.partition, route.epoch()).is_ok()
-        && replica.trust.status(Rows::Key(row), Purpose::Read) == RecoveryStatus::Verified
-    {
-        return Some((cached, None));
-    }
-    let read = || read_local(coordinator, route, ReadTarget::Owner(route.local_id), false);
-    let Ok((FetchOutcome::State(_), local)) = replica.disk.try_step(read) else { return None };
-    let state = local.map_or_else(|| CrdtState::unknown(route.kind), |local| local.state);
-    let (reply, expires_ms) = present(coordinator, route, &state, &CausalContext::new()).ok()?;
-    if !state.is_unknown() && state.never_expires() {
-        replica.disk.cache_reply(row, reply.clone());
-    }
-    Some((reply, expires_ms))
 }
 
 /// Records the end of a local read and returns its time.

@@ -322,8 +322,11 @@ impl PlannedWrite<'_> {
         if self.slot == ReplicaSlot::Owner && only_change.is_none() {
             change_log::note_covered(&self.coordinator.replica, &self.route.row, digest);
         }
+        let is_record = self.slot == ReplicaSlot::Owner && (!is_enough || delta == state);
+        let encoded =
+            is_record.then(|| self.coordinator.replica.disk.encode_stored(&self.route.row, &state));
         let delta = if is_enough { delta.into() } else { WatermarkedState { state, watermark } };
-        let deltas = Deltas::single(self.route.row.clone(), delta);
+        let deltas = Deltas { encoded, ..Deltas::single(self.route.row.clone(), delta) };
         Ok(LocalWrite { event, deltas, on_disk, returned: returned.unwrap_or_default() })
     }
 

@@ -1,5 +1,7 @@
 //! Write replication: sends a delta to all owners and counts their acknowledgements.
 //!
+//! Writes start in a [`batch`], and continue here if it cannot complete them.
+//!
 //! If the quorum is sloppy, a fallback substitutes for each owner that is known to be down or has
 //! not responded within a quarter of the timeout. The coordinator stores a hint for each owner that
 //! missed the write and has no fallback.
@@ -12,19 +14,15 @@
 //! resolves the requested levels in its own view, because the number of owners may have changed.
 
 use itertools::Itertools;
-use std::{collections::BTreeSet, pin::pin, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, pin::pin, sync::Arc};
 
-use atoll_antientropy::{CausalContext, DotEvent};
 use atoll_ring::{
-    NodeId, OwnerSet, Quorum, QuorumClause, QuorumOutcome as TallyOutcome, QuorumRequest,
-    ReplicaVote,
+    NodeId, OwnerSet, Quorum, QuorumClause, QuorumOutcome as TallyOutcome, ReplicaVote,
 };
 use atoll_wire::{
-    AckLevel, DotParts, ErrorCode, Failure, Receipt, ReplicaOutcome, ReplicateRequest,
-    ReturnedValue, TraceEvent, WriteEffect, WriteResponse,
+    AckLevel, ErrorCode, Failure, Receipt, ReplicaOutcome, TraceEvent, WriteEffect, WriteResponse,
     limits::{HEADER_BYTES_MAX, WRITE_TAIL_BYTES_MAX},
 };
-use bytes::Bytes;
 use futures_util::{FutureExt as _, future::OptionFuture, stream::StreamExt as _};
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -34,49 +32,34 @@ use super::{
     deadline_changes::DeadlinePlan,
     describe_cause, describe_count,
     fallbacks::Fallbacks,
-    in_flight::InFlight,
-    local_write::{LocalWrite, ReplicaSlot},
+    local_write::ReplicaSlot,
     replanning_exhausted,
     response_tracker::{ResponseTracker, place_of, required_acks},
-    write::{PlannedWrite, released},
+    write::released,
 };
 use crate::{
-    catalog::{fence, route::KeyRoute},
-    cluster::restart_fence::FenceMark,
-    mutation::{self, Mutation, assert_invariant},
-    replica::{self, deltas::Deltas},
-    request::{RESPONSE_TIMEOUT_DIVISOR, RequestContext, peer_latency::Hop},
+    catalog::fence,
+    mutation::{self, Mutation},
+    replica,
+    request::{in_flight::InFlight, peer_latency::Hop},
     storage::commit::CommitTicket,
     trust::WAIT_ADVICE,
 };
+mod applied;
+mod batch;
 mod remote;
 mod step;
 
+pub(super) use applied::AppliedWrite;
+use batch::OwnerAck;
+pub(super) use batch::{OpenBatches, replicate};
 use remote::{RemoteEvent, RemoteReplication};
 use step::{ReplicaRefusal, ReplicaResponse, StoredAs, WriteTarget};
 
-/// The state of a write that is being replicated.
-pub(super) struct Replication {
+/// The state of a write that is replicated on its own.
+struct Replication {
     coordinator: Arc<Coordinator>,
-    route: KeyRoute,
-    requested_quorum: QuorumRequest,
-    deadline_plan: DeadlinePlan,
-    /// `requested_quorum`, resolved in the view of `route`.
-    quorum: Quorum,
-    ctx: RequestContext,
-    /// The role in which this node stores its local copy.
-    slot: ReplicaSlot,
-    /// The causal context supplied by the writer.
-    context: CausalContext,
-    session: Option<CausalContext>,
-    event: DotEvent,
-    /// False for the deletion of expired values.
-    has_client: bool,
-    returned: ReturnedValue,
-    /// A quarter of the remaining time. A replica that has not responded within it is replaced.
-    response_timeout: Duration,
-    /// The beginning of the current plan.
-    sent_at: Instant,
+    write: Box<AppliedWrite>,
     give_up_at: Instant,
     /// True once the client's reply has been determined.
     is_decided: bool,
@@ -87,8 +70,6 @@ pub(super) struct Replication {
     tracker: ResponseTracker,
     /// The remaining fallbacks.
     fallbacks: Fallbacks,
-    deltas: Deltas,
-    state: Bytes,
     steps: InFlight<ReplicaResponse>,
     /// `None` if all owners are in this node's datacenter.
     remote: Option<Box<RemoteReplication>>,
@@ -106,8 +87,8 @@ pub(super) struct Replication {
     hinted: BTreeSet<NodeId>,
     /// True if a replica rejected the write because it has a view that this node lacks.
     has_stale_view: bool,
-    /// Taken at the beginning of the current plan.
-    fence: FenceMark,
+    /// The failure that releases the write, if this node was found to be isolated.
+    isolation: Option<Failure>,
 }
 
 /// Returns the acknowledgement level initially requested from other owners: durable, unless dw < w.
@@ -133,45 +114,26 @@ enum ReplicationEvent {
 
 impl Replication {
     /// Sends the delta to every other owner, or to a fallback if the owner is known to be down, and
-    /// starts waiting for the local disk.
-    pub(super) fn start(
-        write: PlannedWrite<'_>,
-        local_write: LocalWrite,
-        tracker: ResponseTracker,
-        fallbacks: Fallbacks,
+    /// starts waiting for the local disk. `acks` are those that the write's batch has received.
+    fn start(
+        coordinator: &Arc<Coordinator>,
+        write: Box<AppliedWrite>,
+        acks: &[OwnerAck],
+        isolation: Option<Failure>,
     ) -> Box<Self> {
-        let requested_quorum = write.change.request().quorum;
-        let has_client = !write.change.is_expiry();
-        let (deadline_plan, requested_ack) = (write.deadline_plan, write.local_ack());
-        let PlannedWrite { coordinator, ctx, route, quorum, slot, context, session, .. } = write;
-        let LocalWrite { event, deltas, on_disk, returned } = local_write;
-        let now = coordinator.clock.now();
-        let response_timeout =
-            ctx.deadline.saturating_duration_since(now) / RESPONSE_TIMEOUT_DIVISOR;
-
+        let local = (write.slot, write.local_ack, Some(write.on_disk.clone()));
         let mut replication = Box::new(Replication {
             coordinator: coordinator.clone(),
-            route,
-            requested_quorum,
-            deadline_plan,
-            quorum,
-            ctx,
-            slot,
-            context,
-            session,
-            event,
-            has_client,
-            returned,
-            response_timeout,
-            sent_at: now,
-            give_up_at: now + response_timeout,
+            give_up_at: write.sent_at + write.response_timeout,
             is_decided: false,
             has_timed_out_before: false,
-            queued: Some(now),
-            tracker,
-            fallbacks,
-            state: deltas.encode(),
-            deltas,
+            queued: Some(write.sent_at),
+            tracker: ResponseTracker::new(&write.route, &write.quorum, write.started),
+            fallbacks: Fallbacks::excluding_local(
+                &coordinator.cluster,
+                &write.route,
+                &write.quorum,
+            ),
             steps: InFlight::new(),
             remote: None,
             fsyncs: OwnerSet::new(),
@@ -181,15 +143,26 @@ impl Replication {
             uncounted_durable: 0,
             hinted: BTreeSet::new(),
             has_stale_view: false,
-            fence: coordinator.cluster.restart_fence.mark(),
+            isolation,
+            write,
         });
-        replication.begin(Some((slot, requested_ack, Some(on_disk))));
+        replication.begin(Some(local), acks);
+        for &OwnerAck { owner, level, at } in acks {
+            let (target, outcome) = (WriteTarget::Owner(owner), Ok(StoredAs::Requested));
+            replication
+                .count_response(ReplicaResponse { target, requested_ack: level, outcome }, at);
+        }
         replication
     }
 
-    /// Starts waiting for the local copy, if it counts, and sends the delta to all other owners. A
-    /// missing ticket means that the local copy could not be stored.
-    fn begin(&mut self, local: Option<(ReplicaSlot, AckLevel, Option<CommitTicket>)>) {
+    /// Starts waiting for the local copy, if it counts, and sends the delta to all other owners,
+    /// except those in `acks`. A missing ticket means that the local copy could not be stored.
+    fn begin(
+        &mut self,
+        local: Option<(ReplicaSlot, AckLevel, Option<CommitTicket>)>,
+        acks: &[OwnerAck],
+    ) {
+        let has_acked = |owner| acks.iter().any(|ack| ack.owner == owner);
         let local_id = self.coordinator.cluster.id;
         let local_slot = local.as_ref().map(|(slot, ..)| slot.owner(local_id));
         if let Some((slot, requested_ack, on_disk)) = local {
@@ -202,6 +175,7 @@ impl Replication {
                 }
             };
             match on_disk {
+                _ if has_acked(local_id) => {}
                 Some(on_disk) => self.await_local_commit(target, requested_ack, on_disk),
                 None => self.steps.push(Box::pin(async move {
                     ReplicaResponse { target, requested_ack, outcome: Err(ReplicaRefusal::Refused) }
@@ -210,19 +184,25 @@ impl Replication {
             self.fsyncs.extend(local_slot.filter(|_| requested_ack == AckLevel::Durable));
         }
         let now = self.coordinator.clock.now();
-        (self.sent_at, self.remote) = (now, self.plan_remote());
+        self.remote = self.plan_remote();
         for owner in self.tracker.owners() {
             if owner == local_id || self.is_remote(owner) {
                 continue;
             }
-            if self.coordinator.cluster.failure_detector.is_down(owner) {
+            let ack = first_ack(&self.write.quorum);
+            // A write that leaves a batch has a call, and may not access its partition yet.
+            let is_sent = self.write.calls.iter().any(|call| call.peer() == owner);
+            if has_acked(owner) {
+                self.write.calls.retain(|call| call.peer() != owner);
+                self.fsyncs.extend((ack == AckLevel::Durable).then_some(owner));
+            } else if !is_sent && self.coordinator.cluster.failure_detector.is_down(owner) {
                 self.tracker.update_report(owner, ReplicaOutcome::Down, now);
                 self.tracker.count(owner, ReplicaVote::Refused);
                 if Some(owner) != local_slot {
                     self.handle_missed_owner(owner);
                 }
             } else {
-                self.send_to_owner(owner, first_ack(&self.quorum));
+                self.send_to_owner(owner, ack);
             }
         }
         self.begin_remote();
@@ -230,16 +210,20 @@ impl Replication {
 
     /// Returns true if the partition has changed since this write was planned.
     fn is_stale(&self) -> bool {
-        fence::check_local_plan(&self.coordinator.cluster, self.route.partition, self.route.epoch())
-            .is_err()
+        fence::check_local_plan(
+            &self.coordinator.cluster,
+            self.write.route.partition,
+            self.write.route.epoch(),
+        )
+        .is_err()
     }
 
     /// Returns true if the quorum is met but may include an owner that has restarted since it
     /// acknowledged. This matters only if the write requires more than one owner.
     fn is_fenced(&self) -> bool {
-        self.quorum.pw() > 1
+        self.write.quorum.pw() > 1
             && self.tracker.tally.outcome() == TallyOutcome::Reached
-            && self.coordinator.cluster.restart_fence.has_changed_since(self.fence)
+            && self.coordinator.cluster.restart_fence.has_changed_since(self.write.fence)
     }
 
     /// Restarts replication of the same event with the owners in the current view. Local hints
@@ -247,14 +231,15 @@ impl Replication {
     ///
     /// Fails and keeps the previous plan if the requested quorum is invalid in the current view.
     fn replan(&mut self) -> Result<(), Failure> {
-        let (coordinator, from) = (self.coordinator.clone(), self.route.epoch());
-        let route = self.route.refresh(&coordinator.cluster);
-        self.quorum = self.deadline_plan.quorum(&self.requested_quorum, &route)?;
-        self.route = route;
+        let (coordinator, from) = (self.coordinator.clone(), self.write.route.epoch());
+        let route = self.write.route.refresh(&coordinator.cluster);
+        self.write.quorum =
+            self.write.deadline_plan.quorum(&self.write.requested_quorum, &route)?;
+        self.write.route = route;
         self.queued = None;
-        coordinator.traces.record(self.ctx, TraceEvent::Replanned);
-        tracing::debug!(%from, to = %self.route.epoch(), "replanning a write");
-        self.tracker = self.tracker.replan(&self.route, &self.quorum);
+        coordinator.traces.record(self.write.ctx, TraceEvent::Replanned);
+        tracing::debug!(%from, to = %self.write.route.epoch(), "replanning a write");
+        self.tracker = self.tracker.replan(&self.write.route, &self.write.quorum);
         self.steps.clear();
         self.remote = None;
         self.fsyncs.clear();
@@ -263,9 +248,9 @@ impl Replication {
         self.outdated.clear();
         self.uncounted_durable = 0;
         self.has_stale_view = false;
-        self.fence = coordinator.cluster.restart_fence.mark();
+        self.write.fence = coordinator.cluster.restart_fence.mark();
         self.fallbacks =
-            Fallbacks::excluding_local(&coordinator.cluster, &self.route, &self.quorum);
+            Fallbacks::excluding_local(&coordinator.cluster, &self.write.route, &self.write.quorum);
         let owners = self.tracker.owners();
         self.hinted.retain(|owner| owners.contains(owner));
         for owner in self.hinted.clone() {
@@ -273,7 +258,8 @@ impl Replication {
             self.await_local_commit(WriteTarget::Hint(owner), AckLevel::Durable, synced);
         }
         let local = self.store_locally();
-        self.begin(local);
+        self.write.sent_at = coordinator.clock.now();
+        self.begin(local, &[]);
         Ok(())
     }
 
@@ -283,15 +269,15 @@ impl Replication {
     fn store_locally(&mut self) -> Option<(ReplicaSlot, AckLevel, Option<CommitTicket>)> {
         let coordinator = &self.coordinator;
         let (slot, commit) = if self.tracker.owners().contains(&coordinator.cluster.id) {
-            let joined = self.deltas.clone().join(&coordinator.replica, AckLevel::Durable);
+            let joined = self.write.deltas.clone().join(&coordinator.replica, AckLevel::Durable);
             (ReplicaSlot::Owner, joined.ok())
         } else {
-            let ReplicaSlot::FallbackFor(_) = self.slot else { return None };
-            let owner = self.route.first_owner_near(coordinator.cluster.id)?;
-            let commit = self.deltas.hint(&coordinator.replica, owner);
+            let ReplicaSlot::FallbackFor(_) = self.write.slot else { return None };
+            let owner = self.write.route.first_owner_near(coordinator.cluster.id)?;
+            let commit = self.write.deltas.hint(&coordinator.replica, owner);
             (ReplicaSlot::FallbackFor(owner), commit.ok().flatten())
         };
-        self.slot = slot;
+        self.write.slot = slot;
         Some((slot, AckLevel::Durable, commit))
     }
 
@@ -322,31 +308,20 @@ impl Replication {
         }
     }
 
-    fn dot(&self) -> DotParts {
-        (self.event.actor.node, self.event.actor.incarnation, self.event.counter)
-    }
-
-    fn replicate(&self, ack: AckLevel, hint_for: Option<NodeId>) -> ReplicateRequest {
-        ReplicateRequest {
-            key: self.route.key.clone(),
-            ack,
-            hint_for: hint_for.map(|owner| owner.0),
-            event: Some(self.dot()),
-            watermark: self.deltas.watermark.clone(),
-            state: self.state.clone(),
-        }
-    }
-
     /// Counts responses until the quorum is met, becomes impossible, or the deadline passes.
     /// Replication to the remaining replicas continues in the background.
-    pub(super) async fn wait_for_quorum(mut self: Box<Self>) -> Result<WriteResponse, Failure> {
+    async fn wait_for_quorum(mut self: Box<Self>) -> Result<WriteResponse, Failure> {
         let mut acked_early = false;
         let mut plan = 1;
-        let (mut invalid_quorum, mut isolation) = (None, None);
+        let (mut invalid_quorum, mut isolation) = (None, self.isolation.take());
         let coordinator = self.coordinator.clone();
         let mut isolated = pin!(coordinator.cluster.until_isolated(self.may_release()));
         loop {
-            while self.tracker.tally.is_pending() && !acked_early && !self.is_stale() {
+            while self.tracker.tally.is_pending()
+                && !acked_early
+                && !self.is_stale()
+                && isolation.is_none()
+            {
                 self.complete_remote_quorum(false);
                 if self.remote.is_some() && !self.tracker.tally.is_pending() {
                     break; // The remaining fallbacks were too few.
@@ -355,7 +330,7 @@ impl Replication {
                     event = self.next_event() => event,
                     failure = &mut isolated => {
                         isolation = Some(failure);
-                        break;
+                        continue;
                     }
                 };
                 match event {
@@ -365,26 +340,26 @@ impl Replication {
                     ReplicationEvent::Deadline | ReplicationEvent::Drained => break,
                 }
                 acked_early = mutation::is_on(Mutation::AckEarly)
-                    && self.tracker.tally.acks() + 1 >= self.quorum.w();
+                    && self.tracker.tally.acks() + 1 >= self.write.quorum.w();
             }
             while let Some(Some(step)) = self.steps.next().now_or_never() {
                 // Include responses that have already arrived in the receipt.
                 self.record_response(step);
             }
-            let in_time = self.coordinator.clock.now() < self.ctx.deadline;
+            let in_time = self.coordinator.clock.now() < self.write.ctx.deadline;
             let must_repeat = if self.is_stale() { plan < PLANS_MAX } else { self.is_fenced() };
             if !must_repeat || !in_time || isolation.is_some() {
                 break;
             }
             plan += usize::from(self.is_stale());
-            Box::pin(self.coordinator.replica.disk.prefetch(self.deltas.row_keys())).await;
+            Box::pin(self.coordinator.replica.disk.prefetch(self.write.deltas.row_keys())).await;
             if let Err(failure) = self.replan() {
                 invalid_quorum = Some(failure.detail);
                 break;
             }
         }
         self.is_decided = true;
-        self.coordinator.traces.record(self.ctx, TraceEvent::Decided);
+        self.coordinator.traces.record(self.write.ctx, TraceEvent::Decided);
         if let Some(reason) = invalid_quorum {
             let detail = format!("the datacenters changed during the write: {reason}");
             return Err(Failure { detail, ..self.replanning_failure() });
@@ -401,41 +376,9 @@ impl Replication {
             TallyOutcome::Failed => self.await_in_flight().await,
             TallyOutcome::Pending => self.tracker.mark_timed_out(),
         }
-        let receipt = self.tracker.receipt(&self.coordinator.cluster, &self.quorum);
-        // The returned context must contain only what the client has observed, plus its own event.
-        let event = self.event;
-        let (mut observed, session) = (std::mem::take(&mut self.context), self.session.take());
-        observed.add(&event);
-        let session = session.map(|mut session| {
-            session.join(&observed);
-            self.route.seal_context(&self.coordinator.cluster, &session, &[event.dot()])
-        });
-        if mutation::is_on(Mutation::ReplyWithRecord)
-            && let Ok(Some(record)) = replica::read(&self.coordinator.replica, &self.route.row)
-        {
-            observed.join(record.state.context());
-        }
-        let context = self.route.seal_context(&self.coordinator.cluster, &observed, &[event.dot()]);
+        let receipt = self.tracker.receipt(&self.coordinator.cluster, &self.write.quorum);
         let response = match verdict {
-            TallyOutcome::Reached => {
-                assert_invariant!(
-                    receipt.write_violation(&self.quorum).is_none(),
-                    "a write succeeds only if its receipt meets the quorum: {receipt:?}"
-                );
-                let dot = self.dot();
-                if self.has_client {
-                    let (acks, now) = (self.quorum.w(), coordinator.clock.now());
-                    coordinator.traffic.record_acknowledgement(&self.route, &event, acks, now);
-                }
-                let returned = std::mem::take(&mut self.returned);
-                Ok(WriteResponse {
-                    context,
-                    session: session.unwrap_or_default(),
-                    dot,
-                    receipt,
-                    returned,
-                })
-            }
+            TallyOutcome::Reached => Ok(self.write.acknowledge(&coordinator, receipt)),
             TallyOutcome::Failed if self.has_stale_view => {
                 Err(self.quorum_failure(ErrorCode::StaleView, receipt))
             }
@@ -451,11 +394,7 @@ impl Replication {
             }),
         };
         if !self.steps.is_empty() || self.remote.is_some() {
-            coordinator.tasks.spawn_for_request(
-                self.route.scope(),
-                self.ctx.operation,
-                self.finish(),
-            );
+            self.finish_in_background();
         }
         response
     }
@@ -469,8 +408,8 @@ impl Replication {
         tokio::select! { biased;
             Some(step) = self.steps.next() => ReplicationEvent::Response(step),
             Some(event) = remote_event => ReplicationEvent::Remote(event),
-            () = tokio::time::sleep_until(self.give_up_at.min(self.ctx.deadline)) => {
-                match Instant::now() >= self.ctx.deadline {
+            () = tokio::time::sleep_until(self.give_up_at.min(self.write.ctx.deadline)) => {
+                match Instant::now() >= self.write.ctx.deadline {
                     true => ReplicationEvent::Deadline,
                     false => ReplicationEvent::ResponseTimeout,
                 }
@@ -487,9 +426,9 @@ impl Replication {
     /// one more timeout period. A distant replica also has the time that the transfer takes.
     fn replace_unresponsive(&mut self) {
         let (local_id, recently) =
-            (self.coordinator.cluster.id, self.give_up_at - self.response_timeout / 2);
+            (self.coordinator.cluster.id, self.give_up_at - self.write.response_timeout / 2);
         let is_first = !std::mem::replace(&mut self.has_timed_out_before, true);
-        self.give_up_at += self.response_timeout;
+        self.give_up_at += self.write.response_timeout;
         if !self.tracker.tally.is_pending() {
             return;
         }
@@ -502,21 +441,25 @@ impl Replication {
         let (cluster, now) = (&self.coordinator.cluster, self.coordinator.clock.now());
         let has_more_time = |node| {
             let remote = self.remote.as_deref();
-            let sent_at = remote.and_then(|it| it.contacted_at(node)).unwrap_or(self.sent_at);
-            let progress = cluster.last_progress(node, self.ctx.operation);
-            let expected =
-                cluster.transfer_time(node, self.state.len()) + self.response_timeout / 2;
+            let sent_at = remote.and_then(|it| it.contacted_at(node)).unwrap_or(self.write.sent_at);
+            let progress = cluster.last_progress(node, self.write.ctx.operation);
+            let expected = cluster.transfer_time(node, self.write.state.len())
+                + self.write.response_timeout / 2;
             node == local_id
                 || (is_first && cluster.failure_detector.has_acked_since(node, recently))
                 || remote.is_some_and(|remote| remote.is_relayed(node))
                 || now < progress.unwrap_or(sent_at) + expected
         };
         for (node, owner) in self.tracker.time_out_pending(has_more_time) {
-            self.coordinator.traces.record_with_peer(self.ctx, TraceEvent::StoppedWaiting, node);
+            self.coordinator.traces.record_with_peer(
+                self.write.ctx,
+                TraceEvent::StoppedWaiting,
+                node,
+            );
             self.coordinator.cluster.failure_detector.mark_unresponsive(node);
             if node != owner {
                 self.send_to_next_fallback(owner);
-            } else if self.quorum.sloppy() {
+            } else if self.write.quorum.sloppy() {
                 self.handle_missed_owner(owner);
             }
         }
@@ -526,10 +469,18 @@ impl Replication {
     /// Waits briefly for in-flight responses after a failed quorum, so that the error can report
     /// where the write was applied.
     async fn await_in_flight(&mut self) {
-        let until = self.ctx.deadline.min(self.coordinator.clock.now() + FAILURE_GRACE_PERIOD);
+        let until =
+            self.write.ctx.deadline.min(self.coordinator.clock.now() + FAILURE_GRACE_PERIOD);
         while let Ok(Some(step)) = tokio::time::timeout_at(until, self.steps.next()).await {
             self.record_response(step);
         }
+    }
+
+    /// Continues the replication after the client has its reply.
+    fn finish_in_background(mut self: Box<Self>) {
+        self.is_decided = true;
+        let tasks = self.coordinator.tasks.clone();
+        tasks.spawn_for_request(self.write.route.scope(), self.write.ctx.operation, self.finish());
     }
 
     /// Waits for the remaining replicas, and stores a hint for each owner that has neither
@@ -563,7 +514,7 @@ impl Replication {
             Ok(_) if from == local_id => {
                 self.coordinator
                     .traces
-                    .record(self.ctx, replica::ack_trace_event(step.requested_ack));
+                    .record(self.write.ctx, replica::ack_trace_event(step.requested_ack));
                 if let Some(queued) = self.queued.take() {
                     self.coordinator.peer_latencies.add(
                         local_id,
@@ -573,21 +524,29 @@ impl Replication {
                     );
                 }
             }
-            Ok(_) => self.coordinator.traces.record_with_peer(self.ctx, TraceEvent::Answered, from),
-            Err(_) => self.coordinator.traces.record_with_peer(self.ctx, TraceEvent::Refused, from),
+            Ok(_) => {
+                self.coordinator.traces.record_with_peer(self.write.ctx, TraceEvent::Answered, from)
+            }
+            Err(_) => {
+                self.coordinator.traces.record_with_peer(self.write.ctx, TraceEvent::Refused, from)
+            }
         }
     }
 
     fn record_response(&mut self, step: ReplicaResponse) {
         let now = self.coordinator.clock.now();
         self.trace_response(&step, now);
+        self.count_response(step, now);
+    }
+
+    fn count_response(&mut self, step: ReplicaResponse, now: Instant) {
         match (step.target, step.outcome, step.requested_ack) {
             (WriteTarget::Owner(owner), Ok(stored_as), requested_ack)
                 if stored_as == StoredAs::Fallback || self.outdated.contains(&owner) =>
             {
                 self.outdated.insert(owner);
                 self.tracker.count(owner, ReplicaVote::Refused);
-                if !self.quorum.sloppy() || !self.tracker.tally.counts(owner) {
+                if !self.write.quorum.sloppy() || !self.tracker.tally.counts(owner) {
                     self.uncounted_durable += u8::from(requested_ack == AckLevel::Durable);
                     return self.tracker.update_report(owner, ReplicaOutcome::Unverified, now);
                 }
@@ -675,21 +634,21 @@ impl Replication {
     /// Returns the error for a write that needs another plan but cannot have one.
     fn replanning_failure(mut self: Box<Self>) -> Failure {
         self.tracker.mark_timed_out();
-        let receipt = Some(Box::new(self.tracker.receipt(&self.coordinator.cluster, &self.quorum)));
+        let receipt =
+            Some(Box::new(self.tracker.receipt(&self.coordinator.cluster, &self.write.quorum)));
         let clause = self.tracker.weakest_clause();
         let (received, needed) = (self.tracker.acks(clause), required_acks(clause));
         let failure = Failure { received, needed, receipt, ..replanning_exhausted(self.effect()) };
-        let tasks = self.coordinator.tasks.clone();
-        tasks.spawn_for_request(self.route.scope(), self.ctx.operation, self.finish());
+        self.finish_in_background();
         failure
     }
 
     /// Returns true if the client allows a release, and the write fits in its next request. A
     /// deadline change is never released, because the next coordinator would count fallbacks.
     fn may_release(&self) -> bool {
-        let bytes = self.state.len() + self.returned.reading.len();
-        self.ctx.may_release
-            && self.deadline_plan != DeadlinePlan::Change
+        let bytes = self.write.state.len() + self.write.returned.reading.len();
+        self.write.ctx.may_release
+            && self.write.deadline_plan != DeadlinePlan::Change
             && bytes + HEADER_BYTES_MAX <= WRITE_TAIL_BYTES_MAX
     }
 
@@ -699,16 +658,16 @@ impl Replication {
             return isolation;
         }
         let (cluster, request) =
-            (&self.coordinator.cluster, self.replicate(AckLevel::Written, None));
+            (&self.coordinator.cluster, self.write.request(AckLevel::Written, None));
         Failure {
             detail: isolation.detail,
             reason: Default::default(),
             released_write: released::seal(
                 cluster,
-                &self.route,
+                &self.write.route,
                 &request,
-                self.event,
-                &self.returned,
+                self.write.event,
+                &self.write.returned,
             ),
             ..self.quorum_failure(isolation.code, receipt)
         }
@@ -723,7 +682,7 @@ impl Replication {
             "{}{place} {cause}, {durable} of {} fsynced{}{}{}",
             describe_count(received, needed, "acknowledgements"),
             clause.durable,
-            match (self.quorum.sloppy(), clause.owner_acks) {
+            match (self.write.quorum.sloppy(), clause.owner_acks) {
                 (true, 1..) => format!(
                     ", {} of {} from owners",
                     self.tracker.owner_acks(clause),
@@ -791,8 +750,11 @@ impl Replication {
             // Either the local disk failed and the node is stopping, or the hint already exists.
             return;
         }
-        if let Err(failure) =
-            self.coordinator.replica.disk_space.check_change_allowed(self.deltas.only_removes())
+        if let Err(failure) = self
+            .coordinator
+            .replica
+            .disk_space
+            .check_change_allowed(self.write.deltas.only_removes())
         {
             if failure.code == ErrorCode::ReadOnly {
                 self.record_hint(owner, false); // A hint needs disk space like any other write.
@@ -802,15 +764,17 @@ impl Replication {
         let replica = &self.coordinator.replica;
         let is_for_datacenter = atoll_wire::relay::hinted_datacenter(owner).is_some();
         if is_for_datacenter
-            && (replica.disk.is_half_full() || !replica.hints.has_capacity(owner, self.state.len()))
+            && (replica.disk.is_half_full()
+                || !replica.hints.has_capacity(owner, self.write.state.len()))
         {
             // The disk must stay available to local writes. Anti-entropy replaces the hint.
             replica.hints.count_refused();
             return self.record_hint(owner, false);
         }
-        let merge = || self.deltas.hint(replica, owner);
+        let merge = || self.write.deltas.hint(replica, owner);
         // The hints of a batch are always loaded first.
-        let merged = (!self.deltas.is_batch).then(|| replica.disk.try_step(merge).ok()).flatten();
+        let merged =
+            (!self.write.deltas.is_batch).then(|| replica.disk.try_step(merge).ok()).flatten();
         match merged {
             Some(Ok(Some(commit))) => {
                 self.await_local_commit(WriteTarget::Hint(owner), AckLevel::Durable, commit);
@@ -836,7 +800,7 @@ impl Replication {
     /// owner does not need the write, and a new owner receives it through the move.
     fn needs_hint(&self, owner: NodeId) -> bool {
         let view = self.coordinator.cluster.view();
-        view.bucket_owners(self.route.partition, self.route.on_ring()).contains(owner)
+        view.bucket_owners(self.write.route.partition, self.write.route.on_ring()).contains(owner)
             && !self.tracker.tally.has_acked(owner)
     }
 }

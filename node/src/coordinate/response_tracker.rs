@@ -1,7 +1,7 @@
 //! Tracks the responses to a write and builds its receipt, with one entry per owner followed by one
 //! per fallback.
 
-use std::{borrow::Cow, sync::Arc};
+use std::sync::Arc;
 
 use atoll_ring::{
     NodeId, OwnerSet, PartitionOwners, Quorum, QuorumClause, QuorumOutcome as TallyOutcome,
@@ -31,34 +31,34 @@ pub(crate) struct ResponseTracker {
 }
 
 impl ResponseTracker {
-    /// Creates a tracker. Fails, before anything is applied, if too few replicas are reachable for
-    /// a quorum.
-    pub(super) fn open(write: &PlannedWrite<'_>, fallbacks: &Fallbacks) -> Result<Self, Failure> {
+    /// Checks, before anything is applied, that enough replicas are reachable for a quorum.
+    pub(super) fn check_reachable(write: &PlannedWrite<'_>) -> Result<(), Failure> {
         let PlannedWrite { coordinator, route, quorum, slot, .. } = write;
-        let local_slot = slot.owner(coordinator.cluster.id);
-        let mut tracker = ResponseTracker::new(route, quorum, coordinator.clock.now());
-        let owners = tracker.reports.iter().map(|report| NodeId(report.node));
-        let down: OwnerSet =
-            owners.filter(|owner| coordinator.cluster.failure_detector.is_down(*owner)).collect();
-        let (mut best_case, mut spare) = (Cow::Borrowed(&tracker.tally), Cow::Borrowed(fallbacks));
+        let cluster = &coordinator.cluster;
+        let owners = route.owners(quorum.n());
+        let mut down = owners.all();
+        down.retain(|owner| cluster.failure_detector.is_down(*owner));
+        let mut best_case = QuorumTally::new(owners, quorum.write_requirements(), quorum.sloppy());
+        let mut spare = Fallbacks::excluding_local(cluster, route, quorum);
         for &owner in &down {
-            best_case.to_mut().add(owner, ReplicaVote::Refused);
-            if owner != local_slot
-                && tracker.tally.counts(owner)
-                && spare.to_mut().next_for(&coordinator.cluster, owner).is_none()
+            best_case.add(owner, ReplicaVote::Refused);
+            if owner != slot.owner(cluster.id)
+                && best_case.counts(owner)
+                && spare.next_for(cluster, owner).is_none()
             {
-                best_case.to_mut().add_fallback(owner, ReplicaVote::Refused);
+                best_case.add_fallback(owner, ReplicaVote::Refused);
             }
         }
         if best_case.outcome() == TallyOutcome::Failed {
+            let mut tracker = ResponseTracker::new(route, quorum, coordinator.clock.now());
             for report in &mut tracker.reports {
                 let is_down = down.contains(&NodeId(report.node));
                 report.outcome =
                     if is_down { ReplicaOutcome::Down } else { ReplicaOutcome::NotContacted };
             }
-            return Err(tracker.unavailable_failure(&coordinator.cluster, quorum));
+            return Err(tracker.unavailable_failure(cluster, quorum));
         }
-        Ok(tracker)
+        Ok(())
     }
 
     /// Creates a tracker for the same write with the owners in a newer view and no responses.
@@ -66,7 +66,8 @@ impl ResponseTracker {
         ResponseTracker::new(route, quorum, self.started)
     }
 
-    fn new(route: &KeyRoute, quorum: &Quorum, started: Instant) -> Self {
+    /// Creates a tracker without responses, whose times count from `started`.
+    pub(super) fn new(route: &KeyRoute, quorum: &Quorum, started: Instant) -> Self {
         let owners = route.owners(quorum.n());
         let pending =
             |owner| ReplicaReport { outcome: ReplicaOutcome::Pending, ..not_contacted(owner) };

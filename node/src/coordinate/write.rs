@@ -38,12 +38,11 @@ pub(crate) use pending::PendingWrite;
 use super::{
     Coordinator, PLANS_MAX,
     deadline_changes::{self, DeadlineNeeds, DeadlinePlan},
-    fallbacks::Fallbacks,
     forward::ForwardOutcome,
     local_write::{LocalWrite, ReplicaSlot},
     read_before_write::PriorRead,
     replanning_exhausted,
-    replicate::Replication,
+    replicate::{AppliedWrite, replicate},
     response_tracker::ResponseTracker,
 };
 use crate::{
@@ -190,8 +189,8 @@ async fn try_planned(
     if let Err(failure) = write.check_local_acceptance() {
         return Box::pin(write.forward_after_refusal(failure)).await;
     }
-    let fallbacks = Fallbacks::excluding_local(&coordinator.cluster, &write.route, &write.quorum);
-    let tracker = ResponseTracker::open(&write, &fallbacks)?;
+    let started = coordinator.clock.now();
+    ResponseTracker::check_reachable(&write)?;
     let local_write = match change {
         PendingWrite::Single(_) | PendingWrite::Expiry { .. } | PendingWrite::Restore { .. } => {
             write.apply_single().await?
@@ -204,8 +203,7 @@ async fn try_planned(
     if !change.is_expiry() {
         coordinator.request_stats.count_write();
     }
-    Replication::start(write, local_write, tracker, fallbacks)
-        .wait_for_quorum()
+    replicate(coordinator, AppliedWrite::new(write, local_write, started))
         .await
         .map(WriteOutcome::Stored)
 }

@@ -262,9 +262,9 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
     ),
     gauge(
         "atoll_record_cache_bytes",
-        "Size of the cache of frequently read records.",
+        "Size of the cached records, with their digests and replies.",
         |source, out| {
-            out.set(source.node.disk().guard().cache_bytes());
+            out.set(source.node.disk().cache_bytes());
         },
     ),
     gauge(

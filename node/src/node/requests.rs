@@ -324,7 +324,10 @@ impl Node {
                 catch_up::wait_briefly(&self.cluster, envelope.epoch, ctx.deadline).await;
                 secondary_index::scan(&self.replica.indexes, ctx.bucket, &args).await
             }),
-            Request::Batch(args) => replica::batch::handle_batch(&self.replica, &args),
+            Request::Batch(args) => {
+                replica::batch::handle_batch(&self.replica, envelope, &args, ctx)
+            }
+            Request::Frames(_) => Reply::Frames(Default::default()).into(),
             Request::Scan(args) => answer(Reply::Scanned, async move {
                 replica::listing::scan(&self.replica, &envelope, &args).await
             }),

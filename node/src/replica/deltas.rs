@@ -26,6 +26,8 @@ pub(crate) struct Deltas {
     /// The sender's watermark, if the state is a replica's full state.
     pub(crate) watermark: GcWatermark,
     pub(crate) is_batch: bool,
+    /// The encoding of a single state, if it is already known.
+    pub(crate) encoded: Option<Bytes>,
 }
 
 /// Returns true if a full disk accepts this state of a row: a tombstone or a trim point.
@@ -43,7 +45,7 @@ impl Deltas {
         row: Bytes,
         WatermarkedState { state, watermark }: WatermarkedState,
     ) -> Self {
-        Deltas { rows: SmallVec::from([(row, state)]), watermark, is_batch: false }
+        Deltas { rows: SmallVec::from([(row, state)]), watermark, is_batch: false, encoded: None }
     }
 
     /// Decodes the states of a request whose key has the data row key `row`. Returns `None` if one
@@ -61,13 +63,13 @@ impl Deltas {
         } else {
             SmallVec::from([(row.clone(), replica.buckets.decode_state(bucket, &request.state)?)])
         };
-        Some(Deltas { rows, watermark, is_batch })
+        Some(Deltas { rows, watermark, is_batch, encoded: None })
     }
 
     /// Encodes the states as the tail of a [`ReplicateRequest`].
     pub(crate) fn encode(&self) -> Bytes {
         if !self.is_batch {
-            return self.rows[0].1.encode().into();
+            return self.encoded.clone().unwrap_or_else(|| self.rows[0].1.encode().into());
         }
         let encode = |(row, state): &(Bytes, CrdtState)| {
             let name = rows::bucket_and_key(row).and_then(|(_, key)| row_key::decode(&key));

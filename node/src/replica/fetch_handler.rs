@@ -55,7 +55,9 @@ pub(super) fn fetch(
     let local_state = match (fetch.hints, fetch.known_digest) {
         (true, _) => joined_hints(replica, envelope.bucket, &fetch.key)
             .map(|hints| (hints, RecoveryStatus::Verified)),
-        (false, Some(digest)) => key_state_if_different(replica, &row, Digest(digest)),
+        (false, Some(digest)) => {
+            key_state_if_different(replica, &row, Digest(digest), fetch.durable)
+        }
         (false, None) => key_state(replica, &row),
     };
     if local_state.is_ok() {
@@ -96,7 +98,7 @@ pub(super) fn fetch(
         return HandlerReply::Ready(reply);
     }
     // The state that was read may still be in the commit queue.
-    let synced = replica.disk.synced();
+    let synced = if fetch.hints { replica.disk.synced() } else { replica.disk.record_synced(&row) };
     let replica = replica.clone();
     HandlerReply::defer(async move {
         let outcome = synced.done().await.map_err(Failure::from);
@@ -105,6 +107,7 @@ pub(super) fn fetch(
             .and_then(|()| check_still_valid(&replica.cluster, partition, planned, ctx.deadline))
             .map_or_else(failed, |()| reply)
     })
+    .poll_once()
 }
 
 /// Checks that this node may answer a fetch, and promises its ballot if it has one. Returns the

@@ -17,7 +17,7 @@ use crate::{
     mutation::{self, Mutation},
     storage::{
         StoreError,
-        causal_cache::CausalSummary,
+        causal_summary::CausalSummary,
         commit::CommitTicket,
         record::{LocalNote, StoredRecord},
         rows,
@@ -165,5 +165,5 @@ pub(crate) fn store(
     let RecordWrites { writes, summary, bytes } =
         record_writes(replica, row, note, before, state, delta);
     let summary = CausalSummary::new(note, state, summary, bytes);
-    replica.disk.write_summarized(writes, summary.map(|summary| (row, summary)), ack)
+    replica.disk.write_summarized(writes, summary.as_ref(), ack)
 }

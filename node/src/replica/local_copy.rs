@@ -15,7 +15,7 @@ use crate::{
     mutation::{self, Mutation},
     storage::{
         Keyspace, StoreError,
-        causal_cache::CausalSummary,
+        causal_summary::CausalSummary,
         guard::RangeLoss,
         record::{LocalNote, StoredRecord},
         rows,
@@ -184,14 +184,19 @@ pub(crate) fn key_state(
     Ok((state, replica.trust.status(Rows::Key(row), Purpose::Read)))
 }
 
-/// Like `key_state`, but returns `Same` if the local state has the given digest.
+/// Like `key_state`, but returns `Same` if the local state has the given digest. Only a caller that
+/// relies on this copy, and therefore needs it to be durable, makes the replica read its value.
 pub(super) fn key_state_if_different(
     replica: &LocalReplica,
     row: &Bytes,
     remote_digest: Digest,
+    is_durable: bool,
 ) -> Result<(KeyState, RecoveryStatus), StoreError> {
-    if replica.disk.digest(row) == Some(remote_digest) {
-        return Ok((KeyState::Same, replica.trust.status(Rows::Key(row), Purpose::Read)));
+    let status = replica.trust.status(Rows::Key(row), Purpose::Read);
+    let may_use_head = !is_durable && status == RecoveryStatus::Verified;
+    let head = || may_use_head.then(|| replica.disk.digest_in_head(row))?;
+    if replica.disk.digest(row).or_else(head) == Some(remote_digest) {
+        return Ok((KeyState::Same, status));
     }
     let (state, recovery_status) = key_state(replica, row)?;
     let KeyState::State(record) = &state else { return Ok((state, recovery_status)) };

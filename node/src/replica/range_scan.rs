@@ -94,7 +94,7 @@ impl OwnerScan<'_> {
                 page.header.watermark = before;
             }
             if self.request.durable {
-                replica.disk.synced().done().await?;
+                replica.disk.bucket_synced(self.route.bucket).done().await?;
             }
             self.check_plan(planned)?;
             return Ok(page);

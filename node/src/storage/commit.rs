@@ -1,10 +1,11 @@
 //! Group commit: concurrent writes share one sync, and none is acknowledged as durable before it.
 //!
 //! [`CommitQueue::write`] queues a batch and returns immediately. Reads through the [`CommitQueue`]
-//! see the batch from then on, so the next write to a key need not wait for the disk. A single
-//! writer takes everything queued, applies it as one batch under the next commit number, syncs
-//! once, and wakes all waiters. The next group accumulates during the sync, and a busy writer waits
-//! briefly for it to grow.
+//! see the batch from then on ([`super::row_table`]), so the next write to a key need not wait for
+//! the disk. A single writer takes everything queued, applies it as one batch under the next commit
+//! number, syncs once, and wakes all waiters. An idle writer is woken at the end of the event
+//! loop's turn, so the writes of one turn share a commit. The next group accumulates during the
+//! sync, and a busy writer waits briefly for it to grow.
 //!
 //! The writer is a thread in a real node ([`CommitQueue::on_thread`]) and a task on virtual time in
 //! a simulated one ([`CommitQueue::on_task`]). Both use the same code to apply, sync and
@@ -18,76 +19,61 @@
 //! is opened ([`CommitQueue::lost`]). The engine detects neither.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, hash_map::Entry},
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
-    time::Duration,
 };
 
-use atoll_antientropy::Digest;
+use atoll_antientropy::{CrdtState, Digest};
 use atoll_metrics::Histogram;
 use atoll_transport::memory_limit::MemoryShare;
-use atoll_wire::{AckLevel, BucketId, micros_u64};
+use atoll_wire::{AckLevel, BucketId};
 use bytes::Bytes;
-use foldhash::HashMap;
-use parking_lot::Mutex;
-use tokio::sync::{Notify, OwnedMutexGuard, mpsc, oneshot};
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Notify, OwnedMutexGuard, mpsc};
 
 use super::{
     DiskCapacity, Keyspace, RowWrite, Store, StoreError,
-    causal_cache::{CausalCache, CausalSummary},
+    causal_summary::CausalSummary,
     directory::DataDirectory,
     guard::GuardedStore,
     journal::{self, JournalHead, TreeJournal},
     mark::{self, DurableMark},
     meta,
-    reply_cache::{CachedReply, ReplyCache},
+    record::{RecordHead, uncompressed_state},
+    row_table::{CachedReply, Lookup, RowTable},
     rows,
     volatile_mark::VolatileMark,
 };
 use crate::{
     fast_paths,
     mutation::{self, Mutation, assert_invariant},
-    threads::{self, ReadMostly, Scope, Striped},
+    threads::{self, ReadMostly, Scope},
 };
 
 mod io_pool;
 pub(crate) mod pages;
+mod queue;
 mod steps;
 mod wakeups;
+mod writer;
 
 use io_pool::IoPool;
 pub use io_pool::{ColdReads, ReadCounts};
+use queue::WriteQueue;
 use steps::RowTurns;
 pub(crate) use steps::{DiskTimeout, begin_changes};
-use wakeups::{Waiter, Wakeups};
-
-/// Maximum number of batches per sync: enough to amortize the sync while keeping memory use small.
-const GROUP_MAX: usize = 1024;
-
-/// After a group of at least this many batches, the writer waits [`LINGER`] for the next, but only
-/// if the node is short of CPU time: woken tasks run with at least this delay.
-const BUSY_FROM: usize = 3;
-const BUSY_DELAY: Duration = Duration::from_micros(300);
-
-/// Time that a busy writer lets the next group accumulate before applying it.
-///
-/// Each sync costs CPU time, and so do the acknowledgements after it, which are cheaper in larger
-/// batches. On three nodes sharing two cores at half of their maximum load, 1.5 ms instead of 0.5
-/// ms lowered the p99 of puts from 33-34 ms to 13-18 ms with a tenth less work. 3 ms gained nothing
-/// more.
-const LINGER: Duration = Duration::from_micros(1500);
+use wakeups::Wakeups;
+pub use writer::SyncLatency;
+use writer::Writer;
 
 /// A node's store, with the queue and writer that commit to it.
 pub struct CommitQueue {
     shared: Arc<CommitState>,
-    queue: Mutex<Option<BatchSender>>,
     is_closed: AtomicBool,
     lost: Option<String>,
-    causal_cache: CausalCache,
-    reply_cache: ReplyCache,
     turns: RowTurns,
     /// The buckets with a change feed, whose records are prefetched together with their stamps.
     pub(crate) feeds: ReadMostly<BTreeSet<BucketId>>,
@@ -101,14 +87,20 @@ struct CommitState {
     journal: TreeJournal,
     /// Rows to include in the next commit, whenever it happens.
     piggybacked: Mutex<BTreeMap<Bytes, RowWrite>>,
-    /// Writes that are queued but not yet applied. Reads check here first. See [`stripe_of`].
-    pending: Striped<HashMap<(Keyspace, Bytes), PendingRow>>,
+    /// Reads check here first.
+    table: RowTable,
+    queue: Mutex<WriteQueue>,
+    /// The writes that have left the queue and are being applied. Locked after `queue`.
+    applying: RwLock<Vec<RowWrite>>,
     queued_bytes: AtomicUsize,
     /// Total bytes queued since startup.
     total_queued_bytes: AtomicU64,
-    /// The sequence number of the last queued batch, and of the last durable one.
+    /// The number of the last queued batch.
     last_assigned: AtomicU64,
-    last_durable: AtomicU64,
+    /// The number of the last batch that concerns the whole node, such as a promise for all keys.
+    last_node_wide: AtomicU64,
+    /// The number of the last batch that has reached each [`AckLevel`].
+    last_reached: [AtomicU64; 2],
     /// The last commit on stable storage.
     fsynced: Mutex<u64>,
     sync_times: Histogram,
@@ -124,27 +116,13 @@ struct CommitState {
     applied_groups: AtomicU64,
 }
 
-/// The batch number and value of a row's newest queued write.
-type PendingRow = (u64, Option<Bytes>);
-
-struct QueuedBatch {
-    number: u64,
-    writes: Vec<RowWrite>,
-    written: Option<Waiter>,
-    durable: Option<Waiter>,
-    /// The next batches, if they must be in the same commit.
-    followers: Vec<QueuedBatch>,
-}
-
 /// A handle for waiting until a write has reached the requested durability.
+#[derive(Clone)]
 pub struct CommitTicket {
-    state: TicketState,
+    /// The number of the batch. Batches reach each level in the order of their numbers.
+    number: u64,
+    ack: AckLevel,
     shared: Arc<CommitState>,
-}
-
-enum TicketState {
-    Done,
-    Pending(oneshot::Receiver<()>),
 }
 
 impl CommitTicket {
@@ -153,10 +131,25 @@ impl CommitTicket {
     /// # Errors
     /// The storage failed. The write may or may not be on disk.
     pub async fn done(self) -> Result<(), StoreError> {
-        match self.state {
-            TicketState::Done => Ok(()),
-            TicketState::Pending(receiver) => receiver.await.map_err(|_| self.shared.failure()),
+        let CommitTicket { number, ack, shared } = self;
+        let is_done = || shared.last_reached[ack as usize].load(Ordering::Acquire) >= number;
+        if is_done() {
+            return Ok(());
         }
+        let woken = {
+            let mut queue = shared.queue.lock();
+            if is_done() {
+                return Ok(()); // The writer has already collected its waiters.
+            }
+            queue.add_waiter(number, ack)
+        };
+        woken.await.map_err(|_| shared.failure())
+    }
+}
+
+impl Drop for CommitQueue {
+    fn drop(&mut self) {
+        self.close();
     }
 }
 
@@ -169,30 +162,13 @@ impl CommitQueue {
         store: Arc<dyn Store>,
         mark: Option<DurableMark>,
     ) -> Result<(Self, std::thread::JoinHandle<()>), StoreError> {
-        let (disk, mut queue) = Self::new(store, mark)?;
-        let shared = disk.shared.clone();
+        let (disk, writer) = Self::new(store, mark)?;
         if tokio::runtime::Handle::try_current().is_ok() {
-            let _ = shared.wakes.set(Wakeups::start());
+            let _ = disk.shared.wakes.set(Wakeups::start());
         }
         let writer = std::thread::Builder::new()
             .name("atoll-commit".into())
-            .spawn(move || {
-                while let Some(first) = queue.blocking_recv() {
-                    let gate = shared.gate.blocking_lock();
-                    let group = gather(first, &mut queue);
-                    let is_busy = group.iter().filter(|batch| !batch.writes.is_empty()).count()
-                        >= BUSY_FROM
-                        && shared.wakes.get().is_some_and(|wakes| wakes.delay() >= BUSY_DELAY);
-                    let applied = shared.apply(group);
-                    drop(gate);
-                    if applied.and_then(|applied| shared.sync_and_acknowledge(applied)).is_err() {
-                        return;
-                    }
-                    if is_busy {
-                        std::thread::sleep(LINGER); // Writes that arrive meanwhile need no wake-up.
-                    }
-                }
-            })
+            .spawn(move || drop(writer.run_on_thread()))
             .map_err(|error| StoreError(error.to_string()))?;
         Ok((disk, writer))
     }
@@ -207,22 +183,9 @@ impl CommitQueue {
         sync_duration: impl Into<SyncLatency>,
         mark: Option<DurableMark>,
     ) -> Result<(Self, tokio::task::JoinHandle<()>), StoreError> {
-        let (disk, mut queue) = Self::new(store, mark)?;
-        let latency = sync_duration.into();
-        let shared = disk.shared.clone();
-        let writer = tokio::spawn(async move {
-            while let Some(first) = queue.recv().await {
-                let gate = shared.gate.lock().await;
-                let group = gather(first, &mut queue);
-                let Ok(applied) = shared.apply(group) else { return };
-                drop(gate);
-                tokio::time::sleep(latency.sync_duration()).await;
-                if shared.sync_and_acknowledge(applied).is_err() {
-                    return;
-                }
-            }
-        });
-        Ok((disk, writer))
+        let (disk, writer) = Self::new(store, mark)?;
+        let commits = writer.run_on_task(sync_duration.into());
+        Ok((disk, tokio::spawn(async { drop(commits.await) })))
     }
 
     /// Creates a commit queue for inspecting a store. It commits nothing and never sets the mark.
@@ -233,10 +196,8 @@ impl CommitQueue {
         Ok(Self::new(store, mark)?.0)
     }
 
-    fn new(
-        store: Arc<dyn Store>,
-        mark: Option<DurableMark>,
-    ) -> Result<(Self, mpsc::UnboundedReceiver<QueuedBatch>), StoreError> {
+    fn new(store: Arc<dyn Store>, mark: Option<DurableMark>) -> Result<(Self, Writer), StoreError> {
+        let table = RowTable::new(store.clone());
         let store = GuardedStore::open(store)?;
         let sequence = store.read(Keyspace::Meta, rows::SEQUENCE)?;
         let sequence = sequence.map(|value| meta::open_numbers(rows::SEQUENCE, &value));
@@ -247,17 +208,20 @@ impl CommitQueue {
         // After data loss, an empty journal invalidates all stored Merkle trees.
         let (slots, checksum) = if lost.is_some() { (0, 0) } else { (slots, checksum) };
         let journal = TreeJournal::open(&store, JournalHead { segment, slots, checksum })?;
-        let (channel, receiver) = mpsc::unbounded_channel();
+        let (ring, doorbell) = mpsc::channel(1);
         let shared = Arc::new(CommitState {
             store,
             pool: IoPool::default(),
             journal,
             piggybacked: Mutex::default(),
-            pending: Striped::default(),
+            table,
+            queue: Mutex::new(WriteQueue::new(ring)),
+            applying: RwLock::default(),
             queued_bytes: AtomicUsize::new(0),
             total_queued_bytes: AtomicU64::new(0),
             last_assigned: AtomicU64::new(0),
-            last_durable: AtomicU64::new(0),
+            last_node_wide: AtomicU64::new(0),
+            last_reached: Default::default(),
             fsynced: Mutex::new(last_commit),
             sync_times: Histogram::new(),
             mark,
@@ -268,22 +232,9 @@ impl CommitQueue {
             gate: Arc::default(),
             applied_groups: AtomicU64::new(0),
         });
-        let queue = Mutex::new(Some(BatchSender { channel, holds: 0, withheld: None }));
-        let (is_closed, causal_cache, reply_cache, turns, feeds) = Default::default();
-        Ok((
-            CommitQueue {
-                shared,
-                queue,
-                is_closed,
-                lost,
-                causal_cache,
-                reply_cache,
-                turns,
-                feeds,
-                directory: None,
-            },
-            receiver,
-        ))
+        let writer = Writer { shared: shared.clone(), doorbell };
+        let (is_closed, turns, feeds) = Default::default();
+        Ok((CommitQueue { shared, is_closed, lost, turns, feeds, directory: None }, writer))
     }
 
     /// Returns the value of a row, including queued writes. A row that is not cached abandons a
@@ -294,22 +245,12 @@ impl CommitQueue {
     pub fn get(&self, space: Keyspace, row: &Bytes) -> Result<Option<Bytes>, StoreError> {
         scope_of(space, row).assert_held();
         steps::check_not_abandoned()?;
-        let pending = self.shared.pending.lock(stripe_of(space, row));
-        if !pending.is_empty()
-            && let Some((_, value)) = pending.get(&(space, row.clone()))
-        {
-            return Ok(value.clone());
-        }
-        drop(pending);
-        let CommitState { store, pool, .. } = &*self.shared;
-        if !pool.is_simulated_miss(space, row)
-            && let Some(value) = store.read_cached(space, row)
-        {
+        if let Some(value) = self.shared.read_cached(space, row) {
             return Ok(value);
         }
         steps::abandon(space, row)?;
-        pool.count_blocking(space, row);
-        let value = store.read(space, row).map_err(StoreError::from);
+        self.shared.pool.count_blocking(space, row);
+        let value = self.shared.read(space, row);
         value.inspect_err(|error| self.shared.fail(error.clone()))
     }
 
@@ -367,17 +308,19 @@ impl CommitQueue {
         }
     }
 
-    /// Like [`CommitQueue::write`], and caches the causal summary of one of the records.
+    /// Like [`CommitQueue::write`], and caches the causal summary of its only record.
     pub(crate) fn write_summarized(
         &self,
         writes: Vec<RowWrite>,
-        summarized: Option<(&Bytes, CausalSummary)>,
+        summary: Option<&CausalSummary>,
         ack: AckLevel,
     ) -> CommitTicket {
         let shared = &self.shared;
-        let (sender, receiver) = Waiter::new();
+        let mut is_node_wide = writes.is_empty();
         for write in &writes {
-            scope_of(write.space, &write.row).assert_held();
+            let scope = scope_of(write.space, &write.row);
+            scope.assert_held();
+            is_node_wide |= write.space == Keyspace::Meta && scope == Scope::Shared;
             shared.pool.simulate_caching(write.space, &write.row);
         }
         if !writes.is_empty() {
@@ -387,70 +330,96 @@ impl CommitQueue {
         shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         shared.total_queued_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         assert_invariant!(
-            summarized
-                .as_ref()
-                .is_none_or(|(row, _)| writes.iter().any(|write| write.row == **row)),
+            summary.is_none() || writes.iter().filter(|it| it.space == Keyspace::Data).count() == 1,
             "a summary is cached only together with its record"
         );
-        let summarized = summarized.filter(|_| fast_paths::are_on());
-        let records = writes.iter().filter(|write| write.space == Keyspace::Data);
-        for record in records.filter(|_| !mutation::is_on(Mutation::StaleCausalCache)) {
-            self.reply_cache.replies.remove(&record.row[..]);
-            if summarized.as_ref().is_none_or(|(row, _)| **row != record.row) {
-                self.causal_cache.remove(&record.row);
+        let summary = summary.filter(|_| fast_paths::are_on());
+        // Hold the lock from here on, so that batches reach the writer in sequence order.
+        let mut queue = shared.queue.lock();
+        let number = shared.last_assigned.fetch_add(1, Ordering::Relaxed) + 1;
+        if is_node_wide {
+            shared.last_node_wide.store(number, Ordering::Relaxed);
+        }
+        for write in writes.iter().filter(|write| !journal::is_entry(write)) {
+            shared.table.write(number, write, summary);
+            if write.space == Keyspace::Data {
+                queue
+                    .last_of_bucket
+                    .extend(rows::bucket_of_data(&write.row).map(|id| (id, number)));
             }
         }
-        if let Some((row, summary)) = summarized {
-            self.causal_cache.insert(row, &summary);
+        let is_open = shared.failure.get().is_none() && queue.doorbell.is_some();
+        if is_open && queue.push(number, writes) {
+            shared.wake_writer(&queue);
         }
-        // Hold the lock from here on, so that batches reach the writer in sequence order.
-        let mut queue = self.queue.lock();
-        let number = shared.last_assigned.fetch_add(1, Ordering::Relaxed) + 1;
-        for write in writes.iter().filter(|write| !journal::is_entry(write)) {
-            let mut pending = shared.pending.lock(stripe_of(write.space, &write.row));
-            pending.insert((write.space, write.row.clone()), (number, write.value.clone()));
-        }
-        let (written, durable) = match ack {
-            AckLevel::Written => (Some(sender), None),
-            AckLevel::Durable => (None, Some(sender)),
-        };
-        let queued = QueuedBatch { number, writes, written, durable, followers: Vec::new() };
-        if shared.failure.get().is_none()
-            && let Some(queue) = &mut *queue
-        {
-            queue.send(queued);
-        }
-        CommitTicket { state: TicketState::Pending(receiver), shared: shared.clone() }
+        self.ticket(number, ack)
+    }
+
+    fn ticket(&self, number: u64, ack: AckLevel) -> CommitTicket {
+        CommitTicket { number, ack, shared: self.shared.clone() }
     }
 
     /// Returns the cached causal summary of a record.
     pub fn causal_summary(&self, row: &[u8]) -> Option<CausalSummary> {
         scope_of(Keyspace::Data, row).assert_held();
         steps::check_not_abandoned().ok()?;
-        self.causal_cache.get(row)
+        self.shared.table.summary(row)
     }
 
     /// Returns the cached digest of a record's state.
     pub fn digest(&self, row: &[u8]) -> Option<Digest> {
         scope_of(Keyspace::Data, row).assert_held();
-        self.causal_cache.digest(row)
+        self.shared.table.digest(row)
     }
 
-    /// Returns the cached reply to a get of a record.
-    pub(crate) fn cached_reply(&self, row: &[u8]) -> Option<CachedReply> {
+    /// Returns the digest in the head of a record, without reading a long value. Returns `None` if
+    /// that would wait for the disk, or if the record is missing or corrupt.
+    pub(crate) fn digest_in_head(&self, row: &Bytes) -> Option<Digest> {
         scope_of(Keyspace::Data, row).assert_held();
-        self.reply_cache.replies.get(row)
+        let CommitState { table, store, .. } = &*self.shared;
+        let head = match table.value(Keyspace::Data, row) {
+            Lookup::Unsynced(value) => value?,
+            Lookup::Cached(value) => value,
+            Lookup::Unknown(_) => store.read_cached_head(row)?,
+        };
+        let digest = RecordHead::read(row, &head).ok()?.digest;
+        table.cache_digest(row, digest);
+        Some(digest)
     }
 
-    /// Offers the reply for a record that was read in this step to the cache.
-    pub(crate) fn cache_reply(&self, row: &[u8], reply: CachedReply) {
-        self.reply_cache.offer(row, reply);
+    /// Returns the encoding of a state that this step has stored in a record. It shares the buffer
+    /// of the record if possible, so that the write-ahead log and the other owners need only one.
+    pub(crate) fn encode_stored(&self, row: &Bytes, state: &CrdtState) -> Bytes {
+        let shared = match self.shared.table.value(Keyspace::Data, row) {
+            Lookup::Unsynced(Some(record)) => uncompressed_state(&record),
+            _ => None,
+        };
+        assert_invariant!(
+            shared.as_ref().is_none_or(|it| *it == state.encode()),
+            "the state is stored"
+        );
+        shared.unwrap_or_else(|| state.encode().into())
     }
 
-    /// Clears the causal and reply caches, because records may have changed without being written.
-    pub(crate) fn clear_caches(&self) {
-        self.causal_cache.clear();
-        self.reply_cache.replies.clear();
+    /// Returns the cached reply to a get of a record, and the record's digest.
+    pub(crate) fn cached_reply(&self, row: &[u8]) -> Option<(CachedReply, Digest)> {
+        scope_of(Keyspace::Data, row).assert_held();
+        self.shared.table.reply(row)
+    }
+
+    /// Caches the reply for a record that was read in this step.
+    pub(crate) fn cache_reply(&self, row: &[u8], reply: CachedReply, digest: Digest) {
+        self.shared.table.cache_reply(row, reply, digest);
+    }
+
+    /// Forgets all cached records, because they may have changed without being written.
+    pub fn clear_caches(&self) {
+        self.shared.table.clear();
+    }
+
+    /// Returns the size of the cached records in bytes.
+    pub(crate) fn cache_bytes(&self) -> u64 {
+        self.shared.table.bytes()
     }
 
     /// Returns the journal of changes to the Merkle trees.
@@ -467,7 +436,7 @@ impl CommitQueue {
     /// record invalidates it.
     pub fn cache_causal_summary(&self, row: &[u8], causal_summary: Option<CausalSummary>) {
         if let Some(causal_summary) = causal_summary.filter(|_| fast_paths::are_on()) {
-            self.causal_cache.insert(row, &causal_summary);
+            self.shared.table.cache_summary(row, &causal_summary);
         }
     }
 
@@ -491,23 +460,34 @@ impl CommitQueue {
 
     /// Returns a ticket that completes when everything queued so far has reached the level `ack`.
     pub fn all_queued(&self, ack: AckLevel) -> CommitTicket {
-        match ack {
-            AckLevel::Durable => self.synced(),
-            AckLevel::Written => self.write(Vec::new(), AckLevel::Written),
-        }
-    }
-
-    /// Returns a ticket that completes when everything queued so far is durable.
-    pub fn synced(&self) -> CommitTicket {
         if threads::is_beside_requests() {
             // The caller may have seen a change in a Merkle tree whose rows are about to be queued.
             threads::wait_for_steps();
         }
-        let last_assigned = self.shared.last_assigned.load(Ordering::Relaxed);
-        if self.shared.last_durable.load(Ordering::Acquire) >= last_assigned {
-            return CommitTicket { state: TicketState::Done, shared: self.shared.clone() };
-        }
-        self.write(Vec::new(), AckLevel::Durable)
+        self.ticket(self.shared.last_assigned.load(Ordering::Relaxed), ack)
+    }
+
+    /// Returns a ticket that completes when everything queued so far is durable.
+    pub fn synced(&self) -> CommitTicket {
+        self.all_queued(AckLevel::Durable)
+    }
+
+    /// Returns a ticket that completes when a record, as this step reads it, and the node's
+    /// metadata are durable. It does not wait for later writes of other keys.
+    pub(crate) fn record_synced(&self, row: &[u8]) -> CommitTicket {
+        scope_of(Keyspace::Data, row).assert_held();
+        let own = match mutation::is_on(Mutation::ReadUnsyncedRecord) {
+            true => 0,
+            false => self.shared.table.unsynced(row),
+        };
+        self.ticket(own.max(self.shared.last_node_wide.load(Ordering::Relaxed)), AckLevel::Durable)
+    }
+
+    /// Like [`CommitQueue::record_synced`], for all records of a bucket.
+    pub(crate) fn bucket_synced(&self, bucket: BucketId) -> CommitTicket {
+        let last = self.shared.queue.lock().last_of_bucket.get(&bucket).copied();
+        let node_wide = self.shared.last_node_wide.load(Ordering::Relaxed);
+        self.ticket(last.unwrap_or(0).max(node_wide), AckLevel::Durable)
     }
 
     /// Returns true if the queue is over its size limit.
@@ -598,108 +578,46 @@ impl CommitQueue {
     /// Stops accepting writes. The writer exits after syncing the queued ones.
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::SeqCst);
-        self.queue.lock().take();
-    }
-}
-
-/// The simulated duration of a sync when the writer is a task. Clones share the value, which may
-/// change at any time.
-#[derive(Clone, Debug)]
-pub struct SyncLatency {
-    micros: Arc<AtomicU64>,
-}
-
-impl From<Duration> for SyncLatency {
-    fn from(sync_duration: Duration) -> Self {
-        let latency = SyncLatency { micros: Arc::default() };
-        latency.set(sync_duration);
-        latency
-    }
-}
-
-impl SyncLatency {
-    /// Sets the duration of subsequent syncs.
-    pub fn set(&self, sync_duration: Duration) {
-        let micros = micros_u64(sync_duration);
-        self.micros.store(micros, Ordering::Relaxed);
-    }
-
-    fn sync_duration(&self) -> Duration {
-        Duration::from_micros(self.micros.load(Ordering::Relaxed))
+        if let Some(doorbell) = self.shared.queue.lock().doorbell.take() {
+            let _ = doorbell.try_send(()); // Fails if it has already rung.
+        }
     }
 }
 
 impl CommitState {
-    /// Applies a group as one batch under the next commit number.
-    fn apply(&self, mut group: Vec<QueuedBatch>) -> Result<AppliedGroup, StoreError> {
-        self.applied_groups.fetch_add(1, Ordering::SeqCst);
-        assert_invariant!(
-            group.is_sorted_by(|batch, next| batch.number + 1 == next.number),
-            "batches are applied in the order in which they were queued, without gaps"
-        );
-        let piggybacked = std::mem::take(&mut *self.piggybacked.lock());
-        // Apply these first, so that queued writes take precedence.
-        let mut writes: Vec<RowWrite> = piggybacked.into_values().collect();
-        let piggybacked_count = writes.len();
-        writes.reserve(2 + group.iter().map(|queued| queued.writes.len()).sum::<usize>());
-        group.iter_mut().for_each(|queued| writes.append(&mut queued.writes));
-        let bytes: usize = writes[piggybacked_count..].iter().map(RowWrite::bytes).sum();
-        let commit = *self.fsynced.lock() + 1;
-        let JournalHead { segment, slots, checksum } = self.journal.append(&mut writes);
-        let sequence = [commit, segment, slots, checksum];
-        writes.push(meta::write_numbers(rows::SEQUENCE, &sequence));
-        self.store.apply_extending(&mut writes).inspect_err(|error| self.fail(error.clone()))?;
-        let last = group.last().map_or(0, |queued| queued.number);
-        for write in writes {
-            let mut pending = self.pending.lock(stripe_of(write.space, &write.row));
-            if let Entry::Occupied(row) = pending.entry((write.space, write.row))
-                && row.get().0 <= last
-            {
-                row.remove();
+    /// Returns the value of a row, or `None` if that would wait for the disk.
+    fn read_cached(&self, space: Keyspace, row: &Bytes) -> Option<Option<Bytes>> {
+        match self.table.value(space, row) {
+            Lookup::Unsynced(value) => Some(value),
+            _ if self.pool.is_simulated_miss(space, row) => None,
+            Lookup::Cached(value) => Some(Some(value)),
+            Lookup::Unknown(version) => {
+                let value = self.store.read_cached(space, row)?;
+                self.table.cache_value(space, row, version, value.as_ref());
+                Some(value)
             }
         }
-        assert_invariant!(
-            self.queued_bytes.load(Ordering::Relaxed) >= bytes,
-            "the bytes of a batch were counted when it was queued"
-        );
-        self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-        self.wake(group.iter_mut().filter_map(|queued| queued.written.take()));
-        Ok(AppliedGroup { commit, group })
     }
 
-    /// Syncs and then acknowledges. This order is the store's durability guarantee.
-    fn sync_and_acknowledge(
-        &self,
-        AppliedGroup { commit, group }: AppliedGroup,
-    ) -> Result<(), StoreError> {
-        if !mutation::is_on(Mutation::SkipFsync) {
-            let started = std::time::Instant::now();
-            self.store.sync().inspect_err(|error| self.fail(error.clone()))?;
-            self.sync_times.record(started.elapsed());
+    /// Returns the value of a row, and waits for the disk if necessary.
+    fn read(&self, space: Keyspace, row: &Bytes) -> Result<Option<Bytes>, StoreError> {
+        match self.table.value(space, row) {
+            Lookup::Unsynced(value) => Ok(value),
+            Lookup::Cached(value) => Ok(Some(value)),
+            Lookup::Unknown(version) => {
+                let value = self.store.read(space, row)?;
+                self.table.cache_value(space, row, version, value.as_ref());
+                Ok(value)
+            }
         }
-        assert_invariant!(commit == *self.fsynced.lock() + 1, "commits are numbered consecutively");
-        *self.fsynced.lock() = commit;
-        if let Some(mark) = &self.mark {
-            mark.set(commit);
-        }
-        if let Some(mark) = self.volatile_mark.get() {
-            mark.set_commit(commit);
-        }
-        let last = group.last().map_or(0, |queued| queued.number);
-        assert_invariant!(
-            last > self.last_durable.load(Ordering::Acquire),
-            "batches become durable in order"
-        );
-        self.last_durable.store(last, Ordering::Release);
-        self.wake(group.into_iter().filter_map(|queued| queued.durable));
-        Ok(())
     }
 
-    /// Wakes the waiters of a commit.
-    fn wake(&self, waiting: impl Iterator<Item = Waiter>) {
+    /// Wakes the writer after the tasks that are ready now have run.
+    fn wake_writer(&self, queue: &WriteQueue) {
+        let Some(doorbell) = &queue.doorbell else { return };
         match self.wakes.get() {
-            None => waiting.for_each(Waiter::wake),
-            Some(wakes) => wakes.wake(waiting),
+            Some(wakes) => wakes.ring_later(doorbell.clone()),
+            None => drop(doorbell.try_send(())), // Fails if it has already rung.
         }
     }
 
@@ -730,34 +648,6 @@ pub(crate) fn scope_of(space: Keyspace, row: &[u8]) -> Scope {
     partition.map_or(Scope::Node, Scope::Partition)
 }
 
-/// Returns the stripe of [`CommitState::pending`] that holds a row.
-fn stripe_of(space: Keyspace, row: &[u8]) -> usize {
-    match scope_of(space, row) {
-        Scope::Partition(partition) => partition.index(),
-        Scope::Shared | Scope::Background | Scope::Node => 0,
-    }
-}
-
-/// A group that is applied and not yet synced.
-struct AppliedGroup {
-    commit: u64,
-    group: Vec<QueuedBatch>,
-}
-
-fn gather(
-    first: QueuedBatch,
-    queue: &mut mpsc::UnboundedReceiver<QueuedBatch>,
-) -> Vec<QueuedBatch> {
-    let (mut group, mut next) = (Vec::with_capacity(GROUP_MAX.min(1 + queue.len())), Some(first));
-    while let Some(mut batch) = next {
-        let followers = std::mem::take(&mut batch.followers);
-        group.push(batch);
-        group.extend(followers);
-        next = if group.len() < GROUP_MAX { queue.try_recv().ok() } else { None };
-    }
-    group
-}
-
 // Pausing the commit writer, so that the stores of several nodes can be captured at one instant.
 
 impl CommitQueue {
@@ -779,19 +669,22 @@ impl CommitQueue {
 // may be moving rows from the queue to the store.
 
 impl CommitQueue {
-    /// Returns the selected rows that are queued, in no particular order. Each row of a batch is
-    /// either included or applied, unless the whole batch is queued later.
+    /// Returns the newest queued write of each selected row. Each row of a batch is either included
+    /// or applied, unless the whole batch is queued later.
     fn queued_rows(
         &self,
         space: Keyspace,
         is_selected: impl Fn(&Bytes) -> bool,
     ) -> Vec<(Bytes, Option<Bytes>)> {
-        let (_no_new_batch, mut rows) = (self.queue.lock(), Vec::new());
-        for stripe in self.shared.pending.lock_each() {
-            let selected = stripe.iter().filter(|((at, row), _)| *at == space && is_selected(row));
-            rows.extend(selected.map(|((_, row), (_, value))| (row.clone(), value.clone())));
+        let queue = self.shared.queue.lock();
+        let applying = self.shared.applying.read();
+        let mut rows = BTreeMap::new();
+        for write in applying.iter().chain(queue.writes()) {
+            if write.space == space && is_selected(&write.row) && !journal::is_entry(write) {
+                rows.insert(write.row.clone(), write.value.clone());
+            }
         }
-        rows
+        Vec::from_iter(rows)
     }
 
     /// Like [`CommitQueue::scan`], but as if all queued writes had been applied.
@@ -835,55 +728,14 @@ impl CommitQueue {
     }
 }
 
-// The channel to the writer, which can withhold batches so that they share a commit.
-
-/// The number of withheld batches at which they are sent regardless. Only calls that overlap on
-/// several threads reach it, and these could otherwise delay all writes indefinitely.
-const WITHHELD_MAX: usize = 8192;
-
-/// The sending side of the writer's queue.
-struct BatchSender {
-    channel: mpsc::UnboundedSender<QueuedBatch>,
-    /// The number of running calls of [`CommitQueue::in_one_commit`].
-    holds: usize,
-    withheld: Option<QueuedBatch>,
-}
-
-impl BatchSender {
-    fn send(&mut self, batch: QueuedBatch) {
-        match &mut self.withheld {
-            Some(first) => first.followers.push(batch),
-            None => self.withheld = Some(batch),
-        }
-        self.flush_if_due();
-    }
-
-    fn flush_if_due(&mut self) {
-        let is_due =
-            |first: &mut QueuedBatch| self.holds == 0 || first.followers.len() >= WITHHELD_MAX;
-        if let Some(first) = self.withheld.take_if(is_due) {
-            let _ = self.channel.send(first); // If the writer has exited, the tickets report the error.
-        }
-    }
-}
-
-impl Drop for BatchSender {
-    fn drop(&mut self) {
-        self.holds = 0;
-        self.flush_if_due();
-    }
-}
-
 impl CommitQueue {
     /// Runs a step and commits all writes that it queues together. Reads see them at once.
     pub(crate) fn in_one_commit<T>(&self, step: impl FnOnce() -> T) -> T {
-        if let Some(sender) = &mut *self.queue.lock() {
-            sender.holds += 1;
-        }
+        self.shared.queue.lock().hold();
         let result = step();
-        if let Some(sender) = &mut *self.queue.lock() {
-            sender.holds -= 1;
-            sender.flush_if_due();
+        let mut queue = self.shared.queue.lock();
+        if queue.release() {
+            self.shared.wake_writer(&queue);
         }
         result
     }
@@ -891,7 +743,9 @@ impl CommitQueue {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::time::Duration;
+
+    use super::{queue::GROUP_MAX, *};
     use crate::{
         storage::memory::MemoryStore,
         testing::faulty_store::{FaultyStore, StoreFaults, StoreOperation},
@@ -929,7 +783,7 @@ mod tests {
         disk.write(row("a", "1"), AckLevel::Written).done().await.expect("memory");
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"1"[..]));
         store.crash(0);
-        assert_eq!(read(&disk, "a"), None);
+        assert!(store.read(Keyspace::Data, b"a").expect("memory").is_none());
     }
 
     #[tokio::test(start_paused = true)]
@@ -943,10 +797,7 @@ mod tests {
         first.done().await.expect("memory");
         second.done().await.expect("memory");
         assert_eq!(read(&disk, "a").as_deref(), Some(&b"2"[..]));
-        assert!(
-            disk.shared.pending.lock_each().all(|stripe| stripe.is_empty()),
-            "no pending writes remain"
-        );
+        assert_eq!(disk.shared.table.unsynced(b"a"), 0, "no pending write remains");
     }
 
     /// Applying a group must not clear writes that were queued after it.

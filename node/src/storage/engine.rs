@@ -28,12 +28,9 @@ use super::{
 };
 use crate::mutation::{self, Mutation};
 
-mod row_cache;
-
 /// The store of a node.
 pub struct EngineStore {
     engine: Engine,
-    records: row_cache::RowCache,
     /// `None` if the files are not on a real file system.
     path: Option<PathBuf>,
 }
@@ -100,7 +97,7 @@ impl EngineStore {
             settings.mutation = Some(atoll_engine::EngineMutation::HideDamagedBlock);
         }
         let engine = Engine::open(dir, settings)?;
-        Ok(EngineStore { engine, records: Default::default(), path: None })
+        Ok(EngineStore { engine, path: None })
     }
 
     /// Runs one step of background work for a store that was opened without threads. Returns
@@ -129,11 +126,11 @@ impl Store for EngineStore {
     }
 
     fn read_cached(&self, space: Keyspace, row: &[u8]) -> Option<Option<Bytes>> {
-        let load = || self.engine.get_cached(&engine_key(space, row))?.ok();
-        match space {
-            Keyspace::Data => self.records.get_or_load(row, self.engine.damage_count(), load),
-            _ => load(),
-        }
+        self.engine.get_cached(&engine_key(space, row))?.ok()
+    }
+
+    fn read_cached_head(&self, row: &[u8]) -> Option<Bytes> {
+        self.engine.get_cached_head(&engine_key(Keyspace::Data, row))
     }
 
     fn read_page(&self, scan: &RowScan) -> Result<StorePage, StoreError> {
@@ -172,16 +169,7 @@ impl Store for EngineStore {
         let changes = writes.iter().map(|RowWrite { space, row, value }| {
             ([&PREFIXES[*space as usize..][..1], row], value.as_deref())
         });
-        let damage_count = self.engine.damage_count();
-        let applied = self.engine.apply_borrowed(changes);
-        for write in writes.iter().filter(|write| write.space == Keyspace::Data) {
-            self.records.update(
-                &write.row,
-                damage_count,
-                write.value.as_ref().filter(|_| applied.is_ok()),
-            );
-        }
-        Ok(applied?)
+        Ok(self.engine.apply_borrowed(changes)?)
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -200,8 +188,8 @@ impl Store for EngineStore {
         self.path.as_deref().map_or(0, allocated_bytes)
     }
 
-    fn cache_bytes(&self) -> u64 {
-        self.records.bytes()
+    fn found_damage(&self) -> u64 {
+        self.engine.damage_count()
     }
 
     fn engine_stats(&self) -> super::EngineStats {

@@ -294,9 +294,8 @@ impl GuardedStore {
         Ok(())
     }
 
-    /// Like [`Store::apply`], but adds the mirrored rows to the batch instead of copying it.
-    pub(super) fn apply_extending(&self, writes: &mut Vec<RowWrite>) -> Result<(), StoreError> {
-        let _writing = self.writing.lock();
+    /// Adds the mirrored rows to the writes of a commit.
+    pub(super) fn complete_commit(&self, writes: &mut Vec<RowWrite>) {
         // The first commit of a start records the loss separately, so this row can be cleared.
         if writes.iter().any(|write| write.space == Keyspace::Meta && write.row == rows::START)
             && self.must_clear_loss.swap(false, Ordering::Relaxed)
@@ -304,6 +303,11 @@ impl GuardedStore {
             writes.push(meta::removal(rows::METADATA_LOST));
         }
         writes.extend(copies_of(writes));
+    }
+
+    /// Applies the writes that [`GuardedStore::complete_commit`] has completed.
+    pub(super) fn apply_commit(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
+        let _writing = self.writing.lock();
         self.inner.apply(writes)
     }
 
@@ -443,7 +447,9 @@ impl Store for GuardedStore {
     }
 
     fn apply(&self, writes: &[RowWrite]) -> Result<(), StoreError> {
-        self.apply_extending(&mut writes.to_vec())
+        let mut writes = writes.to_vec();
+        self.complete_commit(&mut writes);
+        self.apply_commit(&writes)
     }
 
     fn sync(&self) -> Result<(), StoreError> {
@@ -466,8 +472,12 @@ impl Store for GuardedStore {
         self.inner.engine_stats()
     }
 
-    fn cache_bytes(&self) -> u64 {
-        self.inner.cache_bytes()
+    fn read_cached_head(&self, row: &[u8]) -> Option<Bytes> {
+        self.inner.read_cached_head(row)
+    }
+
+    fn found_damage(&self) -> u64 {
+        self.inner.found_damage()
     }
 
     fn capacity(&self) -> Option<DiskCapacity> {

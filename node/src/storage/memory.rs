@@ -164,6 +164,7 @@ impl MemoryStore {
         let middle = bytes.len() / 2;
         bytes[middle] ^= 0x10;
         let bytes = Bytes::from(bytes);
+        state.losses += 1;
         state.synced.insert(key.clone(), bytes.clone());
         state.visible.insert(key, bytes);
         true
@@ -199,7 +200,20 @@ impl MemoryStore {
     }
 }
 
+/// Returns the part of a value that the engine stores with its key.
+fn head(value: &Bytes) -> Bytes {
+    if value.len() > WHOLE_VALUE_BYTES_MAX { value.slice(..HEAD_BYTES) } else { value.clone() }
+}
+
 impl Store for MemoryStore {
+    fn read_cached_head(&self, row: &[u8]) -> Option<Bytes> {
+        Some(head(&self.read_cached(Keyspace::Data, row)??))
+    }
+
+    fn found_damage(&self) -> u64 {
+        self.state.lock().losses
+    }
+
     fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
         match Store::damage(self).into_iter().find(|damage| damage.covers(space, row)) {
             Some(damage) => Err(StoreReadError::Damaged(damage)),
@@ -221,10 +235,7 @@ impl Store for MemoryStore {
             .take_while(|((_, row), _)| scan.within.contains(row))
             .filter(|((_, row), _)| scan.includes(row))
             .map(|((_, row), value)| {
-                match scan.heads_only && value.len() > WHOLE_VALUE_BYTES_MAX {
-                    true => Ok((row.clone(), value.slice(..HEAD_BYTES))),
-                    false => Ok((row.clone(), value.clone())),
-                }
+                Ok((row.clone(), if scan.heads_only { head(value) } else { value.clone() }))
             });
         let page = match scan.direction {
             ScanDirection::Forward => scan.fill_page(rows),

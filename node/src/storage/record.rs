@@ -300,6 +300,13 @@ pub(crate) fn head_and_state(
     unpack(row, value).map(|(head, _, state)| (head, state))
 }
 
+/// Returns the encoded state in a record that this node has just built, unless it is compressed.
+pub(crate) fn uncompressed_state(value: &Bytes) -> Option<Bytes> {
+    let (_, rest) = RecordHead::take(value).filter(|_| value[0] & COMPRESSED == 0)?;
+    let (_, state) = LocalNote::take(value[0] & TWO_BITS, rest.get(CHECKSUM_BYTES..)?)?;
+    Some(value.slice_ref(state))
+}
+
 /// Returns true if a transaction has locked the key of this state.
 pub(crate) fn has_intent(state: &CrdtState) -> bool {
     state.paxos_record().is_some_and(|it| RegisterRecord::header(&it.operations).has_intent)

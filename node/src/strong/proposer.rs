@@ -27,7 +27,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 use derive_more::From;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use futures_util::StreamExt as _;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::{
@@ -45,7 +45,9 @@ use crate::{
         LocalReplica,
         strong::{horizon, min_revision, owner},
     },
-    request::{HOP_TIMEOUT, RequestContext, indeterminate, trace::TraceHandle},
+    request::{
+        HOP_TIMEOUT, RequestContext, in_flight::InFlight, indeterminate, trace::TraceHandle,
+    },
     storage::{commit::CommitTicket, strong_state::StrongState, summary::RecordSummary},
 };
 
@@ -304,7 +306,7 @@ impl<'a> ProposerRound<'a> {
         let (record, outcomes, ticket) =
             self.accept_locally(&route, partition_epoch, ballot, &base, local)?;
         strong.traces.record(ctx, TraceEvent::Queued);
-        let state = record.0.encode().into();
+        let state = strong.replica.disk.encode_stored(&key_id.row, &record.0);
         let accept = Request::Replicate(ReplicateRequest::durable(key_id.key.clone(), state));
         let mut votes =
             self.broadcast(&route, ctx, &mut reports, accept, ticket, OwnerVote::Accepted);
@@ -479,7 +481,8 @@ impl<'a> ProposerRound<'a> {
         self.preemption = Preemption::new(self.round_trips.into());
         let (strong, owners) = (self.strong, route.owners(route.bucket_n()));
         let (me, now) = (strong.cluster.id, strong.clock.now());
-        let (mut majority, responses) = (super::majority(owners), FuturesUnordered::new());
+        let mut majority = super::majority(owners);
+        let mut responses = InFlight::new();
         for owner in owners.all().into_iter().filter(|owner| *owner != me) {
             if strong.cluster.failure_detector.is_down(owner) {
                 majority.refuse(owner);

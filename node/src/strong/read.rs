@@ -17,7 +17,7 @@ use atoll_wire::{
     ReadResponse, ReplicaOutcome, ReplicateRequest, Request, TraceEvent,
 };
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use futures_util::StreamExt as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::{
@@ -37,7 +37,9 @@ use crate::{
         LocalReplica,
         strong::{horizon, owner},
     },
-    request::{READ_RESPONSE_TIMEOUT_MAX, RESPONSE_TIMEOUT_DIVISOR, RequestContext},
+    request::{
+        READ_RESPONSE_TIMEOUT_MAX, RESPONSE_TIMEOUT_DIVISOR, RequestContext, in_flight::InFlight,
+    },
     storage::strong_state::StrongState,
 };
 
@@ -247,7 +249,7 @@ struct MajorityRead<'a> {
     tally: PaxosRead<StrongState>,
     horizons: HorizonVotes<StrongState>,
     local: Option<StrongState>,
-    responses: FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
+    responses: InFlight<(NodeId, OwnerVote)>,
     /// Owners that have not been queried yet, best first.
     remaining_owners: VecDeque<NodeId>,
     round_trips: u8,
@@ -283,7 +285,7 @@ impl<'a> MajorityRead<'a> {
             tally: PaxosRead::new(owners, StrongState::empty()),
             horizons: HorizonVotes::default(),
             local: None,
-            responses: FuturesUnordered::new(),
+            responses: InFlight::new(),
             remaining_owners: order.into(),
             round_trips: 1,
             fence: strong.cluster.restart_fence.mark(),
@@ -359,18 +361,19 @@ impl<'a> MajorityRead<'a> {
             let limit = self.preemption.limit(self.ctx.deadline);
             let next = tokio::select! { biased;
                 Some(answered) = self.responses.next() => answered,
-                () = tokio::time::sleep_until(limit) => {
-                    if limit < self.ctx.deadline {
+                () = tokio::time::sleep_until(limit.min(hedge_at)) => {
+                    if hedge_at < limit {
+                        if !self.remaining_owners.is_empty() {
+                            self.strong.traces.record(self.ctx, TraceEvent::Hedged);
+                        }
+                        while self.query_next() {}
+                        hedge_at = self.ctx.deadline;
+                        continue;
+                    } else if limit < self.ctx.deadline {
                         votes::suspect_awaited(&self.strong.cluster, &self.reports);
                         return Ok(None);
                     }
                     return Err(self.quorum_failure(ErrorCode::DeadlinePassed));
-                }
-                () = tokio::time::sleep_until(hedge_at), if !self.remaining_owners.is_empty() => {
-                    self.strong.traces.record(self.ctx, TraceEvent::Hedged);
-                    while self.query_next() {}
-                    hedge_at = self.ctx.deadline;
-                    continue;
                 }
             };
             let cluster = &self.strong.cluster;
@@ -551,7 +554,7 @@ fn local_vote(
     ctx: RequestContext,
 ) -> impl Future<Output = (NodeId, OwnerVote)> + use<> {
     replica.traces.record(ctx, TraceEvent::LocalRead);
-    let (me, synced) = (replica.cluster.id, replica.disk.synced());
+    let (me, synced) = (replica.cluster.id, replica.disk.record_synced(row));
     let horizon = horizon::for_row(replica, row);
     let is_damaged = local.is_none() && replica.trust.is_quarantined(row);
     async move {

@@ -6,7 +6,7 @@ use atoll_paxos::{CollectionHorizon, Majority};
 use atoll_ring::NodeId;
 use atoll_transport::{BoxFuture, CallError};
 use atoll_wire::{ErrorCode, RecoveryStatus, ReplicaOutcome, Reply, Request, TraceEvent};
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use futures_util::StreamExt as _;
 use tokio::time::Instant;
 
 use super::{ReplicaReports, StrongCoordinator};
@@ -17,7 +17,7 @@ use crate::{
         call::{CallFailure, Policy},
     },
     replica::strong::horizon,
-    request::RequestContext,
+    request::{RequestContext, in_flight::InFlight},
     storage::strong_state::StrongState,
 };
 
@@ -99,13 +99,13 @@ pub(super) fn suspect_awaited(cluster: &Cluster, reports: &ReplicaReports) {
 /// The outstanding votes for a request that was sent to all owners.
 pub(super) struct PendingVotes {
     pub(super) majority: Majority,
-    pub(super) responses: FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
+    pub(super) responses: InFlight<(NodeId, OwnerVote)>,
 }
 
 /// Collects the remaining votes in the background after a majority has responded. If an owner has
 /// promised a higher ballot, the next ballot will exceed it.
 pub(super) fn drain_votes(
-    mut responses: FuturesUnordered<BoxFuture<(NodeId, OwnerVote)>>,
+    mut responses: InFlight<(NodeId, OwnerVote)>,
     cluster: &Cluster,
     route: &KeyRoute,
     ctx: RequestContext,

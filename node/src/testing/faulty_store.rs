@@ -228,8 +228,12 @@ impl Store for FaultyStore {
         self.store.engine_stats()
     }
 
-    fn cache_bytes(&self) -> u64 {
-        self.store.cache_bytes()
+    fn read_cached_head(&self, row: &[u8]) -> Option<Bytes> {
+        self.store.read_cached_head(row)
+    }
+
+    fn found_damage(&self) -> u64 {
+        self.store.found_damage()
     }
 
     fn capacity(&self) -> Option<DiskCapacity> {

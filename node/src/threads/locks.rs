@@ -28,9 +28,12 @@ impl<T> ReadMostly<T> {
     }
 }
 
+/// The number of stripes of a [`Striped`] table.
+pub(crate) const STRIPE_COUNT: usize = 32;
+
 /// A table that is divided into stripes, each with its own mutex.
 #[derive(Default)]
-pub(crate) struct Striped<T>([CachePadded<Mutex<T>>; 32]);
+pub(crate) struct Striped<T>([CachePadded<Mutex<T>>; STRIPE_COUNT]);
 
 impl<T> Striped<T> {
     /// Locks the stripe of a key, such as the index of a partition.

@@ -4,17 +4,59 @@
 use std::time::Duration;
 
 use atoll_antientropy::{Actor, CausalContext, CrdtState, DotEvent};
+use atoll_node::{mutation::Mutation, storage::DiskCapacity};
+use atoll_node_tests::mutations::check;
+use atoll_ring::NodeId;
 use atoll_wire::{
-    Envelope, ErrorCode, Failure, FetchRequest, InternodeBatch, ReplicateRequest, Reply, Request,
-    Role, frame::encode_request,
+    BatchedReply, BatchedRequest, ErrorCode, FetchRequest, FrameBatch, InternodeBatch,
+    ReplicaOutcome, ReplicateRequest, Reply, Request, WriteResponse,
 };
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
+use tokio::time::{Instant, sleep};
 
 use crate::{
     authorization::send_as_node,
-    cluster::{TestCluster, blind, r, values, w},
+    cluster::{TestCluster, blind, r, sloppy_w, values, w},
+    strong::{StrongBucket, put},
 };
+
+const N: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+/// Sends a batch as another node, and returns the reply to each request.
+pub async fn send_batch(
+    cluster: &TestCluster,
+    to: NodeId,
+    from: NodeId,
+    requests: &[BatchedRequest],
+) -> Vec<BatchedReply> {
+    let batch = Request::Batch(InternodeBatch::of_requests(requests));
+    let Ok(Reply::Batched(batched)) = send_as_node(cluster, to, Some(from), batch).await else {
+        panic!("expected a batch reply")
+    };
+    let mut replies = Vec::new();
+    for run in batched.replies().expect("the replies are valid") {
+        replies.resize(run.end, run.reply);
+    }
+    replies
+}
+
+fn keys(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("k{number}")).collect()
+}
+
+fn outcome_of(written: &WriteResponse, node: NodeId) -> ReplicaOutcome {
+    written.receipt.replicas.iter().find(|it| it.node == node.0).expect("it is an owner").outcome
+}
+
+fn replicate(key: &'static str, counter: u64) -> BatchedRequest {
+    ReplicateRequest::durable(key.into(), state(counter).encode().into()).into()
+}
+
+fn state(counter: u64) -> CrdtState {
+    let event = DotEvent::single(Actor { node: N[1].0, incarnation: 0 }, counter);
+    CrdtState::put(&CausalContext::new(), event, Bytes::from_static(b"v"))
+}
 
 /// A hundred concurrent puts need far fewer messages than sequential ones, with the same
 /// durability.
@@ -68,70 +110,122 @@ async fn batch_is_acknowledged_only_after_its_commit() {
     assert!(keys.iter().all(|key| cluster.on_disk(slow, key).is_some()));
 }
 
-/// Valid requests in a batch succeed and invalid ones fail individually. Request types that are not
-/// allowed in a batch get no reply, so the sender retries them on their own.
 #[tokio::test(start_paused = true)]
 async fn invalid_request_in_a_batch_does_not_affect_the_others() {
     let cluster = TestCluster::start(3).await;
-    let (at, from) = (cluster.up()[0], cluster.up()[1]);
-    let event = |counter| DotEvent::single(Actor { node: from.0, incarnation: 0 }, counter);
-    let state =
-        |counter| CrdtState::put(&CausalContext::new(), event(counter), Bytes::from_static(b"v"));
-    let replicate = |key: &str, state: Vec<u8>| {
-        let (key, state) = (Bytes::copy_from_slice(key.as_bytes()), state.into());
-        Request::Replicate(ReplicateRequest::durable(key, state))
-    };
-    let fetch = |key: &'static str| {
-        let key = Bytes::from_static(key.as_bytes());
-        Request::Fetch(FetchRequest {
-            key,
-            durable: false,
-            hints: false,
-            bytes_max: 0,
-            known_digest: None,
-            ballot: None,
-        })
-    };
-    let nested = Request::Batch(InternodeBatch::new(&[]));
-    let requests = [
-        replicate("a", state(5).encode()),
-        replicate("b", b"garbage".to_vec()),
-        nested,
-        fetch("a"),
-        replicate("c", state(6).encode()),
-    ];
-    let envelope = Envelope {
-        epoch: cluster.node(at).view().epoch(),
-        remaining_ms: 1000,
-        operation: 7,
-        bucket: cluster.bucket(),
-        trace: false,
-        role: Role::Node,
-        may_release: false,
-        traceparent: None,
-        definition: None,
-        sent_ms: 0,
-    };
-    let frames = (0..).zip(&requests).map(|(id, request)| encode_request(id, &envelope, request));
-    let frames: Vec<_> = frames.collect::<Result<_, _>>().expect("short");
-    let batch = Request::Batch(InternodeBatch::new(&frames));
-    let Ok(Reply::Batched(batched)) = send_as_node(&cluster, at, Some(from), batch).await else {
-        panic!("expected a batch reply")
-    };
-    let mut answers = batched.decode_frames().expect("frames");
-    answers.sort_by_key(|frame| frame.id);
-    let ids: Vec<u64> = answers.iter().map(|frame| frame.id).collect();
-    assert_eq!(ids, [0, 1, 3, 4]);
-    let replies: Vec<Reply> =
-        answers.iter().map(|frame| frame.reply().expect("a reply").1).collect();
-    assert!(matches!(&replies[0], Reply::Replicated(done) if done.durable));
-    assert!(matches!(&replies[1], Reply::Failed(refusal) if refusal.code == ErrorCode::Malformed));
-    assert!(matches!(&replies[2], Reply::Fetched(found) if found.state == state(5).encode()));
-    assert!(matches!(&replies[3], Reply::Replicated(done) if done.durable));
-    assert!(cluster.on_disk(at, "a").is_some() && cluster.on_disk(at, "b").is_none());
+    let garbage = ReplicateRequest::durable("b".into(), "garbage".into()).into();
+    let fetch = FetchRequest { durable: false, ..FetchRequest::durable("a".into(), None) }.into();
+    let requests = [replicate("a", 5), garbage, fetch, replicate("c", 6)];
+    let replies = send_batch(&cluster, N[0], N[1], &requests).await;
+    assert!(matches!(&replies[0], BatchedReply::Replicated(done) if done.durable));
+    assert!(matches!(&replies[1], BatchedReply::Failed(it) if it.code == ErrorCode::Malformed));
+    assert!(matches!(&replies[2], BatchedReply::Fetched(it) if it.state == state(5).encode()));
+    assert!(matches!(&replies[3], BatchedReply::Replicated(done) if done.durable));
+    assert!(cluster.on_disk(N[0], "a").is_some() && cluster.on_disk(N[0], "b").is_none());
 
-    let malformed = Request::Batch(InternodeBatch { frames: Bytes::from_static(b"no frames") });
-    let refusal: Failure =
-        send_as_node(&cluster, at, Some(from), malformed).await.expect_err("no frames");
+    let malformed = Request::Batch(InternodeBatch { items: Bytes::from_static(b"no requests") });
+    let refusal = send_as_node(&cluster, N[0], Some(N[1]), malformed).await.expect_err("malformed");
     assert_eq!(refusal.code, ErrorCode::Malformed);
+}
+
+/// A node of Atoll 0.2.0 then repeats each request alone.
+#[tokio::test(start_paused = true)]
+async fn batch_of_frames_gets_an_empty_reply() {
+    let cluster = TestCluster::start(3).await;
+    let frames = Request::Frames(FrameBatch { frames: "frames".into() });
+    let reply = send_as_node(&cluster, N[0], Some(N[1]), frames).await;
+    assert_eq!(reply, Ok(Reply::Frames(FrameBatch::default())));
+}
+
+/// An owner with a full disk refuses the put and stores the delete of the same batch.
+#[tokio::test(start_paused = true)]
+async fn each_write_of_a_batch_has_its_own_outcome() {
+    let cluster = TestCluster::start(3).await;
+    let old = cluster.put(N[0], "old", "v", &blind(), &w(3)).await.expect("all are up");
+    let full = DiskCapacity { free_bytes: (2 << 30) - 1, total_bytes: 100 << 30 };
+    cluster.store(N[2]).set_capacity(Some(full));
+    sleep(Duration::from_secs(2)).await;
+    let (context, options) = (blind(), w(3));
+    let put = cluster.put(N[0], "new", "v", &context, &options);
+    let (put, delete) = join(put, cluster.delete(N[0], "old", &old.context, &options)).await;
+    assert_eq!(put.expect_err("one disk is full").code, ErrorCode::WriteQuorumNotMet);
+    assert_eq!(outcome_of(&delete.expect("it frees space"), N[2]), ReplicaOutcome::Durable);
+}
+
+/// The owner fails after the batch has left, so the writes are acknowledged without it.
+#[tokio::test(start_paused = true)]
+async fn owner_that_misses_a_batch_receives_each_write_as_a_hint() {
+    let cluster = TestCluster::start(3).await;
+    let (keys, context, options) = (keys(20), blind(), sloppy_w(2));
+    cluster.isolate(N[2]);
+    let puts = keys.iter().map(|key| cluster.put(N[0], key, "v", &context, &options));
+    for written in join_all(puts).await {
+        assert_eq!(outcome_of(&written.expect("two are up"), N[2]), ReplicaOutcome::Pending);
+    }
+    sleep(Duration::from_secs(10)).await;
+    assert!(keys.iter().all(|key| cluster.hint(N[0], N[2], key).is_some()));
+}
+
+/// One owner has a newer value of one key, and a corrupt record of another.
+#[tokio::test(start_paused = true)]
+async fn each_get_of_a_batch_has_its_own_result() {
+    let cluster = TestCluster::start(3).await;
+    let keys = keys(20);
+    for key in &keys {
+        cluster.put(N[0], key, "old", &blind(), &w(3)).await.expect("all are up");
+    }
+    send_batch(&cluster, N[1], N[2], &[replicate("k3", 1 << 40), replicate("k4", 1 << 41)]).await;
+    cluster.store(N[1]).damage(atoll_node::storage::Keyspace::Data, &cluster.row("k7"));
+    let options = r(3);
+    let results = join_all(keys.iter().map(|key| cluster.get(N[0], key, &options))).await;
+    for (key, result) in keys.iter().zip(results) {
+        match key.as_str() {
+            "k3" | "k4" => assert_eq!(values(&result.expect("all are up")).len(), 2),
+            "k7" => assert_eq!(result.expect_err("corrupt").code, ErrorCode::ReadQuorumNotMet),
+            _ => assert_eq!(values(&result.expect("all are up")), ["old"]),
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn strong_read_does_not_wait_for_the_sync_of_another_key() {
+    const SYNC: Duration = Duration::from_millis(50);
+    let mut cluster = TestCluster::start(3).await;
+    for node in N {
+        cluster.crash(node);
+        cluster.boot_slow(node, SYNC).await;
+        cluster.settle().await;
+    }
+    let strong = StrongBucket::create(&cluster).await;
+    strong.apply(N[0], "quiet", put("v")).await;
+    let (context, options) = (blind(), w(3));
+    cluster.put(N[0], "busy", "v", &context, &options).await.expect("all are up");
+    sleep(10 * SYNC).await;
+    let read = async {
+        sleep(SYNC / 5).await;
+        let started = Instant::now();
+        strong.assert_value(N[0], "quiet", "v").await;
+        started.elapsed()
+    };
+    let (written, waited) = join(cluster.put(N[0], "busy", "v", &context, &options), read).await;
+    written.expect("all are up");
+    assert!(waited < SYNC / 5, "{waited:?}");
+}
+
+/// The replica loses power as soon as it has answered.
+#[test]
+fn durable_fetch_waits_for_the_sync_of_its_record() {
+    check(Mutation::ReadUnsyncedRecord, async || {
+        let mut cluster = TestCluster::start(3).await;
+        cluster.crash(N[0]);
+        cluster.boot_slow(N[0], Duration::from_millis(300)).await;
+        cluster.settle().await;
+        let BatchedRequest::Replicate(write) = replicate("k", 5) else { unreachable!() };
+        let write = ReplicateRequest { ack: atoll_wire::AckLevel::Written, ..write };
+        send_as_node(&cluster, N[0], Some(N[1]), Request::Replicate(write)).await.expect("up");
+        let fetch = Request::Fetch(FetchRequest::durable("k".into(), None));
+        send_as_node(&cluster, N[0], Some(N[1]), fetch).await.expect("up");
+        cluster.crash(N[0]);
+        cluster.on_disk(N[0], "k").is_some()
+    });
 }

@@ -8,15 +8,14 @@ use atoll_node::storage::commit::ColdReads;
 use atoll_paxos::ChangeCondition;
 use atoll_ring::NodeId;
 use atoll_wire::{
-    Envelope, ErrorCode, FetchRequest, InternodeBatch, ListRequest, ReadRepairMode, Reply, Request,
-    Role, WriteEffect, frame::encode_request,
+    BatchedReply, ErrorCode, FetchRequest, ListRequest, ReadRepairMode, Reply, Request, WriteEffect,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    authorization::send_as_node,
+    batches::send_batch,
     bucket::{TestBucket, VisibleValue, WriteParams, put},
     cluster::{DEFAULT, RequestOptions, SLOPPY, TestCluster, blind, r, values, w},
     many::{self, send_many},
@@ -204,37 +203,31 @@ async fn cached_key_in_a_batch_does_not_wait_for_an_uncached_one() {
     let cluster = TestCluster::start(3).await;
     slow_down(&cluster);
     cluster.get(NODE, "hot", &r(1)).await.expect("the node is up");
-    let (epoch, bucket) = (cluster.view.epoch(), cluster.bucket());
-    let envelope = Envelope {
-        epoch,
-        remaining_ms: 1000,
-        operation: 7,
-        bucket,
-        trace: false,
-        role: Role::Node,
-        may_release: false,
-        traceparent: None,
-        definition: None,
-        sent_ms: 0,
+    let fetch = |key: &'static str| {
+        FetchRequest { durable: false, ..FetchRequest::durable(key.into(), None) }.into()
     };
-    let frames = [(0, "cold"), (1, "hot")].map(|(id, key)| {
-        let fetch = FetchRequest {
-            key: key.into(),
-            durable: false,
-            hints: false,
-            bytes_max: 0,
-            known_digest: None,
-            ballot: None,
-        };
-        encode_request(id, &envelope, &Request::Fetch(fetch)).expect("short")
-    });
-    let (batch, started_at) = (Request::Batch(InternodeBatch::new(&frames)), Instant::now());
-    let Ok(Reply::Batched(reply)) = send_as_node(&cluster, NODE, Some(NodeId(2)), batch).await
-    else {
-        panic!("expected a batch reply")
-    };
-    assert!(reply.decode_frames().expect("frames").iter().map(|frame| frame.id).eq([1]));
+    let started_at = Instant::now();
+    let runs = send_batch(&cluster, NODE, NodeId(2), &[fetch("cold"), fetch("hot")]).await;
+    assert!(matches!(runs[..], [BatchedReply::Skipped, BatchedReply::Fetched(_)]), "{runs:?}");
     assert!(started_at.elapsed() < DISK);
+}
+
+/// The second owner confirms the digest from the head of its record.
+#[tokio::test(start_paused = true)]
+async fn uncached_get_at_r_2_reads_one_value_from_disk() {
+    let cluster = TestCluster::start(3).await;
+    let (keys, value) = (keys(40), crate::cluster::incompressible_text(1000));
+    for key in &keys {
+        cluster.put(NODE, key, &value, &blind(), &w(3)).await.expect("the owners are up");
+    }
+    let disk = Duration::from_millis(2);
+    evict(&cluster, (disk, disk), Duration::from_secs(3600));
+    let options = r(2);
+    for found in join_all(keys.iter().map(|key| cluster.get(NODE, key, &options))).await {
+        assert_eq!(values(&found.expect("the owners are up")), [&*value]);
+    }
+    let reads = |id| cluster.node(id).disk().read_counts().pooled;
+    assert_eq!([1, 2, 3].map(NodeId).map(reads), [40, 0, 0]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -253,7 +246,7 @@ async fn writes_to_an_uncached_key_keep_their_order() {
 #[tokio::test(start_paused = true)]
 async fn request_that_expires_in_the_queue_does_not_reach_the_disk() {
     let cluster = TestCluster::start(3).await;
-    let (keys, context) = (keys(256), blind());
+    let (keys, context) = (keys(2000), blind());
     for key in &keys {
         cluster.put(NODE, key, "old", &context, &w(3)).await.expect("all are up");
     }
@@ -263,7 +256,7 @@ async fn request_that_expires_in_the_queue_does_not_reach_the_disk() {
     let last = join_all(puts).await.pop().expect("a put").expect_err("the queue is too long");
     assert_eq!((last.code, last.effect), (ErrorCode::DeadlinePassed, WriteEffect::NotApplied));
     cluster.settle().await;
-    assert!(cluster.status(NODE).await.disk_reads < 200);
+    assert!(cluster.status(NODE).await.disk_reads < 1600);
 }
 
 #[tokio::test(start_paused = true)]

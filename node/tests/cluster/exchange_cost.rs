@@ -146,7 +146,8 @@ impl Transport for CountingTransport {
         let counters = self.counters.clone();
         let kinds = match &request {
             Request::Batch(batch) => {
-                batch.decode_frames().expect("a valid batch").iter().map(|it| it.kind).collect()
+                let requests = batch.requests().expect("a valid batch");
+                requests.into_iter().map(|it| Request::from(it).kind()).collect()
             }
             _ => vec![kind],
         };

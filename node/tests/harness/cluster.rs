@@ -570,7 +570,11 @@ impl TestCluster {
         &self.faults[&id]
     }
 
+    /// Returns a node's store. The caller may change it, so the node forgets its cached records.
     pub fn store(&self, id: NodeId) -> &MemoryStore {
+        if self.up().contains(&id) {
+            self.node(id).disk().clear_caches();
+        }
         &self.stores[&id]
     }
 

@@ -23,6 +23,9 @@ const GATHER_FRAMES: usize = 64;
 /// The number of bytes to coalesce into one stream write.
 const GATHER_BYTES: usize = 64 << 10;
 
+/// The size from which a tail is passed to QUIC as it is.
+const COPIED_BYTES_MAX: usize = 4 << 10;
+
 /// Writes queued frames until the queue is closed and empty, then finishes the stream. Each frame's
 /// permit is released once QUIC has accepted the frame.
 pub(crate) async fn write<Permit>(
@@ -31,7 +34,8 @@ pub(crate) async fn write<Permit>(
 ) -> Result<(), quinn::WriteError> {
     let mut batch = Vec::with_capacity(GATHER_FRAMES);
     while gather(&mut queue, &mut batch).await {
-        let total_bytes = batch.iter().map(|(frame, _)| size(frame)).sum::<usize>();
+        let parts = batch.iter().flat_map(|(frame, _)| frame).map(Bytes::len);
+        let total_bytes: usize = parts.filter(|bytes| *bytes < COPIED_BYTES_MAX).sum();
         let mut out = BytesMut::with_capacity(total_bytes.min(GATHER_BYTES));
         let mut permits = Vec::with_capacity(batch.len());
         for (frame, permit) in batch.drain(..) {
@@ -41,8 +45,13 @@ pub(crate) async fn write<Permit>(
             }
             let [head, tail] = frame;
             out.extend_from_slice(&head);
-            out.extend_from_slice(&tail);
             permits.push(permit);
+            if tail.len() < COPIED_BYTES_MAX {
+                out.extend_from_slice(&tail);
+            } else {
+                stream.write_all_chunks(&mut [out.split().freeze(), tail]).await?;
+                permits.clear();
+            }
         }
         // Not cancel-safe; this task is never used in a select.
         stream.write_chunk(out.freeze()).await?;

@@ -80,12 +80,8 @@ impl MemoryShare {
     pub const ENGINE: MemoryShare = MemoryShare::new(12, 160);
     /// The Bloom filters and block indexes of the storage engine.
     pub const INDEX_CACHE: MemoryShare = MemoryShare::new(8, 64 << 10);
-    /// The cache of records.
-    pub const RECORD_CACHE: MemoryShare = MemoryShare::new(32, 32);
-    /// The cache of the replies to gets that one replica answers.
-    pub const REPLY_CACHE: MemoryShare = MemoryShare::new(32, 32);
-    /// The cache of causal contexts.
-    pub const CAUSAL_CACHE: MemoryShare = MemoryShare::new(64, 16);
+    /// The cached records, with their causal contexts and the replies to gets.
+    pub const ROW_TABLE: MemoryShare = MemoryShare::new(13, 4 << 10);
     /// The writes that wait for the disk.
     pub const COMMIT_QUEUE: MemoryShare = MemoryShare::new(16, 64);
     /// The threads that wait for the disk, at 1 MiB each for the stack and the allocator's pages.

@@ -75,7 +75,7 @@ pub use access::{
     TokenError, TokenHash, TokenSpec,
 };
 pub use backup::{BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep};
-pub use batch::InternodeBatch;
+pub use batch::{BatchedReply, BatchedRequest, FrameBatch, InternodeBatch, ReplyRun};
 pub use bucket::BucketId;
 pub use datacenters::{DatacenterNodes, DatacenterReceipt, NodeDatacenters, PlacedLevel};
 pub use exit::Exit;

@@ -449,7 +449,10 @@ messages! {
     Covered = 41: membership::CoverageRequest { rows <= COMPARE_TAIL_BYTES_MAX } => Covering(membership::CoverageReply) { flags <= COMPARE_TAIL_BYTES_MAX };
         NODES, Direct, Background, NO_RIGHT, DATA, Reads;
     /// Carries several replicate or fetch requests.
-    Batch = 43: batch::InternodeBatch { frames <= MANY_TAIL_BYTES_MAX } => Batched(batch::InternodeBatch) { frames <= MANY_TAIL_BYTES_MAX };
+    Batch = 66: batch::InternodeBatch { items <= MANY_TAIL_BYTES_MAX } => Batched(batch::InternodeBatch) { items <= MANY_TAIL_BYTES_MAX };
+        NODES, Direct, Shared, NO_RIGHT, DATA, Repeatable;
+    /// Carries several requests of a node that runs Atoll 0.2.0.
+    Frames = 43: batch::FrameBatch { frames <= MANY_TAIL_BYTES_MAX } => Frames(batch::FrameBatch) { frames <= MANY_TAIL_BYTES_MAX };
         NODES, Direct, Shared, NO_RIGHT, DATA, Repeatable;
     /// Requests the changes that the receiver has applied since the last poll.
     Changes = 47: changes::ChangesRequest => Changes(changes::ChangesReply) { changes <= COMPARE_TAIL_BYTES_MAX };
@@ -578,7 +581,7 @@ impl MessageKind {
     pub fn since(self) -> u16 {
         match self {
             MessageKind::Find | MessageKind::IndexScan => Feature::SECONDARY_INDEXES.protocol,
-            MessageKind::Resend => 7,
+            MessageKind::Resend | MessageKind::Batch => 7,
             _ => feature::FIRST_PROTOCOL,
         }
     }

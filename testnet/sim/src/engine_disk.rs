@@ -343,6 +343,17 @@ impl CheckedStore {
 }
 
 impl Store for CheckedStore {
+    fn read_cached_head(&self, row: &[u8]) -> Option<Bytes> {
+        let head = self.engine.read().as_ref()?.read_cached_head(row)?;
+        let expected = self.model.get(Keyspace::Data, row).ok()?;
+        self.check(expected.is_some_and(|value| value.starts_with(&head)), Keyspace::Data, row);
+        Some(head)
+    }
+
+    fn found_damage(&self) -> u64 {
+        self.engine.read().as_ref().map_or(0, Store::found_damage)
+    }
+
     fn read(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreReadError> {
         let value = self.with_engine(|engine| engine.read(space, row))?;
         self.check(value == self.model.get(space, row)?, space, row);

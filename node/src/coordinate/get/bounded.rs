@@ -10,7 +10,7 @@ use atoll_ring::{ConsistencyLevel, QuorumRequest};
 use atoll_wire::{Failure, GetRequest, ReadRepairMode, ReadResponse, Staleness};
 use tokio::time::{timeout, timeout_at};
 
-use super::{ReadOptions, ReadTarget, read};
+use super::{ReadOptions, ReadTarget, read_after};
 use crate::{
     catalog::route::KeyRoute,
     cluster::call::Policy,
@@ -47,7 +47,8 @@ pub(super) async fn get(
                 return Ok(response);
             }
         }
-        let (read, joined) = read(coordinator, route.clone(), options.clone(), ctx).await?;
+        let (read, joined) =
+            read_after(None, coordinator, route.clone(), options.clone(), ctx).await?;
         let staleness = bounded.staleness(None, read.responses.len());
         let mut response = read.into_reply(joined)?;
         response.receipt.staleness = (!response.receipt.downgraded).then_some(staleness);
@@ -83,7 +84,8 @@ async fn read_own_copy(
     let request = QuorumRequest { pr: None, ..*request };
     let one = strict_quorum(&request, ConsistencyLevel::Count(1), route)?;
     let local_options = ReadOptions { quorum: one, downgrade_at: None, ..options.clone() };
-    let (mut read, joined) = read(coordinator, route.clone(), local_options, ctx).await?;
+    let (mut read, joined) =
+        read_after(None, coordinator, route.clone(), local_options, ctx).await?;
     // The record has only grown since the votes were counted, unless it was lost or handed off.
     let me = ReadTarget::Owner(replica.cluster.id);
     if !read.responses.iter().any(|(target, _)| *target == me)

@@ -17,8 +17,8 @@ use tokio::time::Instant;
 use super::{EncodedState, FetchOutcome, QuorumRead, ReadTarget};
 use crate::coordinate::is_distant;
 
-/// The maximum time for which distant owners wait for a nearby response. It covers a disk read.
-const DIGEST_WAIT: Duration = Duration::from_millis(10);
+/// The maximum time for which a read waits for a digest that it can send. It covers a disk read.
+pub(super) const DIGEST_WAIT: Duration = Duration::from_millis(10);
 
 /// The size in bytes above which a second copy of a state costs more than a second round trip.
 const SMALL_BYTES: usize = 32 << 10;
@@ -114,7 +114,7 @@ impl QuorumRead {
 
     fn send_distant(&mut self, owner: NodeId, expected: Option<EncodedState>, bytes_max: usize) {
         self.coordinator.traces.record_with_peer(self.ctx, TraceEvent::Sent, owner);
-        self.in_flight.push(self.fetch(ReadTarget::Owner(owner), expected, bytes_max));
+        self.in_flight.push(self.fetch(ReadTarget::Owner(owner), expected, bytes_max, None));
     }
 
     /// Returns a distant or nearby owner, other than `except`, whose full state is on its way.

@@ -3,14 +3,18 @@
 //! A replica whose state matches the coordinator's reports the match instead of sending the state.
 //! Owners usually agree, so most fetches neither read nor transfer a value.
 
-use atoll_antientropy::{CrdtState, GcWatermark};
+use atoll_antientropy::{CrdtState, Digest, GcWatermark};
 use atoll_transport::{BoxFuture, CallError};
 use atoll_wire::{ErrorCode, FetchRequest, RecoveryStatus};
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 
 use super::{QuorumRead, ReadTarget};
 use crate::{
-    cluster::call::{CallFailure, Policy},
+    cluster::{
+        batch::BatchedCall,
+        call::{CallFailure, Policy},
+    },
     coordinate::is_distant,
     fast_paths,
     request::peer_latency::Hop,
@@ -63,14 +67,22 @@ pub(super) struct EncodedState {
     pub(super) bytes: Bytes,
 }
 
+impl EncodedState {
+    pub(super) fn digest(&self) -> Digest {
+        self.state.digest_with(&self.bytes)
+    }
+}
+
 impl QuorumRead {
     /// Fetches a remote replica's state. If it equals `expected`, the replica only confirms the
-    /// match. A state above `bytes_max` bytes is omitted; 0 means no limit.
+    /// match. A state above `bytes_max` bytes is omitted; 0 means no limit. `sent` is the same
+    /// request, if the first stage has sent it.
     pub(super) fn fetch(
         &self,
         target: ReadTarget,
         expected: Option<EncodedState>,
         bytes_max: usize,
+        sent: Option<BatchedCall>,
     ) -> BoxFuture<(ReadTarget, FetchOutcome)> {
         let expected =
             expected.filter(|_| matches!(target, ReadTarget::Owner(_)) && fast_paths::are_on());
@@ -79,16 +91,21 @@ impl QuorumRead {
             durable: self.options.durable(),
             hints: matches!(target, ReadTarget::Fallback(..)),
             bytes_max: u32::try_from(bytes_max).unwrap_or(0),
-            known_digest: expected
-                .as_ref()
-                .map(|expected| expected.state.digest_with(&expected.bytes).0),
+            known_digest: expected.as_ref().map(|expected| expected.digest().0),
             ballot: None,
         };
         let (coordinator, durable) = (self.coordinator.clone(), request.durable);
         let (route, ctx) = (&self.route, self.ctx);
-        let (node, sent_at) = (target.node(), coordinator.clock.now());
+        let node = target.node();
         let is_distant = is_distant(route, node);
-        let call = coordinator.cluster.call(node, request, route.terms(Policy::QUORUM, ctx));
+        let (cluster, terms) = (&coordinator.cluster, route.terms(Policy::QUORUM, ctx));
+        let (call, sent_at) = match sent {
+            Some(call) => {
+                let call = cluster.resume_call::<FetchRequest>(call, terms);
+                (call.left_future(), self.first_stage.sent_at)
+            }
+            None => (cluster.call(node, request, terms).right_future(), coordinator.clock.now()),
+        };
         Box::pin(async move {
             let mut result = call.await;
             let latency = coordinator.clock.now() - sent_at;

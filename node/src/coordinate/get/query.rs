@@ -13,8 +13,8 @@ use futures_util::stream::StreamExt as _;
 use tokio::time::Instant;
 
 use super::{
-    FetchOutcome, LargeReadPermit, QuorumRead, ReadOptions, ReadTarget, distant::DistantFetches,
-    replica_selection,
+    Confirmation, FetchOutcome, LargeReadPermit, QuorumRead, ReadOptions, ReadTarget,
+    distant::DistantFetches, replica_selection,
 };
 use crate::{
     catalog::route::KeyRoute,
@@ -32,6 +32,7 @@ impl QuorumRead {
         options: ReadOptions,
         ctx: RequestContext,
         permit: Option<LargeReadPermit>,
+        first_stage: Confirmation,
     ) -> Box<Self> {
         let (cluster, quorum) = (&coordinator.cluster, options.quorum);
         let mut owners = route.owners_to_read(quorum.n());
@@ -77,7 +78,8 @@ impl QuorumRead {
             permit,
             too_large: 0,
             is_downgraded: false,
-            started: coordinator.clock.now(),
+            started: first_stage.started,
+            first_stage,
             route,
             options,
             ctx,
@@ -153,7 +155,16 @@ impl QuorumRead {
                 ReadTarget::Fallback(..) => TraceEvent::SentToFallback,
             };
             self.coordinator.traces.record_with_peer(self.ctx, event, node);
-            self.in_flight.push(self.fetch(target, self.local_state.clone(), self.bytes_max()));
+            let sent = self.first_stage.take_call(node, self.local_state.as_ref());
+            if sent.is_some() {
+                self.update_report_at(target, ReplicaOutcome::Pending, self.first_stage.sent_at);
+            }
+            self.in_flight.push(self.fetch(
+                target,
+                self.local_state.clone(),
+                self.bytes_max(),
+                sent,
+            ));
         }
     }
 

@@ -231,6 +231,7 @@ impl QuorumRead {
             target,
             Some(EncodedState { state: joined.state.clone(), bytes: state.clone() }),
             self.bytes_max(),
+            None,
         );
         let repair_call = self.repair(target, joined, state);
         let joined = joined.state.clone();

@@ -18,7 +18,7 @@ use crate::{
     coordinate::{
         Coordinator, describe_cause, read_receipt, response_tracker::JOINT_QUORUM_SUFFIX,
     },
-    storage::reply_cache::CachedReply,
+    storage::row_table::CachedReply,
     trust::WAIT_ADVICE,
 };
 

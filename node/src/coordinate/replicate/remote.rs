@@ -148,11 +148,12 @@ impl Replication {
 
     /// Prepares the replication to other datacenters, if they have owners. Sends nothing.
     pub(super) fn plan_remote(&self) -> Option<Box<RemoteReplication>> {
-        if self.route.view.datacenters().len() == 1 {
+        if self.write.route.view.datacenters().len() == 1 {
             return None;
         }
-        let (cluster, owners) = (&self.coordinator.cluster, self.route.owners(self.quorum.n()));
-        let home = self.route.view.datacenter_of(cluster.id);
+        let (cluster, owners) =
+            (&self.coordinator.cluster, self.write.route.owners(self.write.quorum.n()));
+        let home = self.write.route.view.datacenter_of(cluster.id);
         let (clauses, at_home) = (self.tracker.tally.clauses(), self.live_local_owners());
         let group = |datacenter| {
             let owners: OwnerSet = owners.in_datacenter(datacenter).all().into();
@@ -165,27 +166,27 @@ impl Replication {
             RemoteGroup {
                 datacenter,
                 counts: clauses().next().is_some(),
-                ack: if must_fsync { AckLevel::Durable } else { first_ack(&self.quorum) },
+                ack: if must_fsync { AckLevel::Durable } else { first_ack(&self.write.quorum) },
                 unanswered: live.clone(),
                 candidates: live.clone(),
                 covered: OwnerSet::new(),
                 deferred: OwnerSet::new(),
                 awaited: None,
-                permit: cluster.reserve_background(datacenter, self.state.len()),
+                permit: cluster.reserve_background(datacenter, self.write.state.len()),
                 live,
                 owners,
             }
         };
         let groups: Vec<_> =
             owners.datacenters().iter().filter(|id| Some(*id) != home).map(group).collect();
-        let deadline = self.ctx.deadline.max(self.coordinator.clock.now() + HOP_TIMEOUT);
+        let deadline = self.write.ctx.deadline.max(self.coordinator.clock.now() + HOP_TIMEOUT);
         let (calls, direct) = (FuturesUnordered::new(), Vec::new());
         (!groups.is_empty())
             .then(|| Box::new(RemoteReplication { groups, calls, direct, deadline }))
     }
 
     fn live_local_owners(&self) -> OwnerSet {
-        let (cluster, view) = (&self.coordinator.cluster, &self.route.view);
+        let (cluster, view) = (&self.coordinator.cluster, &self.write.route.view);
         let is_local =
             |owner: &NodeId| view.datacenter_of(*owner) == view.datacenter_of(cluster.id);
         let owners = self.tracker.owners().into_iter().filter(is_local);
@@ -237,17 +238,17 @@ impl Replication {
     }
 
     fn relay_wait(&self) -> Duration {
-        self.response_timeout.clamp(RELAY_WAIT.0, RELAY_WAIT.1)
+        self.write.response_timeout.clamp(RELAY_WAIT.0, RELAY_WAIT.1)
     }
 
     /// Returns the time after which a relay that shows no sign of life counts as silent.
     fn silence_limit(&self, group: &RemoteGroup, relay: NodeId) -> Duration {
         let coordinator = &self.coordinator;
-        let transfer = coordinator.cluster.transfer_time(relay, self.state.len());
+        let transfer = coordinator.cluster.transfer_time(relay, self.write.state.len());
         let wait = match self.is_needed(group) {
             true => {
                 let usual = coordinator.peer_latencies.percentile(relay, group.ack.into(), 50, 1);
-                transfer.max(usual.unwrap_or_default() * 9 / 8).min(self.response_timeout)
+                transfer.max(usual.unwrap_or_default() * 9 / 8).min(self.write.response_timeout)
             }
             false => self.relay_wait(),
         };
@@ -264,19 +265,23 @@ impl Replication {
             let is_silent = cluster.failure_detector.health(*relay).0 == ReplicaHealth::Silent;
             self.is_needed(group) || (group.permit.is_some() && !is_silent)
         };
-        let relay = cluster.choose_relay(&group.candidates, self.route.partition);
+        let relay = cluster.choose_relay(&group.candidates, self.write.route.partition);
         let Some(node) = relay.filter(is_worthwhile) else { return self.hint_group(index) };
         let request = RelayRequest {
             forward_to: group.owners.iter().copied().filter(|owner| *owner != node).collect(),
             wait_for: self.votes_to_await(remote, group),
             wait_ms: millis_u32(self.relay_wait()),
-            write: self.replicate(group.ack, None),
+            write: self.write.request(group.ack, None),
         };
         let call = self.send_to_relay(node, request, remote.deadline);
         let silent_at = now + self.silence_limit(group, node);
-        coordinator.traces.record_with_peer(self.ctx, TraceEvent::SentToRelay, node);
+        coordinator.traces.record_with_peer(self.write.ctx, TraceEvent::SentToRelay, node);
         for owner in group.live.iter().filter(|owner| **owner != node) {
-            coordinator.traces.record_with_peer(self.ctx, TraceEvent::SentThroughRelay, *owner);
+            coordinator.traces.record_with_peer(
+                self.write.ctx,
+                TraceEvent::SentThroughRelay,
+                *owner,
+            );
         }
         let remote = self.remote();
         remote.calls.push(call);
@@ -358,8 +363,9 @@ impl Replication {
         let Some(group) = self.remote.as_ref().map(|remote| &remote.groups[index]) else { return };
         let Some(relay) = group.awaited.filter(|relay| relay.silent_at <= now) else { return };
         let limit = self.silence_limit(group, relay.node);
-        let progress = cluster.last_progress(relay.node, self.ctx.operation);
-        let may_be_busy = !self.is_needed(group) || now < relay.sent_at + self.response_timeout;
+        let progress = cluster.last_progress(relay.node, self.write.ctx.operation);
+        let may_be_busy =
+            !self.is_needed(group) || now < relay.sent_at + self.write.response_timeout;
         let is_busy = cluster.failure_detector.has_acked_since(relay.node, now - limit / 2);
         // A relay that the quorum no longer needs has a longer limit.
         if now < progress.unwrap_or(relay.sent_at) + limit || (may_be_busy && is_busy) {
@@ -367,7 +373,7 @@ impl Replication {
             self.remote().groups[index].awaited = Some(AwaitedRelay { silent_at, ..relay });
             return;
         }
-        coordinator.traces.record_with_peer(self.ctx, TraceEvent::StoppedWaiting, relay.node);
+        coordinator.traces.record_with_peer(self.write.ctx, TraceEvent::StoppedWaiting, relay.node);
         cluster.failure_detector.mark_unresponsive(relay.node);
         self.tracker.update_report(relay.node, ReplicaOutcome::Silent, now);
         self.remote().groups[index].unanswered.retain(|owner| *owner != relay.node);

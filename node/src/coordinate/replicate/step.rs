@@ -7,14 +7,16 @@ use std::time::Duration;
 use atoll_ring::NodeId;
 use atoll_transport::BoxFuture;
 use atoll_wire::{
-    AckLevel, ErrorCode, RelayReply, RelayRequest, RelayedVote, ReplicaOutcome, TraceEvent,
+    AckLevel, ErrorCode, RelayReply, RelayRequest, RelayedVote, ReplicaOutcome, ReplicateRequest,
+    TraceEvent,
 };
+use futures_util::FutureExt as _;
 use tokio::{sync::oneshot, time::Instant};
 
 use super::Replication;
 use crate::{
     cluster::{
-        call::{CallFailure, Policy, Terms},
+        call::{CallFailure, Terms},
         catch_up,
     },
     request::peer_latency::Hop,
@@ -104,7 +106,7 @@ impl Replication {
         ticket: CommitTicket,
     ) {
         let coordinator = self.coordinator.clone();
-        let rows = Rows::Bucket(self.route.partition, self.route.bucket);
+        let rows = Rows::Bucket(self.write.route.partition, self.write.route.bucket);
         self.steps.push(Box::pin(async move {
             let outcome = ticket.done().await.map_err(|_| ReplicaRefusal::Unreachable);
             let is_owner = coordinator.replica.trust.counts(rows, Purpose::Write);
@@ -119,11 +121,20 @@ impl Replication {
             WriteTarget::Owner(to) | WriteTarget::Hint(to) => (to, None, TraceEvent::Sent),
             WriteTarget::Fallback(to, owner) => (to, Some(owner), TraceEvent::SentToFallback),
         };
-        let (coordinator, ctx) = (self.coordinator.clone(), self.ctx);
+        let (coordinator, ctx) = (self.coordinator.clone(), self.write.ctx);
         coordinator.traces.record_with_peer(ctx, event, to);
-        let (request, sent) = (self.replicate(requested_ack, hint_for), coordinator.clock.now());
-        let terms = self.route.terms(Policy::QUORUM, ctx).under(&self.route.entry);
-        let call = coordinator.cluster.call(to, request, terms);
+        let (cluster, terms) = (&coordinator.cluster, self.write.terms());
+        let (call, sent) = match self.write.calls.iter().position(|call| call.peer() == to) {
+            Some(index) => {
+                let call =
+                    cluster.resume_call::<ReplicateRequest>(self.write.calls.remove(index), terms);
+                (call.left_future(), self.write.sent_at)
+            }
+            None => {
+                let call = cluster.call(to, self.write.request(requested_ack, hint_for), terms);
+                (call.right_future(), coordinator.clock.now())
+            }
+        };
         self.steps.push(Box::pin(async move {
             let outcome = match call.await {
                 Ok(ack) if ack.durable || requested_ack == AckLevel::Written => {
@@ -148,8 +159,8 @@ impl Replication {
         deadline: Instant,
     ) -> BoxFuture<RelayResponse> {
         let (cluster, sent) = (self.coordinator.cluster.clone(), self.coordinator.clock.now());
-        let terms = self.route.terms(Policy::QUORUM, self.ctx).under(&self.route.entry);
-        let call = cluster.call(relay, request, Terms { deadline, trace: false, ..terms });
+        let call =
+            cluster.call(relay, request, Terms { deadline, trace: false, ..self.write.terms() });
         Box::pin(async move {
             let outcome = call.await.map_err(ReplicaRefusal::from);
             let now = cluster.clock.now();
@@ -169,10 +180,10 @@ impl Replication {
     /// Joins the write into a local hint that must be read from disk first. The hint is stored even
     /// if the step is dropped.
     pub(super) fn store_uncached_hint(&mut self, owner: NodeId) {
-        let (replica, row) = (self.coordinator.replica.clone(), self.route.row.clone());
-        let deltas = self.deltas.clone();
+        let (replica, row) = (self.coordinator.replica.clone(), self.write.route.row.clone());
+        let deltas = self.write.deltas.clone();
         let (sender, stored) = oneshot::channel();
-        self.coordinator.tasks.spawn_in(self.route.scope(), async move {
+        self.coordinator.tasks.spawn_in(self.write.route.scope(), async move {
             let outcome = match deltas.load_and_hint(&replica, owner, &row, || true).await {
                 Ok(Some(commit)) => commit.done().await.map_err(|_| ReplicaRefusal::Unreachable),
                 Ok(None) => Err(ReplicaRefusal::HintsFull),

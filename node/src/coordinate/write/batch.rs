@@ -81,8 +81,12 @@ impl<'a> PlannedWrite<'a> {
             returned.removed += u32::from(had_value && !has_value);
             prepared.push((row, write));
         }
-        let mut deltas =
-            Deltas { rows: Default::default(), watermark: GcWatermark::NONE, is_batch: true };
+        let mut deltas = Deltas {
+            rows: Default::default(),
+            watermark: GcWatermark::NONE,
+            is_batch: true,
+            encoded: None,
+        };
 
         replica.disk.in_one_commit(|| {
             for (row, write) in prepared {

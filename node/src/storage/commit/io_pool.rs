@@ -4,6 +4,9 @@
 //! background work cannot delay the reads of requests. A job that is cancelled while it is queued
 //! never reaches the disk. Threads are started on demand and exit when they are idle.
 //!
+//! The lookup that misses the page cache also starts the read. The rows that steps miss in one turn
+//! of the event loop are therefore in flight together, and one job collects them.
+//!
 //! If the commit writer is a task, jobs run on the runtime's thread, which keeps a simulation
 //! deterministic. [`ColdReads`] then makes rows miss the cache and jobs take virtual time.
 
@@ -11,6 +14,7 @@ use std::{
     any::Any,
     cell::Cell,
     collections::HashMap,
+    mem::DropGuard,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU64, AtomicUsize, Ordering},
@@ -20,16 +24,24 @@ use std::{
 
 use atoll_transport::rng::SeededRng;
 use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
-use tokio::{sync::Semaphore, time::Instant};
+use tokio::{
+    sync::{Semaphore, oneshot},
+    task::JoinHandle,
+    time::{Instant, timeout},
+};
 
 use super::{CommitQueue, CommitState};
-use crate::storage::{Keyspace, Store as _, StoreError};
+use crate::{
+    storage::{Keyspace, StoreError, rows},
+    threads::PerThread,
+};
 
 /// The kind of a job, which determines its queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum IoClass {
-    /// One row for a step that is waiting for it.
+    /// Rows for steps that are waiting for them.
     Row,
     /// Rows that background work is about to access.
     Prefetch,
@@ -43,17 +55,34 @@ pub(super) enum IoClass {
 const JOBS_MAX: [usize; 3] = [48, 16, 4];
 const JOBS_MIN: usize = 4;
 
+/// The maximum number of rows that one job collects.
+const JOB_ROWS_MAX: usize = 16;
+
+/// The time after which a step also loads its row alone, because another row of its job may be
+/// slow.
+const SHARED_JOB_WAIT: Duration = Duration::from_millis(20);
+
 /// The number of rows in a simulated cache above which the expired ones are removed.
 const SIMULATED_ROWS_MAX: usize = 4096;
 
 /// The queues and counters of a node's disk reads.
 pub(super) struct IoPool {
     permits: [Arc<Semaphore>; 3],
-    /// The jobs of [`IoClass::Row`] that are queued or running.
+    /// The rows that each thread has missed in this turn.
+    missed: PerThread<Mutex<Vec<RowLoad>>>,
+    /// The number of steps that wait for a row.
     waiting: AtomicUsize,
     pooled: AtomicU64,
     blocking: AtomicU64,
     simulated: OnceLock<Mutex<SimulatedCache>>,
+}
+
+/// A row that a step has missed.
+struct RowLoad {
+    space: Keyspace,
+    row: Bytes,
+    /// Dropped when the job has ended. It is closed if the step has given up.
+    loaded: oneshot::Sender<()>,
 }
 
 impl Default for IoPool {
@@ -62,6 +91,7 @@ impl Default for IoPool {
         IoPool {
             permits: JOBS_MAX
                 .map(|jobs: usize| Arc::new(Semaphore::new(JOBS_MIN.max(share(jobs))))),
+            missed: PerThread::default(),
             waiting: 0.into(),
             pooled: 0.into(),
             blocking: 0.into(),
@@ -138,6 +168,12 @@ impl IoPool {
         }
     }
 
+    /// Records a read on the pool.
+    pub(super) fn count_pooled(&self, space: Keyspace, row: &[u8]) {
+        self.pooled.fetch_add(1, Ordering::Relaxed);
+        self.simulate_caching(space, row);
+    }
+
     /// Records a read that blocks a runtime thread.
     pub(super) fn count_blocking(&self, space: Keyspace, row: &[u8]) {
         tracing::trace!(?space, "a read blocks a runtime thread");
@@ -154,21 +190,65 @@ impl IoPool {
 
 impl CommitState {
     /// Reads a row from disk into the cache. Runs on the pool.
-    pub(super) fn load(&self, space: Keyspace, row: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.pool.pooled.fetch_add(1, Ordering::Relaxed);
-        self.pool.simulate_caching(space, row);
-        Ok(self.store.read(space, row)?)
+    fn load(&self, space: Keyspace, row: &Bytes) -> Result<Option<Bytes>, StoreError> {
+        self.pool.count_pooled(space, row);
+        self.read(space, row)
+    }
+
+    /// Loads a row for a step, which reports any error when it is repeated.
+    fn load_for_step(&self, space: Keyspace, row: &Bytes) {
+        if self.load(space, row) == Ok(None) && space == Keyspace::Data {
+            // The digest shows whether a missing record was lost.
+            drop(self.load(Keyspace::Digests, &rows::digest(row)));
+        }
+    }
+
+    /// Loads the rows that this thread has missed, and wakes their steps.
+    async fn load_missed(self: Arc<Self>) {
+        let mut missed = std::mem::take(&mut *self.pool.missed.local().lock());
+        let mut jobs = Vec::new();
+        while !missed.is_empty() {
+            let loads: Vec<_> = missed.drain(..JOB_ROWS_MAX.min(missed.len())).collect();
+            // The loads return to this thread, which can wake the steps without system calls.
+            let job = self.clone().run(
+                IoClass::Row,
+                Box::new(move |state| {
+                    for load in loads.iter().filter(|load| !load.loaded.is_closed()) {
+                        state.load_for_step(load.space, &load.row);
+                    }
+                    Box::new(loads)
+                }),
+            );
+            jobs.push(async { drop(job.await) });
+        }
+        join_all(jobs).await;
+    }
+
+    /// Runs a job. It is not generic, so that its task is compiled only once.
+    async fn run(self: Arc<Self>, class: IoClass, work: BoxedWork) -> Box<dyn Any + Send> {
+        let permits = self.pool.permits[class as usize].clone();
+        let permit = permits.acquire_owned().await.expect("the semaphore is never closed");
+        if self.wakes.get().is_none() {
+            if let Some(delay) = self.pool.simulated_delay() {
+                tokio::time::sleep(delay).await;
+            }
+            return work(&self);
+        }
+        let job = crate::threads::main_runtime().spawn_blocking(move || {
+            let _permit = permit;
+            lower_thread_priority();
+            work(&self)
+        });
+        join(job).await
     }
 }
 
-/// A job's access to the store. A job of [`IoClass::Row`] counts as waiting while this exists.
-struct PoolJob(Arc<CommitState>, IoClass);
-
-impl Drop for PoolJob {
-    fn drop(&mut self) {
-        if self.1 == IoClass::Row {
-            self.0.pool.waiting.fetch_sub(1, Ordering::Relaxed);
-        }
+/// Returns the result of a task, or continues its panic.
+async fn join<T>(task: JoinHandle<T>) -> T {
+    match task.await {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(_) => std::future::pending().await, // The runtime is shutting down.
     }
 }
 
@@ -195,36 +275,32 @@ impl CommitQueue {
         *result.downcast().expect("the job returns a T")
     }
 
-    /// The body of `run_on_pool`. It is not generic, so that its two tasks are compiled only once.
+    /// The body of `run_on_pool`. It is not generic, so that its task is compiled only once.
     async fn run_boxed(&self, class: IoClass, work: BoxedWork) -> Box<dyn Any + Send> {
-        if class == IoClass::Row {
-            self.shared.pool.waiting.fetch_add(1, Ordering::Relaxed);
-        }
-        let job = PoolJob(self.shared.clone(), class);
         // A task of its own takes the permit, which a caller that is not polled would hold up.
-        let task = tokio::spawn(async move {
-            let job = job;
-            let permits = job.0.pool.permits[class as usize].clone();
-            let permit = permits.acquire_owned().await.expect("the semaphore is never closed");
-            if job.0.wakes.get().is_none() {
-                if let Some(delay) = job.0.pool.simulated_delay() {
-                    tokio::time::sleep(delay).await;
-                }
-                return Ok(work(&job.0));
+        let task = tokio::spawn(self.shared.clone().run(class, work));
+        let _cancel = DropGuard::new(task.abort_handle(), |task| task.abort());
+        join(task).await
+    }
+
+    /// Loads a row that a step has missed, together with the others of this turn.
+    pub(super) async fn load_row(&self, space: Keyspace, row: Bytes) {
+        let IoPool { waiting, missed, .. } = &self.shared.pool;
+        waiting.fetch_add(1, Ordering::Relaxed);
+        let _counted = DropGuard::new(waiting, |it| _ = it.fetch_sub(1, Ordering::Relaxed));
+        let (loaded, mut ended) = oneshot::channel();
+        {
+            let mut missed = missed.local().lock();
+            if missed.is_empty() {
+                tokio::spawn(self.shared.clone().load_missed());
             }
-            crate::threads::main_runtime()
-                .spawn_blocking(move || {
-                    let (job, _permit) = (job, permit);
-                    lower_thread_priority();
-                    work(&job.0)
-                })
-                .await
-        });
-        let _cancel = std::mem::DropGuard::new(task.abort_handle(), |task| task.abort());
-        match task.await.flatten() {
-            Ok(result) => result,
-            Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-            Err(_) => std::future::pending().await, // The runtime is shutting down.
+            missed.push(RowLoad { space, row: row.clone(), loaded });
+        }
+        if timeout(SHARED_JOB_WAIT, &mut ended).await.is_err() {
+            tokio::select! { biased;
+                _ = ended => {}
+                () = self.run_on_pool(IoClass::Row, move |it| it.load_for_step(space, &row)) => {}
+            }
         }
     }
 

@@ -90,8 +90,7 @@ impl CommitQueue {
             Some(page) => Ok(page),
             None => {
                 let scan = RowScan { cached_only: false, ..scan.clone() };
-                let read =
-                    move |shared: &CommitState| read_applied(&shared.store, scan, &intervals);
+                let read = move |shared: &CommitState| read_applied(shared, scan, &intervals);
                 Box::pin(self.run_on_pool(IoClass::Scan, read)).await
             }
         };
@@ -162,7 +161,7 @@ impl CommitQueue {
         let examined_max = scan.examined_max.min(INLINE_EXAMINED_MAX / divisor);
         let bytes_max = scan.bytes_max.min(INLINE_BYTES_MAX);
         let short = RowScan { examined_max, bytes_max, ..scan.clone() };
-        let page = read_applied(&self.shared.store, short, intervals).ok()?;
+        let page = read_applied(&self.shared, short, intervals).ok()?;
         let is_complete = page.next.is_none() || page.rows.len() >= scan.rows_max;
         (is_complete && !page.would_block).then_some(page)
     }
@@ -199,8 +198,7 @@ impl CommitQueue {
 
     /// Returns true if a row, or its absence, can be read without waiting for the disk.
     pub(crate) fn is_cached(&self, space: Keyspace, row: &Bytes) -> bool {
-        let CommitState { store, pool, .. } = &*self.shared;
-        !pool.is_simulated_miss(space, row) && store.read_cached(space, row).is_some()
+        self.shared.read_cached(space, row).is_some()
     }
 
     async fn prefetch_rows(&self, mut rows: Vec<(Keyspace, Bytes)>, reads_min: usize) {
@@ -220,7 +218,8 @@ impl CommitQueue {
                     if shared.pool.is_simulated_miss(space, &row)
                         || shared.store.read_cached(space, &row).is_none()
                     {
-                        drop(shared.load(space, &row));
+                        shared.pool.count_pooled(space, &row);
+                        drop(shared.store.read(space, &row));
                     }
                 }
             })
@@ -243,7 +242,7 @@ impl CommitQueue {
 
 /// Reads the stored rows of one interval after another, until the scan reaches a limit.
 fn read_applied(
-    store: &impl Store,
+    shared: &CommitState,
     mut scan: RowScan,
     Intervals { list, reverse }: &Intervals,
 ) -> Result<StorePage, StoreError> {
@@ -261,7 +260,7 @@ fn read_applied(
         } else {
             scan.within = interval.clone();
         }
-        let StorePage { rows, next, would_block, .. } = read_interval(store, &scan)?;
+        let StorePage { rows, next, would_block, .. } = read_interval(shared, &scan)?;
         let bytes = rows.iter().map(|(row, value)| row.len() + value.len()).sum();
         scan.bytes_max = scan.bytes_max.saturating_sub(bytes);
         scan.rows_max = scan.rows_max.saturating_sub(rows.len());
@@ -274,15 +273,15 @@ fn read_applied(
 }
 
 /// Reads the interval of a scan, with a point read if it names one cached row.
-fn read_interval(store: &impl Store, scan: &RowScan) -> Result<StorePage, StoreError> {
+fn read_interval(shared: &CommitState, scan: &RowScan) -> Result<StorePage, StoreError> {
     let row = &scan.within.from;
     let is_single = scan.within.to.as_ref().and_then(|to| to.strip_suffix(&[0])) == Some(row);
     if is_single
         && scan.cached_only
         && scan.includes(row)
-        && let Some(value) = store.read_cached(scan.space, row)
+        && let Some(value) = shared.read_cached(scan.space, row)
     {
         return scan.fill_page(value.map(|value| Ok((row.clone(), value))).into_iter());
     }
-    store.read_page(scan)
+    shared.store.read_page(scan)
 }

@@ -27,10 +27,10 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{CommitQueue, io_pool::IoClass, scope_of};
+use super::{CommitQueue, scope_of};
 use crate::{
     mutation::assert_invariant,
-    storage::{Keyspace, StoreError, rows},
+    storage::{Keyspace, StoreError},
 };
 
 /// The maximum number of rows loaded for one step: a record, its digest and a hint per owner.
@@ -119,13 +119,7 @@ impl CommitQueue {
     ) -> Result<T, DiskTimeout> {
         for _ in 0..LOADS_MAX {
             let ColdRow(space, row) = cold.clone();
-            // The repeated step reports any error.
-            let load = self.run_on_pool(IoClass::Row, move |shared| {
-                if shared.load(space, &row) == Ok(None) && space == Keyspace::Data {
-                    // The digest shows whether a missing record was lost.
-                    drop(shared.load(Keyspace::Digests, &rows::digest(&row)));
-                }
-            });
+            let load = self.load_row(space, row);
             match deadline {
                 Some(deadline) if deadline <= Instant::now() => return Err(DiskTimeout),
                 Some(deadline) => timeout_at(deadline, load).await.map_err(|_| DiskTimeout)?,

@@ -360,8 +360,9 @@ fn coverage_rows() -> Vec<u8> {
     CoverageRequest::new(0, [(&b"a row"[..], [1; 16]), (b"", [2; 16])]).rows.to_vec()
 }
 
-fn batch(frames: usize) -> Vec<u8> {
-    frame(MessageKind::Fetch.number(), 0, &[0; 20], &[]).repeat(frames)
+fn batch(requests: usize) -> Vec<u8> {
+    let fetch = atoll_wire::FetchRequest::durable("a key".into(), Some([1; 16]));
+    atoll_wire::InternodeBatch::of_requests(&vec![fetch.into(); requests]).items.to_vec()
 }
 
 fn watermarks(partitions: &[u16]) -> Vec<u8> {

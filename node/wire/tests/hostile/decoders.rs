@@ -94,15 +94,18 @@ const DECODERS: &[Decoder] = &[
     },
     Decoder {
         name: "batch",
-        read: |bytes| drop(InternodeBatch { frames: bytes.clone() }.decode_frames()),
-        memory_max: |_| 3 * size_of::<Frame>() * BATCH_MAX, // The frames are slices of the input.
-        round_trip: |bytes| match (InternodeBatch { frames: bytes.clone() }).decode_frames() {
-            Some(frames) => {
-                assert_eq!(frames.iter().map(Frame::length).sum::<usize>(), bytes.len());
-                frames.iter().for_each(|frame| drop((frame.request(), frame.reply())));
-                frames.len() > 1 // A single frame is covered by the decoders above.
+        read: |bytes| {
+            let batch = InternodeBatch { items: bytes.clone() };
+            drop((batch.requests(), batch.replies()));
+        },
+        // States are slices of the input. Keys, watermarks and failures are decoded like a header.
+        memory_max: |bytes| HEADER_MEMORY_BYTES_MAX + 1024 * BATCH_MAX + 64 * bytes,
+        round_trip: |bytes| match (InternodeBatch { items: bytes.clone() }).requests() {
+            Some(requests) if requests.len() > 1 => {
+                assert_eq!(InternodeBatch::of_requests(&requests).requests(), Some(requests));
+                true
             }
-            None => false,
+            _ => false,
         },
     },
     Decoder {

@@ -324,7 +324,7 @@ fn decode_all(bytes: Vec<u8>) {
             drop(many.decode_items());
         }
         if let Ok((_, Request::Batch(batch))) = frame.request() {
-            drop(batch.decode_frames());
+            drop(batch.requests());
         }
         match frame.reply() {
             Ok((_, Reply::Dumped(dumped))) => drop(dumped.decode_rows()),
@@ -332,7 +332,7 @@ fn decode_all(bytes: Vec<u8>) {
             Ok((_, Reply::Moves(report))) => drop(report.decode_moves()),
             Ok((_, Reply::Copied(page))) => drop(page.decode_rows()),
             Ok((_, Reply::Many(many))) => drop(many.decode_replies()),
-            Ok((_, Reply::Batched(batched))) => drop(batched.decode_frames()),
+            Ok((_, Reply::Batched(batched))) => drop(batched.replies()),
             Ok((_, Reply::Feed(page))) => drop(FeedRow::decode_all(&page.rows)),
             Ok((_, Reply::FeedScanned(page))) => drop(FeedEntry::decode_all(&page.entries)),
             Ok((_, Reply::Markers(page))) => drop(page.decode_keys()),
@@ -403,7 +403,9 @@ fn tail_cap(kind: MessageKind, flags: u16) -> usize {
         (MessageKind::StrongWrite, 0) => OPERATION_TAIL_BYTES_MAX,
         (MessageKind::Transact, 0) => TRANSACTION_TAIL_BYTES_MAX,
         (MessageKind::Transact, FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
-        (MessageKind::Many | MessageKind::Batch, 0 | FLAG_REPLY) => MANY_TAIL_BYTES_MAX,
+        (MessageKind::Many | MessageKind::Batch | MessageKind::Frames, 0 | FLAG_REPLY) => {
+            MANY_TAIL_BYTES_MAX
+        }
         (MessageKind::List | MessageKind::Scan | MessageKind::RepairScan, FLAG_REPLY) => {
             KEYS_TAIL_BYTES_MAX
         }
@@ -453,8 +455,14 @@ fn write_with_tail(
         (MessageKind::Write, 0) => {
             request(Request::Write(WriteRequest { operation: tail, ..plain_write() }))
         }
-        (MessageKind::Batch, 0) => request(Request::Batch(InternodeBatch { frames: tail })),
-        (MessageKind::Batch, FLAG_REPLY) => reply(Reply::Batched(InternodeBatch { frames: tail })),
+        (MessageKind::Batch, 0) => request(Request::Batch(InternodeBatch { items: tail })),
+        (MessageKind::Frames, 0) => {
+            request(Request::Frames(atoll_wire::FrameBatch { frames: tail }))
+        }
+        (MessageKind::Batch, FLAG_REPLY) => reply(Reply::Batched(InternodeBatch { items: tail })),
+        (MessageKind::Frames, FLAG_REPLY) => {
+            reply(Reply::Frames(atoll_wire::FrameBatch { frames: tail }))
+        }
         (MessageKind::Range, 0) => {
             request(Request::Range(RangeRequest { intervals: tail, ..Default::default() }))
         }

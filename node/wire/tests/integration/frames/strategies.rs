@@ -149,7 +149,7 @@ pub(super) fn request() -> impl Strategy<Value = Request> {
         (vec(any::<u32>(), 0..4), any::<bool>()).prop_map(|(measure, measure_written)| {
             Request::HopLatencies(HopLatencyQuery { measure, measure_written })
         }),
-        bytes().prop_map(|frames| Request::Batch(InternodeBatch { frames })),
+        bytes().prop_map(|items| Request::Batch(InternodeBatch { items })),
         (any::<u16>(), bytes(), any::<u16>()).prop_map(|(partition, after, limit)| {
             Request::Scan(ScanRequest {
                 partition,
@@ -796,7 +796,7 @@ pub(super) fn reply() -> impl Strategy<Value = (MessageKind, Reply)> {
         bytes().prop_map(|replies| (MessageKind::Many, Reply::Many(ManyReply { replies }))),
         bytes().prop_map(|replies| (MessageKind::Transact, Reply::Many(ManyReply { replies }))),
         write_response().prop_map(|stored| (MessageKind::StrongWrite, Reply::Written(stored))),
-        bytes().prop_map(|frames| (MessageKind::Batch, Reply::Batched(InternodeBatch { frames }))),
+        bytes().prop_map(|items| (MessageKind::Batch, Reply::Batched(InternodeBatch { items }))),
         write_response().prop_map(|stored| (MessageKind::Write, Reply::Written(stored))),
         read_response().prop_map(|found| (MessageKind::Get, Reply::Found(found))),
         explain_reply().prop_map(|all| (MessageKind::Explain, Reply::Explained(Box::new(all)))),

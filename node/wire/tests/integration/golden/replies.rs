@@ -152,8 +152,10 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
             }),
         ),
         (
-            MessageKind::Batch,
-            Reply::Batched(InternodeBatch { frames: Bytes::from_static(b"frames, as they are") }),
+            MessageKind::Frames,
+            Reply::Frames(atoll_wire::FrameBatch {
+                frames: Bytes::from_static(b"frames, as they are"),
+            }),
         ),
         (
             MessageKind::Many,
@@ -433,7 +435,21 @@ pub(super) fn replies() -> Vec<(MessageKind, Reply)> {
             }),
         ),
         (MessageKind::Resend, Reply::Written(write_response(b"context after a resent put"))),
+        (MessageKind::Batch, Reply::Batched(batched())),
     ]
+}
+
+fn batched() -> InternodeBatch {
+    use atoll_wire::{BatchedReply, ErrorCode, ReplicateReply};
+    let stored = BatchedReply::Replicated(ReplicateReply {
+        durable: true,
+        trace: None,
+        may_be_outdated: false,
+        promised: None,
+        fence: 604,
+    });
+    let refused = BatchedReply::Failed(Box::new(Failure::refused(ErrorCode::ReadOnly, "full")));
+    InternodeBatch::of_replies(vec![stored.clone(), stored, refused, BatchedReply::Skipped])
 }
 
 fn left_out() -> LeftOut {

@@ -130,7 +130,9 @@ pub(super) fn requests() -> Vec<Request> {
             by_token: true,
             following: 515,
         }),
-        Request::Batch(InternodeBatch { frames: Bytes::from_static(b"frames, as they are") }),
+        Request::Frames(atoll_wire::FrameBatch {
+            frames: Bytes::from_static(b"frames, as they are"),
+        }),
         Request::Many(ManyRequest::new(&[
             ManyItem {
                 operation: 1,
@@ -326,6 +328,10 @@ pub(super) fn requests() -> Vec<Request> {
             positions: Intervals { list: vec![Interval::prefix(b"open")], reverse: true }.encode(),
         }),
         Request::Resend(WriteRequest::put(key.clone(), quorum, "value".into())),
+        Request::Batch(InternodeBatch::of_requests(&[
+            ReplicateRequest::durable(key.clone(), "a state".into()).into(),
+            FetchRequest::durable("another key".into(), Some([7; 16])).into(),
+        ])),
     ]
 }
 

@@ -11,23 +11,23 @@ use smallvec::SmallVec;
 
 /// A stream of the results of a few futures, in the order of their completion. It polls all of them
 /// at each wake-up, which costs less than the allocations and wakers of a `FuturesUnordered`.
-pub(super) struct InFlight<T>(SmallVec<BoxFuture<T>, 3>);
+pub(crate) struct InFlight<T>(SmallVec<BoxFuture<T>, 3>);
 
 impl<T> InFlight<T> {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         InFlight(SmallVec::new())
     }
 
-    pub(super) fn push(&mut self, call: BoxFuture<T>) {
+    pub(crate) fn push(&mut self, call: BoxFuture<T>) {
         self.0.push(call);
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Cancels all calls.
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.0.clear();
     }
 }
