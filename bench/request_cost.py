@@ -70,13 +70,13 @@ def redis(command: str):
 
 # The load, its number of requests, and the ceilings of instructions and allocations per request.
 WORKLOADS = {
-    "put": (bench("--bucket default --read-ratio 0"), 5000, 290_000, 93),
-    "get-r1": (bench("--bucket default --read-ratio 1 -r 1"), 20_000, 33_000, 10),
-    "get-r2": (bench("--bucket default --read-ratio 1 -r 2"), 6000, 100_000, 38),
-    "page": (bench(PAGES), 500, 920_000, 480),
-    "SET": (redis("SET string:__rand_int__ value"), 1500, 480_000, 260),
-    "GET": (redis("GET string:__rand_int__"), 4000, 152_000, 82),
-    "SADD": (redis("SADD set:__rand_int__ __rand_int__"), 1500, 550_000, 450),
+    "put": (bench("--bucket default --read-ratio 0"), 5000, 260_000, 68),
+    "get-r1": (bench("--bucket default --read-ratio 1 -r 1"), 20_000, 33_000, 9),
+    "get-r2": (bench("--bucket default --read-ratio 1 -r 2"), 6000, 62_000, 18),
+    "page": (bench(PAGES), 500, 720_000, 270),
+    "SET": (redis("SET string:__rand_int__ value"), 1500, 400_000, 220),
+    "GET": (redis("GET string:__rand_int__"), 4000, 103_000, 47),
+    "SADD": (redis("SADD set:__rand_int__ __rand_int__"), 1500, 485_000, 420),
     "SISMEMBER": (redis("SISMEMBER set:__rand_int__ __rand_int__"), 2000, 228_000, 225),
 }
 

@@ -246,17 +246,17 @@ async fn writes_to_an_uncached_key_keep_their_order() {
 #[tokio::test(start_paused = true)]
 async fn request_that_expires_in_the_queue_does_not_reach_the_disk() {
     let cluster = TestCluster::start(3).await;
-    let (keys, context) = (keys(2000), blind());
+    let (keys, context) = (keys(256), blind());
     for key in &keys {
         cluster.put(NODE, key, "old", &context, &w(3)).await.expect("all are up");
     }
     slow_down(&cluster);
-    let options = RequestOptions { timeout_ms: 75, ..DEFAULT };
+    let options = RequestOptions { timeout_ms: 40, ..DEFAULT };
     let puts = keys.iter().map(|key| cluster.put(NODE, key, "new", &context, &options));
     let last = join_all(puts).await.pop().expect("a put").expect_err("the queue is too long");
     assert_eq!((last.code, last.effect), (ErrorCode::DeadlinePassed, WriteEffect::NotApplied));
     cluster.settle().await;
-    assert!(cluster.status(NODE).await.disk_reads < 1600);
+    assert!(cluster.status(NODE).await.disk_reads < 200);
 }
 
 #[tokio::test(start_paused = true)]

@@ -26,11 +26,11 @@ const SEARCHED_SEEDS: u64 = 2000;
 /// the simulation can make such a seed useless. The search then continues with the following seeds,
 /// and the one that it prints should be entered here.
 const FIRST_SEEDS: &[(Mutation, u64)] = &[
-    (Mutation::AcceptDeadSession, 89),
-    (Mutation::IgnoreOwnPromise, 207),
-    (Mutation::ReadUnfinished, 343),
+    (Mutation::AcceptDeadSession, 132),
+    (Mutation::IgnoreOwnPromise, 227),
+    (Mutation::ReadUnfinished, 561),
     (Mutation::TrustOldNotes, 126),
-    (Mutation::VoteAfterDataLoss, 190),
+    (Mutation::VoteAfterDataLoss, 225),
 ];
 
 /// Faults that make two proposers of one key each consider the other dead.

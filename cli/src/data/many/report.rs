@@ -132,7 +132,11 @@ impl KeyReport {
                 self.keys
             );
         }
-        Err(CliError::new(exit, message).hint("retry the failed keys"))
+        let hint = match exit {
+            Exit::Refused => "correct the failed keys, and retry them",
+            _ => "retry the failed keys",
+        };
+        Err(CliError::new(exit, message).hint(hint))
     }
 
     fn print(&mut self) {
