@@ -1,4 +1,4 @@
-//! Batching: the requests for single keys that go to the same replica in one turn of the event loop
+//! Batching: the requests for single keys that go to the same replica in one event loop iteration
 //! share one message, one envelope and one reply.
 //!
 //! Most of the cost of a replicate or fetch request is the message, the task and the wake-up. A

@@ -4,8 +4,8 @@
 //! see the batch from then on ([`super::row_table`]), so the next write to a key need not wait for
 //! the disk. A single writer takes everything queued, applies it as one batch under the next commit
 //! number, syncs once, and wakes all waiters. An idle writer is woken at the end of the event
-//! loop's turn, so the writes of one turn share a commit. The next group accumulates during the
-//! sync, and a busy writer waits briefly for it to grow.
+//! loop's iteration, so the writes of that iteration share a commit. The next group accumulates
+//! during the sync, and a busy writer waits briefly for it to grow.
 //!
 //! The writer is a thread in a real node ([`CommitQueue::on_thread`]) and a task on virtual time in
 //! a simulated one ([`CommitQueue::on_task`]). Both use the same code to apply, sync and

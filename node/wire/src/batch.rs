@@ -1,4 +1,4 @@
-//! The requests that a node sends to one replica in one turn of its event loop, and their replies.
+//! The requests that a node sends to one replica in one event loop iteration, and their replies.
 //!
 //! The requests share one envelope. Consecutive requests with equal replies share one reply, so a
 //! batch normally has a single one.

@@ -1,7 +1,7 @@
 //! The first stage of a read: the local owner replies with its own record if the nearest other
 //! owners confirm that they have the same one.
 //!
-//! The reply is normally cached, and the digests of all reads in one turn of the event loop share a
+//! The reply is normally cached, and the digests of all reads in one event loop iteration share a
 //! message, so that no replica decodes a record. An uncached record is read from one disk only. If
 //! an owner disagrees, fails or is late, the read continues as a [`QuorumRead`](super::QuorumRead),
 //! which takes over the requests that were sent here.

@@ -1,4 +1,4 @@
-//! Replicates the writes of one turn of the event loop together, if they have the same quorum and
+//! Replicates the writes of one event loop iteration together, if they have the same quorum and
 //! the same owners.
 //!
 //! A batch has one task, one tally and one timer, and waits for one commit and for one reply per

@@ -68,7 +68,7 @@ const SIMULATED_ROWS_MAX: usize = 4096;
 /// The queues and counters of a node's disk reads.
 pub(super) struct IoPool {
     permits: [Arc<Semaphore>; 3],
-    /// The rows that each thread has missed in this turn.
+    /// The rows that each thread has missed in this iteration.
     missed: PerThread<Mutex<Vec<RowLoad>>>,
     /// The number of steps that wait for a row.
     waiting: AtomicUsize,
@@ -283,7 +283,7 @@ impl CommitQueue {
         join(task).await
     }
 
-    /// Loads a row that a step has missed, together with the others of this turn.
+    /// Loads a row that a step has missed, together with the others of this iteration.
     pub(super) async fn load_row(&self, space: Keyspace, row: Bytes) {
         let IoPool { waiting, missed, .. } = &self.shared.pool;
         waiting.fetch_add(1, Ordering::Relaxed);
