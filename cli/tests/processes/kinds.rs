@@ -2,6 +2,7 @@
 //! retried.
 
 use std::{
+    cell::Cell,
     path::Path,
     sync::atomic::{AtomicBool, Ordering},
     time::Duration,
@@ -20,20 +21,25 @@ fn in_bucket(name: &str) -> Options {
     Options { bucket: Some(name.into()), timeout: Some(timeout), ..Options::default() }
 }
 
-/// Eight clients send 1,000 increments while the nodes are paused one at a time. A tenth of the
-/// requests have an impossibly short timeout, so their outcome is unknown. The session's next
-/// increment resolves each of those, and a final increment of zero resolves the last ones.
+/// Eight clients send at least 1,000 increments while the nodes are paused one at a time. A tenth
+/// of the requests have a timeout that a pause exceeds, and the clients continue until one of them
+/// has had an unknown outcome. The session's next increment resolves each of those, and a final
+/// increment of zero resolves the last ones.
 #[tokio::test]
 async fn increments_count_exactly_once_despite_timeouts_and_pauses() {
     let testnet = ProcessTestnet::up(3, 25_100);
     testnet.create_bucket("visits", "counter");
-    let (clients, increments_per_client) = (8, 125);
+    let (clients, least_per_client, most_per_client) = (8, 125, 10_000);
+    let (increments, unknown_outcomes) = (Cell::new(0), Cell::new(0));
     let done = AtomicBool::new(false);
     let counting = join_all((0..clients).map(|_| async {
         let client = testnet.client().await;
         let mut session = client.session();
-        let mut unknown_outcomes = 0u32;
-        for number in 0..increments_per_client {
+        for number in 0..most_per_client {
+            if number >= least_per_client && unknown_outcomes.get() > 0 {
+                break;
+            }
+            increments.update(|count| count + 1);
             let timeout_ms = if number % 10 == 9 { 1 } else { 10_000 };
             let options =
                 Options { timeout: Some(Duration::from_millis(timeout_ms)), ..in_bucket("visits") };
@@ -43,12 +49,11 @@ async fn increments_count_exactly_once_despite_timeouts_and_pauses() {
                 Err(error) if error.effect() == atoll_client::WriteEffect::NotApplied => {
                     increment_until_certain(&mut session, 1).await;
                 }
-                Err(_) => unknown_outcomes += 1,
+                Err(_) => unknown_outcomes.update(|count| count + 1),
             }
         }
         increment_until_certain(&mut session, 0).await;
         client.close().await;
-        unknown_outcomes
     }));
     let pausing = async {
         for node in ["n1", "n2", "n3"].into_iter().cycle() {
@@ -62,20 +67,19 @@ async fn increments_count_exactly_once_despite_timeouts_and_pauses() {
         }
     };
     let counted = async {
-        let unknown_outcomes = counting.await;
+        counting.await;
         done.store(true, Ordering::Relaxed);
-        unknown_outcomes
     };
-    let (unknown_outcomes, ()) = tokio::join!(counted, pausing);
+    tokio::join!(counted, pausing);
     assert!(
-        unknown_outcomes.iter().sum::<u32>() > 0,
+        unknown_outcomes.get() > 0,
         "no request had an unknown outcome, so the test proves nothing"
     );
 
     let client = testnet.client().await;
     let all = QuorumRequest { r: Some(ConsistencyLevel::All), ..QuorumRequest::default() };
     let read = client.read(b"index", &Options { quorum: all, ..in_bucket("visits") }).await;
-    assert_eq!(read.expect("all are up").value, ReadValue::Counter(1000));
+    assert_eq!(read.expect("all are up").value, ReadValue::Counter(increments.get()));
     client.close().await;
 }
 
