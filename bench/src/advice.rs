@@ -9,12 +9,13 @@ use atoll_advice::{
     Assessment, Condition, Conditions, FRESH_SUGGESTED_MAX, Goal, Goals, Loss, Setting, Shares,
     TOLERANCE, choose,
 };
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::format::{approximate_ms, significant, whole_percent};
 
 /// The answer to a set of goals.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Advice {
     /// The goals.
     pub goals: Goals,
@@ -65,20 +66,12 @@ impl Advice {
         current: Option<Setting>,
     ) -> Advice {
         let equals = choose(all, read_share, current);
-        let mut all: Vec<&Assessment> = all.iter().collect();
+        let mut all = all.iter().collect_vec();
         all.sort_by(|one, other| one.cost(read_share).total_cmp(&other.cost(read_share)));
-        let eligible: Vec<&Assessment> =
-            all.iter().copied().filter(|it| it.misses.is_empty()).collect();
+        let eligible = all.iter().copied().filter(|it| it.misses.is_empty()).collect_vec();
         let Some((&best, equals)) = equals.split_first() else {
             let relaxations = relaxations(&all, &goals);
-            return Advice {
-                goals,
-                read_share,
-                best: None,
-                alternatives: Vec::new(),
-                inconclusive: Vec::new(),
-                relaxations,
-            };
+            return Advice { goals, read_share, relaxations, ..Advice::default() };
         };
         let faster =
             all.iter().filter(|it| it.is_faster(best, read_share)).min_by_key(|it| it.misses.len());

@@ -14,6 +14,7 @@ use atoll_wire::activity::{
     ShapeCounts,
 };
 use futures_util::future::try_join_all;
+use itertools::Itertools;
 use serde_json::json;
 use tokio::time::Instant;
 use toml::{Table, Value};
@@ -115,8 +116,7 @@ fn is_skewed(reports: &[ActivityReport], bucket: BucketId) -> bool {
     for hot in reports.iter().flat_map(|report| &report.hot_keys).filter(|it| it.bucket == bucket) {
         *by_key.entry(&hot.key).or_default() += hot.reads + hot.writes;
     }
-    let mut counts = Vec::from_iter(by_key.into_values());
-    counts.sort_unstable();
+    let counts = by_key.into_values().sorted().collect_vec();
     counts.last().is_some_and(|most| most * 30 > total && *most > 3 * counts[counts.len() / 2])
 }
 

@@ -2,6 +2,8 @@
 
 use std::str::FromStr;
 
+use itertools::Itertools;
+
 use crate::Distribution;
 
 /// Parses a count: `5000`, `100k` or `1M`.
@@ -36,8 +38,8 @@ fn scaled<T: TryFrom<u64>>(text: &str, units: &[(&str, u64)]) -> Result<T, Strin
     let (digits, scale) = unit.unwrap_or((text, 1));
     let number = digits.parse::<u64>().ok().and_then(|number| number.checked_mul(scale));
     number.and_then(|number| T::try_from(number).ok()).ok_or_else(|| {
-        let units: Vec<&str> = units.iter().map(|(unit, _)| *unit).collect();
-        format!("expected an integer in range, with an optional suffix {}", units.join(" or "))
+        let units = units.iter().map(|(unit, _)| unit).join(" or ");
+        format!("expected an integer in range, with an optional suffix {units}")
     })
 }
 

@@ -19,6 +19,7 @@ use atoll_client::{
     bucket::{DEFAULT_BUCKET, Properties},
 };
 use atoll_ring::ConsistencyLevel::{Count, EachQuorum, LocalOne, LocalQuorum};
+use itertools::{Itertools, iproduct};
 use serde::{Deserialize, Serialize};
 
 use self::table::{SWEEP_SCHEMA, SweepReport, SweepRow, SweepSkipped, SweepWork};
@@ -105,7 +106,7 @@ pub async fn sweep(
         let serving = view.serving_datacenters().iter().filter_map(|id| view.datacenter_name(id));
         workload.from = if is_everywhere { serving.collect() } else { vec![client.datacenter()] };
     }
-    let (name, _, bucket) = own.find_or_create(&client, &workload, DEFAULT_BUCKET).await?;
+    let (name, bucket) = own.find_or_create(&client, &workload, DEFAULT_BUCKET).await?;
     workload.bucket = Some(name);
     let writers = workload.from.clone();
     let readers = or_default(&workload.read_from, writers.clone());
@@ -205,10 +206,9 @@ impl SweepSettings {
             };
             let reads = or_default(&self.r, reads);
             let writes = or_default(&self.w, writes);
-            let mut pairs: Vec<_> =
-                reads.iter().flat_map(|r| writes.iter().map(|w| (*r, *w))).collect();
-            let mut bounds: Vec<u32> =
-                self.max_staleness.iter().map(|it| it.as_millis() as u32).collect();
+            let mut pairs = iproduct!(reads, writes).collect_vec();
+            let mut bounds =
+                self.max_staleness.iter().map(|it| it.as_millis() as u32).collect_vec();
             if spans && !self.overload && self.r.is_empty() && self.w.is_empty() {
                 pairs = DATACENTER_LEVELS.into();
                 if bounds.is_empty() && self.workload.requests == Requests::GetPut {
@@ -227,7 +227,7 @@ impl SweepSettings {
                 Setting { strict, ..setting }
                     .counting_owners(Properties::default().owner_levels(&request))
             };
-            let mut settings: Vec<_> = pairs.into_iter().map(setting).collect();
+            let mut settings = pairs.into_iter().map(setting).collect_vec();
             for w in or_default(&self.w, vec![usual]) {
                 settings.extend(bounds.iter().map(|bound| subject.bounded(w, *bound)));
             }

@@ -87,7 +87,7 @@ pub async fn renew(testnet: &Testnet, launcher: &Launcher, nodes: &[TestnetNode]
         authority.renew(&certificate(node), None, credentials::VALIDITY).map_err(failed)?;
     }
     for node in nodes {
-        if let ProcessCondition::Running(_) = node.condition()? {
+        if node.is_running()? {
             probe
                 .until_ready(node, RELOAD_INTERVAL + RESPONSE_TIMEOUT)
                 .await

@@ -80,7 +80,7 @@ fn check_name(dir: &Path, name: &str) -> CliResult {
             let message = format!("--dir {} already contains testnet {}", dir.display(), spec.name);
             Err(CliError::refused(message).hint(format!("--name {}", spec.name)))
         }
-        Some(_) | None => Ok(()),
+        _ => Ok(()),
     }
 }
 

@@ -36,7 +36,7 @@ pub use fault::{FaultSpec, Injection, describe_faults};
 use selection::NodeSelectionArgs;
 
 /// Manage local test clusters.
-#[derive(Debug, Subcommand)]
+#[derive(Subcommand)]
 #[command(after_help = "\
 Examples:
   atoll testnet up --allow-faults            five nodes, replication factor 3, with fault injection
@@ -103,7 +103,7 @@ pub enum TestnetCommand {
 }
 
 /// Arguments of `testnet down`.
-#[derive(Args, Debug)]
+#[derive(Args)]
 pub struct DownArgs {
     /// Testnets to stop [default: the most recently started]
     #[arg(value_name = "NAME")]
@@ -122,12 +122,12 @@ pub struct DownArgs {
 #[derive(Args, Debug)]
 pub struct TestnetNameArg {
     /// Name of the testnet [default: $ATOLL_TESTNET, else the most recently started]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long)]
     name: Option<String>,
 }
 
 /// The processes to start, and how to start them.
-#[derive(Args, Debug)]
+#[derive(Args)]
 pub struct StartArgs {
     #[command(flatten)]
     nodes: NodeSelectionArgs,
@@ -137,7 +137,7 @@ pub struct StartArgs {
 }
 
 /// The executables and faults with which processes are started.
-#[derive(Args, Debug)]
+#[derive(Args)]
 struct LaunchArgs {
     /// Run the atolld or atoll in this directory, also in later starts [default: the directory
     /// that was last given for the node or gateway, else this build]

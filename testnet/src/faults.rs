@@ -126,8 +126,7 @@ pub(crate) fn not_allowed(testnet: &Testnet, node: NodeId) -> CliError {
 /// Returns the fault lists of the nodes, in the same order. Fails if any list cannot be read.
 pub async fn read(testnet: &Testnet, nodes: &[TestnetNode]) -> CliResult<Vec<NodeFaultList>> {
     let probe = NodeProbe::open(testnet)?;
-    let results = join_all(nodes.iter().map(|node| read_one(testnet, node, &probe))).await;
-    results.into_iter().collect()
+    join_all(nodes.iter().map(|node| read_one(testnet, node, &probe))).await.into_iter().collect()
 }
 
 /// Applies `edit` to the fault list of each node and returns the lists that changed. The testnet's

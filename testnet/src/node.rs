@@ -92,6 +92,11 @@ impl TestnetNode {
         self.process().exists()
     }
 
+    /// Returns true if the node has a process that is not paused.
+    pub fn is_running(&self) -> Result<bool, FileError> {
+        Ok(matches!(self.condition()?, ProcessCondition::Running(_)))
+    }
+
     /// Returns the node's PID file.
     pub(crate) fn process(&self) -> PidFile {
         PidFile::new(self.id, &self.dir, self.config())

@@ -49,7 +49,6 @@ impl ProcessCondition {
 }
 
 /// The result of stopping a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopOutcome {
     /// No process was running.
     NotRunning,

@@ -58,7 +58,7 @@ impl TrackedProcess {
                 'T' | 't' => ProcessState::Paused,
                 _ => ProcessState::Running,
             },
-            Some(_) | None => ProcessState::Gone,
+            _ => ProcessState::Gone,
         }
     }
 
@@ -137,8 +137,8 @@ impl ProcessInfo {
     fn from_ps(line: &str) -> Option<ProcessInfo> {
         let mut fields = line.split_ascii_whitespace();
         let state = fields.next()?.chars().next()?;
-        let started: Vec<&str> = fields.by_ref().take(5).collect();
-        let command: Vec<&str> = fields.collect();
+        let started = fields.by_ref().take(5).collect_vec();
+        let command = fields.collect_vec();
         (started.len() == 5).then(|| ProcessInfo {
             started: started.join(" "),
             state,

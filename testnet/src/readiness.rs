@@ -8,8 +8,7 @@ use itertools::Itertools;
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    convergence::pending_work, pid_file::ProcessCondition, probe::NodeProbe,
-    status::STATUS_TIMEOUT, testnet::Testnet,
+    convergence::pending_work, probe::NodeProbe, status::STATUS_TIMEOUT, testnet::Testnet,
 };
 
 /// The default time to wait for convergence. A node that has lost data needs at least a minute.
@@ -22,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn wait_for_convergence(testnet: &Testnet, limit: Duration) -> CliResult {
     let started_at = Instant::now();
     for node in testnet.nodes() {
-        if !matches!(node.condition()?, ProcessCondition::Running(_)) {
+        if !node.is_running()? {
             return Err(not_converged(format!("{} is not running", node.id)));
         }
     }
@@ -48,9 +47,9 @@ pub(crate) async fn find_problem(
 ) -> CliResult<Option<String>> {
     let probe = NodeProbe::open(testnet)?;
     for node in testnet.nodes() {
-        let ProcessCondition::Running(_) = node.condition()? else {
+        if !node.is_running()? {
             return Ok(Some(format!("{} is not running", node.id)));
-        };
+        }
         let problem = match probe.query_status(&node, STATUS_TIMEOUT).await {
             Err(reason) => Some(reason),
             Ok(status) => node_problem(&status, quiet_for),

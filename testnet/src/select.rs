@@ -160,12 +160,11 @@ impl NodeSelection {
         testnet: &Testnet,
         owners: &BTreeMap<String, Vec<NodeId>>,
     ) -> CliResult<Vec<TestnetNode>> {
-        let all = testnet.nodes();
+        let mut nodes = testnet.nodes();
         let mut matched = Vec::new();
         for selector in &self.selectors {
-            matched.extend(selector.nodes(testnet, &all, owners)?);
+            matched.extend(selector.nodes(testnet, &nodes, owners)?);
         }
-        let mut nodes = all;
         nodes.retain(|node| self.selectors.is_empty() || matched.contains(&node.id));
         match self.random {
             None => Ok(nodes),

@@ -92,7 +92,7 @@ pub struct SpecOverrides {
     pub executables: Option<Executables>,
 
     /// Name of the testnet [default: $ATOLL_TESTNET, else dev]
-    #[arg(long, value_name = "NAME")]
+    #[arg(long)]
     pub name: Option<String>,
 
     /// Directory of the testnet [default: under $ATOLL_HOME]
@@ -371,8 +371,7 @@ impl TestnetSpec {
     /// # Errors
     /// The placement planner rejects the settings.
     pub(crate) fn view(&self) -> Result<(View, Vec<PlacementWarning>), ViewError> {
-        let cluster = self.cluster;
-        let partitions = self.partitions;
+        let TestnetSpec { cluster, partitions, .. } = *self;
         let members = self.members();
         let copied = self.layout.as_ref().map(|layout| layout.replicas.clone());
         match copied.or(self.datacenters.as_ref().map(|sizes| sizes.replicas(self.replicas))) {

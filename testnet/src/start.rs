@@ -246,7 +246,7 @@ impl StartingNode {
             Some(2) => Exit::Refused,
             Some(10) => Exit::StorageFailed,
             Some(12) => return Ok(WaitOutcome::Removed(node.id)),
-            Some(_) | None => Exit::Other,
+            _ => Exit::Other,
         };
         let message = format!("{} did not become ready: it {}", node.id, describe_exit(status));
         Err(CliError::new(exit, with_log(message, node, self.log_from)))
@@ -268,7 +268,7 @@ pub(crate) async fn start_all(
     let mut waits = JoinSet::new();
     let mut changed = 0;
     let mut removed = BTreeSet::new();
-    let wanted: Vec<NodeId> = nodes.iter().map(|node| node.id).collect();
+    let wanted = nodes.iter().map(|node| node.id).collect_vec();
     for node in nodes {
         if let ProcessCondition::Paused(_) = node.condition()? {
             node.process().signal(Signal::CONT)?;
@@ -306,7 +306,7 @@ pub(crate) async fn start_all(
         if wanted.iter().all(|node| gone.contains(node)) {
             let message = format!(
                 "{} {} no longer in the ring and cannot rejoin with the same node ID",
-                atoll_cli::terminal::output::list(&wanted),
+                wanted.iter().join(", "),
                 if wanted.len() == 1 { "is" } else { "are" }
             );
             return Err(CliError::new(Exit::Removed, message).hint("atoll testnet add"));
@@ -315,7 +315,7 @@ pub(crate) async fn start_all(
     // Wait even if all were running: `spawn_missing` may have just started them.
     let mut running = Vec::new();
     for node in testnet.nodes() {
-        if matches!(node.condition()?, ProcessCondition::Running(_)) {
+        if node.is_running()? {
             running.push(node);
         }
     }
@@ -405,10 +405,9 @@ fn with_log(mut message: String, node: &TestnetNode, from: u64) -> String {
         message.push_str("\n  its log is empty");
     }
     message.extend(lines.iter().map(|line| format!("\n  | {line}")));
-    let log = node.log();
     format!(
         "{message}\n  its log: {}\n  all nodes started by this command were stopped",
-        log.display()
+        node.log().display()
     )
 }
 

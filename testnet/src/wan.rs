@@ -9,6 +9,7 @@ use std::{fmt, path::PathBuf, str::FromStr};
 use atoll_cli::terminal::output::list;
 use atoll_ring::{Datacenter, Replicas};
 use atoll_wire::faults::{SimulatedWan, WanLink, WanNode};
+use derive_more::Display;
 use itertools::{Itertools, iproduct};
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +27,8 @@ pub(crate) const FILE: &str = "wan.toml";
 const RTT_MS_MAX: u32 = 1000;
 
 /// The number of nodes in each datacenter, written as `eu=3,us=3`. Node IDs follow this order.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{}", _0.iter().map(|(name, nodes)| format!("{name}={nodes}")).join(","))]
 #[serde(try_from = "String", into = "String")]
 pub struct DatacenterSizes(pub(crate) Vec<(Datacenter, u32)>);
 
@@ -79,13 +81,6 @@ impl FromStr for DatacenterSizes {
             sizes.push((name, nodes.ok_or_else(invalid)?));
         }
         Ok(DatacenterSizes(sizes))
-    }
-}
-
-impl fmt::Display for DatacenterSizes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let parts = self.0.iter().map(|(name, nodes)| format!("{name}={nodes}")).join(",");
-        f.pad(&parts)
     }
 }
 

@@ -1,16 +1,15 @@
 //! Limits on the metrics of a run: changes such as `p99>+5%`, and values such as `p99>20ms`.
 
-use std::{
-    fmt::{self, Display, Formatter},
-    str::FromStr,
-    time::Duration,
-};
+use std::{str::FromStr, time::Duration};
+
+use derive_more::Display;
 
 use super::{Diff, METRICS, MetricComparison, Unit, Verdict};
 use crate::{BenchReport, ProbeDelayStats, format, summary::fresh};
 
 /// A condition under which a run fails.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, Display)]
+#[display("{text}")]
 pub struct Limit {
     text: String,
     subject: Subject,
@@ -171,10 +170,4 @@ fn parse(text: &str) -> Option<Limit> {
         _ => return None,
     };
     Some(Limit { text: text.into(), subject, is_maximum, amount })
-}
-
-impl Display for Limit {
-    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        out.write_str(&self.text)
-    }
 }

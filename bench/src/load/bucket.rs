@@ -22,10 +22,8 @@ use futures_util::future::join_all;
 use crate::{BenchError, Requests, RunSettings, SettingsError};
 
 /// The properties of a bucket that the load generator needs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct BenchBucket {
-    /// The ID, which determines the placement of keys.
-    pub id: BucketId,
     /// The owners that store it.
     pub replication: Replication,
     /// True for a strong bucket.
@@ -69,14 +67,14 @@ impl OwnBuckets {
         Ok(name)
     }
 
-    /// Returns the name, the ID and the definition of the bucket that a run names, or else of a new
-    /// one like `template`. A run that writes nothing reads `default` itself.
+    /// Returns the name and the definition of the bucket that a run names, or else of a new one
+    /// like `template`. A run that writes nothing reads `default` itself.
     pub async fn find_or_create(
         &mut self,
         client: &Client,
         run: &RunSettings,
         template: &str,
-    ) -> Result<(String, BucketId, Definition), BenchError> {
+    ) -> Result<(String, Definition), BenchError> {
         let find = async |name: &str| client.bucket_named(name).await.map_err(BenchError::NoBucket);
         let name = match &run.bucket {
             Some(name) => name.clone(),
@@ -89,8 +87,8 @@ impl OwnBuckets {
             }
             None => self.create(client, &find(template).await?.1, run).await?,
         };
-        let (id, definition) = find(&name).await?;
-        Ok((name, id, definition))
+        let (_, definition) = find(&name).await?;
+        Ok((name, definition))
     }
 
     /// Gives up the responsibility for a bucket, whose data is needed later.
@@ -130,12 +128,6 @@ async fn change_everywhere(
 }
 
 impl BenchBucket {
-    /// Extracts the properties of a bucket.
-    pub fn new(id: BucketId, definition: &Definition, view: &View) -> BenchBucket {
-        let is_strong = definition.kind == Kind::Strong;
-        BenchBucket { id, replication: definition.replication(view), is_strong }
-    }
-
     /// Looks up or creates the buckets of a run, and returns that of its load with the effective
     /// settings.
     ///
@@ -147,7 +139,7 @@ impl BenchBucket {
         own: &mut OwnBuckets,
         template: &str,
     ) -> Result<(BenchBucket, RunSettings), BenchError> {
-        let (name, id, definition) = own.find_or_create(client, run, template).await?;
+        let (name, definition) = own.find_or_create(client, run, template).await?;
         let mut run = run.for_bucket(&definition, &client.view(), client.datacenter())?;
         let needs_bucket = !run.is_without_load() || run.bucket.is_some();
         if let Some(probing) = run.probing.as_mut().filter(|probing| probing.bucket.is_none()) {
@@ -162,10 +154,9 @@ impl BenchBucket {
         if let Some(probing) = &mut run.probing {
             probing.bucket.get_or_insert(name.clone());
         }
-        Ok((
-            BenchBucket::new(id, &definition, &client.view()),
-            RunSettings { bucket: Some(name), ..run },
-        ))
+        let replication = definition.replication(&client.view());
+        let is_strong = definition.kind == Kind::Strong;
+        Ok((BenchBucket { replication, is_strong }, RunSettings { bucket: Some(name), ..run }))
     }
 }
 
@@ -181,7 +172,7 @@ fn default_bounded_level(
     let request = strict(&bucket.properties.fill(&request, view.replica_count(replication)));
     match Quorum::resolve(&request, view, replication) {
         Ok(quorum) if !overlaps(&quorum, &quorum) => ConsistencyLevel::All,
-        Ok(_) | Err(_) => ConsistencyLevel::EachQuorum,
+        _ => ConsistencyLevel::EachQuorum,
     }
 }
 

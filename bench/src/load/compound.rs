@@ -49,7 +49,7 @@ impl LoadWorker {
                 let read_token = context.as_ref().map(|context| &context.token);
                 let ticket = match own {
                     Some(own) if !covers(read_token, &own.token) => ticket.as_sibling(),
-                    Some(_) | None => ticket,
+                    _ => ticket,
                 };
                 let timing = Timing { scheduled: None, ..timing };
                 self.write(session, key, value, WriteContext::Read(context), ticket, timing).await

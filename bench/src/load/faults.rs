@@ -8,6 +8,7 @@ use std::{cell::RefCell, future::pending, time::Duration};
 
 use atoll_workload::record::HistoryWriter;
 use futures_util::future::LocalBoxFuture;
+use itertools::Itertools;
 use tokio::time::{Instant, sleep_until};
 
 use crate::{FaultBand, SettingsError, report::round};
@@ -112,9 +113,7 @@ fn transitions(plan: &[ScheduledFault]) -> Vec<(Duration, FaultEdge, usize)> {
         let end = fault.duration.map(|duration| (fault.at + duration, FaultEdge::End, index));
         [Some((fault.at, FaultEdge::Begin, index)), end]
     };
-    let mut transitions: Vec<_> = plan.iter().enumerate().flat_map(both).flatten().collect();
-    transitions.sort_unstable();
-    transitions
+    plan.iter().enumerate().flat_map(both).flatten().sorted().collect()
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use atoll_client::{
     Kind,
-    bucket::{BucketId, BucketName, Definition, Properties},
+    bucket::{BucketName, Definition, Properties},
 };
 use atoll_ring::{ClusterId, Member, MemberState, NodeId, Partitions, Replication, View};
 
@@ -26,8 +26,7 @@ pub(crate) fn view(datacenters: &[&str]) -> View {
 
 /// Returns the default bucket of such a view.
 pub(crate) fn default_bucket() -> BenchBucket {
-    let (id, replication) = (BucketId::default_bucket(3), Replication::everywhere(3));
-    BenchBucket { id, replication, is_strong: false }
+    BenchBucket { replication: Replication::everywhere(3), is_strong: false }
 }
 
 /// Returns the definition of a register bucket with three replicas.

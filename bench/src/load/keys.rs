@@ -50,7 +50,7 @@ impl KeyChooser {
             Distribution::Zipf => self.zipf.draw(rng),
             Distribution::Scrambled => match u32::try_from(self.zipf.draw_wide(rng)) {
                 Ok(rank) if rank < self.count => rank,
-                Ok(_) | Err(_) => rng.random_range(0..self.count),
+                _ => rng.random_range(0..self.count),
             },
             Distribution::Latest => self.count - 1 - self.zipf.draw(rng),
             Distribution::Hotspot { ops_percent, keys_percent } => {

@@ -12,6 +12,7 @@ use atoll_check::ValueCodec;
 use atoll_client::{Kind, QuorumRequest, bucket::Layout};
 use atoll_ring::{Datacenter, Quorum, QuorumError};
 use atoll_wire::limits::{TIMEOUT_MS_MAX, VALUE_BYTES_MAX};
+use derive_more::Display;
 use serde::{Deserialize, Serialize};
 
 use crate::{
@@ -120,19 +121,15 @@ pub struct BucketShape {
 }
 
 /// One of several processes that run a load together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+///
+/// The display numbers the parts from 1, so that part 0 is the last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Display)]
+#[display("{}/{count}", if *index == 0 { count } else { index })]
 pub struct Part {
     /// The number of this process, from 0.
     pub index: u32,
     /// The number of processes.
     pub count: u32,
-}
-
-impl std::fmt::Display for Part {
-    /// Numbers the parts from 1, so that part 0 is the last.
-    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(out, "{}/{}", if self.index == 0 { self.count } else { self.index }, self.count)
-    }
 }
 
 /// The pacing of operations.

@@ -13,7 +13,7 @@ use atoll_ring::{Datacenter, Quorum, QuorumError};
 use crate::{RunSettings, load::bucket::BenchBucket};
 
 /// The sites of a run. A cluster with one datacenter has one.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Sites {
     pub all: Vec<Site>,
     /// The indexes of the sites that write. Not empty.
@@ -34,7 +34,7 @@ pub(crate) struct Site {
 impl Sites {
     /// Connects the clients of each site.
     pub async fn connect(run: &RunSettings, profile: &Profile) -> Result<Sites, ConnectError> {
-        let mut sites = Sites { all: Vec::new(), writers: Vec::new(), readers: Vec::new() };
+        let mut sites = Sites::default();
         if run.from.is_empty() {
             sites.all.push(Site::connect(run.connections, profile).await?);
             sites.writers.push(0);

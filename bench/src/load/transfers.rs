@@ -9,6 +9,7 @@ use std::{ops::Range, time::Duration};
 
 use atoll_client::{Options, ReadValue, RequestError, WriteEffect};
 use bytes::Bytes;
+use itertools::Itertools;
 use rand::{RngExt as _, rngs::SmallRng, seq::SliceRandom as _};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -62,7 +63,7 @@ pub(crate) struct Transfer {
 impl Transfer {
     /// Draws a transfer between `count` accounts of the group that contains `account`.
     pub fn draw(account: u32, count: u8, rng: &mut SmallRng) -> Transfer {
-        let mut accounts: Vec<u32> = group_of(account).collect();
+        let mut accounts = group_of(account).collect_vec();
         accounts.shuffle(rng);
         accounts.truncate(count.into());
         Transfer { accounts, amount: rng.random_range(1..10) }
@@ -158,7 +159,7 @@ async fn total_with_retries(load: &LoadState, keys: Range<u32>) -> Result<i64, B
 /// Returns the sum of the keys' values in one snapshot.
 async fn total(load: &LoadState, keys: Range<u32>, options: &Options) -> Result<i64, RequestError> {
     let client = load.client(keys.start / GROUP);
-    let names: Vec<Bytes> = keys.map(|key| key_name(load, key)).collect();
+    let names = keys.map(|key| key_name(load, key)).collect_vec();
     let replies = client.snapshot(&names, options).await?;
     let values = replies.iter().filter_map(|reply| match &reply.value {
         ReadValue::Strong { value: Some(value), .. } => {

@@ -52,8 +52,9 @@ fn draw(rows: &[Assessment], best: Option<&Assessment>, layout: ChartLayout) -> 
             name += if is_wide { " (recommended)" } else { "" };
         }
         drawing.text(class, (4.0, baseline), TextAnchor::Start, &name);
-        let fresh = row.behavior.fresh_immediately.map(|share| whole_percent(share) + " fresh");
-        drawing.text(class, (width - 4.0, baseline), TextAnchor::End, &fresh.unwrap_or_default());
+        let fresh =
+            row.behavior.fresh_immediately.map_or_default(|share| whole_percent(share) + " fresh");
+        drawing.text(class, (width - 4.0, baseline), TextAnchor::End, &fresh);
         for (series, times, y) in
             [(READS, row.behavior.read, 23.0), (WRITES, row.behavior.write, 11.0)]
         {

@@ -6,9 +6,10 @@
 
 use atoll_output::chart::{
     axis::{Axis, AxisScale},
-    drawing::{SvgDrawing, SvgPoint, TextAnchor},
+    drawing::{SvgDrawing, TextAnchor},
     figure::{ChartLayout, PageFigure, READS, WRITES, horizontal_grid},
 };
+use itertools::Itertools;
 
 use crate::{
     BenchReport, TimelineRow,
@@ -75,7 +76,7 @@ pub fn figure(report: &BenchReport) -> Option<PageFigure> {
         ),
     };
     let rows = report.spans(1);
-    let flat: Vec<&str> = PANELS.iter().filter(|it| it.is_flat(&rows)).map(|it| it.title).collect();
+    let flat = PANELS.iter().filter(|it| it.is_flat(&rows)).map(|it| it.title).collect_vec();
     if flat.len() == PANELS.len() {
         return None; // probes have their own chart
     }
@@ -105,7 +106,7 @@ fn draw(report: &BenchReport, layout: ChartLayout) -> SvgDrawing {
     let gap = 30.0;
     let top = 30.0;
     let rows = report.spans(1);
-    let panels: Vec<&Panel> = PANELS.iter().filter(|panel| !panel.is_flat(&rows)).collect();
+    let panels = PANELS.iter().filter(|panel| !panel.is_flat(&rows)).collect_vec();
     let bottom = top + (panel_height + gap) * panels.len() as f64 - gap;
     let mut drawing = SvgDrawing::new(width, bottom + 30.0);
     let x = Axis::new(AxisScale::Linear, (0.0, report.seconds.max(1.0)), (left, right));
@@ -162,9 +163,9 @@ impl Panel {
             let pieces =
                 spans.chunk_by(|span, next| value(span).is_some() == value(next).is_some());
             for piece in pieces.filter(|piece| value(&piece[0]).is_some()) {
-                let line: Vec<SvgPoint> = (piece.iter())
+                let line = (piece.iter())
                     .filter_map(|span| Some((middle(span), y.at(value(span)?))))
-                    .collect();
+                    .collect_vec();
                 if rows.len() > spans.len() {
                     let edge = |start: f64, extreme: fn(f64, f64) -> f64| {
                         Vec::from_iter(piece.iter().map(|span| {

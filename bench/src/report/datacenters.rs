@@ -149,15 +149,17 @@ impl WanTraffic {
 
 impl BoundedReads {
     pub(crate) fn new(bound: Duration, stats: &BoundedStats) -> BoundedReads {
+        let BoundedStats { reads, from_one_replica, checked, too_stale, older_than_proven, .. } =
+            *stats;
         BoundedReads {
             bound_ms: bound.as_millis() as f64,
-            reads: stats.reads,
-            from_one_replica: stats.from_one_replica,
-            one_replica_share: rounded_share(stats.from_one_replica, stats.reads),
+            reads,
+            from_one_replica,
+            one_replica_share: rounded_share(from_one_replica, reads),
             proven_age_ms: Latency::from_histogram(&stats.proven_age),
-            checked: stats.checked,
-            too_stale: stats.too_stale,
-            older_than_proven: stats.older_than_proven,
+            checked,
+            too_stale,
+            older_than_proven,
         }
     }
 

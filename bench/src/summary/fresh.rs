@@ -1,5 +1,7 @@
 //! The freshness of a run: the points of its chart, and the same as a table.
 
+use itertools::Itertools;
+
 use super::SummaryTable;
 use crate::{
     BenchReport, FreshAfter, ProbeDelayStats,
@@ -20,7 +22,7 @@ pub(crate) fn points(report: &BenchReport) -> (Vec<ProbeDelayStats>, Vec<f64>) {
         points.retain(|point| point.reads >= READS_MIN);
         return (points, Vec::new());
     };
-    let points: Vec<_> = probes.after.iter().copied().filter(|point| point.reads > 0).collect();
+    let points = probes.after.iter().copied().filter(|point| point.reads > 0).collect_vec();
     let predictions = report.prediction.iter().flat_map(|prediction| &prediction.after);
     let predicted = predictions
         .filter(|it| points.iter().any(|point| point.t_us == it.t_us))
@@ -48,7 +50,7 @@ pub(super) fn table(report: &BenchReport) -> Option<SummaryTable> {
         ]
     };
     let numbered = listed.iter().enumerate();
-    let mut rows: Vec<_> = numbered.map(|(index, it)| row(index, time(it.t_us), it)).collect();
+    let mut rows = numbered.map(|(index, it)| row(index, time(it.t_us), it)).collect_vec();
     if let Some(first) = later.first() {
         let reads = later.iter().map(|point| point.reads).sum();
         let all = ProbeDelayStats::new(first.t_us, first.sent_us, reads, reads);

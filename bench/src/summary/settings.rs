@@ -1,10 +1,11 @@
 //! Describes the cluster and the load of a run.
 
 use atoll_ring::Datacenter;
+use itertools::Itertools;
 
 use crate::{
     Arrivals, BenchReport, Configuration, Distribution, MachineInfo, Workload,
-    format::{counted, grouped, strings},
+    format::{counted, grouped},
     load::typed::MULTI_GET_KEYS,
     report::round,
 };
@@ -38,8 +39,9 @@ pub(super) fn describe_load(report: &BenchReport) -> Vec<String> {
     lines.extend(report.part.map(|part| format!("part {part} of a load")));
     lines.extend(locations(&run.from, &run.read_from));
     let probes = report.probes.as_ref().filter(|_| run.load != "probes");
-    let probes = probes.map(|probes| format!("; also {} probes", grouped(probes.writes)));
-    lines.push(load_type(run) + &probes.unwrap_or_default());
+    let probes =
+        probes.map_or_default(|probes| format!("; also {} probes", grouped(probes.writes)));
+    lines.push(load_type(run) + &probes);
     lines.push(format!(
         "{:.1} s after {} s of warm-up, seed {}; {}",
         report.seconds,
@@ -52,7 +54,7 @@ pub(super) fn describe_load(report: &BenchReport) -> Vec<String> {
 
 /// Describes where the sessions write and read. Returns `None` with one datacenter.
 pub(super) fn locations(from: &[Datacenter], read_from: &[Datacenter]) -> Option<String> {
-    let list = |names: &[Datacenter]| strings(names).join(", ");
+    let list = |names: &[Datacenter]| names.iter().join(", ");
     (!from.is_empty()).then(|| match read_from {
         [] => format!("clients in {}", list(from)),
         readers => format!("writes from {}, reads from {}", list(from), list(readers)),
@@ -61,11 +63,12 @@ pub(super) fn locations(from: &[Datacenter], read_from: &[Datacenter]) -> Option
 
 /// Describes the operations, keys and values. Probes use their own keys.
 fn workload(run: &Configuration) -> String {
-    let largest = run.value_bytes_max.map(|bytes| format!(" to {}", grouped(bytes as u64)));
+    let largest =
+        run.value_bytes_max.map_or_default(|bytes| format!(" to {}", grouped(bytes as u64)));
     let bytes = match run.workload {
         Some(Workload::Counter | Workload::Set | Workload::Transfers) => String::new(),
         _ => {
-            format!(" of {}{} bytes", grouped(run.value_bytes as u64), largest.unwrap_or_default())
+            format!(" of {}{largest} bytes", grouped(run.value_bytes as u64))
         }
     };
     if run.load == "probes" {
@@ -116,8 +119,8 @@ fn mix(run: &Configuration) -> String {
     let parts = parts
         .into_iter()
         .filter(|(share, _)| *share > 0.000_01)
-        .map(|(share, label)| format!("{} % {label}", round(share * 100.0, 2)));
-    let parts = strings(parts).join(", ");
+        .map(|(share, label)| format!("{} % {label}", round(share * 100.0, 2)))
+        .join(", ");
     match run.workload {
         Some(Workload::Counter) => "counter increments".into(),
         Some(Workload::Set) => "set additions".into(),
@@ -153,5 +156,5 @@ fn machine(machine: &MachineInfo) -> String {
         machine.memory_bytes.map(|bytes| format!("{:.0} GiB", bytes as f64 / f64::from(1 << 30))),
         Some(format!("{} {}", machine.os, machine.arch)),
     ];
-    strings(parts.iter().flatten()).join(", ")
+    parts.iter().flatten().join(", ")
 }

@@ -30,7 +30,7 @@ pub mod workload;
 pub use timed_faults::active_faults;
 
 /// Measure throughput, latency and stale reads.
-#[derive(Debug, Subcommand)]
+#[derive(Subcommand)]
 pub enum BenchCommand {
     /// Run a workload on the cluster, a gateway or another store, or compare several
     #[command(after_help = run::HELP)]

@@ -63,7 +63,7 @@ fn parse_percentage(text: &str) -> Result<f64, &'static str> {
             Err("expected a percentage, not a fraction, e.g. 99%")
         }
         Ok(percent) if percent > 0.0 && percent <= 100.0 => Ok((percent * 1e7).round() / 1e9),
-        Ok(_) | Err(_) => Err("expected a percentage above 0 and up to 100, e.g. 99.9%"),
+        _ => Err("expected a percentage above 0 and up to 100, e.g. 99.9%"),
     }
 }
 

@@ -14,7 +14,7 @@ use atoll_cli::{
     Cli, Context, Report,
     admin::cluster::restore::RestoreArgs,
     exit, program, request,
-    terminal::{failure, output, receipt, shell, stdio},
+    terminal::{output, receipt, shell, stdio},
 };
 use atoll_testnet::commands::{self as testnet, TestnetCommand};
 use clap::{Args as _, Subcommand};

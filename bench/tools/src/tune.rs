@@ -16,7 +16,6 @@ use crate::{
     Context,
     bench::{active_faults, check_dropped, print, to_cli_error, workload::read_file},
     exit::{CliError, CliResult, Exit},
-    failure::read_error,
     goals::GoalArgs,
     output::{self, OutputFormat},
     request, stdio,
@@ -113,7 +112,7 @@ pub struct TuneArgs {
 #[group(conflicts_with_all = ["apply", "verify"])]
 struct WhatIfArgs {
     /// Predict for this number of replicas in each datacenter
-    #[arg(short, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+    #[arg(short, value_parser = clap::value_parser!(u8).range(1..=16))]
     n: Option<u8>,
 
     /// Predict for this round-trip time between the datacenters, or between the nodes of the only
@@ -131,7 +130,7 @@ impl TuneArgs {
     async fn goals(&self, bucket: &str, cx: &Context) -> CliResult<Goals> {
         if self.goals == GoalArgs::default() && self.during.is_none() && self.slow_by.is_none() {
             let found = cx.connect().await?.bucket_named(bucket).await;
-            if let Some(stored) = found.map_err(read_error)?.1.properties.goals {
+            if let Some(stored) = found?.1.properties.goals {
                 return Ok(stored);
             }
         }
@@ -211,15 +210,15 @@ async fn finish(mut report: TuneReport, applies: bool, lists_all: bool, cx: &Con
 /// not have yet.
 async fn apply(report: &mut TuneReport, best: Setting, cx: &Context) -> CliResult {
     let client = cx.connect().await?;
-    let (id, _) = client.bucket_named(&report.bucket).await.map_err(read_error)?;
+    let (id, _) = client.bucket_named(&report.bucket).await?;
     let options = Options { timeout: Some(Duration::from_secs(5)), ..Options::default() };
     if best != report.current {
-        client.alter_bucket(id, best.update(), &options).await.map_err(read_error)?;
+        client.alter_bucket(id, best.update(), &options).await?;
         report.applied = true;
     }
     let mut update = PropertyUpdate::default();
     update.set.goals = Some(report.advice.goals);
-    client.alter_bucket(id, update, &options).await.map_err(read_error)?;
+    client.alter_bucket(id, update, &options).await?;
     report.goals_stored = true;
     Ok(())
 }

@@ -306,14 +306,15 @@ pub struct PropertyFlags {
 
 impl PropertyFlags {
     fn properties(&self) -> Properties {
+        let PropertyFlags { r, w, pr, pw, dw, sloppy, strict, repair, .. } = *self;
         Properties {
-            r: self.r,
-            w: self.w,
-            pr: self.pr,
-            pw: self.pw,
-            dw: self.dw,
-            sloppy: (self.sloppy || self.strict).then_some(self.sloppy),
-            repair: self.repair,
+            r,
+            w,
+            pr,
+            pw,
+            dw,
+            sloppy: (sloppy || strict).then_some(sloppy),
+            repair,
             timeout_ms: self.timeout.map(millis_u32),
             max_staleness_ms: self.max_staleness.map(millis_u32),
             ttl_ms: self.ttl.map(millis_u64),
@@ -502,11 +503,11 @@ fn format_properties(properties: &BTreeMap<&'static str, String>) -> String {
 /// Formats the kind and the layout, e.g. `lww, sorted, index value`.
 fn format_kind(bucket: &BucketDocument) -> String {
     let sorted = if bucket.sorted && bucket.kind != Kind::Set.as_str() { ", sorted" } else { "" };
-    let index = bucket.index.as_ref().map(|index| format!(", index {index}"));
+    let index = bucket.index.as_ref().map_or_default(|index| format!(", index {index}"));
     let feed = if bucket.feed { ", feed" } else { "" };
     let names = bucket.indexes.keys().join(" ");
     let indexes = if names.is_empty() { names } else { format!(", indexes {names}") };
-    format!("{}{sorted}{}{feed}{indexes}", bucket.kind, index.unwrap_or_default())
+    format!("{}{sorted}{index}{feed}{indexes}", bucket.kind)
 }
 
 /// The number of buckets whose indexes a list queries at a time.
@@ -526,8 +527,9 @@ async fn list(client: &Client, all: bool, format: OutputFormat) -> CliResult<Rep
         _ if bucket.incomplete => "incomplete restore".into(),
         Some(altering) => altering.to_string(),
         None if bucket.conflict => "conflict".into(),
-        None => builds::summary(&bucket.builds)
-            .unwrap_or_else(|| Vec::from_iter(bucket.describe_left_out()).join("; ")),
+        None => {
+            builds::summary(&bucket.builds).unwrap_or_else(|| bucket.describe_left_out().join("; "))
+        }
     };
     // Plain output has the column at the end, so that the others keep their positions.
     let has_pinned = buckets.iter().any(|bucket| !bucket.datacenters.is_empty());
@@ -564,8 +566,8 @@ async fn show(client: &Client, name: &str) -> CliResult<Report> {
     bucket.set_builds(&client.index_builds(REQUEST_TIMEOUT / 5).await);
     bucket.fetch_left_out(client, REQUEST_TIMEOUT / 5).await;
     let others = registry.live_entries(&bucket.name).into_iter().filter(|(other, _)| *other != id);
-    let others: Vec<String> =
-        others.map(|(other, entry)| buckets::qualified_name(&registry, other, entry)).collect();
+    let others =
+        others.map(|(other, entry)| buckets::qualified_name(&registry, other, entry)).collect_vec();
     let mut nodes = BTreeMap::new();
     for member in client.view().members() {
         let description = match client.buckets_of(member.id, REQUEST_TIMEOUT / 5).await {

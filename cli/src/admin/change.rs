@@ -71,7 +71,7 @@ pub fn responding(statuses: &[MemberStatus]) -> impl Iterator<Item = (NodeId, &N
 }
 
 /// The behavior if the ring changes between planning and committing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum StalePlanPolicy {
     /// Plan again, because the ring also changes automatically, e.g. when voters are replaced. If
     /// the user confirmed the plan, the new one must have the same moves.
@@ -106,7 +106,7 @@ pub async fn show_and_commit(
     let plan_fields = review.document();
     let document = object! {
         schema: "atoll.ring-change/v1",
-        cluster: view.cluster().to_string(),
+        cluster: view.cluster(),
         // the committed change
         change: &change,
         epoch: epoch.0,

@@ -21,6 +21,7 @@ use atoll_ring::{
 use atoll_wire::{Principal, Role};
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use futures_util::FutureExt as _;
+use itertools::Itertools;
 
 use crate::{
     CliError, CliResult, Context, Report,
@@ -353,7 +354,7 @@ impl std::str::FromStr for NodeArg {
                         .parse()
                         .map_err(|_| format!("weight={weight} is not a valid number"))?;
                 }
-                Some(_) | None => {
+                _ => {
                     let expected = "datacenter=NAME, zone=ZONE or weight=N";
                     return Err(format!("invalid option {part:?}: expected {expected}"));
                 }
@@ -460,7 +461,7 @@ fn init(args: InitArgs) -> CliResult<Report> {
         cluster: view.cluster(),
         directory: &dir,
         expires: &expires,
-        nodes: nodes.collect::<Vec<_>>(),
+        nodes: nodes.collect_vec(),
         users: initial_users(&cluster),
     };
     let id = view.cluster();

@@ -14,6 +14,7 @@ use atoll_client::{Client, ErrorCode, NodeId, PartitionRepair, View};
 use atoll_ring::Partition;
 use atoll_wire::millis_u64;
 use clap::{Args, Subcommand};
+use itertools::Itertools;
 use serde::Serialize;
 
 use crate::{
@@ -121,16 +122,15 @@ async fn status(
     format: OutputFormat,
 ) -> CliResult<Report> {
     let view = client.view();
-    let nodes: Vec<NodeId> = view.member_ids().collect();
-    let report = RepairSnapshot::fetch(client, &nodes).await?;
-    let documents: Vec<PartitionDocument> =
-        view.partitions().all().map(|partition| report.document(&view, partition)).collect();
+    let report = RepairSnapshot::fetch(client, &view.member_ids().collect_vec()).await?;
+    let documents =
+        view.partitions().all().map(|partition| report.document(&view, partition)).collect_vec();
     let lag = documents.iter().try_fold(0, |lag, entry| entry.agreed_ms_ago.map(|ms| ms.max(lag)));
     let sum = |extract: fn(&PartitionDocument) -> u64| documents.iter().map(extract).sum::<u64>();
     let keys = sum(|entry| entry.keys_repaired);
     let backlog = sum(|entry| entry.backlog);
     let unreachable = report.unreachable_messages();
-    let responding: Vec<NodeId> = report.by_node.keys().copied().collect();
+    let responding = report.by_node.keys().copied().collect_vec();
     let gc_warning = residual::gc_delay_warning(client, &responding).await;
     let document = object! {
         schema: "atoll.repair/v1",
@@ -178,7 +178,7 @@ async fn run_now(client: &Client, args: &RepairRunArgs) -> CliResult<Report> {
         let owners = view.owners(*partition).all();
         !owners.iter().any(|owner| before.unreachable.contains_key(owner))
     };
-    let comparable: Vec<Partition> = selected.iter().copied().filter(is_comparable).collect();
+    let comparable = selected.iter().copied().filter(is_comparable).collect_vec();
     let mut progress = ProgressLine::default();
     let (compared, repaired) = loop {
         let polled_at = started_at.elapsed();

@@ -8,6 +8,7 @@ use atoll_output::status::{BlockedPartitions, gc_warning};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::future::join_all;
+use itertools::Itertools;
 use serde::Serialize;
 
 use crate::{
@@ -163,7 +164,7 @@ impl DeletedDataStats {
 
 /// Returns a warning if garbage collection is blocked on any of these nodes.
 pub async fn gc_delay_warning(client: &Client, nodes: &[NodeId]) -> Option<String> {
-    gc_warning(&statuses(client, nodes).await.iter().collect::<Vec<_>>())
+    gc_warning(&statuses(client, nodes).await.iter().collect_vec())
 }
 
 async fn statuses(client: &Client, nodes: &[NodeId]) -> Vec<NodeStatus> {

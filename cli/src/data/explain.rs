@@ -5,7 +5,9 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use atoll_client::{Explanation, LatencySamples, NodeId, Options, ReplicaHealth, ReplicaInfo};
+use atoll_client::{
+    ExplainReply, Explanation, LatencySamples, NodeId, Options, ReplicaHealth, ReplicaInfo,
+};
 use atoll_output::{
     conditions::Forecast,
     explain::{apply_strong_quorum, document, ms, read_only_nodes, role, state, summary_lines},
@@ -72,17 +74,14 @@ pub struct ExplainArgs {
 pub async fn run(args: ExplainArgs, cx: &Context) -> CliResult<Report> {
     let quorum = args.quorum.request();
     Quorum::check(&quorum).map_err(CliError::refused)?;
-    let bucket = args.bucket;
-    let timeout = args.timeout;
-    let via = args.via;
+    let ExplainArgs { bucket, timeout, via, max_staleness, .. } = args;
     let mut options = Options {
-        bucket: Some(bucket.clone()),
         quorum,
         timeout: Some(timeout),
         via,
-        ..Options::default()
+        max_staleness,
+        ..Options::in_bucket(&bucket)
     };
-    (options.max_staleness, options.ignore_bucket_bound) = (args.max_staleness, false);
     let client = cx.connect_in(quorum.datacenter, None).await?;
     let is_strong = client.is_strong(&options).await?;
     if is_strong {
@@ -146,8 +145,7 @@ fn report(
             "\nPredicted for all keys of the bucket, with readers and writers in one datacenter:\n";
         summary += &output::render(OutputFormat::Table, &headings, &table.rows);
     }
-    let partition = details.partition;
-    let token = details.token;
+    let ExplainReply { partition, token, .. } = details;
     let epoch = explanation.epoch;
     let preface = format!(
         "`{key}` is in partition {partition} (token {token:016x}) at epoch {epoch}, according to {}",

@@ -19,8 +19,10 @@ use atoll_client::{
 use atoll_migrate::plain::{PlainFormat, PlainWriter};
 use atoll_output::key::{page_text, parse_page};
 use atoll_transport::volume;
+use atoll_wire::bucket::Layout;
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use itertools::Itertools;
 use tokio::sync::mpsc;
 
 use crate::{
@@ -173,14 +175,15 @@ pub async fn run(args: ExportArgs, cx: &Context) -> CliResult<Report> {
     let client = args.flags.connect(cx).await?;
     let bulk = args.flags.open(client, &args.bucket, ReadRepairMode::Async, Ttl::Forever).await?;
     let (id, definition) = bulk.bucket();
+    let Layout { sorted, index, indexes, feed } = definition.layout.clone();
     let header = ExportHeader {
         bucket: definition.name.to_string(),
         bucket_id: id.to_string(),
         kind: definition.kind,
-        sorted: definition.layout.sorted,
-        index: definition.layout.index.clone(),
-        indexes: definition.layout.indexes.clone(),
-        feed: definition.layout.feed,
+        sorted,
+        index,
+        indexes,
+        feed,
         datacenters: output::strings(definition.pin(&bulk.client().view()).names()),
         taken_ms: bulk.client().time().now_ms(),
     };
@@ -282,7 +285,7 @@ async fn read_batch(
         ListedItem::Key(key) => Some(key.clone()),
         ListedItem::PageEnd(..) => None,
     });
-    let mut reads = bulk.read(&keys.collect::<Vec<_>>()).await.into_iter();
+    let mut reads = bulk.read(&keys.collect_vec()).await.into_iter();
     let mut batch = EncodedBatch::default();
     let is_sorted = bulk.bucket().0.is_sorted();
     for item in items {
@@ -336,7 +339,7 @@ fn incomplete(error: CliError, output: &ExportOutput, position: &ExportPosition)
         (None, Some(page)) => format!("to export the rest, pass --after {}", page_text(page)),
         (None, None) => "then remove any partial file and repeat the command".to_owned(),
     };
-    let hint = error.hint.as_ref().map_or(next_step.clone(), |it| format!("{it}\n  {next_step}"));
+    let hint = error.hint.iter().chain([&next_step]).join("\n  ");
     error.and(format!("the export is incomplete after {} keys", position.keys)).hint(hint)
 }
 
@@ -393,7 +396,7 @@ impl ExportOutput {
     }
 
     /// Makes a regular file and its directory entry durable.
-    fn sync(&self) -> CliResult<()> {
+    fn sync(&self) -> CliResult {
         let sync = || {
             if !self.file.metadata()?.is_file() {
                 return Ok(());

@@ -104,7 +104,7 @@ async fn print_pages(
     cursor: Option<Bytes>,
     format: OutputFormat,
     progress: &ProgressBar,
-) -> CliResult<()> {
+) -> CliResult {
     let mut filter = args.key.as_ref().map_or_else(Filter::all, |key| Filter::key(key.as_bytes()));
     filter = filter.prefix(args.prefix.as_bytes()).skip_existing(args.from_now);
     if let Some((number, count)) = args.part {

@@ -1,5 +1,6 @@
 //! `atoll keys`: lists the keys of a bucket, page by page.
 
+use atoll_client::KeysPage;
 use atoll_output::{
     key,
     key::{page_text, parse_page},
@@ -113,10 +114,8 @@ pub async fn run(args: KeysArgs, cx: &Context) -> CliResult<Report> {
         let bucket = options.bucket.as_deref().unwrap_or(DEFAULT_BUCKET);
         return Ok(Report::new(&key::list(bucket, &args.prefix, &listed), "", ""));
     }
-    let partitions_done = listed.partitions_done;
-    let all = listed.partitions;
-    let scanned = listed.scanned;
-    let scan = format!("{partitions_done} of {all} partitions, {scanned} rows scanned");
+    let KeysPage { partitions_done, partitions, scanned, .. } = listed;
+    let scan = format!("{partitions_done} of {partitions} partitions, {scanned} rows scanned");
     let next = listed.next.iter().map(|next| format!("next page: --page {}", page_text(next)));
     Ok(Report::default().notes([scan].into_iter().chain(next).map(output::dim)))
 }

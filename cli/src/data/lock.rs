@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, sync::Arc, time::Duration};
 
-use atoll_client::{Client, LockError, LockRequest, LockStatus, Options};
+use atoll_client::{Client, LockError, LockHolder, LockRequest, LockStatus, Options};
 use clap::{Args, Subcommand};
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -272,8 +272,7 @@ async fn show(LockSelector { key, bucket }: LockSelector, cx: &Context) -> CliRe
         return Err(CliError::new(Exit::NotFound, format!("lock `{key}` is not held")));
     };
     let document = atoll_output::lock::state(&key, Some(&holder), remaining, Some(&waiters));
-    let name = &holder.name;
-    let token = holder.token;
+    let LockHolder { name, token, ttl, .. } = &holder;
     let mut summary = format!(
         "`{key}` is held by {name} with fencing token {token}; it expires in {} unless renewed",
         humantime::format_duration(remaining)
@@ -281,7 +280,7 @@ async fn show(LockSelector { key, bucket }: LockSelector, cx: &Context) -> CliRe
     if !waiters.is_empty() {
         summary += &format!("; waiting: {}", waiters.join(", "));
     }
-    let plain = format!("{name}\t{token}\t{}", holder.ttl.as_millis());
+    let plain = format!("{name}\t{token}\t{}", ttl.as_millis());
     Ok(Report::new(&document, plain, summary))
 }
 

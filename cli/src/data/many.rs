@@ -294,7 +294,7 @@ fn stdin_input<T: Send + 'static>(
     })
 }
 
-fn check_kind(kind: Kind, is_blind: bool) -> CliResult<()> {
+fn check_kind(kind: Kind, is_blind: bool) -> CliResult {
     match kind {
         Kind::Flag | Kind::Map => {
             Err(CliError::unchanged(format!("mput cannot write values of kind `{kind}`"))

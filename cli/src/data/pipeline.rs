@@ -102,7 +102,7 @@ impl<T: 'static, O: Send + 'static> Pipeline<T, O> {
     }
 
     /// Returns the error that ended the input, if any.
-    pub fn finish(self) -> CliResult<()> {
+    pub fn finish(self) -> CliResult {
         self.input_error.map_or(Ok(()), Err)
     }
 

@@ -195,7 +195,7 @@ fn print_rows(page: &RangePage, is_first: bool, format: OutputFormat) {
     if page.rows.iter().all(|row| row.value.is_none()) {
         return print!("{}", reading::terminated(page.rows.iter().map(sort_key)));
     }
-    let value = |row: &RowValue| row.value.as_ref().map(reading::single_line).unwrap_or_default();
+    let value = |row: &RowValue| row.value.as_ref().map_or_default(reading::single_line);
     let rows: Vec<_> = page.rows.iter().map(|row| vec![sort_key(row), value(row)]).collect();
     output::more_rows(format, &["SORT", "VALUE"], &rows, is_first);
 }

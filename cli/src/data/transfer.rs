@@ -136,7 +136,7 @@ impl TransferProgress {
     /// Shows the keys that this process has handled, and the completed share if it is known.
     pub fn update(&mut self, keys: u64, share: Option<f64>) {
         let rate = keys as f64 / self.seconds().max(0.001);
-        let share = share.map(|share| format!(", {:.0}% done", share * 100.0)).unwrap_or_default();
+        let share = share.map_or_default(|share| format!(", {:.0}% done", share * 100.0));
         let text = format!("{} {keys} {}, {rate:.0} per second{share}", self.verb, self.unit);
         match &self.bar {
             Some(bar) => bar.set_message(text),

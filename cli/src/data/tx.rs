@@ -8,6 +8,7 @@ use atoll_output::{
     options::{parse_fencing_token, parse_operation, parse_ttl},
 };
 use clap::{Args, Subcommand};
+use itertools::Itertools;
 use serde::Serialize;
 
 use crate::{
@@ -146,7 +147,7 @@ pub async fn run(args: TxArgs, cx: &Context) -> CliResult<Report> {
         bucket: bucket.as_ref().unwrap_or(&args.bucket).clone(),
         name: name.clone(),
     };
-    let keys: Vec<EntryName> = statements.iter().map(TxStatement::key).map(name).collect();
+    let keys = statements.iter().map(TxStatement::key).map(name).collect_vec();
     let client = cx.connect().await?;
     let options = Options {
         bucket: Some(args.bucket),
@@ -165,7 +166,7 @@ pub async fn run(args: TxArgs, cx: &Context) -> CliResult<Report> {
         }
     }
     let outcome = if reads > 0 {
-        let addresses: Vec<_> = keys.iter().map(EntryName::address).collect();
+        let addresses = keys.iter().map(EntryName::address).collect_vec();
         client
             .snapshot_across(&addresses, &options)
             .await
@@ -263,8 +264,7 @@ fn failure_report(
         ?effect: class.writes().then(|| error.effect().to_string()),
         ?entry: key::failed_entry(keys, index, error.revision()),
     };
-    Report::verbatim(&document, String::new(), String::new())
-        .failing(Some(receipt::failure(class, error)))
+    Report::default().with_document(&document).failing(Some(receipt::failure(class, error)))
 }
 
 impl TxStatement {

@@ -198,7 +198,7 @@ async fn execute(
     cluster: Option<&str>,
     key: &RowName,
     read_reply: &ReadReply,
-) -> CliResult<()> {
+) -> CliResult {
     let ReadValue::Strong { revision, value, .. } = &read_reply.value else { return Ok(()) };
     let mut job = supervisor.start(&["sh", "-c", command], |command| {
         command

@@ -37,7 +37,7 @@ fn format_clock(clock: &[ClockEntry], versions: &[Sibling]) -> Vec<String> {
             incarnation => format!("{} (incarnation {incarnation})", NodeId(actor.node)),
         };
         let numbered = (1..).zip(versions).filter(|(_, version)| version.dot.actor == *actor);
-        let numbers: Vec<u64> = numbered.map(|(number, _)| number).collect();
+        let numbers = numbered.map(|(number, _)| number).collect_vec();
         let note = match (versions.len(), numbers.len()) {
             (_, 0) => String::new(),
             (1, _) => "wrote the current value".into(),
@@ -46,7 +46,7 @@ fn format_clock(clock: &[ClockEntry], versions: &[Sibling]) -> Vec<String> {
         };
         [node, format_ranges(ranges), note]
     };
-    let rows: Vec<[String; 3]> = clock.iter().map(row).collect();
+    let rows = clock.iter().map(row).collect_vec();
     let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
     let node_width = width(0);
     let ranges_width = width(1);

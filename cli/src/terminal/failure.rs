@@ -142,12 +142,12 @@ fn replicas_with_outcome(receipt: Option<&Receipt>, outcome: ReplicaOutcome) -> 
 /// respond`. A replica that the coordinator considers down may be running behind a failed link.
 fn describe_failed_replicas(failure: &Failure) -> String {
     let Some(receipt) = failure.receipt.as_deref() else { return String::new() };
-    let down: Vec<u32> = receipt
+    let down = receipt
         .replicas
         .iter()
         .filter(|replica| replica.outcome == ReplicaOutcome::Down)
         .map(|replica| replica.node)
-        .collect();
+        .collect_vec();
     let unreachable = (!down.is_empty())
         .then(|| format!("{} cannot reach {}", NodeId(receipt.coordinator), names(&down)));
     let others = receipt.replicas.iter().filter_map(|replica| {

@@ -82,11 +82,9 @@ pub fn single_line(read_value: &ReadValue) -> String {
         Register(_) | Lww(_) | Strong { .. } => {
             byte_values(read_value).map(encode_line).join(" | ")
         }
-        Map(_) => output::list(
-            paths(read_value, "").iter().map(|[path, value]| format!("{path}={value}")),
-        ),
+        Map(_) => paths(read_value, "").iter().map(|leaf| leaf.join("=")).join(", "),
         Set(elements) => {
-            output::list(elements.iter().map(|element| ByteName::from(element).in_list()))
+            elements.iter().map(|element| ByteName::from(element).in_list()).join(", ")
         }
         other => lines(other).join(", "),
     }
@@ -105,10 +103,7 @@ fn lines(read_value: &ReadValue) -> Vec<String> {
         Strong { revision, value, .. } => {
             value.iter().map(|value| format!("{revision}\t{}", encode_line(value))).collect()
         }
-        Map(_) => paths(read_value, "")
-            .into_iter()
-            .map(|[path, value]| format!("{path}\t{value}"))
-            .collect(),
+        Map(_) => paths(read_value, "").iter().map(|leaf| leaf.join("\t")).collect(),
     }
 }
 
@@ -132,8 +127,7 @@ fn table(read_value: &ReadValue, with_versions: bool) -> String {
             terminated(byte_values(read_value).map(display_value))
         }
         Map(fields) if !fields.is_empty() => {
-            let rows = paths(read_value, "").into_iter().map(Vec::from).collect_vec();
-            output::render(OutputFormat::Table, &["FIELD", "VALUE"], &rows)
+            output::render(OutputFormat::Table, &["FIELD", "VALUE"], &paths(read_value, ""))
         }
         other => terminated(lines(other)),
     }
@@ -161,7 +155,7 @@ pub fn siblings_table(siblings: &[Sibling], with_versions: bool) -> String {
 }
 
 /// Returns the path and value of each leaf of a map. `path` is empty for the outermost map.
-fn paths(read_value: &ReadValue, path: &str) -> Vec<[String; 2]> {
+fn paths(read_value: &ReadValue, path: &str) -> Vec<Vec<String>> {
     let values = match read_value {
         Map(fields) => {
             let separator = if path.is_empty() { "" } else { "/" };
@@ -174,5 +168,5 @@ fn paths(read_value: &ReadValue, path: &str) -> Vec<[String; 2]> {
         Register(_) | Lww(_) => byte_values(read_value).map(encode_line).collect(),
         other => lines(other),
     };
-    vec![[path.to_owned(), values.join(", ")]]
+    vec![cells![path, values.join(", ")]]
 }

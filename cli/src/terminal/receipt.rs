@@ -10,7 +10,10 @@ use atoll_client::{
     Guarantee::{Bounded, Downgraded, Eventual, Linearizable, LocalStrict, Strict},
     NodeId, Operation, Receipt, ReplicaOutcome, ReplicaReport, Staleness, View,
 };
-use atoll_output::receipt::{ballot, is_response};
+use atoll_output::{
+    explain::ms,
+    receipt::{ballot, is_response},
+};
 use itertools::Itertools;
 
 use crate::terminal::{
@@ -71,8 +74,7 @@ pub fn notes_for_query(receipt: &Receipt, output_options: &OutputOptions) -> Vec
         Eventual => "eventual: can miss recent writes (see --strict and -r)".into(),
         _ => describe_guarantee(RequestClass::Read, receipt),
     };
-    let needed = receipt.needed;
-    let n = receipt.n;
+    let Receipt { needed, n, .. } = receipt;
     let reason = format!("{needed} of {n} owners of every partition had to respond");
     notes_with(guarantee, &reason, receipt, output_options)
 }
@@ -101,7 +103,7 @@ fn notes_with(
 
 /// Returns one line per replica: node, zone, role, outcome and latency.
 fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<String> {
-    let rows: Vec<[String; 5]> = receipt
+    let rows = receipt
         .replicas
         .iter()
         .map(|replica| {
@@ -111,11 +113,11 @@ fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<String
                 None => "owner".into(),
             };
             let time = if is_response(replica.outcome) {
-                format!("{:.1} ms", f64::from(replica.micros) / 1000.0)
+                format!("{:.1} ms", ms(replica.micros))
             } else {
                 "-".into()
             };
-            let zone = zones.get(&replica.node).cloned().unwrap_or_else(|| "?".into());
+            let zone = zones.get(&replica.node).map_or("?".into(), String::clone);
             let zone = match receipt.datacenter_of(replica.node) {
                 Some(datacenter) => format!("{datacenter}/{zone}"),
                 None => zone,
@@ -123,7 +125,7 @@ fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<String
             let outcome = replica.outcome.as_str().into();
             [NodeId(replica.node).to_string(), zone, role, outcome, time]
         })
-        .collect();
+        .collect_vec();
     let width =
         |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
     let [a, b, c, d, e] = std::array::from_fn(width);
@@ -132,9 +134,7 @@ fn replica_lines(receipt: &Receipt, zones: &BTreeMap<u32, String>) -> Vec<String
     for [node, zone, role, outcome, time] in &rows {
         lines.push(format!("  {node:a$}  {zone:b$}  {role:c$}  {outcome:d$}  {time:>e$}"));
     }
-    if let Some(rest) = hints_and_repairs(receipt) {
-        lines.push(format!("  {rest}"));
-    }
+    lines.extend(hints_and_repairs(receipt).map(|rest| format!("  {rest}")));
     lines
 }
 
@@ -234,17 +234,15 @@ pub fn line(receipt: &Receipt) -> String {
         Some(datacenters) => datacenters::describe_replicas(receipt, datacenters),
         None => receipt.replicas.iter().map(describe_replica).join(", "),
     };
-    let mut line = format!("{} coordinated: {replicas}", coordinator(receipt));
-    if let Some(rest) = hints_and_repairs(receipt) {
-        line.push_str(&format!("; {rest}"));
-    }
-    line
+    let rest = hints_and_repairs(receipt).map_or_default(|rest| format!("; {rest}"));
+    format!("{} coordinated: {replicas}{rest}", coordinator(receipt))
 }
 
 /// Names the coordinator, with its datacenter if the cluster has several.
 fn coordinator(receipt: &Receipt) -> String {
-    let place = receipt.datacenter_of(receipt.coordinator).map(|name| format!(" in {name}"));
-    format!("{}{}", NodeId(receipt.coordinator), place.unwrap_or_default())
+    let place =
+        receipt.datacenter_of(receipt.coordinator).map_or_default(|name| format!(" in {name}"));
+    format!("{}{place}", NodeId(receipt.coordinator))
 }
 
 /// Describes one replica's response, e.g. `n4 for n2 durable 0.9 ms`.
@@ -254,11 +252,11 @@ fn describe_replica(replica: &ReplicaReport) -> String {
         Some(owner) => format!("{} for {}", NodeId(replica.node), NodeId(owner)),
         None => NodeId(replica.node).to_string(),
     };
+    let outcome = replica.outcome.as_str();
     if is_response(replica.outcome) {
-        let ms = f64::from(replica.micros) / 1000.0;
-        format!("{node} {} {ms:.1} ms", replica.outcome.as_str())
+        format!("{node} {outcome} {:.1} ms", ms(replica.micros))
     } else {
-        format!("{node} {}", replica.outcome.as_str())
+        format!("{node} {outcome}")
     }
 }
 
@@ -269,12 +267,12 @@ fn hints_and_repairs(receipt: &Receipt) -> Option<String> {
         ("hint limit reached for", &receipt.unhinted),
         ("repairing", &receipt.repaired),
     ];
-    let parts: Vec<String> = parts
+    let text = parts
         .iter()
         .filter(|(_, nodes)| !nodes.is_empty())
         .map(|(label, nodes)| format!("{label} {}", names(nodes)))
-        .collect();
-    (!parts.is_empty()).then(|| parts.join("; "))
+        .join("; ");
+    (!text.is_empty()).then_some(text)
 }
 
 /// Formats node IDs as a comma-separated list of names.

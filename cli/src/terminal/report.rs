@@ -46,12 +46,7 @@ impl Report {
 
     /// Like [`Report::new`], for texts that are empty or already end with a newline.
     pub fn verbatim(document: &impl Serialize, plain: String, summary: String) -> Report {
-        Report {
-            json: Some(atoll_output::try_pretty(document)),
-            plain,
-            summary,
-            ..Report::default()
-        }
+        Report { plain, summary, ..Report::default() }.with_document(document)
     }
 
     /// Creates the result of a write, whose summary is `OK:` and the description of the change.

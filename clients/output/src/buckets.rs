@@ -9,6 +9,7 @@ use atoll_client::{
         Properties, Registry, RegistryEntry, SecondaryIndex,
     },
 };
+use derive_more::Display;
 use serde::Serialize;
 
 use crate::{
@@ -141,7 +142,11 @@ pub struct BuildDocument {
 }
 
 /// The progress of a change of a bucket's N or datacenters.
-#[derive(Serialize)]
+#[derive(Serialize, Display)]
+#[display(
+    "{}: {finished} of {partitions} partitions finished",
+    if *cancelled { "alteration cancelled" } else { "altering" }
+)]
 pub struct AlterationDocument {
     /// The replication factor of the partitions that have not finished.
     pub from_n: u8,
@@ -154,13 +159,6 @@ pub struct AlterationDocument {
     pub partitions: u32,
     /// True if the alteration waits for `atoll ring resume`.
     pub cancelled: bool,
-}
-
-impl std::fmt::Display for AlterationDocument {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let state = if self.cancelled { "alteration cancelled" } else { "altering" };
-        write!(f, "{state}: {} of {} partitions finished", self.finished, self.partitions)
-    }
 }
 
 /// Returns the name that selects a bucket: `NAME`, or `NAME@ID` if `NAME` does not resolve to it.

@@ -81,7 +81,7 @@ pub fn document(
             state: state(replica, read_only),
             ?reason: match &replica.health {
                 ReplicaHealth::Down(reason) => Some(reason),
-                ReplicaHealth::Up | ReplicaHealth::Unknown | ReplicaHealth::Silent | ReplicaHealth::Recovering => None,
+                _ => None,
             },
             ?ping_ms: (replica.round_trip_micros > 0).then(|| ms(replica.round_trip_micros)),
             fetch: measured(&replica.fetch),
@@ -167,7 +167,7 @@ pub fn consistency(details: &ExplainReply, is_strong: bool) -> [String; 2] {
         _ if label == "local-strict" => {
             format!("{overlap}. This may not hold for requests from other datacenters")
         }
-        Some(_) | None => overlap,
+        _ => overlap,
     };
     [label.into(), reason]
 }

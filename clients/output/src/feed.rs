@@ -3,6 +3,7 @@
 use atoll_client::{Change, ChangesPage};
 use bytes::Bytes;
 use data_encoding::BASE64;
+use itertools::Itertools;
 use serde::Serialize;
 
 use crate::{
@@ -17,7 +18,7 @@ use crate::{
 pub fn page(page: &ChangesPage) -> impl Serialize {
     object! {
         schema: "atoll.changes/v1",
-        changes: page.changes.iter().map(change).collect::<Vec<_>>(),
+        changes: page.changes.iter().map(change).collect_vec(),
         cursor: page_text(&page.cursor),
         caught_up: page.caught_up,
         // A page that has caught up has read a majority of the owners of every partition.

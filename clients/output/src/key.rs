@@ -23,7 +23,7 @@ pub fn read(schema: &'static str, key: &RowName, read: &ReadReply) -> impl Seria
 /// is compiled in this crate.
 pub fn read_outcome_json(key: &RowName, outcome: &Result<ReadReply, RequestError>) -> String {
     let read = outcome.as_ref().ok();
-    let fields = read.map(|read| reading::document(&read.value)).unwrap_or_default();
+    let fields = read.map_or_default(|read| reading::document(&read.value));
     crate::pretty(&object! {
         ..key,
         ..fields,

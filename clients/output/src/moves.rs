@@ -61,7 +61,7 @@ impl MovesDocument {
             let current = by_session.remove(&(partition.0, view.last_changed(partition).0));
             MoveDocument::from_reports(view, partition, &current.unwrap_or_default())
         });
-        let all: Vec<&MovesReport> = reports.values().collect();
+        let all = reports.values().collect_vec();
         let waiting =
             view.scheduled_moves().keys().filter(|partition| !view.moves().contains_key(partition));
         MovesDocument {

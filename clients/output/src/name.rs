@@ -80,7 +80,7 @@ impl ByteName {
     fn without_separator(&self, separator: char) -> String {
         match self.plain() {
             Some(text) if !text.contains(separator) => text.to_owned(),
-            Some(_) | None => self.escaped(),
+            _ => self.escaped(),
         }
     }
 

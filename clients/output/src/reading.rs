@@ -21,7 +21,7 @@ pub fn document(read_value: &ReadValue) -> Map<String, Value> {
         ReadValue::Flag(on) => ("on", json!(on)),
         ReadValue::Max(value) => ("value", json!(value)),
         ReadValue::Strong { revision, value, expires_ms } => {
-            let mut fields = value.as_ref().map(bytes_fields).unwrap_or_default();
+            let mut fields = value.as_ref().map_or_default(bytes_fields);
             fields.insert("revision".into(), json!(revision));
             fields.extend(expires_ms.map(|ms| ("expires".into(), json!(format_timestamp(ms)))));
             return fields;

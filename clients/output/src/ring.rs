@@ -24,7 +24,7 @@ pub fn shares(view: &View) -> Vec<MemberShare<'_>> {
     let total = f64::from(view.partitions().count()) * f64::from(view.replicas());
     let empty_share =
         |member| MemberShare { member, partitions: 0, primary_partitions: 0, fraction: 0.0 };
-    let mut shares: Vec<MemberShare> = view.members().iter().map(empty_share).collect();
+    let mut shares = view.members().iter().map(empty_share).collect_vec();
     for partition in view.partitions().all() {
         let owners = view.owners(partition);
         let current = owners.lists().next().expect("a partition has an owner list");
@@ -78,13 +78,15 @@ pub fn warnings(view: &View) -> Vec<String> {
 pub fn document(view: &View) -> impl Serialize + use<> {
     let shares = shares(view);
     let members = shares.iter().map(|share| {
+        let Member { id, address, datacenter, zone, weight, incarnation, .. } =
+            share.member.clone();
         object! {
-            node: share.member.id.to_string(),
-            address: share.member.address.to_string(),
-            datacenter: share.member.datacenter,
-            zone: share.member.zone.clone(),
-            weight: share.member.weight,
-            incarnation: share.member.incarnation,
+            node: id.to_string(),
+            address: address.to_string(),
+            datacenter,
+            zone,
+            weight,
+            incarnation,
             partitions_owned: share.partitions,
             partitions_first: share.primary_partitions,
             share: share.fraction,
@@ -92,7 +94,7 @@ pub fn document(view: &View) -> impl Serialize + use<> {
     });
     object! {
         schema: "atoll.ring/v1",
-        cluster: view.cluster().to_string(),
+        cluster: view.cluster(),
         epoch: view.epoch().0,
         partitions: view.partitions().count(),
         replicas: view.replicas(),

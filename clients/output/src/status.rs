@@ -216,7 +216,7 @@ impl ClusterStatus {
         let is_visible = |it: &&BucketWarning| it.buckets.iter().all(|name| may_read(name));
         object! {
             schema: "atoll.status/v1",
-            cluster: self.view.cluster().to_string(),
+            cluster: self.view.cluster(),
             epoch: self.view.epoch().0,
             healthy: self.is_healthy(),
             availability: &self.availability,
@@ -289,16 +289,17 @@ impl MemberReport {
     }
 
     fn document(&self) -> impl Serialize {
+        let Member { id, address, datacenter, zone, state, weight, incarnation, .. } = &self.member;
         object! {
-            node: self.member.id.to_string(),
-            address: self.member.address.to_string(),
-            datacenter: self.member.datacenter,
-            zone: &self.member.zone,
+            node: id.to_string(),
+            address: address.to_string(),
+            datacenter,
+            zone,
             state: self.state(),
             condition: self.condition(),
-            membership: self.member.state.to_string(),
-            weight: self.member.weight,
-            incarnation: self.member.incarnation,
+            membership: state.to_string(),
+            weight,
+            incarnation,
             ownership: self.ownership,
             ?reason: self.reason.as_ref(),
             // failed links; peers that are themselves down or isolated are not listed
@@ -609,9 +610,9 @@ impl ClusterStatus {
             nodes.entry(description).or_default().push(node.to_string());
             for group in &trust.connections {
                 if (group.signed_by, &group.trusted) != (signed_by, &trust.trusted) {
-                    let names = unless_empty(&group.names).map(|names| format!(" ({names})"));
+                    let names =
+                        unless_empty(&group.names).map_or_default(|names| format!(" ({names})"));
                     let count = group.count;
-                    let names = names.unwrap_or_default();
                     let description = describe(group.signed_by, None, &group.trusted);
                     connections.push(format!("{count} connected to {node}{names}: {description}"));
                 }
@@ -626,7 +627,7 @@ impl ClusterStatus {
 }
 
 fn describe(signed_by: CaId, issuer: Option<&Serial>, trusted: &[CaId]) -> String {
-    let issuer = issuer.map(|serial| format!(" through issuer {serial}")).unwrap_or_default();
+    let issuer = issuer.map_or_default(|serial| format!(" through issuer {serial}"));
     format!("signed by CA {signed_by}{issuer}, trusting {}", strings(trusted).join(" and "))
 }
 

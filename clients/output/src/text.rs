@@ -68,7 +68,7 @@ fn style_length(text: &str) -> usize {
     let Some(codes) = text.strip_prefix("\x1b[") else { return 0 };
     match codes.find(|c: char| !c.is_ascii_digit() && c != ';') {
         Some(end) if codes[end..].starts_with('m') => "\x1b[".len() + end + "m".len(),
-        Some(_) | None => 0,
+        _ => 0,
     }
 }
 

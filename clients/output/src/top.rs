@@ -404,7 +404,7 @@ fn bucket_rows(reports: &BTreeMap<NodeId, ActivityReport>, names: &BucketNames) 
         let (p50_us, p99_us) = (quantile_us(&latencies, 2), quantile_us(&latencies, 100));
         Some(BucketRow { bucket: names.get(&bucket)?.clone(), p50_us, p99_us, ..row })
     };
-    let mut rows: Vec<BucketRow> = sums.into_iter().filter_map(complete).collect();
+    let mut rows = sums.into_iter().filter_map(complete).collect_vec();
     rows.sort_by_key(|row| Reverse((row.requests, row.stored.bytes)));
     rows
 }
@@ -423,7 +423,7 @@ fn hot_keys(reports: &BTreeMap<NodeId, ActivityReport>, names: &BucketNames) -> 
         let key = key.into();
         Some(HotKeyRow { bucket, key, reads_per_s, writes_per_s })
     };
-    let mut rows: Vec<HotKeyRow> = rates.into_iter().filter_map(row).collect();
+    let mut rows = rates.into_iter().filter_map(row).collect_vec();
     rows.sort_by(|a, b| {
         (b.reads_per_s + b.writes_per_s).total_cmp(&(a.reads_per_s + a.writes_per_s))
     });

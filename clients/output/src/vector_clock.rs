@@ -28,7 +28,7 @@ pub fn for_read(read: &ReadReply) -> Vec<ClockEntry> {
         return Vec::new();
     }
     let context = read.context.as_ref().and_then(|token| token.peek().ok());
-    context.as_ref().map(entries).unwrap_or_default()
+    context.as_ref().map_or_default(entries)
 }
 
 /// Groups the intervals of a context by actor, without the cancellations, which are not writes.

@@ -30,6 +30,7 @@ use atoll_wire::{
     bucket::{Definition, Registry, ResolveBucketError},
 };
 use bytes::Bytes;
+use itertools::Itertools;
 
 use crate::{
     coverage::{BackupCoverage, CoverageGap},
@@ -178,7 +179,7 @@ impl BackupBucket {
         let watermarks = self.watermarks(partition)?;
         let mut ranges = self.ranges(&prefix);
         let mut heads: Vec<_> =
-            ranges.iter_mut().map(|range| range.next().transpose()).collect::<Result<_, _>>()?;
+            ranges.iter_mut().map(|range| range.next().transpose()).try_collect()?;
         while let Some(row) = heads.iter().flatten().map(|(row, _)| row).min().cloned() {
             let mut copies = Vec::new();
             for (head, range) in heads.iter_mut().zip(&mut ranges) {

@@ -83,7 +83,7 @@ impl BackupCoverage {
             let incomplete = self.nodes.get(*owner);
             incomplete.is_none_or(|set| uncovered.is_strong && set.contains(&partition))
         };
-        let missing: Vec<NodeId> = owners.iter().filter(is_missing).copied().collect();
+        let missing = owners.iter().filter(is_missing).copied().collect_vec();
         let limit = if uncovered.is_strong { owners.len() / 2 + 1 } else { owners.len() };
         // A bucket that is pinned to a datacenter that is being added has no owners and no data.
         if !owners.is_empty() && missing.len() >= limit {

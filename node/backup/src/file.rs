@@ -14,6 +14,7 @@ use atoll_node::storage::{
 };
 use atoll_ring::NodeId;
 use atoll_wire::BackupExtent;
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use crate::storage::BackupLocation;
@@ -117,7 +118,7 @@ impl BackupPiece {
                 Err(BackupFileError::Truncated { path })
             }
             Ok(bytes) if checkpoint::checksum(&bytes) == self.checksum => Ok(bytes),
-            Ok(_) | Err(_) => Err(BackupFileError::Corrupt { path }),
+            _ => Err(BackupFileError::Corrupt { path }),
         }
     }
 }
@@ -141,9 +142,7 @@ impl FromStr for BackupPiece {
 
     fn from_str(name: &str) -> Result<Self, Self::Err> {
         let parse = || {
-            let [file, offset, bytes, checksum] = name.split('.').collect::<Vec<_>>()[..] else {
-                return None;
-            };
+            let [file, offset, bytes, checksum] = name.split('.').collect_array()?;
             let piece = BackupPiece {
                 file: is_plain_name(file).then(|| file.into())?,
                 offset: offset.parse().ok()?,

@@ -16,8 +16,9 @@ use atoll_node::{
 };
 use atoll_paxos::RegisterRecord;
 use atoll_ring::{Epoch, NodeId, Partition, View};
-use atoll_wire::{BucketId, KeyAddress, bucket::Registry};
+use atoll_wire::{KeyAddress, bucket::Registry};
 use bytes::Bytes;
+use itertools::Itertools;
 
 use crate::{
     coverage::{BackupCoverage, CoverageGap},
@@ -104,7 +105,7 @@ pub fn verify(
         FileSelection::Present(selected) => *node == selected || set.has_node_dir(*node),
         FileSelection::Only(selected) => *node == selected,
     };
-    let nodes: Vec<NodeId> = set.nodes().filter(is_selected).collect();
+    let nodes = set.nodes().filter(is_selected).collect_vec();
     let bytes_of = |node: &NodeId| set.node(*node).map_or(0, |entry| entry.bytes);
     let mut done = 0;
     let total = 2 * nodes.iter().map(bytes_of).sum::<u64>();
@@ -212,7 +213,7 @@ impl<'a> BackupContents<'a> {
             !entry.dropped
                 && (records == RecordSelection::All || entry.definition.kind == Kind::Strong)
         });
-        let buckets: Vec<BucketId> = buckets.map(|(id, _)| id).collect();
+        let buckets = buckets.map(|(id, _)| id).collect_vec();
         for partition in self.view.partitions().all() {
             for bucket in &buckets {
                 let prefix = rows::data(partition, *bucket, b"");

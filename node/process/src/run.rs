@@ -475,7 +475,7 @@ async fn check_view(
 /// Applies the record to a node that is not serving yet, and spawns the task that updates it.
 async fn apply_and_follow(node: &Node, config: &NodeConfig) -> Result<(), StoreError> {
     let dir = volume::parent_dir(&config.key);
-    let path: PathBuf = removal_record::path(dir, node.view().cluster());
+    let path = removal_record::path(dir, node.view().cluster());
     match removal_record::load(&path) {
         Ok(Some(recorded)) => node.apply_removals(&recorded).await?,
         Ok(None) => {}

@@ -27,7 +27,7 @@ pub mod verdict;
 use verdict::CheckReport;
 
 /// Arguments of `testnet check`.
-#[derive(Args, Debug)]
+#[derive(Args)]
 #[command(after_help = "\
 Examples:
   atoll bench run --for 60s --history run.jsonl    record a history; kill nodes during the run
@@ -49,7 +49,6 @@ Exit codes: 0 no violations, 2 invalid arguments or history, 4 cannot connect, 5
 respond, 11 a property was violated.")]
 pub struct CheckArgs {
     /// A history file from `atoll bench run --history`
-    #[arg(value_name = "FILE")]
     file: PathBuf,
 
     /// Do not connect to a cluster; skips checks that need the final state if the history lacks it
@@ -87,7 +86,7 @@ pub async fn run(args: CheckArgs, cx: &Context) -> CliResult<Report> {
         }
     };
     let verdict = checker.verdict();
-    let final_events = final_state.as_ref().map_or(&[][..], |final_state| &final_state.events);
+    let final_events = final_state.as_ref().map_or_default(|final_state| &final_state.events[..]);
     let violation_context = first_violation_context(&verdict, &args.file, final_events)?;
     CheckReport {
         history: &args.file,

@@ -11,7 +11,7 @@ use super::TestnetNameArg;
 use crate::StateDir;
 
 /// Arguments of `testnet env`.
-#[derive(Args, Debug)]
+#[derive(Args)]
 #[command(after_help = "\
 Examples:
   eval \"$(atoll testnet env)\"                pin this shell to the current testnet

@@ -28,7 +28,7 @@ pub use table::describe_faults;
 pub use injection::{FaultSpec, Injection};
 
 /// Inject and list faults of the network, disks, clocks, processes and certificates
-#[derive(Debug, Subcommand)]
+#[derive(Subcommand)]
 pub enum FaultCommand {
     /// Inject a fault
     #[command(after_help = format!("{GRAMMAR}\n\n{}\n\n{ADD_HELP}", keys::HELP))]
@@ -65,7 +65,7 @@ that has lost data is repaired by the other replicas once it is started; `atoll 
 progress.";
 
 /// The arguments of `testnet heal`.
-#[derive(Args, Debug)]
+#[derive(Args)]
 pub struct HealArgs {
     /// Also remove disk and clock faults, and renew expired certificates
     #[arg(long)]

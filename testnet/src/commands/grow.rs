@@ -19,10 +19,10 @@ use atoll_ring::{Datacenter, MemberState, RebalancePlan, TopologyChange};
 use clap::Args;
 
 use super::{LaunchArgs, TestnetNameArg};
-use crate::{Launcher, ProcessCondition, StateDir, Testnet, TestnetNode, grow};
+use crate::{Launcher, StateDir, Testnet, TestnetNode, grow};
 
 /// Arguments of `testnet add`.
-#[derive(Args, Debug)]
+#[derive(Args)]
 #[command(after_help = "\
 Examples:
   atoll testnet add                   add a node to the zone with the fewest nodes
@@ -42,7 +42,7 @@ pub struct AddArgs {
     datacenter: Option<Datacenter>,
 
     /// Zone of the new node [default: the zone with the fewest nodes]
-    #[arg(long, value_name = "ZONE")]
+    #[arg(long)]
     zone: Option<String>,
 
     /// Start the node without partitions, for `atoll cluster replace` or `atoll cluster join`
@@ -57,7 +57,7 @@ pub struct AddArgs {
 }
 
 /// Arguments of `testnet decommission`.
-#[derive(Args, Debug)]
+#[derive(Args)]
 #[command(after_help = "\
 Example:
   atoll testnet decommission n2
@@ -67,7 +67,6 @@ files are kept, and its ID is never reused. For a dead node, run `atoll cluster 
 first.")]
 pub struct DecommissionArgs {
     /// The node to remove, e.g. n2 or 2
-    #[arg(value_name = "NODE")]
     node: NodeId,
 
     #[command(flatten)]
@@ -114,7 +113,7 @@ pub async fn add(state_dir: &StateDir, args: AddArgs, cx: &Context) -> CliResult
         datacenter: node.datacenter,
         zone: &node.zone,
         log: node.log(),
-        epoch: view.epoch().0,
+        epoch: view.epoch(),
     };
     let count = testnet.nodes().len();
     let outcome = if args.no_join { "is waiting to join" } else { "joined" };
@@ -139,7 +138,7 @@ pub async fn decommission(
     let client = client(cx, &testnet).await?;
     let view = client.view();
     if let Some(member) = view.member(node) {
-        if !matches!(testnet_node.condition()?, ProcessCondition::Running(_)) {
+        if !testnet_node.is_running()? {
             let message = format!(
                 "cannot decommission {node}: it is not running and cannot hand off its data"
             );
@@ -163,7 +162,7 @@ pub async fn decommission(
         };
         until_interrupted(interrupt, leave).await?;
     }
-    let epoch = client.view().epoch().0;
+    let epoch = client.view().epoch();
     cx.close().await;
     grow::retire(&mut testnet, &launcher, node).await?;
     let document = object! {

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// Arguments of `testnet logs`.
-#[derive(Args, Debug)]
+#[derive(Args)]
 #[command(after_help = "\
 Examples:
   atoll testnet logs n2 --lines 50

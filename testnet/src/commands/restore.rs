@@ -11,7 +11,6 @@ use atoll_cli::{
     },
     exit::{CliError, CliResult},
 };
-use atoll_client::NodeId;
 use atoll_node_backup::{restore::RestoreScope, set::BackupSet, verify::FileSelection};
 use atoll_node_process::NodeConfig;
 use atoll_wire::CertificateSelector;
@@ -127,10 +126,7 @@ fn check_testnet(testnet: &Testnet, set: &BackupSet) -> CliResult {
             );
         }
     }
-    let current_nodes: Vec<NodeId> =
-        remaining_nodes(testnet, set).iter().map(|node| node.id).collect();
-    let backup_nodes: Vec<NodeId> = set.view().member_ids().collect();
-    if current_nodes != backup_nodes {
+    if remaining_nodes(testnet, set).iter().map(|node| node.id).ne(set.view().member_ids()) {
         let message = format!("the membership of testnet {name} has changed since the backup");
         return Err(refused(message).hint(rename_hint));
     }

@@ -81,5 +81,5 @@ pub fn wiped(selection: &SelectedNodes) -> Report {
         ?seed: selection.seed,
         next: &next,
     };
-    Report::verbatim(&document, String::new(), String::new()).remarks([format!("next: {next}")])
+    Report::default().with_document(&document).remarks([format!("next: {next}")])
 }

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Arguments of `testnet status`.
-#[derive(Args, Debug)]
+#[derive(Args)]
 #[command(after_help = "\
 SHARE       the node's share of all partition replicas
 KEYS        stored records, including tombstones
@@ -136,8 +136,7 @@ const DATACENTER_COLUMN: usize = 3;
 pub fn table(snapshot: &TestnetSnapshot, format: OutputFormat) -> String {
     let mut headings = vec!["NODE", "STATE", "ADDRESS", "DATACENTER", "ZONE", "SHARE"];
     headings.extend(["KEYS", "HINTS", "REPAIR LAG", "NET", "EPOCH", "UPTIME", "RSS"]);
-    let mut rows: Vec<Vec<Cell>> =
-        with_shares(snapshot).map(|(it, share)| row(it, share)).collect();
+    let mut rows = with_shares(snapshot).map(|(it, share)| row(it, share)).collect_vec();
     if snapshot.reports.iter().map(|report| report.node.datacenter).all_equal() {
         headings.remove(DATACENTER_COLUMN);
         rows.iter_mut().for_each(|row| drop(row.remove(DATACENTER_COLUMN)));

@@ -5,13 +5,7 @@
 //! wait for convergence, check, and stop the testnet. Ctrl-C ends the workload early; a second
 //! Ctrl-C aborts the run.
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    io::ErrorKind,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, io::ErrorKind, path::PathBuf, time::Duration};
 
 use atoll_cli::{
     exit::{CliError, CliResult, Exit},
@@ -42,7 +36,7 @@ mod report;
 use report::TortureSummary;
 
 /// Arguments of `testnet torture`.
-#[derive(Args, Debug)]
+#[derive(Args)]
 #[command(after_help = "\
 Examples:
   atoll testnet torture                              one minute with a random seed
@@ -83,7 +77,7 @@ pub struct TortureArgs {
     faults: Vec<FaultKindsArg>,
 
     /// Number of nodes
-    #[arg(short = 'n', long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=64))]
+    #[arg(short, long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=64))]
     nodes: u32,
 
     /// Datacenters and their numbers of nodes, e.g. eu=3,us=3
@@ -95,7 +89,7 @@ pub struct TortureArgs {
     rtt: Option<RoundTripTimes>,
 
     /// Number of concurrent clients
-    #[arg(long, short = 'c', value_name = "N", default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=1000), hide_short_help = true)]
+    #[arg(long, short, value_name = "N", default_value_t = 24, value_parser = clap::value_parser!(u32).range(1..=1000), hide_short_help = true)]
     clients: u32,
 
     /// Approximate total operations per second
@@ -344,7 +338,7 @@ impl TortureEnvironment {
         let nodes_in = |name| {
             nodes.iter().filter(|node| node.datacenter == name).map(|node| node.id).collect()
         };
-        let ids: Vec<Vec<NodeId>> = self.testnet.datacenters().into_iter().map(nodes_in).collect();
+        let ids = self.testnet.datacenters().into_iter().map(nodes_in).collect_vec();
         let plan = TorturePlan::for_datacenters(self.seed, args.length, &ids, kinds);
         let length = humantime::format_duration(args.length);
         eprintln!(
@@ -482,7 +476,7 @@ fn history_path(state_dir: &StateDir, name: &str) -> PathBuf {
 
 fn default_history(state_dir: &StateDir, name: &str) -> CliResult<PathBuf> {
     let file = history_path(state_dir, name);
-    let dir: &Path = file.parent().expect("the history path has a parent directory");
+    let dir = file.parent().expect("the history path has a parent directory");
     volume::create_dir(dir, volume::DEFAULT_MODE).map_err(FileError::context("create", dir))?;
     Ok(file)
 }

@@ -84,8 +84,7 @@ pub fn parse(parts: &[&str]) -> Result<(TestnetFault<Selectors>, Option<FaultTim
     };
     let [name, arguments @ ..] = parts else { return Err("no fault is given".into()) };
     let (effect, groups) = parse_effect(name, arguments)?;
-    let mut groups =
-        groups.iter().map(|group| group.parse::<Selectors>()).collect::<Result<Vec<_>, _>>()?;
+    let mut groups: Vec<Selectors> = groups.iter().map(|group| group.parse()).try_collect()?;
     let is_link = matches!(effect, Link(_));
     if !is_link {
         groups = vec![Selectors::union(groups)];

@@ -99,7 +99,7 @@ impl TestnetFault {
         let TestnetFaultEffect::Link(effect) = self.effect else {
             return Ok(LinkPlan { rules: BTreeMap::new(), replaced: (name, None) });
         };
-        let ids: Vec<NodeId> = nodes.iter().map(|(id, _)| *id).collect();
+        let ids = nodes.iter().map(|(id, _)| *id).collect_vec();
         if let Some(unknown) = self.groups.iter().flatten().find(|node| !ids.contains(node)) {
             return Err(LinkPlanError::Unknown(*unknown));
         }
@@ -211,7 +211,7 @@ impl PartitionShape {
             return Err(LinkPlanError::TooFew { shape: self.as_str(), needed, available });
         }
         // Whether the nodes at two positions remain connected.
-        let are_connected = |first: usize, second: usize| -> bool {
+        let are_connected = |first: usize, second: usize| {
             match self {
                 PartitionShape::Half => (first < available / 2) == (second < available / 2),
                 PartitionShape::Minority => {

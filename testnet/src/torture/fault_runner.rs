@@ -26,7 +26,6 @@ use crate::{
 };
 
 /// A progress event of the fault runner.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FaultEvent {
     /// The kind of the injected fault. `None` for other events, such as healing or a delay.
     pub kind: Option<FaultKind>,
@@ -35,7 +34,7 @@ pub struct FaultEvent {
 }
 
 /// A node process that exited without being stopped or killed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone)]
 pub struct UnexpectedExit {
     /// The node.
     pub node: NodeId,
@@ -145,7 +144,7 @@ impl<'a> FaultRunner<'a> {
 
     /// Updates the fault list of every node to match the active faults.
     async fn push_fault_lists(&self) -> CliResult {
-        let ids: Vec<NodeId> = self.nodes.iter().map(|node| node.id).collect();
+        let ids = self.nodes.iter().map(|node| node.id).collect_vec();
         let put =
             |node, list: &mut FaultList| lists::apply_active_faults(list, node, &ids, &self.active);
         faults::change_within(self.launcher.ready_timeout, self.testnet, &self.nodes, put).await?;

@@ -2,8 +2,6 @@
 
 use std::str::FromStr;
 
-use itertools::Itertools;
-
 use self::FaultKind::{
     Clock, CutDatacenter, DiskFull, DiskSlow, Flaky, Isolate, Kill, Partition, Pause, Slow, Stop,
     Wipe,
@@ -95,7 +93,7 @@ impl FromStr for FaultKind {
     fn from_str(text: &str) -> Result<Self, String> {
         let matching = FaultKind::ALL.into_iter().find(|kind| kind.as_str() == text);
         matching.ok_or_else(|| {
-            let all = FaultKind::ALL.iter().map(|kind| kind.as_str()).join(", ");
+            let all = FaultKind::ALL.map(FaultKind::as_str).join(", ");
             format!("unknown fault kind; expected one of: {all}")
         })
     }

@@ -9,11 +9,10 @@ use super::report_file::ReportFile;
 use crate::{
     Context,
     exit::{CliError, CliResult},
-    failure::read_error,
 };
 
 /// Arguments of `bench capture`.
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub struct CaptureArgs {
     /// The new file [default: stdout]
     file: Option<PathBuf>,
@@ -40,14 +39,13 @@ pub async fn capture(args: CaptureArgs, cx: &Context) -> CliResult {
     let client = cx.connect().await?;
     let interrupt = Interrupt::install()?;
     for name in &args.bucket {
-        client.bucket_named(name).await.map_err(read_error)?;
+        client.bucket_named(name).await?;
     }
     let is_selected =
         |name: &str| args.bucket.is_empty() || args.bucket.iter().any(|it| it == name);
     let end = async { drop(tokio::time::timeout(args.length, interrupt.wait()).await) };
     let text = atoll_bench::capture(&client, is_selected, end)
-        .await
-        .map_err(read_error)?
+        .await?
         .ok_or(CliError::other("the nodes have sampled no request"))?;
     match file {
         Some(file) => file.write(&text)?,

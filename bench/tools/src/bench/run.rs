@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// Arguments of `bench run`.
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub struct BenchRunArgs {
     /// The store: atoll, or an http:// or redis:// URL, each with parameters such as ?r=1. Repeat
     /// it to compare several [default: atoll]
@@ -49,7 +49,7 @@ pub struct BenchRunArgs {
     #[arg(long, value_name = "TIME", default_value = "1s", value_parser = humantime::parse_duration, hide_short_help = true)]
     warmup: Duration,
     /// Closed loop: operations in flight [default: 64, unless --rate is given]
-    #[arg(long, short = 'c', value_name = "N")]
+    #[arg(long, short, value_name = "N")]
     concurrency: Option<u32>,
     /// Open loop: operations per second, e.g. 5k
     #[arg(long, value_name = "N", value_parser = count)]
@@ -106,7 +106,7 @@ pub struct BenchRunArgs {
 }
 
 /// Options for probes: reads issued at fixed delays after writes.
-#[derive(Debug, Args)]
+#[derive(Args)]
 #[command(next_help_heading = "Visibility probes")]
 pub struct ProbeArgs {
     /// Write dedicated probe keys, and read each at a fixed delay after its acknowledgement

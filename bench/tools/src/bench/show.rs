@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Arguments of `bench show`.
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub struct BenchShowArgs {
     /// A report from `atoll bench run --save`, or from a run or sweep with `-o json`; `-` for
     /// stdin. Several runs are compared with the first, and the parts of one load are merged
@@ -30,7 +30,7 @@ pub struct BenchShowArgs {
 }
 
 /// The limits of `bench run` and `bench show`.
-#[derive(Clone, Debug, Args)]
+#[derive(Clone, Args)]
 pub struct LimitArgs {
     /// Exit with code 9 if a metric passes a limit, e.g. 'p99>20ms,fresh@10ms<99%', or changes from
     /// the first run by more than a limit and the noise, e.g. 'p99>+5%,stale>+0.1pp,ops<-3%'
@@ -132,11 +132,7 @@ impl LimitArgs {
             }
             violations.extend(results.violations.iter().map(|it| format!("{}: {it}", run.name())));
         }
-        if violations.is_empty() {
-            Ok(())
-        } else {
-            Err(CliError::new(Exit::Regression, violations.join("; ")))
-        }
+        violations.is_empty().ok_or(CliError::new(Exit::Regression, violations.join("; ")))
     }
 }
 

@@ -19,17 +19,17 @@ use crate::{
 };
 
 /// Arguments of `bench sweep`.
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub struct SweepArgs {
     /// Replica counts to test, e.g. 3 or 2,3 or 1..3 [default: the replication factor]
-    #[arg(short, value_name = "N", hide_short_help = true)]
+    #[arg(short, hide_short_help = true)]
     n: Option<CountList>,
     /// Read levels to test, e.g. 1..2 or local-one,each-quorum [default: 1 to N, or the datacenter
     /// levels]
-    #[arg(short, value_name = "R")]
+    #[arg(short)]
     r: Option<LevelList>,
     /// Write levels to test [default: 1 to N, or the datacenter levels]
-    #[arg(short, value_name = "W")]
+    #[arg(short)]
     w: Option<LevelList>,
     /// Staleness bounds to test in addition, e.g. 100ms,1s [default: no bounds, or 200ms with
     /// several datacenters and no levels]
@@ -44,7 +44,7 @@ pub struct SweepArgs {
     sloppy: bool,
     /// Operations per second for all settings, e.g. 2k or 1k,2k,4k [default: a third of the peak
     /// throughput of the slowest setting]
-    #[arg(long = "rate", value_name = "RATES", value_delimiter = ',', value_parser = count)]
+    #[arg(long = "rate", value_delimiter = ',', value_parser = count)]
     rates: Vec<u32>,
     /// Measurement duration for each rate
     #[arg(long = "for", value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration)]

@@ -16,8 +16,9 @@ use std::{
 };
 
 use atoll_bench::{FaultEdge, ScheduledFault};
+use atoll_output::format::strings;
 use atoll_testnet::{
-    Launcher, Outage, ProcessCondition, StateDir, Testnet, TestnetNode,
+    Launcher, Outage, StateDir, Testnet, TestnetNode,
     commands::{FaultSpec, Injection, describe_faults, lock},
     faults::{self, NodeFaultList, TestnetFaultEffect},
     start,
@@ -28,13 +29,13 @@ use clap::Parser;
 use crate::exit::{CliError, CliResult, Exit};
 
 /// The value of one `--fault` option.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct TimedFault {
     at: Duration,
     event: Event<FaultSpec>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 enum Event<Fault> {
     Fault(Fault),
     /// The arguments of `atoll testnet add` or `atoll testnet decommission`.
@@ -57,9 +58,7 @@ impl FromStr for TimedFault {
         let ["at", at, fault @ ..] = &arguments[..] else { return Err(usage()) };
         let at = humantime::parse_duration(at).map_err(|_| usage())?;
         let event = match fault {
-            ["add"] | ["decommission", _] => {
-                Event::RingChange(fault.iter().map(|it| (*it).into()).collect())
-            }
+            ["add"] | ["decommission", _] => Event::RingChange(strings(fault)),
             ["add" | "decommission", ..] => {
                 return Err("expected `add` or `decommission NODE`, without a duration".into());
             }
@@ -159,7 +158,7 @@ impl RunFaults {
         };
         let mut running = Vec::new();
         for node in nodes.into_iter().filter(|node| !is_leaving(node)) {
-            if let ProcessCondition::Running(_) = node.condition()? {
+            if node.is_running()? {
                 running.push(node);
             }
         }

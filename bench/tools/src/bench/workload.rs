@@ -16,7 +16,7 @@ use crate::exit::CliError;
 const FILE_BYTES_MAX: usize = 1 << 20;
 
 /// The requests to send, and the keys and values to use.
-#[derive(Debug, Args)]
+#[derive(Args)]
 pub struct WorkloadArgs {
     /// A named workload: a to f (YCSB), counter, set, mget or transfers; or a .toml file
     #[arg(long, value_name = "NAME")]

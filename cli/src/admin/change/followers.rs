@@ -37,7 +37,7 @@ impl Followers {
         }
         let after = view.with_change(change)?;
         let registry = registry(client, &statuses(client, view).await).await?;
-        let mut by_n: BTreeMap<u8, Vec<(String, RingBucket)>> = BTreeMap::new();
+        let mut by_n: BTreeMap<u8, Vec<_>> = BTreeMap::new();
         for (id, entry) in registry.user_entries() {
             let bucket = id.on_ring(&entry.definition);
             let is_live = !entry.dropped && !entry.is_staged;

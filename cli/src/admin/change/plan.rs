@@ -153,8 +153,7 @@ impl<'a> PlanReview<'a> {
         } else {
             let moving = plan.moves.len();
             let all = view.partitions().count();
-            let copies = plan.slots_moved;
-            text += &format!("{moving} of {all} partitions move, {copies} copies");
+            text += &format!("{moving} of {all} partitions move, {} copies", plan.slots_moved);
             if let Some(bytes) = cost.bytes {
                 text += &format!(", about {}", format_bytes(bytes));
             }

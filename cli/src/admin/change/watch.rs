@@ -54,7 +54,7 @@ pub async fn until_complete(client: &Arc<Client>, topology_change: &TopologyChan
             return Ok(());
         }
         let reports = client.moves(NODE_TIMEOUT).await;
-        let responses = reports.iter().filter_map(|(_, report)| report.as_ref().ok());
+        let responses = reports.iter().flat_map(|(_, report)| report);
         let mut summary = progress(&view, &responses.collect_vec(), still_leaving);
         for (unreachable, _) in reports.iter().filter(|(_, report)| report.is_err()) {
             // keep it short: a wrapped line cannot be redrawn
@@ -110,7 +110,7 @@ fn progress(view: &View, reports: &[&MovesReport], still_leaving: Option<NodeId>
             let orphans: u64 = reports.iter().map(|report| report.orphans).sum();
             format!("all partitions have moved; {orphans} rows await handoff from former owners")
         }
-        (_, _) => format!("{moving} partitions moving, {pending} pending"),
+        _ => format!("{moving} partitions moving, {pending} pending"),
     };
     let moves = reports.iter().filter_map(|report| report.decode_moves()).flatten().collect_vec();
     let keys: u64 = moves.iter().filter(|entry| entry.is_joining).map(|entry| entry.keys.0).sum();

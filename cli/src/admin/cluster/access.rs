@@ -187,7 +187,7 @@ pub async fn revoke(args: RevokeArgs, cx: &Context) -> CliResult<Report> {
         check_not_an_issuer_in_use(&client, *serial).await?;
     }
     // A revoked node cannot propagate the change, so it is tried last.
-    let mut nodes: Vec<NodeId> = client.view().member_ids().collect();
+    let mut nodes = client.view().member_ids().collect_vec();
     let subject = |node: &NodeId| {
         let name = node.to_string();
         let has_serial = |certificate: &IssuedCertificate| {
@@ -358,7 +358,7 @@ fn check_bucket_exists(registry: &Registry, bucket: &BucketPattern) -> CliResult
     let active = registry.user_entries().filter(|(_, entry)| !entry.dropped);
     let names = active.map(|(_, entry)| entry.definition.name.as_str()).sorted();
     let more = if names.len() > SUGGESTIONS_MAX { ", …" } else { "" };
-    let names = output::list(names.take(SUGGESTIONS_MAX));
+    let names = names.take(SUGGESTIONS_MAX).join(", ");
     let message = format!("bucket `{name}` does not exist; existing buckets: {names}{more}");
     Err(CliError::refused(message).hint("create it first, or grant a prefix such as shop-*"))
 }
@@ -391,7 +391,7 @@ pub async fn show(principal: Option<Principal>, cx: &Context) -> CliResult<Repor
     removals::save(&profile, access);
     let is_selected =
         |grant: &&Grant| principal.as_ref().is_none_or(|principal| *principal == grant.grantee);
-    let selected: Vec<&Grant> = access.grants().filter(is_selected).collect();
+    let selected = access.grants().filter(is_selected).collect_vec();
     if let Some(principal) = &principal
         && selected.is_empty()
     {

@@ -454,7 +454,7 @@ fn testnet_name(cluster: Option<&str>) -> Option<String> {
     let profile = state_dir::resolve(cluster).ok()?;
     let dir = profile.parent()?;
     let is_testnet = dir.join(state_dir::SPEC_FILE).is_file();
-    is_testnet.then(|| dir.file_name()?.to_str().map(str::to_owned)).flatten()
+    is_testnet.then_some(dir.file_name()?.to_str()?.to_owned())
 }
 
 /// Returns the document and the table that describe a backup.
@@ -464,7 +464,7 @@ fn describe(
     taken: Option<&NewBackup>,
     verification: Option<&Verification>,
 ) -> Report {
-    let nodes = manifest.map_or(&[][..], |manifest| &manifest.nodes);
+    let nodes = manifest.map_or_default(|manifest| &manifest.nodes[..]);
     let documents = nodes.iter().map(|node| {
         object! {
             node: &node.node,

@@ -14,6 +14,7 @@ use atoll_client::NodeId;
 use atoll_node_backup::restore_access;
 use atoll_ring::{Address, Epoch, Member, MembershipCommand, MembershipEntry};
 use clap::{ArgAction, ArgGroup, Args, ValueHint};
+use itertools::Itertools;
 
 use super::{NodeArg, access::connect_for_dir, parse, removals};
 use crate::{
@@ -172,7 +173,7 @@ fn report(dir: &Path, cluster: &ClusterDir, members: &[Member], footer: &str) ->
         schema: "atoll.cluster-credentials/v1",
         cluster: cluster.id(),
         directory: dir,
-        nodes: nodes.collect::<Vec<_>>(),
+        nodes: nodes.collect_vec(),
     };
     let rows = members
         .iter()

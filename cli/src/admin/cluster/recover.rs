@@ -8,12 +8,13 @@
 
 use std::{path::PathBuf, sync::Arc, time::SystemTime};
 
-use atoll_client::{Client, MovesReport, NodeId};
+use atoll_client::{Client, NodeId};
 use atoll_node::storage::directory::DirectoryError;
 use atoll_node_process::{NodeConfig, NodeRunError, QuorumRecovery, RecoveryError};
 use atoll_output::ring::{frozen, frozen_message};
 use atoll_wire::unix_ms;
 use clap::{Args, ValueHint};
+use itertools::Itertools;
 
 use super::{removals, restore_access::AccessReport};
 use crate::{
@@ -139,13 +140,12 @@ pub async fn run(args: RecoverArgs, cx: &Context) -> CliResult<Report> {
 async fn check_preconditions(client: &Arc<Client>, from: NodeId) -> CliResult<Vec<NodeId>> {
     let view = client.refresh(NODE_TIMEOUT).await;
     let (statuses, reports) = tokio::join!(statuses(client, &view), client.moves(NODE_TIMEOUT));
-    let survivors: Vec<NodeId> = responding(&statuses).map(|(node, _)| node).collect();
+    let survivors = responding(&statuses).map(|(node, _)| node).collect_vec();
     if survivors.contains(&from) {
         let message = format!("{from} is still running");
         return Err(CliError::unchanged(message).hint(format!("stop {from} and retry")));
     }
-    let responses: Vec<&MovesReport> =
-        reports.iter().filter_map(|(_, report)| report.as_ref().ok()).collect();
+    let responses = reports.iter().flat_map(|(_, report)| report).collect_vec();
     match frozen(&responses) {
         Some(reason) => {
             eprintln!("{}", frozen_message(reason));

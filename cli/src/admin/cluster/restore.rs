@@ -153,9 +153,8 @@ async fn restore_one_node(
     let mut config = NodeConfig::load(path)
         .map_err(|error| refused(error).hint("pass the node's configuration file with --config"))?;
     let known = known_node(&config).map_err(refused)?;
-    let mut members = set.view().members().iter();
     let address = atoll_node_process::advertised_address(&config, None).await;
-    let by_address = members.find(|member| member.address == address);
+    let by_address = set.view().members().iter().find(|member| member.address == address);
     config.node = known.or(by_address.map(|member| member.id)).ok_or_else(|| {
         refused(format!("the backup has no node at {address}"))
             .hint("name the node to restore on this host, for example with ATOLL_NODE=n2")
@@ -367,7 +366,7 @@ pub fn report(
         results.first().map(|(config, restored)| AccessReport::new(&restored.access, config));
     let document = object! {
         schema: "atoll.cluster-restore/v1",
-        cluster: manifest.cluster.to_string(),
+        cluster: manifest.cluster,
         taken: &manifest.taken,
         ?testnet: testnet,
         ?min_revision: min_revision,

@@ -14,6 +14,7 @@ use atoll_client::{Client, NodeId, NodeStatus};
 use atoll_transport::renewal::RELOAD_INTERVAL;
 use atoll_wire::{CaId, Role};
 use clap::ValueEnum;
+use itertools::Itertools;
 use tokio::time::{Instant, sleep};
 
 use super::{access, renew};
@@ -102,7 +103,7 @@ pub async fn run(
         schema: "atoll.cluster-rotate-ca/v1",
         step: name,
         ca: ca.to_string(),
-        renewed: renewed.iter().map(renew::document).collect::<Vec<_>>(),
+        renewed: renewed.iter().map(renew::document).collect_vec(),
     };
     let mut summary = format!("completed step `{name}` for the new CA {ca} in {shown}");
     for certificate in &renewed {
@@ -181,10 +182,10 @@ async fn poll_blockers(client: &Arc<Client>, step: RotationStep, new: CaId) -> V
     let deadline = Instant::now() + LOAD_TIMEOUT;
     loop {
         let statuses = statuses(client, &client.view()).await;
-        let found: Vec<String> = statuses
+        let found = statuses
             .iter()
             .flat_map(|(node, status)| blockers(*node, status.as_ref(), step, new))
-            .collect();
+            .collect_vec();
         if found.is_empty() || Instant::now() >= deadline {
             return found;
         }

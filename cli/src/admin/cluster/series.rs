@@ -11,6 +11,7 @@ use atoll_node_backup::{
     writer::{INCOMPLETE, io_error, node_dirs},
 };
 use atoll_ring::ClusterId;
+use itertools::Itertools;
 
 use crate::{CliError, CliResult};
 
@@ -38,7 +39,7 @@ fn numbers(names: &BTreeSet<String>) -> Vec<u32> {
     let parse = |name: &String| {
         name.strip_prefix(PREFIX)?.parse().ok().filter(|number| name_of(*number) == *name)
     };
-    BTreeSet::from_iter(names.iter().filter_map(parse)).into_iter().rev().collect()
+    names.iter().filter_map(parse).sorted().rev().collect()
 }
 
 fn name_of(number: u32) -> String {

@@ -282,9 +282,6 @@ fn as_file(text: &str) -> Option<&Path> {
 }
 
 fn existing(file: &Path) -> Result<PathBuf, StateDirError> {
-    if file.is_file() {
-        Ok(file.to_owned())
-    } else {
-        Err(StateDirError::NoFile { path: file.to_owned() })
-    }
+    let path = file.to_owned();
+    if path.is_file() { Ok(path) } else { Err(StateDirError::NoFile { path }) }
 }

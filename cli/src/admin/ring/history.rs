@@ -3,6 +3,7 @@
 use atoll_client::{Client, View};
 use atoll_ring::{Epoch, MembershipEntry};
 use clap::Args;
+use itertools::Itertools;
 
 use crate::{
     CliResult, Context, Report,
@@ -74,7 +75,7 @@ pub async fn run(args: &HistoryArgs, cx: &Context) -> CliResult<Report> {
             at: output::timestamp(entry.at_ms),
             at_ms: entry.at_ms,
             change: entry.command.to_string(),
-        }).collect::<Vec<_>>(),
+        }).collect_vec(),
     };
     let footer = match (missing_up_to, entries.is_empty()) {
         (None, false) => String::new(),

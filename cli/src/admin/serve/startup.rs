@@ -26,15 +26,14 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// Runs the gateways until SIGTERM or SIGINT.
 pub async fn serve(args: ServeArgs, cx: &Context) -> CliResult<Report> {
     atolld::logging::init_from_environment().map_err(CliError::refused)?;
-    let datacenter = args.datacenter;
-    let remote_failover = args.remote_failover;
+    let ServeArgs { datacenter, remote_failover, .. } = args;
     let settings = settings(args)?;
     let gateways = atolld::gateway_settings(&settings).map_err(CliError::refused)?;
     let monitoring = match settings.monitoring_listen {
         Some(MonitoringListen::At(address)) => {
             Some(MonitoringAddress { address, is_default: false })
         }
-        Some(MonitoringListen::Off) | None => None,
+        _ => None,
     };
     if let Some(limit) = memory_limit::detect() {
         memory_limit::set(limit);
@@ -140,9 +139,8 @@ impl ServeOwner<'_> {
         };
         if !self.last_report.as_ref().is_some_and(is_known) {
             let hint = cause.hint.map_or_default(|hint| format!("\n  {hint}"));
-            let urls = &self.urls;
             let message = cause.message;
-            output::warn(format_args!("listening on {urls}, but not ready yet: {message}{hint}"));
+            output::warn(format!("listening on {}, but not ready yet: {message}{hint}", self.urls));
             self.last_report = Some((message, Instant::now()));
         }
         sleep(RETRY_DELAY).await;

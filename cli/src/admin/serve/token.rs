@@ -7,8 +7,9 @@ use atoll_gateway::{
     redis, tokens,
     tokens::{REFRESH_INTERVAL, Replication},
 };
-use atoll_wire::{ApiToken, BucketPattern, Right, TokenSpec};
+use atoll_wire::{BucketPattern, Right, TokenSpec};
 use clap::{Args, Subcommand};
+use itertools::Itertools;
 
 use crate::{
     CliError, CliResult, Context, Exit, Report, admin::cluster::removals, cells, object,
@@ -114,7 +115,7 @@ async fn create(client: &Client, args: CreateArgs) -> CliResult<Report> {
 async fn list(client: &Client) -> CliResult<Report> {
     let access = tokens::list(client).await?;
     let now_ms = client.time().now_ms();
-    let mut listed: Vec<&ApiToken> = access.tokens().values().collect();
+    let mut listed = access.tokens().values().collect_vec();
     listed.retain(|token| !(token.is_revoked || token.spec.is_link && token.is_expired(now_ms)));
     listed.sort_by_key(|token| &token.spec.name);
     let buckets =
@@ -133,8 +134,7 @@ async fn list(client: &Client) -> CliResult<Report> {
             creator_revoked: access.is_creator_revoked(token),
         }
     });
-    let document =
-        object! { schema: "atoll.serve-tokens/v1", tokens: documents.collect::<Vec<_>>() };
+    let document = object! { schema: "atoll.serve-tokens/v1", tokens: documents.collect_vec() };
     let rows = listed.iter().map(|token| {
         let spec = &token.spec;
         let user = &token.creator.user;

@@ -107,8 +107,8 @@ impl InputFiles {
     }
 
     fn place(&self, position: &InputPosition) -> String {
-        let file = self.name(position).map(|name| format!(" of {name}"));
-        format!("line {}{}", position.line, file.unwrap_or_default())
+        let file = self.name(position).map_or_default(|name| format!(" of {name}"));
+        format!("line {}{file}", position.line)
     }
 }
 
@@ -136,7 +136,7 @@ impl InputPosition {
     }
 
     /// Checks that the input so far includes that of an interrupted run.
-    pub fn check_reached(&self, start: &Self) -> CliResult<()> {
+    pub fn check_reached(&self, start: &Self) -> CliResult {
         if self.records > start.records || self.hash == start.hash {
             return Ok(());
         }
@@ -204,11 +204,7 @@ impl FileImport {
         self.tally.finish(&bulk, details, error).await
     }
 
-    fn record(
-        &mut self,
-        entry: &InputEntry,
-        outcome: Result<Outcome, RequestError>,
-    ) -> CliResult<()> {
+    fn record(&mut self, entry: &InputEntry, outcome: Result<Outcome, RequestError>) -> CliResult {
         let is_sorted = self.bulk.bucket().0.is_sorted();
         let key =
             || entry.wanted.as_ref().ok().map(|it| RowName::from_record_key(it.key(), is_sorted));

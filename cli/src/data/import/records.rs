@@ -165,9 +165,10 @@ impl RecordFlags {
         };
         if self.key.is_empty() {
             let has_sort_keys = bucket.layout.sorted && !atoll_client::is_set_bucket(bucket);
-            (mapping.key, mapping.sort) =
-                (vec!["key".into()], Vec::from_iter(has_sort_keys.then(|| "sort".into())));
-            (mapping.value, mapping.expires) = (Some("value".into()), Some("expires".into()));
+            mapping.key = vec!["key".into()];
+            mapping.sort = Vec::from_iter(has_sort_keys.then(|| "sort".into()));
+            mapping.value = Some("value".into());
+            mapping.expires = Some("expires".into());
         }
         mapping
     }
@@ -228,7 +229,7 @@ struct ReadJob {
 }
 
 impl ReadJob {
-    fn read_all(&mut self) -> CliResult<()> {
+    fn read_all(&mut self) -> CliResult {
         let mut position = InputPosition::default();
         let mut chunk_bytes = 0;
         for (file, path) in self.files.paths.clone().iter().enumerate() {

@@ -54,7 +54,7 @@ pub async fn run(args: &ImportArgs, cx: &Context) -> CliResult<Report> {
     Ok(tally.finish(&bulk, details, error).await)
 }
 
-async fn copy_all(copy: &RedisCopy, tally: &mut Tally<ScanPosition>) -> CliResult<()> {
+async fn copy_all(copy: &RedisCopy, tally: &mut Tally<ScanPosition>) -> CliResult {
     loop {
         let page = copy.step(tally.position()).await.map_err(|cause| {
             let hint = "correct the cause, then repeat the command with --resume";

@@ -155,7 +155,7 @@ impl<P: Copy + Default + PartialEq + Serialize + DeserializeOwned> Tally<P> {
     ///
     /// # Errors
     /// It is a problem, and the file of rejects cannot be written.
-    pub fn record(&mut self, outcome: Outcome, origin: impl FnOnce() -> Origin) -> CliResult<()> {
+    pub fn record(&mut self, outcome: Outcome, origin: impl FnOnce() -> Origin) -> CliResult {
         let Counts { equal, missing, different, extra, expired, rejected, .. } = &mut self.counts;
         let differs = |reason: &str| (self.mode == Mode::Verify).then(|| reason.to_owned());
         let (count, reason) = match outcome {
@@ -172,7 +172,7 @@ impl<P: Copy + Default + PartialEq + Serialize + DeserializeOwned> Tally<P> {
         reason.map_or(Ok(()), |reason| self.report(Problem { reason, origin: origin() }))
     }
 
-    fn report(&mut self, mut problem: Problem) -> CliResult<()> {
+    fn report(&mut self, mut problem: Problem) -> CliResult {
         self.problems += 1;
         if let Some(rejects) = &mut self.rejects {
             rejects.append(&problem).map_err(|error| {
@@ -227,9 +227,7 @@ impl<P: Copy + Default + PartialEq + Serialize + DeserializeOwned> Tally<P> {
             Some(_) => self.position_file.save(&self.done).await,
             None => self.position_file.remove(),
         }
-        let mode = self.mode;
-        let counts = self.counts;
-        let problems = self.problems;
+        let Tally { mode, counts, problems, .. } = self;
         let definition = bulk.bucket().1;
         let bucket = &definition.name;
         let writes = mode == Mode::Import;
@@ -257,7 +255,7 @@ impl<P: Copy + Default + PartialEq + Serialize + DeserializeOwned> Tally<P> {
             seconds,
         };
         if error.is_some() {
-            return Report::verbatim(&document, String::new(), String::new()).failing(error);
+            return Report::default().with_document(&document).failing(error);
         }
         let (verb, preposition) = if writes { ("imported", "into") } else { ("compared", "with") };
         let mut summary = format!(

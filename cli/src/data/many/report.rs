@@ -111,7 +111,7 @@ impl KeyReport {
     }
 
     /// Prints the rest. Fails with the exit code of the first key that failed.
-    pub fn finish(&mut self) -> CliResult<()> {
+    pub fn finish(&mut self) -> CliResult {
         if self.options.format == OutputFormat::Json && self.keys > 0 {
             self.json.push_str("\n  ]\n}\n");
         }

@@ -63,6 +63,7 @@ pub(super) enum CaughtSignal {
 }
 
 /// The signal handlers of the process.
+#[derive(Default)]
 pub(super) struct SignalListener {
     listeners: Vec<(CaughtSignal, unix::Signal)>,
     /// Bit n - 1 is set if signal n was ignored at startup.
@@ -80,13 +81,9 @@ pub(super) struct SignalListener {
 impl SignalListener {
     pub(super) fn install() -> io::Result<SignalListener> {
         let mut listener = SignalListener {
-            listeners: Vec::new(),
             ignored: ignored_signals(),
             is_idle: Arc::new(AtomicBool::new(true)),
-            pending_stop: Arc::default(),
-            last_terminating: Arc::default(),
-            was_continued: Arc::default(),
-            catches_terminal_stops: false,
+            ..SignalListener::default()
         };
         for &signal in TERMINATING {
             if listener.ignored & bit(signal) == 0 {

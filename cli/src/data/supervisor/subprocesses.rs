@@ -20,6 +20,7 @@ use std::{
     time::Duration,
 };
 
+use itertools::Itertools;
 use rustix::{
     process::{Pid, Signal, getpid, kill_process, kill_process_group},
     time::{ClockId, clock_gettime},
@@ -162,9 +163,7 @@ fn guard_job(owner: Option<Pid>) {
     }
     let parse = |line: io::Result<String>| -> Option<(Pid, u64, u64)> {
         let line = line.ok()?;
-        let [group, terminate_at, kill_at] = *line.split(' ').collect::<Vec<_>>() else {
-            return None;
-        };
+        let [group, terminate_at, kill_at] = line.split(' ').collect_array()?;
         Some((parse_pid(group)?, terminate_at.parse().ok()?, kill_at.parse().ok()?))
     };
     let (sender, receiver) = mpsc::channel();

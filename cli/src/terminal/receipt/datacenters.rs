@@ -13,7 +13,7 @@ pub(super) fn describe_guarantee(request_class: RequestClass, receipt: &Receipt)
     let datacenters = receipt.datacenters.as_deref()?;
     let guarantee = receipt.guarantee();
     let level = datacenters.level();
-    let overlaps = alternatives(output::strings(datacenters.overlaps()));
+    let overlaps = alternatives(datacenters.overlaps());
     let mut text = match guarantee {
         Guarantee::Strict { .. } | Guarantee::LocalStrict { .. } if request_class.writes() => {
             format!("visible to every strict read at level {overlaps}")
@@ -29,7 +29,7 @@ pub(super) fn describe_guarantee(request_class: RequestClass, receipt: &Receipt)
     if request_class.writes() {
         let lost_with = datacenters.may_be_lost_with();
         if !lost_with.is_empty() {
-            let names = alternatives(output::strings(lost_with));
+            let names = alternatives(lost_with);
             text += &format!("; may be lost if datacenter {names} is lost");
         }
     } else if level.datacenter.is_some() && datacenters.partition_owners().datacenters().len() > 1 {
@@ -42,9 +42,10 @@ pub(super) fn describe_guarantee(request_class: RequestClass, receipt: &Receipt)
 pub(super) fn describe_clauses(datacenters: &DatacenterReceipt) -> String {
     let clauses = datacenters.clauses();
     let mut clauses = clauses.iter().map(|clause| {
-        let place = datacenters.datacenter_of_clause(clause).map(|name| format!(" in {name}"));
+        let place =
+            datacenters.datacenter_of_clause(clause).map_or_default(|name| format!(" in {name}"));
         let owners = output::list(clause.owners.iter());
-        format!("{} of {owners}{}", clause.acks, place.unwrap_or_default())
+        format!("{} of {owners}{place}", clause.acks)
     });
     format!("required {}", clauses.join(" and "))
 }
@@ -65,7 +66,8 @@ pub(super) fn describe_replicas(receipt: &Receipt, datacenters: &DatacenterRecei
 }
 
 /// Joins words as `a, b or c`.
-fn alternatives(mut words: Vec<String>) -> String {
+fn alternatives(words: Vec<impl ToString>) -> String {
+    let mut words = output::strings(words);
     match words.pop() {
         Some(last) if !words.is_empty() => format!("{} or {last}", words.join(", ")),
         last => last.unwrap_or_default(),

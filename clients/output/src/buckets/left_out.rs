@@ -3,6 +3,7 @@
 use std::fmt;
 
 use atoll_client::bucket::{LeftOut, Omission};
+use itertools::Itertools;
 use serde::{Serialize, Serializer};
 
 /// Numbers that are not all zero. In JSON, they are an object with a count for each reason.
@@ -32,8 +33,8 @@ impl fmt::Display for LeftOutDocument {
             Omission::Missing => format!("{count} without the field"),
         };
         let total = self.0.total();
-        let reasons = Vec::from_iter(self.0.reasons().map(describe));
+        let reasons = self.0.reasons().map(describe).join(", ");
         let records = if total == 1 { "record" } else { "records" };
-        write!(f, "{total} {records} left out ({})", reasons.join(", "))
+        write!(f, "{total} {records} left out ({reasons})")
     }
 }

@@ -5,6 +5,8 @@
 
 use std::fmt::Display;
 
+use itertools::Itertools;
+
 use super::Escaped;
 
 /// The (x, y) coordinates from the top left.
@@ -61,7 +63,7 @@ impl SvgDrawing {
     /// Fills the area between two lines with the same number of points.
     pub fn area(&mut self, class: &str, upper: &[SvgPoint], lower: &[SvgPoint]) {
         if upper.len() > 1 {
-            let around: Vec<SvgPoint> = upper.iter().chain(lower.iter().rev()).copied().collect();
+            let around = upper.iter().chain(lower.iter().rev()).copied().collect_vec();
             self.add(format_args!("<path class=\"{class}\" d=\"{}Z\"/>", steps(&around)));
         }
     }
@@ -105,7 +107,7 @@ impl SvgDrawing {
             MarkerShape::Square => &[(-3.6, -3.6), (3.6, -3.6), (3.6, 3.6), (-3.6, 3.6)],
             MarkerShape::Diamond => &[(0.0, -5.4), (5.0, 0.0), (0.0, 5.4), (-5.0, 0.0)],
         };
-        let corners: Vec<SvgPoint> = corners.iter().map(|(dx, dy)| (x + dx, y + dy)).collect();
+        let corners = corners.iter().map(|(dx, dy)| (x + dx, y + dy)).collect_vec();
         self.add(format_args!(
             "<path class=\"{class}\" d=\"{}Z\">{}</path>",
             steps(&corners),

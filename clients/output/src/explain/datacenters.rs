@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use atoll_client::{DatacenterLoss, ExplainReply, NodeId, PlacedLevel};
 use atoll_ring::{Datacenter, QuorumScope};
+use itertools::Itertools;
 use serde::Serialize;
 
 use super::ms;
@@ -30,7 +31,7 @@ pub(super) fn place_of_overlap(details: &ExplainReply) -> Option<Datacenter> {
         // The local levels of one request refer to the same datacenter.
         (QuorumScope::Local(id), QuorumScope::Local(_) | QuorumScope::Each)
         | (QuorumScope::Each, QuorumScope::Local(id)) => details.datacenters.name(id),
-        (_, _) => None,
+        _ => None,
     }
 }
 
@@ -47,7 +48,7 @@ pub(super) fn document(details: &ExplainReply) -> Option<impl Serialize + use<>>
             },
         }
     });
-    (!details.datacenters.is_empty()).then(|| entries.collect::<Vec<_>>())
+    (!details.datacenters.is_empty()).then(|| entries.collect_vec())
 }
 
 /// Returns the number of copies of a write that cross the WAN. The proposer of a strong key is in

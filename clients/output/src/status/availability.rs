@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use atoll_client::{NodeId, NodeStatus, View};
 use atoll_ring::{Datacenter, DatacenterSet, PartitionOwners, Quorum, Replication};
+use itertools::Itertools;
 use serde::Serialize;
 
 use super::{connectivity::Connectivity, is_recovering};
@@ -114,7 +115,7 @@ impl Availability {
         let default = effective(&view.replication(view.default_bucket()).to);
         let mut others: BTreeSet<Replication> = replications.iter().map(effective).collect();
         others.remove(&default);
-        let by_n: Vec<_> = std::iter::once(default)
+        let by_n = std::iter::once(default)
             .chain(others)
             .filter(|replication| replication.n > 0)
             .map(|replication| ReplicaAvailability {
@@ -122,7 +123,7 @@ impl Availability {
                     .then(|| view.datacenter_names(replication.datacenters)),
                 ..ReplicaAvailability::new(view, replication, statuses, links)
             })
-            .collect();
+            .collect_vec();
         let summary = if statuses.is_empty() {
             "Availability is unknown: no node responds".to_owned()
         } else {
@@ -214,7 +215,7 @@ impl ReplicaAvailability {
                 _ => format!("{count} more {verb} {problem}"),
             }
         });
-        Some(clauses.collect::<Vec<_>>().join(", ")).filter(|text| !text.is_empty())
+        clauses.reduce(|all, next| all + ", " + &next)
     }
 }
 
@@ -253,7 +254,7 @@ fn summary(by_n: &[ReplicaAvailability], partitions: u32) -> String {
             _ => format!("{problems} in buckets with {}", counts.label()),
         })
     });
-    let mut problems: Vec<String> = problems.collect();
+    let mut problems = problems.collect_vec();
     if !problems.is_empty() {
         if problems.len() < by_n.len() {
             problems.push("all other buckets are available".into());

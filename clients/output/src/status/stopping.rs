@@ -13,6 +13,7 @@ use atoll_ring::{
     DatacenterId, DatacenterSet, PartitionOwners, Quorum, QuorumClause, QuorumRequest, RingBucket,
 };
 use atoll_wire::bucket::Definition;
+use itertools::Itertools;
 use serde::Serialize;
 
 use super::{MemberReport, connectivity::Connectivity};
@@ -76,10 +77,10 @@ impl StopCheck {
                 }
             }
         }
-        let mut reasons: Vec<String> = by_settings
+        let mut reasons = by_settings
             .iter()
             .filter_map(|(requirement, names)| remaining.explain(view, *requirement, names))
-            .collect();
+            .collect_vec();
         let voters = view.voters();
         let voters_left = remaining.most_connected(voters);
         if 2 * voters_left <= voters.len() {
@@ -107,7 +108,7 @@ impl StopCheck {
                 node: node.to_string(),
                 condition: *condition,
                 reason: details,
-            }).collect::<Vec<_>>(),
+            }).collect_vec(),
         }
     }
 }

@@ -12,6 +12,7 @@ use atoll_cli::{
 };
 use atoll_wire::{FaultList, faults::FaultWindow};
 use clap::Args;
+use itertools::Itertools;
 
 use super::{now_ms, table};
 use crate::{
@@ -32,7 +33,7 @@ use crate::{
 };
 
 /// A fault as it is given on the command line.
-#[derive(Args, Clone, Debug)]
+#[derive(Args, Clone)]
 pub struct FaultSpec {
     /// The fault and its arguments; see below
     #[arg(value_name = "FAULT", required = true)]
@@ -65,7 +66,7 @@ pub struct Injection {
 impl FaultSpec {
     /// Parses the fault and checks that it fits the testnet.
     pub async fn resolve(&self, testnet: Testnet) -> CliResult<Injection> {
-        let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
+        let arguments = self.arguments.iter().map(String::as_str).collect_vec();
         let invalid = |error| CliError::refused(error).hint("atoll testnet fault add --help");
         let (TestnetFault { effect, groups, direction }, schedule) =
             faults::parse(&arguments).map_err(invalid)?;
@@ -202,8 +203,8 @@ impl Injection {
 
     /// Computes the link rules. For a shape, a seed shuffles the order of the nodes.
     fn link_plan(&self, fault_window: Option<FaultWindow>) -> CliResult<links::LinkPlan> {
-        let mut nodes: Vec<links::ZonedNode> =
-            self.target.testnet.nodes().into_iter().map(|node| (node.id, node.zone)).collect();
+        let mut nodes =
+            self.target.testnet.nodes().into_iter().map(|node| (node.id, node.zone)).collect_vec();
         if let (Link(LinkEffect::Shape(_)), Some(seed)) = (self.fault.effect, self.target.seed) {
             let mut rng = atoll_transport::rng::SeededRng::from_seed(seed);
             for index in (1..nodes.len()).rev() {

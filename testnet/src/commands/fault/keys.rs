@@ -12,6 +12,7 @@ use atoll_client::{
     Client, ConsistencyLevel, Kind, Options, QuorumRequest, STALE_REPLICA_FILE, public_kind,
 };
 use atoll_wire::FaultList;
+use itertools::Itertools;
 
 use super::Injection;
 use crate::{
@@ -39,10 +40,10 @@ pub async fn run(
     arguments: &[String],
     bucket: &str,
 ) -> CliResult<Report> {
-    let arguments = arguments
+    let arguments: Vec<_> = arguments
         .iter()
         .map(|text| ByteName::parse(text.as_bytes()))
-        .collect::<Result<Vec<_>, _>>()
+        .try_collect()
         .map_err(CliError::refused)?;
     let client = testnet.connect().await?;
     let mut target = SelectedNodes { testnet, nodes: Vec::new(), gateways: Vec::new(), seed: None };
@@ -133,10 +134,9 @@ async fn write_siblings(
     readiness::wait_for_convergence(testnet, 3 * TIMEOUT).await?;
     let all = Some(ConsistencyLevel::All);
     let options = Options {
-        bucket: Some(bucket.to_owned()),
         quorum: QuorumRequest { r: all, w: all, ..QuorumRequest::default() },
         timeout: Some(TIMEOUT),
-        ..Options::default()
+        ..Options::in_bucket(bucket)
     };
     let context = client.get(key.as_bytes(), &options).await?.context;
     for value in values {

@@ -50,8 +50,8 @@ pub fn ls(
     format: OutputFormat,
 ) -> Report {
     let from_lists = node_faults.iter().flat_map(|entry| fault_rows(entry, now_ms));
-    let faults: Vec<FaultRow> =
-        from_lists.chain(expired.iter().map(|node| expired_certificate_row(node.id))).collect();
+    let faults =
+        from_lists.chain(expired.iter().map(|node| expired_certificate_row(node.id))).collect_vec();
     if format == OutputFormat::Table && faults.is_empty() {
         eprintln!("no active faults");
     }
@@ -108,14 +108,13 @@ fn fault_rows(node_faults: &NodeFaultList, now_ms: u64) -> Vec<FaultRow> {
         until_ms: fault_window.and_then(|fault_window| fault_window.until_ms),
         every_ms: fault_window.and_then(|when| when.every_ms),
     };
-    let mut rules: Vec<&LinkFault> =
-        list.links.iter().filter(|rule| !has_expired(rule, now_ms)).collect();
+    let mut rules = list.links.iter().filter(|rule| !has_expired(rule, now_ms)).collect_vec();
     rules.sort_by_key(|rule| rule.peer);
     let links = rules.into_iter().map(|rule| {
         let name = if rule.name.is_empty() { "manual" } else { &rule.name };
         line(Some(rule.peer), name, describe_link(rule), rule.when)
     });
-    let mut all: Vec<FaultRow> = links.collect();
+    let mut all = links.collect_vec();
     all.extend(NodeFault::from_list(list).map(|(fault, when)| {
         let (label, details) = fault.describe();
         line(None, label, details, when)
@@ -211,7 +210,8 @@ pub fn injected(
     let next = format!("atoll testnet {heal} --name {}", testnet.name());
     let document = change_document(testnet.name(), fault, &links, fault_window, updated, &next);
     let count = plan.map_or_default(|_| format!(": {} links", links.len()));
-    Report::verbatim(&document, String::new(), String::new())
+    Report::default()
+        .with_document(&document)
         .remarks([format!("  {fault}{count}{}", describe_schedule(fault_window))])
         .remarks(describe_nodes(updated, "active on"))
         .remarks([format!("next: atoll testnet fault ls; {next}")])
@@ -240,7 +240,8 @@ pub fn healed(testnet: &Testnet, updated: &[NodeFaultList], all: bool) -> Report
     };
     let document =
         change_document(testnet.name(), fault, &[], None, updated, "atoll testnet fault ls");
-    Report::verbatim(&document, String::new(), String::new())
+    Report::default()
+        .with_document(&document)
         .remarks(updated.is_empty().then(|| format!("  {unchanged}")))
         .remarks(describe_nodes(updated, "faults removed on"))
 }

@@ -10,6 +10,7 @@ use atoll_cli::{
 use atoll_client::NodeId;
 use atoll_wire::millis_u64;
 use atoll_workload::TortureReport;
+use itertools::Itertools;
 use serde::Serialize;
 
 use super::{TortureEnvironment, TortureRun};
@@ -90,7 +91,7 @@ impl TortureSummary<'_> {
             errors: &run_result.load.errors,
             // Violations of locks, logs and operation IDs, which the verdict does not cover.
             client_violations: &run_result.load.violations,
-            unexpected_exits: exits.collect::<Vec<_>>(),
+            unexpected_exits: exits.collect_vec(),
             unexpected_losses: output::strings(*unexpected_losses),
             settled_after_ms: millis_u64(final_state.elapsed),
             ?not_settled: final_state.pending_reason.as_deref(),

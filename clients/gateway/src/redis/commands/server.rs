@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use atoll_metrics::process::resident_bytes;
 use atoll_wire::{Right, limits::VALUE_BYTES_MAX};
 use bytes::Bytes;
+use itertools::Itertools;
 
 use super::{
     CommandAction, CommandCall, CommandSpec, KeyPositions, TransactionCommand,
@@ -14,7 +15,7 @@ use super::{
 };
 use crate::redis::{
     arguments::{keyword, quotable},
-    error::{CommandResult, RedisError, RedisResult},
+    error::{CommandResult, RedisError},
     glob::Glob,
     reply::RespReply,
     session::RedisSession,
@@ -74,8 +75,8 @@ pub(super) fn config(session: &mut RedisSession<'_>, args: &[Bytes]) -> CommandR
     if keyword(&args[0]) != "GET" || args.len() < 2 {
         return Err(subcommand_error("CONFIG", &args[0], "GET"));
     }
-    let patterns: Vec<_> = args[1..].iter().map(|arg| arg.to_ascii_lowercase()).collect();
-    let patterns: Vec<_> = patterns.iter().map(|arg| Glob::new(arg)).collect::<RedisResult<_>>()?;
+    let patterns = args[1..].iter().map(|arg| arg.to_ascii_lowercase()).collect_vec();
+    let patterns: Vec<_> = patterns.iter().map(|arg| Glob::new(arg)).try_collect()?;
     let settings = [
         ("appendonly", RespReply::text("yes")),
         ("databases", RespReply::text(session.gateway.databases.len())),

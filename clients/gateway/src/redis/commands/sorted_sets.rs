@@ -4,6 +4,7 @@
 use std::{cmp::Ordering, ops::Bound};
 
 use bytes::Bytes;
+use itertools::Itertools;
 
 use super::{
     collections::{elements_reply, pop_count, with_values},
@@ -123,7 +124,7 @@ pub(super) fn zpop(keys: &mut KeySet<'_>, args: &[Bytes], reverse: bool) -> Comm
     let count = pop_count(args)?;
     let mut members = sorted(keys.at(&args[0]).elements(SortedSet)?, reverse);
     members.truncate(count.unwrap_or(1));
-    let names: Vec<Bytes> = members.iter().map(|(name, _)| (*name).clone()).collect();
+    let names = members.iter().map(|(name, _)| (*name).clone()).collect_vec();
     let popped = with_values(SortedSet, members);
     keys.at_mut(&args[0]).remove(SortedSet, &names)?;
     Ok(if count.is_some() { RespReply::Pairs(popped) } else { RespReply::Array(popped) })
@@ -272,7 +273,7 @@ impl RangeBy {
 
     pub(super) fn remove(self, keys: &mut KeySet<'_>, args: &[Bytes]) -> CommandResult {
         let members = self.select(keys, args, false)?;
-        let names: Vec<Bytes> = members.into_iter().map(|(name, _)| name.clone()).collect();
+        let names = members.into_iter().map(|(name, _)| name.clone()).collect_vec();
         Ok(keys.at_mut(&args[0]).remove(SortedSet, &names)?.into())
     }
 
@@ -332,8 +333,7 @@ fn is_range_loaded(keys: &KeySet<'_>, key: &[u8]) -> bool {
 
 /// Sorts the members by score. The sort is stable, so equal scores remain ordered by name.
 pub(super) fn sorted(elements: &Elements, reverse: bool) -> Vec<ScoredMember<'_>> {
-    let mut scored: Vec<_> =
-        elements.iter().map(|member| (parse_score(member.1), member)).collect();
+    let mut scored = elements.iter().map(|member| (parse_score(member.1), member)).collect_vec();
     scored.sort_by(|(a, _), (b, _)| a.total_cmp(b));
     if reverse {
         scored.reverse();
