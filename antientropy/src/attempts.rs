@@ -57,7 +57,7 @@ impl CausalContext {
 
     /// Returns true if the context cancels this ID. Only an interval of one dot is a cancellation,
     /// because a GC watermark covers all lower counters too.
-    fn cancels(&self, operation_id: u128) -> bool {
+    pub fn cancels(&self, operation_id: u128) -> bool {
         if !self.has_cancellations() {
             return false;
         }

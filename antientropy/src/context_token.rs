@@ -83,6 +83,10 @@ pub enum TokenError {
 }
 
 impl ContextToken {
+    /// Stands for the context that the coordinator of a write reads first. It is not a valid token,
+    /// so a strong key, a read and a node of 0.2.0 refuse it as malformed.
+    pub const CURRENT: ContextToken = ContextToken(Bytes::from_static(&[u8::MAX]));
+
     /// Creates a token for one key. A context with more than [`INTERVALS_MAX`] intervals can be
     /// sealed but not opened, so the caller must not return such a token to a client.
     pub fn seal(

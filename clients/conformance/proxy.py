@@ -10,6 +10,10 @@ import urllib.parse
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import jsonschema
+from calls import MEDIA_TYPE, parse_calls, parse_outcomes
+
+# The key of a call that only occupies a connection.
+FILLER = "filler"
 
 STREAMS = ("text/event-stream", "application/x-ndjson")
 
@@ -67,6 +71,16 @@ class Specification:
         elif media_type == "application/json":
             self.check(what, (content.get(media_type) or content["application/*"])["schema"], body)
 
+    def check_call(self, batch_url, call, document):
+        """Checks a call and its outcome like a request of its own."""
+        url = f"{batch_url.partition('?')[0].removesuffix('many')}{call.target}"
+        if "schema" in document or "status" in document:
+            status, body = document.get("status", 200), json.dumps(document)
+            self.check_exchange(call.method, url, call.body, status, "application/json", body)
+        elif "receipt" in document:  # a read whose values follow as bytes
+            receipt = json.dumps(document["receipt"])
+            self.check("a call", {"$ref": "#/components/schemas/Receipt"}, receipt)
+
 
 class Exchange(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
@@ -74,7 +88,8 @@ class Exchange(BaseHTTPRequestHandler):
 
     def do_GET(self):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
-        fault = self.server.next_fault(self.path)
+        calls = parse_calls(body) if self.headers.get("Content-Type") == MEDIA_TYPE else []
+        fault = self.server.next_fault(self.path, calls)
         if isinstance(fault, dict):
             return self.reply(fault["status"], fault["body"].encode(), {})
         if fault == "hang":
@@ -90,13 +105,20 @@ class Exchange(BaseHTTPRequestHandler):
             arguments = self.command, self.path, body, response.status, media_type, content
             self.server.specification.check_exchange(*arguments)
 
+        def check_outcomes(content):
+            for index, document, _ in parse_outcomes(content):
+                self.server.specification.check_call(self.path, calls[index], document)
+
+        check_body = check_outcomes if media_type == MEDIA_TYPE else check
         if media_type in STREAMS:
             self.relay(response, headers, check, fault)
-        elif check(content := response.read()) or fault == "lose":
+        elif check_body(content := response.read()) or fault == "lose":
             self.close_connection = True
             self.connection.shutdown(socket.SHUT_RDWR)
         elif fault == "withhold":
             self.rfile.read()  # until the client disconnects
+        elif media_type == MEDIA_TYPE:
+            self.pass_outcomes(calls, content, headers, fault)
         else:
             self.reply(response.status, content, headers)
         gateway.close()
@@ -114,6 +136,24 @@ class Exchange(BaseHTTPRequestHandler):
             self.wfile.write(line)
             if fault == "cut" and has_event and line == b"\n":
                 return self.wfile.write(b'id: 999999\ndata: {"schema":"atoll.truncated"}\n')
+
+    def pass_outcomes(self, calls, content, headers, fault):
+        """Passes the outcomes on. The fault `cut` ends them in the middle of the second one."""
+        proxy, outcomes = self.server, parse_outcomes(content)
+        proxy.batches.append({call.key for call in calls})
+        # A heartbeat precedes each outcome.
+        length = str(len(content) + len(outcomes))
+        self.reply(200, None, {**headers, "Content-Length": length})
+        if fault == "cut":
+            self.close_connection = True
+            return self.wfile.write(b" " + content[: len(outcomes[0].encoded) + 20])
+        while outcomes:
+            with proxy.changed:
+                is_ready = lambda outcome: calls[outcome.index].key not in proxy.hold
+                proxy.changed.wait_for(lambda: any(map(is_ready, outcomes)))
+                ready = next(filter(is_ready, outcomes))
+            outcomes.remove(ready)
+            self.wfile.write(b" " + ready.encoded)
 
     def reply(self, status, body, headers):
         self.send_response_only(status)
@@ -135,6 +175,8 @@ class Proxy(ThreadingHTTPServer):
         faults: What to do with the next requests: `lose` or `withhold` the response, `cut` the
             stream, `hang`, `pass`, or answer with a `status` and a `body`. Discoveries and
             preparations are not affected.
+        hold: The keys whose outcomes stay in the proxy, unlike the others of their batches.
+        batches: The keys of each batch whose outcomes have arrived.
     """
 
     request_queue_size = 128
@@ -142,11 +184,19 @@ class Proxy(ThreadingHTTPServer):
     def __init__(self, target, specification):
         super().__init__(("127.0.0.1", 0), Exchange)
         self.target, self.specification, self.faults = target, specification, []
+        self.hold, self.batches, self.changed = set(), [], threading.Condition()
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
-    def next_fault(self, path):
-        is_exempt = path.startswith("/v1/gateways") or "/prepare/" in path
+    def hold_only(self, keys):
+        with self.changed:
+            self.hold = set(keys)
+            self.changed.notify_all()
+
+    def next_fault(self, path, calls):
+        is_exempt = path.startswith("/v1/gateways") or any(
+            call.target.startswith("prepare/") or call.key == FILLER for call in calls
+        )
         return self.faults.pop(0) if self.faults and not is_exempt else "pass"
 
     def handle_error(self, request, address):

@@ -23,14 +23,18 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import yaml
+from proxy import FILLER, Proxy, Specification
+
 from atoll.testing import Cluster
-from proxy import Proxy, Specification
 
 CASES = Path(__file__).parent / "cases"
 PROGRAM = os.environ.get("ATOLL_BIN", "atoll")
 
 # The limit on any step. It only ends a run that hangs.
 STEP_SECONDS = 120
+
+# The time for a driver to start the calls that it has been sent, which it does not report.
+START_SECONDS = 1.5
 
 
 class Mismatch(Exception):
@@ -127,6 +131,7 @@ class Driver:
         self.variables = {**testnet.names, "proxy": self.proxy.url}
         self.ids, self.waiting, self.input_lock = itertools.count(), {}, threading.Lock()
         self.loads, self.completed, self.stopping = {}, {}, threading.Event()
+        self.begun = {}
         threading.Thread(target=self.dispatch, daemon=True).start()
 
     def dispatch(self):
@@ -151,10 +156,39 @@ class Driver:
         return f"{value} of {self.name}" if field == "bucket" else value
 
     def call(self, step):
-        request = {"client": "client", **step, "id": next(self.ids)}
-        responses = self.waiting[request["id"]] = queue.Queue()
+        self.finish(step, *self.begin([step]))
+
+    def begin(self, steps):
+        """Sends steps to the driver at once, and returns a queue for the response to each."""
+        requests = [{"client": "client", **step, "id": next(self.ids)} for step in steps]
+        queues = [self.waiting.setdefault(it["id"], queue.Queue()) for it in requests]
         with self.input_lock:
-            print(json.dumps(request), file=self.process.stdin, flush=True)
+            print("\n".join(map(json.dumps, requests)), file=self.process.stdin, flush=True)
+        return queues
+
+    def begin_together(self, steps):
+        """Starts steps while a filler occupies the only connection, so that they form a batch."""
+        proxy, first = self.proxy, next(iter(steps.values()))
+        hold = proxy.hold
+        filler = {"op": "get", "client": first["client"], "bucket": first["bucket"], "key": FILLER}
+        proxy.batches.clear()
+        proxy.hold_only({FILLER, *hold})
+        [filled] = self.begin([filler])
+        self.await_batch({FILLER})
+        self.begun.update(zip(steps, zip(steps.values(), self.begin(steps.values()))))
+        time.sleep(START_SECONDS)
+        proxy.hold_only(hold)
+        self.finish(filler, filled)
+        self.await_batch({step["key"] for step in steps.values()})
+
+    def await_batch(self, keys):
+        deadline = time.monotonic() + STEP_SECONDS
+        while keys not in self.proxy.batches:
+            if time.monotonic() > deadline:
+                raise Mismatch(f"no batch had the keys {keys}, but {self.proxy.batches}")
+            time.sleep(0.01)
+
+    def finish(self, step, responses):
         try:
             response = responses.get(timeout=STEP_SECONDS)
         except queue.Empty:
@@ -187,6 +221,13 @@ class Driver:
             self.proxy.faults = step["faults"]
         elif "http" in step:
             self.request(step)
+        elif "hold" in step:
+            self.proxy.hold_only(step["hold"])
+        elif "together" in step:
+            self.begin_together(step["together"])
+        elif "finish" in step:
+            for name in step["finish"]:
+                self.finish(*self.begun.pop(name))
         elif "concurrently" in step:
             with ThreadPoolExecutor(8) as threads:
                 list(threads.map(self.call, step["concurrently"]))
@@ -249,6 +290,7 @@ def run_case(case, testnet, drivers):
 
     for driver in drivers:
         driver.proxy.faults, driver.completed = [], {}
+        driver.proxy.hold_only([])
     with ThreadPoolExecutor(len(drivers)) as threads:
         for number, step in enumerate(case["steps"], 1):
             if "atoll" in step:

@@ -4,11 +4,13 @@ package atoll_test
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"io"
 	"math"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -46,8 +48,14 @@ func record(t *testing.T) (*atoll.Client, func() []sent) {
 		body, _ := io.ReadAll(r.Body)
 		mutex.Lock()
 		defer mutex.Unlock()
+		const document = `{"schema":"atoll.test/v1","kind":"strong","revision":7}`
 		requests = append(requests, sent{r, string(body)})
-		io.WriteString(w, `{"schema":"atoll.test/v1","kind":"strong","revision":7}`)
+		if kind := r.Header.Get("Content-Type"); kind == "application/vnd.atoll.calls" {
+			// The tests make one call at a time.
+			w.Header().Set("Content-Type", kind)
+			binary.Write(w, binary.BigEndian, []uint32{0, 0, uint32(len(document)), 0})
+		}
+		io.WriteString(w, document)
 	})
 	return client, func() []sent {
 		mutex.Lock()
@@ -104,10 +112,10 @@ func TestRequestMeansWhatTheCallerWrote(t *testing.T) {
 	}{
 		"applied put reads first": {func(c *atoll.Client) {
 			c.Bucket("b").Apply(ctx, atoll.Put("k", []byte("v")))
-		}, "PUT /v1/buckets/b/keys/?key64=aw v"},
+		}, "PUT keys/?key64=aw\n"},
 		"default TTL does not apply to a removal": {func(c *atoll.Client) {
 			c.Bucket("b", atoll.TTL(time.Hour)).Enable(ctx, "k", false)
-		}, "/keys/?key64=aw "},
+		}, "POST keys/?key64=aw\n"},
 		"defaults are copied": {func(c *atoll.Client) {
 			defaults := []atoll.Option{atoll.W(atoll.All)}
 			bucket := c.Bucket("b", defaults...)
@@ -141,7 +149,7 @@ func TestEachRequestOfALargeAdditionHasItsOwnOperationID(t *testing.T) {
 	}
 	var ids []string
 	for _, request := range requests() {
-		ids = append(ids, request.Header.Get("Idempotency-Key"))
+		ids = append(ids, regexp.MustCompile(`Idempotency-Key: [^{]+`).FindString(request.body))
 	}
 	if ids[0] == ids[1] || !slices.Equal(ids[:2], ids[2:]) {
 		t.Errorf("the IDs of two equal calls are %q", ids)

@@ -3,18 +3,10 @@ package atoll
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
-	"time"
-)
-
-const (
-	batchKeysMax = 256
-	// nginx accepts request bodies of up to 1 MiB by default.
-	batchBytesMax = 900_000
+	"sync"
 )
 
 // The options of a change in a batch and in a transaction.
@@ -61,59 +53,43 @@ func (k Key) origin(bucket string) string {
 	return originOf(cmp.Or(k.Bucket, bucket), k.Key, k.Sort)
 }
 
-type batchDocument struct{ Changed, Found []json.RawMessage }
-
 // GetMany reads any number of keys, and returns their values in the same order. The result is not a
 // snapshot.
 func (b *Bucket) GetMany(ctx context.Context, keys []Key, options ...Option) ([]Value, error) {
 	if err := b.refuseSession(); err != nil {
 		return nil, err
 	}
-	r := b.parameters(readOptions, options).applyTo(request{method: "POST", path: b.path("many")})
-	values := make([]Value, 0, len(keys))
-	for size := batchKeysMax; len(values) < len(keys); {
-		chunk := keys[len(values):min(len(values)+size, len(keys))]
-		found, err := b.readChunk(ctx, r, chunk)
-		if errors.Is(err, ErrResponseTooLarge) && len(chunk) > 1 {
-			size = max(len(chunk)/4, 1)
-		} else if err != nil {
+	batch := b.parameters(readOptions, options).applyTo(get(b.path("many")))
+	if slices.ContainsFunc(keys, func(key Key) bool { return key.Bucket != "" }) {
+		batch.invalid = "only a snapshot can read the keys of another bucket"
+	}
+	values, errs := make([]Value, len(keys)), make([]error, len(keys))
+	for start := 0; start < len(keys); start += batchCallsMax {
+		end := min(start+batchCallsMax, len(keys))
+		concurrently(start, end, func(i int) {
+			name := parameters{keyOption(keys[i].Key)}
+			if keys[i].Sort != nil {
+				name = append(name, Sort(*keys[i].Sort))
+			}
+			r := name.applyTo(get("keys/"))
+			r.batchPath, r.invalid = batch.path, batch.invalid
+			document, _, err := callKey(ctx, b.client, r)
+			values[i], errs[i] = document.value(document.Receipt, keys[i].origin(b.name)), err
+		})
+		if err := cmp.Or(errs[start:end]...); err != nil {
 			return nil, err
 		}
-		values = append(values, found...)
 	}
 	return values, nil
 }
 
-func (b *Bucket) readChunk(ctx context.Context, r request, keys []Key) ([]Value, error) {
-	values, pending := make([]Value, len(keys)), indexes(len(keys))
-	for delay := (backoff{deadline: b.client.deadline(ctx, 0)}); ; {
-		names := make([]any, len(pending))
-		for i, index := range pending {
-			if names[i] = keys[index].entry(); keys[index].Sort == nil && keys[index].Bucket == "" {
-				names[i] = jsonBytes(keys[index].Key)
-			}
-		}
-		r.body = operation{"get": names}
-		document, result, err := callWithHeaders[batchDocument](ctx, b.client, r)
-		if err != nil {
-			return nil, err
-		}
-		var failed []int
-		var failure *Error
-		for i, index := range pending {
-			if found, problem := outcome(document.Found, i, false); problem == nil {
-				values[index] = found.value(found.Receipt, keys[index].origin(b.name))
-			} else if failed = append(failed, index); failure == nil || failure.Transient {
-				failure = problem
-			}
-		}
-		if pending = failed; failure == nil {
-			return values, nil
-		}
-		if b.client.blame(ctx, result.gateway, failure); !failure.Transient || !delay.sleep(ctx, failure) {
-			return nil, failure.within(ctx)
-		}
+// concurrently runs work for each index of a range, so that its calls share batches.
+func concurrently(start, end int, work func(int)) {
+	var group sync.WaitGroup
+	for i := start; i < end; i++ {
+		group.Go(func() { work(i) })
 	}
+	group.Wait()
 }
 
 // Batch applies any number of independent changes, not atomically, and returns their results in the
@@ -126,114 +102,80 @@ func (b *Bucket) Batch(ctx context.Context, changes []Change, options ...Option)
 	if err := b.refuseSession(); err != nil {
 		return nil, err
 	}
-	r := b.parameters(changeOptions, options).applyTo(write("POST", b.path("many"), nil))
-	entries := make([]entry, len(changes))
+	batch := b.parameters(changeOptions, options).applyTo(get(b.path("many")))
+	writes := make([]batchWrite, len(changes))
 	for i, change := range changes {
-		// A counter would store the ID of each increment, which limits the rate of a busy one.
-		if change.operation.onlyIncrements() == nil {
-			change.options = parameters{newOperationID()}.with(change.options...)
-		}
 		var failure *Error
-		origin := change.options.origin(b.name, change.name)
-		if entries[i], failure = change.encode("key", origin, batchEntryOptions); failure != nil {
+		if writes[i], failure = b.batchWrite(change); failure != nil {
 			return nil, failure
 		}
+		writes[i].call.batchPath, writes[i].call.invalid = batch.path, batch.invalid
 	}
-	results, failures := make([]Written, len(changes)), map[int]*Error{}
-	all := indexes(len(entries))
-	for start := 0; start < len(entries); {
-		chunk := all[start:chunkEnd(entries, start)]
-		b.writeChunk(ctx, r, entries, chunk, results, failures)
-		start += len(chunk)
-		if !slices.ContainsFunc(chunk, func(i int) bool { return failures[i] == nil || !failures[i].Transient }) {
-			for ; start < len(entries); start++ {
-				failures[start] = refused(ErrUnavailable, "not sent after earlier failures")
+	results, errs := make([]Written, len(changes)), make([]error, len(changes))
+	for start := 0; start < len(writes); {
+		end := chunkEnd(writes, start)
+		concurrently(start, end, func(i int) {
+			document, result, err := callKey(ctx, b.client, writes[i].call)
+			results[i], errs[i] = writeOutcome(document, result, err, writes[i].origin)
+		})
+		if !slices.ContainsFunc(errs[start:end], func(err error) bool { return err == nil || !asError(err).Transient }) {
+			for ; end < len(writes); end++ {
+				errs[end] = refused(ErrUnavailable, "not sent after earlier failures")
 			}
 		}
+		start = end
 	}
-	for _, failure := range failures {
-		failure.within(ctx)
+	failures := map[int]*Error{}
+	for i, err := range errs {
+		if err != nil {
+			results[i], failures[i] = Written{}, asError(err).within(ctx)
+		}
 	}
 	return results, batchError(failures, len(changes))
 }
 
+// batchWrite is the call for a change of a batch, and the key that it changes.
+type batchWrite struct {
+	call   request
+	origin string
+	bytes  int
+}
+
+func (b *Bucket) batchWrite(change Change) (batchWrite, *Error) {
+	origin := change.options.origin(b.name, change.name)
+	options, failure := change.checkedOptions(origin, batchEntryOptions)
+	if failure != nil {
+		return batchWrite{}, failure
+	}
+	r := write("POST", "keys/", change.operation)
+	if value, ok := change.operation["put"].(bytesField); ok {
+		r.method, r.body = "PUT", value.Base64
+	} else if _, ok := change.operation["delete"]; ok {
+		r.method, r.body = "DELETE", nil
+	}
+	body, failure := r.encodedBody()
+	r.body = body
+	// A counter would store the ID of each increment, which limits the rate of a busy one.
+	if change.operation.onlyIncrements() == nil {
+		options = options.with(newOperationID())
+	} else if _, hasID := options.find("idempotency-key"); !hasID {
+		r.isUnrepeatable = true
+	}
+	return batchWrite{options.with(keyOption(change.name)).applyTo(r), origin, len(body)}, failure
+}
+
 // chunkEnd splits at the limits of a request, and before a repeated key.
-func chunkEnd(entries []entry, start int) int {
+func chunkEnd(writes []batchWrite, start int) int {
 	seen, size := map[string]bool{}, 0
-	for end := start; end < len(entries); end++ {
-		name := entries[end].origin
-		encoded, _ := json.Marshal(entries[end].fields)
-		size += len(encoded)
-		if end > start && (seen[name] || len(seen) == batchKeysMax || size > batchBytesMax) {
+	for end := start; end < len(writes); end++ {
+		name := writes[end].origin
+		size += writes[end].bytes
+		if end > start && (seen[name] || len(seen) == batchCallsMax || size > batchBytesMax) {
 			return end
 		}
 		seen[name] = true
 	}
-	return len(entries)
-}
-
-// writeChunk stores the outcome of each pending entry in results or failures.
-func (b *Bucket) writeChunk(
-	ctx context.Context, r request, entries []entry, pending []int,
-	results []Written, failures map[int]*Error,
-) {
-	deadline := b.client.deadline(ctx, 0)
-	for delay := (backoff{deadline: deadline}); ; {
-		sent := make([]operation, len(pending))
-		for i, index := range pending {
-			sent[i] = entries[index].fields
-		}
-		hasNoID := func(entry operation) bool { return entry["idempotency-key"] == nil }
-		r.body, r.isUnrepeatable = operation{"change": sent}, slices.ContainsFunc(sent, hasNoID)
-		result, whole := b.client.attempt(ctx, r, deadline, time.Until(deadline)/3)
-		var document batchDocument
-		if whole == nil {
-			whole = asError(decode(result.body, &document, true))
-		}
-		var retries []int
-		for i, index := range pending {
-			written, failure := outcome(document.Changed, i, true)
-			if whole != nil {
-				own := *whole
-				failure = &own
-			} else if failure != nil {
-				b.client.blame(ctx, result.gateway, failure)
-			}
-			if earlier := failures[index]; failure != nil && earlier != nil && earlier.Effect != NotApplied {
-				failure.Effect = Unknown
-			}
-			delete(failures, index)
-			switch {
-			case failure == nil:
-				results[index] = written.written(written.Receipt, entries[index].origin)
-			case failure.Title == nothingToDelete:
-				results[index] = skipped(entries[index].origin)
-			default:
-				failures[index] = failure
-				if failure.Transient && (failure.Effect == NotApplied || !hasNoID(sent[i])) {
-					retries = append(retries, index)
-				}
-			}
-		}
-		if pending = retries; len(pending) == 0 || !delay.sleep(ctx, failures[pending[0]]) {
-			return
-		}
-	}
-}
-
-// outcome decodes the result or the problem of one key.
-func outcome(outcomes []json.RawMessage, i int, isWrite bool) (document writeDocument, _ *Error) {
-	text := json.RawMessage("missing")
-	if i < len(outcomes) {
-		text = outcomes[i]
-	}
-	if !hasSchema(text) {
-		if failure := parseProblem(text); failure != nil {
-			return document, failure
-		}
-	}
-	failure := asError(decode(text, &document, isWrite))
-	return document, failure
+	return len(writes)
 }
 
 func batchError(failures map[int]*Error, writes int) error {
@@ -261,14 +203,6 @@ func batchError(failures map[int]*Error, writes int) error {
 		failure.Effect = Unknown
 	}
 	return failure
-}
-
-func indexes(count int) []int {
-	all := make([]int, count)
-	for i := range all {
-		all[i] = i
-	}
-	return all
 }
 
 // Transact applies changes to up to 100 strong keys atomically, and returns their results in the

@@ -69,7 +69,7 @@ func (b *Bucket) Session() *Bucket {
 // Get reads a key of any kind. It is not an error if the key has no value; see [Value.Exists].
 func (b *Bucket) Get(ctx context.Context, key string, options ...Option) (Value, error) {
 	all := b.parameters(readOptions, options)
-	document, _, err := b.send(ctx, key, all, get(b.path("keys/")))
+	document, _, err := b.send(ctx, key, all, b.call("GET", "keys/", nil))
 	return document.value(document.Receipt, all.origin(b.name, key)), err
 }
 
@@ -226,8 +226,16 @@ func (b *Bucket) countOnce(ctx context.Context, change Change, options parameter
 	if change.kind == Counter {
 		prefer = []Option{{"Prefer", "return=representation"}}
 	}
+	if b.client.coalescer.strongContext(b.path("many")) != "" {
+		// A strong key counts an operation ID once, and needs no session.
+		r := b.call("POST", "keys/", change.operation)
+		r.headers = prefer
+		document, _, err := b.send(ctx, change.name, options.with(newOperationID()), r)
+		return document.written(document.Receipt, origin), err
+	}
 	for range 2 {
-		preparation := request{method: "POST", path: b.path("prepare/"), body: change.operation}
+		preparation := b.call("POST", "prepare/", change.operation)
+		preparation.isWrite = false
 		prepared, lender, err := callWithHeaders[struct {
 			Bucket    string
 			Kind      Kind
@@ -236,7 +244,8 @@ func (b *Bucket) countOnce(ctx context.Context, change Change, options parameter
 		if err != nil {
 			return Written{}, err
 		}
-		r := write("POST", bucketPath(prepared.Bucket)+"/keys/", prepared.Operation)
+		r := b.call("POST", "keys/", prepared.Operation)
+		r.batchPath = bucketPath(prepared.Bucket) + "/many"
 		if prepared.Kind != Strong {
 			r.headers = prefer
 		}
@@ -245,7 +254,7 @@ func (b *Bucket) countOnce(ctx context.Context, change Change, options parameter
 		case err == nil:
 			isLent := prepared.Kind != Strong && result.header.Get("Atoll-Prepared") == ""
 			if isLent && result.gateway == lender.gateway {
-				r = write("POST", r.path, prepared.Operation.onlyIncrements())
+				r = write("POST", bucketPath(prepared.Bucket)+"/keys/", prepared.Operation.onlyIncrements())
 				b.releaseSessions(ctx, options.with(row...).without("context").applyTo(r))
 			}
 			return document.written(document.Receipt, origin), nil
@@ -259,7 +268,7 @@ func (b *Bucket) countOnce(ctx context.Context, change Change, options parameter
 		break
 	}
 	// A plain increment needs no session, but cannot be repeated after an unknown outcome.
-	r := write("POST", b.path("keys/"), change.operation)
+	r := b.call("POST", "keys/", change.operation)
 	r.headers, r.isUnrepeatable = prefer, true
 	document, _, err := b.send(ctx, change.name, options, r)
 	return document.written(document.Receipt, origin), err
@@ -280,7 +289,12 @@ func (b *Bucket) releaseSessions(ctx context.Context, r request) {
 func (b *Bucket) write(ctx context.Context, method, key string, body any, options parameters) (Written, error) {
 	origin := options.origin(b.name, key)
 	options = parameters{newOperationID()}.with(options...).resolvePrevious(origin)
-	document, result, err := b.send(ctx, key, options, write(method, b.path("keys/"), body))
+	document, result, err := b.send(ctx, key, options, b.call(method, "keys/", body))
+	return writeOutcome(document, result, err, origin)
+}
+
+// writeOutcome converts the result of [callKey].
+func writeOutcome(document *writeDocument, result response, err error, origin string) (Written, error) {
 	if hasTitle(err, nothingToDelete) {
 		return skipped(origin), nil
 	}
@@ -292,10 +306,10 @@ func (b *Bucket) write(ctx context.Context, method, key string, body any, option
 // send sends a request for one key, within the session if there is one.
 func (b *Bucket) send(
 	ctx context.Context, key string, options parameters, r request,
-) (writeDocument, response, error) {
+) (*writeDocument, response, error) {
 	options = append(slices.Clip(options), keyOption(key))
 	if b.session == nil {
-		return callWithHeaders[writeDocument](ctx, b.client, options.applyTo(r))
+		return callKey(ctx, b.client, options.applyTo(r))
 	}
 	b.session.mutex.Lock()
 	defer b.session.mutex.Unlock()
@@ -304,7 +318,7 @@ func (b *Bucket) send(
 	state, isKnown := b.session.keys[name]
 	if !isKnown && len(b.session.keys) >= sessionKeysMax {
 		full := refused(ErrInvalidRequest, "a session can access at most %d keys", sessionKeysMax)
-		return writeDocument{}, response{}, full
+		return &writeDocument{}, response{}, full
 	}
 	if state.isContext && r.isWrite {
 		options = parameters{{"context", cmp.Or(state.token, nothingContext)}}.with(options...)
@@ -314,7 +328,7 @@ func (b *Bucket) send(
 		token.value = "new"
 	}
 	r.headers = extend(r.headers, token)
-	document, result, err := callWithHeaders[writeDocument](ctx, b.client, options.applyTo(r))
+	document, result, err := callKey(ctx, b.client, options.applyTo(r))
 	if err == nil {
 		if next := result.header.Get("Atoll-Session"); next != "" {
 			state.token = next
@@ -325,6 +339,11 @@ func (b *Bucket) send(
 		b.session.keys[name] = state
 	}
 	return document, result, err
+}
+
+// call returns a request for one key, which joins a batch.
+func (b *Bucket) call(method, resource string, body any) request {
+	return request{method: method, path: resource, body: body, isWrite: method != "GET", batchPath: b.path("many")}
 }
 
 func (b *Bucket) path(resource string) string { return bucketPath(b.name) + "/" + resource }

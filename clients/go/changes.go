@@ -1,6 +1,7 @@
 package atoll
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 )
@@ -101,16 +102,19 @@ type entry struct {
 	origin string
 }
 
-// encode checks the options of a change to the key origin, and returns its JSON form.
-func (c Change) encode(nameField, origin string, accepted []string) (entry, *Error) {
+// checkedOptions checks the options of a change to the key origin, and resolves [Previous].
+func (c Change) checkedOptions(origin string, accepted []string) (parameters, *Error) {
 	options := c.options.only(accepted, "to this change").resolvePrevious(origin)
-	if failure := options.check(); failure != nil {
-		return entry{}, failure
-	}
 	if _, ok := options.find("if-revision"); ok && !slices.Contains(accepted, "if-revision") {
-		return entry{}, refused(ErrWrongKind, "a batch has no compare-and-set; use Transact")
+		return nil, cmp.Or(options.check(), refused(ErrWrongKind, "a batch has no compare-and-set; use Transact"))
 	}
-	return entry{options.entry(nameField, c.name, c.operation), origin}, nil
+	return options, options.check()
+}
+
+// encode returns the JSON form of a change to the key origin.
+func (c Change) encode(nameField, origin string, accepted []string) (entry, *Error) {
+	options, failure := c.checkedOptions(origin, accepted)
+	return entry{options.entry(nameField, c.name, c.operation), origin}, failure
 }
 
 // onlyRemoves reports whether the operation turns a flag off or removes elements of a set.

@@ -46,7 +46,8 @@ type Config struct {
 	// AttemptTimeout is the time after which a request is first repeated on another gateway. The
 	// default is 2 s.
 	AttemptTimeout time.Duration
-	// MaxConnections limits concurrent requests, except for streams and locks. The default is 64.
+	// MaxConnections limits concurrent HTTP requests, except for streams and locks. Concurrent
+	// calls for single keys share a request. The default is 64.
 	MaxConnections int
 	// MaxResponseBytes limits a response or an event. The default is 64 MiB.
 	MaxResponseBytes int
@@ -80,6 +81,7 @@ type Client struct {
 	gateways      *gateways
 	transport     *http.Transport
 	permits       chan struct{}
+	coalescer     coalescer
 }
 
 // FromEnvironment returns a client with the settings of [ConfigFromEnvironment].
@@ -107,6 +109,7 @@ func New(config Config) (*Client, error) {
 		authorization: []string{"Bearer " + config.Token},
 		gateways:      newGateways(seeds, config.Datacenter, config.RemoteFailover),
 		permits:       make(chan struct{}, config.MaxConnections),
+		coalescer:     coalescer{open: map[destination]*callBatch{}},
 		transport: &http.Transport{
 			DialContext:         (&net.Dialer{Timeout: config.Timeout / 2}).DialContext,
 			TLSClientConfig:     config.TLS,

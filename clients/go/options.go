@@ -221,7 +221,11 @@ func (p parameters) applyTo(r request) request {
 		case "context":
 			r.headers = append(r.headers, Option{"Atoll-Context", option.value})
 		case "idempotency-key":
-			r.headers = append(r.headers, Option{"Idempotency-Key", option.value})
+			r.headers, r.hasCallersID = append(r.headers, Option{"Idempotency-Key", option.value}), true
+		case "operation-id":
+			if _, isOverridden := p.find("idempotency-key"); !isOverridden {
+				r.headers = append(r.headers, Option{"Idempotency-Key", option.value})
+			}
 		case "if-revision":
 			r.headers = append(r.headers, Option{"If-Match", `"` + option.value + `"`})
 		case "if-absent":

@@ -160,7 +160,7 @@ func (b *Bucket) BatchRows(ctx context.Context, key string, changes []Change, op
 	}
 	r := write("POST", b.path("rows/"), operation{"change": entries})
 	_, hasID := all.find("idempotency-key")
-	r.isUnrepeatable = !hasID
+	r.isUnrepeatable = hasIncrements && !hasID
 	document, err := call[struct{ Receipt Receipt }](ctx, b.client, all.applyTo(r))
 	return Written{Receipt: document.Receipt}, err
 }

@@ -34,6 +34,35 @@ type request struct {
 	wait time.Duration
 	// invalid is the reason why the request must not be sent, if an argument is invalid.
 	invalid string
+	// batchPath makes the request a call in a batch with this path. path is then relative to the
+	// bucket.
+	batchPath string
+	// hasCallersID is true if other calls may repeat the operation ID, which must then be recorded.
+	hasCallersID bool
+	// attempt makes a call an attempt to write a strong key, and is the context that precedes it.
+	attempt string
+	// maybeApplied is true if the request has failed before, and may have been applied.
+	maybeApplied bool
+}
+
+func (r request) encodedBody() ([]byte, *Error) {
+	if content, isRaw := r.body.([]byte); isRaw || r.body == nil {
+		return content, nil
+	}
+	encoded, err := json.Marshal(r.body)
+	if err != nil {
+		return nil, refused(ErrInvalidRequest, "%v", err)
+	}
+	return encoded, nil
+}
+
+func (r request) checkHeaders() *Error {
+	for _, option := range r.headers {
+		if strings.ContainsFunc(option.value, func(r rune) bool { return r < ' ' || r > '~' }) {
+			return refused(ErrInvalidRequest, "%s must be printable ASCII", option.name)
+		}
+	}
+	return nil
 }
 
 // check returns the error of a request that must not be sent.
@@ -59,6 +88,8 @@ type response struct {
 	gateway string
 	header  http.Header
 	body    []byte
+	// read replaces body if a call has read values of bytes.
+	read *valueDocument
 }
 
 // call sends a request with retries, and decodes its response.
@@ -68,20 +99,52 @@ func call[T any](ctx context.Context, c *Client, r request) (T, error) {
 }
 
 func callWithHeaders[T any](ctx context.Context, c *Client, r request) (document T, _ response, _ error) {
-	deadline, maybeApplied := c.deadline(ctx, r.wait), false
+	result, failure := c.send(ctx, r)
+	if failure != nil {
+		return document, result, failure
+	}
+	return document, result, decode(result.body, &document, r.isWrite)
+}
+
+// callKey is like callWithHeaders, for a call that reads or writes a key.
+func callKey(ctx context.Context, c *Client, r request) (*writeDocument, response, error) {
+	isID := func(header Option) bool { return header.name == "Idempotency-Key" }
+	if !r.hasCallersID && slices.ContainsFunc(r.headers, isID) {
+		r.attempt = c.coalescer.strongContext(r.batchPath)
+	}
+	document := &writeDocument{}
+	result, failure := c.send(ctx, r)
+	switch {
+	case failure != nil:
+		return document, result, failure
+	case result.read != nil:
+		document.valueDocument = *result.read
+		return document, result, nil
+	}
+	return document, result, decode(result.body, document, r.isWrite)
+}
+
+// send sends a request, and repeats it after transient errors for as long as that is safe.
+func (c *Client) send(ctx context.Context, r request) (response, *Error) {
+	deadline := c.deadline(ctx, r.wait)
 	patience := min(c.config.AttemptTimeout, (time.Until(deadline)-r.wait)/3)
 	earlier := ""
 	for delay := (backoff{deadline: deadline}); ; {
 		result, failure := c.attempt(ctx, r, deadline, patience)
 		if failure == nil {
-			return document, result, decode(result.body, &document, r.isWrite)
+			return result, nil
 		}
 		// A strong write with an operation ID repeats these outcomes for every attempt.
 		isFinal := slices.Contains([]error{ErrConditionFailed, ErrNotANumber, ErrStaleToken}, failure.Class)
-		if maybeApplied && !isFinal {
+		if r.maybeApplied && !isFinal {
 			failure.Effect = Unknown
 		}
-		maybeApplied = failure.Effect != NotApplied
+		r.maybeApplied = failure.Effect != NotApplied
+		isContextOld := failure.Title == "outcome forgotten" || strings.HasPrefix(failure.Title, "context")
+		if r.attempt != "" && isContextOld && !r.maybeApplied {
+			r.attempt = "" // The idempotency key alone needs no context.
+			continue
+		}
 		switch failure.Class {
 		case ErrUnavailable:
 			earlier = "; an earlier attempt failed with: " + failure.Detail
@@ -89,8 +152,8 @@ func callWithHeaders[T any](ctx context.Context, c *Client, r request) (document
 			failure.Detail += earlier
 			patience *= 2
 		}
-		if !failure.Transient || maybeApplied && r.isUnrepeatable || !delay.sleep(ctx, failure) {
-			return document, result, failure
+		if !failure.Transient || r.maybeApplied && r.isUnrepeatable || !delay.sleep(ctx, failure) {
+			return result, failure
 		}
 	}
 }
@@ -148,18 +211,18 @@ func (c *Client) attempt(
 		return response{}, failure
 	}
 	c.discover(ctx, deadline)
-	if !r.isUnpooled {
-		if failure := c.admit(ctx, deadline); failure != nil {
-			return response{}, failure
-		}
-		defer func() { <-c.permits }()
-	}
 	to := c.gateways.choose()
 	limit := time.Now().Add(max(patience, time.Millisecond) + r.wait)
 	if to.hasAlternative && !r.isUnrepeatable && limit.Before(deadline) {
 		deadline = limit
 	}
-	result, failure := c.exchange(ctx, to, r, deadline)
+	exchange := c.exchangePooled
+	if r.batchPath != "" {
+		exchange = c.exchangeCall
+	} else if r.isUnpooled {
+		exchange = c.exchange
+	}
+	result, failure := exchange(ctx, to, r, deadline)
 	if failure != nil {
 		c.blame(ctx, to.url, failure.within(ctx))
 		if !r.isWrite {
@@ -169,22 +232,38 @@ func (c *Client) attempt(
 	return result, failure
 }
 
-// admit waits until fewer than MaxConnections requests are in progress.
-func (c *Client) admit(ctx context.Context, deadline time.Time) *Error {
+func (c *Client) exchangePooled(ctx context.Context, to target, r request, deadline time.Time) (response, *Error) {
+	ctx, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	if !c.admit(ctx) {
+		return response{}, poolTimeout()
+	}
+	defer c.leave()
+	return c.exchange(ctx, to, r, deadline)
+}
+
+// admit waits until fewer than MaxConnections requests are in progress, or the context ends.
+func (c *Client) admit(ctx context.Context) bool {
 	select {
 	case c.permits <- struct{}{}:
-		return nil
+		return true
 	default:
 	}
 	select {
 	case c.permits <- struct{}{}:
-		return nil
+		return true
 	case <-ctx.Done():
-	case <-time.After(time.Until(deadline)):
+		return false
 	}
-	failure := refused(ErrTimeout, "all connections are busy; raise MaxConnections")
-	failure.Transient = true
-	return failure.within(ctx)
+}
+
+// leave ends what a successful admit has begun.
+func (c *Client) leave() { <-c.permits }
+
+const poolTimeoutDetail = "all connections are busy; raise MaxConnections"
+
+func poolTimeout() *Error {
+	return &Error{Class: ErrTimeout, Effect: NotApplied, Transient: true, Detail: poolTimeoutDetail}
 }
 
 // blame moves on to another gateway if this one may have caused the failure.
@@ -193,7 +272,8 @@ func (c *Client) blame(ctx context.Context, url string, failure *Error) {
 	if isMisconfigured && !c.gateways.isSeed(url) {
 		failure.Transient = true
 	}
-	if failure.Transient && failure.Class != ErrConflict && !errors.Is(ctx.Err(), context.Canceled) {
+	isInnocent := failure.Class == ErrConflict || failure.Detail == poolTimeoutDetail
+	if failure.Transient && !isInnocent && !errors.Is(ctx.Err(), context.Canceled) {
 		c.gateways.fail(url)
 	}
 }
@@ -220,48 +300,55 @@ func (c *Client) discover(ctx context.Context, deadline time.Time) {
 func (c *Client) exchange(ctx context.Context, to target, r request, deadline time.Time) (response, *Error) {
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
-	// The transport repeats some requests by itself, on another connection.
-	var connections atomic.Int32
-	if r.isWrite {
-		count := func(httptrace.GotConnInfo) { connections.Add(1) }
-		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: count})
-	}
-	opened, failure := c.open(ctx, to, r, "application/json")
+	opened, isRepeated, failure := c.openTraced(ctx, to, r)
 	if failure != nil {
-		if connections.Load() == 0 {
-			failure.Effect = NotApplied
-		}
 		return response{}, failure
 	}
 	body, failure := c.readBody(to.url, opened)
 	if failure == nil {
 		failure = interpret(opened, body)
 	}
-	if failure != nil && connections.Load() > 1 && failure.Class != ErrConditionFailed {
+	if failure != nil && isRepeated && failure.Class != ErrConditionFailed {
 		failure.Effect = Unknown
 	}
-	return response{to.url, opened.Header, body}, failure
+	return response{gateway: to.url, header: opened.Header, body: body}, failure
+}
+
+// openTraced is like open, and follows the connections of a write. Without one, the write was not
+// applied. With several, the transport has repeated it by itself.
+func (c *Client) openTraced(
+	ctx context.Context, to target, r request,
+) (_ *http.Response, isRepeated bool, _ *Error) {
+	var connections atomic.Int32
+	if r.isWrite {
+		count := func(httptrace.GotConnInfo) { connections.Add(1) }
+		ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: count})
+	}
+	opened, failure := c.open(ctx, to, r, "application/json")
+	if failure != nil && connections.Load() == 0 {
+		failure.Effect = NotApplied
+	}
+	return opened, connections.Load() > 1, failure
 }
 
 // open sends a request and waits for the headers of the response.
 func (c *Client) open(ctx context.Context, to target, r request, accept string) (*http.Response, *Error) {
 	header := http.Header{"Authorization": c.authorization, "Accept": {accept}}
+	content, failure := r.encodedBody()
+	if failure == nil {
+		failure = r.checkHeaders()
+	}
+	if failure != nil {
+		return nil, failure
+	}
 	var body io.Reader
-	switch content := r.body.(type) {
-	case nil:
-	case []byte:
+	if r.body != nil {
 		body = bytes.NewReader(content)
-	default:
-		encoded, err := json.Marshal(content)
-		if err != nil {
-			return nil, refused(ErrInvalidRequest, "%v", err)
+		if _, isRaw := r.body.([]byte); !isRaw {
+			header["Content-Type"] = []string{"application/json"}
 		}
-		body, header["Content-Type"] = bytes.NewReader(encoded), []string{"application/json"}
 	}
 	for _, option := range r.headers {
-		if strings.ContainsFunc(option.value, func(r rune) bool { return r < ' ' || r > '~' }) {
-			return nil, refused(ErrInvalidRequest, "%s must be printable ASCII", option.name)
-		}
 		header.Set(option.name, option.value)
 	}
 	url := to.url + r.path
@@ -329,16 +416,22 @@ var proxyRejections = []int{401, 403, 404, 405, 407, 411, 413, 414, 429, 431}
 
 // interpret returns nil for a successful response of a gateway.
 func interpret(opened *http.Response, body []byte) *Error {
-	status := opened.StatusCode
-	isSuccess := status >= 200 && status < 300
-	isComplete := bytes.HasSuffix(bytes.TrimSpace(body), []byte("}"))
-	if status == http.StatusNoContent || isSuccess && isComplete && hasSchema(body) {
+	isSuccess := opened.StatusCode >= 200 && opened.StatusCode < 300
+	if opened.StatusCode == http.StatusNoContent || isSuccess && isComplete(body) && hasSchema(body) {
 		return nil
 	}
+	return interpretFailure(opened, body)
+}
+
+func isComplete(document []byte) bool { return bytes.HasSuffix(bytes.TrimSpace(document), []byte("}")) }
+
+// interpretFailure returns the error for a response that is not the expected result.
+func interpretFailure(opened *http.Response, body []byte) *Error {
 	if failure := parseProblem(body); failure != nil {
 		return failure
 	}
-	isDamaged := isSuccess && !isComplete && (len(body) == 0 || body[0] == '{')
+	status := opened.StatusCode
+	isDamaged := status >= 200 && status < 300 && !isComplete(body) && (len(body) == 0 || body[0] == '{')
 	failure := &Error{Class: ErrProxy, Effect: Unknown, Status: status}
 	failure.Transient = isDamaged || status == 408 || status == 429 || status >= 502
 	failure.Detail = fmt.Sprintf("check the URL and any proxy: %s, %.200q", opened.Status, body)
@@ -366,6 +459,7 @@ func parseProblem(document []byte) *Error {
 	return parsed.toError()
 }
 
+// newOperationID returns the ID for the attempts of one call. An [IdempotencyKey] overrides it.
 func newOperationID() Option {
-	return Option{"idempotency-key", uuid.NewV4().String()}
+	return Option{"operation-id", uuid.NewV4().String()}
 }

@@ -80,25 +80,28 @@ pub async fn run(args: PutArgs, cx: &Context) -> CliResult<Report> {
     let mut session = SessionClient::connect(&args.request_flags, cx).await?;
     session.options.ttl = args.ttl;
     args.only_if.apply(args.fencing, &mut session.options);
-    let context = match args.context {
-        None if !args.blind && !session.is_strong().await? => {
-            read_context(&session, &args.key).await?
-        }
-        given => given,
-    };
     let put = Operation::put(value);
-    let written = session.change(&args.key, &put, context.as_ref()).await?;
+    let written = match args.context {
+        None if !args.blind && !session.is_strong().await? => {
+            replace(&session, &args.key, &put).await?
+        }
+        given => session.change(&args.key, &put, given.as_ref()).await?,
+    };
     Ok(report("atoll.put/v1", "stored", &args.key, &written, &session.output))
 }
 
-/// Reads the causal context of a key before it is overwritten.
-async fn read_context(session: &SessionClient, key: &RowName) -> CliResult<Option<ContextToken>> {
+/// Applies a put that replaces the current values of a key.
+async fn replace(session: &SessionClient, key: &RowName, put: &Operation) -> CliResult<WriteReply> {
+    let written = session.try_change(key, put, Some(&ContextToken::CURRENT)).await;
+    if !written.as_ref().is_err_and(PrewriteRead::may_help) {
+        return session.explain_failure(put, written).await;
+    }
     let read = |options: Options| async move { session.try_read_with(key, &options).await };
     let pre_read = PrewriteRead::perform(&session.options, read).await?;
     if let Some(missed) = pre_read.missed {
         eprintln!("{missed}");
     }
-    Ok(pre_read.context)
+    session.change(key, put, pre_read.context.as_ref()).await
 }
 
 /// Returns the result of a write. Table output includes the dot only if it is verbose.

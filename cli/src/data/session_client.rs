@@ -136,11 +136,20 @@ impl SessionClient {
         operation: &Operation,
         context: Option<&ContextToken>,
     ) -> CliResult<WriteReply> {
+        self.explain_failure(operation, self.try_change(key, operation, context).await).await
+    }
+
+    /// Like [`SessionClient::change`], but returns the client's error.
+    pub async fn try_change(
+        &self,
+        key: &RowName,
+        operation: &Operation,
+        context: Option<&ContextToken>,
+    ) -> Result<WriteReply, RequestError> {
         let key = &key.row();
         let options = &self.options;
-        let checked = self.client.check_row(key, options).await;
-        checked.map_err(|error| receipt::failure(RequestClass::Write, &error))?;
-        let reply = match &self.session {
+        self.client.check_row(key, options).await?;
+        match &self.session {
             None => {
                 let change = async || self.client.change(key, operation, context, options).await;
                 self.retry_while_overloaded(change).await
@@ -151,14 +160,22 @@ impl SessionClient {
                 })
                 .await
             }
-        };
+        }
+    }
+
+    /// Converts the error of a change into that of the command.
+    pub async fn explain_failure(
+        &self,
+        operation: &Operation,
+        reply: Result<WriteReply, RequestError>,
+    ) -> CliResult<WriteReply> {
         let error = match reply {
             Ok(reply) => return Ok(reply),
             Err(error) => error,
         };
         let request_class = match self.read_class().await {
             RequestClass::StrongRead => RequestClass::StrongWrite,
-            _ => RequestClass::for_operation(operation, options.operation.is_some()),
+            _ => RequestClass::for_operation(operation, self.options.operation.is_some()),
         };
         Err(receipt::failure(request_class, &error))
     }

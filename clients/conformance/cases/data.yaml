@@ -15,6 +15,13 @@ setup:
   - {op: create_bucket, bucket: rows, spec: {kind: register, sorted: true, index: value, properties: *patient}}
   - {op: create_bucket, bucket: feed, spec: {kind: lww, feed: true, properties: *patient}}
 cases:
+  - name: a batch can be sent as JSON
+    steps:
+      - http: "POST /v1/buckets/{bucket}/many"
+        bucket: register
+        body: {change: [{key: json, put: v}], get: [json]}
+        expect: {changed: {length: 1}, found: [{values: [{text: v}]}]}
+
   - name: keys and values can contain any bytes
     steps:
       - {op: get, bucket: register, key: "..", expect: {values: []}}

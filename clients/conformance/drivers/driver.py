@@ -142,16 +142,16 @@ def describe_page(page):
     return {"changes": changes, "cursor": page.cursor, "guarantee": page.receipt.guarantee}
 
 
-def begin(lock):
-    """Starts an acquisition. Only the main thread can receive a `KeyboardInterrupt`."""
+def begin(call):
+    """Starts a call. Only the main thread can receive a `KeyboardInterrupt`."""
     if IS_ASYNC:
-        return asyncio.create_task(lock.acquire())
-    interruptible.put((lock, outcome := Future()))
+        return asyncio.create_task(call())
+    interruptible.put((call, outcome := Future()))
     return outcome
 
 
 async def cancel(pending):
-    """Returns true if the acquisition ends with the cancellation."""
+    """Returns true if the call ends with the cancellation."""
     if IS_ASYNC:
         pending.cancel()
         await asyncio.wait([pending])
@@ -280,7 +280,9 @@ async def execute(request):
         case "lock":
             return await done(bucket.lock(key, **options).acquire())
         case "begin_lock":
-            return begin(bucket.lock(key, **options))
+            return begin(bucket.lock(key, **options).acquire)
+        case "begin_put":
+            return begin(lambda: bucket.put(key, value, **options))
         case "cancel":
             return await cancel(saved[request["lease"]])
         case "holder":
@@ -340,9 +342,9 @@ def read_requests():
 def main():
     signal.signal(signal.SIGINT, signal.default_int_handler)
     threading.Thread(target=read_requests, daemon=True).start()
-    for lock, outcome in iter(interruptible.get, None):
+    for call, outcome in iter(interruptible.get, None):
         try:
-            outcome.set_result(lock.acquire())
+            outcome.set_result(call())
         except BaseException as error:
             outcome.set_exception(error)
 

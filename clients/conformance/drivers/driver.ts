@@ -213,9 +213,13 @@ async function execute(request: Json): Promise<unknown> {
       return (await saved.get(request.stream).next()).value;
     case "lock":
       return bucket.lock(key, options);
-    case "begin_lock": {
+    case "begin_lock":
+    case "begin_put": {
       const controller = new AbortController();
-      const outcome = bucket.lock(key, { ...options, signal: controller.signal }).catch((it) => it);
+      const abortable = { ...options, signal: controller.signal };
+      const call =
+        request.op === "begin_put" ? bucket.put(key, value, abortable) : bucket.lock(key, abortable);
+      const outcome = call.catch((it) => it);
       return async () => {
         controller.abort();
         return (await outcome) instanceof AbortError;

@@ -45,6 +45,22 @@ HTTP_REQUESTS = [
     ("GET", "logs/logs/k?after=0&limit=2", "Accept: text/event-stream", ""),
     ("DELETE", "logs/logs/k?before=2", "", ""),
 ]
+# The head and the body of each call of a binary batch. Each is shorter than 128 bytes, so that its
+# length is an ASCII character.
+CALLS = [
+    ("GET keys/?key64=aw&r=1\nAtoll-Session: new", ""),
+    ("GET keys/?key64=aw&trace", ""),
+    ("PUT keys/?key64=aw&ttl=1h\nIdempotency-Key: 7\nAtoll-Attempt: AQ", "value"),
+    ("PUT keys/?key64=bg\nIf-None-Match: *\nIdempotency-Key: 8\nAtoll-Retry: AQ", "7"),
+    ("POST keys/?key64=bg\nPrefer: return=representation", '{"increment":5}'),
+    ("POST prepare/?key64=bg", '{"increment":5}'),
+    ("DELETE keys/?key64=aw&sort=a\nAtoll-Context: none", ""),
+]
+CALLS_HEADER = "Content-Type: application/vnd.atoll.calls"
+ENCODED_CALLS = [f"\0\0\0{len(head):c}\0\0\0{len(body):c}{head}{body}" for head, body in CALLS]
+HTTP_REQUESTS += [
+    ("POST", "default/many", CALLS_HEADER, body) for body in [*ENCODED_CALLS, "".join(ENCODED_CALLS)]
+]
 HTTP_PATHS = """
     /v1/buckets /v1/buckets/map /v1/status /v1/ring /v1/explain/default/k /metrics /readyz
     /openapi.json /ui/ http://localhost/livez

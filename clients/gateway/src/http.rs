@@ -8,6 +8,7 @@
 //! `problem.rs` formats errors.
 
 mod buckets;
+mod calls;
 mod cluster;
 mod conditions;
 mod console;

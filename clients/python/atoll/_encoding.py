@@ -7,9 +7,9 @@ import base64
 import math
 import numbers
 import operator
+import os
 import re
 import urllib.parse
-import uuid
 from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any
@@ -63,6 +63,9 @@ def key_fields(key: Key) -> Document:
 
 
 def from_json(document: Document) -> bytes:
+    if "bytes" in document:  # a value of a call
+        value: bytes = document["bytes"]
+        return value
     if "base64" in document:
         return base64.b64decode(document["base64"])
     return to_bytes(document["text"])
@@ -124,7 +127,7 @@ def duration_text(duration: Duration | str) -> str:
 def operation_id(idempotency_key: str | None) -> str:
     """Returns the caller's idempotency key, or else a new one."""
     if idempotency_key is None:
-        return uuid.uuid4().hex
+        return os.urandom(16).hex()
     if not _IDEMPOTENCY_KEY.fullmatch(text(idempotency_key)):
         raise InvalidRequestError(
             "an idempotency key must have 1 to 255 printable ASCII characters, and must not start "
@@ -134,7 +137,7 @@ def operation_id(idempotency_key: str | None) -> str:
 
 
 def path_segment(name: str) -> str:
-    """Encodes the name of a bucket or an index. httpx would remove the segments `.` and `..`."""
+    """Encodes the name of a bucket or an index. A proxy would remove the segments `.` and `..`."""
     if not text(name):
         raise ValueError("the name of a bucket or an index must not be empty")
     if name in (".", ".."):
@@ -156,9 +159,17 @@ def with_query(path: str, parameters: Mapping[str, object]) -> str:
     return f"{path}?{urllib.parse.urlencode(query, doseq=True)}" if query else path
 
 
-def key_url(bucket: str, resource: str, key: Key, parameters: Mapping[str, object]) -> str:
-    """Passes the key as base64url, because proxies normalize or reject many paths."""
+def key_path(resource: str, key: Key, parameters: Mapping[str, object]) -> str:
+    """Returns a path that is relative to the bucket.
+
+    The key is passed as base64url, because proxies normalize or reject many paths.
+    """
     name, sort = split_key(key)
-    key64 = base64.urlsafe_b64encode(name, padded=False)
-    query = {**parameters, "sort": sort, "key64": key64}
-    return with_query(f"{bucket_path(bucket)}/{resource}/", query)
+    key64 = base64.urlsafe_b64encode(name, padded=False).decode()
+    if sort is None and not parameters:
+        return f"{resource}/?key64={key64}"
+    return with_query(f"{resource}/", {**parameters, "sort": sort, "key64": key64})
+
+
+def key_url(bucket: str, resource: str, key: Key, parameters: Mapping[str, object]) -> str:
+    return f"{bucket_path(bucket)}/{key_path(resource, key, parameters)}"

@@ -1,26 +1,35 @@
-"""Requests to the gateways: failover, retries, the effect of failed writes, and response checks."""
+"""Requests to the gateways: failover, retries, and the effect of failed writes."""
 
-import json
+import contextlib
+import copy
 import math
 import random
 import re
 import ssl
 import time
+import urllib.parse
 import warnings
-from collections.abc import Mapping
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-import httpx
-
 from . import errors
+from ._blocking_runtime import BlockingRuntime
+from ._calls import MEDIA_TYPE, Outcome, OutcomeReader, damaged, encode_call
+from ._coalescer import Coalescer, Deliver, Destination
 from ._encoding import Document
 from ._gateways import REFRESH_SECONDS, Gateways
-from ._runtime import BlockingRuntime, Runtime
+from ._messages import (
+    PoolTimeoutError,
+    Request,
+    Response,
+    interpret,
+    network_error,
+    pool_timeout,
+    too_large,
+)
+from ._runtime import HttpRequest, HttpResponse, NetworkError, Runtime
 from .errors import NOT_APPLIED, UNKNOWN, AtollError
-
-# The statuses with which a proxy rejects a request instead of forwarding it.
-_PROXY_REJECTIONS = (401, 403, 404, 405, 407, 411, 413, 414, 429, 431)
 
 # The outcomes that a strong write with an operation ID repeats for every attempt.
 _FINAL_OUTCOMES = (errors.ConditionFailedError, errors.NotANumberError, errors.StaleTokenError)
@@ -43,12 +52,14 @@ class Settings:
 
     def check(self) -> ssl.SSLContext:
         """Returns the TLS settings. Raises `ValueError` or `OSError` if an argument is invalid."""
-        urls = [httpx.URL(url) for url in self.urls]
+        urls = [urllib.parse.urlsplit(url) for url in self.urls]
         schemes = {url.scheme for url in urls}
-        if schemes not in ({"http"}, {"https"}) or not all(url.host for url in urls):
+        if schemes not in ({"http"}, {"https"}) or not all(url.hostname for url in urls):
             raise ValueError("all URLs must start with http://HOST, or all with https://HOST")
-        if any(url.userinfo or url.query or url.fragment for url in urls):
-            raise ValueError("a URL must not contain a user, a query or a fragment")
+        if any("@" in url.netloc or url.query or url.fragment or url.port == 0 for url in urls):
+            raise ValueError("a URL must not contain a user, a query, a fragment or port 0")
+        if not all(re.fullmatch(r"[!-~]+", url) for url in self.urls):
+            raise ValueError("a URL must be printable ASCII without spaces")
         if not re.fullmatch(r"[!-~]+", self.token):
             raise ValueError("the token must be printable ASCII without spaces")
         limits = self.timeout, self.attempt_timeout, self.max_connections, self.max_response_bytes
@@ -61,41 +72,6 @@ class Settings:
         if isinstance(self.tls, ssl.SSLContext):
             return self.tls
         return ssl.create_default_context(cafile=self.tls)
-
-
-@dataclass(frozen=True)
-class Request:
-    """A request, and what the transport must know in order to repeat it.
-
-    Attributes:
-        schema: The prefix of the response's `schema`, "" for status 204, or None for any body.
-        is_write: Whether the request changes data. By default the method decides.
-        is_idempotent: Whether the request may be repeated after it may have been applied.
-        wait: The time in seconds for which the gateway may hold the request on purpose.
-        is_pooled: False for requests that must not queue behind others.
-    """
-
-    method: str
-    path: str
-    schema: str | None
-    body: bytes | Document = b""
-    headers: Mapping[str, str] | None = None
-    is_write: bool | None = None
-    is_idempotent: bool = True
-    wait: float = 0
-    is_pooled: bool = True
-
-    @property
-    def writes(self) -> bool:
-        return self.method not in ("GET", "HEAD") if self.is_write is None else self.is_write
-
-
-@dataclass(frozen=True)
-class Response:
-    gateway: str
-    headers: httpx.Headers
-    body: bytes
-    document: Document
 
 
 class Backoff:
@@ -121,11 +97,13 @@ class Transport:
     def __init__(self, settings: Settings, runtime_type: type[Runtime]) -> None:
         try:
             self._tls = settings.check()
-        except (ValueError, OSError, httpx.InvalidURL) as error:
+        except (ValueError, OSError) as error:
             raise errors.ConfigurationError(f"cannot create the client: {error}") from error
         self.settings, self.timeout, self._runtime_type = settings, settings.timeout, runtime_type
         self.gateways = Gateways(settings.urls, settings.datacenter, settings.remote_failover)
-        self._runtimes: dict[object, Runtime] = {}
+        self._coalescers: dict[object, Coalescer] = {}
+        # The latest context from each strong bucket, by the path of its batches.
+        self._strong_contexts: dict[str, str] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Transport, (self.settings, self._runtime_type)
@@ -136,71 +114,124 @@ class Transport:
     def detached(self) -> Transport:
         """Returns a blocking transport to the same gateways, which outlives any event loop."""
         other = object.__new__(Transport)
-        vars(other).update(vars(self), _runtime_type=BlockingRuntime, _runtimes={})
+        vars(other).update(vars(self), _runtime_type=BlockingRuntime, _coalescers={})
         return other
 
     @property
     def runtime(self) -> Runtime:
         """The connections of the current process or event loop."""
+        return self._coalescer().runtime
+
+    def _coalescer(self) -> Coalescer:
         scope = self._runtime_type.scope()
-        if runtime := self._runtimes.get(scope):
-            return runtime
-        for other_scope, other in self._runtimes.copy().items():
-            if other.is_abandoned():
-                self._runtimes.pop(other_scope, None)
+        if coalescer := self._coalescers.get(scope):
+            return coalescer
+        for other_scope, other in self._coalescers.copy().items():
+            if other.runtime.is_abandoned():
+                self._coalescers.pop(other_scope, None)
         # `setdefault` is atomic, so threads that arrive together share one runtime.
         runtime = self._runtime_type(self.settings.max_connections, self._tls)
-        return self._runtimes.setdefault(scope, runtime)
+        return self._coalescers.setdefault(scope, Coalescer(runtime))
 
     async def close(self) -> None:
-        if runtime := self._runtimes.pop(self._runtime_type.scope(), None):
-            await runtime.close()
+        if coalescer := self._coalescers.pop(self._runtime_type.scope(), None):
+            await coalescer.runtime.close()
+
+    def strong_context(self, batch_path: str) -> str | None:
+        """Returns the context for an attempt, if the bucket is known to be strong."""
+        return self._strong_contexts.get(batch_path.partition("?")[0])
 
     async def request(self, request: Request, timeout: float | None = None) -> Response:
         """Sends a request, and repeats it after transient errors for as long as that is safe."""
         timeout = timeout or self.timeout
         backoff = Backoff(self, timeout + request.wait)
-        patience, maybe_applied = min(self.settings.attempt_timeout, timeout / 3), False
-        earlier = ""
+        patience, earlier = min(self.settings.attempt_timeout, timeout / 3), ""
         while True:
             try:
                 return await self.attempt(request, backoff.deadline, patience)
             except AtollError as error:
-                if maybe_applied and not isinstance(error, _FINAL_OUTCOMES):
-                    error.effect = UNKNOWN
-                maybe_applied = error.maybe_applied
                 if isinstance(error, errors.UnavailableError):
                     earlier = f"; an earlier attempt failed with: {error.args[0]}"
                 elif isinstance(error, errors.AtollTimeoutError):
                     error.args = (error.args[0] + earlier,)
                     patience *= 2
-                is_safe = request.is_idempotent or not maybe_applied
-                if not (error.transient and is_safe and await backoff.sleep()):
+                if not (record_failure(request, error) and await backoff.sleep()):
                     raise
 
     async def attempt(self, request: Request, deadline: float, patience: float) -> Response:
         """Sends a request once. If it can be repeated elsewhere, it gets `patience` seconds."""
+        if self._is_discovery_due():
+            await self.discover(deadline)
+        coalescer = self._coalescer()
+        if request.batch_path is None:
+            outcome = await self._attempt_plain(coalescer.runtime, request, deadline, patience)
+        elif coalescer.runtime.should_batch():
+            to = Destination(self.gateways.current, request.batch_path)
+            deadline = self._limit(request, deadline, patience)
+            outcome = await coalescer.call(self._exchange_calls, to, encode_call(request), deadline)
+            self._review(to.gateway, request, outcome)
+        else:
+            [outcome] = await self.attempt_calls([request], deadline, patience)
+        if isinstance(outcome, AtollError):
+            raise outcome
+        return outcome
+
+    async def attempt_calls(
+        self, requests: Sequence[Request], deadline: float, patience: float
+    ) -> list[Outcome]:
+        """Sends calls with the same `batch_path` once, as one batch."""
         await self.discover(deadline)
-        runtime = self.runtime
-        if request.is_pooled and not await runtime.admit(deadline - time.monotonic()):
-            raise _pool_timeout()
-        gateway = self.gateways.current
-        if len(self.gateways.datacenters) > 1 and request.is_idempotent:
-            deadline = min(deadline, time.monotonic() + patience + request.wait)
+        runtime, calls = self.runtime, [encode_call(request) for request in requests]
+        if not await runtime.admit(deadline - time.monotonic()):
+            return [pool_timeout() for _ in requests]
+        to = Destination(self.gateways.current, requests[0].batch_path or "")
+        strictest = min(requests, key=lambda request: request.is_idempotent)
+        arrived: dict[int, Outcome] = {}
         try:
-            response = await self._exchange(gateway, request, deadline)
+            deadline = self._limit(strictest, deadline, patience)
+            await self._exchange_calls(runtime, to, calls, deadline, arrived.__setitem__)
         except AtollError as error:
-            self.blame(gateway, error)
-            if not request.writes:
-                error.effect = NOT_APPLIED
-            raise
+            for index in range(len(calls)):
+                arrived.setdefault(index, copy.copy(error) if index else error)
+        finally:
+            runtime.leave()
+        outcomes = [arrived[index] for index in range(len(calls))]
+        for request, outcome in zip(requests, outcomes):
+            self._review(to.gateway, request, outcome)
+        return outcomes
+
+    async def _attempt_plain(
+        self, runtime: Runtime, request: Request, deadline: float, patience: float
+    ) -> Outcome:
+        if request.is_pooled and not await runtime.admit(deadline - time.monotonic()):
+            return pool_timeout()
+        gateway = self.gateways.current
+        outcome: Outcome
+        try:
+            deadline = self._limit(request, deadline, patience)
+            outcome = await self._exchange(gateway, request, deadline)
+        except AtollError as error:
+            outcome = error
         finally:
             if request.is_pooled:
                 runtime.leave()
-        if _is_downgraded(response.document):
+        self._review(gateway, request, outcome)
+        return outcome
+
+    def _limit(self, request: Request, deadline: float, patience: float) -> float:
+        """Returns the deadline of one attempt."""
+        if len(self.gateways.datacenters) > 1 and request.is_idempotent:
+            return min(deadline, time.monotonic() + patience + request.wait)
+        return deadline
+
+    def _review(self, gateway: str, request: Request, outcome: Outcome) -> None:
+        if isinstance(outcome, AtollError):
+            self.blame(gateway, outcome)
+            if not request.writes:
+                outcome.effect = NOT_APPLIED
+        elif _is_downgraded(outcome.document):
             message = "a read was downgraded; its result may lack acknowledged writes"
-            warnings.warn(message, errors.DowngradedWarning, stacklevel=2)
-        return response
+            warnings.warn(message, errors.DowngradedWarning, stacklevel=3)
 
     def blame(self, gateway: str, error: AtollError) -> None:
         """Moves on to another gateway if this one may have caused the error."""
@@ -209,13 +240,16 @@ class Transport:
             is_misconfigured or error.title == "foreign host"
         ):
             error.transient = True
-        if error.transient and not isinstance(error, (errors.ConflictError, _PoolTimeoutError)):
+        if error.transient and not isinstance(error, (errors.ConflictError, PoolTimeoutError)):
             self.gateways.fail(gateway)
+
+    def _is_discovery_due(self) -> bool:
+        return self.settings.discover and time.monotonic() >= self.gateways.refresh_at
 
     async def discover(self, deadline: float) -> None:
         """Refreshes the list of gateways if that is due. Other requests do not wait for it."""
         gateways = self.gateways
-        if not self.settings.discover or time.monotonic() < gateways.refresh_at:
+        if not self._is_discovery_due():
             return
         for _ in range(1 if gateways.has_discovered else len(gateways.seeds)):
             now, source = time.monotonic(), gateways.best(gateways.current)
@@ -229,135 +263,105 @@ class Transport:
             else:
                 return gateways.learn(source, response.document)
 
-    async def open(self, gateway: str, request: Request, timeout: float) -> httpx.Response:
-        """Sends a request and waits for the headers. The timeout also applies to later reads."""
+    async def open(
+        self, runtime: Runtime, gateway: str, request: Request, timeout: float
+    ) -> HttpResponse:
+        """Sends a request and waits for the headers."""
         headers = {"Authorization": f"Bearer {self.settings.token}"}
         if request.schema is not None:
             headers["Accept"] = "application/json"
-        body, path = request.body, request.path
-        if isinstance(body, dict):
-            body, headers["Content-Type"] = json.dumps(body).encode(), "application/json"
-        headers.update(request.headers or {})
-        if request.headers and not all(map(str.isprintable, request.headers.values())):
-            raise ValueError("the value of a header must be printable")
-        datacenter = self.gateways.pinned_datacenter(gateway)
+        if isinstance(request.body, dict):
+            headers["Content-Type"] = "application/json"
+        headers.update(request.checked_headers())
+        path, datacenter = request.path, self.gateways.pinned_datacenter(gateway)
         if datacenter and path.startswith("/v1/") and not re.search("[?&]datacenter=", path):
             path += f"{'&' if '?' in path else '?'}datacenter={datacenter}"
-        timeouts = dict.fromkeys(("pool", "read", "write"), max(timeout, 0.001))
-        timeouts["connect"] = min(timeouts["read"], self.timeout / 2)
-        prepared = httpx.Request(
-            request.method,
-            gateway + path,
+        timeout = max(timeout, 0.001)
+        prepared = HttpRequest(
+            gateway=gateway,
+            method=request.method,
+            path=path,
             headers=headers,
-            content=body,
-            extensions={"timeout": timeouts},
+            body=request.encoded_body(),
+            timeout=timeout,
+            connect_timeout=min(timeout, self.timeout / 2),
         )
-        started = time.monotonic()
         try:
-            response = await self.runtime.send(prepared)
-        except httpx.TransportError as error:
-            if isinstance(error, httpx.ReadTimeout) and time.monotonic() < started + timeout / 2:
-                raise _root_cause(error) from None  # raised by the application's signal handler
-            raise network_error(gateway, error) from error
-        response.request = prepared
-        return response
+            return await runtime.send(prepared)
+        except NetworkError as error:
+            raise network_error(gateway, error) from error.cause
 
-    async def read(self, gateway: str, response: httpx.Response, deadline: float) -> bytes:
+    async def read(self, gateway: str, response: HttpResponse, deadline: float) -> bytes:
         """Returns the whole body, and ends the response."""
-        runtime, body, is_complete = self.runtime, bytearray(), False
+        parts, size = [], 0
         try:
-            async for chunk in runtime.chunks(response):
-                body += chunk
-                self.check_size(len(body))
+            while part := await response.receive(max(deadline - time.monotonic(), 0.001)):
+                parts.append(part)
+                self.check_size(size := size + len(part))
                 if time.monotonic() > deadline:
-                    raise httpx.ReadTimeout("the response is incomplete")
-            is_complete = True
-        except httpx.TransportError as error:
-            raise network_error(gateway, error) from error
+                    raise NetworkError(TimeoutError("the response is incomplete"))
+        except NetworkError as error:
+            raise network_error(gateway, error) from error.cause
         finally:
-            await runtime.finish(response, is_complete=is_complete)
-        return bytes(body)
+            response.finish()
+        return b"".join(parts)
 
     def check_size(self, size: int) -> None:
-        if size > (limit := self.settings.max_response_bytes):
-            message = f"the response exceeds max_response_bytes ({limit})"
-            raise errors.ResponseTooLargeError(message, effect=UNKNOWN)
+        if size > self.settings.max_response_bytes:
+            raise too_large(self.settings.max_response_bytes)
 
     async def _exchange(self, gateway: str, request: Request, deadline: float) -> Response:
-        response = await self.open(gateway, request, deadline - time.monotonic())
+        response = await self.open(self.runtime, gateway, request, deadline - time.monotonic())
         body = await self.read(gateway, response, deadline)
         return Response(gateway, response.headers, body, interpret(response, body, request.schema))
 
-
-class _PoolTimeoutError(errors.AtollTimeoutError):
-    """The request was not sent, because all connections stayed busy."""
-
-
-def _pool_timeout() -> AtollError:
-    return _PoolTimeoutError("all connections are busy; raise max_connections", transient=True)
-
-
-def _root_cause(error: BaseException) -> BaseException:
-    while cause := error.__cause__ or error.__context__:
-        error = cause
-        if isinstance(error, OSError):
-            break
-    return error
-
-
-def network_error(gateway: str, error: httpx.TransportError) -> Exception:
-    """Converts an error of httpx. Only a request that was never sent is known not to be applied."""
-    cause = _root_cause(error)
-    if isinstance(error, httpx.LocalProtocolError):
-        return ValueError(f"the request is invalid: {error}")
-    is_unsent = isinstance(error, (httpx.ConnectError, httpx.ConnectTimeout))
-    is_interrupted = isinstance(cause, (ssl.SSLEOFError, ssl.SSLZeroReturnError))
-    if isinstance(error, httpx.ConnectError) and isinstance(cause, ssl.SSLError):
-        if not is_interrupted:
-            return errors.TlsError(f"the TLS handshake with {gateway} failed: {cause}")
-    is_timeout = isinstance(error, httpx.TimeoutException)
-    error_type = errors.AtollTimeoutError if is_timeout else errors.AtollConnectionError
-    action = "cannot connect to" if is_unsent else "no complete response from"
-    effect: errors.Effect = NOT_APPLIED if is_unsent else UNKNOWN
-    return error_type(f"{action} {gateway}: {error!r}", effect=effect, transient=True)
-
-
-def interpret(response: httpx.Response, body: bytes, schema: str | None) -> Document:
-    """Returns the document of a successful response, and raises an error for anything else."""
-    status = response.status_code
-    is_success = 200 <= status < 300
-    document = parse_json(body) if schema or not is_success else {}
-    if is_success and schema and str(document.get("schema")).startswith(schema):
-        return document
-    media_type = response.headers.get("Content-Type", "").partition(";")[0]
-    if schema is None and (is_success or status in (300, 304)) and media_type != "text/html":
-        return {}
-    if schema == "" and status == 204:
-        return {}
-    if errors.is_problem(document):
-        raise errors.from_problem(document)
-    location = response.headers.get("Location")
-    content = f"redirect to {location}" if location else repr(body[:200])
-    is_damaged = is_success and not document and body[:1] in (b"", b"{")
-    raise errors.ProxyError(
-        f"the response is not from an Atoll gateway; check the URL and any proxy: "
-        f"{status} {response.reason_phrase}, {content}",
-        effect=NOT_APPLIED if status in _PROXY_REJECTIONS else UNKNOWN,
-        status=status,
-        transient=is_damaged or status in (408, 429) or status >= 502,
-    )
+    async def _exchange_calls(
+        self,
+        runtime: Runtime,
+        to: Destination,
+        calls: list[bytes],
+        deadline: float,
+        deliver: Deliver,
+    ) -> None:
+        """Sends a batch. Raises the error of the calls whose outcomes it cannot deliver."""
+        request = Request("POST", to.path, None, b"".join(calls), {"Content-Type": MEDIA_TYPE})
+        response = await self.open(runtime, to.gateway, request, deadline - time.monotonic())
+        if response.status != 200 or response.media_type != MEDIA_TYPE:
+            body = await self.read(to.gateway, response, deadline)
+            interpret(response, body, "a batch of calls")  # always raises
+        if context := response.headers.get("atoll-strong-context"):
+            self._strong_contexts[to.path.partition("?")[0]] = context
+        else:
+            self._strong_contexts.pop(to.path.partition("?")[0], None)
+        reader = OutcomeReader(to.gateway, response, deadline, self.settings.max_response_bytes)
+        missing = set(range(len(calls)))
+        try:
+            while missing:
+                index, outcome = await reader.next()
+                if index not in missing:
+                    raise damaged()
+                missing.remove(index)
+                deliver(index, outcome)
+            with contextlib.suppress(NetworkError):
+                await reader.end()
+        except NetworkError as error:
+            raise network_error(to.gateway, error) from error.cause
+        finally:
+            response.finish()
 
 
-def parse_json(text: bytes) -> Document:
-    """Returns the JSON object in `text`, or an empty one if there is none."""
-    try:
-        document = json.loads(text)
-    except (ValueError, RecursionError):
-        return {}
-    return document if isinstance(document, dict) else {}
+def record_failure(request: Request, error: AtollError) -> bool:
+    """Gives an error the effect of all attempts. Returns true if another one is safe and useful."""
+    if request.maybe_applied and not isinstance(error, _FINAL_OUTCOMES):
+        error.effect = UNKNOWN
+    request.maybe_applied = error.maybe_applied
+    title = error.title or ""
+    if request.attempt is not None and not error.maybe_applied:
+        if title == "outcome forgotten" or title.startswith("context"):
+            request.attempt = None  # The context is too old, and the idempotency key needs none.
+            return True
+    return error.transient and (request.is_idempotent or not error.maybe_applied)
 
 
 def _is_downgraded(document: Document) -> bool:
-    """Returns true if the read, or any read of a batch, has not met its level."""
-    reads = document.get("found", [document])
-    return any(read.get("receipt", {}).get("guarantee") == "downgraded" for read in reads)
+    return "receipt" in document and document["receipt"].get("guarantee") == "downgraded"

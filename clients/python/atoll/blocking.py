@@ -4,8 +4,9 @@ import functools
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
+from ._blocking_runtime import BlockingRuntime
 from ._encoding import Data, Duration, Key
-from ._runtime import BlockingRuntime, iterate, run
+from ._runtime import iterate, run
 from .bucket import AsyncBucket
 from .changes import Batch, Transaction
 from .client import AsyncAtoll, ClientOptions, from_environment

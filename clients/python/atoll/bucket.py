@@ -3,7 +3,6 @@
 import contextlib
 import functools
 import math
-import uuid
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from types import EllipsisType
@@ -20,6 +19,7 @@ from ._encoding import (
     flag,
     from_json,
     integer,
+    key_path,
     key_url,
     operation_id,
     row_key,
@@ -30,7 +30,8 @@ from ._encoding import (
     to_json,
     with_query,
 )
-from ._transport import Backoff, Request, Response, Transport
+from ._messages import Request, Response
+from ._transport import Backoff, Transport
 from ._versions import REVISION_PREFIX, Origin, context_in, lacks_context, origin_of
 from .changes import (
     AsyncBatch,
@@ -96,6 +97,8 @@ _RELEASE_ATTEMPTS = 16
 
 _SESSION_KEYS_MAX = 10_000
 
+_FENCED_READ = (*READ, "token")
+
 # The time for which the gateway may scan for a page of keys.
 _SCAN_SECONDS = 5
 
@@ -108,7 +111,7 @@ class _SessionState:
     is_context: bool = False
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class _Write:
     """The checked arguments of a write to one key or row."""
 
@@ -139,6 +142,7 @@ class AsyncBucket:
         session: dict[tuple[bytes, bytes | None], _SessionState] | None = None,
     ) -> None:
         self._transport, self.name, self._path = transport, name, bucket_path(name)
+        self._calls_path = _calls_path(name)
         self._options, self._session = encode(options), session
 
     def __repr__(self) -> str:
@@ -161,7 +165,7 @@ class AsyncBucket:
     ) -> Reading:
         """Reads a key of any kind. In a set, `sort` selects one element."""
         row = row_key(key, sort)
-        response = await self._request("GET", row, self._query((*READ, "token"), options))
+        response = await self._request("GET", row, self._query(_FENCED_READ, options))
         return Reading(response.document, None, origin_of(self.name, row))
 
     async def get(
@@ -443,7 +447,7 @@ class AsyncBucket:
         self, keys: Iterable[_Key], **options: Unpack[Options]
     ) -> dict[_Key, Reading]:
         """Reads any number of keys of any kind. The result is not a snapshot."""
-        unique, path = _distinct(keys), self._batch_path((*READ, "token"), options)
+        unique, path = _distinct(keys), self._batch_path(_FENCED_READ, options)
         documents = await _batches.read(self._transport, path, list(unique))
         return {
             key: Reading(document, None, origin_of(self.name, key))
@@ -657,9 +661,15 @@ class AsyncBucket:
         """Applies an operation with increments, using sessions that the gateway lends."""
         key, query = write.key, write.query
         prefer = {"Prefer": "return=representation"} if "increment" in operation else {}
-        path = key_url(self.name, "prepare", key, {})
+        if self._transport.strong_context(self._calls_path) is not None:
+            # A strong key counts an operation ID once, and needs no session.
+            headers = {**write.headers, **_new_operation_id(), **prefer}
+            response = await self._request("POST", key, query, operation, headers)
+            return write_result(response.document, write.origin)
+        path = key_path("prepare", key, {})
         for _ in range(2):
-            request = Request("POST", path, "atoll.prepared/", operation, is_write=False)
+            request = Request("POST", path, None, operation, is_write=False)
+            request.batch_path = self._calls_path
             prepared = await self._transport.request(request)
             bucket, counted = prepared.document["bucket"], prepared.document["operation"]
             is_strong = prepared.document["kind"] == "strong"
@@ -675,7 +685,7 @@ class AsyncBucket:
                 if is_outdated:
                     continue
                 break
-            is_lent = not is_strong and "Atoll-Prepared" not in response.headers
+            is_lent = not is_strong and "atoll-prepared" not in response.headers
             if is_lent and response.gateway == prepared.gateway:
                 await self._release_sessions(key_url(bucket, "keys", key, query), counted)
             return write_result(response.document, write.origin)
@@ -688,7 +698,7 @@ class AsyncBucket:
         request = Request("POST", path, "atoll.", only_increments(operation) or {})
         with contextlib.suppress(AtollError):
             for _ in range(_RELEASE_ATTEMPTS):
-                if "Atoll-Prepared" in (await self._transport.request(request, 1.0)).headers:
+                if "atoll-prepared" in (await self._transport.request(request, 1.0)).headers:
                     return
 
     def _query(self, accepted: Iterable[str], options: Mapping[str, Any]) -> Document:
@@ -703,7 +713,7 @@ class AsyncBucket:
     def _batch_path(self, accepted: Iterable[str], options: Options) -> str:
         if self._session is not None:
             raise InvalidRequestError("a session does not support batches; use the bucket itself")
-        return with_query(f"{self._path}/many", self._query(accepted, options))
+        return with_query(self._calls_path, self._query(accepted, options))
 
     def _prepare(
         self,
@@ -739,7 +749,7 @@ class AsyncBucket:
             if error.title != _batches.NOTHING_TO_DELETE:
                 raise
             return skipped_result(write.origin, write.previous)
-        return write_result(response.document, write.origin, "Atoll-Warning" in response.headers)
+        return write_result(response.document, write.origin, "atoll-warning" in response.headers)
 
     async def _request(
         self,
@@ -758,19 +768,27 @@ class AsyncBucket:
             headers["Atoll-Session"] = state.token
             if state.is_context and method != "GET":
                 headers.setdefault("Atoll-Context", "none" if state.token == "new" else state.token)
-        path = key_url(bucket or self.name, "keys", key, query)
-        is_idempotent = method == "GET" or "Idempotency-Key" in headers
-        request = Request(method, path, "atoll.", body, headers, is_idempotent=is_idempotent)
+        request = Request(method, key_path("keys", key, query), None, body, headers)
+        request.batch_path = self._calls_path if bucket is None else _calls_path(bucket)
+        if "Idempotency-Key" in headers:
+            request.attempt = self._transport.strong_context(request.batch_path)
+        else:
+            request.is_idempotent = method == "GET"
         response = await self._transport.request(request)
         if state is not None:
-            state.token = response.headers.get("Atoll-Session") or state.token
+            state.token = response.headers.get("atoll-session") or state.token
             if method == "GET" and "revision" not in response.document:
                 state.is_context = not lacks_context(response.document)
         return response
 
 
 def _new_operation_id() -> dict[str, str]:
-    return {"Idempotency-Key": uuid.uuid4().hex}
+    return {"Idempotency-Key": operation_id(None)}
+
+
+@functools.lru_cache(maxsize=1024)
+def _calls_path(bucket: str) -> str:
+    return f"{bucket_path(bucket)}/many"
 
 
 def _row_origin(bucket: str, key: bytes, sort: Key) -> Origin:

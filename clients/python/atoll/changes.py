@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple, Self, Unpack
 
 from ._encoding import Data, Document, Duration, Key, integer, key_fields, to_json
+from ._messages import Request
 from ._runtime import run
-from ._transport import Request, Transport
+from ._transport import Transport
 from ._versions import REVISION_PREFIX, Origin
 from .errors import InvalidRequestError, WrongKindError
 from .options import Condition, encode, take_condition

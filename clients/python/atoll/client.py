@@ -4,13 +4,19 @@ import dataclasses
 import os
 import re
 import ssl
+import string
+import urllib.parse
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Literal, Self, TypedDict, Unpack
 
+lazy import multidict
+
+from ._asyncio_runtime import AsyncioRuntime
 from ._encoding import Document, Duration, bucket_path, duration_text, flag, seconds, text
-from ._runtime import AsyncioRuntime, Runtime
-from ._transport import Request, Settings, Transport
+from ._messages import Request
+from ._runtime import Runtime
+from ._transport import Settings, Transport
 from .bucket import AsyncBucket
 from .errors import BucketNotFoundError, ConfigurationError, InvalidRequestError
 from .options import Options
@@ -246,9 +252,12 @@ class AsyncAtoll:
             )
         has_id = any(name.lower() == "idempotency-key" for name in headers or {})
         is_idempotent = has_id or method in ("GET", "HEAD")
+        if not all(re.fullmatch(r"[\w-]+", name, re.ASCII) for name in (method, *(headers or {}))):
+            raise ValueError("the method and the names of headers must be words")
+        path = urllib.parse.quote(path, safe=string.punctuation)
         request = Request(method, path, None, body, headers, is_idempotent=is_idempotent)
         response = await self._transport.request(request)
-        return response.headers, response.body
+        return multidict.CIMultiDict(response.headers), response.body
 
     async def _change(self, method: str, name: str, body: bytes | Document) -> BucketChange:
         if isinstance(body, dict):

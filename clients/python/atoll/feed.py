@@ -5,7 +5,8 @@ from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from ._encoding import Document, bucket_path, with_query
-from ._transport import Request, Transport
+from ._messages import Request
+from ._transport import Transport
 from .errors import AtollError
 from .values import Reading, Receipt, listed_origin, receipt_of
 

@@ -17,7 +17,8 @@ from ._encoding import (
     to_bytes,
     with_query,
 )
-from ._transport import Request, Transport
+from ._messages import Request
+from ._transport import Transport
 from .errors import InvalidRequestError
 from .rows import SCAN_SECONDS, iterate_pages
 from .values import Reading, Receipt, listed_origin, receipt_of

@@ -14,8 +14,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from ._encoding import Data, Document, Duration, key_url, milliseconds_text, seconds
+from ._messages import Request
 from ._runtime import run
-from ._transport import Backoff, Request, Transport
+from ._transport import Backoff, Transport
 from .errors import AtollError, LockHeldError, LockLostError
 from .values import receipt_of
 

@@ -14,7 +14,8 @@ from ._encoding import (
     optional_integer,
     to_bytes,
 )
-from ._transport import Request, Transport
+from ._messages import Request
+from ._transport import Transport
 from .streams import AsyncEventStream
 from .values import Count, Receipt, receipt_of
 

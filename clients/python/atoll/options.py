@@ -95,12 +95,16 @@ def to_query(defaults: Document, accepted: Iterable[str], given: Mapping[str, An
     Args:
         defaults: The result of `encode`.
     """
+    if not defaults and not given:
+        return {}
     options = {**{name: defaults[name] for name in accepted if name in defaults}, **encode(given)}
     return {name.replace("_", "-"): value for name, value in options.items() if value is not None}
 
 
 def take_condition(options: Document, *, has_previous: bool = False) -> Document:
     """Removes the `Condition` from the options, and returns it with the gateway's names."""
+    if not options:
+        return {}
     given = {
         name: _encoded(name, options.pop(name), encoder)
         for name, encoder in _CONDITION_ENCODERS.items()

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from typing import Protocol, TypeVar
 
 from ._encoding import Data, Document, optional_integer, to_bytes
-from ._transport import Request, Transport
+from ._messages import Request
+from ._transport import Transport
 from ._versions import Origin
 from .changes import Writes, only_increments
 from .errors import UNKNOWN, AtollError, InvalidRequestError

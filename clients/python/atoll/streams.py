@@ -7,12 +7,11 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-import httpx
-
 from . import errors
 from ._encoding import Document, Duration, integer, optional_integer, seconds
-from ._runtime import Runtime, interrupt
-from ._transport import Backoff, Request, Transport, interpret, network_error, parse_json
+from ._messages import Request, interpret, network_error, parse_json
+from ._runtime import HttpResponse, NetworkError, Runtime
+from ._transport import Backoff, Transport
 from .errors import NOT_APPLIED, AtollError
 
 _Event = TypeVar("_Event")
@@ -28,8 +27,7 @@ _logger = logging.getLogger("atoll")
 @dataclass
 class _Connection:
     runtime: Runtime
-    response: httpx.Response
-    chunks: AsyncIterator[bytes]
+    response: HttpResponse
     buffer: bytearray = field(default_factory=bytearray)
 
 
@@ -74,7 +72,7 @@ class AsyncEventStream(AsyncIterator[_Event]):
         if not self._is_receiving:
             await self._disconnect()
         elif (connection := self._connection) is not None:
-            interrupt(connection.response)
+            connection.response.interrupt()
 
     async def __anext__(self) -> _Event:
         started, backoff = time.monotonic(), Backoff(self._transport, self._timeout)
@@ -114,7 +112,7 @@ class AsyncEventStream(AsyncIterator[_Event]):
     async def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None and not connection.runtime.is_abandoned():
-            await connection.runtime.finish(connection.response, is_complete=False)
+            connection.response.finish()
 
     async def _connect(self, deadline: float) -> _Connection:
         transport, headers = self._transport, {"Accept": _EVENT_STREAM}
@@ -125,22 +123,19 @@ class AsyncEventStream(AsyncIterator[_Event]):
         self._gateway = transport.gateways.current
         request = Request("GET", self._path, None, headers=headers, is_pooled=False)
         timeout = min(deadline - time.monotonic(), transport.timeout / 2)
-        response = await transport.open(self._gateway, request, timeout)
-        media_type = response.headers.get("Content-Type", "").partition(";")[0]
-        if response.status_code != 200 or media_type != _EVENT_STREAM:
+        runtime = transport.runtime
+        response = await transport.open(runtime, self._gateway, request, timeout)
+        if response.status != 200 or response.media_type != _EVENT_STREAM:
             body = await transport.read(self._gateway, response, deadline)
             interpret(response, body, "an event stream")  # always raises
         self._has_connected = True
-        # httpx reads this timeout once, when it starts to read the body.
-        timeouts = response.request.extensions["timeout"]
-        timeouts["read"] = min(self._timeout, _SILENCE_SECONDS_MAX)
-        return _Connection(transport.runtime, response, transport.runtime.chunks(response))
+        return _Connection(runtime, response)
 
     async def _receive(self, deadline: float) -> tuple[int, Document]:
         """Returns the ID and the data of the next complete event."""
         if self._connection is None or self._connection.runtime.is_abandoned():
             self._connection = await self._connect(deadline)
-        buffer, chunks = self._connection.buffer, self._connection.chunks
+        buffer, response = self._connection.buffer, self._connection.response
         while True:
             while (end := buffer.find(b"\n\n")) >= 0:
                 lines = (line.partition(b":") for line in bytes(buffer[:end]).split(b"\n"))
@@ -151,11 +146,11 @@ class AsyncEventStream(AsyncIterator[_Event]):
             self._transport.check_size(len(buffer))
             try:
                 if time.monotonic() > deadline or self._is_closed:
-                    raise httpx.ReadTimeout("no event has arrived")
-                if (chunk := await anext(chunks, None)) is None:
-                    raise httpx.ReadError("the stream has ended")
-            except httpx.TransportError as error:
-                raise network_error(self._gateway, error) from error
+                    raise NetworkError(TimeoutError("no event has arrived"))
+                if not (chunk := await response.receive(min(self._timeout, _SILENCE_SECONDS_MAX))):
+                    raise NetworkError(EOFError("the stream has ended"))
+            except NetworkError as error:
+                raise network_error(self._gateway, error) from error.cause
             buffer += chunk
 
 

@@ -2,9 +2,11 @@
 
 import contextlib
 import http.client
+import json
 import os
 import socket
 import ssl
+import struct
 import sys
 import threading
 import traceback
@@ -13,10 +15,36 @@ import urllib.parse
 from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import NamedTuple
 
 # ATOLL_INSTALLED selects the installed package instead of the sources.
 if "ATOLL_INSTALLED" not in os.environ:
     sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+
+
+CALLS = "application/vnd.atoll.calls"
+
+
+class Call(NamedTuple):
+    """One call of a batch."""
+
+    method: str
+    query: dict[str, list[str]]
+    headers: dict[str, str]
+    body: bytes
+
+
+def parse_calls(body: bytes) -> list[Call]:
+    calls = []
+    while body:
+        head_bytes, body_bytes = struct.unpack_from(">II", body)
+        end = 8 + head_bytes + body_bytes
+        first, *lines = body[8 : 8 + head_bytes].decode().splitlines()
+        query = urllib.parse.parse_qs(first.partition("?")[2])
+        headers = dict(line.split(": ") for line in lines)
+        calls.append(Call(first.split()[0], query, headers, body[8 + head_bytes : end]))
+        body = body[end:]
+    return calls
 
 
 class Exchange(BaseHTTPRequestHandler):
@@ -28,6 +56,8 @@ class Exchange(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.requests.append((self.command, self.path, self.body, self.client_address))
+        self.calls = parse_calls(self.body) if self.headers["Content-Type"] == CALLS else []
+        self.server.calls += self.calls
         self.server.script(self)
 
     do_PUT = do_POST = do_DELETE = do_GET
@@ -41,6 +71,12 @@ class Exchange(BaseHTTPRequestHandler):
             self.send_header(name, value)
         self.end_headers()
         self.wfile.write(body)
+
+    def answer_calls(self, answer: Callable[[Call], dict], headers: dict | None = None) -> None:
+        """Replies to a batch with the document that `answer` returns for each call."""
+        documents = [json.dumps(answer(call)).encode() for call in self.calls]
+        outcomes = [struct.pack(">4I", at, 0, len(it), 0) + it for at, it in enumerate(documents)]
+        self.reply(200, b"".join(outcomes), {"Content-Type": CALLS, **(headers or {})})
 
     def hang_up(self) -> None:
         self.close_connection = True
@@ -79,7 +115,7 @@ class Server(ThreadingHTTPServer):
         tls: ssl.SSLContext | None = None,
     ) -> None:
         super().__init__(("127.0.0.1", 0), Exchange)
-        self.script, self.requests = script, []
+        self.script, self.requests, self.calls = script, [], []
         self.url = f"{'https' if tls else 'http'}://127.0.0.1:{self.server_address[1]}"
         if tls:
             self.socket = tls.wrap_socket(self.socket, server_side=True)

@@ -38,6 +38,8 @@ SCHEMAS = {"tx": "atoll.tx/v1", "locks": "atoll.lock/v1", "indexes": "atoll.find
 
 
 def succeed(exchange):
+    if exchange.calls:
+        return exchange.answer_calls(lambda _: {"schema": "atoll.get/v1", **RESULT})
     resource = urlsplit(exchange.path).path.split("/")[4:5]
     if resource == ["locks"] and exchange.command == "DELETE":
         return exchange.reply(204)
@@ -136,7 +138,7 @@ class ArgumentTest(unittest.TestCase):
 
     def test_missing_condition_is_accepted_beside_another_one(self):
         self.bucket.put("k", "v", if_revision=None, if_value="old")
-        self.assertEqual(self.last_query()["if-value"], ["old"])
+        self.assertEqual(self.server.calls[-1].query["if-value"], ["old"])
 
     def test_write_with_a_refused_previous_does_not_stay_in_its_batch(self):
         with self.bucket.batch() as batch:

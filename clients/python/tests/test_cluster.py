@@ -234,7 +234,8 @@ class ClientTest(unittest.TestCase):
         with ThreadPoolExecutor(4) as threads:
             list(threads.map(run_client, range(SHORT_LIVED_CLIENTS)))
         self.assertEqual(self.atoll.bucket("counter", r="all").count("cron"), SHORT_LIVED_CLIENTS)
-        writes = [json.loads(body) for _, path, body, _ in proxy.requests if "/keys/" in path]
+        bodies = [*(call.body for call in proxy.calls), *(it[2] for it in proxy.requests)]
+        writes = [json.loads(body) for body in bodies if body.startswith(b'{"increment": {')]
         sessions = {write["increment"]["session"] for write in writes}
         self.assertLessEqual(len(sessions), 12 + SHORT_LIVED_CLIENTS // 100)
 

@@ -13,14 +13,14 @@ import signal
 import socket
 import ssl
 import subprocess
+import sys
 import tempfile
 import threading
 import unittest
-import urllib.parse
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
 
-from support import Exchange, Server, exit_code, fork
+from support import CALLS, Call, Exchange, Server, exit_code, fork
 
 import atoll
 
@@ -30,15 +30,15 @@ Atoll = functools.partial(atoll.Atoll, discover=False)
 HTML, JSON = {"Content-Type": "text/html"}, {"Content-Type": "application/json"}
 
 
-def echo_document(exchange: Exchange) -> bytes:
-    """Returns the response to a read in which the value is the key."""
-    key64 = urllib.parse.parse_qs(urllib.parse.urlsplit(exchange.path).query)["key64"][0]
-    value = {"base64": base64.b64encode(base64.urlsafe_b64decode(key64 + "==")).decode()}
-    return json.dumps({"schema": "atoll.get/v1", "kind": "register", "values": [value]}).encode()
+def echo_document(call: Call) -> dict:
+    """Returns the outcome of a read in which the value is the key."""
+    key = base64.urlsafe_b64decode(call.query["key64"][0] + "==")
+    value = {"base64": base64.b64encode(key).decode()}
+    return {"schema": "atoll.get/v1", "kind": "register", "values": [value]}
 
 
 def echo(exchange: Exchange) -> None:
-    exchange.reply(200, echo_document(exchange), JSON)
+    exchange.answer_calls(echo_document)
 
 
 def problem(exchange: Exchange, status: int, title: str, **fields: object) -> None:
@@ -60,6 +60,7 @@ class ErrorTest(unittest.TestCase):
             (200, b'{"ok": true}', JSON, "unknown"),
             (200, b'{"schema": "atoll.', JSON, "unknown"),
             (200, b"", {}, "unknown"),
+            (200, bytes(11) + b"\2" + bytes(4) + b"{}", {"Content-Type": CALLS}, "unknown"),
         ]:
             with self.subTest(status=status, body=body):
                 server = Server(self, lambda exchange: exchange.reply(status, body, headers))
@@ -88,12 +89,30 @@ class ErrorTest(unittest.TestCase):
         ]
 
         def script(exchange: Exchange) -> None:
-            ids.append(exchange.headers["Idempotency-Key"])
+            ids.append(exchange.calls[0].headers["Idempotency-Key"])
             steps.pop(0)(exchange)
 
         with self.assertRaises(atoll.AuthenticationError) as raised:
             Atoll(Server(self, script).url, "token", 60).bucket("b").put("k", "v")
         self.assertEqual((raised.exception.effect, len(ids), len(set(ids))), ("unknown", 4, 1))
+
+    def test_strong_write_is_an_attempt_until_its_context_is_refused(self) -> None:
+        written = {"schema": "atoll.put/v1", "revision": 1}
+        forgotten = {"type": "urn:atoll:test", "status": 409, "title": "outcome forgotten"}
+        context = {"Atoll-Strong-Context": "c"}
+        succeed = lambda exchange: exchange.answer_calls(lambda _: written, context)
+        refuse = lambda exchange: exchange.answer_calls(lambda _: forgotten, context)
+        steps = [succeed, Exchange.hang_up, succeed, refuse, succeed, Exchange.hang_up, refuse]
+        server = Server(self, lambda exchange: steps.pop(0)(exchange))
+        bucket = Atoll(server.url, "token", 60).bucket("b")
+        for _ in range(3):
+            bucket.put("k", "v")
+        with self.assertRaises(atoll.ConflictError) as raised:
+            bucket.put("k", "v")
+        self.assertEqual(raised.exception.effect, "unknown")
+        marks = ["".join(call.headers.keys() - {"Idempotency-Key"}) for call in server.calls]
+        attempt, retry = "Atoll-Attempt", "Atoll-Retry"
+        self.assertEqual(marks, ["", attempt, retry, attempt, "", attempt, retry])
 
     def test_raw_write_without_an_operation_id_is_not_repeated(self) -> None:
         server = Server(self, Exchange.hang_up)
@@ -160,7 +179,7 @@ class ConnectionTest(unittest.TestCase):
         with ThreadPoolExecutor(20) as threads:
             self.assertEqual(list(threads.map(lambda key: bucket.get(key).value, keys)), keys)
         self.assertLessEqual(len({address for *_, address in server.requests}), 3)
-        self.assertTrue(server.requests[0][1].startswith("/atoll/v1/buckets/b/keys/"))
+        self.assertTrue(server.requests[0][1].startswith("/atoll/v1/buckets/b/many"))
 
     @unittest.skipUnless(os.path.isdir("/proc/self/fd"), "requires Linux")
     def test_request_cancelled_at_any_step_leaves_no_connection_open(self) -> None:
@@ -185,6 +204,32 @@ class ConnectionTest(unittest.TestCase):
             await client.close()
 
         asyncio.run(cancel_at_each_step())
+
+    def test_tasks_share_a_request_and_get_their_own_responses(self) -> None:
+        server = Server(self, echo)
+        keys = [str(number).encode() for number in range(300)]
+
+        async def read_all() -> list[bytes | None]:
+            async with atoll.AsyncAtoll(server.url, "token", 60, discover=False) as client:
+                found = await asyncio.gather(*map(client.bucket("b").get, keys))
+            return [one.value for one in found]
+
+        self.assertEqual(asyncio.run(read_all()), keys)
+        self.assertEqual(len(server.requests), 2)
+
+    def test_client_that_is_never_closed_prints_nothing(self) -> None:
+        program = f"""if True:
+            import asyncio, sys
+            sys.path = {sys.path!r}
+            import atoll
+            create = lambda: atoll.AsyncAtoll({Server(self, echo).url!r}, "t", discover=False)
+            asyncio.run(create().bucket("b").get("k"))
+            kept = create()
+            asyncio.run(kept.bucket("b").get("k"))
+            asyncio.run(kept.bucket("b").get("k"))
+        """
+        result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
+        self.assertEqual((result.returncode, result.stderr), (0, ""))
 
     def test_child_that_inherits_an_event_loop_opens_its_own_connection(self) -> None:
         server, loop = Server(self, echo), asyncio.new_event_loop()

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    Client, Options, RequestError, Transaction,
+    Client, ContextToken, Options, RequestError, Transaction,
     buckets::ResolvedBucket,
     contention::LockOrder,
     idempotency,
@@ -45,6 +45,16 @@ const OPERATION_ID_TIMEOUT_FACTOR: u32 = 4;
 /// The read that obtains a client's first context may take the timeout divided by this. With the
 /// default timeout, that is enough to complete it on another node after a release.
 const CONTEXT_READ_TIME_DIVISOR: u32 = 2;
+
+/// An attempt that the caller sends again itself, possibly through another client. Only the caller
+/// can know that none of its requests was applied, so this client starts no other attempt.
+#[derive(Clone, Debug)]
+pub struct Attempt {
+    /// A [`Client::strong_context`] from before the attempt was first sent.
+    pub context: ContextToken,
+    /// True if an earlier request may have been applied.
+    pub is_retry: bool,
+}
 
 /// The keys, conditions and operations of a change.
 #[derive(Clone, Copy)]
@@ -123,10 +133,14 @@ impl Client {
             let options = Options { timeout, trace: false, ..options.clone() };
             Box::pin(target.refresh_context(self, 1, &options)).await;
         }
-        let change = StrongChange::new(self, target, options, deadline);
-        match options.operation {
-            None => change.apply().await,
-            Some(operation) => Box::pin(idempotency::apply_once(change, operation)).await,
+        let mut change = StrongChange::new(self, target, options, deadline);
+        match (options.operation, &options.attempt, target) {
+            (None, ..) => change.apply().await,
+            (Some(operation), Some(attempt), ChangeTarget::Write { .. }) => {
+                let (id, context) = (operation.to_be_bytes(), attempt.context.as_bytes().clone());
+                change.send(&AttemptPlan { id, context, ..change.plan() }, attempt.is_retry).await
+            }
+            (Some(operation), ..) => Box::pin(idempotency::apply_once(change, operation)).await,
         }
     }
 }

@@ -84,8 +84,9 @@ impl Client {
         self.host.as_ref().map(|host| host.id)
     }
 
-    /// Returns the newest strong context that this client has received.
-    pub(crate) fn strong_context(&self) -> Bytes {
+    /// Returns the newest strong context that this client has received, which is empty before
+    /// its first request for a strong key. See [`Attempt`](crate::Attempt).
+    pub fn strong_context(&self) -> Bytes {
         self.strong_context.lock().clone()
     }
 

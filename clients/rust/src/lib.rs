@@ -85,6 +85,7 @@ pub use atoll_wire::{
     row_key,
     traffic::{TrafficCounts, TrafficReport},
 };
+pub use attempt::Attempt;
 pub use bulk::BulkClient;
 pub use connect::{Client, TransportSettings};
 pub use datacenter::DistantDatacenter;

@@ -12,7 +12,7 @@ use atoll_wire::{
 };
 use bytes::Bytes;
 
-use crate::{Kind, Operation, RequestError};
+use crate::{Attempt, Kind, Operation, RequestError};
 
 /// Options for one request. Unset options use the bucket's settings. If the bucket does not set
 /// them either, a request needs a majority of the replicas, waits for fsync, and times out after
@@ -60,6 +60,9 @@ pub struct Options {
     /// that is repeated within 10 minutes returns its first outcome, and a different one with the
     /// same ID is rejected. Default: a random ID, which is not stored.
     pub operation: Option<u128>,
+    /// Makes `operation` the ID of a single attempt to write a strong key. That takes one request
+    /// instead of four, but the key recognizes only its latest operations. Default: none.
+    pub attempt: Option<Attempt>,
     /// The condition under which a change is applied. Strong buckets only. Default: unconditional.
     pub only_if: ChangeCondition,
     /// The fencing token of the lock under which a change is made

@@ -1,7 +1,8 @@
 //! The read that precedes a put without a context.
 //!
 //! Two consecutive puts should not create siblings even if neither passes a context, so interactive
-//! clients (the CLI and the HTTP gateway) read the key first. The put proceeds even if that read
+//! clients (the CLI and the HTTP gateway) send [`ContextToken::CURRENT`], and the coordinator reads
+//! the key first. If it cannot, the client reads the key itself. The put proceeds even if that read
 //! fails because too few owners respond and no fallback has the key. It then replaces only the
 //! values that were read, and any others remain as siblings.
 
@@ -37,6 +38,13 @@ pub enum MissedOwners {
 }
 
 impl PrewriteRead {
+    /// Returns true if a put with [`ContextToken::CURRENT`] has had no effect, and may succeed
+    /// after [`PrewriteRead::perform`].
+    pub fn may_help(error: &RequestError) -> bool {
+        error.is_unapplied()
+            && (is_quorum_error(error) || error.code() == Some(ErrorCode::ContextMalformed))
+    }
+
     /// Reads a key with the caller's `read` function, falling back to a single replica if the
     /// quorum is not met.
     ///

@@ -13,15 +13,20 @@ use std::{pin::pin, time::Duration};
 use atoll_antientropy::{Kind, Operation};
 use atoll_ring::Epoch;
 use atoll_transport::{CallError, DownReason};
-use atoll_wire::{Channel, Envelope, Reply, Request, WriteRequest, row_key};
+use atoll_wire::{Channel, Envelope, Reply, Request, WriteRequest, millis_u32, row_key};
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::{
-    Client, Options,
+    Client, ContextToken, Options, ReadReply,
     buckets::ResolvedBucket,
     network::NodeLink,
+    request::token_bytes,
     send::{ATTEMPT_TIME_MIN, NodeResponse, until_silent},
 };
+
+/// The assumed difference between the copies of the cluster time on a client and on a node.
+const CLOCK_MARGIN_MS: u64 = 100;
 
 /// The outcome of sending a request to one coordinator.
 pub(crate) enum CallOutcome {
@@ -75,7 +80,7 @@ impl Client {
             () = until_silent(link, envelope, probe_after) => None,
         };
         self.routes.suspect(link);
-        if let Some(outcome) = Box::pin(self.resend(write, envelope.operation)).await {
+        if let Some(outcome) = Box::pin(self.resend(write, envelope)).await {
             return outcome;
         }
         CallOutcome::Direct(match lost {
@@ -85,23 +90,49 @@ impl Client {
     }
 
     /// Makes the second attempt. Returns `None` if it was not made or certainly had no effect.
-    async fn resend(&self, write: ResendableWrite<'_>, operation: u128) -> Option<CallOutcome> {
-        let Request::Write(first) = write.request else { return None };
-        let request = second_attempt(first)?;
-        let remaining = write.deadline.saturating_duration_since(Instant::now());
-        if remaining < ATTEMPT_TIME_MIN || !self.retries.try_withdraw() {
-            return None;
-        }
-        let options = Options {
-            timeout: Some(remaining),
-            operation: Some(operation),
+    async fn resend(&self, write: ResendableWrite<'_>, sent: &Envelope) -> Option<CallOutcome> {
+        let Request::Write(mut first) = write.request.clone() else { return None };
+        let time_left = || write.deadline.saturating_duration_since(Instant::now());
+        let options = || Options {
+            timeout: Some(time_left()),
+            operation: Some(sent.operation),
             bypass_throttle: true,
             ..write.options.clone()
         };
+        if first.context == ContextToken::CURRENT.as_bytes() {
+            let elapsed_ms = sent.remaining_ms.saturating_sub(millis_u32(time_left()));
+            let sent_ms = self.time().now_ms().saturating_sub(elapsed_ms.into());
+            first.context = self.read_for_resend(&first, write.bucket, sent_ms, &options()).await?;
+        }
+        let (request, options) = (second_attempt(&first)?, options());
+        if time_left() < ATTEMPT_TIME_MIN || !self.retries.try_withdraw() {
+            return None;
+        }
         match self.send_with_metadata(write.bucket, &first.key, &request, &options).await {
             Ok(response) => Some(CallOutcome::Resent(response)),
             Err(error) if error.is_unapplied() => None,
             Err(_) => Some(CallOutcome::Direct(Err(CallError::Lost(DownReason::NoResponse)))),
         }
+    }
+
+    /// Returns the context for the resend of a put whose first coordinator was to read one. It is
+    /// the current context if a value from before `sent_ms` shows that the first attempt was not
+    /// applied, and is otherwise empty.
+    async fn read_for_resend(
+        &self,
+        first: &WriteRequest,
+        bucket: &ResolvedBucket,
+        sent_ms: u64,
+        options: &Options,
+    ) -> Option<Bytes> {
+        let quorum = self.resolve_quorum(options, bucket).await.ok()?;
+        if quorum.r() < quorum.read_before_removal(false).r() {
+            return None; // A delayed first attempt could miss its cancellation.
+        }
+        let options = options.before_write();
+        let read = self.read_after(&first.key, first.session.clone(), &options).await;
+        let read = read.and_then(ReadReply::into_values).ok()?;
+        let is_unchanged = read.values.iter().any(|it| it.written_ms + CLOCK_MARGIN_MS < sent_ms);
+        Some(token_bytes(read.context.as_ref().filter(|_| is_unchanged)))
     }
 }

@@ -138,7 +138,7 @@ impl Client {
         session: Option<&mut Session<'_>>,
         options: &Options,
     ) -> Result<WriteReply, RequestError> {
-        if context.is_some_and(|context| !context.as_bytes().is_empty()) {
+        if context.is_some_and(|it| !it.as_bytes().is_empty() && *it != ContextToken::CURRENT) {
             let detail = "a set has no context; omit it, or name one element as the sort key";
             return Err(RequestError::refused(ErrorCode::BadOperation, detail));
         }

@@ -10,6 +10,7 @@ use atoll_client_tests::{Headers, HttpTestClient, KEYS, VirtualCluster, bucket_s
 use atoll_wire::Right;
 use serde_json::{Value, json};
 
+mod calls;
 mod rows;
 
 /// The first write of a key gets the same dot in a re-created bucket.

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use atoll_antientropy::{CrdtState, Kind};
-use atoll_client::{ContextToken, Options};
+use atoll_client::{Client, ContextToken, Options, RequestError, WriteReply};
 use atoll_client_tests::connect;
 use atoll_node::mutation::Mutation;
 use atoll_node_tests::mutations::check;
@@ -157,6 +157,28 @@ async fn only_a_put_into_a_register_can_be_resent() {
 /// first attempts when it resumes.
 #[tokio::test(start_paused = true)]
 async fn client_fails_no_put_or_delete_while_each_node_in_turn_is_silent() {
+    write_while_each_node_in_turn_is_silent(async |client, key, number, context| {
+        let options = &Options::default();
+        match number % 7 {
+            3 => client.delete(key, context, options).await,
+            _ => client.put(key, number.to_string(), context, options).await,
+        }
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn client_fails_no_put_of_the_current_context_while_each_node_in_turn_is_silent() {
+    write_while_each_node_in_turn_is_silent(async |client, key, number, _| {
+        client.put(key, number.to_string(), Some(&ContextToken::CURRENT), &Options::default()).await
+    })
+    .await;
+}
+
+/// Calls `send` with a key, the next number for it, and the context of its previous write.
+async fn write_while_each_node_in_turn_is_silent(
+    send: impl AsyncFn(&Client, &str, u32, Option<&ContextToken>) -> Result<WriteReply, RequestError>,
+) {
     let cluster = TestCluster::start(5).await;
     let client = connect(&cluster, 1).await;
     let options = Options::default();
@@ -164,10 +186,7 @@ async fn client_fails_no_put_or_delete_while_each_node_in_turn_is_silent() {
         let key = format!("key {key}");
         let mut context: Option<ContextToken> = None;
         for number in 0..=300 {
-            let reply = match number % 7 {
-                3 => client.delete(key.as_str(), context.as_ref(), &options).await,
-                _ => client.put(key.as_str(), number.to_string(), context.as_ref(), &options).await,
-            };
+            let reply = send(&client, &key, number, context.as_ref()).await;
             context = Some(reply.expect("only one node is silent").context);
             sleep(Duration::from_millis(200)).await;
         }
@@ -188,4 +207,16 @@ async fn client_fails_no_put_or_delete_while_each_node_in_turn_is_silent() {
         let values: Vec<Bytes> = read.values.into_iter().map(|value| value.bytes).collect();
         assert_eq!(values, ["300"], "{key}");
     }
+}
+
+/// A put that reads the current context would otherwise remove the writes that followed its resend.
+#[tokio::test(start_paused = true)]
+async fn delayed_first_attempt_without_a_context_replaces_nothing() {
+    let mut fixture = Fixture::start().await;
+    let [a, b, _] = fixture.owners;
+    let resent = fixture.attempt(b, Request::Resend).await.expect("all are up");
+    fixture.replace(b, &resent.context, "newest").await;
+    fixture.old_context = ContextToken::CURRENT.as_bytes().clone();
+    fixture.attempt(a, Request::Write).await.expect("all are up");
+    assert!(fixture.converges_to("newest").await);
 }

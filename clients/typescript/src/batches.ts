@@ -1,91 +1,80 @@
-/** The execution of batches: splitting them into requests, and retrying single keys. */
+/** The execution of explicit batches, as concurrent calls that the coalescer combines. */
 
 import { randomUUID } from "node:crypto";
 
+import { BATCH_BYTES_MAX, CALLS_MAX } from "./calls.js";
 import { type Write, onlyIncrements } from "./changes.js";
-import { type Document, type KeyName, keyFields } from "./encoding.js";
-import {
-  AtollError,
-  BatchError,
-  ResponseTooLargeError,
-  UnavailableError,
-  fromProblem,
-  own,
-} from "./errors.js";
-import { Backoff, type Request, type Transport } from "./transport.js";
+import { type KeyName, fromBase64, keyPath } from "./encoding.js";
+import { AtollError, BatchError, InvalidRequestError, UnavailableError, own } from "./errors.js";
+import type { Request, Transport } from "./transport.js";
 import { Reading, type WriteResult, skipped, writeResult } from "./values.js";
 import { originOf } from "./versions.js";
 
-const KEYS_MAX = 256;
-
-/** nginx accepts request bodies of up to 1 MiB by default. */
-const BYTES_MAX = 900_000;
-
-export const NOTHING_TO_DELETE = "nothing to delete";
+const NOTHING_TO_DELETE = "nothing to delete";
 
 type Outcome = WriteResult | AtollError;
+
+/** The call for a write of a batch, and the key that it changes. */
+interface BatchWrite {
+  call: Request & { body?: Uint8Array };
+  origin: string;
+}
+
+/** Sends a call for one key. A write with an operation ID becomes an attempt if it can. */
+export function sendCall(transport: Transport, call: Request): ReturnType<Transport["request"]> {
+  if (call.headers?.["Idempotency-Key"] !== undefined) {
+    call.attempt = transport.coalescer.strongContext(call.batchPath!);
+  }
+  return transport.request(call);
+}
+
+/** Returns the result of a write. It is not an error if there was nothing to delete. */
+export async function completeWrite(
+  sent: ReturnType<Transport["request"]>,
+  origin: string,
+): Promise<WriteResult> {
+  try {
+    const { document, headers } = await sent;
+    return writeResult(document, origin, "atoll-warning" in headers);
+  } catch (error) {
+    if (own(error).title === NOTHING_TO_DELETE) return skipped(origin);
+    throw error;
+  }
+}
 
 /** Returns the state of each key, in order. Throws the first error that persists. */
 export async function read(
   transport: Transport,
-  request: Request,
+  { path: batchPath, signal }: Request,
   bucket: string,
   keys: KeyName[],
 ): Promise<Reading[]> {
+  if (keys.some((name) => name.bucket !== undefined)) {
+    throw new InvalidRequestError("only a snapshot can read the keys of another bucket");
+  }
+  const readOne = async ({ key, sort }: KeyName) => {
+    const call = { method: "GET", path: keyPath("keys", key, { sort }), batchPath, signal };
+    return new Reading((await transport.request(call)).document, originOf(bucket, key, sort));
+  };
   const readings: Reading[] = [];
-  for (let size = KEYS_MAX; readings.length < keys.length;) {
-    const chunk = keys.slice(readings.length, readings.length + size);
-    try {
-      readings.push(...(await readChunk(transport, request, bucket, chunk)));
-    } catch (error) {
-      if (!(error instanceof ResponseTooLargeError) || chunk.length === 1) throw error;
-      size = Math.ceil(chunk.length / 4);
-    }
+  while (readings.length < keys.length) {
+    const chunk = keys.slice(readings.length, readings.length + CALLS_MAX);
+    readings.push(...(await Promise.all(chunk.map(readOne))));
   }
   return readings;
-}
-
-async function readChunk(
-  transport: Transport,
-  request: Request,
-  bucket: string,
-  keys: KeyName[],
-): Promise<Reading[]> {
-  const names = keys.map(keyFields).map((name) => (name.sort || name.bucket ? name : name.key));
-  const origins = keys.map(({ key, sort }) => originOf(bucket, key, sort));
-  const readings: Reading[] = [];
-  const backoff = new Backoff(transport.timeout);
-  for (let pending = [...names.keys()]; ;) {
-    const body = { get: pending.map((index) => names[index]) };
-    const { gateway, document } = await transport.request({ ...request, body, isRead: true });
-    let failure: AtollError | undefined;
-    pending = pending.filter((index, position) => {
-      const found = document.found[position];
-      const error = fromProblem(found);
-      if (error === undefined) readings[index] = new Reading(found, origins[index]);
-      else if (failure?.transient ?? true) failure = error;
-      return error !== undefined;
-    });
-    if (failure === undefined) return readings;
-    transport.blame(gateway, failure);
-    await backoff.retry(failure, request.signal);
-  }
 }
 
 /** Applies the changes. Stops early if the gateways or the cluster stay unavailable. */
 export async function write(
   transport: Transport,
   request: Request,
-  given: Write[],
+  changes: Write[],
 ): Promise<WriteResult[]> {
-  // A counter would store the ID of each increment, which limits the rate of a busy one.
-  const changes = given.map(({ origin, change }) => ({
-    origin,
-    change: onlyIncrements(change) ? change : { "idempotency-key": randomUUID(), ...change },
-  }));
+  const writeOne = ({ call, origin }: BatchWrite) =>
+    completeWrite(sendCall(transport, call), origin).catch(own);
   const outcomes: Outcome[] = [];
-  for (const chunk of chunks(changes)) {
-    const written = await writeChunk(transport, request, chunk);
+  for (const chunk of chunks(changes.map((change) => toCall(request, change)))) {
+    const written = await Promise.all(chunk.map(writeOne));
     outcomes.push(...written);
     if (written.every((outcome) => outcome instanceof AtollError && outcome.transient)) break;
   }
@@ -111,76 +100,35 @@ export async function write(
   throw error;
 }
 
+function toCall({ path: batchPath, signal }: Request, { origin, change }: Write): BatchWrite {
+  const { key, sort, context, ...operation } = change;
+  const path = keyPath("keys", fromBase64(key.base64), { sort: sort && fromBase64(sort.base64) });
+  // A counter would store the ID of each increment, which limits the rate of a busy one.
+  const isUnrepeatable = onlyIncrements(operation) !== undefined;
+  const headers: Record<string, string> = isUnrepeatable ? {} : { "Idempotency-Key": randomUUID() };
+  if (context !== undefined) headers["Atoll-Context"] = context;
+  const call = { path, batchPath, headers, signal, isUnrepeatable };
+  if (operation.delete) return { origin, call: { ...call, method: "DELETE" } };
+  const method = operation.put ? "PUT" : "POST";
+  const body = operation.put
+    ? fromBase64(operation.put.base64)
+    : Buffer.from(JSON.stringify(operation));
+  return { origin, call: { ...call, method, body } };
+}
+
 /** Splits at the limits of a request, and before a repeated key. */
-function* chunks(writes: Write[]): Generator<Write[]> {
-  let chunk = new Map<string, Write>();
+function* chunks(writes: BatchWrite[]): Generator<BatchWrite[]> {
+  let chunk = new Map<string, BatchWrite>();
   let bytes = 0;
   for (const one of writes) {
-    const key = one.origin;
-    const length = JSON.stringify(one.change).length;
-    if (
-      chunk.size > 0 &&
-      (chunk.has(key) || chunk.size === KEYS_MAX || bytes + length > BYTES_MAX)
-    ) {
+    const length = one.call.body?.length ?? 0;
+    const isFull = chunk.size === CALLS_MAX || bytes + length > BATCH_BYTES_MAX;
+    if (chunk.size > 0 && (chunk.has(one.origin) || isFull)) {
       yield [...chunk.values()];
       [chunk, bytes] = [new Map(), 0];
     }
-    chunk.set(key, one);
+    chunk.set(one.origin, one);
     bytes += length;
   }
   if (chunk.size > 0) yield [...chunk.values()];
-}
-
-async function writeChunk(
-  transport: Transport,
-  request: Request,
-  changes: Write[],
-): Promise<Outcome[]> {
-  const outcomes: Outcome[] = [];
-  const backoff = new Backoff(transport.timeout);
-  for (let pending = [...changes.keys()]; ;) {
-    const sent = await send(
-      transport,
-      request,
-      pending.map((index) => changes[index]!),
-      backoff.deadline,
-    );
-    pending = pending.filter((index, position) => {
-      const earlier = outcomes[index];
-      const outcome = (outcomes[index] = sent[position]!);
-      if (!(outcome instanceof AtollError)) return false;
-      if (earlier instanceof AtollError && earlier.maybeApplied) outcome.effect = "unknown";
-      const hasId = "idempotency-key" in changes[index]!.change;
-      return outcome.transient && (hasId || !outcome.maybeApplied);
-    });
-    if (pending.length === 0) return outcomes;
-    try {
-      await backoff.retry(outcomes[pending[0]!] as AtollError, request.signal);
-    } catch {
-      return outcomes;
-    }
-  }
-}
-
-async function send(
-  transport: Transport,
-  request: Request,
-  writes: Write[],
-  deadline: number,
-): Promise<Outcome[]> {
-  const change = writes.map((it) => it.change);
-  const isUnrepeatable = change.some((it) => !("idempotency-key" in it));
-  try {
-    const attempt = { ...request, body: { change }, isUnrepeatable };
-    const { gateway, document } = await transport.attempt(attempt, deadline, transport.timeout / 3);
-    return document.changed.map((outcome: Document, index: number) => {
-      const { origin } = writes[index]!;
-      const error = fromProblem(outcome);
-      if (error === undefined) return writeResult(outcome, origin);
-      transport.blame(gateway, error);
-      return error.title === NOTHING_TO_DELETE ? skipped(origin) : error;
-    });
-  } catch (error) {
-    return change.map(() => own(error));
-  }
 }

@@ -31,6 +31,7 @@ import {
   integer,
   keyFields,
   keyName,
+  keyPath,
   keyUrl,
   segmentName,
   string,
@@ -566,9 +567,16 @@ export class Bucket {
     const { key, origin, query, signal } = call;
     const prefer: Record<string, string> =
       "increment" in operation ? { Prefer: "return=representation" } : {};
-    const path = keyUrl(this.name, "prepare", key, { sort: query.sort });
+    const batchPath = callsPath(this.name);
+    if (this.transport.coalescer.strongContext(batchPath) !== undefined) {
+      // A strong key counts an operation ID once, and needs no session.
+      const headers = { "Idempotency-Key": randomUUID(), ...prefer };
+      const response = await this.send(call, { method: "POST", body: operation, headers });
+      return writeResult(response.document, origin);
+    }
+    const path = keyPath("prepare", key, { sort: query.sort });
+    const preparation = { method: "POST", path, batchPath, body: operation, isRead: true, signal };
     for (let attempt = 0; attempt < 2; attempt++) {
-      const preparation = { method: "POST", path, body: operation, isRead: true, signal };
       const prepared = await this.transport.request(preparation);
       const { bucket, kind, operation: body } = prepared.document;
       const headers = { "Idempotency-Key": randomUUID(), ...(kind === "strong" ? {} : prefer) };
@@ -622,15 +630,9 @@ export class Bucket {
     return { key: toBytes(key), origin, query: toQuery(options), headers, signal: options.signal };
   }
 
-  private async write(call: KeyCall, method: string, body?: Request["body"]): Promise<WriteResult> {
-    try {
-      const request = { method, body, headers: { "Idempotency-Key": randomUUID() } };
-      const { document, headers } = await this.send(call, request);
-      return writeResult(document, call.origin, "atoll-warning" in headers);
-    } catch (error) {
-      if (own(error).title === batches.NOTHING_TO_DELETE) return skipped(call.origin);
-      throw error;
-    }
+  private write(call: KeyCall, method: string, body?: Request["body"]): Promise<WriteResult> {
+    const request = { method, body, headers: { "Idempotency-Key": randomUUID() } };
+    return batches.completeWrite(this.send(call, request), call.origin);
   }
 
   /** Sends a request for one key, within the session if there is one. */
@@ -645,8 +647,15 @@ export class Bucket {
     if (state?.isContext && request.method !== "GET") {
       headers["Atoll-Context"] ??= state.token ?? NOTHING;
     }
-    const path = keyUrl(bucket, "keys", key, query);
-    const response = await this.transport.request({ ...request, path, headers, signal });
+    const response = await batches.sendCall(this.transport, {
+      method: request.method,
+      path: keyPath("keys", key, query),
+      batchPath: callsPath(bucket),
+      body: request.body,
+      isUnrepeatable: request.isUnrepeatable,
+      headers,
+      signal,
+    });
     if (state) {
       state.token = (response.headers["atoll-session"] as string | undefined) || state.token;
       if (request.method === "GET" && response.document.revision === undefined)
@@ -686,4 +695,8 @@ export class Bucket {
     if (this.sessionKeys)
       throw new InvalidRequestError("a session accesses only single keys; use its bucket");
   }
+}
+
+function callsPath(bucket: string): string {
+  return `${bucketPath(bucket)}/many`;
 }

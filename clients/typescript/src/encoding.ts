@@ -195,6 +195,7 @@ export function bucketPath(bucket: string): string {
 
 /** Escapes all bytes except the unreserved characters of RFC 3986. */
 export function percentEncoded(data: Data): string {
+  if (typeof data === "string" && /^[\w.~-]*$/.test(data)) return data;
   const escape = (byte: string) => `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`;
   return toBytes(data)
     .toString("latin1")
@@ -217,8 +218,15 @@ export function withQuery(path: string, query: Query): string {
   return path;
 }
 
-/** Passes the key as base64url, because proxies normalize or reject many paths. */
-export function keyUrl(bucket: string, resource: string, key: Data, query: Query): string {
-  const path = withQuery(`${bucketPath(bucket)}/${resource}/`, query);
+/**
+ * Returns a path that is relative to the bucket. The key is passed as base64url, because proxies
+ * normalize or reject many paths.
+ */
+export function keyPath(resource: string, key: Data, query: Query): string {
+  const path = withQuery(`${resource}/`, query);
   return `${path}${path.includes("?") ? "&" : "?"}key64=${toBytes(key).toString("base64url")}`;
+}
+
+export function keyUrl(bucket: string, resource: string, key: Data, query: Query): string {
+  return `${bucketPath(bucket)}/${keyPath(resource, key, query)}`;
 }

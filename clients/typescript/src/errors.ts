@@ -183,3 +183,12 @@ export function own(error: unknown): AtollError {
   if (error instanceof AtollError) return error;
   throw error;
 }
+
+/**
+ * Returns an equal error for another call, whose retries change its effect and its message.
+ * @internal
+ */
+export function copyOf(error: AtollError): AtollError {
+  const type = error.constructor as typeof AtollError;
+  return new type(error.message, { ...error, cause: error.cause });
+}

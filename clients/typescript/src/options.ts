@@ -171,7 +171,8 @@ const NOT_IN_QUERY = ["signal", "previous", "ifAbsent", "ifRevision", "idempoten
  * @internal
  */
 export function resolve(defaults: Document, shared: Shape, given: unknown, own?: Shape): Document {
-  const options = encodeOptions(given, { ...shared, ...own });
+  const isEmpty = Object.keys(plainObject(given)).length === 0;
+  const options = isEmpty ? {} : encodeOptions(given, { ...shared, ...own });
   for (const name in defaults) {
     if (Object.hasOwn(shared, name)) options[name] ??= defaults[name];
   }

@@ -6,7 +6,9 @@ import type { Socket } from "node:net";
 import { setTimeout as sleep } from "node:timers/promises";
 import { urlToHttpOptions } from "node:url";
 
+import { encodeCall } from "./calls.js";
 import type { ClientOptions } from "./client.js";
+import { Coalescer } from "./coalescer.js";
 import type { Document } from "./encoding.js";
 import * as errors from "./errors.js";
 import { AtollError, own } from "./errors.js";
@@ -40,6 +42,10 @@ export interface Request {
   isUnpooled?: boolean;
   /** The time in milliseconds for which the gateway may hold the request on purpose. */
   wait?: number;
+  /** Makes the request a call in a batch with this path. `path` is then relative to the bucket. */
+  batchPath?: string;
+  /** Makes a call an attempt to write a strong key, and is the context that precedes it. */
+  attempt?: string;
 }
 
 export interface Response {
@@ -53,6 +59,8 @@ export interface Exchange<T> {
   result: Promise<T>;
   /** Restarts the timer, or stops it. */
   limit(ms: number | undefined): void;
+  /** Returns the effect that the request would have if it ended now. */
+  effect(): errors.Effect;
   /** Converts an error of the connection. */
   failure(cause: unknown): AtollError;
   /** Frees the timer and the signal, and closes the connection if the response is incomplete. */
@@ -83,6 +91,7 @@ export class Backoff {
 export class Transport {
   readonly gateways: Gateways;
   readonly timeout: number;
+  readonly coalescer: Coalescer = new Coalescer(this);
   private readonly attemptTimeout: number;
   private readonly maxResponseBytes: number;
   private readonly discovers: boolean;
@@ -138,13 +147,18 @@ export class Transport {
     let earlier = "";
     for (let maybeApplied = false; ;) {
       try {
-        return await this.attempt(request, backoff.deadline, patience);
+        return await this.attempt(request, backoff.deadline, patience, maybeApplied);
       } catch (caught) {
         const error = own(caught);
         if (maybeApplied && !FINAL_OUTCOMES.some((type) => error instanceof type)) {
           error.effect = "unknown";
         }
         maybeApplied = error.maybeApplied;
+        const isContextOld = /^(outcome forgotten|context)/.test(error.title ?? "");
+        if (request.attempt !== undefined && isContextOld && !maybeApplied) {
+          request = { ...request, attempt: undefined }; // The idempotency key needs no context.
+          continue;
+        }
         if (error instanceof errors.UnavailableError) {
           earlier = `; an earlier attempt failed with: ${error.message}`;
         } else if (error instanceof errors.TimeoutError) {
@@ -157,14 +171,26 @@ export class Transport {
     }
   }
 
-  /** Sends a request once. If it can be repeated elsewhere, it gets `patience` milliseconds. */
-  async attempt(request: Request, deadline: number, patience: number): Promise<Response> {
+  /**
+   * Sends a request once. If it can be repeated elsewhere, it gets `patience` milliseconds.
+   * `maybeApplied` is true if an earlier attempt may have been applied.
+   */
+  async attempt(
+    request: Request,
+    deadline: number,
+    patience: number,
+    maybeApplied = false,
+  ): Promise<Response> {
     if (this.isDiscoveryDue()) await this.discover(deadline, request.signal);
     const gateway = this.gateways.current;
     const mayFailOver = this.gateways.known.size > 1 && !request.isUnrepeatable;
     const limit = mayFailOver ? patience + (request.wait ?? 0) : Infinity;
+    const ms = Math.min(deadline - performance.now(), limit);
+    const { batchPath, signal } = request;
     try {
-      return await this.exchange(gateway, request, Math.min(deadline - performance.now(), limit));
+      return await (batchPath === undefined
+        ? this.exchange(gateway, request, ms)
+        : this.coalescer.call(gateway, batchPath, encodeCall(request, maybeApplied), ms, signal));
     } catch (caught) {
       const error = own(caught);
       this.blame(gateway, error);
@@ -268,10 +294,7 @@ export class Transport {
       handle(response, resolve);
     });
     const onAbort = () => cancel(aborted(signal, effect()));
-    const onTimeout = () => {
-      const message = `no complete response from ${gateway} in time`;
-      cancel(new errors.TimeoutError(message, { effect: effect(), transient: true }));
-    };
+    const onTimeout = () => cancel(timedOut(gateway, effect()));
     signal?.addEventListener("abort", onAbort);
     outgoing.end(body);
     let timer: NodeJS.Timeout | undefined;
@@ -286,7 +309,7 @@ export class Transport {
       signal?.removeEventListener("abort", onAbort);
       if (!incoming?.complete) outgoing.destroy();
     };
-    return { result, limit, failure, end };
+    return { result, limit, effect, failure, end };
   }
 
   /** Returns the error for a response or an event of this size, if it is too large. */
@@ -333,14 +356,28 @@ export function aborted(signal: AbortSignal | undefined, effect: errors.Effect):
   return new errors.AbortError("the request was aborted", { effect, cause: signal?.reason });
 }
 
+export function timedOut(gateway: string, effect: errors.Effect): AtollError {
+  const message = `no complete response from ${gateway} in time`;
+  return new errors.TimeoutError(message, { effect, transient: true });
+}
+
 /** Returns the document of a successful response, and throws an error for anything else. */
 export function interpret(status: number, body: string): Document {
   const document = parseJson(body);
-  const isSuccess = status >= 200 && status < 300;
-  if (status === 204 || (isSuccess && String(document.schema).startsWith("atoll.")))
+  if (status === 204 || (isSuccess(status) && String(document.schema).startsWith("atoll.")))
     return document;
-  const isDamaged = isSuccess && Object.keys(document).length === 0 && /^(\{|$)/.test(body);
-  throw (
+  throw unexpected(status, body);
+}
+
+function isSuccess(status: number): boolean {
+  return status >= 200 && status < 300;
+}
+
+/** Returns the error for a response that is not the expected result. */
+export function unexpected(status: number, body: string): AtollError {
+  const document = parseJson(body);
+  const isDamaged = isSuccess(status) && Object.keys(document).length === 0 && /^(\{|$)/.test(body);
+  return (
     errors.fromProblem(document) ??
     new errors.ProxyError(
       "the response is not from an Atoll gateway; check the URL and any proxy: " +

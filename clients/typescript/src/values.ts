@@ -134,7 +134,7 @@ export class Reading implements Version {
     const document = this.expect("register", "lww", "strong");
     const entries: Document[] =
       document.values ?? (document.base64 === undefined ? [] : [document]);
-    return entries.map((entry) => fromBase64(entry.base64));
+    return entries.map((entry) => entry.bytes ?? fromBase64(entry.base64));
   }
 
   /** The only value, if there is one. Throws `SiblingsError` if there are different ones. */

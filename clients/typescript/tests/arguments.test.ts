@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
-import { text as readText } from "node:stream/consumers";
+import { buffer as readBytes } from "node:stream/consumers";
 import { type TestContext, test } from "node:test";
 
 import { Atoll, text } from "atoll";
@@ -12,12 +12,27 @@ import { Atoll, text } from "atoll";
 /** One response for every request, with the fields that any of them needs. */
 const RESULT = { schema: "atoll.test/v1", kind: "strong", revision: 7, rows: [], next: null };
 
+const CALLS = "application/vnd.atoll.calls";
+
+const queryOf = (target: string) => new URLSearchParams(target.split("?")[1]);
+
 async function start(t: TestContext) {
   const requests: { query: URLSearchParams; headers: any; body: string }[] = [];
   const server = createServer(async (request, response) => {
-    const query = new URL(request.url!, "http://gateway").searchParams;
-    requests.push({ query, headers: request.headers, body: await readText(request) });
-    response.end(JSON.stringify({ ...RESULT, keys: [], deleted: 0, receipt: {} }));
+    const body = await readBytes(request);
+    const document = Buffer.from(JSON.stringify({ ...RESULT, keys: [], deleted: 0, receipt: {} }));
+    if (request.headers["content-type"] !== CALLS) {
+      requests.push({ query: queryOf(request.url!), headers: request.headers, body: `${body}` });
+      return void response.end(document);
+    }
+    // The tests make one call at a time.
+    const headEnd = 8 + body.readUInt32BE();
+    const [target, ...lines] = body.toString("latin1", 8, headEnd).split("\n");
+    const headers = Object.fromEntries(lines.map((line) => line.toLowerCase().split(": ")));
+    requests.push({ query: queryOf(target!), headers, body: body.toString("utf8", headEnd) });
+    const prefix = Buffer.alloc(16);
+    prefix.writeUInt32BE(document.length, 8);
+    response.setHeader("Content-Type", CALLS).end(Buffer.concat([prefix, document]));
   }).listen(0, "127.0.0.1");
   await once(server, "listening");
   const url = `http://127.0.0.1:${(server.address() as AddressInfo).port}`;

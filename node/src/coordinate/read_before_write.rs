@@ -8,19 +8,31 @@
 //! local copy must cover everything that the client has observed; if it does not, other replicas
 //! are read until it does.
 //!
+//! A put that is to replace the current values has the context [`ContextToken::CURRENT`]. The
+//! coordinator reads the key as a get would, and continues as if the client had sent the resulting
+//! context. Replicas that agree exchange only digests.
+//!
 //! A write that sets or inherits a key's deadline is preceded by a read too
 //! ([`super::deadline_changes`]). The removal of an expired key reads all owners, because any of
 //! them may hold an extension. Except for that removal, every read here stays within the scope of
 //! `w`, so a local write waits for another datacenter only to fetch writes that its client has
 //! observed.
 
-use atoll_antientropy::{CausalContext, ExpiryRule, Kind, Operation, WatermarkedState};
+use std::sync::Arc;
+
+use atoll_antientropy::{
+    CausalContext, ContextToken, ExpiryRule, Kind, Operation, WatermarkedState,
+};
 use atoll_ring::Quorum;
-use atoll_wire::{ErrorCode, Failure, ReadRepairMode, RecoveryStatus, TraceEvent};
+use atoll_wire::{
+    ErrorCode, Failure, GetRequest, ReadRepairMode, RecoveryStatus, TraceEvent, WriteRequest,
+    limits::NO_STALENESS_BOUND,
+};
 
 use super::{
+    Coordinator,
     deadline_changes::DeadlinePlan,
-    get::{ReadOptions, read_state},
+    get::{ReadOptions, read_state, try_get},
     write::PlannedWrite,
 };
 use crate::{
@@ -47,6 +59,36 @@ pub(super) struct PriorRead {
     pub(super) removes_expired_by_ms: Option<u64>,
     /// True if too few replicas have responded to verify the key's deadline.
     pub(super) is_deadline_unverified: bool,
+}
+
+/// Replaces [`ContextToken::CURRENT`] in a request. The read gets half of the remaining time.
+pub(super) async fn resolve_context(
+    coordinator: &Arc<Coordinator>,
+    mut request: WriteRequest,
+    ctx: RequestContext,
+) -> Result<WriteRequest, Failure> {
+    if request.context != ContextToken::CURRENT.as_bytes() {
+        return Ok(request);
+    }
+    request.context.clear();
+    if request.is_retry {
+        return Ok(request); // A released write already has its delta.
+    }
+    let get = GetRequest {
+        key: request.key.clone(),
+        session: request.session.clone(),
+        quorum: request.quorum,
+        repair: ReadRepairMode::None,
+        max_staleness_ms: Some(NO_STALENESS_BOUND),
+        ..GetRequest::default()
+    };
+    let ctx = RequestContext { deadline: ctx.halfway(coordinator.clock.now()), ..ctx };
+    let current = Box::pin(try_get(coordinator, get, ctx)).await?.context;
+    // A delayed first attempt must not replace the resent put or its successors.
+    if !ContextToken::from(current.clone()).peek().is_ok_and(|it| it.cancels(ctx.operation)) {
+        request.context = current;
+    }
+    Ok(request)
 }
 
 impl PlannedWrite<'_> {

@@ -40,7 +40,7 @@ use super::{
     deadline_changes::{self, DeadlineNeeds, DeadlinePlan},
     forward::ForwardOutcome,
     local_write::{LocalWrite, ReplicaSlot},
-    read_before_write::PriorRead,
+    read_before_write::{PriorRead, resolve_context},
     replanning_exhausted,
     replicate::{AppliedWrite, replicate},
     response_tracker::ResponseTracker,
@@ -72,7 +72,8 @@ pub(crate) async fn write(
         return Box::pin(strong::write::handle_write(&coordinator.strong, request.into(), ctx))
             .await;
     }
-    let outcome = match PendingWrite::decode(request, &coordinator.replica, ctx) {
+    let request = resolve_context(&coordinator, request, ctx).await;
+    let outcome = match request.and_then(|it| PendingWrite::decode(it, &coordinator.replica, ctx)) {
         Ok(ref change) => try_write(&coordinator, change, ctx).await,
         Err(failure) => Err(failure),
     };

@@ -295,7 +295,8 @@ pub struct WriteRequest {
     /// [record key](crate::row_key) of a row or the address of a [batch](crate::row_batch).
     pub key: Bytes,
     /// The context token of the versions that the writer has seen. If it is empty, a new value
-    /// becomes a sibling of the existing ones, and a removal is preceded by a strict read.
+    /// becomes a sibling of the existing ones, and a removal is preceded by a strict read. See also
+    /// [`ContextToken::CURRENT`](atoll_antientropy::ContextToken::CURRENT).
     pub context: Bytes,
     /// The session's context token for the key, which the write is ordered after. Empty if the
     /// session has not seen the key; `None` without a session.

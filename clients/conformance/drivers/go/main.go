@@ -265,6 +265,7 @@ func connect(r request) (any, error) {
 		URLs: r.URLs, Token: r.Token, Datacenter: text(r.Options["datacenter"]),
 		Timeout: duration(r.Options["timeout"]), MaxResponseBytes: int(integer(r.Options["max_response_bytes"])),
 		RemoteFailover: r.Options["remote_failover"] == true, DisableDiscovery: r.Options["discover"] == false,
+		MaxConnections: int(integer(r.Options["max_connections"])),
 	}
 	if certificate, err := os.ReadFile(text(r.Options["ca"])); err == nil {
 		config.TLS = &tls.Config{RootCAs: x509.NewCertPool()}
@@ -403,11 +404,16 @@ func execute(ctx context.Context, r request) (any, error) {
 		return load[func() (any, error)](r.Stream)()
 	case "lock":
 		return bucket.Lock(ctx, key, lockOptions(given))
-	case "begin_lock":
+	case "begin_lock", "begin_put":
 		ctx, cancel := context.WithCancel(ctx)
 		outcome := make(chan error)
 		go func() {
-			_, err := bucket.Lock(ctx, key, lockOptions(given))
+			var err error
+			if r.Op == "begin_put" {
+				_, err = bucket.Put(ctx, key, value, options...)
+			} else {
+				_, err = bucket.Lock(ctx, key, lockOptions(given))
+			}
 			outcome <- err
 		}()
 		return func() bool {

@@ -207,7 +207,7 @@ async fn measure(
 ) -> HttpResult {
     authorize(&gateway, &headers, RequiredAccess::Right(Right::Write))?;
     let accepted = ["n", "r", "w", "strict", "datacenter", "max-staleness"];
-    let options = Query::parse(&query.unwrap_or_default(), &accepted)?.options;
+    let options = Query::default().with(&query.unwrap_or_default(), &accepted)?.options;
     Ok(document(&gateway.freshness.measure(&gateway.client, options).await?))
 }
 

@@ -198,15 +198,16 @@ impl HttpGateway {
         };
         super::conditions::check_supported(resource, &parts.headers)?;
         let query = parts.uri.query().unwrap_or_default();
-        let mut query =
-            Query::parse(query, &resource.parameters()).map_err(match resource.endpoint {
+        let mut query = Query::default().with(query, &resource.parameters()).map_err(
+            match resource.endpoint {
                 Endpoint::Keys
                 | Endpoint::Find
                 | Endpoint::RangeRead
                 | Endpoint::RangeDelete
                 | Endpoint::Changes => rows::query_problem,
                 _ => HttpProblem::from,
-            })?;
+            },
+        )?;
         if let Some(node) = query.options.via.filter(|it| self.client.view().member(*it).is_none())
         {
             let detail = format!("`via`: {node} is not a cluster member; see /v1/ring");
@@ -240,22 +241,36 @@ impl HttpGateway {
             }
             None => RequestBody::default(),
         };
-        let mut request =
-            GatewayRequest { gateway: self, target, bucket, query, headers, grant, body, usage };
-        // The token may be revoked while the body arrives or while the cluster handles the request.
-        request.check_access(resource.access, &request.target.bucket)?;
-        let response = loop {
-            let response = dispatch(resource.endpoint, &request).await;
-            if !request.follow_revision(response.as_ref().err()).await {
-                break response;
-            }
+        let mut request = GatewayRequest {
+            gateway: self,
+            target,
+            bucket,
+            query,
+            headers,
+            grant,
+            body,
+            usage,
+            is_call: false,
         };
-        request.usage.release_slot();
-        request
-            .check_access(resource.access, &request.target.bucket)
-            .map_err(|denied| if is_read { denied } else { denied.with_unknown_effect() })?;
-        response
+        run(resource, &mut request).await
     }
+}
+
+/// Handles a parsed request under the current definition of its bucket.
+pub(crate) async fn run(resource: &Resource, request: &mut GatewayRequest) -> HttpResult {
+    // The token may be revoked while the body arrives or while the cluster handles the request.
+    request.check_access(resource.access, &request.target.bucket)?;
+    let response = loop {
+        let response = dispatch(resource.endpoint, request).await;
+        if !request.follow_revision(response.as_ref().err()).await {
+            break response;
+        }
+    };
+    request.usage.release_slot();
+    request.check_access(resource.access, &request.target.bucket).map_err(|denied| {
+        if resource.method == Method::Get { denied } else { denied.with_unknown_effect() }
+    })?;
+    response
 }
 
 /// Calls the handler of an endpoint. A handler whose response may outlive the request gets a copy.
@@ -271,7 +286,7 @@ async fn dispatch(endpoint: Endpoint, request: &GatewayRequest) -> HttpResult {
         Endpoint::RangeRead => rows::read(request).boxed(),
         Endpoint::RangeDelete => rows::delete(request).boxed(),
         Endpoint::RowBatch => rows::batch(request).boxed(),
-        Endpoint::Many => many::handle(request.clone()).boxed(),
+        Endpoint::Many => many::handle(request.clone()),
         Endpoint::Watch => events::watch(request.clone()).boxed(),
         Endpoint::Changes => super::feed::changes(request.clone()).boxed(),
         Endpoint::LockAcquire => locks::acquire(request.clone()).boxed(),

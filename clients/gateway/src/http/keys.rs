@@ -17,6 +17,7 @@ use atoll_client::{
 use atoll_output::{compact, key, object, options::context_text, reading};
 use atoll_wire::Right;
 use axum::{
+    Extension,
     body::HttpBody as _,
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
@@ -74,6 +75,11 @@ pub(crate) async fn read(request: &GatewayRequest) -> HttpResult {
         }
     };
     let read = read.map_err(HttpProblem::from_read)?;
+    let session = session.and(read.context.as_ref());
+    let session = session.map(|context| [(SESSION, header_value(&context_text(context)))]);
+    if request.is_call && holds_bytes(&read) {
+        return Ok((session, Extension(read)).into_response()); // see `OutcomeEncoder`
+    }
     // The read may have followed the name to a new bucket.
     let bucket =
         request.current_bucket().await.map_or_else(|_| request.bucket().id(), |(id, _)| id);
@@ -90,11 +96,12 @@ pub(crate) async fn read(request: &GatewayRequest) -> HttpResult {
     add_receipt_headers(headers, &read.receipt);
     if let Some(context) = &read.context {
         headers.insert(CONTEXT, header_value(&context_text(context)));
-        if session.is_some() {
-            headers.insert(SESSION, header_value(&context_text(context)));
-        }
     }
-    Ok(response)
+    Ok((session, response).into_response())
+}
+
+fn holds_bytes(read: &ReadReply) -> bool {
+    matches!(read.value.kind(), Kind::Register | Kind::Lww | Kind::Strong)
 }
 
 async fn read_key(
@@ -130,8 +137,7 @@ fn read_response(request: &GatewayRequest, bucket: BucketId, read: &ReadReply) -
             raw_response(&single.value, &EntityTag::from_siblings(bucket, [single]))
         }));
     }
-    let is_bytes = matches!(read.value.kind(), Kind::Register | Kind::Lww | Kind::Strong);
-    if request.accepts("application/json") || (!is_bytes && !read.value.is_absent()) {
+    if request.accepts("application/json") || (!holds_bytes(read) && !read.value.is_absent()) {
         let tag = match &read.value {
             ReadValue::Register(_) | ReadValue::Lww(_) => {
                 EntityTag::from_siblings(bucket, siblings)
@@ -205,32 +211,26 @@ pub(crate) async fn put(request: &GatewayRequest) -> HttpResult {
     replace(request, "atoll.put/v1", &Operation::put(value)).await
 }
 
-/// Applies a put. If the request has no context, the gateway reads the current one.
+/// Applies a put. If the request has no context, the put replaces the current values, so that two
+/// sequential puts do not create siblings.
 async fn replace(request: &GatewayRequest, schema: &'static str, put: &Operation) -> HttpResult {
-    request.check_row(&request.row(), RequestKind::BeforeWrite).await?;
-    let options = write_options(request)?;
-    let session = request.session()?;
-    let mut context = None;
-    let mut missed = None;
-    match request.context()? {
-        ContextHeader::Token(supplied) => context = Some(supplied),
-        ContextHeader::None => {}
-        ContextHeader::Absent if request.bucket().kind == Kind::Strong => {}
-        // read first, so that two sequential puts without a context do not create siblings
-        ContextHeader::Absent => {
-            let session = session.as_ref();
-            let read = |options: Options| async move { read_key(request, session, &options).await };
-            let prewrite =
-                PrewriteRead::perform(&options, read).await.map_err(HttpProblem::before_write)?;
-            context = prewrite.context;
-            missed = prewrite.missed;
-        }
+    let write = KeyWrite::new(request, schema, put).await?;
+    let context = match request.context()? {
+        ContextHeader::Token(supplied) => Some(supplied),
+        ContextHeader::Absent if !request.is_strong() => Some(ContextToken::CURRENT),
+        ContextHeader::None | ContextHeader::Absent => None,
+    };
+    let is_current = context == Some(ContextToken::CURRENT);
+    let written = write.send(context).await;
+    if !is_current || !written.as_ref().is_err_and(PrewriteRead::may_help) {
+        return write.respond(written);
     }
-    let mut response = write(request, schema, put, context, session.as_ref(), options).await?;
-    if let Some(missed) = missed {
-        response.headers_mut().insert(WARNING, header_value(&missed.to_string()));
-    }
-    Ok(response)
+    let session = write.session.as_ref();
+    let read = |options: Options| async move { read_key(request, session, &options).await };
+    let prewrite = Box::pin(PrewriteRead::perform(&write.options, read));
+    let PrewriteRead { context, missed } = prewrite.await.map_err(HttpProblem::before_write)?;
+    let warning = missed.map(|missed| [(WARNING, header_value(&missed.to_string()))]);
+    Ok((warning, write.respond(write.send(context).await)?).into_response())
 }
 
 /// Handles POST: applies one operation.
@@ -256,21 +256,20 @@ pub(crate) async fn write_with_context(
     schema: &'static str,
     operation: &Operation,
 ) -> HttpResult {
-    request.check_row(&request.row(), RequestKind::BeforeWrite).await?;
-    let options = write_options(request)?;
-    let (context, operation) = match request.context()? {
-        ContextHeader::Token(context) => (Some(context), Some(operation.clone())),
+    let mut write = KeyWrite::new(request, schema, operation).await?;
+    let context = match request.context()? {
+        ContextHeader::Token(context) => Some(context),
         // A client that has observed nothing removes nothing.
-        ContextHeader::None if request.bucket().kind != Kind::Strong => {
-            (None, without_removals(operation))
+        ContextHeader::None if !request.is_strong() => {
+            write.operation = without_removals(operation).ok_or_else(|| {
+                let detail = "the context `none` is empty";
+                HttpProblem::from_write(Failure::refused(ErrorCode::NothingToDelete, detail).into())
+            })?;
+            None
         }
-        ContextHeader::None | ContextHeader::Absent => (None, Some(operation.clone())),
+        ContextHeader::None | ContextHeader::Absent => None,
     };
-    let Some(operation) = operation else {
-        let nothing = Failure::refused(ErrorCode::NothingToDelete, "the context `none` is empty");
-        return Err(HttpProblem::from_write(nothing.into()));
-    };
-    write(request, schema, &operation, context, request.session()?.as_ref(), options).await
+    write.respond(write.send(context).await)
 }
 
 /// Returns the part of an operation that removes nothing, or `None` if there is no such part.
@@ -288,74 +287,87 @@ fn without_removals(operation: &Operation) -> Option<Operation> {
     }
 }
 
-async fn write(
-    request: &GatewayRequest,
+/// A checked write of one key, apart from its context.
+struct KeyWrite<'a> {
+    request: &'a GatewayRequest,
     schema: &'static str,
-    operation: &Operation,
-    context: Option<ContextToken>,
-    session: Option<&ContextToken>,
+    operation: Operation,
+    session: Option<ContextToken>,
     options: Options,
-) -> HttpResult {
-    let owned = (request.row(), operation.clone(), session.cloned());
-    let gateway = request.gateway.clone();
-    let change = async move {
-        let (key, operation, session) = owned;
-        let client = &gateway.client;
-        let context = context.as_ref();
-        match &session {
-            None => client.change(key, &operation, context, &options).await,
-            Some(session_token) => {
-                client.change_in_session(&key, &operation, context, session_token, &options).await
-            }
-        }
-    };
-    let written = run_to_completion(request, change).await;
-    if written.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::CounterSessionEnded)) {
-        prepare::forget(request, operation).await;
-    }
-    let mut written: WriteReply = written.map_err(|error| {
-        let problem = HttpProblem::from_error(RequestKind::Write, &error);
-        match error.revision() {
-            Some(revision) => {
-                problem.with_header(header::ETAG, EntityTag::from_revision(revision).strong())
-            }
-            None => problem,
-        }
-    })?;
-    let mut response = document(&key::written(schema, &request.name(), &written));
-    let bytes = response.body().size_hint().lower() as usize;
-    if request.usage.reserve_response(bytes).is_err() {
-        // the write has been applied, but a preference may be ignored (RFC 7240, section 2)
-        written.after = None;
-        response = document(&key::written(schema, &request.name(), &written));
-    }
-    let headers = response.headers_mut();
-    add_receipt_headers(headers, &written.receipt);
-    if written.after.is_some() {
-        headers.insert("preference-applied", HeaderValue::from_static(REPRESENTATION));
-    }
-    match &written.receipt.consensus {
-        Some(consensus) => {
-            headers.insert(header::ETAG, EntityTag::from_revision(consensus.revision).strong());
-        }
-        None if written.context.as_bytes().is_empty() => {} // a set
-        None => {
-            headers.insert(CONTEXT, header_value(&context_text(&written.context)));
-        }
-    }
-    if session.is_some() {
-        headers.insert(SESSION, header_value(&context_text(written.session_context())));
-    }
-    Ok(response)
 }
 
-/// Returns the options for a write, including its condition.
-fn write_options(request: &GatewayRequest) -> HttpResult<Options> {
-    let mut options = request.options()?;
-    options.returning = request.prefers_representation();
-    options.only_if =
-        conditions::write_condition(&request.headers, request.bucket().kind, &options)?;
-    Ok(options)
+impl<'a> KeyWrite<'a> {
+    async fn new(
+        request: &'a GatewayRequest,
+        schema: &'static str,
+        operation: &Operation,
+    ) -> HttpResult<Self> {
+        request.check_row(&request.row(), RequestKind::BeforeWrite).await?;
+        let mut options = request.options()?;
+        options.returning = request.prefers_representation();
+        options.only_if =
+            conditions::write_condition(&request.headers, request.bucket().kind, &options)?;
+        let (operation, session) = (operation.clone(), request.session()?);
+        Ok(KeyWrite { request, schema, operation, session, options })
+    }
+
+    async fn send(&self, context: Option<ContextToken>) -> Result<WriteReply, RequestError> {
+        let (key, client) = (self.request.row(), self.request.gateway.client.clone());
+        let (operation, session) = (self.operation.clone(), self.session.clone());
+        let options = self.options.clone();
+        let change = async move {
+            let context = context.as_ref();
+            match &session {
+                None => client.change(key, &operation, context, &options).await,
+                Some(session) => {
+                    client.change_in_session(&key, &operation, context, session, &options).await
+                }
+            }
+        };
+        let written = run_to_completion(self.request, change).await;
+        if written.as_ref().is_err_and(|it| it.code() == Some(ErrorCode::CounterSessionEnded)) {
+            prepare::forget(self.request, &self.operation).await;
+        }
+        written
+    }
+
+    fn respond(&self, written: Result<WriteReply, RequestError>) -> HttpResult {
+        let KeyWrite { request, schema, .. } = *self;
+        let mut written = written.map_err(|error| {
+            let problem = HttpProblem::from_error(RequestKind::Write, &error);
+            match error.revision() {
+                Some(revision) => {
+                    problem.with_header(header::ETAG, EntityTag::from_revision(revision).strong())
+                }
+                None => problem,
+            }
+        })?;
+        let mut response = document(&key::written(schema, &request.name(), &written));
+        let bytes = response.body().size_hint().lower() as usize;
+        if request.usage.reserve_response(bytes).is_err() {
+            // the write has been applied, but a preference may be ignored (RFC 7240, section 2)
+            written.after = None;
+            response = document(&key::written(schema, &request.name(), &written));
+        }
+        let headers = response.headers_mut();
+        add_receipt_headers(headers, &written.receipt);
+        if written.after.is_some() {
+            headers.insert("preference-applied", HeaderValue::from_static(REPRESENTATION));
+        }
+        match &written.receipt.consensus {
+            Some(consensus) => {
+                headers.insert(header::ETAG, EntityTag::from_revision(consensus.revision).strong());
+            }
+            None if written.context.as_bytes().is_empty() => {} // a set
+            None => {
+                headers.insert(CONTEXT, header_value(&context_text(&written.context)));
+            }
+        }
+        if self.session.is_some() {
+            headers.insert(SESSION, header_value(&context_text(written.session_context())));
+        }
+        Ok(response)
+    }
 }
 
 /// Adds the guarantee, the proven age and the replica response times, which browsers show in their

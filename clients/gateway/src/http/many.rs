@@ -1,4 +1,5 @@
-//! Batch requests. Each key has its own outcome; a batch is not a transaction.
+//! Batch requests. Each key has its own outcome; a batch is not a transaction. The body is either
+//! [binary](super::calls) or JSON:
 //!
 //! ```text
 //!   {"change": [{"key": "a", "put": "x", "context": "…"}, {"key": "b", "delete": true}],
@@ -19,23 +20,23 @@ use atoll_wire::Right;
 use axum::{
     Extension,
     body::to_bytes,
-    http::{HeaderMap, HeaderValue, header},
+    http::{HeaderMap, header},
     response::{IntoResponse as _, Response},
 };
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use itertools::Itertools;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use tokio::time::timeout;
 
 use crate::http::{
+    calls,
     guard::reject_headers,
     keys, operation,
-    path::PathTarget,
     problem::{HttpProblem, HttpResult},
     query::Query,
-    request::{CONTEXT, GatewayRequest, IDEMPOTENCY_KEY, RequestBody, SESSION},
+    request::{CONTEXT, GatewayRequest, IDEMPOTENCY_KEY, SESSION},
     response::{AlreadyCharged, PartSender, attach, generate, too_many_unread, typed_response},
 };
 use crate::quota::Pool;
@@ -82,8 +83,20 @@ struct BatchWrite {
     operation: Operation,
 }
 
-/// Handles the POST request of a batch.
-pub(crate) async fn handle(request: GatewayRequest) -> HttpResult {
+/// Handles the POST request of a batch. The box ends the recursion through [`calls`].
+pub(crate) fn handle(request: GatewayRequest) -> BoxFuture<'static, HttpResult> {
+    Box::pin(async move {
+        // the client relies on these headers, so they must not be ignored
+        let single_key_headers = [CONTEXT, SESSION, IDEMPOTENCY_KEY];
+        reject_headers(&request.headers, &single_key_headers, "cannot be used in a batch request")?;
+        match request.headers.get(header::CONTENT_TYPE) {
+            Some(kind) if kind == calls::CALLS => calls::handle(request).await,
+            _ => handle_json(request).await,
+        }
+    })
+}
+
+async fn handle_json(request: GatewayRequest) -> HttpResult {
     let BatchRequest { change, get } = BatchRequest::parse(&request)?;
     if !change.is_empty() {
         request.check_right(Right::Write)?;
@@ -176,15 +189,12 @@ async fn read(request: &GatewayRequest, key: &RowName) -> Bytes {
     outcome
 }
 
-async fn body_of(outcome: Response) -> Bytes {
+pub(crate) async fn body_of(outcome: Response) -> Bytes {
     to_bytes(outcome.into_body(), usize::MAX).await.expect("the body is in memory")
 }
 
 impl BatchRequest {
     fn parse(request: &GatewayRequest) -> HttpResult<BatchRequest> {
-        // the client relies on these headers, so they must not be ignored
-        let single_key_headers = [CONTEXT, SESSION, IDEMPOTENCY_KEY];
-        reject_headers(&request.headers, &single_key_headers, "cannot be used in a batch request")?;
         let example = r#"{"change": [{"key": "a", "put": "b"}], "get": ["c"]}"#;
         let many: BatchRequest = request.json("batch", example)?;
         let count = many.change.len() + many.get.len();
@@ -247,15 +257,6 @@ impl TryFrom<Map<String, Value>> for BatchWrite {
 
 /// Builds a single-key request with the bucket and options of the batch.
 fn single_key_request(request: &GatewayRequest, key: RowName) -> GatewayRequest {
-    let json = (header::ACCEPT, HeaderValue::from_static("application/json"));
-    GatewayRequest {
-        gateway: request.gateway.clone(),
-        target: PathTarget { bucket: request.target.bucket.clone(), key: key.key.bytes() },
-        bucket: request.bucket.clone(),
-        query: Query { sort: key.sort.as_ref().map(ByteName::bytes), ..request.query.clone() },
-        headers: HeaderMap::from_iter([json]),
-        grant: request.grant.clone(),
-        body: RequestBody::default(),
-        usage: request.usage.clone(),
-    }
+    let query = Query { sort: key.sort.as_ref().map(ByteName::bytes), ..request.query.clone() };
+    request.for_key(key.key.bytes(), query)
 }

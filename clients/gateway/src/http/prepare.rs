@@ -41,7 +41,7 @@ use crate::http::{
 const SESSIONS_MAX: usize = 1 << 16;
 
 /// The response header that tells the client that this gateway can lend its sessions again.
-const PREPARED: HeaderName = HeaderName::from_static("atoll-prepared");
+pub(crate) const PREPARED: HeaderName = HeaderName::from_static("atoll-prepared");
 
 /// The hash of a counter's bucket ID, its key and its path within a map.
 type CounterDigest = [u8; 32];

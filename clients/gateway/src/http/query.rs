@@ -280,12 +280,11 @@ impl From<QueryError> for HttpProblem {
 }
 
 impl Query {
-    /// Parses a query string that may contain the parameters in `accepted`.
+    /// Adds a query string that may contain the parameters in `accepted`.
     ///
     /// # Errors
     /// Fails if a parameter is unknown, duplicated or invalid, or conflicts with another one.
-    pub(crate) fn parse(text: &str, accepted: &[&str]) -> Result<Query, QueryError> {
-        let mut query = Query::default();
+    pub(crate) fn with(mut self, text: &str, accepted: &[&str]) -> Result<Query, QueryError> {
         let mut seen: Vec<String> = Vec::new();
         for part in text.split('&').filter(|part| !part.is_empty()) {
             let (name, value) = part.split_once('=').unwrap_or((part, ""));
@@ -299,7 +298,7 @@ impl Query {
                 return Err(QueryError::Other(format!("duplicate parameter `{name}`")));
             }
             let value = decoded(value);
-            if let Err(reason) = query.set(&name, &value) {
+            if let Err(reason) = self.set(&name, &value) {
                 return Err(QueryError::Value { parameter: name, reason });
             }
             seen.push(name);
@@ -315,9 +314,9 @@ impl Query {
             let reason = "only one condition is allowed: `if-value` or `if-at-least`";
             return Err(QueryError::Other(reason.into()));
         }
-        Quorum::check(&query.options.quorum)
+        Quorum::check(&self.options.quorum)
             .map_err(|error| QueryError::Other(error.to_string()))?;
-        Ok(query)
+        Ok(self)
     }
 
     fn set(&mut self, name: &str, value: &[u8]) -> Result<(), String> {
@@ -456,7 +455,7 @@ mod tests {
                 (_, ParameterFormat::OneOf(values)) => values,
             };
             for value in valid {
-                let read = Query::parse(&format!("{name}={value}"), &names());
+                let read = Query::default().with(&format!("{name}={value}"), &names());
                 assert!(read.is_ok(), "{name}={value}: {read:?}");
             }
         }
@@ -465,7 +464,7 @@ mod tests {
     #[test]
     fn unknown_duplicate_and_conflicting_parameters_are_rejected() {
         let check = |query: &str, reason: &str| {
-            let error = Query::parse(query, &names()).expect_err(query).to_string();
+            let error = Query::default().with(query, &names()).expect_err(query).to_string();
             assert!(error.contains(reason), "{query}: {error}");
         };
         check("stric=1", "unknown parameter `stric`; accepted parameters: n, r");
@@ -481,7 +480,8 @@ mod tests {
         check("page=", "omit it");
         check("if-value=a&if-at-least=1", "one condition");
         assert!(
-            Query::parse("r=1", &[])
+            Query::default()
+                .with("r=1", &[])
                 .expect_err("none")
                 .to_string()
                 .contains("accepted parameters: none")
@@ -490,7 +490,7 @@ mod tests {
 
     #[test]
     fn percent_escapes_decode_to_arbitrary_bytes() {
-        let query = Query::parse("prefix=a%FF+b%2B&r=all", &names()).expect("good");
+        let query = Query::default().with("prefix=a%FF+b%2B&r=all", &names()).expect("good");
         assert_eq!(&query.prefix[..], b"a\xff b+");
         assert_eq!(query.options.quorum.r, Some(ConsistencyLevel::All));
     }

@@ -16,7 +16,7 @@ use atoll_output::{
 use atoll_wire::{Right, limits::VALUE_BYTES_MAX};
 use axum::{
     body::Body,
-    http::{HeaderMap, HeaderName, StatusCode, header},
+    http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
 };
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Limited};
@@ -69,6 +69,8 @@ pub(crate) struct GatewayRequest {
     pub(crate) grant: Option<Arc<TokenGrant>>,
     pub(crate) body: RequestBody,
     pub(crate) usage: RequestUsage,
+    /// True for a [call](super::calls) in a batch.
+    pub(crate) is_call: bool,
 }
 
 /// The account that pays for a request, and the slot that the request holds while its handler runs.
@@ -133,6 +135,24 @@ impl GatewayRequest {
             .expect("the gateway resolves the bucket in the path before it calls the handler")
     }
 
+    pub(crate) fn is_strong(&self) -> bool {
+        self.bucket().kind == Kind::Strong
+    }
+
+    /// Builds the request for one key of this batch. It has no slot yet, and accepts JSON.
+    pub(crate) fn for_key(&self, key: Bytes, query: Query) -> GatewayRequest {
+        let json = (header::ACCEPT, HeaderValue::from_static("application/json"));
+        let mut request = GatewayRequest {
+            query,
+            headers: HeaderMap::from_iter([json]),
+            body: RequestBody::default(),
+            usage: RequestUsage::new(self.usage.account.clone()),
+            ..self.clone()
+        };
+        request.target.key = key;
+        request
+    }
+
     /// Returns true if the request has failed under an outdated definition of its bucket. It then
     /// has the current one, and must be handled again.
     pub(crate) async fn follow_revision(&mut self, problem: Option<&HttpProblem>) -> bool {
@@ -170,8 +190,7 @@ impl GatewayRequest {
 
     /// Checks that the bucket is strong. `detail` is the explanation if it is not.
     pub(crate) fn require_strong(&self, detail: &str) -> HttpResult<()> {
-        (self.bucket().kind == Kind::Strong)
-            .ok_or_else(|| HttpProblem::unsupported("wrong kind", detail))
+        self.is_strong().ok_or_else(|| HttpProblem::unsupported("wrong kind", detail))
     }
 
     /// Returns the `node` parameter, which must name a cluster member.

@@ -42,7 +42,9 @@ use tokio::{
 };
 
 use crate::{
-    http::{HttpGateway, gateway::with_standard_headers, problem::HttpProblem, response},
+    http::{
+        HttpGateway, calls::CALLS, gateway::with_standard_headers, problem::HttpProblem, response,
+    },
     listener::{CLOSE_GRACE, Socket, accept},
     metrics::GATEWAY_METRICS,
     quota::{Quotas, connections::ConnectionHandle},
@@ -50,7 +52,7 @@ use crate::{
 
 /// The maximum size of a request head. A 1 KiB key triples in size when escaped, and a context may
 /// be 8 KiB.
-const HEAD_BYTES_MAX: usize = 32 << 10;
+pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
 
 /// The timeout for receiving a request head, measured from the end of the previous response. It
 /// exceeds the time for which load balancers reuse an idle connection, which is 600 s in Google
@@ -178,7 +180,10 @@ impl MeasuredRequest {
     }
 
     pub(super) fn finish(self, response: &Response) {
-        if let Some((method, started)) = self.0 {
+        // The calls of a batch are counted instead.
+        if let Some((method, started)) = self.0
+            && response.headers().get(header::CONTENT_TYPE).is_none_or(|kind| kind != CALLS)
+        {
             GATEWAY_METRICS.record_request(&method, response.status(), started.elapsed());
         }
     }

@@ -2,7 +2,8 @@
 //!
 //! Commands wait in the [`queue`] of their keys and run in a [`round`], which is repeated after a
 //! conflict or a failure that changed nothing. A round is atomic, so a command or transaction that
-//! exceeds the limits of the cluster's transactions is rejected.
+//! exceeds the limits of the cluster's transactions is rejected. Commands that only read one key
+//! need neither.
 //!
 //! A read that finds an expired value deletes it by compare-and-set before any command sees the key
 //! as missing. Expiry is thus a write like any other, and clocks decide only when it happens.
@@ -31,6 +32,7 @@ use crate::redis::{
     commands::CommandCall,
     error::{CommandResult, RedisError, RedisResult},
     keys::{KeySet, KeySlot, RedisValue},
+    selection::Selection,
 };
 use queue::JobKind;
 
@@ -64,6 +66,9 @@ const IDEMPOTENT_WRITES: [&str; 17] = [
     "SREM",
     "ZREM",
 ];
+
+/// The commands that need neither the string nor the elements of a key.
+const METADATA_COMMANDS: [&str; 7] = ["DEL", "UNLINK", "EXISTS", "TOUCH", "TYPE", "TTL", "PTTL"];
 
 /// The revision of each key.
 pub(crate) type KeyVersions = BTreeMap<Bytes, u64>;
@@ -236,6 +241,15 @@ impl LoadedKeys<'_> {
 /// for learning the outcome of the write.
 pub(crate) fn start_timeout(timeout: Duration) -> Duration {
     timeout.min(Duration::from_millis(TIMEOUT_MS_MAX.into())) * 2 / 3
+}
+
+/// Returns the part of their keys that the commands need.
+pub(super) fn selection<'a>(mut calls: impl Iterator<Item = &'a Arc<CommandCall>>) -> Selection {
+    if calls.all(|call| METADATA_COMMANDS.contains(&call.command.name)) {
+        Selection::NoElements
+    } else {
+        Selection::All(&[])
+    }
 }
 
 fn is_idempotent(call: &CommandCall) -> bool {

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use super::{
     KeyVersions, encode,
     queue::{JobKind, JobReplies, QueuedJob},
+    selection,
 };
 use crate::redis::{
     arguments::keyword,
@@ -25,7 +26,6 @@ use crate::redis::{
     keys::{KeySet, KeySlot, RedisEntry},
     reply::RespReply,
     scripting,
-    selection::Selection,
     store::{DatabaseHandle, now_ms},
 };
 
@@ -43,9 +43,6 @@ const TOO_SLOW: RedisError = ErrorKind::Unsupported
 /// The maximum number of elements in the keys of a round. Commands such as COPY multiply elements
 /// after the loaded ones have been charged to the memory budget.
 const ROUND_ELEMENTS_MAX: usize = RESERVATION_BYTES_MAX / (2 * size_of::<Bytes>());
-
-/// The commands that need neither the string nor the elements of a key.
-const METADATA_COMMANDS: [&str; 7] = ["DEL", "UNLINK", "EXISTS", "TOUCH", "TYPE", "TTL", "PTTL"];
 
 /// The maximum size of a value that is kept for the next round, outside the memory budget.
 const KNOWN_BYTES_MAX: usize = 64 << 10;
@@ -112,12 +109,7 @@ impl Round<'_> {
                 }
             }
         }
-        let mut calls = self.jobs.iter().flat_map(|queued| &queued.calls);
-        let selection = if calls.all(|call| METADATA_COMMANDS.contains(&call.command.name)) {
-            Selection::NoElements
-        } else {
-            Selection::All(&[])
-        };
+        let selection = selection(self.jobs.iter().flat_map(|queued| &queued.calls));
         let load = async || {
             let names = self.keys.iter().collect();
             self.store
