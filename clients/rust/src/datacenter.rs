@@ -175,7 +175,7 @@ impl Client {
 
     fn nearest_site(&self, view: &View, sites: &[Site]) -> Option<(Datacenter, Duration)> {
         let measure = |(name, nodes): &Site| Some((*name, self.routes.nearest(nodes)?));
-        choose(view, &sites.iter().filter_map(measure).collect::<Vec<_>>())
+        choose(view, &sites.iter().filter_map(measure).collect_vec())
     }
 
     /// Chooses the nearest datacenter again if the one that the client chose has no members left.

@@ -635,7 +635,7 @@ impl Client {
         let is_initial = |nodes: &[NodeId]| self.routes.network.up(nodes).is_empty();
         if let Some(node) = options.via {
             if self.routes.any_link(node).is_err() {
-                let is_initial = is_initial(&members().collect::<Vec<_>>());
+                let is_initial = is_initial(&members().collect_vec());
                 let limit = now + remaining.max(MIN_CONNECT_TIMEOUT);
                 let _ = timeout_at(limit, Box::pin(self.routes.reach(node))).await;
                 if is_initial {

@@ -11,11 +11,11 @@ use atoll_ring::NodeId;
 use atoll_transport::{Caller, CertificateHolder};
 use atoll_wire::{
     AccessChange, AccessControl, BucketChange, BucketChangeReply, BucketId, BucketsQuery,
-    BucketsReply, ErrorCode, Failure, Feature, RegistryChange, Reply, Role, TokenChange,
-    TokenCreator, WriteEffect,
+    BucketsReply, ErrorCode, Failure, RegistryChange, Reply, Role, TokenChange, TokenCreator,
+    WriteEffect,
     bucket::{
         BucketChangeError, BuildState, DEFAULT_BUCKET, Definition, DefinitionError, IndexBuild,
-        IndexKind, REPORTED_BUILDS_MAX, Registry,
+        REPORTED_BUILDS_MAX, Registry,
     },
 };
 use bytes::Bytes;
@@ -68,9 +68,6 @@ pub(crate) fn list(
     let mut registry = catalog.registry();
     if query.known_digest == 0 {
         reply.builds = report_builds(catalog);
-    }
-    if caller.protocol < Feature::SECONDARY_INDEXES.protocol {
-        reply.builds.retain(|build| !matches!(build.index, IndexKind::Secondary(_)));
     }
     if !permissions::has_all_rights(caller) {
         reply

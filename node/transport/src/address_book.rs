@@ -179,7 +179,7 @@ impl AddressBook {
             let all = seen.into_iter().flatten().flatten().chain([address]);
             all.filter_map(|address| Some((*node, address.socket_addr()?)))
         });
-        faults.set_members(&sockets.collect::<Vec<_>>());
+        faults.set_members(&sockets.collect_vec());
     }
 }
 

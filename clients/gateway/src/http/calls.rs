@@ -40,7 +40,7 @@ use crate::{
         prepare::PREPARED,
         problem::{HttpProblem, HttpResult},
         request::{GatewayRequest, SESSION},
-        resources::{Endpoint, RESOURCES},
+        resources::Endpoint,
         response::{AlreadyCharged, attach, too_many_unread, typed_response},
         serve::HEAD_BYTES_MAX,
     },
@@ -149,7 +149,7 @@ impl Call {
             "POST prepare/" => Endpoint::Prepare,
             _ => return Err(invalid()),
         };
-        let resource = RESOURCES.iter().find(|it| it.endpoint == endpoint).expect("it is listed");
+        let resource = endpoint.resource();
         let mut query = batch.query.clone().with(query, &resource.parameters())?;
         let mut request = batch.for_key(query.key.take().unwrap_or_default(), query);
         request.body.bytes = self.body.clone();

@@ -5,7 +5,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use atoll_client::Kind;
 use atoll_output::{
     buckets as documents, conditions::Forecast, explain as explain_output, ring as ring_output,
     status::ClusterStatus,
@@ -79,7 +78,7 @@ pub(crate) async fn buckets(request: &GatewayRequest) -> HttpResult {
 pub(crate) async fn explain(request: &GatewayRequest) -> HttpResult {
     let client = &request.gateway.client;
     let mut options = request.options()?;
-    let is_strong = request.bucket().kind == Kind::Strong;
+    let is_strong = request.is_strong();
     if is_strong {
         explain_output::apply_strong_quorum(&mut options).map_err(HttpProblem::bad_request)?;
     }

@@ -208,50 +208,25 @@ pub(crate) async fn put(request: &GatewayRequest) -> HttpResult {
         );
         return Err(HttpProblem::new(StatusCode::PAYLOAD_TOO_LARGE, "value too large", detail));
     }
-    replace(request, "atoll.put/v1", &Operation::put(value)).await
-}
-
-/// Applies a put. If the request has no context, the put replaces the current values, so that two
-/// sequential puts do not create siblings.
-async fn replace(request: &GatewayRequest, schema: &'static str, put: &Operation) -> HttpResult {
-    let write = KeyWrite::new(request, schema, put).await?;
-    let context = match request.context()? {
-        ContextHeader::Token(supplied) => Some(supplied),
-        ContextHeader::Absent if !request.is_strong() => Some(ContextToken::CURRENT),
-        ContextHeader::None | ContextHeader::Absent => None,
-    };
-    let is_current = context == Some(ContextToken::CURRENT);
-    let written = write.send(context).await;
-    if !is_current || !written.as_ref().is_err_and(PrewriteRead::may_help) {
-        return write.respond(written);
-    }
-    let session = write.session.as_ref();
-    let read = |options: Options| async move { read_key(request, session, &options).await };
-    let prewrite = Box::pin(PrewriteRead::perform(&write.options, read));
-    let PrewriteRead { context, missed } = prewrite.await.map_err(HttpProblem::before_write)?;
-    let warning = missed.map(|missed| [(WARNING, header_value(&missed.to_string()))]);
-    Ok((warning, write.respond(write.send(context).await)?).into_response())
+    write(request, "atoll.put/v1", &Operation::put(value)).await
 }
 
 /// Handles POST: applies one operation.
 pub(crate) async fn change(request: &GatewayRequest) -> HttpResult {
     let operation = operation::parse(&request.body.bytes).map_err(HttpProblem::bad_request)?;
-    if matches!(operation, Operation::Put { .. }) {
-        return replace(request, "atoll.change/v1", &operation).await;
-    }
-    let mut response = write_with_context(request, "atoll.change/v1", &operation).await?;
+    let mut response = write(request, "atoll.change/v1", &operation).await?;
     prepare::release(request, &operation, &mut response).await;
     Ok(response)
 }
 
 /// Handles DELETE: deletes the versions in the context.
 pub(crate) async fn delete(request: &GatewayRequest) -> HttpResult {
-    write_with_context(request, "atoll.del/v1", &Operation::Clear).await
+    write(request, "atoll.del/v1", &Operation::Clear).await
 }
 
 /// Applies an operation with the request's context. If there is none, the coordinator reads the
-/// current one.
-pub(crate) async fn write_with_context(
+/// current one, so that two sequential puts do not create siblings.
+pub(crate) async fn write(
     request: &GatewayRequest,
     schema: &'static str,
     operation: &Operation,
@@ -259,15 +234,19 @@ pub(crate) async fn write_with_context(
     let mut write = KeyWrite::new(request, schema, operation).await?;
     let context = match request.context()? {
         ContextHeader::Token(context) => Some(context),
+        _ if request.is_strong() => None,
+        ContextHeader::Absent if matches!(operation, Operation::Put { .. }) => {
+            return write.replace().await;
+        }
+        ContextHeader::Absent => None,
         // A client that has observed nothing removes nothing.
-        ContextHeader::None if !request.is_strong() => {
+        ContextHeader::None => {
             write.operation = without_removals(operation).ok_or_else(|| {
                 let detail = "the context `none` is empty";
                 HttpProblem::from_write(Failure::refused(ErrorCode::NothingToDelete, detail).into())
             })?;
             None
         }
-        ContextHeader::None | ContextHeader::Absent => None,
     };
     write.respond(write.send(context).await)
 }
@@ -309,6 +288,21 @@ impl<'a> KeyWrite<'a> {
             conditions::write_condition(&request.headers, request.bucket().kind, &options)?;
         let (operation, session) = (operation.clone(), request.session()?);
         Ok(KeyWrite { request, schema, operation, session, options })
+    }
+
+    /// Applies a put that replaces the current values.
+    async fn replace(&self) -> HttpResult {
+        let written = self.send(Some(ContextToken::CURRENT)).await;
+        if !written.as_ref().is_err_and(PrewriteRead::may_help) {
+            return self.respond(written);
+        }
+        let session = self.session.as_ref();
+        let read =
+            |options: Options| async move { read_key(self.request, session, &options).await };
+        let prewrite = Box::pin(PrewriteRead::perform(&self.options, read));
+        let PrewriteRead { context, missed } = prewrite.await.map_err(HttpProblem::before_write)?;
+        let warning = missed.map(|missed| [(WARNING, header_value(&missed.to_string()))]);
+        Ok((warning, self.respond(self.send(context).await)?).into_response())
     }
 
     async fn send(&self, context: Option<ContextToken>) -> Result<WriteReply, RequestError> {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use atoll_client::{Kind, Log, LogEntry};
+use atoll_client::{Log, LogEntry};
 use atoll_output::{compact, log, object};
 use atoll_wire::Right;
 use tokio::time::{sleep, timeout};
@@ -111,7 +111,7 @@ fn entry_event(entry: LogEntry) -> String {
 }
 
 fn open(request: &GatewayRequest) -> HttpResult<Log<'_>> {
-    if request.bucket().kind != Kind::Strong || !request.bucket().layout.sorted {
+    if !request.is_strong() || !request.bucket().layout.sorted {
         let detail = "logs require a sorted strong bucket";
         return Err(HttpProblem::unsupported("wrong kind", detail));
     }

@@ -32,11 +32,13 @@ use tokio::time::timeout;
 
 use crate::http::{
     calls,
+    gateway::run,
     guard::reject_headers,
     keys, operation,
     problem::{HttpProblem, HttpResult},
     query::Query,
     request::{CONTEXT, GatewayRequest, IDEMPOTENCY_KEY, SESSION},
+    resources::Endpoint,
     response::{AlreadyCharged, PartSender, attach, generate, too_many_unread, typed_response},
 };
 use crate::quota::Pool;
@@ -172,15 +174,9 @@ async fn read_when_room(request: &GatewayRequest, key: &RowName, bytes: usize) -
 }
 
 async fn read(request: &GatewayRequest, key: &RowName) -> Bytes {
-    let _slot = request.usage.account.acquire_request().await;
     let mut key_request = single_key_request(request, key.clone());
-    let found = loop {
-        let found = keys::read(&key_request).await;
-        if !key_request.follow_revision(found.as_ref().err()).await {
-            break found;
-        }
-    };
-    let found = key_request.check_right(Right::Read).and(found);
+    key_request.usage.take_slot().await;
+    let found = run(Endpoint::Read.resource(), &mut key_request).await;
     let is_found = found.is_ok();
     let outcome = body_of(found.into_response()).await;
     if is_found {
@@ -227,7 +223,7 @@ impl BatchWrite {
                     keys::put(&key_request).await
                 }
                 Operation::Clear => keys::delete(&key_request).await,
-                other => keys::write_with_context(&key_request, "atoll.change/v1", other).await,
+                other => keys::write(&key_request, "atoll.change/v1", other).await,
             };
             if !key_request.follow_revision(outcome.as_ref().err()).await {
                 break outcome;

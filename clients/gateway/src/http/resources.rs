@@ -537,6 +537,12 @@ pub(crate) const RESOURCES: &[Resource] = &[
     .returns(200, "This document", &[(JSON, "OpenApi")]),
 ];
 
+impl Endpoint {
+    pub(crate) fn resource(self) -> &'static Resource {
+        RESOURCES.iter().find(|it| it.endpoint == self).expect("every endpoint has a resource")
+    }
+}
+
 impl Resource {
     /// Defines a resource that accepts the [`GENERAL`] parameters, no headers and no body.
     const fn new(

@@ -232,7 +232,7 @@ impl QuorumRead {
     fn describe_unverified(&self) -> String {
         let nodes_with = |outcomes: &[ReplicaOutcome]| {
             let reports = self.reports.iter().filter(|report| outcomes.contains(&report.outcome));
-            reports.map(|report| NodeId(report.node)).collect::<Vec<_>>()
+            reports.map(|report| NodeId(report.node)).collect_vec()
         };
         let unverified = nodes_with(&[ReplicaOutcome::Unverified]);
         let unreachable = nodes_with(&[ReplicaOutcome::Down, ReplicaOutcome::Silent]);

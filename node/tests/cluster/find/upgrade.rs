@@ -5,13 +5,11 @@ use atoll_node::storage::{Keyspace, rows};
 use atoll_ring::NodeId;
 use atoll_transport::{Caller, CertificateHolder, Handler as _, HandlerReply};
 use atoll_wire::{
-    BucketsQuery, BucketsReply, Envelope, ErrorCode, Feature, RegistryChange, Reply, Request, Role,
-    Roles,
-    bucket::{IndexKind, PropertyUpdate, Registry},
+    BucketsQuery, BucketsReply, Envelope, ErrorCode, Feature, Reply, Request, Role, Roles,
+    bucket::Registry,
 };
 
 use super::fixture::{Fixture, INDEX, N1, N2, N3, RANKS, start};
-use crate::feed::consumer::change_bucket;
 
 const NEW: u16 = Feature::SECONDARY_INDEXES.protocol;
 const OLD: u16 = NEW - 1;
@@ -90,22 +88,6 @@ async fn older_node_is_refused_once_an_index_exists() {
     buckets(&test, N2, Role::Node, OLD).await.expect("no feature excludes the node yet");
     test.add_index("").await;
     assert_eq!(buckets(&test, N2, Role::Node, OLD).await, Err(ErrorCode::Starting));
-}
-
-#[tokio::test(start_paused = true)]
-async fn older_client_receives_the_builds_of_feeds_but_not_of_secondary_indexes() {
-    let test = start(3, 3, Kind::Lww).await;
-    test.put_ranks().await;
-    test.fill_disks(&[N2]).await;
-    test.alter_index(INDEX, Some("")).await.unwrap();
-    let add_feed = PropertyUpdate { feed: true, ..PropertyUpdate::default() };
-    change_bucket(&test.cluster, RegistryChange::Alter(test.bucket, add_feed)).await;
-    let kinds = async |protocol| {
-        let builds = buckets(&test, N2, Role::Operator, protocol).await.unwrap().builds;
-        Vec::from_iter(builds.iter().map(|build| build.index))
-    };
-    assert!(matches!(kinds(NEW).await[..], [IndexKind::Feed, IndexKind::Secondary(_)]));
-    assert_eq!(kinds(OLD).await, [IndexKind::Feed]);
 }
 
 /// The restore of 0.1.0 keeps the definitions, but omits the metadata rows that it does not know.
