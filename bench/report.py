@@ -94,7 +94,11 @@ class Report:
             measured = comparisons.overview(options.build)
             if not options.print:
                 CHART.write_text(measured.chart)
-            return {"throughput": measured.throughput, "freshness": measured.freshness}
+            return {
+                "throughput": measured.throughput,
+                "clients": measured.clients,
+                "freshness": measured.freshness,
+            }
 
         with Workspace() as workspace:
             comparisons = Comparisons(workspace, Stores(workspace, options.atoll), generator)

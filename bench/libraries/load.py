@@ -61,6 +61,7 @@ def operations(client: AsyncAtoll) -> dict[str, Operation]:
         "put-many": lambda own: default.put_many({f"{own}-{it}": value for it in range(PAGE)}),
         "feed-put": lambda _: feed.put(any_key(), value),
         "increment": lambda _: counter.increment(any_key()),
+        "strong-get": lambda _: strong.get(any_key()),
         "strong-put": lambda _: strong.put(any_key(), value),
         "transaction": transact,
         "lock": lock,

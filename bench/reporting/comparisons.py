@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from . import chart
+from . import chart, clients
 from .markdown import percent, table
 from .processes import Workspace, announce
 from .runs import Generator, Run, Runs, Side
@@ -29,9 +29,10 @@ def quorums(result: Run) -> str:
 
 @dataclass(frozen=True)
 class Overview:
-    """The tables of throughput and of freshness, and their chart."""
+    """The tables of throughput, of the clients and of freshness, and their chart."""
 
     throughput: str
+    clients: str
     freshness: str
     chart: str
 
@@ -67,8 +68,13 @@ class Comparisons:
                 "2 of 3 replicas acknowledge a put, 1 fsyncs it, and 1 serves a get",
                 [stores.atoll_one_sync, stores.redis_wait],
             ),
+            chart.Group(
+                "Redis protocol",
+                "2 of 3 replicas fsync a put; only Atoll's gateway is linearizable",
+                [stores.atoll_redis, stores.redis_waitaof],
+            ),
         ]
-        compared = [store for group in groups for store in group.stores]
+        compared = list(dict.fromkeys(store for group in groups for store in group.stores))
         puts = self.generator.measure(compared, f"--keys {KEYS} --read-ratio 0")
         gets = self.generator.measure(compared, f"--keys {KEYS} --read-ratio 1")
 
@@ -84,19 +90,23 @@ class Comparisons:
             f"--keys {FRESHNESS_KEYS} --read-ratio 0.5 --probe-at {delays}",
         )
 
+        pairs = clients.measure(self.workspace, stores, self.generator.rounds)
+
         parts = [
             chart.Part(groups, chart.rates("Puts", puts, "writes"), chart.rates("Gets", gets)),
+            clients.chart_part(pairs),
             chart.Part(mixed_groups, chart.rates("Mixed puts and gets", mixed), chart.stale(mixed)),
         ]
         cores = puts[stores.atoll].report["machine"]["cores"]
         caption = [
             f"3 processes per store and the load generator share {cores} cores. 64 clients, "
             f"1 KiB values, {self.generator.rounds} interleaved rounds, {build} build of Atoll.",
-            f"{KEYS:,} keys above; {FRESHNESS_KEYS:,} keys below, from one run. "
+            f"{KEYS:,} keys in the first part, and {FRESHNESS_KEYS:,} in the others. "
             "† The load generator was the limit.",
         ]
         return Overview(
             self.throughput_table(groups, puts, gets),
+            clients.format_table(pairs),
             freshness_table(mixed),
             chart.draw(parts, caption),
         )

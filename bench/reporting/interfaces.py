@@ -20,9 +20,9 @@ from typing import Literal
 
 from . import programs
 from .meter import Meter, Usage
-from .processes import BenchError, Word, Workspace, finish, free_ports, run, start, stop
-from .runs import REQUEST_TIMEOUT, Run
-from .stores import Redis, Testnet, fetch
+from .processes import BenchError, Word, Workspace, finish, run, start, stop
+from .runs import Run
+from .stores import REQUEST_TIMEOUT, GatewayServer, Redis, Testnet
 from .workloads import Workload
 
 type Language = Literal["Python", "Go", "TypeScript"]
@@ -166,33 +166,18 @@ class Gateway(Cluster):
 
     def __init__(self, workspace: Workspace, settings: Settings) -> None:
         super().__init__(workspace, settings)
-        defaults = f"timeout {REQUEST_TIMEOUT}"
-        self.token = self.testnet.atoll("serve token create bench --allow manage --use", defaults)
-        http_port, self.redis_port = free_ports(2)
-        self.http_url = f"http://127.0.0.1:{http_port}"
-        variables = self.environment | {
-            "ATOLL_HTTP": f"127.0.0.1:{http_port}",
-            "ATOLL_REDIS": f"127.0.0.1:{self.redis_port}",
-            "ATOLL_REDIS_DATABASES": "redis,redis-large",
-            "ATOLL_GATEWAY_ADVERTISE": "off",
-        }
+        is_embedded = settings.is_gateway_embedded
+        gateway = GatewayServer(workspace, self.testnet, is_embedded=is_embedded)
+        self.http_url, self.redis_port = gateway.http_url, gateway.redis_port
         nodes = list(self.meter.nodes)
-        if settings.is_gateway_embedded:
-            self.testnet.atoll("testnet stop n1")
-            config = self.testnet.directory / "n1/node.toml"
-            command: list[Word] = [settings.atoll.with_name("atolld"), "run", "--config", config]
-            server = workspace.serve("node", *command, environment=variables)
-            nodes[0] = server.process.pid
-        else:
-            server = workspace.serve("gateway", settings.atoll, "serve", environment=variables)
-        self.meter = Meter(nodes, server.process.pid, self.meter.metrics_addresses)
+        if is_embedded:
+            nodes[0] = gateway.pid
+        self.meter = Meter(nodes, gateway.pid, self.meter.metrics_addresses)
         self.environment |= {
             "ATOLL_HTTP": self.http_url,
-            "ATOLL_TOKEN": self.token,
-            "REDISCLI_AUTH": self.token,
+            "ATOLL_TOKEN": gateway.token,
+            "REDISCLI_AUTH": gateway.token,
         }
-        login = {"Authorization": f"Bearer {self.token}"}
-        server.wait_until(lambda: fetch(f"{self.http_url}/v1/buckets/redis-large", login))
 
 
 class RedisDatabase:
@@ -230,12 +215,33 @@ class RealRedis(Servers):
         self.environment = {}
 
 
+def build_library_program(
+    workspace: Workspace, language: Language, environment: dict[str, str]
+) -> list[Word]:
+    """Returns the command that runs the program of a language, and adds its variables."""
+    sources = programs.BENCH / "libraries"
+    directory = workspace.new_directory(language)
+    match language:
+        case "Python":
+            environment["PYTHONPATH"] = str(programs.CLIENTS / "python")
+            return [programs.python_with_client_dependencies(), sources / "load.py"]
+        case "Go":
+            run("go", "build", "-o", directory / "load", ".", directory=sources / "go")
+            return [directory / "load"]
+        case "TypeScript":
+            library = programs.CLIENTS / "typescript"
+            run("npm", "run", "prepare", directory=library)
+            (directory / "node_modules").mkdir()
+            (directory / "node_modules/atoll").symlink_to(library)
+            return ["node", shutil.copy(sources / "load.mts", directory)]
+
+
 class Library(Gateway):
     """A gateway with the buckets that the programs in bench/libraries expect."""
 
     def __init__(self, workspace: Workspace, settings: Settings, language: Language) -> None:
         super().__init__(workspace, settings)
-        self.program = self.build(language)
+        self.program = build_library_program(workspace, language, self.environment)
         for name, kind in {
             "counter": "counter",
             "strong": "strong",
@@ -251,24 +257,6 @@ class Library(Gateway):
             self.fill(bucket, keys, lambda _: value)
         self.fill("documents", keys, lambda key: json.dumps({"name": key, "text": value}))
         self.fill("rows", [f"page\t{row:03}" for row in range(100)], lambda _: value[:100])
-
-    def build(self, language: Language) -> list[Word]:
-        """Returns the command that runs the program of a language."""
-        sources = programs.BENCH / "libraries"
-        directory = self.workspace.new_directory(language)
-        match language:
-            case "Python":
-                self.environment["PYTHONPATH"] = str(programs.CLIENTS / "python")
-                return [programs.python_with_client_dependencies(), sources / "load.py"]
-            case "Go":
-                run("go", "build", "-o", directory / "load", ".", directory=sources / "go")
-                return [directory / "load"]
-            case "TypeScript":
-                library = programs.CLIENTS / "typescript"
-                run("npm", "run", "prepare", directory=library)
-                (directory / "node_modules").mkdir()
-                (directory / "node_modules/atoll").symlink_to(library)
-                return ["node", shutil.copy(sources / "load.mts", directory)]
 
     def call(self, operation: str, in_flight: int) -> Cost:
         """Measures an operation of the program, whose protocol load.py describes."""

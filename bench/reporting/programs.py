@@ -112,5 +112,15 @@ def python_with_client_dependencies() -> Path:
     return install(f"python-{digest(manifest)}", create) / "bin/python"
 
 
+def python_with_peer_clients() -> Path:
+    requirements = BENCH / "peers/requirements.txt"
+
+    def create(directory: Path) -> None:
+        run(sys.executable, "-m", "venv", directory)
+        run(directory / "bin/pip", "install", "--quiet", "--requirement", requirements)
+
+    return install(f"python-{digest(requirements)}", create) / "bin/python"
+
+
 def digest(file: Path) -> str:
     return hashlib.sha256(file.read_bytes()).hexdigest()[:8]

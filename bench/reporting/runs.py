@@ -8,11 +8,10 @@ from typing import Any, Literal
 from urllib.parse import quote
 
 from .processes import BenchError, Word, run
-from .stores import Store, with_parameters
+from .stores import REQUEST_TIMEOUT, Store, with_parameters
 
 type Side = Literal["reads", "writes"]
 
-REQUEST_TIMEOUT = "20s"
 # The first requests of a load make the JVM compile some code again.
 CASSANDRA_WARMUP = "5s"
 # An interval whose ends differ by a greater factor says nothing.

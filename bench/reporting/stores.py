@@ -11,6 +11,7 @@ from . import programs
 from .processes import Server, Word, Workspace, announce, free_ports, run
 
 PROCESSES = 3
+REQUEST_TIMEOUT = "20s"
 TESTNET_BASE_PORT = 17501
 ETCD_QUOTA_BYTES = 8 << 30
 
@@ -52,6 +53,34 @@ class Testnet:
         return run(
             self.executable, *words.split(), *more, stdin=stdin, environment=self.environment
         )
+
+
+class GatewayServer:
+    """An HTTP and a Redis gateway of a testnet, whose databases are strong and `map`."""
+
+    def __init__(
+        self, workspace: Workspace, testnet: Testnet, *, is_embedded: bool = False
+    ) -> None:
+        self.token = testnet.atoll(
+            "serve token create bench --allow manage --use", f"timeout {REQUEST_TIMEOUT}"
+        )
+        http_port, self.redis_port = free_ports(2)
+        self.http_url = f"http://127.0.0.1:{http_port}"
+        variables = testnet.environment | {
+            "ATOLL_HTTP": f"127.0.0.1:{http_port}",
+            "ATOLL_REDIS": f"127.0.0.1:{self.redis_port}",
+            "ATOLL_REDIS_DATABASES": "redis,redis-large",
+            "ATOLL_GATEWAY_ADVERTISE": "off",
+        }
+        command: list[Word] = [testnet.executable, "serve"]
+        if is_embedded:
+            testnet.atoll("testnet stop n1")
+            config = testnet.directory / "n1/node.toml"
+            command = [testnet.executable.with_name("atolld"), "run", "--config", config]
+        server = workspace.serve("gateway", *command, environment=variables)
+        self.pid = server.process.pid
+        login = {"Authorization": f"Bearer {self.token}"}
+        server.wait_until(lambda: fetch(f"{self.http_url}/v1/buckets/redis-large", login))
 
 
 class Redis:
@@ -163,7 +192,7 @@ class Store:
     url: str
 
     def is_atoll(self) -> bool:
-        return self.url.startswith("atoll")
+        return self.label.startswith("Atoll")
 
 
 class Stores:
@@ -178,13 +207,16 @@ class Stores:
         synced = Redis(workspace, replica_fsync="always")
         redis = Redis(workspace, replica_fsync="everysec")
         self.testnet = Testnet(workspace, atoll)
+        self.gateway = GatewayServer(workspace, self.testnet)
         native = self.testnet.url
+        redis_protocol = f"redis://:{self.gateway.token}@127.0.0.1:{self.gateway.redis_port}"
 
         self.atoll = Store("Atoll, default", native)
         self.atoll_lww = Store("Atoll, lww bucket", f"{native}&kind=lww")
         self.atoll_strong = Store("Atoll, strong bucket", f"{native}&kind=strong")
         self.atoll_one_sync = Store("Atoll, R=1 DW=1", f"{native}&r=1&w=2&dw=1")
         self.atoll_one = Store("Atoll, R=1 W=1", f"{native}&r=1&w=1&dw=1")
+        self.atoll_redis = Store("Atoll, Redis protocol", redis_protocol)
         self.cassandra = Store("Cassandra, QUORUM", cassandra)
         self.cassandra_one = Store("Cassandra, ONE", f"{cassandra}?r=1&w=1")
         self.etcd = Store("etcd", etcd)
