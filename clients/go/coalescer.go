@@ -50,12 +50,24 @@ type coalescer struct {
 
 var readers = sync.Pool{New: func() any { return bufio.NewReaderSize(nil, 32<<10) }}
 
-// strongContext returns the context for an attempt, if the bucket is known to be strong.
+// contextLifetime is the time for which a strong context is used. A key may have forgotten an
+// older one.
+const contextLifetime = time.Second
+
+type receivedContext struct {
+	text string
+	at   time.Time
+}
+
+// strongContext returns the context for an attempt, if the bucket has recently responded as a
+// strong one.
 func (c *coalescer) strongContext(batchPath string) string {
 	path, _, _ := strings.Cut(batchPath, "?")
-	context, _ := c.strongContexts.Load(path)
-	text, _ := context.(string)
-	return text
+	stored, _ := c.strongContexts.Load(path)
+	if context, isKnown := stored.(receivedContext); isKnown && time.Since(context.at) < contextLifetime {
+		return context.text
+	}
+	return ""
 }
 
 // exchangeCall sends a call once, together with the others that are ready.
@@ -213,7 +225,7 @@ func (c *Client) exchangeBatch(
 	defer opened.Body.Close()
 	path, _, _ := strings.Cut(to.path, "?")
 	if context := opened.Header.Get("Atoll-Strong-Context"); context != "" {
-		c.coalescer.strongContexts.Store(path, context)
+		c.coalescer.strongContexts.Store(path, receivedContext{context, time.Now()})
 	} else {
 		c.coalescer.strongContexts.Delete(path)
 	}

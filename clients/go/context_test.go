@@ -44,6 +44,7 @@ func TestCancellationEndsACallAndReportsItsEffect(t *testing.T) {
 				w.WriteHeader(http.StatusNotFound)
 				return
 			}
+			io.Copy(io.Discard, r.Body) // The server sees a closed connection only after the body.
 			cancel()
 			<-r.Context().Done()
 		}))

@@ -54,7 +54,7 @@ pub(crate) enum Pool {
     /// concurrent requests per connection.
     Streams,
     /// HTTP requests and Redis commands that are being executed by the cluster, weighted by the
-    /// size of their client's recent responses.
+    /// number of their keys or the size of their client's recent responses.
     Requests,
 }
 
@@ -77,7 +77,8 @@ impl Pool {
     /// read if little else is in use.
     fn charge(self, amount: usize) -> usize {
         match self {
-            Pool::Streams | Pool::Requests => amount,
+            Pool::Streams => amount,
+            Pool::Requests => amount.min(REQUEST_WEIGHT_MAX),
             _ => amount.saturating_sub(FREE_BYTES).min(self.capacity() / 4 * 3),
         }
     }
@@ -122,8 +123,7 @@ struct PoolUsage {
 }
 
 struct QuotaWaiter {
-    /// `None` for the weight of a request at the time of its admission.
-    charge: Option<usize>,
+    charge: usize,
     sender: oneshot::Sender<Reservation>,
 }
 
@@ -188,9 +188,12 @@ impl PoolUsage {
         self.response_bytes.get(client).copied().unwrap_or(INITIAL_RESPONSE_BYTES)
     }
 
-    /// Returns `charge`, or else the current weight of one request of the client.
-    fn charge_or_weight(&self, client: &ClientId, charge: Option<usize>) -> usize {
-        charge.unwrap_or_else(|| 1 + self.response_bytes(client) / BYTES_PER_REQUEST)
+    /// Raises the charge of a request to the current weight of the client's requests.
+    fn weighted(&self, pool: Pool, client: &ClientId, charge: usize) -> usize {
+        match pool {
+            Pool::Requests => charge.max(1 + self.response_bytes(client) / BYTES_PER_REQUEST),
+            _ => charge,
+        }
     }
 
     fn has_room(&self, pool: Pool, client: &ClientId, more: usize) -> bool {
@@ -216,11 +219,11 @@ impl PoolUsage {
             !queue.is_empty()
         });
         let ready = self.waiting.iter().filter(|(client, queue)| {
-            self.has_room(pool, client, self.charge_or_weight(client, queue[0].charge))
+            self.has_room(pool, client, self.weighted(pool, client, queue[0].charge))
         });
         let client = ready.min_by_key(|(client, _)| self.held_by(client))?.0.clone();
         let waiter = self.waiting.get_mut(&client)?.pop_front()?;
-        let charge = self.charge_or_weight(&client, waiter.charge);
+        let charge = self.weighted(pool, &client, waiter.charge);
         self.replace(&client, 0, charge);
         Some((client, charge, waiter))
     }
@@ -248,28 +251,10 @@ impl ClientAccount {
     /// Waits until the client's share allows `amount`, and reserves it. A client's requests are
     /// served in order of arrival. Cancel-safe.
     pub(crate) async fn acquire(&self, pool: Pool, amount: usize) -> Reservation {
-        self.wait_for(pool, Some(pool.charge(amount))).await
-    }
-
-    /// Waits until the client may have one more request in the cluster. Cancel-safe.
-    pub(crate) async fn acquire_request(&self) -> Reservation {
-        self.wait_for(Pool::Requests, None).await
-    }
-
-    /// Records the size of a response, which determines the weight of the client's next requests.
-    pub(crate) fn record_response(&self, bytes: usize) {
-        if matches!(self.client, ClientId::Token(_)) {
-            let mut usage = self.usage(Pool::Requests).lock();
-            let bytes = bytes.min((REQUEST_WEIGHT_MAX - 1) * BYTES_PER_REQUEST);
-            let average = (3 * usage.response_bytes(&self.client) + bytes) / 4;
-            usage.response_bytes.insert(self.client.clone(), average);
-        }
-    }
-
-    async fn wait_for(&self, pool: Pool, requested: Option<usize>) -> Reservation {
+        let requested = pool.charge(amount);
         let receiver = {
             let mut usage = self.usage(pool).lock();
-            let charge = usage.charge_or_weight(&self.client, requested);
+            let charge = usage.weighted(pool, &self.client, requested);
             let queue = usage.waiting.get(&self.client);
             let is_first =
                 queue.is_none_or(|queue| queue.iter().all(|waiter| waiter.sender.is_closed()));
@@ -285,6 +270,21 @@ impl ClientAccount {
         receiver.await.expect("a waiter is dropped only after its receiver")
     }
 
+    /// Waits until the client may have one more request in the cluster. Cancel-safe.
+    pub(crate) async fn acquire_request(&self) -> Reservation {
+        self.acquire(Pool::Requests, 1).await
+    }
+
+    /// Records the size of a response, which determines the weight of the client's next requests.
+    pub(crate) fn record_response(&self, bytes: usize) {
+        if matches!(self.client, ClientId::Token(_)) {
+            let mut usage = self.usage(Pool::Requests).lock();
+            let bytes = bytes.min((REQUEST_WEIGHT_MAX - 1) * BYTES_PER_REQUEST);
+            let average = (3 * usage.response_bytes(&self.client) + bytes) / 4;
+            usage.response_bytes.insert(self.client.clone(), average);
+        }
+    }
+
     fn usage(&self, pool: Pool) -> &Mutex<PoolUsage> {
         &self.quotas.pools[pool as usize]
     }
@@ -293,9 +293,7 @@ impl ClientAccount {
 impl Reservation {
     /// Sets the reserved amount. Shrinking never fails, and a failure changes nothing.
     pub(crate) fn resize(&mut self, amount: usize) -> Result<(), ShareExhausted> {
-        let account = &self.account;
-        let pool = self.pool;
-        let old = self.charge;
+        let Reservation { ref account, pool, charge: old } = *self;
         let new = pool.charge(amount);
         if old == new {
             return Ok(());
@@ -371,19 +369,19 @@ mod tests {
     fn waiters_are_served_in_order_and_do_not_delay_other_clients() {
         let quotas = Quotas::new(1);
         let (heavy, light) = (quotas.account("heavy"), quotas.account("light"));
-        let mut held = exhaust(&heavy, Pool::Requests, 1);
+        let mut held = exhaust(&heavy, Pool::Streams, 1);
         let [mut cancelled, mut first, mut second] =
-            [(); 3].map(|()| Box::pin(heavy.acquire(Pool::Requests, 1)));
+            [(); 3].map(|()| Box::pin(heavy.acquire(Pool::Streams, 1)));
         for waiter in [&mut cancelled, &mut first, &mut second] {
             assert!(waiter.now_or_never().is_none());
         }
-        assert!(light.acquire(Pool::Requests, 1).now_or_never().is_some());
+        assert!(light.acquire(Pool::Streams, 1).now_or_never().is_some());
         drop(cancelled);
         held.pop();
         assert!((&mut second).now_or_never().is_none());
         assert!(first.now_or_never().is_some());
         drop((second, held)); // `second` was admitted but never polled again
-        assert_eq!(quotas.statistics(Pool::Requests).0, 0);
+        assert_eq!(quotas.statistics(Pool::Streams).0, 0);
     }
 
     #[test]

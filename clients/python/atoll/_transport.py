@@ -11,7 +11,7 @@ import urllib.parse
 import warnings
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 from . import errors
 from ._blocking_runtime import BlockingRuntime
@@ -91,6 +91,15 @@ class Backoff:
         return True
 
 
+# The time for which a strong context is used. A key may have forgotten an older one.
+_CONTEXT_SECONDS = 1.0
+
+
+class _StrongContext(NamedTuple):
+    text: str
+    received: float
+
+
 class Transport:
     """The gateways, credentials and connections of a client. A copy has its own connections."""
 
@@ -103,7 +112,7 @@ class Transport:
         self.gateways = Gateways(settings.urls, settings.datacenter, settings.remote_failover)
         self._coalescers: dict[object, Coalescer] = {}
         # The latest context from each strong bucket, by the path of its batches.
-        self._strong_contexts: dict[str, str] = {}
+        self._strong_contexts: dict[str, _StrongContext] = {}
 
     def __reduce__(self) -> tuple[Any, ...]:
         return Transport, (self.settings, self._runtime_type)
@@ -138,8 +147,11 @@ class Transport:
             await coalescer.runtime.close()
 
     def strong_context(self, batch_path: str) -> str | None:
-        """Returns the context for an attempt, if the bucket is known to be strong."""
-        return self._strong_contexts.get(batch_path.partition("?")[0])
+        """Returns the context for an attempt, if the bucket has recently responded as strong."""
+        context = self._strong_contexts.get(batch_path.partition("?")[0])
+        if context is None or time.monotonic() - context.received >= _CONTEXT_SECONDS:
+            return None
+        return context.text
 
     async def request(self, request: Request, timeout: float | None = None) -> Response:
         """Sends a request, and repeats it after transient errors for as long as that is safe."""
@@ -330,7 +342,7 @@ class Transport:
             body = await self.read(to.gateway, response, deadline)
             interpret(response, body, "a batch of calls")  # always raises
         if context := response.headers.get("atoll-strong-context"):
-            self._strong_contexts[to.path.partition("?")[0]] = context
+            self._strong_contexts[to.path.partition("?")[0]] = _StrongContext(context, time.monotonic())
         else:
             self._strong_contexts.pop(to.path.partition("?")[0], None)
         reader = OutcomeReader(to.gateway, response, deadline, self.settings.max_response_bytes)

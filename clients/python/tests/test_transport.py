@@ -16,6 +16,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
 from unittest import mock
@@ -105,6 +106,7 @@ class ErrorTest(unittest.TestCase):
         steps = [succeed, Exchange.hang_up, succeed, refuse, succeed, Exchange.hang_up, refuse]
         server = Server(self, lambda exchange: steps.pop(0)(exchange))
         bucket = Atoll(server.url, "token", 60).bucket("b")
+        self.enterContext(mock.patch("atoll._transport._CONTEXT_SECONDS", 60))
         for _ in range(3):
             bucket.put("k", "v")
         with self.assertRaises(atoll.ConflictError) as raised:
@@ -113,6 +115,16 @@ class ErrorTest(unittest.TestCase):
         marks = ["".join(call.headers.keys() - {"Idempotency-Key"}) for call in server.calls]
         attempt, retry = "Atoll-Attempt", "Atoll-Retry"
         self.assertEqual(marks, ["", attempt, retry, attempt, "", attempt, retry])
+
+    def test_write_of_an_idle_client_is_no_attempt(self) -> None:
+        written = {"schema": "atoll.put/v1", "revision": 1}
+        context = {"Atoll-Strong-Context": "c"}
+        server = Server(self, lambda exchange: exchange.answer_calls(lambda _: written, context))
+        bucket = Atoll(server.url, "token", 60).bucket("b")
+        bucket.put("k", "v")
+        time.sleep(1)
+        bucket.put("k", "v")
+        self.assertEqual(list(server.calls[1].headers), ["Idempotency-Key"])
 
     def test_raw_write_without_an_operation_id_is_not_repeated(self) -> None:
         server = Server(self, Exchange.hang_up)

@@ -4,6 +4,8 @@
  */
 
 import type { IncomingMessage } from "node:http";
+// Fake timers replace the global function.
+import { setImmediate } from "node:timers";
 
 import {
   BATCH_BYTES_MAX,
@@ -25,6 +27,14 @@ import {
   timedOut,
   unexpected,
 } from "./transport.js";
+
+/** The time for which a strong context is used. A key may have forgotten an older one. */
+const CONTEXT_MS = 1000;
+
+interface StrongContext {
+  text: string;
+  received: number;
+}
 
 /** The time for the end of a response after its last outcome, for which no caller has a deadline. */
 const END_MS = 1000;
@@ -58,13 +68,14 @@ export class Coalescer {
   /** The batches that have not been sent. */
   private open: Batch[] = [];
   /** The latest context from each strong bucket, by the path of its batches. */
-  private readonly strongContexts = new Map<string, string>();
+  private readonly strongContexts = new Map<string, StrongContext>();
 
   constructor(private readonly transport: Transport) {}
 
-  /** Returns the context for an attempt, if the bucket is known to be strong. */
+  /** Returns the context for an attempt, if the bucket has recently responded as a strong one. */
   strongContext(batchPath: string): string | undefined {
-    return this.strongContexts.get(batchPath.split("?", 1)[0]!);
+    const context = this.strongContexts.get(batchPath.split("?", 1)[0]!);
+    return context && performance.now() - context.received < CONTEXT_MS ? context.text : undefined;
   }
 
   /** Sends a call in the next batch, and waits at most `ms` for its outcome. */
@@ -145,8 +156,11 @@ export class Coalescer {
     }
     const bucket = batch.path.split("?", 1)[0]!;
     const context = headers["atoll-strong-context"];
-    if (typeof context === "string") this.strongContexts.set(bucket, context);
-    else this.strongContexts.delete(bucket);
+    if (typeof context === "string") {
+      this.strongContexts.set(bucket, { text: context, received: performance.now() });
+    } else {
+      this.strongContexts.delete(bucket);
+    }
     const reader = new OutcomeReader(
       batch.gateway,
       (bytes) => this.transport.checkSize(bytes),

@@ -35,3 +35,15 @@ for (const [name, call, effect] of CALLS) {
     await closed;
   });
 }
+
+test("a call is sent while timers are faked", { timeout: 30_000 }, async (t) => {
+  const denying = createServer((_, response) => {
+    response.writeHead(403, { Connection: "close" }).end();
+  }).listen(0, "127.0.0.1");
+  t.after(() => denying.close());
+  await once(denying, "listening");
+  const url = `http://127.0.0.1:${(denying.address() as AddressInfo).port}`;
+  const bucket = new Atoll({ url, token: "t", discover: false }).bucket("b");
+  t.mock.timers.enable();
+  await assert.rejects(bucket.get("k"), { status: 403 });
+});

@@ -507,8 +507,8 @@ fn build_reply(
     let mut effect = WriteEffect::NotApplied;
     let (code, detail) = match outcome {
         None | Some(Err(ProposalError::OutcomeEvicted)) => {
-            let detail = "the key has changed too often since the request was first sent, so its \
-                          owners cannot determine whether it was applied; read the key to find out";
+            let detail = "the key has changed too often for its owners to determine whether the \
+                          request was applied; read the key to find out";
             if was_attempted || was_sent {
                 effect = WriteEffect::Unknown;
             }

@@ -21,7 +21,7 @@ use atoll_output::{
 use axum::{
     Extension,
     body::Body,
-    http::{HeaderName, HeaderValue, Method},
+    http::{HeaderName, Method},
     response::{IntoResponse as _, Response},
 };
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -39,7 +39,7 @@ use crate::{
         many::{KEYS_MAX, body_of},
         prepare::PREPARED,
         problem::{HttpProblem, HttpResult},
-        request::{GatewayRequest, SESSION},
+        request::{GatewayRequest, IDEMPOTENCY_KEY, SESSION},
         resources::Endpoint,
         response::{AlreadyCharged, attach, too_many_unread, typed_response},
         serve::HEAD_BYTES_MAX,
@@ -69,7 +69,7 @@ pub(crate) async fn handle(batch: GatewayRequest) -> HttpResult {
             return Err(HttpProblem::bad_request(detail));
         }
         calls.push(Call::take(&mut rest).ok_or_else(|| {
-            HttpProblem::bad_request("the batch ends within a call; check the lengths")
+            HttpProblem::bad_request("the batch is empty or ends within a call; check the lengths")
         })?);
     }
     batch.usage.release_slot(); // each call takes its own
@@ -92,12 +92,13 @@ pub(crate) async fn handle(batch: GatewayRequest) -> HttpResult {
 /// Runs the calls until the client disconnects, and sends the outcomes that are ready together as
 /// one part of the response.
 async fn run_all(batch: GatewayRequest, calls: Vec<Call>, parts: mpsc::UnboundedSender<Bytes>) {
-    let (account, started, count) = (&batch.usage.account, Instant::now(), calls.len());
+    let account = &batch.usage.account;
+    let started = Instant::now();
     let running: FuturesUnordered<_> = (0..)
         .zip(&calls)
         .map(|(index, call)| call.run(&batch).map(move |it| (index, it.into_response())))
         .collect();
-    let mut ready = pin!(running.ready_chunks(count).take_until(parts.closed()));
+    let mut ready = pin!(running.ready_chunks(KEYS_MAX).take_until(parts.closed()));
     let mut encoder = OutcomeEncoder::default();
     let mut surcharge = 0;
     while let Some(outcomes) = ready.next().await {
@@ -132,22 +133,19 @@ impl Call {
     }
 
     async fn run(&self, batch: &GatewayRequest) -> HttpResult {
-        let invalid = || {
-            HttpProblem::bad_request(
-                "the head of a call must be text of at most 32 KiB: a line such as \
-                 `PUT keys/?key64=YQ` or `POST prepare/?key64=YQ`, and a line for each header",
-            )
-        };
+        let invalid =
+            |part: &str| HttpProblem::bad_request(format!("invalid head of a call: {part:.100}"));
         let head = str::from_utf8(&self.head).ok().filter(|it| it.len() <= HEAD_BYTES_MAX);
-        let mut lines = head.ok_or_else(invalid)?.lines();
-        let (target, query) = lines.next().and_then(|it| it.split_once('?')).ok_or_else(invalid)?;
+        let mut lines =
+            head.ok_or_else(|| invalid("it must be text of at most 32 KiB, with the key"))?.lines();
+        let (target, query) = lines.next().and_then(|it| it.split_once('?')).unwrap_or_default();
         let endpoint = match target {
             "GET keys/" => Endpoint::Read,
             "PUT keys/" => Endpoint::Put,
             "POST keys/" => Endpoint::Change,
             "DELETE keys/" => Endpoint::Delete,
             "POST prepare/" => Endpoint::Prepare,
-            _ => return Err(invalid()),
+            _ => return Err(invalid("it must begin like `PUT keys/?key64=YQ`")),
         };
         let resource = endpoint.resource();
         let mut query = batch.query.clone().with(query, &resource.parameters())?;
@@ -155,15 +153,19 @@ impl Call {
         request.body.bytes = self.body.clone();
         request.is_call = true;
         for line in lines {
-            let (name, value) = line.split_once(": ").ok_or_else(invalid)?;
-            let name = HeaderName::try_from(name).map_err(|_| invalid())?;
+            let (name, value) = line.split_once(": ").unwrap_or_default();
+            let name = HeaderName::try_from(name).map_err(|_| invalid(line))?;
             if name == "atoll-attempt" || name == "atoll-retry" {
-                let context = parse_context(value).map_err(HttpProblem::bad_request)?;
+                let context = parse_context(value).map_err(|_| invalid(line))?;
                 let is_retry = name == "atoll-retry";
                 request.query.options.attempt = Some(Attempt { context, is_retry });
             } else {
-                request.headers.append(name, HeaderValue::try_from(value).map_err(|_| invalid())?);
+                request.headers.append(name, value.parse().map_err(|_| invalid(line))?);
             }
+        }
+        if request.query.options.attempt.is_some() && !request.headers.contains_key(IDEMPOTENCY_KEY)
+        {
+            return Err(invalid("an attempt needs an Idempotency-Key"));
         }
         request.usage.take_slot().await;
         run(resource, &mut request).await

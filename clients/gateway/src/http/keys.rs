@@ -122,12 +122,7 @@ fn read_response(request: &GatewayRequest, bucket: BucketId, read: &ReadReply) -
     let siblings = match &read.value {
         ReadValue::Register(siblings) => siblings.as_slice(),
         ReadValue::Lww(latest) => latest.as_slice(),
-        ReadValue::Strong { .. }
-        | ReadValue::Counter(_)
-        | ReadValue::Set(_)
-        | ReadValue::Flag(_)
-        | ReadValue::Max(_)
-        | ReadValue::Map(_) => &[],
+        _ => &[],
     };
     if let Some(dot) = &request.query.dot {
         let single = siblings.iter().find(|sibling| sibling.dot.to_string() == *dot);

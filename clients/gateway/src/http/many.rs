@@ -91,8 +91,10 @@ pub(crate) fn handle(request: GatewayRequest) -> BoxFuture<'static, HttpResult> 
         // the client relies on these headers, so they must not be ignored
         let single_key_headers = [CONTEXT, SESSION, IDEMPOTENCY_KEY];
         reject_headers(&request.headers, &single_key_headers, "cannot be used in a batch request")?;
-        match request.headers.get(header::CONTENT_TYPE) {
-            Some(kind) if kind == calls::CALLS => calls::handle(request).await,
+        match request.headers.get(header::CONTENT_TYPE).map(|it| it.as_bytes()) {
+            Some(kind) if kind.to_ascii_lowercase().starts_with(calls::CALLS.as_bytes()) => {
+                calls::handle(request).await
+            }
             _ => handle_json(request).await,
         }
     })
@@ -108,10 +110,10 @@ async fn handle_json(request: GatewayRequest) -> HttpResult {
     let changes = stream::iter(change).map(|change| change.apply(&request));
     let changed: Vec<Bytes> = changes.buffered(WRITE_CONCURRENCY).then(body_of).collect().await;
     let changed = changed.join(&b',');
-    let start = [br#"{"schema":"atoll.many/v1","changed":["#, &changed[..], br#"],"found":["#];
-    let start = Bytes::from(start.concat());
     let start =
-        attach(start.clone(), request.usage.account.overdraw(Pool::ResponseBytes, start.len()));
+        [br#"{"schema":"atoll.many/v1","changed":["#, &changed[..], br#"],"found":["#].concat();
+    let memory = request.usage.account.overdraw(Pool::ResponseBytes, start.len());
+    let start = attach(start.into(), memory);
     drop(estimate);
     let body = generate(|sender| async move {
         sender.send(start).await;
@@ -119,8 +121,7 @@ async fn handle_json(request: GatewayRequest) -> HttpResult {
             BatchRead::Key(key) => RowName::new(&key.0, None),
             BatchRead::Row { key, sort } => RowName::new(&key.0, Some(&sort.0)),
         };
-        let keys: Vec<RowName> = get.into_iter().map(name).collect();
-        send_reads(&request, &keys, &sender).await;
+        send_reads(&request, &get.into_iter().map(name).collect_vec(), &sender).await;
         sender.send("]}\n").await;
     });
     Ok(typed_response("application/json", (Extension(AlreadyCharged), body)))
@@ -146,7 +147,7 @@ async fn send_reads(request: &GatewayRequest, keys: &[RowName], sender: &PartSen
         concurrency = if are_small { SMALL_READ_CONCURRENCY } else { READ_CONCURRENCY };
         let missing = outcomes[0].as_ref().err().copied();
         // outcomes after one that did not fit are dropped and read again
-        let mut outcomes: Vec<Bytes> = outcomes.into_iter().map_while(Result::ok).collect();
+        let mut outcomes = outcomes.into_iter().map_while(Result::ok).collect_vec();
         if let Some(bytes) = missing {
             outcomes.push(read_when_room(request, &keys[sent], bytes).await);
         }

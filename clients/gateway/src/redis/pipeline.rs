@@ -19,7 +19,7 @@ const KEYS_MAX: usize = 64;
 const SAVED_STEPS_MIN: usize = 3;
 
 /// This many consecutive reads are not combined with writes, because a transaction would lock their
-/// keys.
+/// keys. After a conflict, no read is.
 const SEPARATE_READS_MIN: usize = 4;
 
 /// The divisor of the size of a combined step after a failure.
@@ -49,8 +49,8 @@ impl Default for PipelineState {
 impl PipelineState {
     /// Returns the next combined step, or `None` if the first command should run by itself.
     pub(crate) fn combine(&self, calls: &[Arc<CommandCall>]) -> Option<CombinedStep> {
-        let starts_reads =
-            |index: usize| calls[index..].iter().take(SEPARATE_READS_MIN).all(|it| !it.writes());
+        let reads = if self.keys_max == KEYS_MAX { SEPARATE_READS_MIN } else { 1 };
+        let starts_reads = |index: usize| calls[index..].iter().take(reads).all(|it| !it.writes());
         let is_snapshot = starts_reads(0);
         let mut step = CombinedStep::default();
         let mut keys = BTreeSet::new();

@@ -13,11 +13,12 @@ use std::{
 use atoll_client::{Kind, Options, QuorumRequest, Ttl};
 use atoll_wire::Right;
 use bytes::Bytes;
+use itertools::Itertools as _;
 use parking_lot::Mutex;
 
 use super::clock::now_ms;
 use crate::{
-    quota::connections::ConnectionHandle,
+    quota::{Pool, connections::ConnectionHandle},
     redis::{
         RedisGateway,
         arguments::{apply_leading_options, integer, sets_staleness_bound},
@@ -200,9 +201,8 @@ impl<'a> RedisSession<'a> {
         loop {
             let Some(step) = self.pipeline.lock().combine(calls) else { break };
             let combined = &calls[..step.commands];
-            let right = combined.iter().filter_map(|call| call.right()).max();
             let run = async { self.store(&calls[0]).await?.run_combined(combined).await };
-            match self.while_permitted(right, run).await {
+            match self.while_permitted(combined, run).await {
                 Ok(replies) => {
                     self.pipeline.lock().complete(step, replies.len());
                     self.record_replies(replies.iter());
@@ -231,7 +231,6 @@ impl<'a> RedisSession<'a> {
     /// returns their replies.
     pub(crate) async fn run_leading(&self, calls: &[Arc<CommandCall>]) -> Vec<CommandResult> {
         let calls = leading_alike(calls);
-        let right = calls.iter().filter_map(|call| call.right()).max();
         let run = pin!(async {
             loop {
                 let store = self.store(&calls[0]).await?;
@@ -253,7 +252,7 @@ impl<'a> RedisSession<'a> {
                 }
             }
         });
-        let outcome = self.while_permitted(right, run).await;
+        let outcome = self.while_permitted(calls, run).await;
         self.record_replies(outcome.iter().flatten());
         outcome.unwrap_or_else(|error| vec![Err(error); calls.len()])
     }
@@ -290,14 +289,17 @@ impl<'a> RedisSession<'a> {
         }
     }
 
-    /// Checks the token before and after `work`, since it may be revoked while a command waits.
+    /// Runs the work of some commands once the cluster has capacity for their keys. Checks the
+    /// token before and afterward, since it may be revoked while a command waits.
     async fn while_permitted<T>(
         &self,
-        right: Option<Right>,
+        calls: &[Arc<CommandCall>],
         work: impl Future<Output = RedisResult<T>>,
     ) -> RedisResult<T> {
         let _busy = self.connection.busy();
-        let _slot = self.connection.account().acquire_request().await;
+        let keys = calls.iter().flat_map(|call| call.keys()).dedup().count();
+        let _slot = self.connection.account().acquire(Pool::Requests, keys).await;
+        let right = calls.iter().filter_map(|call| call.right()).max();
         self.recheck_permission(right)?;
         let outcome = work.await;
         match self.recheck_permission(right) {
@@ -334,34 +336,27 @@ impl<'a> RedisSession<'a> {
                 .and_then(|call| multi.queue(call, self.gateway.databases.len()))
                 .inspect_err(|_| multi.is_aborted = true);
         }
-        let call = admitted?;
+        let calls @ [call] = &[Arc::new(admitted?)];
         match call.command.action {
             Unauthenticated(run) | Session(run) => run(self, call.arguments()),
             Stateless(run) => run(call.arguments(), now_ms(&self.gateway.client)),
-            Data(..) => {
-                self.run_leading(&[Arc::new(call)]).await.pop().expect("at least one command runs")
-            }
+            Data(..) => self.run_leading(calls).await.pop().expect("at least one command runs"),
             Listing(listing) => {
-                let run = async { listing.run(&self.store(&call).await?, call.arguments()).await };
-                self.while_permitted(call.right(), run).await
+                let run = async { listing.run(&self.store(call).await?, call.arguments()).await };
+                self.while_permitted(calls, run).await
             }
-            Transaction(step) => self.transaction(step, &call).await,
+            Transaction(step) => self.transaction(step, call).await,
         }
     }
 
     async fn transaction(&mut self, step: TransactionCommand, call: &CommandCall) -> CommandResult {
+        use TransactionCommand::*;
         match (step, self.multi.is_some()) {
-            (TransactionCommand::Multi, true) => {
-                Err(RedisError::new("ERR MULTI calls can not be nested"))
-            }
-            (TransactionCommand::Watch, true) => {
-                Err(RedisError::new("ERR WATCH inside MULTI is not allowed"))
-            }
-            (TransactionCommand::Exec, false) => Err(RedisError::new("ERR EXEC without MULTI")),
-            (TransactionCommand::Discard, false) => {
-                Err(RedisError::new("ERR DISCARD without MULTI"))
-            }
-            (TransactionCommand::Multi, false) => {
+            (Multi, true) => Err(RedisError::new("ERR MULTI calls can not be nested")),
+            (Watch, true) => Err(RedisError::new("ERR WATCH inside MULTI is not allowed")),
+            (Exec, false) => Err(RedisError::new("ERR EXEC without MULTI")),
+            (Discard, false) => Err(RedisError::new("ERR DISCARD without MULTI")),
+            (Multi, false) => {
                 let outcome = self.strong_store(call).await.map(|_| RespReply::OK);
                 self.multi = Some(QueuedTransaction {
                     is_rejected: outcome.is_err(),
@@ -371,7 +366,7 @@ impl<'a> RedisSession<'a> {
                 });
                 outcome
             }
-            (TransactionCommand::Watch, false) => {
+            (Watch, false) => {
                 let mut new: BTreeSet<&Bytes> = call.arguments().iter().collect();
                 new.retain(|key| !self.watched.contains_key(*key));
                 check_key_count(self.watched.len() + new.len())?;
@@ -379,12 +374,12 @@ impl<'a> RedisSession<'a> {
                 self.watched.extend(versions);
                 Ok(RespReply::OK)
             }
-            (TransactionCommand::Discard, true) => {
+            (Discard, true) => {
                 self.multi = None;
                 self.watched.clear();
                 Ok(RespReply::OK)
             }
-            (TransactionCommand::Exec, true) => {
+            (Exec, true) => {
                 let watched = std::mem::take(&mut self.watched);
                 let multi = self
                     .multi
@@ -405,11 +400,10 @@ impl<'a> RedisSession<'a> {
     ) -> CommandResult {
         let mut stored = multi.calls.clone();
         stored.retain(|call| !matches!(call.command.action, Session(_)));
-        let right = stored.iter().filter_map(|call| call.right()).max();
         let selected = self.database;
         self.database = multi.target.unwrap_or(selected);
         let run = async { self.strong_store(exec).await?.transact(&stored, watched).await };
-        let outcome = self.while_permitted(right, run).await;
+        let outcome = self.while_permitted(&stored, run).await;
         self.record_replies(outcome.iter().flatten().flatten());
         self.database = selected;
         let Some(replies) = outcome? else { return Ok(RespReply::NullArray) };

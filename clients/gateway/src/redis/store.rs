@@ -22,6 +22,7 @@ use futures_util::future::try_join_all;
 use history::ConnectionHistory;
 use parking_lot::Mutex;
 use rows::{LoadBudget, StoredRows};
+use strong::queue::JobKind;
 use tokio::time::Instant;
 
 use super::clock::now_ms;
@@ -43,7 +44,7 @@ const FAN_OUT_MAX: usize = 16;
 /// The same limit for the reads of a strong database, whose commands can have thousands of keys.
 const STRONG_FAN_OUT_MAX: usize = 64;
 
-/// The maximum number of pipelined reads that share one request without a queue.
+/// The maximum number of pipelined reads that share one request outside a strong bucket.
 const SHARED_READS_MAX: usize = 32;
 
 /// A database, together with the options of the current command.
@@ -89,18 +90,13 @@ impl<'a> DatabaseHandle<'a> {
         &self,
         calls: &[Arc<CommandCall>],
     ) -> RedisResult<Vec<CommandResult>> {
-        let selection = if self.kind == Kind::Strong {
-            // The read of one key is linearizable by itself.
-            let is_read = |call: &Arc<CommandCall>| !call.writes() && !call.is_evaluation();
-            if calls[0].keys().count() != 1 || !calls.iter().all(is_read) {
-                return Box::pin(self.run_leading_strong(calls)).await;
-            }
-            strong::selection(calls.iter())
-        } else if calls[0].writes() {
+        if self.kind == Kind::Strong {
+            return Box::pin(self.run_pipelined(calls, JobKind::SameKeys)).await;
+        }
+        if calls[0].writes() {
             return Ok(vec![Box::pin(self.merge(&calls[0])).await]);
-        } else {
-            calls[0].selection()
-        };
+        }
+        let selection = calls[0].selection();
         let mut loaded = self.load_selection(calls[0].keys().collect(), &selection, false).await?;
         let mut replies = vec![calls[0].execute(&mut loaded.keys).await];
         for call in calls.iter().take(SHARED_READS_MAX).skip(1) {

@@ -8,6 +8,8 @@ use atoll_wire::Right;
 use bytes::{Buf as _, BufMut as _};
 use serde_json::{Value, json};
 
+use crate::coordinated;
+
 const CALLS: (&str, &str) = ("Content-Type", "application/vnd.atoll.calls");
 
 /// The parts of an outcome.
@@ -135,6 +137,26 @@ fn malformed_or_oversized_batch_is_refused_and_changes_nothing() {
 }
 
 #[test]
+fn invalid_head_is_refused_with_its_cause() {
+    let cluster = VirtualCluster::start(1);
+    let gateway = cluster.http();
+    cluster.create_bucket("sums", "strong");
+    let read = encode(&[("GET keys/?key64=aw", b"")]);
+    let media_type = ("Content-Type", "Application/vnd.atoll.calls; v=1");
+    let read = gateway.request("POST", "/v1/buckets/sums/many", &[media_type], &read);
+    let context = read.header("atoll-strong-context");
+    for (head, cause) in [
+        ("PATCH keys/?key64=aw", "must begin like"),
+        ("PUT keys/?key64=aw\nAtoll-Session:new", "Atoll-Session:new"),
+        ("PUT keys/?key64=aw\nAtoll-Attempt: ?", "Atoll-Attempt: ?"),
+        (&format!("PUT keys/?key64=aw\nAtoll-Attempt: {context}"), "needs an Idempotency-Key"),
+    ] {
+        let problem = call(&gateway, "sums", &[(head, b"1")]).remove(0).document;
+        assert!(problem["detail"].as_str().is_some_and(|it| it.contains(cause)), "{problem}");
+    }
+}
+
+#[test]
 fn call_needs_its_own_right() {
     let cluster = VirtualCluster::start(1);
     let reader = cluster.http().with_token(&cluster.token("reader", Right::Read));
@@ -144,20 +166,6 @@ fn call_needs_its_own_right() {
     let outcomes = call(&reader, "default", &calls);
     let statuses = Vec::from_iter(outcomes.iter().map(|it| it.document["status"].as_u64()));
     assert_eq!(statuses, [Some(403), Some(403), Some(403), Some(403), None]);
-}
-
-/// Returns the number of reads and of writes that the nodes have coordinated for clients.
-fn coordinated(cluster: &VirtualCluster, bucket: &str) -> (u64, u64) {
-    cluster.with_client(async |client| {
-        let (mut reads, mut writes) = (0, 0);
-        for node in client.view().member_ids() {
-            let report = client.traffic(node, bucket, atoll_client::TIMEOUT).await;
-            let report = report.expect("the node is up").total;
-            reads += report.reads;
-            writes += report.writes;
-        }
-        (reads, writes)
-    })
 }
 
 #[test]
@@ -186,13 +194,20 @@ fn attempt_is_applied_once_and_never_after_the_key_has_forgotten_it() {
         assert_eq!(increment(header)["sum"], 1);
     }
     let path = "/v1/buckets/sums/keys/k";
-    for _ in 0..300 {
+    for _ in 0..100 {
         gateway.request("POST", path, &[], br#"{"increment": 1}"#).assert_status(200);
     }
+    // The owners remember more operations in memory than on disk.
+    cluster.with_nodes(async |nodes| {
+        let all = nodes.up();
+        nodes.crash_all(&all);
+        nodes.boot_all(&all).await;
+    });
+    cluster.until("the key is available", || gateway.status_code(path) == 200);
     for (header, effect) in [("Atoll-Attempt", "not applied"), ("Atoll-Retry", "unknown")] {
         let problem = increment(header);
         assert_eq!(problem["title"], "outcome forgotten", "{problem}");
         assert_eq!(problem["effect"], effect);
     }
-    assert_eq!(gateway.get(path).body, b"301");
+    assert_eq!(gateway.get(path).body, b"101");
 }

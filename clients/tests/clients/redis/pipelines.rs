@@ -6,6 +6,7 @@ use atoll_client::NodeId;
 use atoll_client_tests::{RedisEndpoint, VirtualCluster};
 
 use super::run_concurrently;
+use crate::coordinated;
 
 /// Regression test: commands on different keys ran concurrently, so that each client could read
 /// before the other had written. The longer pipelines are combined into transactions.
@@ -52,6 +53,47 @@ fn pipelined_reads_never_see_a_later_write_without_the_earlier_ones() {
         }
         assert!(writes.iter().all(|_| writer.reply() == format!(":{sum}")));
     }
+}
+
+fn delay_all_links(cluster: &VirtualCluster, delay: Duration) {
+    cluster.with_nodes(async |nodes| {
+        for (from, to) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
+            nodes.network.set_delay(NodeId(from), NodeId(to), delay);
+        }
+    });
+}
+
+/// Regression test: a step on many keys took one place in the gateway's pool of requests, so that
+/// enough pipelines overloaded the nodes.
+#[test]
+fn pipelines_beyond_the_capacity_of_the_cluster_wait() {
+    let cluster = VirtualCluster::start(3);
+    let gateway = cluster.redis(&[]);
+    let mut clients = Vec::from_iter((0..100).map(|_| gateway.client()));
+    clients.iter_mut().for_each(|client| client.check(&[("GET small", "$-1")]));
+    delay_all_links(&cluster, Duration::from_millis(20));
+    for (number, client) in clients.iter_mut().enumerate() {
+        let reads = Vec::from_iter((0..64).map(|key| format!("GET {number}:{key}")));
+        client.send(reads.iter().map(String::as_str));
+    }
+    for client in &mut clients {
+        (0..64).for_each(|_| assert_eq!(client.reply(), "$-1"));
+    }
+    let reads_without_repetitions = 100 + 2 * 100 * 64;
+    assert_eq!(coordinated(&cluster, "redis").0, reads_without_repetitions);
+}
+
+/// Regression test: they ran one at a time, and the last ones timed out.
+#[test]
+fn reads_that_share_a_key_run_concurrently() {
+    let cluster = VirtualCluster::start(3);
+    let gateway = cluster.redis(&[]);
+    let mut clients = Vec::from_iter((0..40).map(|_| gateway.client()));
+    delay_all_links(&cluster, Duration::from_millis(50));
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.send([format!("EXISTS shared own{number}").as_str()]);
+    }
+    clients.iter_mut().for_each(|client| assert_eq!(client.reply(), ":0"));
 }
 
 /// Regression test: go-redis repeated a whole pipeline after `TRYAGAIN` for its first command.

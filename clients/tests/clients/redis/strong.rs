@@ -7,6 +7,7 @@ use atoll_client_tests::{RedisEndpoint, VirtualCluster, repeat};
 use atoll_wire::Right;
 
 use super::{run_concurrently, stored_value};
+use crate::coordinated;
 
 #[test]
 fn combined_increments_of_two_gateways_return_distinct_sums() {
@@ -97,6 +98,22 @@ fn commands_on_many_keys_are_atomic_across_gateways() {
         writers.iter_mut().for_each(|(_, writer)| assert_eq!(writer.reply(), "+OK"));
     }
     reader.check(&[(&format!("EXISTS{keys}"), ":0")]);
+}
+
+#[test]
+fn snapshot_needs_a_second_pass_only_if_it_finds_a_new_revision() {
+    let cluster = VirtualCluster::start(3);
+    let gateway = cluster.redis(&[]);
+    let mut client = gateway.client();
+    client.check(&[("MSET a 1 b 2 c 3", "+OK")]);
+    let mut reads_for = |commands: &[(&str, &str)]| {
+        let (before, _) = coordinated(&cluster, "redis");
+        client.check(commands);
+        coordinated(&cluster, "redis").0 - before
+    };
+    assert_eq!(reads_for(&[("EXISTS a b c", ":3")]), 6);
+    assert_eq!(reads_for(&[("EXISTS a b c", ":3")]), 3);
+    assert_eq!(reads_for(&[("SET b 4", "+OK"), ("EXISTS a b c", ":3")]), 6);
 }
 
 /// Regression test: a collection was limited to 1,000 elements. Together, the copies exceed the

@@ -2,8 +2,7 @@
 //!
 //! Commands wait in the [`queue`] of their keys and run in a [`round`], which is repeated after a
 //! conflict or a failure that changed nothing. A round is atomic, so a command or transaction that
-//! exceeds the limits of the cluster's transactions is rejected. Commands that only read one key
-//! need neither.
+//! exceeds the limits of the cluster's transactions is rejected.
 //!
 //! A read that finds an expired value deletes it by compare-and-set before any command sees the key
 //! as missing. Expiry is thus a write like any other, and clocks decide only when it happens.
@@ -14,6 +13,7 @@
 
 mod latches;
 pub(crate) mod queue;
+mod revisions;
 mod round;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -32,7 +32,6 @@ use crate::redis::{
     commands::CommandCall,
     error::{CommandResult, RedisError, RedisResult},
     keys::{KeySet, KeySlot, RedisValue},
-    selection::Selection,
 };
 use queue::JobKind;
 
@@ -67,9 +66,6 @@ const IDEMPOTENT_WRITES: [&str; 17] = [
     "ZREM",
 ];
 
-/// The commands that need neither the string nor the elements of a key.
-const METADATA_COMMANDS: [&str; 7] = ["DEL", "UNLINK", "EXISTS", "TOUCH", "TYPE", "TTL", "PTTL"];
-
 /// The revision of each key.
 pub(crate) type KeyVersions = BTreeMap<Bytes, u64>;
 
@@ -84,15 +80,13 @@ impl DatabaseHandle<'_> {
         self.submit(calls, JobKind::Transaction, watched).await
     }
 
-    /// Implements [`DatabaseHandle::run_leading`] for a strong bucket.
-    pub(super) async fn run_leading_strong(
+    /// Runs the first of some pipelined commands, and returns their replies.
+    pub(super) async fn run_pipelined(
         &self,
         calls: &[Arc<CommandCall>],
+        kind: JobKind,
     ) -> RedisResult<Vec<CommandResult>> {
-        Ok(self
-            .submit(calls, JobKind::SameKeys, KeyVersions::new())
-            .await?
-            .expect("nothing is watched"))
+        Ok(self.submit(calls, kind, KeyVersions::new()).await?.expect("nothing is watched"))
     }
 
     /// Makes one attempt to run the first commands of a [combined step](crate::redis::pipeline).
@@ -105,10 +99,7 @@ impl DatabaseHandle<'_> {
             return Err(self.gateway.strong_required_error("an ordered pipeline"));
         }
         self.retry_time = Duration::ZERO;
-        Ok(self
-            .submit(calls, JobKind::Combined, KeyVersions::new())
-            .await?
-            .expect("nothing is watched"))
+        self.run_pipelined(calls, JobKind::Combined).await
     }
 
     /// Deletes keys in one transaction, whatever their values are. Returns false, without any
@@ -215,13 +206,12 @@ impl DatabaseHandle<'_> {
     /// Returns the time limit of commands on this many keys. The default grows with a large number,
     /// unless a client that times out and sends the commands again would change their result.
     fn timeout_for(&self, calls: &[Arc<CommandCall>], keys: usize) -> Duration {
-        let extra_time = Transaction::extra_time(keys);
         let may_take_longer =
             |call: &Arc<CommandCall>| call.options.timeout.is_none() && is_idempotent(call);
-        if extra_time.is_zero() || !calls.iter().all(may_take_longer) {
+        if !calls.iter().all(may_take_longer) {
             return self.timeout();
         }
-        self.timeout() + extra_time
+        self.timeout() + Transaction::extra_time(keys)
     }
 
     /// Returns the timeout for a write, which is long enough to learn its outcome.
@@ -241,15 +231,6 @@ impl LoadedKeys<'_> {
 /// for learning the outcome of the write.
 pub(crate) fn start_timeout(timeout: Duration) -> Duration {
     timeout.min(Duration::from_millis(TIMEOUT_MS_MAX.into())) * 2 / 3
-}
-
-/// Returns the part of their keys that the commands need.
-pub(super) fn selection<'a>(mut calls: impl Iterator<Item = &'a Arc<CommandCall>>) -> Selection {
-    if calls.all(|call| METADATA_COMMANDS.contains(&call.command.name)) {
-        Selection::NoElements
-    } else {
-        Selection::All(&[])
-    }
 }
 
 fn is_idempotent(call: &CommandCall) -> bool {

@@ -7,11 +7,9 @@ use atoll_client::BucketId;
 use bytes::Bytes;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
-/// The latches that are held or awaited, each with the number of its users.
+/// The latches that are held or awaited.
 #[derive(Default)]
-pub(super) struct KeyLatches(parking_lot::Mutex<HashMap<(BucketId, Bytes), SharedLatch>>);
-
-type SharedLatch = (Arc<Mutex<()>>, usize);
+pub(super) struct KeyLatches(parking_lot::Mutex<HashMap<(BucketId, Bytes), Arc<Mutex<()>>>>);
 
 /// The use of one latch. The latch is removed when its last use ends.
 pub(super) struct LatchUse<'a> {
@@ -26,12 +24,7 @@ impl KeyLatches {
         let mut uses = Vec::new();
         for key in keys {
             let name = (bucket, key.clone());
-            let latch = {
-                let mut latches = self.0.lock();
-                let (latch, users) = latches.entry(name.clone()).or_default();
-                *users += 1;
-                latch.clone()
-            };
+            let latch = self.0.lock().entry(name.clone()).or_default().clone();
             let mut current = LatchUse { latches: self, name, guard: None };
             current.guard = Some(latch.lock_owned().await);
             uses.push(current);
@@ -42,12 +35,10 @@ impl KeyLatches {
 
 impl Drop for LatchUse<'_> {
     fn drop(&mut self) {
+        self.guard = None;
         let mut latches = self.latches.0.lock();
-        if let Some((_, users)) = latches.get_mut(&self.name) {
-            *users -= 1;
-            if *users == 0 {
-                latches.remove(&self.name);
-            }
+        if latches.get(&self.name).map(Arc::strong_count) == Some(1) {
+            latches.remove(&self.name);
         }
     }
 }

@@ -28,6 +28,7 @@ use tokio::{
 use super::{
     KeyVersions, check_key_count,
     latches::KeyLatches,
+    revisions::KnownRevisions,
     round::{KnownValue, Round, RoundFailure},
 };
 use crate::quota::{Quotas, connections::ConnectionHandle};
@@ -71,6 +72,7 @@ const MANY_KEYS_ADVICE: &str = "if this many keys need more time, use fewer, or 
 pub(crate) struct StrongQueues {
     senders: Mutex<HashMap<QueueName, mpsc::UnboundedSender<QueuedJob>>>,
     latches: KeyLatches,
+    pub(super) revisions: KnownRevisions,
 }
 
 /// Everything that jobs must have in common to share a round.
@@ -106,7 +108,7 @@ pub(super) struct QueuedJob {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum JobKind {
+pub(crate) enum JobKind {
     /// A round must run all commands.
     Transaction,
     /// Pipelined commands on the same keys. A round may run only the first ones.
@@ -219,7 +221,8 @@ impl QueueTask {
         let mut torn_reads = 0;
         while let Some(oldest) = self.oldest_submission().await {
             let QueueName { writes, is_combined, nonce, retry_time, .. } = self.name;
-            let is_latched = nonce == 0 && (writes || (self.name.keys.len() > 1 && !is_combined));
+            // Readers run concurrently until they meet a writer.
+            let is_latched = nonce == 0 && (writes || torn_reads > 0);
             let latched = if is_latched { &self.name.keys[..] } else { &[] };
             let latches = gateway.queues.latches.acquire(self.name.bucket, latched);
             let wait = if is_combined { COMBINED_WAIT_MAX } else { start_timeout };
@@ -251,7 +254,7 @@ impl QueueTask {
             drop(latches);
             torn_reads = match outcome {
                 Err(RoundFailure::TornRead) => torn_reads + 1,
-                Ok(_) | Err(_) => 0,
+                _ => 0,
             };
 
             let pause = match outcome {

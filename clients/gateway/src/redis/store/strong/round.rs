@@ -16,7 +16,6 @@ use tokio::time::Instant;
 use super::{
     KeyVersions, encode,
     queue::{JobKind, JobReplies, QueuedJob},
-    selection,
 };
 use crate::redis::{
     arguments::keyword,
@@ -26,6 +25,7 @@ use crate::redis::{
     keys::{KeySet, KeySlot, RedisEntry},
     reply::RespReply,
     scripting,
+    selection::Selection,
     store::{DatabaseHandle, now_ms},
 };
 
@@ -43,6 +43,9 @@ const TOO_SLOW: RedisError = ErrorKind::Unsupported
 /// The maximum number of elements in the keys of a round. Commands such as COPY multiply elements
 /// after the loaded ones have been charged to the memory budget.
 const ROUND_ELEMENTS_MAX: usize = RESERVATION_BYTES_MAX / (2 * size_of::<Bytes>());
+
+/// The commands that need neither the string nor the elements of a key.
+const METADATA_COMMANDS: [&str; 7] = ["DEL", "UNLINK", "EXISTS", "TOUCH", "TYPE", "TTL", "PTTL"];
 
 /// The maximum size of a value that is kept for the next round, outside the memory budget.
 const KNOWN_BYTES_MAX: usize = 64 << 10;
@@ -109,7 +112,12 @@ impl Round<'_> {
                 }
             }
         }
-        let selection = selection(self.jobs.iter().flat_map(|queued| &queued.calls));
+        let mut calls = self.jobs.iter().flat_map(|queued| &queued.calls);
+        let selection = if calls.all(|call| METADATA_COMMANDS.contains(&call.command.name)) {
+            Selection::NoElements
+        } else {
+            Selection::All(&[])
+        };
         let load = async || {
             let names = self.keys.iter().collect();
             self.store
@@ -120,6 +128,7 @@ impl Round<'_> {
         let locked =
             if self.locks_keys { Box::pin(self.store.load_locked(self.keys)).await } else { None };
         let is_snapshot = locked.is_some() || self.keys.len() <= 1;
+        let started = Instant::now();
         let mut loaded = match locked {
             Some(loaded) => loaded,
             None => load().await?,
@@ -127,8 +136,14 @@ impl Round<'_> {
         let versions = loaded.versions();
         let replies = self.execute(&mut loaded.keys, Some(&versions)).await?;
         let changes = changes(&loaded.keys, |key| !loaded.reads[key].value.is_absent());
-        // two identical reads prove a consistent snapshot at some instant between them
-        if changes.is_empty() && !is_snapshot && load().await?.versions() != versions {
+        // Two identical reads prove a consistent snapshot at any instant between them. The first
+        // may be that of an earlier round.
+        if changes.is_empty()
+            && !is_snapshot
+            && self.store.gateway.queues.revisions.record(self.store.bucket, &versions)
+                >= Some(started)
+            && load().await?.versions() != versions
+        {
             return Err(RoundFailure::TornRead);
         }
         let replies = replies.expect("all keys were read");
