@@ -6,24 +6,25 @@ mod redis;
 mod resend;
 mod transactions;
 
+use std::cell::Cell;
+
 use atoll_client_tests::VirtualCluster;
-use atoll_node_tests::{bucket, cluster};
+use atoll_node_tests::{bucket, cluster, lossy::drop_requests};
+use atoll_wire::Request;
 
 /// The server's allocator, which is faster than the system's.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Returns the number of reads and of writes that the nodes have coordinated for clients.
-fn coordinated(cluster: &VirtualCluster, bucket: &str) -> (u64, u64) {
-    cluster.sleep(std::time::Duration::from_secs(1)); // the counts are collected periodically
-    cluster.with_client(async |client| {
-        let (mut reads, mut writes) = (0, 0);
-        for node in client.view().member_ids() {
-            let report = client.traffic(node, bucket, atoll_client::TIMEOUT).await;
-            let report = report.expect("the node is up").total;
-            reads += report.reads;
-            writes += report.writes;
-        }
-        (reads, writes)
-    })
+/// Returns the number of reads that the nodes receive from clients during `work`.
+fn count_reads(cluster: &VirtualCluster, work: impl FnOnce()) -> usize {
+    thread_local!(static READS: Cell<usize> = const { Cell::new(0) });
+    let count = |request: &Request| {
+        READS.set(READS.get() + usize::from(matches!(request, Request::Get(_))));
+        false
+    };
+    cluster.with_nodes(async |nodes| drop_requests(nodes, &nodes.up(), count));
+    READS.set(0);
+    work();
+    READS.get()
 }

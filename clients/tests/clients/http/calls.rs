@@ -8,7 +8,7 @@ use atoll_wire::Right;
 use bytes::{Buf as _, BufMut as _};
 use serde_json::{Value, json};
 
-use crate::coordinated;
+use crate::count_reads;
 
 const CALLS: (&str, &str) = ("Content-Type", "application/vnd.atoll.calls");
 
@@ -172,10 +172,12 @@ fn call_needs_its_own_right() {
 fn put_without_a_context_is_one_request_and_replaces_what_other_owners_have() {
     let cluster = VirtualCluster::start(3);
     let gateway = cluster.http();
-    for (via, value) in [("n1", "one"), ("n2", "two"), ("n3", "three")] {
-        gateway.put(&format!("{KEYS}k?via={via}"), value.as_bytes()).assert_status(200);
-    }
-    assert_eq!(coordinated(&cluster, "default"), (0, 3));
+    let reads = count_reads(&cluster, || {
+        for (via, value) in [("n1", "one"), ("n2", "two"), ("n3", "three")] {
+            gateway.put(&format!("{KEYS}k?via={via}"), value.as_bytes()).assert_status(200);
+        }
+    });
+    assert_eq!(reads, 0);
     assert_eq!(gateway.get(&format!("{KEYS}k?r=all")).assert_status(200).body, b"three");
 }
 

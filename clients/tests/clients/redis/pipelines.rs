@@ -6,7 +6,7 @@ use atoll_client::NodeId;
 use atoll_client_tests::{RedisEndpoint, VirtualCluster};
 
 use super::run_concurrently;
-use crate::coordinated;
+use crate::count_reads;
 
 /// Regression test: commands on different keys ran concurrently, so that each client could read
 /// before the other had written. The longer pipelines are combined into transactions.
@@ -72,15 +72,16 @@ fn pipelines_beyond_the_capacity_of_the_cluster_wait() {
     let mut clients = Vec::from_iter((0..100).map(|_| gateway.client()));
     clients.iter_mut().for_each(|client| client.check(&[("GET small", "$-1")]));
     delay_all_links(&cluster, Duration::from_millis(20));
-    for (number, client) in clients.iter_mut().enumerate() {
-        let reads = Vec::from_iter((0..64).map(|key| format!("GET {number}:{key}")));
-        client.send(reads.iter().map(String::as_str));
-    }
-    for client in &mut clients {
-        (0..64).for_each(|_| assert_eq!(client.reply(), "$-1"));
-    }
-    let reads_without_repetitions = 100 + 2 * 100 * 64;
-    assert_eq!(coordinated(&cluster, "redis").0, reads_without_repetitions);
+    let requests = count_reads(&cluster, || {
+        for (number, client) in clients.iter_mut().enumerate() {
+            let reads = Vec::from_iter((0..64).map(|key| format!("GET {number}:{key}")));
+            client.send(reads.iter().map(String::as_str));
+        }
+        for client in &mut clients {
+            (0..64).for_each(|_| assert_eq!(client.reply(), "$-1"));
+        }
+    });
+    assert_eq!(requests, 2 * 100 * 64, "a read was refused and repeated");
 }
 
 /// Regression test: they ran one at a time, and the last ones timed out.

@@ -7,7 +7,7 @@ use atoll_client_tests::{RedisEndpoint, VirtualCluster, repeat};
 use atoll_wire::Right;
 
 use super::{run_concurrently, stored_value};
-use crate::coordinated;
+use crate::count_reads;
 
 #[test]
 fn combined_increments_of_two_gateways_return_distinct_sums() {
@@ -107,9 +107,8 @@ fn snapshot_needs_a_second_pass_only_if_it_finds_a_new_revision() {
     let mut client = gateway.client();
     client.check(&[("MSET a 1 b 2 c 3", "+OK")]);
     let mut reads_for = |commands: &[(&str, &str)]| {
-        let (before, _) = coordinated(&cluster, "redis");
-        client.check(commands);
-        coordinated(&cluster, "redis").0 - before
+        cluster.sleep(Duration::from_millis(1)); // a revision must be known before the read
+        count_reads(&cluster, || client.check(commands))
     };
     assert_eq!(reads_for(&[("EXISTS a b c", ":3")]), 6);
     assert_eq!(reads_for(&[("EXISTS a b c", ":3")]), 3);
