@@ -9,7 +9,9 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 
 /// The latches that are held or awaited.
 #[derive(Default)]
-pub(super) struct KeyLatches(parking_lot::Mutex<HashMap<(BucketId, Bytes), Arc<Mutex<()>>>>);
+pub(super) struct KeyLatches(parking_lot::Mutex<HashMap<(BucketId, Bytes), Latch>>);
+
+type Latch = Arc<Mutex<()>>;
 
 /// The use of one latch. The latch is removed when its last use ends.
 pub(super) struct LatchUse<'a> {
