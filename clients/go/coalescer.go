@@ -217,6 +217,9 @@ func (c *Client) exchangeBatch(
 	}
 	if opened.StatusCode != 200 || opened.Header.Get("Content-Type") != callsMediaType {
 		text, failure := c.readBody(to.gateway.url, opened)
+		if opened.StatusCode == 400 && bytes.Contains(text, []byte("invalid batch")) { // It expects JSON.
+			return refused(ErrUpgradeRequired, "%s runs Atoll 0.2 or earlier; upgrade the gateways first", to.gateway.url)
+		}
 		if failure == nil {
 			failure = interpretFailure(opened, text)
 		}

@@ -398,15 +398,11 @@ def test_indexes_answer_during_an_upgrade_and_a_rollback_and_become_exact(
     until("the write after the rollback", lambda: find(new, "tag --eq sea") == "abcdef")
 
 
-@pytest.mark.parametrize("library", ["old", "new"])
-def test_python_library_works_with_a_cluster_of_the_other_version(library, old, new, old_sources):
-    sources = old_sources if library == "old" else ROOT
-    build = new if library == "old" else old
+def test_released_python_library_works_with_the_new_cluster(new, old_sources):
     environment = {
         "ATOLL_INSTALLED": 1,
-        "PYTHONPATH": sources / "clients/python",
-        "ATOLL_BIN": build.path,
+        "PYTHONPATH": old_sources / "clients/python",
+        "ATOLL_BIN": new.path,
     }
-    # The tests of the release use only what both versions offer.
     tests = ["-s", old_sources / "clients/python/tests", "-p", "test_cluster.py"]
     run(sys.executable, "-m", "unittest", "discover", *tests, env=environment)

@@ -71,6 +71,15 @@ cases:
       - faults: [{status: 502, body: <h1>Bad Gateway</h1>}, {status: 200, body: '{"schema":"atoll.'}, {status: 200, body: ""}]
       - {op: put, bucket: register, key: p, value: v}
 
+  - name: a gateway without binary batches is reported as too old
+    steps:
+      - faults:
+          - status: 400
+            body: >-
+              {"type": "urn:atoll:bad-request", "title": "bad request", "status": 400,
+              "detail": "invalid batch; expected a JSON object"}
+      - {op: put, bucket: register, key: p, value: v, error: {class: UpgradeRequired, effect: not applied}}
+
   - name: a required upgrade is not retried, and an index build is reported and awaited
     steps:
       - faults:

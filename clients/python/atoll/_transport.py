@@ -340,11 +340,16 @@ class Transport:
         response = await self.open(runtime, to.gateway, request, deadline - time.monotonic())
         if response.status != 200 or response.media_type != MEDIA_TYPE:
             body = await self.read(to.gateway, response, deadline)
+            if response.status == 400 and b"invalid batch" in body:  # it expects JSON
+                raise errors.UpgradeRequiredError(
+                    f"{to.gateway} runs Atoll 0.2 or earlier; upgrade the gateways first"
+                )
             interpret(response, body, "a batch of calls")  # always raises
+        bucket = to.path.partition("?")[0]
         if context := response.headers.get("atoll-strong-context"):
-            self._strong_contexts[to.path.partition("?")[0]] = _StrongContext(context, time.monotonic())
+            self._strong_contexts[bucket] = _StrongContext(context, time.monotonic())
         else:
-            self._strong_contexts.pop(to.path.partition("?")[0], None)
+            self._strong_contexts.pop(bucket, None)
         reader = OutcomeReader(to.gateway, response, deadline, self.settings.max_response_bytes)
         missing = set(range(len(calls)))
         try:

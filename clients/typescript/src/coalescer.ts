@@ -18,7 +18,7 @@ import {
   encodeBatch,
   sizeOf,
 } from "./calls.js";
-import { AtollError, type Effect, copyOf, own } from "./errors.js";
+import { AtollError, type Effect, UpgradeRequiredError, copyOf, own } from "./errors.js";
 import {
   type Exchange,
   type Response,
@@ -150,7 +150,13 @@ export class Coalescer {
     const { statusCode, headers } = response;
     if (statusCode !== 200 || headers["content-type"] !== MEDIA_TYPE) {
       return this.transport.collect(response, (body) => {
-        for (const call of batch.calls) call.settle?.(unexpected(statusCode!, body));
+        const expectsJson = statusCode === 400 && body.includes("invalid batch");
+        const advice = `${batch.gateway} runs Atoll 0.2 or earlier; upgrade the gateways first`;
+        for (const call of batch.calls) {
+          call.settle?.(
+            expectsJson ? new UpgradeRequiredError(advice) : unexpected(statusCode!, body),
+          );
+        }
         resolve();
       });
     }
