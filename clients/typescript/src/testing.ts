@@ -87,8 +87,7 @@ export async function startCluster(...args: string[]): Promise<Cluster> {
   handles.forEach((handle) => handle.unref()); // A forgotten cluster does not keep the tests alive.
   const started = JSON.parse(line);
   const { http: url, token, state_dir: stateDir } = started;
-  // Atoll 0.2.0 has one gateway and does not list it.
-  const gateways: Gateway[] = started.gateways ?? [{ gateway: "g1", http: url }];
+  const gateways: Gateway[] = started.gateways;
   const client = new Atoll({ url: gateways.map(({ http }) => http), token });
   const close = async () => {
     client.close();
