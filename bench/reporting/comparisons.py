@@ -112,8 +112,11 @@ class Comparisons:
         )
 
     def throughput_table(self, groups: list[chart.Group], puts: Runs, gets: Runs) -> str:
+        used = {store: quorums(put) for store, put in puts.items()}
+        # The Redis protocol does not report the quorums of the strong bucket behind it.
+        used[self.stores.atoll_redis] = used[self.stores.atoll_strong]
         rates = [
-            [store.label, quorums(put), *cells(put, "writes"), *cells(gets[store], "reads")]
+            [store.label, used[store], *cells(put, "writes"), *cells(gets[store], "reads")]
             for store, put in puts.items()
         ]
         ratios = []
