@@ -154,7 +154,7 @@ def test_connection_reads_its_collections_while_n_changes(start_cluster, start_g
             client.sadd(key, "before")
         atoll.eventually("bucket alter large --n 5 --yes")
         until(
-            "a finished partition", lambda: atoll.json("bucket show large")["altering"]["finished"]
+            "a finished partition", lambda: atoll.json("bucket list large")["altering"]["finished"]
         )
         for key in keys:
             client.sadd(key, "during")
