@@ -16,6 +16,7 @@ import sys
 from pathlib import Path
 
 import pytest
+from atoll import Atoll
 
 from commands import (
     ROOT,
@@ -354,7 +355,7 @@ def test_each_process_keeps_the_executables_that_it_was_given(old, new, start_cl
     atoll(f"testnet restart n1 --executables {before}")
     assert builds() == [before, before, before, before, after]
     cluster.wait_for_convergence()
-    with cluster.client() as client:
+    with Atoll(cluster.gateways[1].http, cluster.token, discover=False) as client:
         assert client.bucket("default").get("cart", r="all").value == b"apples"
 
 

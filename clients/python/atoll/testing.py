@@ -77,7 +77,8 @@ class Cluster:
         self.url: str = started["http"]
         self.token: str = started["token"]
         self.state_dir: str = started["state_dir"]
-        listed = started["gateways"]
+        # Atoll 0.2.0 has one gateway and does not list it.
+        listed = started.get("gateways", [{"gateway": "g1", "http": self.url}])
         self.gateways = [Gateway(it["gateway"], it["http"], it.get("redis")) for it in listed]
         self._program = program
 
