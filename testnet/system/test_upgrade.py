@@ -16,8 +16,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from atoll import Atoll
 
+from atoll import Atoll
 from commands import (
     ROOT,
     TARGET,
