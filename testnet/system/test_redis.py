@@ -251,3 +251,14 @@ def test_redis_cli_connects_with_tls_and_resp3(start_redis_gateway):
     run("openssl", *request.split())
     url = start_redis_gateway("--cert cert --key key")
     assert run("redis-cli", "-3", "--cacert", "cert", "-u", url, "PING") == "PONG"
+
+
+def test_pipelines_beyond_the_capacity_of_the_cluster_wait(url):
+    pool = redis.ConnectionPool.from_url(url, socket_timeout=None, max_connections=600)
+    connections = [pool.get_connection() for _ in range(600)]
+    for number, connection in enumerate(connections):
+        commands = [("SET", f"load:{number}:{key}", "v") for key in range(10)]
+        connection.send_packed_command(connection.pack_commands(commands))
+    replies = {connection.read_response() for connection in connections for _ in range(10)}
+    pool.disconnect()
+    assert replies == {b"OK"}

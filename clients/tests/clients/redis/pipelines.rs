@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use atoll_client::NodeId;
-use atoll_client_tests::{RedisEndpoint, RedisTestClient, VirtualCluster};
+use atoll_client_tests::{RedisEndpoint, VirtualCluster};
 
 use super::run_concurrently;
 use crate::count_reads;
@@ -55,57 +55,26 @@ fn pipelined_reads_never_see_a_later_write_without_the_earlier_ones() {
     }
 }
 
-/// Sends a pipeline on each connection, and returns the number of reads that the nodes receive
-/// before they can answer any.
-fn count_concurrent_reads(
-    cluster: &VirtualCluster,
-    clients: &mut [RedisTestClient],
-    pipeline: impl Fn(usize) -> Vec<String>,
-) -> usize {
+/// Regression test: they ran one at a time.
+#[test]
+fn reads_that_share_a_key_run_concurrently() {
+    let cluster = VirtualCluster::start(3);
+    let gateway = cluster.redis(&[]);
+    let mut clients = Vec::from_iter((0..40).map(|_| gateway.client()));
+    clients.iter_mut().for_each(|client| client.check(&[("GET shared", "$-1")]));
     let delay = Duration::from_millis(20);
     cluster.with_nodes(async |nodes| {
         for (from, to) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
             nodes.network.set_delay(NodeId(from), NodeId(to), delay);
         }
     });
-    count_reads(cluster, || {
+    let reads_before_any_reply = count_reads(&cluster, || {
         for (number, client) in clients.iter_mut().enumerate() {
-            client.send(pipeline(number).iter().map(String::as_str));
+            client.send([format!("EXISTS shared own{number}").as_str()]);
         }
         cluster.sleep(delay);
-    })
-}
-
-/// Opens connections, whose first small replies raise their share of the pool of requests.
-fn connect(gateway: &RedisEndpoint, count: usize) -> Vec<RedisTestClient> {
-    let mut clients = Vec::from_iter((0..count).map(|_| gateway.client()));
-    clients.iter_mut().for_each(|client| client.check(&[("GET small", "$-1")]));
-    clients
-}
-
-/// Regression test: a step on many keys took one place in the gateway's pool of requests, so that
-/// enough pipelines overloaded the nodes.
-#[test]
-fn pipelines_beyond_the_capacity_of_the_cluster_wait() {
-    let cluster = VirtualCluster::start(3);
-    let gateway = cluster.redis(&[]);
-    let mut clients = connect(&gateway, 40);
-    let pipeline = |number| (0..64).map(|key| format!("GET {number}:{key}")).collect();
-    let reads = count_concurrent_reads(&cluster, &mut clients, pipeline);
-    assert!((64..=1024).contains(&reads), "{reads} concurrent reads");
-    for client in &mut clients {
-        (0..64).for_each(|_| assert_eq!(client.reply(), "$-1"));
-    }
-}
-
-/// Regression test: they ran one at a time.
-#[test]
-fn reads_that_share_a_key_run_concurrently() {
-    let cluster = VirtualCluster::start(3);
-    let gateway = cluster.redis(&[]);
-    let mut clients = connect(&gateway, 40);
-    let command = |number| vec![format!("EXISTS shared own{number}")];
-    assert_eq!(count_concurrent_reads(&cluster, &mut clients, command), 2 * 40);
+    });
+    assert_eq!(reads_before_any_reply, 2 * 40);
     clients.iter_mut().for_each(|client| assert_eq!(client.reply(), ":0"));
 }
 
