@@ -1,17 +1,20 @@
 """Compares the Redis gateway with a real Redis server, and uses it with third-party clients."""
 
+import contextlib
 import itertools
 import json
 import random
+import re
 import subprocess
 import urllib.parse
+from http.client import HTTPConnection
 
 import pytest
 import redis
 import scripts
 import validation
 
-from commands import ROOT, TARGET, atoll, run
+from commands import ROOT, TARGET, atoll, run, until
 
 # Each lowercase letter in a command template is replaced by a random one of these values.
 PLACEHOLDERS = {
@@ -253,12 +256,26 @@ def test_redis_cli_connects_with_tls_and_resp3(start_redis_gateway):
     assert run("redis-cli", "-3", "--cacert", "cert", "-u", url, "PING") == "PONG"
 
 
-def test_pipelines_beyond_the_capacity_of_the_cluster_wait(url):
-    pool = redis.ConnectionPool.from_url(url, socket_timeout=None, max_connections=600)
-    connections = [pool.get_connection() for _ in range(600)]
-    for number, connection in enumerate(connections):
-        commands = [("SET", f"load:{number}:{key}", "v") for key in range(10)]
-        connection.send_packed_command(connection.pack_commands(commands))
-    replies = {connection.read_response() for connection in connections for _ in range(10)}
-    pool.disconnect()
-    assert replies == {b"OK"}
+def test_step_of_a_pipeline_takes_a_place_in_the_pool_of_requests_for_each_key(start_cluster):
+    """With one place per step, enough pipelines overloaded the nodes, and their commands failed."""
+    cluster = start_cluster("--nodes 3 --allow-faults --redis")
+    login = {"Authorization": f"Bearer {cluster.token}"}
+
+    def places():
+        with contextlib.closing(HTTPConnection(cluster.url.removeprefix("http://"))) as gateway:
+            gateway.request("GET", "/metrics", headers=login)
+            page = gateway.getresponse().read().decode()
+        return int(re.search(r'atoll_gateway_pool_used{pool="requests"} (\d+)', page)[1])
+
+    with redis.Redis.from_url(cluster.gateways[0].redis, password=cluster.token) as client:
+        for _ in range(20):
+            client.get("key")  # The requests of a new token take many places until it has replies.
+        connection = client.connection_pool.get_connection()
+        cluster.slow("n1,n2,n3", "300ms")
+        commands = [("SET", f"key{number}", "v") for number in range(30)]
+
+        def holds_every_key():
+            connection.send_packed_command(connection.pack_commands(commands))
+            return places() >= len(commands)
+
+        until("a step with a place for each key", holds_every_key)
