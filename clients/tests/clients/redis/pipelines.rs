@@ -21,15 +21,15 @@ fn one_of_two_clients_that_write_and_then_read_sees_the_other() {
         }
     });
     let mut clients = gateways.each_ref().map(RedisEndpoint::client);
-    for turn in 0..20 {
+    for round in 0..20 {
         let pipelines = [0, 1].map(|side| {
             let mut lines =
-                vec![format!("SET {side}:{turn} 1"), format!("GET {}:{turn}", 1 - side)];
-            lines.extend((0..turn % 2 * 3).map(|key| format!("SET {side}:{turn}:{key} 1")));
+                vec![format!("SET {side}:{round} 1"), format!("GET {}:{round}", 1 - side)];
+            lines.extend((0..round % 2 * 3).map(|key| format!("SET {side}:{round}:{key} 1")));
             lines
         });
         let replies = run_concurrently(&mut clients, &pipelines);
-        assert!(replies.iter().any(|replies| replies[1] == "1"), "turn {turn}: {replies:?}");
+        assert!(replies.iter().any(|replies| replies[1] == "1"), "round {round}: {replies:?}");
     }
 }
 
