@@ -118,9 +118,9 @@ func (b *Bucket) Batch(ctx context.Context, changes []Change, options ...Option)
 			document, result, err := callKey(ctx, b.client, writes[i].call)
 			results[i], errs[i] = writeOutcome(document, result, err, writes[i].origin)
 		})
-		if !slices.ContainsFunc(errs[start:end], func(err error) bool { return err == nil || !asError(err).Transient }) {
+		if unsent := reasonToStop(errs[start:end]); unsent != nil {
 			for ; end < len(writes); end++ {
-				errs[end] = refused(ErrUnavailable, "not sent after earlier failures")
+				errs[end] = new(*unsent)
 			}
 		}
 		start = end
@@ -132,6 +132,24 @@ func (b *Bucket) Batch(ctx context.Context, changes []Change, options ...Option)
 		}
 	}
 	return results, batchError(failures, len(changes))
+}
+
+// reasonToStop returns the error of the remaining writes, if they must not be sent after these.
+func reasonToStop(errs []error) *Error {
+	unsent := refused(ErrUnavailable, "not sent after earlier failures")
+	areAllTransient := true
+	for _, err := range errs {
+		failure := asError(err)
+		areAllTransient = areAllTransient && failure != nil && failure.Transient
+		if failure != nil && failure.Class == ErrRateLimited {
+			unsent.Class, unsent.Transient = ErrRateLimited, true
+			unsent.RetryAfter = max(unsent.RetryAfter, failure.RetryAfter)
+		}
+	}
+	if areAllTransient || unsent.Class == ErrRateLimited {
+		return unsent
+	}
+	return nil
 }
 
 // batchWrite is the call for a change of a batch, and the key that it changes.

@@ -48,6 +48,12 @@ var (
 	ErrPositionTrimmed  = errors.New("position trimmed")
 	ErrBatch            = errors.New("some writes of a batch failed")
 	ErrInternal         = errors.New("internal error")
+
+	// ErrRateLimited means that the token has used up its rate limit, and that the wait would pass
+	// the call's deadline. It also matches [ErrUnavailable].
+	ErrRateLimited = fmt.Errorf("%w: rate limited", ErrUnavailable)
+	// ErrQuotaExceeded means that the bucket is above its size limit. Deletes still succeed.
+	ErrQuotaExceeded = errors.New("quota exceeded")
 )
 
 // Error is a failed request. It also wraps the error and the cause of the call's context if that
@@ -59,6 +65,8 @@ type Error struct {
 	Effect Effect
 	// Transient is true if the cause may go away without any change by the caller.
 	Transient bool
+	// RetryAfter is the time to wait before the next request, if the class is [ErrRateLimited].
+	RetryAfter time.Duration
 	// Detail describes the error for people.
 	Detail string
 	// Status, Title and Code are those of the gateway's response, if there was one.
@@ -144,6 +152,7 @@ type problem struct {
 	Type, Title, Detail, Holder string
 	Status, Code                int
 	Transient                   bool
+	RetryAfterMs                int64 `json:"retry_after_ms"`
 	Effect                      Effect
 	Receipt                     *Receipt
 	Entry                       *struct {
@@ -162,6 +171,8 @@ var classByTitle = map[string]error{
 	"not a number":       ErrNotANumber,
 	"position lost":      ErrPositionLost,
 	"position trimmed":   ErrPositionTrimmed,
+	"quota exceeded":     ErrQuotaExceeded,
+	"rate limited":       ErrRateLimited,
 	"token too old":      ErrStaleToken,
 	"unknown bucket":     ErrBucketNotFound,
 	"unknown index":      ErrIndexNotFound,
@@ -200,6 +211,9 @@ func (p *problem) toError() *Error {
 	}
 	if p.Effect == "" {
 		failure.Effect = NotApplied
+	}
+	if failure.Class == ErrRateLimited {
+		failure.RetryAfter = time.Duration(max(p.RetryAfterMs, 0)) * time.Millisecond
 	}
 	if e := p.Entry; e != nil {
 		failure.Entry = &FailedEntry{e.Index, e.Bucket, e.Key, e.Sort, uint64(e.Revision)}

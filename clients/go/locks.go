@@ -263,7 +263,7 @@ func (l *Lease) keepAlive(renewed time.Time) {
 		case errors.Is(err, ErrLockLost):
 			l.end(err)
 		default:
-			next = time.Now().Add(min(time.Until(expiry), l.interval/10))
+			next = time.Now().Add(min(time.Until(expiry), asError(err).RetryAfter+l.interval/10))
 		}
 	}
 }

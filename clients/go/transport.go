@@ -146,7 +146,7 @@ func (c *Client) send(ctx context.Context, r request) (response, *Error) {
 			continue
 		}
 		switch failure.Class {
-		case ErrUnavailable:
+		case ErrUnavailable, ErrRateLimited:
 			earlier = "; an earlier attempt failed with: " + failure.Detail
 		case ErrTimeout:
 			failure.Detail += earlier
@@ -186,21 +186,43 @@ type backoff struct {
 
 // sleep waits before the next attempt. It returns false if too little time is left for one, or if
 // the context ends, whose error failure then matches. If the time is that of the context, it waits
-// for its end, so that the caller can recognize its own deadline.
+// for its end, so that the caller can recognize its own deadline. After a rate limit, it returns at
+// once instead.
 func (b *backoff) sleep(ctx context.Context, failure *Error) bool {
 	b.next = min(max(2*b.next, 10*time.Millisecond), time.Second)
 	delay := b.next/2 + rand.N(b.next/2)
+	if failure.Class == ErrRateLimited {
+		// The delay is added to the required wait, so that limited calls do not return together.
+		if !b.hasTimeFor(ctx, failure.RetryAfter+2*delay) {
+			return false
+		}
+		return sleepFor(ctx, failure.RetryAfter+delay, failure)
+	}
 	isLast := !b.deadline.IsZero() && time.Until(b.deadline) < 2*delay
 	if deadline, ok := ctx.Deadline(); isLast && ok && !deadline.After(b.deadline) {
 		delay = time.Until(deadline)
 	} else if isLast {
 		delay = 0
 	}
+	return sleepFor(ctx, delay, failure) && !isLast
+}
+
+// hasTimeFor reports whether a wait ends before both the deadline and that of the context.
+func (b *backoff) hasTimeFor(ctx context.Context, wait time.Duration) bool {
+	end := time.Now().Add(wait)
+	if deadline, ok := ctx.Deadline(); ok && end.After(deadline) {
+		return false
+	}
+	return b.deadline.IsZero() || !end.After(b.deadline)
+}
+
+// sleepFor waits, and returns false if the context ends, whose error failure then matches.
+func sleepFor(ctx context.Context, delay time.Duration, failure *Error) bool {
 	select {
 	case <-time.After(delay):
 	case <-ctx.Done():
 	}
-	return failure.within(ctx).ended == nil && !isLast
+	return failure.within(ctx).ended == nil
 }
 
 // attempt sends a request once. If it can be repeated elsewhere, it is limited to patience.
@@ -272,7 +294,8 @@ func (c *Client) blame(ctx context.Context, url string, failure *Error) {
 	if isMisconfigured && !c.gateways.isSeed(url) {
 		failure.Transient = true
 	}
-	isInnocent := failure.Class == ErrConflict || failure.Detail == poolTimeoutDetail
+	isInnocent := failure.Class == ErrConflict || failure.Class == ErrRateLimited ||
+		failure.Detail == poolTimeoutDetail
 	if failure.Transient && !isInnocent && !errors.Is(ctx.Err(), context.Canceled) {
 		c.gateways.fail(url)
 	}
@@ -288,7 +311,9 @@ func (c *Client) discover(ctx context.Context, deadline time.Time) {
 		limit := time.Now().Add(min(c.config.AttemptTimeout, time.Until(deadline)/3))
 		result, failure := c.exchange(ctx, target{url: source}, get("/v1/gateways"), limit)
 		var list gatewayList
-		if failure != nil {
+		if failure != nil && failure.Class == ErrRateLimited {
+			return
+		} else if failure != nil {
 			c.blame(ctx, source, failure)
 		} else if decode(result.body, &list, false) == nil {
 			c.gateways.learn(source, list)

@@ -34,13 +34,12 @@ async def read(transport: Transport, path: str, keys: list[Key]) -> list[Documen
 
 
 async def write(transport: Transport, path: str, writes: Writes) -> list[WriteResult]:
-    """Applies the writes. Stops early if the gateways or the cluster stay unavailable."""
+    """Applies the writes. Stops early at a lasting rate limit or unavailability."""
     outcomes: list[WriteResult | AtollError] = []
     for chunk in _chunks(transport, path, writes):
         written = await _complete(transport, list(chunk.values()))
         outcomes += map(_write_outcome, chunk, written)
-        if all(isinstance(outcome, AtollError) and outcome.transient for outcome in written):
-            unsent = errors.UnavailableError("not sent after earlier failures", transient=True)
+        if (unsent := _reason_to_stop(written)) is not None:
             outcomes += [unsent] * (len(writes) - len(outcomes))
             break
     failures = [(one.name, it) for one, it in zip(writes, outcomes) if isinstance(it, AtollError)]
@@ -54,6 +53,18 @@ async def write(transport: Transport, path: str, writes: Writes) -> list[WriteRe
     error = errors.BatchError(message, effect=UNKNOWN if is_partial else NOT_APPLIED)
     error.failures = failures
     raise error from first
+
+
+def _reason_to_stop(written: list[Outcome]) -> AtollError | None:
+    """Returns the error of the remaining writes, if they must not be sent after these outcomes."""
+    message = "not sent after earlier failures"
+    if limited := [it for it in written if isinstance(it, errors.RateLimitedError)]:
+        longest = max(limited, key=errors.required_wait)
+        document = {"retry_after_ms": longest.document.get("retry_after_ms")}
+        return errors.RateLimitedError(message, document=document, transient=True)
+    if all(isinstance(outcome, AtollError) and outcome.transient for outcome in written):
+        return errors.UnavailableError(message, transient=True)
+    return None
 
 
 def _write_call(path: str, write: Write) -> Request:
@@ -107,10 +118,12 @@ async def _complete(transport: Transport, calls: list[Request]) -> list[Outcome]
         batch = [calls[index] for index in pending]
         sent = await transport.attempt_calls(batch, backoff.deadline, transport.timeout / 3)
         outcomes.update(zip(pending, sent))
-        pending = [
-            index
+        waits = {
+            index: errors.required_wait(outcome)
             for index, outcome in zip(pending, sent)
             if isinstance(outcome, AtollError) and record_failure(calls[index], outcome)
-        ]
-        if not pending or not await backoff.sleep():
+        }
+        # A call that cannot wait fails alone. The others share a request after the longest wait.
+        pending = [index for index, wait in waits.items() if not wait or backoff.has_time_for(wait)]
+        if not pending or not await backoff.sleep(max(waits[index] for index in pending)):
             return list(outcomes.values())

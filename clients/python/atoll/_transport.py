@@ -34,6 +34,9 @@ from .errors import NOT_APPLIED, UNKNOWN, AtollError
 # The outcomes that a strong write with an operation ID repeats for every attempt.
 _FINAL_OUTCOMES = (errors.ConditionFailedError, errors.NotANumberError, errors.StaleTokenError)
 
+# The transient errors that another gateway would not avoid.
+_NOT_CAUSED_BY_GATEWAY = (errors.ConflictError, errors.RateLimitedError, PoolTimeoutError)
+
 
 @dataclass(frozen=True)
 class Settings:
@@ -80,12 +83,25 @@ class Backoff:
     def __init__(self, transport: Transport, timeout: float) -> None:
         self._transport, self.deadline, self._seconds = transport, time.monotonic() + timeout, 0.01
 
-    async def sleep(self) -> bool:
-        """Waits before the next attempt. Returns false if too little time is left for one."""
+    def has_time_for(self, required_wait: float) -> bool:
+        """Returns true if an attempt fits after this wait and the longest possible next delay."""
+        return time.monotonic() + required_wait + 2 * self._seconds <= self.deadline
+
+    def next_delay(self, required_wait: float) -> float | None:
+        """Returns the time until the next attempt, or None if too little time is left for one.
+
+        The delay is added to `required_wait`, so that rate-limited calls do not return together.
+        """
         # The global generator belongs to the application, which may have seeded it.
         delay = self._seconds * random.SystemRandom().uniform(0.5, 1.0)
         self._seconds = min(self._seconds * 2, 1.0)
-        if time.monotonic() + 2 * delay > self.deadline:
+        if time.monotonic() + required_wait + 2 * delay > self.deadline:
+            return None
+        return required_wait + delay
+
+    async def sleep(self, required_wait: float = 0.0) -> bool:
+        """Waits before the next attempt. Returns false if too little time is left for one."""
+        if (delay := self.next_delay(required_wait)) is None:
             return False
         await self._transport.runtime.sleep(delay)
         return True
@@ -167,7 +183,8 @@ class Transport:
                 elif isinstance(error, errors.AtollTimeoutError):
                     error.args = (error.args[0] + earlier,)
                     patience *= 2
-                if not (record_failure(request, error) and await backoff.sleep()):
+                wait = errors.required_wait(error)
+                if not (record_failure(request, error) and await backoff.sleep(wait)):
                     raise
 
     async def attempt(self, request: Request, deadline: float, patience: float) -> Response:
@@ -252,7 +269,7 @@ class Transport:
             is_misconfigured or error.title == "foreign host"
         ):
             error.transient = True
-        if error.transient and not isinstance(error, (errors.ConflictError, PoolTimeoutError)):
+        if error.transient and not isinstance(error, _NOT_CAUSED_BY_GATEWAY):
             self.gateways.fail(gateway)
 
     def _is_discovery_due(self) -> bool:
@@ -270,6 +287,8 @@ class Transport:
             request = Request("GET", "/v1/gateways", "atoll.gateways/", is_pooled=False)
             try:
                 response = await self._exchange(source, request, limit)
+            except errors.RateLimitedError:
+                return
             except AtollError as error:
                 self.blame(source, error)
             else:

@@ -121,6 +121,20 @@ class UnavailableError(AtollError):
     """The gateway or the cluster is overloaded, or too few nodes are reachable."""
 
 
+class RateLimitedError(UnavailableError):
+    """The API token has used up its rate limit, and the wait would pass the call's deadline."""
+
+    @property
+    def retry_after(self) -> float:
+        """The time to wait before the next request, in seconds."""
+        milliseconds = self.document.get("retry_after_ms")
+        return max(milliseconds, 0) / 1000 if isinstance(milliseconds, int) else 0.0
+
+
+class QuotaExceededError(AtollError):
+    """The bucket is above its size limit. Deletes still succeed."""
+
+
 class InvalidRequestError(AtollError):
     """The request has an invalid argument."""
 
@@ -217,6 +231,8 @@ _BY_TITLE: dict[str, type[AtollError]] = {
     "not a number": NotANumberError,
     "position lost": PositionLostError,
     "position trimmed": PositionTrimmedError,
+    "quota exceeded": QuotaExceededError,
+    "rate limited": RateLimitedError,
     "token too old": StaleTokenError,
     "unknown bucket": BucketNotFoundError,
     "unknown index": IndexNotFoundError,
@@ -235,6 +251,11 @@ _BY_STATUS: dict[int, type[AtollError]] = {
     422: InvalidRequestError,
     **dict.fromkeys((408, 429, 502, 503, 504), UnavailableError),
 }
+
+
+def required_wait(outcome: object) -> float:
+    """Returns the seconds that must pass before a request with this outcome is repeated."""
+    return outcome.retry_after if isinstance(outcome, RateLimitedError) else 0.0
 
 
 def is_problem(document: Any) -> bool:

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from ._encoding import Document, bucket_path, with_query
 from ._messages import Request
 from ._transport import Transport
-from .errors import AtollError
+from .errors import AtollError, required_wait
 from .values import Reading, Receipt, listed_origin, receipt_of
 
 # The time for which a follower's request waits for a change, and its pause after a failure.
@@ -62,7 +62,7 @@ async def read_pages(
             if not (follow and error.transient) or page is None:
                 raise
             _logger.info("resuming a change feed after: %s", error)
-            await transport.runtime.sleep(_RETRY_SECONDS)
+            await transport.runtime.sleep(required_wait(error) + _RETRY_SECONDS)
             continue
         changes = [_change(bucket, one) for one in document["changes"]]
         page = ChangesPage(changes, document["cursor"], document["caught_up"], receipt_of(document))

@@ -17,7 +17,7 @@ from ._encoding import Data, Document, Duration, key_url, milliseconds_text, sec
 from ._messages import Request
 from ._runtime import run
 from ._transport import Backoff, Transport
-from .errors import AtollError, LockHeldError, LockLostError
+from .errors import AtollError, LockHeldError, LockLostError, required_wait
 from .values import receipt_of
 
 # The longest wait of one request, in seconds. A gateway that hangs is noticed only after it.
@@ -163,7 +163,7 @@ class AsyncLock:
                     raise
             except AtollError as error:
                 acquisition.is_pending = was_pending or error.maybe_applied
-                if not (error.transient and await backoff.sleep()):
+                if not (error.transient and await backoff.sleep(required_wait(error))):
                     raise
                 _logger.info("cannot acquire the lock %r yet: %s", self.name, error)
 
@@ -313,7 +313,7 @@ class AsyncLease:
                 break
             except AtollError as error:
                 _logger.info("cannot renew the lock %r: %s", self._lock.name, error)
-                delay = min(self._remaining(), self._interval / 10)
+                delay = min(self._remaining(), required_wait(error) + self._interval / 10)
         self._ended.set()
         if self._loss is not None:
             _logger.warning("lost the lock %r: %s", self._lock.name, self._loss)

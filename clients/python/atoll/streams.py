@@ -19,6 +19,9 @@ _Event = TypeVar("_Event")
 # The gateway sends a comment every 15 seconds, so a connection that is silent for longer is dead.
 _SILENCE_SECONDS_MAX = 20.0
 
+# How often a stream that waits to reconnect checks whether it has been closed.
+_CLOSE_POLL_SECONDS = 1.0
+
 _EVENT_STREAM = "text/event-stream"
 
 _logger = logging.getLogger("atoll")
@@ -101,13 +104,20 @@ class AsyncEventStream(AsyncIterator[_Event]):
             self.position = None
         if time.monotonic() < backoff.deadline:
             self._transport.blame(self._gateway, error)
-        is_late = not self._has_connected and time.monotonic() > started + self._transport.timeout
+        wait = errors.required_wait(error)
+        connect_deadline = started + self._transport.timeout
+        is_late = not self._has_connected and time.monotonic() + wait > connect_deadline
         if is_late or not error.transient:
             raise error
-        if not await backoff.sleep():
+        if (delay := backoff.next_delay(wait)) is None:
+            if isinstance(error, errors.RateLimitedError):
+                raise error
             message = f"no event arrived within {self._timeout} s"
             raise errors.AtollTimeoutError(message, transient=True) from error
         _logger.info("resuming an event stream after: %s", error)
+        while delay > 0 and not self._is_closed:
+            await self._transport.runtime.sleep(min(delay, _CLOSE_POLL_SECONDS))
+            delay -= _CLOSE_POLL_SECONDS
 
     async def _disconnect(self) -> None:
         connection, self._connection = self._connection, None

@@ -5,7 +5,15 @@ import { randomUUID } from "node:crypto";
 import { BATCH_BYTES_MAX, CALLS_MAX } from "./calls.js";
 import { type Write, onlyIncrements } from "./changes.js";
 import { type KeyName, fromBase64, keyPath } from "./encoding.js";
-import { AtollError, BatchError, InvalidRequestError, UnavailableError, own } from "./errors.js";
+import {
+  AtollError,
+  BatchError,
+  InvalidRequestError,
+  RateLimitedError,
+  UnavailableError,
+  own,
+  requiredWait,
+} from "./errors.js";
 import type { Request, Transport } from "./transport.js";
 import { Reading, type WriteResult, skipped, writeResult } from "./values.js";
 import { originOf } from "./versions.js";
@@ -64,7 +72,7 @@ export async function read(
   return readings;
 }
 
-/** Applies the changes. Stops early if the gateways or the cluster stay unavailable. */
+/** Applies the changes. Stops early at a lasting rate limit or unavailability. */
 export async function write(
   transport: Transport,
   request: Request,
@@ -73,16 +81,16 @@ export async function write(
   const writeOne = ({ call, origin }: BatchWrite) =>
     completeWrite(sendCall(transport, call), origin).catch(own);
   const outcomes: Outcome[] = [];
+  let unsent: AtollError | undefined;
   for (const chunk of chunks(changes.map((change) => toCall(request, change)))) {
     const written = await Promise.all(chunk.map(writeOne));
     outcomes.push(...written);
-    if (written.every((outcome) => outcome instanceof AtollError && outcome.transient)) break;
+    unsent = reasonToStop(written);
+    if (unsent !== undefined) break;
   }
   const failures = new Map<number, AtollError>();
   for (const index of changes.keys()) {
-    const outcome =
-      outcomes[index] ??
-      new UnavailableError("not sent after earlier failures", { transient: true });
+    const outcome = outcomes[index] ?? unsent;
     if (outcome instanceof AtollError) failures.set(index, outcome);
   }
   const [first, ...others] = failures.values();
@@ -98,6 +106,19 @@ export async function write(
   });
   error.failures = failures;
   throw error;
+}
+
+/** Returns the error of the remaining writes, if they must not be sent after these outcomes. */
+function reasonToStop(written: Outcome[]): AtollError | undefined {
+  const message = "not sent after earlier failures";
+  if (written.some((outcome) => outcome instanceof RateLimitedError)) {
+    const document = { retry_after_ms: Math.max(...written.map(requiredWait)) };
+    return new RateLimitedError(message, { document, transient: true });
+  }
+  if (written.every((outcome) => outcome instanceof AtollError && outcome.transient)) {
+    return new UnavailableError(message, { transient: true });
+  }
+  return undefined;
 }
 
 function toCall({ path: batchPath, signal }: Request, { origin, change }: Write): BatchWrite {

@@ -83,6 +83,8 @@ export class ProxyError extends AtollError {}
 export class ResponseTooLargeError extends AtollError {}
 /** The gateway or the cluster is overloaded, or too few nodes are reachable. */
 export class UnavailableError extends AtollError {}
+/** The bucket is above its size limit. Deletes still succeed. */
+export class QuotaExceededError extends AtollError {}
 /** The request has an invalid argument. */
 export class InvalidRequestError extends AtollError {}
 /** The value or the request exceeds a size limit. */
@@ -118,6 +120,15 @@ export class PositionLostError extends AtollError {}
 /** Log entries after the offset were trimmed before they were read. */
 export class PositionTrimmedError extends AtollError {}
 
+/** The API token has used up its rate limit, and the wait would pass the call's deadline. */
+export class RateLimitedError extends UnavailableError {
+  /** The time to wait before the next request, in milliseconds. */
+  get retryAfter(): number {
+    const ms = this.document.retry_after_ms;
+    return Number.isInteger(ms) ? Math.max(ms, 0) : 0;
+  }
+}
+
 /** The lock did not become free within the waiting time. */
 export class LockHeldError extends ConflictError {
   /** The name of the client that holds the lock or is next in its queue. */
@@ -141,6 +152,8 @@ const BY_TITLE: Record<string, typeof AtollError> = {
   "not a number": NotANumberError,
   "position lost": PositionLostError,
   "position trimmed": PositionTrimmedError,
+  "quota exceeded": QuotaExceededError,
+  "rate limited": RateLimitedError,
   "token too old": StaleTokenError,
   "unknown bucket": BucketNotFoundError,
   "unknown index": IndexNotFoundError,
@@ -173,6 +186,14 @@ export function fromProblem(document: Document): AtollError | undefined {
   if (!String(type).startsWith("urn:atoll:") || typeof status !== "number") return undefined;
   const errorType = BY_TITLE[title] ?? BY_STATUS[status] ?? AtollError;
   return new errorType(`${title}: ${detail}`, { effect, transient, status, document });
+}
+
+/**
+ * Returns the milliseconds that must pass before a request with this outcome is repeated.
+ * @internal
+ */
+export function requiredWait(outcome: unknown): number {
+  return outcome instanceof RateLimitedError ? outcome.retryAfter : 0;
 }
 
 /**

@@ -14,7 +14,7 @@ import {
   milliseconds,
   string,
 } from "./encoding.js";
-import { LockHeldError, LockLostError, own } from "./errors.js";
+import { LockHeldError, LockLostError, own, requiredWait } from "./errors.js";
 import { Backoff, type Request, type Transport } from "./transport.js";
 import type { Receipt } from "./values.js";
 
@@ -201,7 +201,9 @@ export class Lease {
         delay = this.remaining() - this.interval;
       } catch (error) {
         if (error instanceof LockLostError) this.controller.abort(error);
-        delay = Math.min(this.remaining(), this.interval / 10);
+        // A timer can fire a millisecond early, which would allow one more attempt.
+        const untilLost = Math.ceil(this.remaining()) + 1;
+        delay = Math.min(untilLost, requiredWait(error) + this.interval / 10);
       }
     }
   }

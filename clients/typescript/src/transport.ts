@@ -27,6 +27,9 @@ const FINAL_OUTCOMES = [
 /** The gateway and common proxies close a connection that has been idle for about a minute. */
 const IDLE_MS = 30_000;
 
+/** A timer with a longer delay fires at once. */
+const TIMER_MS_MAX = 2 ** 31 - 1;
+
 /** A request, and what the transport must know in order to repeat it. */
 export interface Request {
   method: string;
@@ -80,8 +83,10 @@ export class Backoff {
   async retry(error: AtollError, signal?: AbortSignal): Promise<void> {
     const delay = this.ms * (0.5 + Math.random() / 2);
     this.ms = Math.min(this.ms * 2, 1000);
-    if (!error.transient || performance.now() + 2 * delay > this.deadline) throw error;
-    await sleep(delay, undefined, { signal }).catch(() => {
+    // The delay is added to the required wait, so that rate-limited calls do not return together.
+    const wait = errors.requiredWait(error);
+    if (!error.transient || performance.now() + wait + 2 * delay > this.deadline) throw error;
+    await sleep(Math.min(wait + delay, TIMER_MS_MAX), undefined, { signal }).catch(() => {
       throw aborted(signal, error.effect);
     });
   }
@@ -206,7 +211,9 @@ export class Transport {
       error instanceof errors.ProxyError ||
       error.title === "foreign host";
     if (isMisconfigured && !this.gateways.seeds.includes(gateway)) error.transient = true;
-    if (error.transient && !(error instanceof errors.ConflictError)) this.gateways.fail(gateway);
+    const isInnocent =
+      error instanceof errors.ConflictError || error instanceof errors.RateLimitedError;
+    if (error.transient && !isInnocent) this.gateways.fail(gateway);
   }
 
   isDiscoveryDue(): boolean {
@@ -225,6 +232,7 @@ export class Transport {
         const { document } = await this.exchange(source, request, limit);
         if (Array.isArray(document.gateways)) return gateways.learn(source, document);
       } catch (error) {
+        if (error instanceof errors.RateLimitedError) return;
         if (signal?.aborted) gateways.refreshAt = 0;
         this.blame(source, own(error));
       }

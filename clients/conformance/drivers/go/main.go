@@ -455,6 +455,7 @@ var classes = map[error]string{
 	atoll.ErrLockHeld: "LockHeld", atoll.ErrLockLost: "LockLost",
 	atoll.ErrPositionLost: "PositionLost", atoll.ErrPositionTrimmed: "PositionTrimmed",
 	atoll.ErrIndexNotFound: "IndexNotFound", atoll.ErrUpgradeRequired: "UpgradeRequired",
+	atoll.ErrRateLimited: "RateLimited", atoll.ErrQuotaExceeded: "QuotaExceeded",
 }
 
 func describeError(err error) object {
