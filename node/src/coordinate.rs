@@ -51,6 +51,7 @@ mod paging;
 pub(crate) mod proof;
 pub(crate) mod range;
 mod read_before_write;
+mod read_memory;
 mod replicate;
 mod response_tracker;
 mod scan_quorum;
@@ -82,7 +83,8 @@ pub(crate) struct Coordinator {
     pub(crate) goals: goals::GoalMonitor,
     session_quotas: session_quota::SessionQuotas,
     write_batches: replicate::OpenBatches,
-    large_reads: get::LargeReads,
+    large_reads: read_memory::LargeReads,
+    value_reads: read_memory::LargeReads,
     sufficient_sets: find::candidates::SufficientSets,
     read_repair_permits: Arc<Semaphore>,
     repaired: AtomicU64,
@@ -113,7 +115,8 @@ impl Coordinator {
             peer_latencies: PeerLatencies::default(),
             session_quotas: session_quota::SessionQuotas::default(),
             write_batches: Default::default(),
-            large_reads: get::LargeReads::default(),
+            large_reads: Default::default(),
+            value_reads: Default::default(),
             sufficient_sets: Default::default(),
             read_repair_permits: Arc::new(Semaphore::new(READ_REPAIRS_MAX)),
             repaired: AtomicU64::new(0),

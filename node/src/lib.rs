@@ -73,7 +73,7 @@ pub use membership::{
 };
 pub use node::{LocalNode, Node, NodeMonitor, NodeParts, NodeState, metric_descriptions};
 pub use replica::lifecycle::DiskHistory;
-pub use request::{load_shedding::IN_FLIGHT_LIMIT_MIN, trace::TRACES_MAX};
+pub use request::{admission::WINDOW_MIN, trace::TRACES_MAX};
 pub use testing::{faults::ActiveFaults, faulty_store::StoreFaults};
 pub use threads::is_in_direct_call;
 

@@ -51,9 +51,8 @@ use crate::{
         strong::min_revision,
     },
     request::{
-        bucket_activity::BucketActivity, fair_share::FairShares, hedge::HedgePolicy,
-        load_shedding::LoadShedder, outcomes::RequestOutcomes, slow_log::SlowLog,
-        stats::RequestStats,
+        admission::AdmissionControl, bucket_activity::BucketActivity, hedge::HedgePolicy,
+        outcomes::RequestOutcomes, slow_log::SlowLog, stats::RequestStats,
     },
     staleness::{VoteCollector, poller},
     storage::{StoreError, commit::CommitQueue, disk_space, meta, rows},
@@ -72,6 +71,7 @@ mod history;
 mod measurement;
 mod metrics;
 mod monitor;
+mod quotas;
 mod requests;
 mod restart;
 mod shape;
@@ -145,8 +145,7 @@ pub struct Node {
     slow_log: SlowLog,
     surveys: Arc<survey::Surveys>,
     resource_readings: activity::ResourceReadings,
-    load_shedder: Arc<LoadShedder>,
-    fair_shares: crate::threads::PerThread<Arc<FairShares>>,
+    admission: Arc<AdmissionControl>,
     /// True if scopes take locks, so that an embedded gateway may run requests on its threads.
     uses_locks: bool,
     /// Serializes the adoption of views.
@@ -195,7 +194,7 @@ impl Node {
 
         let request_stats = Arc::new(RequestStats::default());
         let hedge = Arc::new(HedgePolicy::default());
-        let load_shedder = Arc::new(LoadShedder::new(&*clock));
+        let admission = Arc::new(AdmissionControl::new(&*clock));
 
         // Each subsystem is built from the ones before it.
         let cluster = Arc::new(Cluster::open(
@@ -215,7 +214,7 @@ impl Node {
             cluster.clone(),
             lifecycle,
             disk,
-            Pacer::new(load_shedder.clone()),
+            Pacer::new(admission.clone()),
             parts.hint_limits,
             parts.unverified_start,
             parts.recovery_delay,
@@ -272,8 +271,7 @@ impl Node {
             request_outcomes: Default::default(),
             slow_log: Default::default(),
             surveys: Arc::default(),
-            load_shedder,
-            fair_shares: Default::default(),
+            admission,
             uses_locks: crate::threads::uses_locks(),
             history: Default::default(),
             gateways: Default::default(),

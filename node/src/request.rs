@@ -1,4 +1,4 @@
-//! Per-request state and accounting: deadlines, tracing, statistics, hedging and load shedding.
+//! Per-request state and accounting: deadlines, tracing, statistics, hedging and admission.
 //!
 //! Nothing here reads or writes data, so every other layer may use it.
 
@@ -12,11 +12,11 @@ use atoll_wire::{
 };
 use tokio::time::Instant;
 
+pub(crate) mod admission;
 pub(crate) mod bucket_activity;
-pub(crate) mod fair_share;
+pub(crate) mod cost;
 pub(crate) mod hedge;
 pub(crate) mod in_flight;
-pub(crate) mod load_shedding;
 pub(crate) mod outcomes;
 pub(crate) mod peer_latency;
 pub(crate) mod slow_log;

@@ -211,6 +211,7 @@ async fn call(link: &Link, request: &Request) -> Result<Reply, String> {
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     Ok(link.call(Channel::Control, &envelope, request).await.map_err(|error| error.to_string())?.1)
 }

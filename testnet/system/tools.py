@@ -120,6 +120,7 @@ TOOLS: dict[str, Debian | Conda | PythonProgram | Toolchain] = {
     "seaweedfs": Conda("seaweedfs", "seaweedfs", "weed"),
     "systemd": Debian("systemd systemd-container"),
     "unicode-data": Debian("unicode-data", evidence="/usr/share/unicode/UnicodeData.txt"),
+    "wrk": Debian("wrk", evidence="wrk"),
 }
 
 

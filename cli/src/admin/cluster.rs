@@ -46,6 +46,7 @@ mod credentials;
 mod current_seeds;
 mod init_shared;
 mod ok_to_stop;
+mod quota;
 mod readdress;
 mod recover;
 pub mod removals;
@@ -132,6 +133,8 @@ Users who are not operators see only their own grants.")]
         #[arg(long, conflicts_with = "principal")]
         confirm: bool,
     },
+    /// Set or list the weights and rate limits of users and tokens, and the size limits of buckets
+    Quota(quota::QuotaArgs),
     /// Revoke certificates and close their connections
     Revoke(access::RevokeArgs),
     /// Move a share of the data to a registered node
@@ -393,6 +396,7 @@ pub async fn run(command: ClusterSubcommand, cx: &Context) -> CliResult<Report> 
         C::Ungrant(args) => access::ungrant(args, cx).boxed_local(),
         C::Grants { confirm: true, .. } => access::confirm(cx).boxed_local(),
         C::Grants { principal, .. } => access::show(principal, cx).boxed_local(),
+        C::Quota(args) => quota::run(args, cx).boxed_local(),
         C::Revoke(args) => access::revoke(args, cx).boxed_local(),
         C::Join { node, options } => options
             .apply(TopologyChange::Join { node }, cx)

@@ -338,7 +338,7 @@ fn hint_for_failure(failure: &Failure, request_class: RequestClass) -> String {
         E::Malformed => CHECK_VERSIONS,
         E::OtherCluster => "check --cluster; `atoll testnet status --all` lists the local testnets",
         E::Removed => "use another node; `atoll status` lists the members",
-        E::Overloaded => &retry_later,
+        E::Overloaded | E::RateLimited => &retry_later,
         E::StaleView => "retry; `atoll ring moves` shows the topology change in progress",
         E::StaleDefinition => RETRY_SHORTLY,
         E::HintsFull => &more_hints,

@@ -72,6 +72,7 @@ impl Attacker {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let call = link.call(Channel::Request, &envelope, request);
         let response = tokio::time::timeout(Duration::from_secs(5), call).await;

@@ -34,7 +34,7 @@ use crate::quota::{
 };
 
 /// The length of the kernel's queue of connections that have not been accepted yet.
-pub(crate) const BACKLOG: i32 = 4096;
+pub(crate) const BACKLOG: i32 = 8192;
 
 /// TCP keepalive probes start after half of this time. A connection is closed when probes or data
 /// have not been acknowledged for this long.

@@ -50,7 +50,7 @@ pub struct TokenGrant {
     pub(crate) user: String,
     /// The greatest right that the token can have on a bucket.
     pub(crate) allow: Right,
-    hash: TokenHash,
+    pub(crate) hash: TokenHash,
     buckets: Vec<BucketPattern>,
     creator_rights: Vec<(Right, BucketPattern)>,
     until_ms: Option<u64>,

@@ -43,6 +43,7 @@ pub struct ClusterActivity {
     /// True if a node is surveying its records.
     pub surveying: bool,
     buckets: Vec<BucketRow>,
+    tenants: Vec<TenantRow>,
     hot_keys: Vec<HotKeyRow>,
     largest_keys: Vec<StoredKeyRow>,
     most_siblings: Vec<StoredKeyRow>,
@@ -64,6 +65,14 @@ struct BucketRow {
     /// The sums over the replicas on all nodes.
     #[serde(flatten)]
     stored: StoredSize,
+}
+
+#[derive(Debug, Default, Serialize)]
+struct TenantRow {
+    tenant: String,
+    requests_per_s: f64,
+    cost_per_s: f64,
+    refused: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -227,6 +236,7 @@ impl ClusterActivity {
             survey_age_s: surveys().map(|survey| survey.age_ms / 1000).max().unwrap_or(0),
             surveying: surveys().any(|survey| survey.is_running),
             buckets: bucket_rows(reports, names),
+            tenants: tenant_rows(reports),
             hot_keys: hot_keys(reports, names),
             largest_keys,
             most_siblings,
@@ -267,6 +277,10 @@ impl ClusterActivity {
         let buckets = self.buckets.iter().take(buckets_max).map(|row| {
             let requests = [row.bucket.clone(), rate(row.requests_per_s), count(row.errors)];
             [&requests[..], &[row.p50_us, row.p99_us].map(duration), &stored(&row.stored)].concat()
+        });
+        let tenants = self.tenants.iter().take(buckets_max).map(|row| {
+            let [requests, cost] = [row.requests_per_s, row.cost_per_s].map(rate);
+            vec![row.tenant.clone(), requests, cost, count(row.refused)]
         });
         let hot_keys = self.hot_keys.iter().map(|row| {
             let [reads, writes] = [row.reads_per_s, row.writes_per_s].map(rate);
@@ -335,6 +349,7 @@ impl ClusterActivity {
                 ],
                 nodes,
             ),
+            table("Tenants", &["TENANT", "REQUESTS/S", "COST/S", "REFUSED"], tenants),
             table("Hottest keys", &["BUCKET", "KEY", "READS/S", "WRITES/S"], hot_keys),
             keys("Largest keys", &self.largest_keys),
             keys("Keys with the most siblings", &self.most_siblings),
@@ -407,6 +422,22 @@ fn bucket_rows(reports: &BTreeMap<NodeId, ActivityReport>, names: &BucketNames) 
     let mut rows = sums.into_iter().filter_map(complete).collect_vec();
     rows.sort_by_key(|row| Reverse((row.requests, row.stored.bytes)));
     rows
+}
+
+/// Returns the tenants that have sent requests, the most costly first.
+fn tenant_rows(reports: &BTreeMap<NodeId, ActivityReport>) -> Vec<TenantRow> {
+    let mut rows: BTreeMap<_, TenantRow> = BTreeMap::new();
+    for report in reports.values() {
+        let seconds = report.resources_span_ms.max(1) as f64 / 1000.0;
+        for (tenant, usage) in &report.tenants {
+            let row = rows.entry(tenant).or_default();
+            row.tenant = tenant.to_string();
+            row.requests_per_s += usage.requests as f64 / seconds;
+            row.cost_per_s += usage.cost as f64 / seconds;
+            row.refused += usage.refused;
+        }
+    }
+    rows.into_values().sorted_by(|a, b| b.cost_per_s.total_cmp(&a.cost_per_s)).collect()
 }
 
 fn hot_keys(reports: &BTreeMap<NodeId, ActivityReport>, names: &BucketNames) -> Vec<HotKeyRow> {

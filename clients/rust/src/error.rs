@@ -178,6 +178,12 @@ impl RequestError {
         self.failure().map(|failure| failure.code)
     }
 
+    /// Returns the time to wait if the request was refused because of a rate limit.
+    pub fn rate_limit_wait(&self) -> Option<std::time::Duration> {
+        let failure = self.failure().filter(|failure| failure.code == ErrorCode::RateLimited)?;
+        Some(std::time::Duration::from_millis(failure.retry_after_ms.into()))
+    }
+
     /// Describes a failed request to a single node without naming the node.
     pub fn reason(&self) -> String {
         match self {

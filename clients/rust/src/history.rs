@@ -40,9 +40,9 @@ impl Client {
         let query = Request::Activity(ActivityQuery { slow_threshold_ms, buckets });
         match self.send_query(Some(node), &query, timeout).await? {
             (node, Reply::Activity(reply)) => postcard::take_from_bytes(&reply.report)
-                .map(|(report, rest)| ActivityReport {
-                    shapes: postcard::from_bytes(rest).unwrap_or_default(),
-                    ..report
+                .map(|(report, rest)| {
+                    let (shapes, tenants) = postcard::from_bytes(rest).unwrap_or_default();
+                    ActivityReport { shapes, tenants, ..report }
                 })
                 .map_err(|_| invalid_reply(node, "malformed report of activity")),
             (node, _) => Err(invalid_reply(node, "expected a report of activity")),

@@ -226,7 +226,7 @@ impl<'a> OperationShard<'a> {
                 &[]
             }
         };
-        let Options { bucket, via, bypass_throttle, quorum, traceparent, .. } =
+        let Options { bucket, via, bypass_throttle, quorum, traceparent, api_token, .. } =
             change.options.clone();
         let quorum = QuorumRequest { datacenter: quorum.datacenter, ..QuorumRequest::default() };
         OperationShard {
@@ -237,6 +237,7 @@ impl<'a> OperationShard<'a> {
                 bypass_throttle,
                 quorum,
                 traceparent,
+                api_token,
                 ..Options::default()
             },
             deadline: change.deadline,

@@ -80,6 +80,10 @@ pub struct Options {
     /// The W3C trace context of the caller, which a node writes to its slow-request log if the
     /// request is slow. Default: none.
     pub traceparent: Option<atoll_wire::activity::TraceParent>,
+    /// The API token on whose behalf a gateway makes the request. The nodes count the request
+    /// toward that token's share and rate limit, and the client does not throttle it. Default: the
+    /// request counts toward the user.
+    pub api_token: Option<atoll_wire::TokenHash>,
     /// If true, the request is sent even while the nodes reject most of this client's requests as
     /// overloaded. Default: false, so it may fail with
     /// [`RequestError::Throttled`](RequestError::Throttled).

@@ -109,7 +109,8 @@ impl Client {
         Box::pin(self.send_until_settled(bucket, key, request, options))
     }
 
-    /// Sends a request again while nodes release it, are restarting or have a newer definition.
+    /// Sends a request again while nodes release it, are restarting or have a newer definition, or
+    /// while its tenant must wait for a rate limit.
     async fn send_until_settled(
         &self,
         bucket: &ResolvedBucket,
@@ -120,6 +121,7 @@ impl Client {
         let (channel, _) = channel_and_retry_policy(request);
         if channel == Channel::Request
             && !options.bypass_throttle
+            && options.api_token.is_none()
             && !self.throttle.may_send(&mut &self.random)
         {
             return Err(RequestError::Throttled);
@@ -150,6 +152,13 @@ impl Client {
                     Ok(Some(newer)) => bucket = Cow::Owned(newer),
                     Ok(None) | Err(_) => break error,
                 }
+            } else if let Some(wait) = error.rate_limit_wait() {
+                if wait + ATTEMPT_TIME_MIN > remaining {
+                    break error;
+                }
+                // The pause spreads out the callers that were told the same time.
+                tokio::time::sleep(wait + pause.mul_f64(self.random.value())).await;
+                pause = RESTART_PAUSE_MAX.min(pause * 2);
             } else if options.via.is_some() || remaining < ATTEMPT_TIME_MIN {
                 break error;
             } else if let Some(failure) = error.as_release() {
@@ -291,6 +300,7 @@ impl Client {
                 traceparent: options.traceparent,
                 definition: Some(bucket.version()),
                 sent_ms: 0,
+                api_token: options.api_token,
             };
             let link = match self.link_for(node, options) {
                 Ok(link) => link,
@@ -368,7 +378,7 @@ impl Client {
                         Box::pin(self.catch_up(&link, epoch)).await;
                     }
                     let accepted = !is_overloaded(&reply);
-                    if channel == Channel::Request {
+                    if channel == Channel::Request && options.api_token.is_none() {
                         self.throttle.record_reply(accepted);
                     }
                     let failure = match reply {
@@ -413,7 +423,10 @@ impl Client {
                     let may_lack_bucket = failure.code == ErrorCode::UnknownBucket
                         || (failure.code == ErrorCode::NotPermitted
                             && self.routes.is_isolated(node));
-                    if may_lack_bucket && failure.effect == WriteEffect::NotApplied {
+                    // Each node has its own part of a rate limit.
+                    let may_pass_elsewhere =
+                        may_lack_bucket || failure.code == ErrorCode::RateLimited;
+                    if may_pass_elsewhere && failure.effect == WriteEffect::NotApplied {
                         refused.get_or_insert(RequestError::Failed(failure));
                         continue;
                     }

@@ -2,6 +2,7 @@
 
 mod catalog;
 mod http;
+mod quotas;
 mod redis;
 mod resend;
 mod transactions;

@@ -333,6 +333,7 @@ async fn send_as_ann(shop: &Shop, via: NodeId, attempt: &Attempt, request: Reque
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     let caller = Caller { holder, node: None, address: None, protocol: atoll_wire::PROTOCOL };
     match shop.cluster.node(via).clone().handle(caller, envelope, request) {

@@ -327,6 +327,7 @@ async fn exchange(link: &Arc<Link>, value: &Bytes, concurrency: u32) {
                 traceparent: None,
                 definition: None,
                 sent_ms: 0,
+                api_token: None,
             };
             link.call(Channel::Request, &envelope, &request).await.expect("the loopback works");
         });

@@ -117,6 +117,7 @@ fn request(value: &Bytes) -> (Envelope, Request) {
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     let key = Bytes::from_static(b"user:0000000001");
     (envelope, Request::Write(WriteRequest::put(key, QuorumRequest::default(), value.clone())))

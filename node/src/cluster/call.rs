@@ -443,5 +443,6 @@ pub(super) fn node_envelope(epoch: Epoch, bucket: BucketId, remaining: Duration)
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     }
 }

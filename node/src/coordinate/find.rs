@@ -25,7 +25,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{Coordinator, get::try_get, paging::read_rows};
+use super::{Coordinator, get::try_get, paging::read_rows, read_memory::reserve_value};
 use crate::{
     catalog::{gossip, index_upgrade},
     index::secondary_index,
@@ -214,6 +214,7 @@ impl Query<'_> {
             ..GetRequest::default()
         };
         let scope = coordinator.cluster.scope_of(ctx.bucket, &key);
+        let _memory = scope.wrap(reserve_value(coordinator, &key, ctx)).await?;
         let response = scope.wrap(Box::pin(try_get(coordinator, get, ctx))).await?;
         self.repaired.lock().extend(&response.receipt.repaired);
         let record = ReadValue::decode(&response.reading).map_err(|_| malformed())?;

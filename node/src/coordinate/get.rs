@@ -43,19 +43,17 @@ use atoll_ring::{NodeId, Quorum, QuorumOutcome as TallyOutcome, QuorumTally, Rep
 use atoll_transport::memory_limit::MemoryShare;
 use atoll_wire::{
     ErrorCode, Failure, GetRequest, ReadRepairMode, ReadResponse, RecoveryStatus, ReplicaOutcome,
-    ReplicaReport, Reply, TraceEvent, WriteEffect, histogram,
-    limits::{NO_STALENESS_BOUND, VALUE_BYTES_MAX},
+    ReplicaReport, Reply, TraceEvent, WriteEffect, histogram, limits::NO_STALENESS_BOUND,
 };
 use bytes::Bytes;
 use futures_util::stream::StreamExt as _;
 use query::sent_at;
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore},
-    time::Instant,
-};
+use tokio::time::Instant;
 
 use super::{
-    Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, downgrade_time, fallbacks::Fallbacks,
+    Coordinator, FAILURE_GRACE_PERIOD, PLANS_MAX, downgrade_time,
+    fallbacks::Fallbacks,
+    read_memory::{self, LARGE_BYTES, LargeReadPermit},
     replanning_exhausted,
 };
 use crate::{
@@ -90,6 +88,14 @@ pub(crate) async fn get(
     let (started_at, key) = (coordinator.clock.now(), get.key.clone());
     // Such a read inspects a replica, as the web console does, and is not application traffic.
     let is_inspection = ctx.traced != TraceHandle::Off && get.repair == ReadRepairMode::None;
+    // With ample memory, admission is enough, and a read need not wait for the local disk first.
+    let _memory = match MemoryShare::LARGE_READS.is_reduced() {
+        true => match Box::pin(read_memory::reserve_value(&coordinator, &key, ctx)).await {
+            Ok(permit) => permit,
+            Err(failure) => return failed(failure),
+        },
+        false => None,
+    };
     match try_get(&coordinator, get, ctx).await {
         result if is_inspection => result.map_or_else(failed, Reply::Found),
         Ok(response) => {
@@ -674,61 +680,6 @@ fn hedge_delay(coordinator: &Coordinator, owner: NodeId) -> Option<Duration> {
     let round_trip = coordinator.cluster.failure_detector.round_trip(owner);
     Some(coordinator.hedge.p95()?.max(round_trip * 5 / 4))
 }
-
-// Limits the memory used by concurrent reads of large states.
-//
-// A read of a 60 MB state holds several copies: one per owner response, the joined state and the
-// reply. A read that encounters a large state therefore drops it, waits for a permit and restarts,
-// without delaying other reads. Replicas report the size of a large state instead of sending it
-// ([`atoll_wire::FetchRequest::bytes_max`]).
-
-/// States up to this size need no permit. It fits a maximum-size value plus metadata.
-const LARGE_BYTES: usize = 2 * VALUE_BYTES_MAX;
-
-/// Copies of a state that a read holds: two owner responses, the joined state and the reply.
-const COPIES: usize = 4;
-
-/// Bytes per semaphore permit.
-const UNIT: usize = 1 << 10;
-
-/// A memory reservation for one large read and its read repair.
-type LargeReadPermit = Arc<OwnedSemaphorePermit>;
-
-/// A node's memory budget for large reads.
-pub(crate) struct LargeReads(Arc<Semaphore>);
-
-impl Default for LargeReads {
-    fn default() -> Self {
-        LargeReads(Arc::new(Semaphore::new(MemoryShare::LARGE_READS.bytes() / UNIT)))
-    }
-}
-
-impl LargeReads {
-    /// Waits, in FIFO order, for a permit to read a state of `bytes` bytes.
-    async fn acquire_permit(
-        &self,
-        bytes: usize,
-        deadline: Instant,
-    ) -> Result<LargeReadPermit, Failure> {
-        let units = (bytes * COPIES).min(MemoryShare::LARGE_READS.bytes()) / UNIT;
-        let units = u32::try_from(units).expect("the permit count is bounded");
-        let permit = self.0.clone().acquire_many_owned(units);
-        match tokio::time::timeout_at(deadline, permit).await {
-            Ok(permit) => Ok(Arc::new(permit.expect("the semaphore is never closed"))),
-            Err(_) => {
-                let detail = format!(
-                    "cannot read the key ({} MiB): too many large keys are being read \
-                     concurrently; read fewer at a time or increase --timeout",
-                    bytes >> 20
-                );
-                let retry_after_ms = RETRY_AFTER.as_millis() as u32;
-                Err(Failure { retry_after_ms, ..Failure::refused(ErrorCode::Overloaded, detail) })
-            }
-        }
-    }
-}
-
-const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 impl QuorumRead {
     /// Returns the maximum size of a state to fetch, or 0 for no limit.

@@ -3,7 +3,10 @@
 //! There is no atomicity across keys. Batching only saves network overhead: the client sends one
 //! frame, and the frames to the other owners are sent together.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
 use atoll_transport::Caller;
 use atoll_wire::{
@@ -11,6 +14,7 @@ use atoll_wire::{
     WriteRequest,
     limits::{MANY_MAX, MANY_TAIL_BYTES_MAX},
 };
+use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::{Coordinator, get::get, write::write};
@@ -37,6 +41,7 @@ pub(crate) async fn many(
     let check_right =
         |right| permissions::check_right(&coordinator.permissions, &caller, right, ctx.bucket);
     let (may_read, may_write) = (check_right(Right::Read), check_right(Right::Write));
+    let remaining_bytes = &AtomicUsize::new(MANY_TAIL_BYTES_MAX - MANY_MAX * REPLY_BYTES_MAX);
     let replies =
         join_all(requests.into_iter().map(|ManyItem { operation, request }| {
             let permission =
@@ -57,38 +62,33 @@ pub(crate) async fn many(
                     }
                     (None, KeyRequest::Get(read)) => get(coordinator, read, ctx).await,
                 };
+                let reply = limit_to_frame(reply, remaining_bytes);
                 match tracing {
                     Some(tracing) => tracing.end(reply),
                     None => reply,
                 }
             }))
         }));
-    Reply::Many(ManyReply::from_replies(&limit_to_frame(replies.await)))
+    Reply::Many(ManyReply::from_replies(&replies.await))
 }
 
-/// Replaces the replies that do not fit in the frame with errors. Those keys can be read
-/// individually. A released write that does not fit is left out, so that write fails.
-fn limit_to_frame(replies: Vec<Reply>) -> Vec<Reply> {
-    let mut remaining_bytes = MANY_TAIL_BYTES_MAX - MANY_MAX * REPLY_BYTES_MAX;
-    let limit_reply = |reply| match reply {
-        Reply::Found(found) if found.reading.len() > remaining_bytes => {
+/// Replaces a reply that does not fit in the rest of the frame with an error, before further ones
+/// accumulate. That key can be read individually. A released write that does not fit is left out,
+/// so that write fails.
+fn limit_to_frame(reply: Reply, remaining_bytes: &AtomicUsize) -> Reply {
+    let fits = |tail: &Bytes| {
+        remaining_bytes.try_update(Relaxed, Relaxed, |rest| rest.checked_sub(tail.len())).is_ok()
+    };
+    match reply {
+        Reply::Found(found) if !fits(&found.reading) => {
             let detail = "the responses do not fit in one frame; read this key separately";
             failed(Failure { retry_after_ms: 1, ..Failure::refused(ErrorCode::Overloaded, detail) })
         }
-        Reply::Found(found) => {
-            remaining_bytes -= found.reading.len();
-            Reply::Found(found)
-        }
-        Reply::Failed(mut failure) => {
-            match remaining_bytes.checked_sub(failure.released_write.len()) {
-                Some(rest) => remaining_bytes = rest,
-                None => failure.released_write.clear(),
-            }
-            Reply::Failed(failure)
+        Reply::Failed(failure) if !fits(&failure.released_write) => {
+            failed(Failure { released_write: Bytes::new(), ..*failure })
         }
         other => other,
-    };
-    replies.into_iter().map(limit_reply).collect()
+    }
 }
 
 /// Upper bound on a reply excluding its value: a context of up to 1,000 intervals, a receipt and a

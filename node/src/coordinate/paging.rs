@@ -35,6 +35,7 @@ pub(super) async fn read_rows<'a, T, F: Future<Output = Result<Vec<u8>, Failure>
         }
         let row_bytes = (bytes / page.len()).max(1);
         count = (RANGE_PAGE_BYTES.saturating_sub(bytes) / row_bytes).clamp(1, READS_MAX);
+        tokio::task::yield_now().await; // Reads of cached local rows never wait.
     }
     Ok(page)
 }

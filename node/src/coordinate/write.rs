@@ -291,7 +291,8 @@ impl<'a> PlannedWrite<'a> {
         if self.change.needs_time(self.route.kind) {
             coordinator.cluster.time.now_ms()?;
         }
-        coordinator.replica.disk_space.check_change_allowed(self.change.is_allowed_on_full_disk())
+        let only_removes = self.change.is_allowed_on_full_disk();
+        coordinator.replica.disk_space.check_new_change(self.route.bucket, only_removes)
     }
 
     /// Forwards a write that this node cannot accept. Returns `failure` if no other node accepts

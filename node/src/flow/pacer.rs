@@ -26,7 +26,7 @@ use tokio::{
     time::sleep_until,
 };
 
-use crate::request::load_shedding::LoadShedder;
+use crate::request::admission::AdmissionControl;
 
 /// Pause as a multiple of work time under heavy load. Limits the work to a fifth of the time.
 const PAUSE_PER_WORK: u32 = 4;
@@ -65,7 +65,7 @@ enum ClientLoad {
 
 /// Schedules the slices of all background work of a node.
 pub(crate) struct Pacer {
-    load_shedder: Arc<LoadShedder>,
+    admission: Arc<AdmissionControl>,
     started: Instant,
     /// The arrival time of the last client request in milliseconds since startup, plus one; 0 if
     /// there was none.
@@ -84,10 +84,10 @@ pub(crate) struct WorkSlice<'a> {
 }
 
 impl Pacer {
-    pub(crate) fn new(load_shedder: Arc<LoadShedder>) -> Self {
+    pub(crate) fn new(admission: Arc<AdmissionControl>) -> Self {
         let started = Instant::now();
         let turn = Semaphore::new(1);
-        Pacer { load_shedder, started, served_ms: 0.into(), turn, next_start: started.into() }
+        Pacer { admission, started, served_ms: 0.into(), turn, next_start: started.into() }
     }
 
     /// Records a client request that arrived directly or through another coordinator.
@@ -186,7 +186,7 @@ impl WorkSlice<'_> {
             return;
         }
         let now = Instant::now();
-        let pause = if pacer.load_shedder.all_keep_up(now) {
+        let pause = if pacer.admission.all_keep_up(now) {
             pause_after(ready - started_at, now - ready, pacer.load())
         } else {
             PAUSE_MAX
@@ -217,7 +217,7 @@ mod tests {
     /// Returns the milliseconds that `work` takes if a client request arrives at this interval.
     async fn duration_ms(request_ms: Option<u64>, work: impl AsyncFnOnce(&Pacer)) -> u128 {
         let start = Instant::now();
-        let pacer = Pacer::new(Arc::new(LoadShedder::new(&SimulatedClock::starting_at(0))));
+        let pacer = Pacer::new(Arc::new(AdmissionControl::new(&SimulatedClock::starting_at(0))));
         let clients = async {
             let Some(interval) = request_ms else { return std::future::pending().await };
             loop {

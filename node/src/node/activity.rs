@@ -2,7 +2,7 @@
 
 use itertools::Itertools;
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -11,8 +11,8 @@ use atoll_metrics::process;
 use atoll_ring::NodeId;
 use atoll_transport::{Caller, memory_limit};
 use atoll_wire::{
-    BucketId, Failure,
-    activity::{ActivityQuery, ActivityReply, ActivityReport, ResourceCounts},
+    BucketId, Failure, Tenant,
+    activity::{ActivityQuery, ActivityReply, ActivityReport, ResourceCounts, TenantUsage},
 };
 use tokio::time::Instant;
 
@@ -26,7 +26,14 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The readings of the node's counters at the start of the previous and the current window.
-pub(super) type ResourceReadings = parking_lot::Mutex<[(Instant, ResourceCounts); 2]>;
+pub(super) type ResourceReadings = parking_lot::Mutex<[(Instant, Reading); 2]>;
+
+/// The node's counters at one time.
+#[derive(Clone, Default)]
+pub(super) struct Reading {
+    resources: ResourceCounts,
+    tenants: BTreeMap<Tenant, TenantUsage>,
+}
 
 impl Node {
     /// Sets the duration from which a request is logged.
@@ -55,13 +62,26 @@ impl Node {
             slow_requests: self.slow_log.entries(now, is_visible),
             slow_threshold_ms: self.slow_log.threshold_ms.load(Relaxed),
             survey: survey.unwrap_or_default(),
-            resources: self.resource_counts().since(&earlier),
+            resources: self.resource_counts().since(&earlier.resources),
             resources_span_ms: (now - since).as_millis() as u64,
             resident_bytes: process::resident_bytes().unwrap_or(0),
             memory_limit_bytes: memory_limit::get().map(|bytes| bytes as u64),
             ..self.bucket_activity.report(now, is_visible)
         };
-        Ok(ActivityReply { report: atoll_wire::to_postcard(&(&report, &report.shapes)).into() })
+        // The names of the tenants are no business of a caller that is confined to some buckets.
+        let registry = self.replica.buckets.registry();
+        let mut live = registry.user_entries().filter(|(_, it)| !it.dropped && !it.is_staged);
+        let sees_all = live.all(|(bucket, _)| is_visible(&bucket));
+        let mut tenants = self.admission.usage();
+        tenants.retain(|tenant, usage| {
+            usage.combine(
+                earlier.tenants.get(tenant).copied().unwrap_or_default(),
+                u64::saturating_sub,
+            );
+            sees_all && usage.requests > 0
+        });
+        let report = atoll_wire::to_postcard(&(&report, &report.shapes, tenants));
+        Ok(ActivityReply { report: report.into() })
     }
 
     pub(super) fn resource_counts(&self) -> ResourceCounts {
@@ -78,7 +98,7 @@ impl Node {
         }
     }
 
-    /// Reads the counters once per window, and logs what the node is waiting for.
+    /// Reads the counters once per window, checks the quotas of buckets, and logs what the node is waiting for.
     pub(super) async fn observe(self: Arc<Self>) {
         let mut logged = String::new();
         let mut logged_at = self.clock.now();
@@ -86,10 +106,12 @@ impl Node {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let now = self.clock.now();
             if now >= self.resource_readings.lock()[1].0 + WINDOW {
-                let counts = self.resource_counts();
+                let counts =
+                    Reading { resources: self.resource_counts(), tenants: self.admission.usage() };
                 let mut readings = self.resource_readings.lock();
                 readings[0] = std::mem::replace(&mut readings[1], (now, counts));
             }
+            self.check_bucket_sizes();
             let reasons = self.waiting_reasons().join("; ");
             if reasons.is_empty() && !logged.is_empty() {
                 tracing::info!("no longer waiting: this node counts toward all quorums");

@@ -11,7 +11,7 @@ use atoll_ring::{DatacenterSet, NodeId, Replication, View};
 use atoll_transport::memory_limit;
 use atoll_wire::{
     BucketId, DatacenterTraffic, NodeStatus,
-    activity::ResourceCounts,
+    activity::{ResourceCounts, TenantUsage},
     bucket::{IndexFormat, LeftOut, MissedGoals, Omission, Registry},
     traffic::TrafficCounts,
 };
@@ -98,6 +98,21 @@ const METRICS: &[Metric<NodeSnapshot>] = &[
                 out.histogram(&[("bucket", name)], &totals.latencies);
             }
         },
+    ),
+    counter(
+        "atoll_tenant_requests_total",
+        "Requests of each `tenant`, which is a user or `token:NAME`.",
+        |source, out| source.export_tenants(out, |usage| usage.requests),
+    ),
+    counter(
+        "atoll_tenant_cost_total",
+        "Cost of the completed requests of a `tenant`, in the units of its rate limit.",
+        |source, out| source.export_tenants(out, |usage| usage.cost),
+    ),
+    counter(
+        "atoll_tenant_refused_total",
+        "Requests of a `tenant` that exceeded its rate limit or waited too long to start.",
+        |source, out| source.export_tenants(out, |usage| usage.refused),
     ),
     gauge(
         "atoll_bucket_goals_missed",
@@ -519,6 +534,16 @@ impl NodeSnapshot {
 
     fn export_buckets(&self, out: &mut Samples, select: fn(&BucketTotals) -> u64) {
         self.buckets.iter().for_each(|(name, totals)| out.add(&[("bucket", name)], select(totals)));
+    }
+
+    /// Exports nothing to a scrape that is confined to some buckets.
+    fn export_tenants(&self, out: &mut Samples, select: fn(TenantUsage) -> u64) {
+        let mut buckets = self.registry.user_entries().filter(|(_, entry)| !entry.dropped);
+        if buckets.all(|(_, entry)| self.node.shows(self.series, entry.name())) {
+            for (tenant, usage) in self.node.admission.usage() {
+                out.add(&[("tenant", &tenant.to_string())], select(usage));
+            }
+        }
     }
 
     fn export_sampled(&self, out: &mut Samples, select: fn(&TrafficCounts) -> u64) {

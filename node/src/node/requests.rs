@@ -41,9 +41,9 @@ use crate::{
     repair::{dump, ranges, responder},
     replica::{self, relay::relay, strong::min_revision},
     request::{
-        RequestContext, failed,
-        fair_share::{self, UserPermit},
-        load_shedding::AdmissionPermit,
+        RequestContext,
+        admission::{AdmissionPermit, Admitted, QueuedRequest},
+        failed,
         trace::{TraceGuard, TraceHandle},
     },
     staleness::responder::handle_poll,
@@ -59,8 +59,6 @@ pub(super) struct Incoming {
     ctx: RequestContext,
     /// The last step for which the request has waited. No step waits twice.
     waited: Waited,
-    /// The user's share of the node, until the permit takes it over.
-    share: Option<UserPermit>,
     permit: Option<AdmissionPermit>,
 }
 
@@ -68,7 +66,7 @@ pub(super) struct Incoming {
 enum Waited {
     No,
     ForSender,
-    ForShare,
+    ForAdmission,
     ForCatchUp,
 }
 
@@ -144,8 +142,7 @@ impl Handler for Node {
             Ok(accepted) => {
                 let scope = self.cluster.scope_of_request(envelope.bucket, &request);
                 let (ctx, waited) = (RequestContext::new(&envelope, self.clock.now()), Waited::No);
-                let incoming =
-                    Incoming { caller, envelope, request, ctx, waited, share: None, permit: None };
+                let incoming = Incoming { caller, envelope, request, ctx, waited, permit: None };
                 let reply = scope.run(|| {
                     self.observe_caller(&incoming);
                     self.serve_while_permitted(scope, incoming)
@@ -166,7 +163,7 @@ impl Node {
     /// Takes a request through all checks to its handler. This neither waits nor allocates: a step
     /// that must wait returns a future, which calls this function again afterwards.
     pub(super) fn serve(self: Arc<Self>, mut incoming: Incoming) -> Result<HandlerReply, Failure> {
-        let Incoming { caller, envelope, request, ctx, waited, share, permit } = &mut incoming;
+        let Incoming { caller, envelope, request, ctx, waited, permit } = &mut incoming;
         let (admission, now) = (request.admission(), self.clock.now());
 
         // 1. Authenticate. The transport has checked the certificate and the role.
@@ -194,19 +191,16 @@ impl Node {
             return Err(self.starting_failure());
         }
         let is_load = needs_start && admission != Admission::Operator && envelope.operation != 0;
-        if is_load && *waited < Waited::ForShare {
+        if is_load && *waited < Waited::ForAdmission {
             self.replica.pacer.record_request(now);
         }
-        if matches!(admission, Admission::Client(_)) && permit.is_none() {
-            if envelope.role != Role::Node && share.is_none() {
-                let keeps_up = self.load_shedder.keeps_up();
-                match self.fair_shares.local().request(caller.holder.id, keeps_up, now) {
-                    fair_share::Admission::Now(granted) => *share = Some(granted),
-                    turn => return Ok(HandlerReply::defer(self.wait_for_share(turn, incoming))),
+        if let (Admission::Client(operation), None) = (admission, &permit) {
+            match self.admit(caller, envelope, request, operation)? {
+                Admitted::Now(granted) => *permit = Some(granted),
+                Admitted::Queued(queued) => {
+                    return Ok(HandlerReply::defer(self.wait_for_permit(queued, incoming)));
                 }
             }
-            let waiting_reads = self.replica.disk.waiting_reads();
-            *permit = Some(self.load_shedder.admit(share.take(), waiting_reads, &*self.clock)?);
         }
 
         // 3. Catch up with the bucket and the view. A traced request begins its trace there.
@@ -443,16 +437,15 @@ impl Node {
                     strong::catalog::change(strong, permissions, &caller, &args.change, ctx).await
                 })
             }
-            Request::BucketChange(args) => {
-                let change = catalog::handlers::change(
-                    self.replica.buckets.clone(),
-                    self.permissions.clone(),
-                    caller,
-                    args,
-                    ctx,
-                );
-                HandlerReply::defer(change)
-            }
+            Request::BucketChange(args) => HandlerReply::defer(async move {
+                let Node { replica, permissions, .. } = &*self;
+                let support = strong::catalog::check_members_support(replica, &args.change, ctx);
+                if let Err(refusal) = support.await {
+                    return failed(refusal);
+                }
+                let buckets = replica.buckets.clone();
+                catalog::handlers::change(buckets, permissions.clone(), caller, args, ctx).await
+            }),
 
             // Partition moves. The reply's epoch is read after this step, so a report from the
             // previous view could otherwise be attributed to the new one.
@@ -518,18 +511,16 @@ impl Node {
         self.resume(incoming, Waited::ForSender).wait().await
     }
 
-    /// Waits until it is the turn of the user's request.
-    async fn wait_for_share(
-        self: Arc<Self>,
-        turn: fair_share::Admission,
-        mut incoming: Incoming,
-    ) -> Reply {
-        incoming.share = turn.wait(incoming.ctx.deadline).await;
-        match incoming.share {
-            Some(_) => self.resume(incoming, Waited::ForShare).wait().await,
-            None => {
+    /// Waits in the tenant's queue.
+    async fn wait_for_permit(self: Arc<Self>, queued: QueuedRequest, incoming: Incoming) -> Reply {
+        match queued.wait(incoming.ctx.deadline).await {
+            Ok(permit) => {
+                let incoming = Incoming { permit: Some(permit), ..incoming };
+                self.resume(incoming, Waited::ForAdmission).wait().await
+            }
+            Err(refusal) => {
                 measurement::note_dequeued();
-                failed(deadline_failure())
+                failed(refusal)
             }
         }
     }
@@ -689,7 +680,7 @@ impl Node {
     /// Returns true if a read starts inline instead of in its own task. A task is queued, which
     /// lets the node measure and shed excess load.
     fn reads_inline(&self) -> bool {
-        fast_paths::are_on() && self.load_shedder.keeps_up()
+        fast_paths::are_on() && self.admission.keeps_up()
     }
 
     /// Builds the reply to a ping, which summarizes this node's state.
@@ -772,7 +763,9 @@ fn holding(
     // Not `async move`: that would store the reply future twice, and it is most of a request's
     // memory.
     HandlerReply::defer(response.map(move |reply| {
-        drop(permit);
+        if let Some(permit) = permit {
+            permit.complete(&reply);
+        }
         reply
     }))
 }

@@ -1,8 +1,10 @@
 //! The survey: a scan of the node's records that finds the size of each bucket and the keys that
 //! are largest or have the most siblings or tombstones.
 //!
-//! It runs only while `atoll top` or the console requests it, and shares the node's time with other
-//! background work. Partitions are random samples of the keys, so an unfinished survey gives
+//! It runs only while `atoll top` or the console requests it, or a bucket may be above its quota.
+//! It shares the node's time with other background work.
+//!
+//! Partitions are random samples of the keys, so an unfinished survey gives
 //! estimates. Its memory is proportional to the number of buckets.
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
@@ -37,6 +39,9 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE_PER_WORK: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
+/// The same multiple while the result may be wrong about a quota.
+const QUOTA_PAUSE_PER_WORK: u32 = 4;
+
 /// A paused survey that is older than this starts again from the beginning.
 const RESUME_AGE_MAX: Duration = Duration::from_secs(3600);
 
@@ -52,7 +57,7 @@ pub(super) struct Surveys(Mutex<SurveyState>);
 
 #[derive(Default)]
 struct SurveyState {
-    /// The last complete survey, and the time from which the next one may start.
+    /// The last complete survey, and the time of its end.
     complete: Option<(Survey, Instant)>,
     unfinished: Option<Survey>,
     /// The time until which the unfinished survey runs; `None` if it has no task.
@@ -61,6 +66,8 @@ struct SurveyState {
 
 struct Survey {
     started: Instant,
+    /// The bytes that the node had written by then.
+    written_bytes: u64,
     /// The time for which it has run.
     duration: Duration,
     covered_permille: u16,
@@ -88,16 +95,48 @@ impl Surveys {
     ) -> SurveyReport {
         let now = replica.clock.now();
         let mut state = self.0.lock();
-        let is_due = state.complete.as_ref().is_none_or(|(_, next)| now >= *next);
-        if is_due && state.runs_until.replace(now + IDLE_TIMEOUT).is_none() {
-            state.unfinished.take_if(|survey| now - survey.started > RESUME_AGE_MAX);
-            state.unfinished.get_or_insert_with(|| Survey::new(now));
-            replica.cluster.tasks.spawn_in(Scope::Shared, self.clone().run(replica.clone()));
-        }
+        self.start_if_due(&mut state, replica, PAUSE_PER_WORK);
         let latest =
             state.complete.as_ref().map(|(survey, _)| survey).or(state.unfinished.as_ref());
         let report = latest.map_or_default(|survey| survey.report(now, is_visible));
         SurveyReport { is_running: state.runs_until.is_some(), ..report }
+    }
+
+    /// Returns true if the last complete survey has found more than `limit` bytes in a bucket.
+    /// Starts another if the node has since written enough to change the answer.
+    pub(super) fn exceeds(
+        self: &Arc<Self>,
+        replica: &Arc<LocalReplica>,
+        bucket: BucketId,
+        limit: u64,
+    ) -> bool {
+        let mut state = self.0.lock();
+        let (stored, written) = state.complete.as_ref().map_or((0, u64::MAX), |(survey, _)| {
+            let stored = survey.buckets.get(&bucket).map_or(0, |it| it.size.bytes);
+            (stored, replica.disk.total_queued_bytes() - survey.written_bytes)
+        });
+        if written > limit.saturating_sub(stored) {
+            self.start_if_due(&mut state, replica, QUOTA_PAUSE_PER_WORK);
+        }
+        stored > limit
+    }
+
+    fn start_if_due(
+        self: &Arc<Self>,
+        state: &mut SurveyState,
+        replica: &Arc<LocalReplica>,
+        pause_per_work: u32,
+    ) {
+        let now = replica.clock.now();
+        let is_due = state.complete.as_ref().is_none_or(|(survey, ended)| {
+            now >= *ended + (survey.duration * pause_per_work).max(PAUSE_MIN)
+        });
+        if is_due && state.runs_until.replace(now + IDLE_TIMEOUT).is_none() {
+            state.unfinished.take_if(|survey| now - survey.started > RESUME_AGE_MAX);
+            let written_bytes = replica.disk.total_queued_bytes();
+            state.unfinished.get_or_insert_with(|| Survey::new(now, written_bytes));
+            replica.cluster.tasks.spawn_in(Scope::Shared, self.clone().run(replica.clone()));
+        }
     }
 
     async fn run(self: Arc<Self>, replica: Arc<LocalReplica>) {
@@ -124,8 +163,7 @@ impl Surveys {
                 } else {
                     survey.finish_key();
                     survey.covered_permille = 1000;
-                    let next = now + (survey.duration * PAUSE_PER_WORK).max(PAUSE_MIN);
-                    state.complete = Some((survey, next));
+                    state.complete = Some((survey, now));
                     state.runs_until = None;
                 }
                 if state.runs_until.is_none() {
@@ -138,9 +176,9 @@ impl Surveys {
 }
 
 impl Survey {
-    fn new(started: Instant) -> Survey {
+    fn new(started: Instant, written_bytes: u64) -> Survey {
         let (duration, covered_permille, after, key, buckets) = Default::default();
-        Survey { started, duration, covered_permille, after, key, buckets }
+        Survey { started, written_bytes, duration, covered_permille, after, key, buckets }
     }
 
     /// Adds a data row. A corrupt one is left to the scrub.

@@ -48,7 +48,7 @@ impl Outcome {
     fn of_failure(code: ErrorCode) -> Outcome {
         match code {
             ErrorCode::NotPermitted | ErrorCode::Removed => Outcome::Denied,
-            ErrorCode::Overloaded => Outcome::Overloaded,
+            ErrorCode::Overloaded | ErrorCode::RateLimited => Outcome::Overloaded,
             ErrorCode::Starting
             | ErrorCode::Stopping
             | ErrorCode::Draining

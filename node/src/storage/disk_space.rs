@@ -19,9 +19,9 @@
 //! Free space is checked every [`POLL_INTERVAL`], and sooner during a burst of writes: see
 //! [`REFRESH_DIVISOR`].
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use atoll_wire::{ErrorCode, Failure};
+use atoll_wire::{BucketId, ErrorCode, Failure};
 
 use crate::{
     storage::{DiskCapacity, commit::CommitQueue},
@@ -79,6 +79,8 @@ struct DiskUsage {
     has_unreclaimed_space: bool,
     /// The total bytes queued since startup, as of the last check.
     total_queued_bytes: u64,
+    /// The buckets that are above their quota, with that quota in bytes.
+    exceeded_quotas: BTreeMap<BucketId, u64>,
 }
 
 impl DiskSpace {
@@ -162,6 +164,32 @@ impl DiskSpace {
             }
             outcome => outcome,
         }
+    }
+
+    /// Like `check_change_allowed`, for a client's change. It also applies the bucket's quota.
+    /// Replicas do not, because they must store what their coordinator has accepted.
+    pub(crate) fn check_new_change(
+        &self,
+        bucket: BucketId,
+        only_removes: bool,
+    ) -> Result<(), Failure> {
+        self.check_change_allowed(only_removes)?;
+        match self.usage.read().exceeded_quotas.get(&bucket) {
+            Some(bytes) if !only_removes => {
+                let detail = format!(
+                    "the bucket is above its quota of {}; delete keys, or ask an operator to raise \
+                     the quota",
+                    format_size(*bytes)
+                );
+                Err(Failure::refused(ErrorCode::QuotaExceeded, detail))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Replaces the buckets that are above their quota.
+    pub(crate) fn set_exceeded_quotas(&self, quotas: BTreeMap<BucketId, u64>) {
+        self.usage.write().exceeded_quotas = quotas;
     }
 
     /// Returns true if the reserve has room for a removal that rewrites a value of this size.

@@ -104,9 +104,7 @@ pub(crate) async fn change(
     })?;
     permissions::check_bucket_change(permissions, caller, change, replica.cluster.id)?;
     replica.disk_space.check_change_allowed(adds_no_data(change))?;
-    if let Some(feature) = change.feature() {
-        check_members_support(replica, feature, ctx.deadline).await?;
-    }
+    check_members_support(replica, change, ctx).await?;
     if matches!(change, RegistryChange::Create(_) | RegistryChange::Stage(_)) {
         replica.buckets.free_capacity();
     }
@@ -142,15 +140,14 @@ fn adds_no_data(change: &RegistryChange) -> bool {
     !update.feed && !adds_index && update.set == Default::default()
 }
 
-/// Checks that every member supports a feature, unless the cluster has used it before.
-async fn check_members_support(
+/// Checks that every member supports the feature of a change, unless the cluster has used it before.
+pub(crate) async fn check_members_support(
     replica: &LocalReplica,
-    feature: Feature,
-    deadline: Instant,
+    change: &RegistryChange,
+    RequestContext { deadline, .. }: RequestContext,
 ) -> Result<(), Failure> {
-    if feature.is_available(replica.buckets.min_protocol()) {
-        return Ok(());
-    }
+    let is_new = |feature: &Feature| !feature.is_available(replica.buckets.min_protocol());
+    let Some(feature) = change.feature().filter(is_new) else { return Ok(()) };
     let cluster = &replica.cluster;
     let terms = Policy::CONTROL.until(deadline.min(cluster.clock.now() + gossip::RESPONSE_TIMEOUT));
     let (detector, mut others) =

@@ -285,7 +285,8 @@ pub(super) fn check_context(
     Ok(())
 }
 
-/// Rejects a change that adds data if this node's disk is full. A compare-and-set that shortens the
+/// Rejects a change that adds data if this node's disk or the bucket's quota is full.
+/// A compare-and-set that shortens the
 /// value adds none, and is the way in which clients remove a part of a value.
 pub(super) async fn check_space(
     strong: &Arc<StrongCoordinator>,
@@ -299,10 +300,10 @@ pub(super) async fn check_space(
         ValueChange::Put(value) => supports_removals(key, value.len()),
         ValueChange::Add(_) | ValueChange::Restore(_) => false,
     };
-    let Err(refusal) = strong.replica.disk_space.check_change_allowed(is_removal) else {
+    let Err(refusal) = strong.replica.disk_space.check_new_change(ctx.bucket, is_removal) else {
         return Ok(());
     };
-    if refusal.code == ErrorCode::ReadOnly
+    if matches!(refusal.code, ErrorCode::ReadOnly | ErrorCode::QuotaExceeded)
         && let (ValueChange::Put(new), ChangeCondition::Revision(expected)) = (change, condition)
         && let Ok(agreed) = Box::pin(read::agreed_record(strong, key.clone(), ctx)).await
     {

@@ -181,6 +181,7 @@ async fn send(
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     let channel = if role == Role::Node { Channel::Bulk } else { Channel::Control };
     cluster.network.port(from).call(to, channel, envelope, request).await.expect("it is up").1

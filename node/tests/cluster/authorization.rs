@@ -45,6 +45,7 @@ fn envelope(cluster: &TestCluster, epoch: Epoch) -> Envelope {
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     }
 }
 

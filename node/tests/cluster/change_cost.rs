@@ -164,6 +164,7 @@ impl MeasuredCluster {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let call = self.network.port(CLIENT).call(NodeId(1), Channel::Request, envelope, request);
         call.await.expect("the node is up").1

@@ -60,6 +60,7 @@ async fn store_on(cluster: &TestCluster, nodes: &[NodeId], key: &str, value: &[u
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let port = cluster.network.port(*node);
         let reply = port.call(*node, Channel::Bulk, envelope, request.clone()).await;

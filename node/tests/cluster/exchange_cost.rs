@@ -105,6 +105,7 @@ async fn create_sorted_bucket(view: &Arc<View>, stores: &[Arc<MemoryStore>]) {
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     let reply =
         network.port(NodeId(1000)).call(NodeId(1), Channel::Request, envelope, request).await;

@@ -126,6 +126,7 @@ impl FencingFixture {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let call = self.cluster.network.port(from).call(to, Channel::Request, envelope, request);
         match call.await.expect("the node is up") {
@@ -720,6 +721,7 @@ async fn clients_with_an_old_view_are_served() {
                     traceparent: None,
                     definition: None,
                     sent_ms: 0,
+                    api_token: None,
                 };
                 let (key, quorum) = (Bytes::from_static(b"k"), Default::default());
                 let get = Request::Get(GetRequest {

@@ -136,6 +136,7 @@ async fn send_as_peer(cluster: &TestCluster, to: NodeId, request: Request) -> Re
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     cluster
         .network

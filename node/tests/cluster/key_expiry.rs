@@ -298,6 +298,7 @@ async fn join_keeps_the_tombstone_of_a_counter_within_its_retry_window() {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let copy = ReplicateRequest::durable(KEY.into(), delayed.clone().into());
         let port = cluster.network.port(*owner);

@@ -161,6 +161,7 @@ async fn owner_returns_following_partitions_only_if_requested_and_complete() {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let port = cluster.network.port(NodeId(2));
         let reply = port.call(NodeId(1), Channel::Bulk, envelope, Request::Scan(scan)).await;

@@ -5,6 +5,7 @@
 //! area of user-visible behavior; randomized histories are covered by `testnet/sim`.
 
 mod achieved;
+mod admission;
 mod alter;
 mod authorization;
 mod backup;
@@ -52,7 +53,6 @@ mod large;
 mod large_cluster;
 mod layering;
 mod list;
-mod load_shedding;
 mod many;
 mod move_cost;
 mod mutations;

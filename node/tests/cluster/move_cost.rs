@@ -210,6 +210,7 @@ fn move_reports(node: &Arc<Node>) -> Vec<MoveReport> {
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     let caller = Caller {
         holder: CertificateHolder::named("operator", Roles::new(&[Role::Operator])),

@@ -65,6 +65,7 @@ pub async fn send_as_in(
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     let member = holder.name.parse().ok().filter(|_| role == Role::Node);
     let caller = Caller {

@@ -195,6 +195,7 @@ impl RebalanceFixture {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let (partition, after) = (self.partition.0, Bytes::new());
         let (rows, bytes_max) = (atoll_wire::CopyRows::AllRecords, CopyRequest::PAGE_BYTES_MAX);

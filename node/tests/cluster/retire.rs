@@ -75,6 +75,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     let (key, state) = (Bytes::from_static(KEY.as_bytes()), unique_state.encode().into());
     let replicate = ReplicateRequest::durable(key, state);
@@ -109,6 +110,7 @@ async fn a_node_with_an_old_view_is_not_retired() {
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     let reply = port.call(leaver, Channel::Control, envelope, Request::Moves(MovesQuery {})).await;
     assert!(matches!(reply, Ok((_, Reply::Failed(_)))), "it reports to a leader that is ahead");

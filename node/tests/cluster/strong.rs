@@ -686,6 +686,7 @@ async fn freeze_during_prepare(
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     let call = cluster.network.port(proposer).call(owner, Channel::Request, envelope, prepare);
     assert!(matches!(call.await, Ok((_, Reply::Fetched(fetched))) if fetched.promised.is_none()));

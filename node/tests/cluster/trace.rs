@@ -260,6 +260,7 @@ async fn cancelled_requests_release_their_trace_capacity() {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let caller = Caller {
             holder: CertificateHolder::named("client", Roles::new(&[Role::Client])),

@@ -60,6 +60,7 @@ async fn store_state(
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     let request = Request::Replicate(ReplicateRequest::durable(key.into(), state.into()));
     let reply = cluster.network.port(node).call(node, Channel::Bulk, envelope, request).await;

@@ -850,6 +850,7 @@ impl TestClient {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let call = self.network.port(CLIENT).call(via, Channel::Request, envelope, request);
         let timeout = Duration::from_millis(timeout_ms.into());

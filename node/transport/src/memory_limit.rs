@@ -90,7 +90,9 @@ impl MemoryShare {
     pub const CHANGE_LOG: MemoryShare = MemoryShare::new(64, 16);
     /// The writes on their way to one other datacenter for which no client waits.
     pub const REMOTE_WRITES: MemoryShare = MemoryShare::new(32, 32);
-    /// The reads of large keys.
+    /// The work of clients that is in progress.
+    pub const CLIENT_WORK: MemoryShare = MemoryShare::new(8, 2 << 10);
+    /// The reads of large values, and as much again for those of larger keys.
     pub const LARGE_READS: MemoryShare = MemoryShare::new(8, 256);
     /// The requests of clients.
     pub const CLIENT_REQUESTS: MemoryShare = MemoryShare::new(32, 256);

@@ -11,10 +11,11 @@
 //!   a user or a node     ──▶ its revocations, a set that only grows (see [`Revocation`])
 //!   a serial number      ──▶ this certificate is revoked
 //!   an API token's hash  ──▶ its rights and creator; revoked wins (see [`ApiToken`])
+//!   a quota              ──▶ its value or none: the later change wins (see [`Quota`])
 //!   a restored backup    ──▶ whether its operator has confirmed its grants; confirmed wins
 //! ```
 
-use std::{borrow::Borrow, collections::BTreeMap, str::FromStr};
+use std::{borrow::Borrow, collections::BTreeMap, num::NonZeroU64, str::FromStr};
 
 use derive_more::Display;
 use itertools::Itertools;
@@ -25,10 +26,13 @@ use crate::{
     to_postcard,
 };
 
+mod quotas;
 mod restores;
 mod revocation;
 mod tokens;
 
+use quotas::QuotaSet;
+pub use quotas::{Quota, Tenant};
 use revocation::RevocationSet;
 pub use revocation::{CertificateSelector, Revocation, RevocationId, Serial};
 use tokens::TokenSet;
@@ -231,13 +235,16 @@ pub enum AccessChange {
     /// Accept the grants of a restored backup. See [`AccessControl::is_suspended`].
     #[display("confirm the restored grants")]
     ConfirmRestore,
+    /// Set or remove a quota.
+    #[display("set the {_0} to {}", _1.map_or("none".into(), |value| value.to_string()))]
+    Quota(Quota, Option<NonZeroU64>),
 }
 
 /// Maximum number of changes to one grant. Normal use never reaches it. At the limit, the grant can
 /// still be removed, permanently.
 const CHANGES_MAX: u64 = 1 << 32;
 
-/// The access control state of a cluster: grants, revocations, API tokens and restore
+/// The access control state of a cluster: grants, revocations, API tokens, quotas and restore
 /// confirmations.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AccessControl {
@@ -247,6 +254,9 @@ pub struct AccessControl {
     /// It also records who may confirm them; see [`restores`].
     restores: BTreeMap<u128, bool>,
     tokens: TokenSet,
+    /// The encoding appends them if there are any.
+    #[serde(skip)]
+    quotas: QuotaSet,
 }
 
 /// The version and status of a grant. The greater value wins in a join.
@@ -268,8 +278,8 @@ impl Default for AccessControl {
     fn default() -> Self {
         let all = Grant::write_all(Principal::all_users());
         let grants = BTreeMap::from([(all, GrantState::default())]);
-        let (revoked, restores, tokens) = Default::default();
-        AccessControl { grants, revoked, restores, tokens }
+        let (revoked, restores, tokens, quotas) = Default::default();
+        AccessControl { grants, revoked, restores, tokens, quotas }
     }
 }
 
@@ -313,12 +323,12 @@ impl AccessControl {
         let mut grants = self.grants.clone();
         grants.retain(|_, state| state.is_removed && state.node != FOUNDERS);
         let tokens = self.tokens.filtered(|_, token| token.is_revoked);
-        AccessControl { grants, revoked: self.revoked.clone(), restores: BTreeMap::new(), tokens }
+        AccessControl { grants, revoked: self.revoked.clone(), tokens, ..AccessControl::default() }
     }
 
-    /// Returns true if this differs from the default state only in its API tokens.
+    /// Returns true if this differs from the default state only in its API tokens and quotas.
     pub fn has_default_grants(&self) -> bool {
-        let AccessControl { grants, revoked, restores, tokens: _ } = AccessControl::default();
+        let AccessControl { grants, revoked, restores, .. } = AccessControl::default();
         self.grants == grants && self.revoked == revoked && self.restores == restores
     }
 
@@ -378,6 +388,7 @@ impl AccessControl {
             AccessChange::Grant(grant) => self.add_grant(grant, node),
             AccessChange::Ungrant(grant) => self.remove_grant(grant, node),
             AccessChange::Revoke(revocation) => self.revoked.add(revocation, now_ms),
+            AccessChange::Quota(quota, value) => self.set_quota(quota, *value),
             AccessChange::ConfirmRestore => {
                 let was_suspended = self.is_suspended();
                 self.restores.values_mut().for_each(|is_confirmed| *is_confirmed = true);
@@ -437,6 +448,10 @@ impl AccessControl {
         }
         self.revoked.join(&other.revoked);
         self.tokens.join(&other.tokens);
+        for (quota, remote) in &other.quotas {
+            let local = self.quotas.entry(quota.clone()).or_default();
+            *local = (*local).max(*remote);
+        }
         for (backup, is_confirmed) in &other.restores {
             *self.restores.entry(*backup).or_default() |= is_confirmed;
         }
@@ -444,7 +459,7 @@ impl AccessControl {
 
     /// Returns the canonical encoding.
     pub fn encode(&self) -> Vec<u8> {
-        to_postcard(self)
+        if self.uses_quotas() { to_postcard(&(self, &self.quotas)) } else { to_postcard(self) }
     }
 
     /// Decodes the output of [`encode`](AccessControl::encode).
@@ -452,10 +467,13 @@ impl AccessControl {
     /// # Errors
     /// Fails if the bytes are malformed or describe an invalid state.
     pub fn decode(bytes: &[u8]) -> Result<AccessControl, GrantError> {
-        let access: AccessControl =
-            postcard::from_bytes(bytes).map_err(|_| GrantError::Malformed)?;
+        let (mut access, rest): (AccessControl, _) =
+            postcard::take_from_bytes(bytes).map_err(|_| GrantError::Malformed)?;
+        if !rest.is_empty() {
+            access.quotas = postcard::from_bytes(rest).map_err(|_| GrantError::Malformed)?;
+        }
         let count = access.grants.len().max(access.revoked.count()).max(access.restores.len());
-        let count = count.max(access.tokens.count());
+        let count = count.max(access.tokens.count()).max(access.quotas.len());
         let exceeds_limit = |state: &GrantState| state.number > CHANGES_MAX;
         if count > REGISTRY_ENTRIES_MAX || access.grants.values().any(exceeds_limit) {
             return Err(GrantError::Malformed);
@@ -538,6 +556,9 @@ pub enum GrantError {
     /// The limit on revocations is reached.
     #[error("the limit of {GRANTS_MAX} revocations is reached; replace the certificate authority")]
     TooManyRevoked,
+    /// The limit on quotas is reached.
+    #[error("the limit of {GRANTS_MAX} quotas (including removed ones) is reached")]
+    TooManyQuotas,
     /// The encoding is invalid.
     #[error("malformed access control data")]
     Malformed,

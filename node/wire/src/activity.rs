@@ -1,12 +1,12 @@
 //! The recent activity of a node, which `atoll top` shows, and the W3C trace context.
 
-use std::{fmt, str::FromStr};
+use std::{collections::BTreeMap, fmt, str::FromStr};
 
 use atoll_ring::ConsistencyLevel;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{BucketId, ErrorCode, ReplicaReport, SparseHistogram};
+use crate::{BucketId, ErrorCode, ReplicaReport, SparseHistogram, Tenant};
 
 /// Requests an [`ActivityReport`]. It also starts a survey of the node's records if one is due.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct ActivityQuery {
 /// The reply to an [`ActivityQuery`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ActivityReply {
-    /// Tail: an [`ActivityReport`] and then its `shapes`, both in the postcard encoding.
+    /// Tail: an [`ActivityReport`] and then its `shapes` and `tenants`, in the postcard encoding.
     #[serde(skip)]
     pub report: Bytes,
 }
@@ -53,6 +53,29 @@ pub struct ActivityReport {
     /// The sampled requests since the node started. Atoll 0.2.0 reports none.
     #[serde(skip)]
     pub shapes: Vec<(BucketId, RequestShape, ShapeCounts)>,
+    /// The usage of each tenant during `resources_span_ms`, if the report covers every bucket.
+    #[serde(skip)]
+    pub tenants: BTreeMap<Tenant, TenantUsage>,
+}
+
+/// Sums over the requests of one tenant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TenantUsage {
+    /// Their number.
+    pub requests: u64,
+    /// The cost of those that have completed.
+    pub cost: u64,
+    /// The number that admission control has refused.
+    pub refused: u64,
+}
+
+impl TenantUsage {
+    /// Combines each sum with that of another usage.
+    pub fn combine(&mut self, other: TenantUsage, operation: fn(u64, u64) -> u64) {
+        self.requests = operation(self.requests, other.requests);
+        self.cost = operation(self.cost, other.cost);
+        self.refused = operation(self.refused, other.refused);
+    }
 }
 
 /// A class of requests. It reveals no key and no value.

@@ -184,6 +184,8 @@ codes! {
     /// The change needs a newer version of Atoll than some member runs, or a member did not report
     /// its version. The detail text names these members.
     UpgradeRequired = 46, "upgrade required", Never, 409, Refused;
+    /// The bucket is larger than its quota, and accepts only changes that free space.
+    QuotaExceeded = 47, "quota exceeded", Never, 409, Conflict;
     /// Fewer owners than needed stored the write in time.
     WriteQuorumNotMet = 100, "write quorum not met", OtherNode, 503, QuorumNotMet;
     /// Fewer owners than needed answered the read in time.
@@ -221,6 +223,8 @@ codes! {
     /// The bucket cannot be created or altered, because too few members can agree on the change.
     /// This alone does not affect reads, writes and drops.
     BucketsFrozen = 115, "buckets frozen", OtherNode, 503, QuorumNotMet;
+    /// The user or token has used up its rate limit. Retry after the indicated delay.
+    RateLimited = 116, "rate limited", Later, 429, Other;
     /// The node's copy of this key is corrupt.
     Corrupt = 200, "corrupt", OtherNode, 503, Other;
     /// The node accepts no writes.

@@ -49,6 +49,9 @@ impl Feature {
     /// The [goals](crate::bucket::Goals) of buckets.
     pub const GOALS: Feature = Feature { name: "stored goals", release: "0.3.0", protocol: 7 };
 
+    /// [Quotas](crate::Quota).
+    pub const QUOTAS: Feature = Feature { name: "quotas", release: "0.3.0", protocol: 7 };
+
     /// The feature with the highest protocol version, which no minimum protocol can exceed.
     pub const NEWEST: Feature = Feature::GOALS;
 

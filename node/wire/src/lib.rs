@@ -71,8 +71,8 @@ pub mod trust;
 
 pub use access::{
     AccessChange, AccessControl, ApiToken, BucketPattern, CertificateSelector, Grant, GrantError,
-    Principal, Privilege, Revocation, RevocationId, Right, Serial, TokenChange, TokenCreator,
-    TokenError, TokenHash, TokenSpec,
+    Principal, Privilege, Quota, Revocation, RevocationId, Right, Serial, Tenant, TokenChange,
+    TokenCreator, TokenError, TokenHash, TokenSpec,
 };
 pub use backup::{BackupExtent, BackupPage, BackupRequest, BackupStatus, BackupStep};
 pub use batch::{BatchedReply, BatchedRequest, FrameBatch, InternodeBatch, ReplyRun};

@@ -112,12 +112,17 @@ impl ManyReply {
         ManyReply { replies }
     }
 
-    /// Returns the replies that are failures. It decodes no reply if there is none.
-    pub fn failures(&self) -> Vec<Reply> {
+    /// Returns the first byte of each reply, without decoding any. Empty if they are malformed.
+    pub fn variants(&self) -> Vec<u8> {
         let variants = list::decode(&self.replies, REPLIES_MAX, |item| {
             item.part::<u8>().filter(|_| item.bytes().is_some())
         });
-        let has_failure = variants.is_some_and(|variants| variants.contains(&ReplyHeader::FAILED));
+        variants.unwrap_or_default()
+    }
+
+    /// Returns the replies that are failures. It decodes no reply if there is none.
+    pub fn failures(&self) -> Vec<Reply> {
+        let has_failure = self.variants().contains(&ReplyHeader::FAILED);
         let replies = has_failure.then(|| self.decode_replies()).flatten().into_iter().flatten();
         replies.filter(|reply| matches!(reply, Reply::Failed(_))).collect()
     }

@@ -54,7 +54,7 @@ pub enum Admission {
     Direct,
     /// Like `Direct`, but the node first learns the bucket and the view that the request needs.
     Replica,
-    /// Like `Replica`, and subject to fair queueing and load shedding. The node coordinates it.
+    /// Like `Replica`, and subject to admission control. The node coordinates it.
     Client(ClientOperation),
 }
 

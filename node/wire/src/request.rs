@@ -43,6 +43,9 @@ pub struct Envelope {
     /// The age of the connection when a client's write was sent, in milliseconds plus one, or 0 for
     /// other requests. The transport sets it, and deducts any delay from `remaining_ms`.
     pub sent_ms: u64,
+    /// The API token on whose behalf a gateway sends the request. It is the request's
+    /// [tenant](crate::Tenant), and gives no rights.
+    pub api_token: Option<crate::TokenHash>,
 }
 
 impl Envelope {
@@ -59,6 +62,7 @@ impl Envelope {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         }
     }
 }
@@ -220,9 +224,10 @@ impl TryFrom<BucketChangeFields> for BucketChange {
 impl RegistryChange {
     /// Returns the newest feature that the change uses, unless every release supports the change.
     pub fn feature(&self) -> Option<Feature> {
-        match self.goals() {
-            Some(_) => Some(Feature::GOALS),
-            None => (!self.indexes().is_empty()).then_some(Feature::SECONDARY_INDEXES),
+        match self {
+            RegistryChange::Access(AccessChange::Quota(..)) => Some(Feature::QUOTAS),
+            _ if self.goals().is_some() => Some(Feature::GOALS),
+            _ => (!self.indexes().is_empty()).then_some(Feature::SECONDARY_INDEXES),
         }
     }
 

@@ -42,7 +42,7 @@ use crate::{
 };
 
 /// The timeout of a request to a node.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of names listed in an error.
 const SUGGESTIONS_MAX: usize = 20;
@@ -277,7 +277,7 @@ fn unknown_certificate_error(
 }
 
 /// Makes the changes, and returns the nodes that have not applied all of them.
-async fn apply_changes(
+pub(super) async fn apply_changes(
     client: &Client,
     profile: &Profile,
     changes: Vec<AccessChange>,
@@ -334,8 +334,8 @@ async fn propagate_and_report(
     nodes.missing.clone()
 }
 
-/// Fails if some nodes have not applied a removal of access.
-fn check_complete(missing: &BTreeSet<String>) -> CliResult<Report> {
+/// Fails if some nodes have not applied a restriction.
+pub(super) fn check_complete(missing: &BTreeSet<String>) -> CliResult<Report> {
     if missing.is_empty() {
         return Ok(Report::default());
     }

@@ -224,6 +224,7 @@ impl HttpGateway {
         if !target.bucket.is_empty() {
             query.options.bucket = Some(target.bucket.clone());
         }
+        query.options.api_token = grant.as_ref().map(|grant| grant.hash);
         let headers = parts.headers;
         // W3C Trace Context requires that an invalid header is ignored.
         query.options.traceparent =

@@ -210,7 +210,8 @@ impl HttpProblem {
             return problem;
         }
         let ms = failure.map_or(0, |failure| failure.retry_after_ms);
-        problem.retry_after(ms.div_ceil(1000).max(1))
+        let wait_ms = (code == Some(ErrorCode::RateLimited)).then_some(u64::from(ms));
+        problem.with_field("retry_after_ms", wait_ms).retry_after(ms.div_ceil(1000).max(1))
     }
 
     /// Returns the HTTP status code.

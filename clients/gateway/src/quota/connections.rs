@@ -9,7 +9,8 @@
 //! 2. Otherwise the longest-idle connection of the token with the most connections, or the one with
 //!    its oldest request if none is idle.
 //!
-//! The first rule also applies when [`UNAUTHENTICATED_MAX`] is reached.
+//! Below the limit no connection is closed, so all clients of a restarted gateway can return at
+//! once.
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
@@ -30,9 +31,6 @@ use crate::embedded;
 
 /// The maximum number of connections. It bounds the memory of their fixed buffers.
 const CONNECTIONS_MAX: u64 = 8192;
-
-/// The maximum number of connections without a token. Each may buffer a request head.
-const UNAUTHENTICATED_MAX: usize = 2048;
 
 /// The file descriptors that are kept for the cluster, the listeners and reloading files.
 const RESERVED_DESCRIPTORS: u64 = 64;
@@ -130,9 +128,6 @@ impl Quotas {
         let client = ClientId::from_address(address);
         let (alive, evicted) = oneshot::channel();
         let mut index = table.index.lock();
-        if index.unauthenticated >= UNAUTHENTICATED_MAX {
-            index.evict(table.limit);
-        }
         index.next_id += 1;
         let id = index.next_id;
         let since = Instant::now();
@@ -308,15 +303,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn unauthenticated_connections_have_a_lower_limit() {
+    async fn storm_below_the_limit_evicts_no_connection() {
         let (quotas, slots) = (Quotas::new(8192), &mut Vec::new());
-        for token in [Some("shop"), None] {
-            for _ in 0..=UNAUTHENTICATED_MAX {
-                open(&quotas, slots, 1, token).await;
-            }
+        for _ in 0..8000 {
+            open(&quotas, slots, 1, None).await;
         }
-        assert_eq!(quotas.connections.statistics(), (2 * UNAUTHENTICATED_MAX + 1, 1));
-        assert!(slots[UNAUTHENTICATED_MAX + 1].evicted().now_or_never().is_some());
+        assert_eq!(quotas.connections.statistics(), (8000, 0));
     }
 
     #[tokio::test(start_paused = true)]

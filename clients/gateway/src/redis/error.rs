@@ -42,6 +42,8 @@ pub(crate) enum ErrorKind {
     Unavailable,
     /// Like `TryAgain`, because the gateway lacks memory.
     OutOfMemory,
+    /// The bucket is above its quota. Redis has the same code for `maxmemory`.
+    OverQuota,
     /// A failed write may have been applied. No client library retries this code.
     Uncertain,
 }
@@ -56,7 +58,7 @@ impl ErrorKind {
             ErrorKind::Unsupported | ErrorKind::StrongRequired => "ERR ATOLL ",
             ErrorKind::TryAgain | ErrorKind::ReadOnly => "TRYAGAIN ",
             ErrorKind::Unavailable => "UNAVAILABLE ",
-            ErrorKind::OutOfMemory => "OOM ",
+            ErrorKind::OutOfMemory | ErrorKind::OverQuota => "OOM ",
             ErrorKind::Uncertain => "UNCERTAIN ",
         }
     }
@@ -178,6 +180,7 @@ impl RedisError {
             RequestError::Failed(failure) => match failure.code {
                 ErrorCode::NotPermitted => ErrorKind::NotPermitted,
                 ErrorCode::ReadOnly => ErrorKind::ReadOnly,
+                ErrorCode::QuotaExceeded => ErrorKind::OverQuota,
                 code if code.is_transient() => ErrorKind::TryAgain,
                 _ => ErrorKind::Unsupported,
             },

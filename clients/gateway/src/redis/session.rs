@@ -426,7 +426,8 @@ impl<'a> RedisSession<'a> {
             definition = revised;
         }
         check_database(&definition).map_err(RedisError::unsupported)?;
-        let mut options = Options { bucket: Some(name.clone()), ..call.options.clone() };
+        let api_token = self.login.as_ref().map(|grant| grant.hash);
+        let mut options = Options { bucket: Some(name.clone()), api_token, ..call.options.clone() };
         if definition.kind == Kind::Strong {
             // a strong read is never stale, so it meets the token's default bound
             let relaxed = options.max_staleness.take().or(options.downgrade_after.take());

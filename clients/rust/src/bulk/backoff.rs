@@ -61,7 +61,8 @@ impl Backoff {
 
 /// Returns true if a node or the client rejected the request in order to shed load.
 pub(super) fn is_overload(error: &RequestError) -> bool {
-    matches!(error, RequestError::Throttled) || error.code() == Some(ErrorCode::Overloaded)
+    matches!(error, RequestError::Throttled)
+        || matches!(error.code(), Some(ErrorCode::Overloaded | ErrorCode::RateLimited))
 }
 
 #[cfg(test)]

@@ -39,6 +39,7 @@ pub(super) async fn read(
     row: &ChangedRow,
     ctx: RequestContext,
 ) -> Result<FeedRow, Failure> {
+    let _memory = crate::coordinate::read_memory::reserve_value(coordinator, &row.key, ctx).await?;
     let mut backoff = Backoff::default();
     loop {
         let route = KeyRoute::new(&coordinator.replica.buckets, ctx.bucket, row.key.clone())?;

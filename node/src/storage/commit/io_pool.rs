@@ -17,7 +17,7 @@ use std::{
     mem::DropGuard,
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -70,8 +70,6 @@ pub(super) struct IoPool {
     permits: [Arc<Semaphore>; 3],
     /// The rows that each thread has missed in this iteration.
     missed: PerThread<Mutex<Vec<RowLoad>>>,
-    /// The number of steps that wait for a row.
-    waiting: AtomicUsize,
     pooled: AtomicU64,
     blocking: AtomicU64,
     simulated: OnceLock<Mutex<SimulatedCache>>,
@@ -92,7 +90,6 @@ impl Default for IoPool {
             permits: JOBS_MAX
                 .map(|jobs: usize| Arc::new(Semaphore::new(JOBS_MIN.max(share(jobs))))),
             missed: PerThread::default(),
-            waiting: 0.into(),
             pooled: 0.into(),
             blocking: 0.into(),
             simulated: OnceLock::new(),
@@ -285,9 +282,7 @@ impl CommitQueue {
 
     /// Loads a row that a step has missed, together with the others of this iteration.
     pub(super) async fn load_row(&self, space: Keyspace, row: Bytes) {
-        let IoPool { waiting, missed, .. } = &self.shared.pool;
-        waiting.fetch_add(1, Ordering::Relaxed);
-        let _counted = DropGuard::new(waiting, |it| _ = it.fetch_sub(1, Ordering::Relaxed));
+        let missed = &self.shared.pool.missed;
         let (loaded, mut ended) = oneshot::channel();
         {
             let mut missed = missed.local().lock();
@@ -310,11 +305,6 @@ impl CommitQueue {
         read: impl FnOnce() -> T + Send + 'static,
     ) -> T {
         self.run_on_pool(IoClass::Scan, |_| read()).await
-    }
-
-    /// Returns the number of steps that are waiting for a row from the disk.
-    pub(crate) fn waiting_reads(&self) -> usize {
-        self.shared.pool.waiting.load(Ordering::Relaxed)
     }
 
     /// Returns the number of reads that missed the cache.

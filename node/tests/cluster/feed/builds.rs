@@ -157,6 +157,7 @@ impl FeedCluster {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let port = self.cluster.network.port(N1);
         port.call(N2, Channel::Request, envelope, request).await.expect("n2 is up").1

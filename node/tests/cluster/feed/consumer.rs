@@ -111,6 +111,7 @@ impl FeedCluster {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let port = self.cluster.network.port(NodeId(2));
         let reply = port.call(NodeId(1), Channel::Request, envelope, request).await;

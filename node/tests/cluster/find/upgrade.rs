@@ -32,6 +32,7 @@ async fn buckets(
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     let holder = CertificateHolder::named("caller", Roles::new(&[role]));
     let caller =

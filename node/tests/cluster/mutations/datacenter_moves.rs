@@ -59,6 +59,7 @@ async fn store_on(cluster: &TestCluster, nodes: &[u32], key: &str) {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let port = cluster.network.port(node);
         let reply = port.call(node, Channel::Bulk, envelope, request.clone()).await;

@@ -354,6 +354,7 @@ impl RaftGroup {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let call = self.network.port(from).call(id, Channel::Control, envelope, request);
         let answered = tokio::time::timeout(Duration::from_secs(30), call).await;

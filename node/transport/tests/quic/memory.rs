@@ -139,6 +139,7 @@ async fn send(network: &Arc<Network>, request: Request) -> Result<(Epoch, Reply)
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     };
     network.port(ONE).call(TWO, Channel::Request, envelope, request).await
 }

@@ -469,6 +469,7 @@ pub fn envelope(role: Role) -> Envelope {
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     }
 }
 

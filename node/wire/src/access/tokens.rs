@@ -34,6 +34,11 @@ impl TokenHash {
     pub fn of(token: &str) -> TokenHash {
         TokenHash(*blake3::hash(token.as_bytes()).as_bytes())
     }
+
+    /// Returns a shorter number that identifies the token.
+    pub fn id(&self) -> u128 {
+        u128::from_le_bytes(crate::hash_prefix(self.0.into()))
+    }
 }
 
 /// The properties of a token that its creator chooses.
@@ -275,7 +280,13 @@ impl AccessControl {
         let grants = grants.map(|(grant, state)| (grant.clone(), *state)).collect();
         let creators = tokens.entries.values().flat_map(|token| token.creator.names()).collect();
         let revoked = self.revoked.visible(&creators);
-        AccessControl { grants, revoked, restores: self.restores.clone(), tokens }
+        AccessControl {
+            grants,
+            revoked,
+            restores: self.restores.clone(),
+            tokens,
+            quotas: BTreeMap::new(),
+        }
     }
 
     /// Applies a change that `caller` requests at `now_ms`. Returns true if the state changed.

@@ -224,6 +224,9 @@ impl Registry {
 
     /// Replaces the access control state.
     pub fn set_access(&mut self, access: AccessControl) {
+        if access.uses_quotas() {
+            self.raise_min_protocol(crate::Feature::QUOTAS.protocol);
+        }
         self.access = Arc::new(access);
     }
 

@@ -679,6 +679,7 @@ fn plain_envelope() -> Envelope {
         traceparent: None,
         definition: None,
         sent_ms: 0,
+        api_token: None,
     }
 }
 

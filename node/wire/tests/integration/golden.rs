@@ -173,6 +173,7 @@ fn envelope() -> Envelope {
         traceparent: None,
         definition: Some(526),
         sent_ms: 527,
+        api_token: Some(atoll_wire::TokenHash(*b"the thirty-two bytes of the hash")),
     }
 }
 

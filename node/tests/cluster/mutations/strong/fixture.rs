@@ -89,6 +89,7 @@ impl StrongFixture {
             traceparent: None,
             definition: None,
             sent_ms: 0,
+            api_token: None,
         };
         let call = self.cluster.network.port(from).call(to, Channel::Request, envelope, request);
         call.await.expect("the peer is up").1

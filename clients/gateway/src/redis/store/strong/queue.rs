@@ -86,6 +86,8 @@ struct QueueName {
     /// True for jobs of the kind [`JobKind::Combined`].
     is_combined: bool,
     via: Option<NodeId>,
+    /// A round counts toward one tenant.
+    api_token: Option<atoll_wire::TokenHash>,
     timeout: Duration,
     retry_time: Duration,
     /// A random number for a job that has no keys, or has a script but no write. Such jobs need
@@ -152,6 +154,7 @@ impl DatabaseHandle<'_> {
             writes,
             is_combined: kind == JobKind::Combined,
             via: self.options.via,
+            api_token: self.options.api_token,
             timeout: self.timeout_for(calls, keys.len()),
             retry_time: self.retry_time,
             nonce: if keys.is_empty() || (has_script && !writes) {

@@ -1,0 +1,104 @@
+//! `atoll cluster quota`: the weights and rate limits of tenants, and the size limits of buckets.
+
+use std::num::NonZeroU64;
+
+use atoll_wire::{AccessChange, Principal, Quota, Tenant, bucket::Registry};
+use byte_unit::Byte;
+use clap::{ArgGroup, Args};
+use itertools::Itertools;
+
+use super::access::{REQUEST_TIMEOUT, apply_changes, check_complete};
+use crate::{CliError, CliResult, Context, Report, cells, object};
+
+/// The arguments of `atoll cluster quota`.
+#[derive(Args)]
+#[command(group = ArgGroup::new("limits").multiple(true), after_help = "\
+Examples:
+  atoll cluster quota                                list the quotas
+  atoll cluster quota ann --weight 3 --rate 5000
+  atoll cluster quota token:shop --rate none         remove a limit
+  atoll cluster quota bucket:carts --bytes 10GiB
+
+Only operators can see and change quotas. See docs/operate/tenants.md.")]
+pub struct QuotaArgs {
+    /// USER, token:NAME or bucket:NAME
+    #[arg(requires = "limits")]
+    subject: Option<String>,
+
+    /// Share of a busy node, relative to the default of 1; or none
+    #[arg(long, group = "limits", requires = "subject", value_parser = number)]
+    weight: Option<u64>,
+
+    /// Keys, rows and blocks of 8 KiB per second in the whole cluster; or none
+    #[arg(long, group = "limits", requires = "subject", value_parser = number)]
+    rate: Option<u64>,
+
+    /// Size of one copy of the bucket, e.g. 10GiB; or none
+    #[arg(long, group = "limits", requires = "subject", value_name = "SIZE", value_parser = size)]
+    bytes: Option<u64>,
+}
+
+fn number(text: &str) -> Result<u64, &'static str> {
+    or_none(text, text.parse().ok()).ok_or("expected a whole number above 0, or `none`")
+}
+
+fn size(text: &str) -> Result<u64, &'static str> {
+    let bytes = Byte::parse_str(text, true).ok().map(Byte::as_u64);
+    or_none(text, bytes).ok_or("expected a size such as 512MiB or 10GiB, or `none`")
+}
+
+/// Returns the parsed value if it is above 0, or 0 for `none`.
+fn or_none(text: &str, parsed: Option<u64>) -> Option<u64> {
+    if text == "none" { Some(0) } else { parsed.filter(|value| *value > 0) }
+}
+
+/// Changes the quotas of a subject, or lists all.
+pub async fn run(args: QuotaArgs, cx: &Context) -> CliResult<Report> {
+    let (profile, client) = cx.connect_with_profile().await?;
+    let registry = client.buckets(None, REQUEST_TIMEOUT).await?;
+    let Some(subject) = &args.subject else { return Ok(list(&registry)) };
+    let (values, exists) = match (subject.split_once(':'), args.weight.or(args.rate), args.bytes) {
+        (Some(("bucket", name)), None, bytes) => {
+            (vec![(Quota::Bytes(name.into()), bytes)], registry.resolve(name).is_ok())
+        }
+        (Some(("token", name)), _, None) => {
+            let mut tokens = registry.access().tokens().values();
+            let exists = tokens.any(|token| token.spec.name == name && !token.is_revoked);
+            (of_tenant(Tenant::Token(name.into()), &args), exists)
+        }
+        (None, _, None) if subject.parse().is_ok_and(|it: Principal| !it.is_role()) => {
+            (of_tenant(Tenant::User(subject.clone()), &args), true)
+        }
+        _ => {
+            return Err(CliError::refused(format!("cannot set this quota for `{subject}`"))
+                .hint("--weight and --rate apply to USER and token:NAME, --bytes to bucket:NAME"));
+        }
+    };
+    if !exists && values.iter().any(|(_, value)| *value > Some(0)) {
+        return Err(CliError::refused(format!("{subject} does not exist"))
+            .hint("see `atoll bucket list` and `atoll serve token list`"));
+    }
+    let change =
+        |(quota, value): (_, Option<_>)| Some(AccessChange::Quota(quota, NonZeroU64::new(value?)));
+    let changes = values.into_iter().filter_map(change).collect();
+    check_complete(&apply_changes(&client, &profile, changes, cx).await?)
+}
+
+fn of_tenant(tenant: Tenant, args: &QuotaArgs) -> Vec<(Quota, Option<u64>)> {
+    vec![(Quota::Weight(tenant.clone()), args.weight), (Quota::Rate(tenant), args.rate)]
+}
+
+fn list(registry: &Registry) -> Report {
+    let quotas = registry.access().quotas().map(|(quota, value)| match quota {
+        Quota::Weight(tenant) => (tenant.to_string(), "weight", value),
+        Quota::Rate(tenant) => (tenant.to_string(), "rate", value),
+        Quota::Bytes(bucket) => (format!("bucket:{bucket}"), "bytes", value),
+    });
+    let quotas = quotas.sorted();
+    let document = object! {
+        schema: "atoll.cluster-quota/v1",
+        quotas: quotas.clone().map(|(subject, quota, value)| object! { subject, quota, value }).collect_vec(),
+    };
+    let rows = quotas.map(|(subject, quota, value)| cells![subject, quota, value]);
+    Report::table(&document, &["SUBJECT", "QUOTA", "VALUE"], rows, "\nOnly operators see quotas.")
+}
