@@ -65,7 +65,9 @@ pub(crate) fn take(core: &Arc<EngineCore>) -> EngineResult<Vec<CheckpointFile>> 
     let mut files = Vec::new();
     let mut add = |name: String, file: &Arc<dyn EngineFile>, end: u64, is_replayed, source| {
         let bytes = file.bytes().map_err(io_error(format!("get the size of {name}")))?.min(end);
-        let (file, core, verified) = (file.clone(), core.clone(), Mutex::default());
+        let file = file.clone();
+        let core = core.clone();
+        let verified = Mutex::default();
         files.push(CheckpointFile { name, bytes, is_replayed, file, source, verified, core });
         EngineResult::Ok(())
     };
@@ -109,12 +111,14 @@ impl CheckpointFile {
                 while *at < until
                     && let Some((bytes, next)) = table.verify_blocks(*block, until - *at)
                 {
-                    (*at, *block) = (*at + bytes, next);
+                    *at += bytes;
+                    *block = next;
                 }
                 table.holes().is_empty()
             }
             CheckpointSource::Segment(segment) => {
-                let (version, until) = (self.core.version(), until.min(self.bytes));
+                let version = self.core.version();
+                let until = until.min(self.bytes);
                 let is_intact;
                 (*at, is_intact) =
                     verify_records(&version, segment, &*self.file, SegmentFile::Log, *at, until);

@@ -55,7 +55,8 @@ pub(crate) fn collect_next(core: &EngineCore) -> EngineResult<bool> {
 /// Flushes the memtable and closes the current segment if that frees enough space, and lowers the
 /// thresholds of compaction and collection until writes resume.
 pub(crate) fn expose_garbage(core: &EngineCore, is_idle: bool) -> EngineResult<()> {
-    let (signal, segment_bytes) = (&core.maintenance_signal, core.settings.segment_bytes);
+    let signal = &core.maintenance_signal;
+    let segment_bytes = core.settings.segment_bytes;
     let worthwhile_bytes = segment_bytes / 16;
     for name in std::mem::take(&mut *core.spare_segments.lock()) {
         drop(core.dir.remove(&name)); // on failure, the next open removes it
@@ -63,7 +64,8 @@ pub(crate) fn expose_garbage(core: &EngineCore, is_idle: bool) -> EngineResult<(
     signal.wait_for_flush(core, 0)?;
     let wal_bytes = core.log()?.memtable_wal_bytes;
     let version = core.version();
-    let (memtable, bytes) = (&version.memtables[0], version.memtables[0].bytes() as u64);
+    let memtable = &version.memtables[0];
+    let bytes = version.memtables[0].bytes() as u64;
     let changes = SpaceChanges::measure(&version, memtable, segment_bytes, |_, _| Ok(()))?;
     let garbage = changes.freed_bytes() + wal_bytes.saturating_sub(changes.added_bytes());
     drop(version);
@@ -95,18 +97,21 @@ pub(crate) fn expose_garbage(core: &EngineCore, is_idle: bool) -> EngineResult<(
 /// Also sets the pace of the writers. They are free up to 5/4 of that limit, may write as much as
 /// collection frees at 6/4, and half as much from 7/4 on.
 pub(crate) fn choose_segment(core: &EngineCore) -> Option<Arc<Segment>> {
-    let (version, segment_bytes) = (core.version(), core.settings.segment_bytes);
+    let version = core.version();
+    let segment_bytes = core.settings.segment_bytes;
     if version.tables.iter().all(|table| version.open_holes(table).is_empty()) {
         core.pinned_segments.lock().clear();
     }
     let mut skipped = core.pinned_segments.lock().clone();
     skipped.extend(core.relocated_segments.lock().keys());
-    let (mut all_live, mut all_bytes) = (0, 0);
+    let mut all_live = 0;
+    let mut all_bytes = 0;
     let flushed = version.segments.range(..version.flushed_until.segment);
     let candidates = flushed.filter(|(number, _)| !skipped.contains(number)).map(|(_, segment)| {
         let live = version.live_bytes.get(&segment.number).copied().unwrap_or(0);
         let end = segment.end().expect("the segment is closed");
-        (all_live, all_bytes) = (all_live + live, all_bytes + end);
+        all_live += live;
+        all_bytes += end;
         // A tiny segment counts as larger, because it does not justify a file.
         let percent = 100 * live / end.max(segment_bytes / 8).max(1);
         (if segment.condition() == SegmentCondition::Intact { percent } else { 0 }, segment)
@@ -135,7 +140,8 @@ fn release_segment(core: &EngineCore) -> EngineResult<bool> {
     drop(moved);
     let segment = version.segments[&number].clone();
     drop(version);
-    let (name, end) = (Segment::name(number), segment.end().expect("the segment is closed"));
+    let name = Segment::name(number);
+    let end = segment.end().expect("the segment is closed");
     // A corrupt file is renamed first: after a crash, the next opening would remove it.
     let condition = segment.condition();
     match condition {
@@ -168,10 +174,13 @@ const SPARE_MAX: usize = 1;
 ///
 /// A row whose value is corrupt is reported and stays as it is, so reads of it continue to fail.
 fn relocate(core: &EngineCore, segment: &Segment, end: u64) -> EngineResult<bool> {
-    let (mut reader, mut at, mut is_complete) = (BufferedReader::new(&*segment.file), 0, true);
+    let mut reader = BufferedReader::new(&*segment.file);
+    let mut at = 0;
+    let mut is_complete = true;
     // A segment with little garbage, such as a corrupt one, must not stop the writers.
     let live_bytes = core.version().live_bytes.get(&segment.number).copied().unwrap_or(0);
-    let (signal, garbage) = (&core.maintenance_signal, end.saturating_sub(live_bytes).max(end / 4));
+    let signal = &core.maintenance_signal;
+    let garbage = end.saturating_sub(live_bytes).max(end / 4);
     // A scan of tables this small costs less than a lookup for each row of the segment.
     if core.version().table_bytes <= end && relocate_by_scan(core, segment, &mut reader)? {
         signal.count_collected(garbage);
@@ -201,7 +210,8 @@ fn read_directories(
     reader: &mut BufferedReader,
     extent: Range<u64>,
 ) -> Option<(Vec<(RowKey, StoredValue)>, u64)> {
-    let (mut rows, mut at) = (Vec::new(), extent.start);
+    let mut rows = Vec::new();
+    let mut at = extent.start;
     while at < extent.end.min(extent.start + WINDOW_BYTES) {
         let header = segment.header(reader, SegmentFile::Log, at)?;
         let batch = header.rows(reader, at, false)?.into_iter();
@@ -250,7 +260,9 @@ fn relocate_by_scan(
     segment: &Segment,
     reader: &mut BufferedReader,
 ) -> EngineResult<bool> {
-    let (version, mut live, mut is_complete) = (core.version(), BTreeMap::new(), true);
+    let version = core.version();
+    let mut live = BTreeMap::new();
+    let mut is_complete = true;
     for range in version.ranges.iter() {
         let mut rows = RowMerge::of_range(&version, &version.memtables, &range.slices, &range.span);
         while let Some(row) = rows.next_row() {
@@ -286,7 +298,8 @@ fn relocate_rows(
         is_complete &= current.is_ok();
         current.is_ok_and(|current| current.as_ref() == Some(stored))
     };
-    let (version, mut moved) = (core.version(), Vec::new());
+    let version = core.version();
+    let mut moved = Vec::new();
     for ((key, stored), current) in rows.iter().zip(look_up(core, &version, rows)) {
         if let StoredValue::Separated(pointer) = *stored
             && pointer.segment == segment.number

@@ -97,7 +97,8 @@ impl CompactionPlanner<'_> {
     /// dead (a fifth if the engine is idle), or its tombstones have cost scans as much as that
     /// would.
     fn is_due_fully(&self, range: &KeyRange) -> bool {
-        let (bytes, tables) = (range.bytes(), range.slices.len());
+        let bytes = range.bytes();
+        let tables = range.slices.len();
         let row_bytes: u64 = range.slices.iter().map(TableSlice::row_bytes).sum();
         let skipped = range.skipped_rows.load(Ordering::Relaxed);
         let is_due = (tables > 1 && bytes > RANGE_TARGETS_MAX * self.target_bytes)
@@ -118,9 +119,11 @@ impl CompactionPlanner<'_> {
             }
         });
         let (_, first, tier) = candidates.min()?;
-        let (mut job, mut bytes) = (CompactionJob::new(), 0);
+        let mut job = CompactionJob::new();
+        let mut bytes = 0;
         for index in (first..ranges.len()).chain((0..first).rev()) {
-            let (range, tables) = (&ranges[index], ranges[index].slices.len());
+            let range = &ranges[index];
+            let tables = ranges[index].slices.len();
             let count = match tier {
                 None if self.is_due_fully(range) => tables,
                 None => continue,
@@ -181,8 +184,10 @@ pub(crate) fn backlog_bytes(core: &EngineCore, version: &EngineVersion) -> u64 {
 /// Runs the next job. Returns true if there was one.
 pub(crate) fn compact_next(core: &EngineCore) -> EngineResult<bool> {
     let generation = core.manifest.lock().generation;
-    let (version, signal) = (core.version(), &core.maintenance_signal);
-    let (target_bytes, is_eager) = (core.settings.segment_bytes, signal.is_eager());
+    let version = core.version();
+    let signal = &core.maintenance_signal;
+    let target_bytes = core.settings.segment_bytes;
+    let is_eager = signal.is_eager();
     let job = CompactionPlanner { version: &version, target_bytes, is_eager }.choose();
     let Some(job) = job.filter(|_| signal.full_at.load(Ordering::Relaxed) != generation) else {
         signal.set_compaction_stuck(version.depth >= DEPTH_MAX);
@@ -245,7 +250,8 @@ fn write_tables(
     for (index, at) in job {
         let KeyRange { slices, span, .. } = &version.ranges[*index];
         let mut rows = RowMerge::of_range(version, &[], &slices[at.clone()], span);
-        let (mut read, mut written) = (0, 0);
+        let mut read = 0;
+        let mut written = 0;
         while let Some(row) = rows.next_row().transpose().map_err(ReadFailure::into_damage)? {
             read += row.bytes;
             if row.value.is_tombstone() && !may_contain(&slices[..at.start], key_hash(row.key)) {
@@ -279,7 +285,8 @@ fn replace_slices(
     );
     let ranges = Arc::make_mut(&mut version.ranges);
     for ((index, at), (read, written)) in job.iter().zip(&output.sizes) {
-        let (old, before) = (&ranges[*index], &planned.ranges[*index]);
+        let old = &ranges[*index];
+        let before = &planned.ranges[*index];
         assert!(
             old.span.start == before.span.start && old.span.end == before.span.end,
             "only compaction changes the ranges"

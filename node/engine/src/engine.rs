@@ -260,7 +260,8 @@ impl Engine {
 
     /// Returns the state of the background work. The cost is proportional to the number of files.
     pub fn stats(&self) -> EngineStats {
-        let (version, signal) = (self.core.version(), &self.core.maintenance_signal);
+        let version = self.core.version();
+        let signal = &self.core.maintenance_signal;
         let flushed = version.segments.range(..version.flushed_until.segment);
         let in_segments = flushed.map(|(number, segment)| {
             let live = version.live_bytes.get(number).copied().unwrap_or(0);
@@ -322,18 +323,6 @@ impl Engine {
         self.core.sync().inspect_err(|error| self.core.fail(error))
     }
 
-    /// Returns a point-in-time snapshot. The space of its rows is not reclaimed while it exists.
-    ///
-    /// # Errors
-    /// The engine has failed.
-    pub fn snapshot(&self) -> EngineResult<EngineSnapshot> {
-        let mut log = self.core.log()?;
-        self.core.close_memtable(&mut log);
-        let mut version = EngineVersion::clone(&self.core.version());
-        version.memtables.remove(0); // it receives only later writes
-        Ok(EngineSnapshot(Arc::new(version)))
-    }
-
     /// Returns the files that hold all batches applied so far. Their space is not reclaimed while
     /// the returned values exist.
     ///
@@ -376,17 +365,6 @@ impl Drop for Engine {
         if let Err(error) = self.core.close() {
             tracing::debug!(error = %error, "the storage engine was not closed cleanly");
         }
-    }
-}
-
-/// A point-in-time view of an engine's rows.
-pub struct EngineSnapshot(Arc<EngineVersion>);
-
-impl EngineSnapshot {
-    /// Lazily returns the rows whose keys start with `prefix`, in order, beginning at `from`.
-    /// Damage appears as in [`Engine::scan`].
-    pub fn rows(&self, prefix: &[u8], from: Bound<&[u8]>) -> EngineRows {
-        EngineRows::new(self.0.clone(), prefix, from, ScanOptions::default())
     }
 }
 

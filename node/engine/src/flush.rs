@@ -51,13 +51,15 @@ impl SpaceChanges {
         mut keep: impl FnMut(&[u8], EncodedValue) -> EngineResult<()>,
     ) -> EngineResult<SpaceChanges> {
         let unit = (segment_bytes / SAMPLES_PER_SEGMENT).max(1);
-        let (mut changes, mut buffer) = (SpaceChanges::default(), Vec::new());
+        let mut changes = SpaceChanges::default();
+        let mut buffer = Vec::new();
         let memtables = std::slice::from_ref(memtable);
         for range in version.ranges.iter() {
             let mut largest_rows = BTreeMap::new();
             let mut rows = RowMerge::of_range(version, memtables, &[], &range.span);
             while let Some(Ok(row)) = rows.next_row() {
-                let (key, hash) = (row.key, key_hash(row.key));
+                let key = row.key;
+                let hash = key_hash(row.key);
                 if row.value.is_tombstone() && !may_contain(&range.slices, hash) {
                     continue;
                 }

@@ -85,9 +85,10 @@ impl KeySpan {
 
     /// Returns the part that follows a key in the direction of a scan.
     pub fn beyond(&self, key: &[u8], is_reverse: bool) -> KeySpan {
-        self.intersect(&match is_reverse {
-            true => KeySpan::new(&[], Some(key)),
-            false => KeySpan { start: [key, &[0]].concat().into(), end: None },
+        self.intersect(&if is_reverse {
+            KeySpan::new(&[], Some(key))
+        } else {
+            KeySpan { start: [key, &[0]].concat().into(), end: None }
         })
     }
 }

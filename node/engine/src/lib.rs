@@ -75,7 +75,7 @@ mod write_path;
 
 pub use checkpoint::CheckpointFile;
 pub use damage::{Damage, EngineMutation, VerifyProgress};
-pub use engine::{Engine, EngineSettings, EngineSnapshot, EngineStats};
+pub use engine::{Engine, EngineSettings, EngineStats};
 pub use files::{EngineDir, EngineFile, OsDirectory};
 pub use filter::FilteredPrefix;
 pub use key::HEAD_BYTES;

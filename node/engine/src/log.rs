@@ -304,7 +304,8 @@ impl Segment {
                     StoredValue::Inline(value[..].into())
                 }
                 Some(value) => {
-                    let (offset, length) = (next_value, value.len() as u32);
+                    let offset = next_value;
+                    let length = value.len() as u32;
                     next_value += length;
                     let checksum = ValuePointer::checksum_of(value);
                     StoredValue::Separated(ValuePointer {
@@ -344,9 +345,10 @@ impl Segment {
                 write(buffer)?;
                 buffer.clear();
             }
-            match value.len() > WRITE_CHUNK_BYTES {
-                true => write(value)?,
-                false => buffer.extend_from_slice(value),
+            if value.len() > WRITE_CHUNK_BYTES {
+                write(value)?
+            } else {
+                buffer.extend_from_slice(value)
             }
         }
         write(buffer)?;
@@ -384,7 +386,9 @@ impl Segment {
         source: SegmentFile,
         from: u64,
     ) -> Vec<(WalHeader, u64)> {
-        let (mut headers, mut at, mut expected) = (Vec::new(), from, from);
+        let mut headers = Vec::new();
+        let mut at = from;
+        let mut expected = from;
         while let Some(bytes) = reader.get(at, HEADER_BYTES) {
             let mut header = self.decode(bytes, source, at);
             if header.is_none() && at == expected {
@@ -443,7 +447,8 @@ impl KeyLog {
     /// Creates the file. The name of the segment must be durable already, because replay takes a
     /// `keys-N` without a `log-N` for data loss.
     pub fn create(dir: &dyn EngineDir, segment: &Segment, synced: u64) -> EngineResult<KeyLog> {
-        let (number, seed) = (segment.number, segment.seed);
+        let number = segment.number;
+        let seed = segment.seed;
         let name = KeyLog::name(number);
         let file = dir.create(&name).and_then(|file| dir.sync().map(|()| file));
         let file = file.map_err(io_error(format!("create {name}")))?;
@@ -486,7 +491,8 @@ impl KeyLog {
     /// Writes the pending records and a marker. Syncs the file if there was nothing to write, which
     /// means that the engine is idle, or if much is unsynced.
     pub fn tick(key_log: &Mutex<KeyLog>, synced: u64) -> EngineResult<()> {
-        let (mut key_log, mut unsynced_max) = (key_log.lock(), 0);
+        let mut key_log = key_log.lock();
+        let mut unsynced_max = 0;
         if synced > key_log.marked || !key_log.pending.is_empty() {
             let synced = synced.max(key_log.marked);
             key_log.mark(WalRecordKind::Synced, synced)?;

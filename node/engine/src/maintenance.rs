@@ -152,7 +152,8 @@ impl MaintenanceSignal {
 
     /// Counts the time for which `wait` delays a writer.
     pub fn stall<T>(&self, wait: impl FnOnce() -> T) -> T {
-        let (started, result) = (Instant::now(), wait());
+        let started = Instant::now();
+        let result = wait();
         self.stalls.fetch_add(1, Ordering::Relaxed);
         self.stalled_nanos.fetch_add(started.elapsed().as_nanos() as u64, Ordering::Relaxed);
         result
@@ -235,7 +236,8 @@ pub(crate) fn spawn_threads(core: &Arc<EngineCore>) -> EngineResult<Vec<JoinHand
 /// Collects segments, and looks for more garbage when the caller has written little since the last
 /// tick.
 fn run_collection(core: &EngineCore, signal: &MaintenanceSignal) {
-    let (at_last_tick, at_last_search) = (Cell::new(0), Cell::new(None));
+    let at_last_tick = Cell::new(0);
+    let at_last_search = Cell::new(None);
     signal.run_loop(core, collect_next, IDLE_TICK, || {
         let applied = signal.applied_bytes.load(Ordering::Relaxed);
         let is_idle = applied - at_last_tick.replace(applied) <= core.settings.segment_bytes / 64;
@@ -257,7 +259,8 @@ pub(crate) fn step(core: &EngineCore) -> EngineResult<bool> {
 
 /// Flushes the oldest closed memtable to a table, unless compaction must catch up first.
 fn flush(core: &EngineCore) -> EngineResult<bool> {
-    let (version, signal) = (core.version(), &core.maintenance_signal);
+    let version = core.version();
+    let signal = &core.maintenance_signal;
     let [_, .., oldest] = &version.memtables[..] else { return Ok(false) };
     if version.depth >= DEPTH_MAX && !signal.is_compaction_stuck.load(Ordering::Acquire) {
         return Ok(false);

@@ -3,12 +3,9 @@
 //! After a crash, a file keeps its synced bytes and an arbitrary subset of the sectors written
 //! since. The directory keeps its synced entries and an arbitrary subset of the later changes. Real
 //! file systems give stronger guarantees.
-//!
-//! A failed sync behaves as on Linux: reads still return the writes that it has not stored, but no
-//! later sync stores them, and they disappear with the page cache.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     io,
     ops::Range,
     sync::{
@@ -32,9 +29,6 @@ pub struct MemoryFs(Arc<MemoryFsState>);
 #[derive(Default)]
 struct MemoryFsState {
     directory: Mutex<DirectoryEntries>,
-    /// The number of the first operation that fails; 0 means that none fails.
-    fails_from: AtomicU64,
-    operations: AtomicU64,
     /// The capacity in bytes; 0 means unlimited.
     capacity: AtomicU64,
     bytes_read: AtomicU64,
@@ -59,10 +53,6 @@ struct FileContent {
     unsynced: Vec<(usize, Vec<u8>)>,
     /// Sectors that cannot be read until they are written again.
     bad_sectors: Vec<usize>,
-    /// Sectors that are not in the simulated page cache.
-    cold_sectors: BTreeSet<usize>,
-    /// Sectors that a failed sync has left only in the page cache.
-    unstored_sectors: BTreeSet<usize>,
 }
 
 struct OpenFile {
@@ -110,17 +100,6 @@ impl FaultRng {
 }
 
 impl MemoryFs {
-    /// Lets this many more operations succeed and fails all later ones. Reads do not count.
-    pub fn fail_after(&self, operations: u64) {
-        let from = self.0.operations.load(Ordering::Relaxed) + operations + 1;
-        self.0.fails_from.store(from, Ordering::Relaxed);
-    }
-
-    /// Cancels [`MemoryFs::fail_after`].
-    pub fn heal(&self) {
-        self.0.fails_from.store(0, Ordering::Relaxed);
-    }
-
     /// Sets the capacity in bytes; 0 means unlimited.
     pub fn set_capacity(&self, bytes: u64) {
         self.0.capacity.store(bytes, Ordering::Relaxed);
@@ -130,16 +109,6 @@ impl MemoryFs {
     pub fn bytes(&self) -> u64 {
         let directory = self.0.directory.lock();
         directory.current.values().map(|inode| inode.lock().current.len() as u64).sum()
-    }
-
-    /// Empties the simulated page cache. A sector returns to it when it is written, or read by a
-    /// call that may block.
-    pub fn evict(&self) {
-        for inode in self.0.directory.lock().current.values() {
-            let mut content = inode.lock();
-            content.discard_unstored();
-            content.cold_sectors = sectors(0, content.current.len()).collect();
-        }
     }
 
     /// Returns the number of bytes read so far.
@@ -176,7 +145,7 @@ impl MemoryFs {
         MemoryFs::with_files(files, |content| content.after_crash(&mut rng))
     }
 
-    /// Corrupts a file, both on the medium and in the page cache. Any part of the fault beyond the
+    /// Corrupts both the current and the synced content of a file. Any part of the fault beyond the
     /// end of the file is ignored.
     ///
     /// # Panics
@@ -212,7 +181,8 @@ impl MemoryFs {
     ) -> MemoryFs {
         for inode in files.values_mut() {
             let old = inode.lock();
-            let (bytes, bad_sectors) = (surviving(&old), old.bad_sectors.clone());
+            let bytes = surviving(&old);
+            let bad_sectors = old.bad_sectors.clone();
             drop(old);
             let new = FileContent {
                 current: bytes.clone(),
@@ -230,16 +200,6 @@ impl MemoryFs {
         }))
     }
 
-    /// Counts an operation and fails it if the limit set by [`MemoryFs::fail_after`] is reached.
-    fn begin_operation(&self) -> io::Result<()> {
-        let number = self.0.operations.fetch_add(1, Ordering::Relaxed) + 1;
-        let fails_from = self.0.fails_from.load(Ordering::Relaxed);
-        match fails_from > 0 && number >= fails_from {
-            true => Err(io::Error::other("injected I/O error")),
-            false => Ok(()),
-        }
-    }
-
     fn change(&self, change: DirectoryChange) {
         let mut directory = self.0.directory.lock();
         apply(&mut directory.current, &change);
@@ -253,41 +213,20 @@ impl MemoryFs {
 }
 
 impl FileContent {
-    fn warm(&mut self, sectors: Range<usize>) {
-        while let Some(&sector) = self.cold_sectors.range(sectors.clone()).next() {
-            self.cold_sectors.remove(&sector);
-        }
-    }
-
-    /// Gives up all unsynced writes but the first `stored`.
-    fn abandon_writes(&mut self, stored: usize) {
-        for (offset, bytes) in self.unsynced.split_off(stored) {
-            self.unstored_sectors.extend(sectors(offset, bytes.len()));
-        }
-    }
-
-    /// Replaces the sectors that are only in the page cache with their content on the medium.
-    fn discard_unstored(&mut self) {
-        for sector in std::mem::take(&mut self.unstored_sectors) {
-            let cached = self.current.iter_mut().enumerate();
-            for (at, byte) in cached.skip(sector * SECTOR_BYTES).take(SECTOR_BYTES) {
-                *byte = self.synced.get(at).copied().unwrap_or(0);
-            }
-        }
-    }
-
     fn after_crash(&self, rng: &mut FaultRng) -> Vec<u8> {
         let mut surviving = self.synced.clone();
         let surviving_percent = [0, 50, 90, 100][rng.below(4)];
         for (offset, bytes) in &self.unsynced {
-            let (mut at, mut rest) = (*offset, &bytes[..]);
+            let mut at = *offset;
+            let mut rest = &bytes[..];
             while !rest.is_empty() {
                 let (sector, after) =
                     rest.split_at(rest.len().min(SECTOR_BYTES - at % SECTOR_BYTES));
                 if rng.below(100) < surviving_percent {
                     write(&mut surviving, at, sector);
                 }
-                (at, rest) = (at + sector.len(), after);
+                at += sector.len();
+                rest = after;
             }
         }
         surviving
@@ -317,38 +256,32 @@ fn sectors(offset: usize, length: usize) -> Range<usize> {
 
 impl EngineDir for MemoryFs {
     fn file_names(&self) -> io::Result<Vec<String>> {
-        self.begin_operation()?;
         Ok(self.0.directory.lock().current.keys().cloned().collect())
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
-        self.begin_operation()?;
         let inode = Inode::default();
         self.change(vec![(name.into(), Some(inode.clone()))]);
         Ok(Arc::new(OpenFile { inode, fs: self.clone() }))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn EngineFile>> {
-        self.begin_operation()?;
         Ok(Arc::new(OpenFile { inode: self.inode(name)?, fs: self.clone() }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.begin_operation()?;
         let inode = self.inode(from)?;
         self.change(vec![(from.into(), None), (to.into(), Some(inode))]);
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.begin_operation()?;
         self.inode(name)?;
         self.change(vec![(name.into(), None)]);
         Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.begin_operation()?;
         let mut directory = self.0.directory.lock();
         directory.synced = directory.current.clone();
         directory.unsynced.clear();
@@ -363,9 +296,9 @@ impl EngineDir for MemoryFs {
 impl EngineFile for OpenFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
         self.fs.0.bytes_read.fetch_add(buffer.len() as u64, Ordering::Relaxed);
-        let (mut content, offset) = (self.inode.lock(), offset as usize);
+        let content = self.inode.lock();
+        let offset = offset as usize;
         let touched = sectors(offset, buffer.len());
-        content.warm(touched.clone());
         if content.bad_sectors.iter().any(|sector| touched.contains(sector)) {
             return Err(io::Error::from_raw_os_error(5)); // EIO
         }
@@ -374,14 +307,7 @@ impl EngineFile for OpenFile {
         Ok(())
     }
 
-    fn read_cached_at(&self, buffer: &mut [u8], offset: u64) -> bool {
-        let touched = sectors(offset as usize, buffer.len());
-        let is_cached = self.inode.lock().cold_sectors.range(touched).next().is_none();
-        is_cached && self.read_at(buffer, offset).is_ok()
-    }
-
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.fs.begin_operation()?;
         let capacity = self.fs.0.capacity.load(Ordering::Relaxed);
         if capacity > 0
             && offset + bytes.len() as u64 > self.bytes()?
@@ -389,13 +315,12 @@ impl EngineFile for OpenFile {
         {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let (mut content, offset) = (self.inode.lock(), offset as usize);
+        let mut content = self.inode.lock();
+        let offset = offset as usize;
         write(&mut content.current, offset, bytes);
         content.unsynced.push((offset, bytes.to_vec()));
         let touched = sectors(offset, bytes.len());
         content.bad_sectors.retain(|sector| !touched.contains(sector));
-        content.unstored_sectors.retain(|sector| !touched.contains(sector));
-        content.warm(touched);
         Ok(())
     }
 
@@ -404,15 +329,8 @@ impl EngineFile for OpenFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let outcome = self.fs.begin_operation();
-        let mut content = self.inode.lock();
-        if outcome.is_err() {
-            let mut rng = FaultRng::new(self.fs.0.operations.load(Ordering::Relaxed));
-            let stored = rng.below(content.unsynced.len() + 1);
-            content.abandon_writes(stored);
-        }
-        let FileContent { synced, unsynced, .. } = &mut *content;
+        let FileContent { synced, unsynced, .. } = &mut *self.inode.lock();
         unsynced.drain(..).for_each(|(offset, bytes)| write(synced, offset, &bytes));
-        outcome
+        Ok(())
     }
 }

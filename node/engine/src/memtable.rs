@@ -87,7 +87,8 @@ impl Memtable {
         rows_max: usize,
         mut add: impl FnMut(&[u8], EncodedValue),
     ) {
-        let (rows, mut buffer) = (self.rows.read(), Vec::new());
+        let rows = self.rows.read();
+        let mut buffer = Vec::new();
         // A search for the far end of the span would cost more than checking a page of rows.
         let (start, end) = bounds(span);
         let mut rows = rows.range(if is_reverse {

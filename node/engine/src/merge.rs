@@ -185,7 +185,8 @@ impl RowMerge {
                 Some(Ordering::Equal) => {}
                 Some(Ordering::Less) | None => {
                     self.current.clear();
-                    (next, bytes) = (Some((key, value)), 0);
+                    next = Some((key, value));
+                    bytes = 0;
                 }
             }
             self.current.push(source);
@@ -202,7 +203,8 @@ impl RowMerge {
             self.current.clear();
             return Some(Err(ReadFailure::Damaged(hole.damage.clone())));
         }
-        let ((key, value), newest) = (next?, self.current[0]);
+        let (key, value) = next?;
+        let newest = self.current[0];
         self.holes.retain(|hole| !hole.is_returned || hole.damage.covers(key));
         let is_hidden = self.holes.iter().any(|hole| {
             hole.is_returned

@@ -72,7 +72,8 @@ pub(crate) fn recover(
     };
     version.list_tables();
 
-    let (from, salt) = (manifest.replay_from, manifest.salt);
+    let from = manifest.replay_from;
+    let salt = manifest.salt;
     let open = |number| {
         let file = open_or_missing(dir, &Segment::name(number))?;
         Ok(Arc::new(Segment::new(number, salt, file)))
@@ -174,7 +175,8 @@ fn read_manifest(dir: &dyn EngineDir, names: &[String]) -> EngineResult<(EngineM
     if let Some(manifest) = EngineManifest::read(dir)? {
         return Ok((manifest, false));
     }
-    let (segments, tables) = (file_numbers(names, SEGMENT_FILES), file_numbers(names, TABLE_FILES));
+    let segments = file_numbers(names, SEGMENT_FILES);
+    let tables = file_numbers(names, TABLE_FILES);
     let next_table = tables.last().map_or(1, |last| last + 1);
     let mut manifest =
         EngineManifest { salt: dir.random_salt(), next_table, ..EngineManifest::default() };

@@ -74,8 +74,8 @@ pub(crate) fn replay(
     let mut incomplete = None;
     for ScannedSegment { segment, keys, headers, unreadable_until } in &scanned {
         make_durable(segment, headers, synced)?; // tables will refer to its values
-        let (mut log, mut keys) =
-            (BufferedReader::new(&*segment.file), BufferedReader::new(&**keys));
+        let mut log = BufferedReader::new(&*segment.file);
+        let mut keys = BufferedReader::new(&**keys);
         let mut end = start(segment);
         for &(header, source, at) in headers {
             let next = replayed.position.batch + 1;

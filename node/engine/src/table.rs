@@ -109,7 +109,8 @@ impl SsTable {
                 .unwrap_or_else(|| TableIndex::rebuild(&*file, number)),
         };
         let table = SsTable::from_index(number, file, shared, index);
-        let (mut bytes, count) = (Vec::new(), table.index.block_count());
+        let mut bytes = Vec::new();
+        let count = table.index.block_count();
         for hole in holes {
             let mut blocks = (0..count).filter(|block| table.is_in_hole(*block, hole));
             if resolved.contains(&hole.damage.id)
@@ -379,7 +380,8 @@ impl TableReader {
 
     /// Buffers a block and some that follow it. After a failure, blocks are read one at a time.
     fn read_chunk(&mut self, block: usize) {
-        let (index, mut blocks) = (&self.table.index, block..block + 1);
+        let index = &self.table.index;
+        let mut blocks = block..block + 1;
         let size = |extent: Range<u64>| extent.end - extent.start;
         while blocks.len() <= self.blocks.len()
             && size(index.extent(blocks.clone())) < self.chunk_bytes

@@ -152,7 +152,8 @@ pub(crate) fn verify_records(
     mut at: u64,
     until: u64,
 ) -> (u64, bool) {
-    let (mut reader, mut is_intact) = (BufferedReader::new(file), true);
+    let mut reader = BufferedReader::new(file);
+    let mut is_intact = true;
     while at < until {
         let Some(header) = segment.header(&mut reader, source, at) else { return (at, false) };
         let Some(rows) = header.rows(&mut reader, at, false) else { return (at, false) };

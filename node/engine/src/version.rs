@@ -1,6 +1,6 @@
 //! Versions: immutable sets of memtables, tables and WAL segments.
 //!
-//! Every change creates a new version. A read, scan or snapshot keeps the version that it started
+//! Every change creates a new version. A read or a scan keeps the version that it started
 //! with, and the files of that version stay open until it ends.
 
 use std::{
@@ -41,7 +41,7 @@ pub(crate) struct EngineVersion {
     pub live_bytes: Arc<BTreeMap<u32, u64>>,
     /// The WAL position up to which all rows are in tables.
     pub flushed_until: WalPosition,
-    /// The IDs of the holes that count as empty. An older snapshot still reports them as damage.
+    /// The IDs of the holes that count as empty. An older version still reports them as damage.
     pub resolved: Arc<BTreeSet<u64>>,
     pub shared: Arc<SharedEngineState>,
 }

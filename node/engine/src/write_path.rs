@@ -152,7 +152,8 @@ impl EngineCore {
 
     pub fn sync(&self) -> EngineResult<()> {
         let log = self.log()?;
-        let (segment, batch) = (log.segment.clone(), log.position.batch);
+        let segment = log.segment.clone();
+        let batch = log.position.batch;
         drop(log);
         segment.sync()?; // earlier segments were synced when they became full
         self.synced.fetch_max(batch, Ordering::AcqRel);

@@ -121,7 +121,8 @@ impl<'a> BlockReader<'a> {
     }
 
     fn number(&mut self) -> usize {
-        let (mut number, mut shift) = (0, 0);
+        let mut number = 0;
+        let mut shift = 0;
         loop {
             let byte = self.take(1)[0];
             number |= usize::from(byte & 0x7f) << shift;

@@ -140,7 +140,9 @@ impl TableIndex {
     /// block that ends at [`UNKNOWN_END`].
     pub fn rebuild(file: &dyn EngineFile, table: u32) -> TableIndex {
         let mut reader = BufferedReader::new(file);
-        let (mut builder, mut offset, mut key) = (IndexBuilder::default(), 0, Vec::new());
+        let mut builder = IndexBuilder::default();
+        let mut offset = 0;
+        let mut key = Vec::new();
         while let Some(length) = reader.get(offset, LENGTH_BYTES) {
             let length = u32::from_le_bytes(length.try_into().expect("four bytes")) as usize;
             // A block exceeds its nominal size by one row at most.
@@ -193,7 +195,8 @@ impl IndexBuilder {
         }
         let (table_bytes, wal_bytes) = value.sizes(key);
         self.index.row_bytes += table_bytes;
-        let (first_byte, bytes) = (key.first().copied(), table_bytes + wal_bytes);
+        let first_byte = key.first().copied();
+        let bytes = table_bytes + wal_bytes;
         match self.index.largest_rows.last_mut() {
             Some((byte, largest)) if *byte == first_byte => *largest = bytes.max(*largest),
             _ => self.index.largest_rows.push((first_byte, bytes)),
@@ -211,7 +214,8 @@ impl IndexBuilder {
     }
 
     pub fn finish(self) -> TableIndex {
-        let (mut index, filter) = (self.index, filter::build(&self.hashes));
+        let mut index = self.index;
+        let filter = filter::build(&self.hashes);
         for keys in self.first_keys.chunks(BLOCKS_PER_PAGE) {
             index.page_keys.push(Bytes::copy_from_slice(&keys[0]));
             index.push_page(&encode_key_page(keys));

@@ -61,7 +61,8 @@ type IndexPage<'a> = Cow<'a, Arc<[u8]>>;
 impl SsTable {
     /// Pins a page if there is room, and otherwise caches it.
     pub(super) fn retain_page(&self, page: usize, bytes: Arc<[u8]>) {
-        let (memory, length) = (&self.shared.index_pages, bytes.len());
+        let memory = &self.shared.index_pages;
+        let length = bytes.len();
         if memory.pinned_bytes.load(Ordering::Relaxed) + length > memory.pinned_bytes_max {
             memory.cache.insert((self.number, page), bytes);
         } else if self.pinned_pages[page].set(bytes).is_ok() {
@@ -137,7 +138,8 @@ impl SsTable {
         is_before: impl Fn(&[u8]) -> bool,
         mode: ReadMode,
     ) -> Result<Range<usize>, ReadFailure> {
-        let (index, count) = (&self.index, self.index.block_count());
+        let index = &self.index;
+        let count = self.index.block_count();
         let Some(page) = index.page_keys.partition_point(|key| is_before(key)).checked_sub(1)
         else {
             return Ok(0..0);
@@ -149,9 +151,10 @@ impl SsTable {
         let Some(page) = self.page(page, mode)? else { return Ok(blocks) };
         while blocks.len() > 1 {
             let middle = blocks.start.midpoint(blocks.end);
-            match is_before(key_in_page(&page, middle)) {
-                true => blocks.start = middle,
-                false => blocks.end = middle,
+            if is_before(key_in_page(&page, middle)) {
+                blocks.start = middle
+            } else {
+                blocks.end = middle
             }
         }
         Ok(blocks)
@@ -185,7 +188,8 @@ impl SsTable {
 
     /// Returns an inclusive upper bound of the keys in a block, if there is one.
     pub(super) fn last_key(&self, block: usize) -> Option<Bytes> {
-        let (index, last) = (&self.index, self.index.block_count() - 1);
+        let index = &self.index;
+        let last = self.index.block_count() - 1;
         if block == last || index.last_keys.contains_key(&block) {
             return index.last_keys.get(&block).cloned();
         }

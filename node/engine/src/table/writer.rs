@@ -36,8 +36,10 @@ impl<'a> TableWriter<'a> {
         number: u32,
         end: WalPosition,
     ) -> TableWriter<'a> {
-        let (mut builder, bytes) = (IndexBuilder::default(), Vec::new());
-        (builder.index.end, builder.index.filtered_prefix) = (end, shared.filtered_prefix);
+        let mut builder = IndexBuilder::default();
+        let bytes = Vec::new();
+        builder.index.end = end;
+        builder.index.filtered_prefix = shared.filtered_prefix;
         TableWriter { dir, shared, number, file: None, bytes, written: 0, block_at: 0, builder }
     }
 
@@ -86,7 +88,8 @@ impl<'a> TableWriter<'a> {
         let name = SsTable::name(self.number);
         let file = self.file.take().map_or_else(|| self.dir.create(&name), Ok);
         let file = file.and_then(|file| file.write_at(&self.bytes, self.written).map(|()| file));
-        (self.written, self.block_at) = (self.bytes(), 0);
+        self.written = self.bytes();
+        self.block_at = 0;
         self.bytes.clear();
         Ok(self.file.insert(file.map_err(io_error(format!("write {name}")))?).clone())
     }

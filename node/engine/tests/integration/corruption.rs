@@ -485,12 +485,12 @@ fn corrupt_block_is_rewritten_from_the_cache() {
 }
 
 #[test]
-fn compaction_continues_past_a_hole_and_a_snapshot_keeps_reporting_it() {
+fn compaction_continues_past_a_hole_and_an_open_scan_keeps_reporting_it() {
     let store = TestStore::filled(8);
     let mut store = store.corrupted(&[(&store.newest("table-"), Corruption::Zero(0..20))]);
     let damaged = store.check();
     assert!(!damaged.is_empty() && damaged.len() < KEYS / 5, "{}", damaged.len());
-    let snapshot = store.engine.snapshot().expect("no failure");
+    let mut scan = store.engine.scan(b"", Bound::Unbounded, Default::default());
     for _ in 0..100 {
         store.write(20);
         store.run_maintenance();
@@ -500,7 +500,7 @@ fn compaction_continues_past_a_hole_and_a_snapshot_keeps_reporting_it() {
     store.resolve();
     store.run_maintenance();
     assert_eq!(store.fs.files("damaged-table-").len(), 1);
-    assert!(snapshot.rows(b"", Bound::Unbounded).any(|row| row.is_err()));
+    assert!(scan.any(|row| row.is_err()));
 }
 
 #[test]

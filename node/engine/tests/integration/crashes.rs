@@ -8,11 +8,14 @@ mod regressions;
 
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
-use atoll_engine::{Engine, EngineSettings, EngineSnapshot, MemoryFs};
+use atoll_engine::{Engine, EngineDir, EngineRows, EngineSettings, MemoryFs, ScanOptions};
 use bytes::Bytes;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
-use crate::rows::{RowAccess as _, RowChange};
+use crate::{
+    cached_disk::CachedDisk,
+    rows::{RowAccess as _, RowChange},
+};
 
 const SMALL: EngineSettings = EngineSettings {
     memtable_bytes: 4 << 10,
@@ -29,17 +32,18 @@ type RowMap = BTreeMap<Vec<u8>, Bytes>;
 /// An engine and its expected content.
 struct CrashHistory {
     rng: SmallRng,
-    disk: MemoryFs,
+    disk: CachedDisk,
     settings: EngineSettings,
     engine: Engine,
     /// The expected content after the last synced batch and after each later one.
     states: Vec<RowMap>,
-    snapshot: Option<(EngineSnapshot, RowMap)>,
+    /// A scan that has been opened but not read, and the rows that have not changed since.
+    open_scan: Option<(EngineRows, RowMap)>,
 }
 
 impl CrashHistory {
     fn new(seed: u64) -> CrashHistory {
-        let disk = MemoryFs::default();
+        let disk = CachedDisk::default();
         // With the smaller size, the tables are split into several key ranges.
         let settings = EngineSettings {
             segment_bytes: if seed % 4 == 3 { 1 << 10 } else { 8 << 10 },
@@ -47,7 +51,7 @@ impl CrashHistory {
         };
         let engine = Engine::open(Arc::new(disk.clone()), settings).expect("it opens");
         let rng = SmallRng::seed_from_u64(seed);
-        CrashHistory { rng, disk, settings, engine, states: vec![RowMap::new()], snapshot: None }
+        CrashHistory { rng, disk, settings, engine, states: vec![RowMap::new()], open_scan: None }
     }
 
     fn reopen(&mut self) {
@@ -80,6 +84,9 @@ impl CrashHistory {
 
     fn apply(&mut self) {
         let (changes, after) = self.batch();
+        if let Some((_, unchanged)) = &mut self.open_scan {
+            unchanged.retain(|key, _| changes.iter().all(|change| change.key != *key));
+        }
         self.engine.apply(changes).expect("no I/O error");
         self.states.push(after);
     }
@@ -94,8 +101,8 @@ impl CrashHistory {
             75..90 => drop(self.engine.maintain().expect("no I/O error")),
             90..92 => self.engine.reclaim(),
             92..94 => {
-                self.snapshot =
-                    Some((self.engine.snapshot().expect("no I/O error"), self.latest().clone()));
+                let scan = self.engine.scan(b"", Bound::Unbounded, ScanOptions::default());
+                self.open_scan = Some((scan, self.latest().clone()));
             }
             94..97 => self.check(),
             97 => self.restart(),
@@ -123,18 +130,16 @@ impl CrashHistory {
             self.engine.get(&from).expect("no I/O error").as_ref() == latest.get(&from),
             "one row"
         );
-        if let Some((snapshot, expected)) = &self.snapshot {
-            assert_same_rows(
-                &collect_rows(snapshot.rows(b"", Bound::Unbounded)),
-                expected,
-                "a snapshot",
-            );
+        if let Some((scan, unchanged)) = self.open_scan.take() {
+            let mut rows = collect_rows(scan);
+            rows.retain(|key, _| unchanged.contains_key(key));
+            assert_same_rows(&rows, &unchanged, "an earlier scan");
         }
     }
 
     /// Restarts the process without losing unsynced writes.
     fn restart(&mut self) {
-        self.snapshot = None;
+        self.open_scan = None;
         self.reopen();
         assert_eq!(self.engine.lost(), None);
         self.check();
@@ -149,11 +154,11 @@ impl CrashHistory {
         let number = self.states.iter().rposition(|state| *state == actual);
         let number = number.expect("the content must match the last synced batch or a later one");
         self.states = vec![self.states[number].clone()];
-        self.snapshot = None;
+        self.open_scan = None;
     }
 }
 
-fn open(disk: &MemoryFs) -> Engine {
+fn open(disk: &(impl EngineDir + Clone + 'static)) -> Engine {
     let engine = Engine::open(Arc::new(disk.clone()), SMALL).expect("it opens");
     assert_eq!(engine.missing_files(), [""; 0], "a crash must not look like an incomplete copy");
     engine
@@ -235,7 +240,7 @@ fn io_error_stops_writes_and_loses_no_synced_batch() {
 fn rows_found_by_a_restart_after_a_failed_sync_outlast_the_page_cache() {
     for seed in 0..300 {
         let mut history = history_after_io_error(seed);
-        history.snapshot = None;
+        history.open_scan = None;
         history.reopen();
         let found = collect_rows(history.engine.rows(b"", Bound::Unbounded));
         assert!(history.states.contains(&found), "seed {seed}");

@@ -22,7 +22,10 @@ use parking_lot::RwLock;
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::rows::{RowAccess as _, RowChange};
+use crate::{
+    cached_disk::CachedDisk,
+    rows::{RowAccess as _, RowChange},
+};
 
 const SETTINGS: EngineSettings = EngineSettings {
     memtable_bytes: 8 << 10,
@@ -413,13 +416,15 @@ fn index_pages_that_are_corrupt_in_both_files_lose_no_row() {
 
 #[test]
 fn cached_scan_ends_where_it_would_wait_for_the_disk() {
-    let (fs, engine) = filled(0..300, 400);
+    let disk = CachedDisk::default();
+    let engine = Engine::open(Arc::new(disk.clone()), SETTINGS).expect("the engine opens");
+    write(&engine, 0..300, Some(400));
     let scan = |cached_only| {
         let options = ScanOptions { cached_only, ..ScanOptions::default() };
         let mut rows = engine.scan(b"", Bound::Unbounded, options);
         (rows.by_ref().flatten().count(), rows.would_block())
     };
-    fs.evict();
+    disk.evict();
     assert_eq!([scan(true), scan(false), scan(true)], [(0, true), (600, false), (600, false)]);
 }
 

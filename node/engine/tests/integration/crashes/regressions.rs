@@ -5,6 +5,7 @@ use std::{ops::Bound, sync::Arc};
 use atoll_engine::{Corruption, Engine, EngineSettings, MemoryFs, newest_log};
 use rand::{RngExt as _, SeedableRng as _, rngs::SmallRng};
 
+use crate::cached_disk::CachedDisk;
 use crate::crashes::{collect_rows, open};
 use crate::rows::{RowAccess as _, RowChange};
 
@@ -233,7 +234,7 @@ fn second_lookup_in_a_block_hits_the_cache() {
 
 #[test]
 fn cached_read_neither_waits_for_the_disk_nor_reports_new_damage() {
-    let disk = MemoryFs::default();
+    let disk = CachedDisk::default();
     let rows = vec![RowChange::put("long", vec![7; 900]), RowChange::put("short", "1")];
     open(&disk).apply(rows).expect("no I/O error");
     let engine = open(&disk);
@@ -244,6 +245,6 @@ fn cached_read_neither_waits_for_the_disk_nor_reports_new_damage() {
         let value = engine.get(key);
         assert_eq!(engine.get_cached(key), Some(value));
     }
-    disk.corrupt(&disk.files("log-")[0].0, &Corruption::Truncate(500));
+    disk.visible.corrupt(&disk.visible.files("log-")[0].0, &Corruption::Truncate(500));
     assert_eq!((engine.get_cached(b"long"), engine.damage_count()), (None, 0));
 }
