@@ -97,7 +97,7 @@ fn is_name(host: &str) -> bool {
             && !label.starts_with('-')
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     };
-    let name = host.strip_suffix('.').unwrap_or(host);
+    let name = host.trim_suffix('.');
     let last = name.rsplit('.').next().unwrap_or(name);
     host.len() <= NAME_BYTES_MAX
         && name.split('.').all(is_label)

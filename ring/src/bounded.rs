@@ -8,18 +8,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 
-use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
+use serde::Deserialize;
+use serde::de::{Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 
 use crate::{NodeId, Partition, PartitionMove, REPLICAS_MAX};
 
 /// The owners of one partition.
-struct OwnerList(Vec<NodeId>);
-
-impl<'de> Deserialize<'de> for OwnerList {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        owners(deserializer).map(OwnerList)
-    }
-}
+#[derive(Deserialize)]
+#[serde(transparent)]
+struct OwnerList(#[serde(deserialize_with = "owners")] Vec<NodeId>);
 
 /// Deserializes a list of at most `MAX` entries.
 ///

@@ -13,8 +13,9 @@
 //! A topology change lists all its moves at once ([`MembershipCommand::Change`]). They are
 //! scheduled (`wanted`) until they begin. See [`PartitionMove`] for the stages of a partition.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
+use derive_more::Display;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
@@ -46,9 +47,17 @@ pub struct MembershipEntry {
 }
 
 /// A command of the membership state machine.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
 pub enum MembershipCommand {
     /// Adds a node as a member that owns no partitions yet.
+    #[display(
+        "{node} registered at {address}, {}zone {zone}, weight {weight}",
+        if *datacenter == Datacenter::default() {
+            String::new()
+        } else {
+            format!("datacenter {datacenter}, ")
+        }
+    )]
     Register {
         /// The ID of the node, which must never have been used.
         node: NodeId,
@@ -62,6 +71,7 @@ pub enum MembershipCommand {
         weight: u32,
     },
     /// Applies a topology change and schedules the partition moves that it requires.
+    #[display("{change}: {} to move", partition_count(moves.len()))]
     Change {
         /// The epoch for which the change was planned. It is rejected in any other epoch.
         base: Epoch,
@@ -72,11 +82,13 @@ pub enum MembershipCommand {
         moves: BTreeMap<Partition, Vec<NodeId>>,
     },
     /// Starts scheduled moves. The partitions now require quorums of both old and new owners.
+    #[display("{} started moving", partition_count(partitions.len()))]
     Begin {
         /// The partitions, each of which must have a scheduled move.
         partitions: Vec<Partition>,
     },
     /// Completes moves whose new owners have all data, and releases the old owners.
+    #[display("{} finished moving", partition_count(partitions.len()))]
     Finish {
         /// Each partition with the epoch in which its move began, so that a copy made for an
         /// earlier move cannot complete the current one.
@@ -84,13 +96,16 @@ pub enum MembershipCommand {
     },
     /// Cancels all moves. Joint partitions stay with their old owners, scheduled moves are dropped,
     /// and leaving members become active again.
+    #[display("all moves cancelled")]
     Cancel,
     /// Permanently removes a member that owns no partitions.
+    #[display("{node} removed")]
     Retire {
         /// The member to remove.
         node: NodeId,
     },
     /// Starts a new incarnation of a node that has lost data.
+    #[display("{node} lost its voting state and started incarnation {incarnation}")]
     Incarnation {
         /// The affected node.
         node: NodeId,
@@ -98,6 +113,7 @@ pub enum MembershipCommand {
         incarnation: u32,
     },
     /// Replaces the voters of the membership log.
+    #[display("voters set to {}", voters.iter().join(", "))]
     Voters {
         /// The new voters in ascending order.
         voters: Vec<NodeId>,
@@ -105,11 +121,13 @@ pub enum MembershipCommand {
     /// Records that the Raft quorum was permanently lost and the log continues from one node's
     /// copy. That node is the only voter until others are chosen. The voter IDs of all other
     /// members become invalid.
+    #[display("manually recovered from {by}")]
     Recovered {
         /// The node whose copy of the log was used.
         by: NodeId,
     },
     /// Changes the address of a member without moving data.
+    #[display("address of {node} changed to {address}")]
     Readdress {
         /// The member.
         node: NodeId,
@@ -118,6 +136,10 @@ pub enum MembershipCommand {
     },
     /// Records the addresses that a running member reports for itself. Another member may still be
     /// listed at the same address: after two nodes have swapped addresses, one announces first.
+    #[display(
+        "{node} announced address {address}{}",
+        client_address.as_ref().map_or_default(|it| format!(", for clients {it}"))
+    )]
     Announce {
         /// The member.
         node: NodeId,
@@ -128,47 +150,8 @@ pub enum MembershipCommand {
     },
 }
 
-impl fmt::Display for MembershipCommand {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let count = |count: usize| match count {
-            1 => "1 partition".to_owned(),
-            _ => format!("{count} partitions"),
-        };
-        match self {
-            MembershipCommand::Register { node, address, datacenter, zone, weight } => {
-                write!(f, "{node} registered at {address}, ")?;
-                if *datacenter != Datacenter::default() {
-                    write!(f, "datacenter {datacenter}, ")?;
-                }
-                write!(f, "zone {zone}, weight {weight}")
-            }
-            MembershipCommand::Change { change, moves, .. } => {
-                write!(f, "{change}: {} to move", count(moves.len()))
-            }
-            MembershipCommand::Begin { partitions } => {
-                write!(f, "{} started moving", count(partitions.len()))
-            }
-            MembershipCommand::Finish { partitions } => {
-                write!(f, "{} finished moving", count(partitions.len()))
-            }
-            MembershipCommand::Cancel => write!(f, "all moves cancelled"),
-            MembershipCommand::Retire { node } => write!(f, "{node} removed"),
-            MembershipCommand::Incarnation { node, incarnation } => {
-                write!(f, "{node} lost its voting state and started incarnation {incarnation}")
-            }
-            MembershipCommand::Voters { voters } => {
-                write!(f, "voters set to {}", voters.iter().join(", "))
-            }
-            MembershipCommand::Recovered { by } => write!(f, "manually recovered from {by}"),
-            MembershipCommand::Readdress { node, address } => {
-                write!(f, "address of {node} changed to {address}")
-            }
-            MembershipCommand::Announce { node, address, client_address } => {
-                write!(f, "{node} announced address {address}")?;
-                client_address.iter().try_for_each(|address| write!(f, ", for clients {address}"))
-            }
-        }
-    }
+fn partition_count(count: usize) -> String {
+    if count == 1 { "1 partition".into() } else { format!("{count} partitions") }
 }
 
 /// The maximum number of Raft voters.
@@ -258,7 +241,7 @@ impl View {
     }
 
     /// Rebuilds the preference order from the active members.
-    fn update_preference(&mut self) {
+    pub(crate) fn update_preference(&mut self) {
         self.preference = Preference::new(self.partitions, self.eligible().map(|it| it.id));
     }
 

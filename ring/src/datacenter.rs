@@ -116,7 +116,7 @@ impl<'de> Deserialize<'de> for DatacenterId {
 }
 
 /// A datacenter as recorded in the view.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DatacenterEntry {
     /// The ID, which equals the entry's position in the table.
     pub id: DatacenterId,
@@ -128,7 +128,9 @@ pub struct DatacenterEntry {
 }
 
 /// A set of datacenter IDs, one bit per ID.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub struct DatacenterSet(pub u32);
 
 impl DatacenterSet {
@@ -217,7 +219,7 @@ impl Replication {
 }
 
 /// Replica counts by datacenter, written as `eu=3,us=3`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Replicas(pub BTreeMap<Datacenter, u8>);
 
 impl Replicas {

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    ClusterId, DATACENTERS_MAX, Datacenter, DatacenterEntry, Epoch, Member, MemberState, NodeId,
-    Partition, PartitionMove, Partitions, Preference, RemovedMember, View,
+    ClusterId, DATACENTERS_MAX, Datacenter, DatacenterEntry, Epoch, Member, NodeId, Partition,
+    PartitionMove, Partitions, Preference, RemovedMember, View,
     alteration::AlterationTable,
     bounded,
     change::VOTERS_MAX,
@@ -162,32 +162,41 @@ pub enum ViewError {
     AlterationTable,
 }
 
-/// A deserialized view that has not been validated yet.
+/// A view in its serialized form. After deserialization, it has not been validated yet.
 #[derive(Serialize, Deserialize)]
-#[serde(rename = "View")]
-pub(crate) struct ViewDocument {
-    pub(crate) cluster: ClusterId,
-    pub(crate) epoch: Epoch,
-    pub(crate) partitions: Partitions,
+#[serde(transparent)]
+pub(crate) struct ViewDocument(#[serde(with = "ViewFields")] pub(crate) View);
+
+/// The fields of a [`View`] in their serialized order, with the limits of their lengths.
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "View", rename = "View", expecting = "struct ViewDocument")]
+struct ViewFields {
+    cluster: ClusterId,
+    epoch: Epoch,
+    partitions: Partitions,
     #[serde(deserialize_with = "bounded::list::<_, _, DATACENTERS_MAX>")]
-    pub(crate) datacenters: Vec<DatacenterEntry>,
-    pub(crate) bucket_n: u8,
+    datacenters: Vec<DatacenterEntry>,
+    bucket_n: u8,
     #[serde(deserialize_with = "bounded::list::<_, _, MEMBERS_MAX>")]
-    pub(crate) members: Vec<Member>,
+    members: Vec<Member>,
     #[serde(deserialize_with = "bounded::list::<_, _, REMOVED_MAX>")]
-    pub(crate) removed: Vec<RemovedMember>,
+    removed: Vec<RemovedMember>,
     #[serde(deserialize_with = "bounded::list::<_, _, VOTERS_MAX>")]
-    pub(crate) voters: Vec<NodeId>,
+    voters: Vec<NodeId>,
     #[serde(deserialize_with = "bounded::table::<_, ENTRIES_MAX>")]
-    pub(crate) owners: Vec<Vec<NodeId>>,
+    owners: Vec<Vec<NodeId>>,
     #[serde(deserialize_with = "bounded::list::<_, _, ENTRIES_MAX>")]
-    pub(crate) last_changed: Vec<Epoch>,
+    last_changed: Vec<Epoch>,
     #[serde(deserialize_with = "bounded::moves")]
-    pub(crate) moves: BTreeMap<Partition, PartitionMove>,
+    moves: BTreeMap<Partition, PartitionMove>,
     #[serde(deserialize_with = "bounded::wanted")]
-    pub(crate) wanted: BTreeMap<Partition, Vec<NodeId>>,
+    wanted: BTreeMap<Partition, Vec<NodeId>>,
     #[serde(default)]
-    pub(crate) alterations: AlterationTable,
+    alterations: AlterationTable,
+    #[serde(skip)]
+    preference: Preference,
+    #[serde(skip)]
+    presence: Presence,
 }
 
 /// The maximum number of removed members that a view records.
@@ -200,41 +209,9 @@ impl TryFrom<ViewDocument> for View {
     type Error = ViewError;
 
     fn try_from(document: ViewDocument) -> Result<Self, ViewError> {
-        let ViewDocument {
-            cluster,
-            epoch,
-            partitions,
-            datacenters,
-            bucket_n,
-            members,
-            removed,
-            voters,
-            owners,
-            last_changed,
-            moves,
-            wanted,
-            mut alterations,
-        } = document;
-        alterations.update();
-        let eligible = members.iter().filter(|member| member.state == MemberState::Active);
-        let preference = Preference::new(partitions, eligible.map(|member| member.id));
-        let mut view = View {
-            cluster,
-            epoch,
-            partitions,
-            datacenters,
-            bucket_n,
-            members,
-            removed,
-            voters,
-            owners,
-            last_changed,
-            moves,
-            wanted,
-            alterations,
-            preference,
-            presence: Presence::NONE,
-        };
+        let ViewDocument(mut view) = document;
+        view.alterations.update();
+        view.update_preference();
         view.check()?;
         view.update_presence();
         Ok(view)
@@ -242,25 +219,6 @@ impl TryFrom<ViewDocument> for View {
 }
 
 impl View {
-    /// Returns the serializable form of the view.
-    pub(crate) fn document(&self) -> ViewDocument {
-        ViewDocument {
-            cluster: self.cluster,
-            epoch: self.epoch,
-            partitions: self.partitions,
-            datacenters: self.datacenters.clone(),
-            bucket_n: self.bucket_n,
-            members: self.members.clone(),
-            removed: self.removed.clone(),
-            voters: self.voters.clone(),
-            owners: self.owners.clone(),
-            last_changed: self.last_changed.clone(),
-            moves: self.moves.clone(),
-            wanted: self.wanted.clone(),
-            alterations: self.alterations.clone(),
-        }
-    }
-
     /// Checks all invariants of the view.
     pub(crate) fn check(&self) -> Result<(), ViewError> {
         if self.epoch == Epoch(0) {

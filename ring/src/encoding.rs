@@ -23,7 +23,7 @@ impl View {
     /// Returns the canonical binary form of the view.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut document = self.document();
+        let mut document = ViewDocument(self.clone());
         swap_epochs_and_ages(&mut document);
         postcard::serialize_with_flavor(&document, vec![FORMAT]).expect("a document is plain data")
     }
@@ -48,9 +48,9 @@ impl View {
 
 /// Converts `last_changed` from epochs to ages or back. An age greater than the view's epoch wraps
 /// around to a future epoch, which validation rejects.
-fn swap_epochs_and_ages(document: &mut ViewDocument) {
-    for changed in &mut document.last_changed {
-        changed.0 = document.epoch.0.wrapping_sub(changed.0);
+fn swap_epochs_and_ages(ViewDocument(view): &mut ViewDocument) {
+    for changed in &mut view.last_changed {
+        changed.0 = view.epoch.0.wrapping_sub(changed.0);
     }
 }
 
@@ -84,7 +84,7 @@ pub enum RingDecodeError {
 impl Serialize for View {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
-            self.document().serialize(serializer)
+            ViewDocument(self.clone()).serialize(serializer)
         } else {
             serializer.serialize_bytes(&self.encode())
         }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use crate::{Address, DATACENTERS_MAX, Datacenter};
 
 /// A node as recorded in the view.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// The node ID. It is never reused, even after the node has left.
     pub id: NodeId,
@@ -40,7 +40,10 @@ impl Member {
 }
 
 /// The lifecycle state of a member.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
+)]
+#[display(rename_all = "lowercase")]
 #[serde(rename_all = "lowercase")]
 pub enum MemberState {
     /// Registered, but not yet allowed to own partitions.
@@ -51,17 +54,6 @@ pub enum MemberState {
     Leaving,
     /// Has failed permanently and will be removed once its partitions are reassigned.
     Dead,
-}
-
-impl fmt::Display for MemberState {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            MemberState::Joining => "joining",
-            MemberState::Active => "active",
-            MemberState::Leaving => "leaving",
-            MemberState::Dead => "dead",
-        })
-    }
 }
 
 /// The ID of a node within its cluster: `n1`, `n2` and so on.
@@ -91,7 +83,7 @@ impl FromStr for NodeId {
 
     /// Parses `n7` or `7`.
     fn from_str(text: &str) -> Result<Self, IdError> {
-        let digits = text.strip_prefix('n').unwrap_or(text);
+        let digits = text.trim_prefix('n');
         // `u32::from_str` would accept a sign.
         let is_valid = digits.bytes().all(|byte| byte.is_ascii_digit());
         match digits.parse() {

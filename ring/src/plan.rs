@@ -132,7 +132,7 @@ impl RebalancePlan {
 }
 
 /// The effect of a plan on one node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeShare {
     /// The node.
     pub node: NodeId,
@@ -174,7 +174,7 @@ impl NodeShare {
 }
 
 /// The balance of an owner table, measured by the most loaded node relative to its weight.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balance {
     /// The node with the most partitions relative to its weight.
     pub fullest: NodeId,
@@ -266,7 +266,7 @@ pub fn leaving(old: &OwnerList, new: &OwnerList) -> Vec<NodeId> {
 }
 
 /// Limits on concurrent partition moves.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MoveLimits {
     /// The maximum number of moves in which one node gains or loses a slot, or is a source in place
     /// of a dead owner. Higher values finish sooner but affect requests more. 0 starts no moves.

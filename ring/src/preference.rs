@@ -27,7 +27,7 @@ use hashring::HashRing;
 use crate::{NodeId, Partition, Partitions, Token};
 
 /// A hash ring that yields the nodes in preference order for any partition.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Preference {
     partitions: Partitions,
     /// Sorted by ID.

@@ -271,25 +271,21 @@ impl Quorum {
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Display,
 )]
+#[display(rename_all = "kebab-case")]
 #[serde(rename_all = "kebab-case")]
 pub enum ConsistencyLevel {
     /// An explicit count. Zero is representable so that [`Quorum::new`] can report a specific
     /// error.
     Count(u8),
     /// A majority of the owners in all datacenters together.
-    #[display("quorum")]
     Quorum,
     /// All n owners.
-    #[display("all")]
     All,
     /// One owner in the request's datacenter.
-    #[display("local-one")]
     LocalOne,
     /// A majority of the owners in the request's datacenter.
-    #[display("local-quorum")]
     LocalQuorum,
     /// A majority of the owners in each datacenter.
-    #[display("each-quorum")]
     EachQuorum,
 }
 
@@ -355,7 +351,7 @@ pub struct LevelError {
 }
 
 /// The reason why quorum settings are unsatisfiable. The request was not sent to any replica.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum QuorumError {
     /// The request names a datacenter that the cluster does not have.
     #[error("unknown datacenter {name}; the cluster's datacenters are: {choices}")]

@@ -64,13 +64,8 @@ impl QuorumTally {
     pub fn for_write_back(&self) -> QuorumTally {
         let mut tally = QuorumTally { slots: SmallVec::new(), ..self.clone() };
         for clause in &mut tally.clauses {
-            let n = u8::try_from(clause.owners.len()).unwrap_or(u8::MAX);
-            let overlapping = |read: u8| match read {
-                0 => 0,
-                read => read.max(n.saturating_sub(read) + 1),
-            };
-            clause.owner_acks = overlapping(clause.owner_acks);
-            clause.acks = overlapping(clause.acks).max(clause.owner_acks);
+            clause.owner_acks = clause.write_back_acks(clause.owner_acks);
+            clause.acks = clause.write_back_acks(clause.acks).max(clause.owner_acks);
         }
         tally.update_outcome();
         tally
@@ -232,7 +227,7 @@ impl SlotVotes {
 }
 
 /// The response of a replica.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReplicaVote {
     /// The write is applied and not yet fsynced.
     Written,
@@ -243,7 +238,7 @@ pub enum ReplicaVote {
 }
 
 /// The state of a quorum.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum QuorumOutcome {
     /// Enough acks have arrived.
     Reached,

@@ -21,6 +21,7 @@
 
 use std::collections::BTreeMap;
 
+use itertools::Itertools;
 use serde::de::{DeserializeOwned, Deserializer};
 use serde::{Serialize as _, Serializer};
 
@@ -86,11 +87,7 @@ fn encode(targets: &Targets) -> Vec<u8> {
 /// Returns the node that occurs in more than half of the targets, if any. Below that threshold,
 /// encoding its slot costs more than it saves.
 fn common_node(targets: &Targets) -> Option<NodeId> {
-    let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
-    for owner in targets.values().flatten() {
-        *counts.entry(*owner).or_default() += 1;
-    }
-    let (node, count) = counts.into_iter().max_by_key(|(node, count)| (*count, *node))?;
+    let (count, &node) = targets.values().flatten().sorted().dedup_with_count().max()?;
     (2 * count > targets.len()).then_some(node)
 }
 

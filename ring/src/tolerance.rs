@@ -17,7 +17,7 @@
 //! strict read. A removal without a context begins with a read of n - w + 1 owners, or of r
 //! if that is more, so it tolerates one failure in the second row and none with w = 1.
 
-use std::fmt;
+use derive_more::Display;
 
 use crate::{
     DatacenterId, NodeId, PartitionOwners, Quorum, QuorumClause, QuorumRequirements, QuorumScope,
@@ -25,9 +25,19 @@ use crate::{
 };
 
 /// Whether a read sees every write acknowledged before it began, or a successor of that write.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Display)]
 pub enum Consistency {
     /// The read and write quorums always share an owner.
+    #[display(
+        "{r} + {w} > {n}: among {n} owners, any {r} that answer a read overlap with any {w} that \
+         acknowledged a write{}",
+        if *after_power_loss {
+            ""
+        } else {
+            "; except after a cluster-wide power failure, which loses writes that are not yet \
+             fsynced (--dw)"
+        }
+    )]
     Strict {
         /// The minimum number of owners that respond to a read.
         r: u8,
@@ -44,9 +54,13 @@ pub enum Consistency {
 }
 
 /// The reason why only eventual consistency is guaranteed.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Display)]
 pub enum EventualReason {
     /// The quorums need not overlap, even if only owners respond.
+    #[display(
+        "r + w = {r} + {w} is not above n = {n}: a read may query only owners that the write has \
+         not reached yet"
+    )]
     TooFew {
         /// The number of responses that a read waits for.
         r: u8,
@@ -57,6 +71,11 @@ pub enum EventualReason {
         n: u8,
     },
     /// The quorums are large enough, but may include fallbacks.
+    #[display(
+        "fallbacks may substitute for owners, and pr + pw = {pr} + {pw} is not above n = {n}: if \
+         owners are unreachable, a read may miss a write until its hint is delivered (--strict \
+         counts owners only)"
+    )]
     FallbacksCount {
         /// The minimum number of owners that respond to a read.
         pr: u8,
@@ -119,40 +138,6 @@ impl Consistency {
     }
 }
 
-/// Explains the guarantee in one sentence without a final period.
-impl fmt::Display for Consistency {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match *self {
-            Consistency::Strict { r, w, n, after_power_loss } => {
-                write!(
-                    f,
-                    "{r} + {w} > {n}: among {n} owners, any {r} that answer a read overlap with \
-                     any {w} that acknowledged a write"
-                )?;
-                if after_power_loss {
-                    Ok(())
-                } else {
-                    f.write_str(
-                        "; except after a cluster-wide power failure, which loses writes that are \
-                         not yet fsynced (--dw)",
-                    )
-                }
-            }
-            Consistency::Eventual(EventualReason::TooFew { r, w, n }) => write!(
-                f,
-                "r + w = {r} + {w} is not above n = {n}: a read may query only owners that the \
-                 write has not reached yet"
-            ),
-            Consistency::Eventual(EventualReason::FallbacksCount { pr, pw, n }) => write!(
-                f,
-                "fallbacks may substitute for owners, and pr + pw = {pr} + {pw} is not above n = \
-                 {n}: if owners are unreachable, a read may miss a write until its hint is \
-                 delivered (--strict counts owners only)"
-            ),
-        }
-    }
-}
-
 /// The number of arbitrary node failures tolerated. `None` means that the quorum is already
 /// unavailable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -211,10 +196,7 @@ impl Tolerance {
             clauses.iter().map(spare).fold(Some(u8::MAX), Option::min)
         };
         let responses = |clause: &QuorumClause| clause.acks.max(clause.owner_acks);
-        let copies = |clause: &QuorumClause| {
-            let n = u8::try_from(clause.owners.len()).unwrap_or(u8::MAX);
-            if clause.acks == 0 { 0 } else { clause.acks.max(n.saturating_sub(clause.acks) + 1) }
-        };
+        let copies = |clause: &QuorumClause| clause.write_back_acks(clause.acks);
         let mut write = Some(u8::MAX);
         for clause in quorum.write_requirements().clauses(owners) {
             let capacities: Vec<_> =
@@ -281,7 +263,8 @@ fn min_holders(owners: PartitionOwners, needed: Threshold) -> u8 {
     let holders = |owners: PartitionOwners| match owners {
         PartitionOwners::One(list) => needed.needed_of(&list),
         PartitionOwners::Joint { old, new } => {
-            let (in_old, in_new) = (needed.needed_of(&old), needed.needed_of(&new));
+            let in_old = needed.needed_of(&old);
+            let in_new = needed.needed_of(&new);
             let shared = old.iter().filter(|owner| new.contains(owner)).count();
             let shared = u8::try_from(shared).unwrap_or(u8::MAX).min(in_old).min(in_new);
             in_old.saturating_add(in_new - shared)

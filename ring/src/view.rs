@@ -102,7 +102,7 @@ impl View {
             moves: BTreeMap::new(),
             wanted: BTreeMap::new(),
             alterations: AlterationTable::default(),
-            presence: Presence::NONE,
+            presence: Presence::default(),
         };
         view.check_datacenters()?;
         let (owners, warnings) = view.plan_placement(None)?;
@@ -287,7 +287,7 @@ impl View {
 }
 
 /// A member that has been removed permanently.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemovedMember {
     /// The node ID.
     pub id: NodeId,
@@ -298,7 +298,7 @@ pub struct RemovedMember {
 }
 
 /// An active move: the `joint` stage of `old → joint → new`, with two owner sets.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionMove {
     /// The ordered owners after the move. In an alteration, they are the present ones.
     #[serde(deserialize_with = "bounded::owners")]
@@ -307,21 +307,11 @@ pub struct PartitionMove {
 
 /// Selects the voters of a new cluster with one datacenter: up to five, spread over the zones.
 fn initial_voters(members: &[Member]) -> Vec<NodeId> {
-    let count = voters::voter_count(members.len());
-    let mut per_zone: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
-    for member in members {
-        per_zone.entry(&member.zone).or_default().push(member.id);
-    }
-    let mut voters = Vec::new();
-    for round in 0.. {
-        let candidates = per_zone.values().filter_map(|zone| zone.get(round));
-        voters.extend(candidates.take(count - voters.len()));
-        if voters.len() == count {
-            break;
-        }
-    }
-    voters.sort_unstable();
-    voters
+    let rank_in_zone = |member: &Member| {
+        members.iter().filter(|other| other.zone == member.zone && other.id < member.id).count()
+    };
+    let in_turns = members.iter().sorted_by_cached_key(|it| (rank_in_zone(it), &it.zone));
+    in_turns.take(voters::voter_count(members.len())).map(|member| member.id).sorted().collect()
 }
 
 /// Appends a datacenter to the table unless it is listed. Returns `None` if the table is full.
@@ -340,15 +330,10 @@ pub(crate) fn add_datacenter(
 // The datacenters of a view, and placement across them.
 
 /// The datacenters in which partitions have owners. Derived from the owner table.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Presence {
     populated: DatacenterSet,
     serving: DatacenterSet,
-}
-
-impl Presence {
-    pub(crate) const NONE: Presence =
-        Presence { populated: DatacenterSet::EMPTY, serving: DatacenterSet::EMPTY };
 }
 
 impl View {

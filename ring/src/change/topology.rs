@@ -1,6 +1,5 @@
 //! The topology changes that an operator can request.
 
-use std::fmt;
 use std::str::FromStr;
 
 use derive_more::{Display, From};
@@ -10,24 +9,28 @@ use serde::{Deserialize, Serialize};
 use crate::{Alteration, Datacenter, DatacenterError, Member, NodeId, Replicas, ViewError};
 
 /// A topology change requested by an operator.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Display)]
 pub enum TopologyChange {
     /// Assigns a registered member its share of the partitions.
+    #[display("join {node}")]
     Join {
         /// The joining node.
         node: NodeId,
     },
     /// Decommissions a member: moves its partitions away and then removes it.
+    #[display("decommission {node}")]
     Leave {
         /// The leaving node.
         node: NodeId,
     },
     /// Removes a permanently failed member. Data that only this member held is lost.
+    #[display("remove dead node {node}")]
     RemoveDead {
         /// The failed node.
         node: NodeId,
     },
     /// Transfers the replica slots of one member to a newly registered member.
+    #[display("replace {}{old} with {new}", if *dead { "dead node " } else { "" })]
     Replace {
         /// The node being replaced.
         old: NodeId,
@@ -37,6 +40,7 @@ pub enum TopologyChange {
         dead: bool,
     },
     /// Changes a member's share of the data.
+    #[display("set the weight of {node} to {weight}")]
     Reweight {
         /// The member.
         node: NodeId,
@@ -44,6 +48,7 @@ pub enum TopologyChange {
         weight: u32,
     },
     /// Assigns a member to another zone.
+    #[display("move {node} to zone {zone}")]
     Rezone {
         /// The member.
         node: NodeId,
@@ -52,14 +57,17 @@ pub enum TopologyChange {
     },
     /// Changes the number of owners per partition. Raising the count of a datacenter from 0 adds
     /// that datacenter, and lowering it to 0 removes it.
+    #[display("set {replicas} replicas per partition")]
     Replicas {
         /// The new counts. A datacenter that is not named keeps its count.
         replicas: ReplicaCounts,
     },
     /// Moves the partitions that differ from the planner's placement.
+    #[display("rebalance")]
     Rebalance,
     /// Removes a permanently failed datacenter and all its members. Writes that had not reached
     /// another datacenter are lost.
+    #[display("remove dead datacenter {datacenter}")]
     RemoveDeadDatacenter {
         /// The failed datacenter.
         datacenter: Datacenter,
@@ -67,6 +75,7 @@ pub enum TopologyChange {
     /// Changes the N or the datacenters of buckets.
     Replication(Alteration),
     /// Continues a cancelled alteration.
+    #[display("{} the cancelled alteration", if *reverse { "reverse" } else { "resume" })]
     ResumeAlteration {
         /// True to give the finished partitions their previous replication instead.
         reverse: bool,
@@ -79,41 +88,6 @@ impl TopologyChange {
     #[must_use]
     pub fn is_alteration(&self) -> bool {
         matches!(self, TopologyChange::Replication(_) | TopologyChange::ResumeAlteration { .. })
-    }
-}
-
-impl fmt::Display for TopologyChange {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            TopologyChange::Join { node } => write!(f, "join {node}"),
-            TopologyChange::Leave { node } => write!(f, "decommission {node}"),
-            TopologyChange::RemoveDead { node } => write!(f, "remove dead node {node}"),
-            TopologyChange::Replace { old, new, dead: false } => {
-                write!(f, "replace {old} with {new}")
-            }
-            TopologyChange::Replace { old, new, dead: true } => {
-                write!(f, "replace dead node {old} with {new}")
-            }
-            TopologyChange::Reweight { node, weight } => {
-                write!(f, "set the weight of {node} to {weight}")
-            }
-            TopologyChange::Rezone { node, zone } => write!(f, "move {node} to zone {zone}"),
-            TopologyChange::Replicas { replicas } => {
-                write!(f, "set {replicas} replicas per partition")
-            }
-            TopologyChange::Rebalance => write!(f, "rebalance"),
-            TopologyChange::RemoveDeadDatacenter { datacenter } => {
-                write!(f, "remove dead datacenter {datacenter}")
-            }
-            TopologyChange::Replication(alteration) => alteration.fmt(f),
-            TopologyChange::ResumeAlteration { reverse } => {
-                write!(
-                    f,
-                    "{} the cancelled alteration",
-                    if *reverse { "reverse" } else { "resume" }
-                )
-            }
-        }
     }
 }
 

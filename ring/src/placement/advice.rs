@@ -50,9 +50,7 @@ impl Partitions {
 }
 
 /// A warning about a valid but suboptimal placement.
-#[derive(
-    Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, thiserror::Error, Serialize, Deserialize,
-)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum PlacementWarning {
     /// Spreading a partition's owners over zones gives one node noticeably more than its share,
     /// as with five nodes in three zones.

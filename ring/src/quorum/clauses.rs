@@ -108,7 +108,7 @@ impl<'de> Deserialize<'de> for Threshold {
 }
 
 /// The responses that a request needs.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuorumRequirements {
     /// The acks: r or w.
     pub acks: Threshold,
@@ -131,6 +131,15 @@ pub struct QuorumClause {
     pub owner_acks: u8,
     /// The number of acks that must be fsynced.
     pub durable: u8,
+}
+
+impl QuorumClause {
+    /// Returns how many owners must have a value so that every later read from `read` of them sees
+    /// it. The result is at least `read`, and 0 if `read` is 0.
+    pub(crate) fn write_back_acks(&self, read: u8) -> u8 {
+        let n = u8::try_from(self.owners.len()).unwrap_or(u8::MAX);
+        if read == 0 { 0 } else { read.max(n.saturating_sub(read) + 1) }
+    }
 }
 
 /// The clauses of a request. Most requests have one.
