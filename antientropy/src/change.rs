@@ -265,8 +265,10 @@ impl DeltaBuilder<'_> {
         if sorted.len() < fields.len() {
             return Err(ChangeError::FieldTwice);
         }
-        let (mut content, mut removed) = (Vec::new(), Vec::new());
-        let (mut added_fields, mut removed_fields) = (0, 0);
+        let mut content = Vec::new();
+        let mut removed = Vec::new();
+        let mut added_fields = 0;
+        let mut removed_fields = 0;
         for (field, change) in sorted {
             check_name(&field.name)?;
             let before = current.get(field);
@@ -371,8 +373,9 @@ impl DeltaBuilder<'_> {
     /// Builds an LWW value with a timestamp above the current one, so that it wins regardless of
     /// clock skew.
     fn lww(&self, current: &Option<Box<Lww>>, value: Option<ValueCell>) -> ValueStore {
-        let latest = current.as_ref().map(|current| current.at).unwrap_or_default();
-        let (at, dot) = (self.stamp.at.max(latest.next_after(0)), self.stamp.event.dot());
+        let latest = current.as_ref().map_or_default(|current| current.at);
+        let at = self.stamp.at.max(latest.next_after(0));
+        let dot = self.stamp.event.dot();
         ValueStore::Lww(Some(Box::new(Lww { at, dot, value })))
     }
 }

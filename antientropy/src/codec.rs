@@ -18,6 +18,8 @@ use std::cell::Cell;
 
 use bytes::{Buf as _, Bytes};
 
+use crate::dots::PREALLOCATED_MAX;
+
 /// The reason why input could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -236,6 +238,19 @@ impl<'a> ByteReader<'a> {
             return Err(DecodeError::Truncated);
         }
         Ok(count)
+    }
+
+    /// Reads `count` items. The count is untrusted, so little memory is allocated in advance.
+    pub(crate) fn items<T>(
+        &mut self,
+        count: usize,
+        mut item: impl FnMut(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        let mut items = Vec::with_capacity(count.min(PREALLOCATED_MAX));
+        for _ in 0..count {
+            items.push(item(self)?);
+        }
+        Ok(items)
     }
 
     /// Reads `len` bytes without copying.

@@ -120,7 +120,8 @@ impl CausalContext {
         }
         let local = std::mem::take(&mut self.intervals);
         self.intervals.reserve(local.len().max(other.intervals.len()));
-        let (mut local, mut remote) = (local.iter().peekable(), other.intervals.iter().peekable());
+        let mut local = local.iter().peekable();
+        let mut remote = other.intervals.iter().peekable();
         while let Some(next) = match (local.peek(), remote.peek()) {
             (Some(a), Some(b)) if (b.actor, b.lo) < (a.actor, a.lo) => remote.next(),
             (Some(_), _) => local.next(),
@@ -251,7 +252,8 @@ impl CausalContext {
             }
             let mut end = 0u64;
             for index in 0..count {
-                let (gap, len) = (reader.varint()?, reader.varint()?);
+                let gap = reader.varint()?;
+                let len = reader.varint()?;
                 if len == 0 || (gap == 0 && index > 0) {
                     return Err(DecodeError::Interval);
                 }

@@ -92,7 +92,8 @@ struct SequencedTotal {
 impl CounterSessionTotals {
     fn join(&mut self, other: CounterSessionTotals) {
         if (other.current, &other.origin) > (self.current, &self.origin) {
-            (self.current, self.origin) = (other.current, other.origin);
+            self.current = other.current;
+            self.origin = other.origin;
         }
         self.reset = self.reset.max(other.reset);
     }
@@ -263,12 +264,14 @@ impl Counter {
     /// client session whose ID depends only on this counter, so that it counts once in a join of
     /// several results.
     pub fn reissued(&self, mut new_dot: impl FnMut(ContentEvents) -> Dot) -> Counter {
-        let (mut bytes, mut sessions) = (Vec::new(), self.sessions.clone());
+        let mut bytes = Vec::new();
+        let mut sessions = self.sessions.clone();
         self.encode(&mut bytes);
         let hash = u128::from_be_bytes(crate::Digest::from_bytes(&bytes).0);
         for (index, (source, totals)) in sessions.iter_mut().enumerate() {
             let dot = new_dot(totals.events());
-            (totals.origin.first, totals.origin.dot) = (dot.clone(), dot);
+            totals.origin.first = dot.clone();
+            totals.origin.dot = dot;
             if let CounterSource::Chain(_) | CounterSource::Run(_) = source {
                 *source = CounterSource::Client(hash ^ index as u128);
             }

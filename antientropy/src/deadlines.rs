@@ -64,9 +64,10 @@ impl Deadlines {
     /// Assigns a deadline to those of `events` that have no greater one.
     pub fn assign(&mut self, deadline: Deadline, mut events: CausalContext) {
         self.events.retain(|other, assigned| {
-            match *other < deadline {
-                true => *assigned = assigned.without(&events),
-                false => events = events.without(assigned),
+            if *other < deadline {
+                *assigned = assigned.without(&events)
+            } else {
+                events = events.without(assigned)
             }
             !assigned.is_empty()
         });
@@ -103,7 +104,8 @@ impl Deadlines {
 
     /// Decodes the canonical encoding of a map that is not empty, and rejects any other.
     pub fn decode(reader: &mut ByteReader) -> Result<Deadlines, DecodeError> {
-        let (mut deadlines, mut intervals) = (Deadlines::default(), Vec::new());
+        let mut deadlines = Deadlines::default();
+        let mut intervals = Vec::new();
         for _ in 0..reader.count(ENTRY_BYTES_MIN)? {
             let deadline =
                 Deadline { at: HybridTimestamp(reader.u64()?), end_ms: reader.varint()? };

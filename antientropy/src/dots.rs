@@ -433,8 +433,8 @@ impl<K: DotItem, S: CausalContent> CausalContent for DotMap<K, S> {
         other_context: &CausalContext,
         joined: &CausalContext,
     ) {
-        let (local_extra, remote_extra) =
-            (std::mem::take(&mut self.extra_contexts), other.extra_contexts);
+        let local_extra = std::mem::take(&mut self.extra_contexts);
+        let remote_extra = other.extra_contexts;
         // Returns the local, remote and joined contexts of a key.
         let contexts_at = |key: &K| {
             let local = effective_context(&local_extra, key, own_context);
@@ -453,7 +453,8 @@ impl<K: DotItem, S: CausalContent> CausalContent for DotMap<K, S> {
         };
         // `other` is usually a delta with one key, so use binary search instead of comparing every
         // key.
-        let (mut at, mut new) = (0, Vec::new());
+        let mut at = 0;
+        let mut new = Vec::new();
         for (key, other) in other.entries {
             let position = self.entries[at..].binary_search_by(|(existing, _)| existing.cmp(&key));
             let upto = at + position.unwrap_or_else(|index| index);

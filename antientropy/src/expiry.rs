@@ -197,7 +197,8 @@ impl CrdtState {
         if self.deadlines.is_empty() {
             return None;
         }
-        let (mut latest, mut has_permanent) = (None, false);
+        let mut latest = None;
+        let mut has_permanent = false;
         self.store().visit_content(&mut |events| match self.deadlines.of_content(events) {
             Some(deadline) => latest = latest.max(Some((deadline.end_ms, deadline))),
             None => has_permanent = true,

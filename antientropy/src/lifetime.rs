@@ -24,9 +24,10 @@ impl CrdtState {
     /// Returns the lifetime of a record with this state. Expiry of values inside maps is ignored.
     pub fn lifetime(&self) -> Lifetime {
         if self.is_tombstone() {
-            return match self.store().is_collectable() {
-                true => Lifetime::Tombstone,
-                false => Lifetime::PermanentTombstone,
+            return if self.store().is_collectable() {
+                Lifetime::Tombstone
+            } else {
+                Lifetime::PermanentTombstone
             };
         }
         let first_expiry = match self.store() {

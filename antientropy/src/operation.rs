@@ -11,7 +11,7 @@ use crate::{
     codec::{
         ByteReader, DecodeError, write_bytes, write_list, write_option, write_signed, write_varint,
     },
-    dots::{DotItem, PREALLOCATED_MAX},
+    dots::DotItem,
 };
 
 /// An update requested by a client.
@@ -323,8 +323,7 @@ impl Operation {
             }
             Operation::Update(fields) => {
                 out.push(9);
-                write_varint(out, fields.len() as u64);
-                for (field, change) in fields {
+                write_list(out, fields, |out, (field, change)| {
                     field.encode(out);
                     match change {
                         FieldChange::Remove => out.push(0),
@@ -333,7 +332,7 @@ impl Operation {
                             operation.encode_into(out);
                         }
                     }
-                }
+                });
             }
             Operation::Clear => out.push(10),
             Operation::Touch => out.push(11),
@@ -359,11 +358,7 @@ impl Operation {
         let mut list = |reader: &mut ByteReader| {
             let count = reader.count(1)?;
             *items_left = items_left.checked_sub(count).ok_or(DecodeError::TooMany)?;
-            let mut elements = Vec::with_capacity(count.min(PREALLOCATED_MAX));
-            for _ in 0..count {
-                elements.push(reader.bytes()?);
-            }
-            Ok(elements)
+            reader.items(count, ByteReader::bytes)
         };
         Ok(match reader.byte()? {
             1 => {
@@ -385,20 +380,12 @@ impl Operation {
             9 => {
                 let count = reader.count(MapField::BYTES_MIN + 1)?;
                 *items_left = items_left.checked_sub(count).ok_or(DecodeError::TooMany)?;
-                let mut fields = Vec::with_capacity(count.min(PREALLOCATED_MAX));
-                for _ in 0..count {
+                Operation::Update(reader.items(count, |reader| {
                     let field = MapField::decode(reader)?;
-                    let change = match reader.flag()? {
-                        false => FieldChange::Remove,
-                        true => FieldChange::Change(Operation::decode_from(
-                            reader,
-                            depth + 1,
-                            items_left,
-                        )?),
-                    };
-                    fields.push((field, change));
-                }
-                Operation::Update(fields)
+                    let change =
+                        reader.option(|it| Operation::decode_from(it, depth + 1, items_left))?;
+                    Ok((field, change.map_or(FieldChange::Remove, FieldChange::Change)))
+                })?)
             }
             10 => Operation::Clear,
             11 => Operation::Touch,

@@ -49,7 +49,8 @@ impl GcWatermark {
             let mut intervals = self.context().iter();
             intervals.find(|interval| interval.actor == actor).map(|interval| interval.hi - 1)
         };
-        let (ballot, step) = (counter(BALLOT_ACTOR)?, counter(STEP_ACTOR)?);
+        let ballot = counter(BALLOT_ACTOR)?;
+        let step = counter(STEP_ACTOR)?;
         Some(PaxosPosition { epoch: ballot >> 32, round: ballot as u32, step })
     }
 
@@ -82,7 +83,8 @@ impl PaxosRecord {
     /// Returns the ballot and step of the stamp. The round is 0 in a row that holds only a promise.
     pub fn position(&self) -> PaxosPosition {
         let number = |bytes: &[u8]| bytes.iter().fold(0, |sum, byte| sum << 8 | u64::from(*byte));
-        let (epoch, round) = (number(&self.stamp[..8]), number(&self.stamp[8..12]) as u32);
+        let epoch = number(&self.stamp[..8]);
+        let round = number(&self.stamp[8..12]) as u32;
         PaxosPosition { epoch, round, step: number(&self.stamp[24..]) }
     }
 
@@ -126,7 +128,8 @@ impl PaxosRecord {
         let revision = reader.varint()?;
         let expires_ms = (tag == 3).then(|| reader.varint()).transpose()?;
         let value = matches!(tag, 2 | 3).then(|| reader.bytes()).transpose()?;
-        let (is_pinned, operations) = (tag == 4, reader.bytes()?);
+        let is_pinned = tag == 4;
+        let operations = reader.bytes()?;
         Ok(Some(Box::new(PaxosRecord {
             stamp,
             revision,

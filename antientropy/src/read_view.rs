@@ -10,7 +10,7 @@ use crate::{
     codec::{
         ByteReader, DecodeError, write_bytes, write_list, write_option, write_signed, write_varint,
     },
-    dots::{DOT_BYTES_MIN, DotItem, PREALLOCATED_MAX, decode_dot, encode_dot},
+    dots::{DOT_BYTES_MIN, DotItem, decode_dot, encode_dot},
     store::ValueStore,
 };
 
@@ -79,7 +79,8 @@ impl ValueStore {
     fn read(&self, now_ms: u64) -> ReadValue {
         match self {
             ValueStore::Register(values) => {
-                let (mut operations, mut siblings) = (BTreeSet::new(), Vec::with_capacity(1));
+                let mut operations = BTreeSet::new();
+                let mut siblings = Vec::with_capacity(1);
                 let has_siblings = values.iter().nth(1).is_some();
                 for (dot, cell) in values.iter() {
                     let is_duplicate = has_siblings
@@ -266,35 +267,25 @@ impl ReadValue {
         depth: usize,
     ) -> Result<ReadValue, DecodeError> {
         Ok(match kind {
-            Kind::Register => {
-                let siblings = read_list(reader, SIBLING_BYTES_MIN, Sibling::decode)?;
-                if !siblings.is_sorted_by(|a, b| a.dot < b.dot) {
-                    return Err(DecodeError::Order);
-                }
-                ReadValue::Register(siblings)
-            }
+            Kind::Register => ReadValue::Register(read_sorted(
+                reader,
+                SIBLING_BYTES_MIN,
+                Sibling::decode,
+                |it| &it.dot,
+            )?),
             Kind::Lww => ReadValue::Lww(reader.option(Sibling::decode)?),
             Kind::Counter => ReadValue::Counter(reader.u128()? as i128),
-            Kind::Set => {
-                let elements = read_list(reader, 1, |reader| reader.bytes())?;
-                if !elements.is_sorted_by(|a, b| a < b) {
-                    return Err(DecodeError::Order);
-                }
-                ReadValue::Set(elements)
-            }
+            Kind::Set => ReadValue::Set(read_sorted(reader, 1, ByteReader::bytes, |it| it)?),
             Kind::Flag => ReadValue::Flag(reader.flag()?),
             Kind::Max => ReadValue::Max(reader.option(ByteReader::signed)?),
             Kind::Map if depth > DEPTH_MAX => return Err(DecodeError::TooDeep),
             Kind::Map => {
-                let fields = read_list(reader, MapField::BYTES_MIN + 1, |reader| {
+                let entry = |reader: &mut ByteReader| {
                     let field = MapField::decode(reader)?;
                     let value = ReadValue::decode_from(reader, field.kind, depth + 1)?;
                     Ok((field, value))
-                })?;
-                if !fields.is_sorted_by(|(a, _), (b, _)| a < b) {
-                    return Err(DecodeError::Order);
-                }
-                ReadValue::Map(fields)
+                };
+                ReadValue::Map(read_sorted(reader, MapField::BYTES_MIN + 1, entry, |it| &it.0)?)
             }
             Kind::Strong => ReadValue::Strong {
                 revision: reader.varint()?,
@@ -319,15 +310,14 @@ fn fields_not_in(items: &[(MapField, ReadValue)], other_items: &[(MapField, Read
     names(items).difference(&names(other_items)).count() + nested.sum::<usize>()
 }
 
-fn read_list<T>(
-    reader: &mut ByteReader,
+/// Reads a list whose items are in strictly ascending order of `key`.
+fn read_sorted<'a, T, K: Ord>(
+    reader: &mut ByteReader<'a>,
     item_bytes_min: usize,
-    mut item: impl FnMut(&mut ByteReader) -> Result<T, DecodeError>,
+    item: impl FnMut(&mut ByteReader<'a>) -> Result<T, DecodeError>,
+    key: impl Fn(&T) -> &K,
 ) -> Result<Vec<T>, DecodeError> {
     let count = reader.count(item_bytes_min)?;
-    let mut items = Vec::with_capacity(count.min(PREALLOCATED_MAX));
-    for _ in 0..count {
-        items.push(item(reader)?);
-    }
-    Ok(items)
+    let items = reader.items(count, item)?;
+    if items.is_sorted_by(|a, b| key(a) < key(b)) { Ok(items) } else { Err(DecodeError::Order) }
 }

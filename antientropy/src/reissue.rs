@@ -31,7 +31,8 @@ impl CrdtState {
     ///
     /// Joining several such deltas of one state gives the same value as joining one.
     pub fn reissued(&self, actor: Actor, first: u64) -> (CrdtState, u64) {
-        let (deadlines, dots) = (&self.deadlines, BTreeMap::new());
+        let deadlines = &self.deadlines;
+        let dots = BTreeMap::new();
         let mut assignment =
             DotAssignment { deadlines, first: Dot { actor, counter: first }, dots };
         let store = assignment.store(self.store());

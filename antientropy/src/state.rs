@@ -142,8 +142,8 @@ impl CrdtState {
     ///
     /// Panics if the kinds differ, so the caller must check the kind of a decoded state first.
     pub fn join(&mut self, other: CrdtState) {
-        let (own_context, other_context) =
-            (self.effective_context().into_owned(), other.effective_context().into_owned());
+        let own_context = self.effective_context().into_owned();
+        let other_context = other.effective_context().into_owned();
         self.deadlines.join(other.deadlines);
         self.context.join(&other.context);
         self.extra_context.join(&other.extra_context);
@@ -163,7 +163,8 @@ impl CrdtState {
     /// Returns true if joining `other` would change nothing. This is cheaper than joining and
     /// comparing. Panics if the kinds differ.
     pub fn covers(&self, other: &CrdtState) -> bool {
-        let (own_context, other_context) = (self.effective_context(), other.effective_context());
+        let own_context = self.effective_context();
+        let other_context = other.effective_context();
         self.context.covers(&other.context)
             && own_context.covers(&other_context)
             && self.deadlines.covers(&other.deadlines)
@@ -307,9 +308,10 @@ impl CrdtState {
         let number = (first & 0xe0 == FORMAT).then_some(first & 0x0f);
         let kind = number.and_then(Kind::from_number).ok_or(DecodeError::Tag(first))?;
         let context = CausalContext::decode_from(&mut reader)?;
-        let extra_context = match has_extra_context(kind) {
-            true => CausalContext::decode_from(&mut reader)?,
-            false => CausalContext::new(),
+        let extra_context = if has_extra_context(kind) {
+            CausalContext::decode_from(&mut reader)?
+        } else {
+            CausalContext::new()
         };
         let deadlines = match first & HAS_DEADLINES {
             0 => Deadlines::default(),

@@ -44,7 +44,8 @@ impl WatermarkedState {
     /// Joins another replica's state and watermark into this one. Commutative and idempotent.
     /// Panics if the kinds differ.
     pub fn join(&mut self, other: WatermarkedState) {
-        let (local, remote) = (self.without_obsolete(&other), other.without_obsolete(self));
+        let local = self.without_obsolete(&other);
+        let remote = other.without_obsolete(self);
         if let Some(local) = local {
             self.state = local;
         }
@@ -72,7 +73,8 @@ impl WatermarkedState {
                 && watermark.covers_ballot(record.position())
                 && !watermark.subsumes(&self.state);
         }
-        let (store, covered) = (self.state.store(), watermark.context());
+        let store = self.state.store();
+        let covered = watermark.context();
         store.has_obsolete_undotted(Some(state.store()), covered)
             || !(store.survives(covered) || store.survives(&covered.without(state.context())))
     }
