@@ -30,7 +30,8 @@ mod one_way_latency;
 mod paths;
 
 use atoll_ring::{
-    DatacenterId, NodeId, OwnerList, PartitionOwners, Quorum, QuorumRequirements, REPLICAS_MAX,
+    DatacenterId, OwnerList, PartitionOwners, Quorum, QuorumClause, QuorumRequirements,
+    REPLICAS_MAX,
 };
 use rand::RngExt;
 
@@ -38,13 +39,8 @@ use self::curve::Curve;
 
 /// A source of message latencies for trials.
 pub trait LatencyModel {
-    /// Returns the number of replicas of a key, at most [`REPLICAS_MAX`].
-    fn replicas(&self) -> usize;
-
-    /// Returns a list of that many owners with their datacenters.
-    fn owners(&self) -> OwnerList {
-        (1..).map(|id| (NodeId(id), DatacenterId::default())).take(self.replicas()).collect()
-    }
+    /// Returns the owners of a key with their datacenters.
+    fn owners(&self) -> OwnerList;
 
     /// Samples the latencies of one write and one read.
     fn draw(&self, rng: &mut impl RngExt, trial: &mut ModelTrial);
@@ -84,19 +80,10 @@ pub struct WarsLatencies {
 /// The clauses and the staleness bound to simulate.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ClauseSetting {
-    read: Vec<ModelClause>,
-    write: Vec<ModelClause>,
+    read: Vec<QuorumClause>,
+    write: Vec<QuorumClause>,
     bound_ms: Option<f64>,
     strategy: ReadStrategy,
-}
-
-/// The responses needed from the replicas in one datacenter, or from all replicas.
-#[derive(Clone, Copy, Debug, PartialEq)]
-struct ModelClause {
-    datacenter: Option<DatacenterId>,
-    acks: u8,
-    /// The number of those that must come from owners.
-    owner_acks: u8,
 }
 
 impl ClauseSetting {
@@ -108,16 +95,9 @@ impl ClauseSetting {
         bound_ms: Option<f64>,
         strategy: ReadStrategy,
     ) -> ClauseSetting {
-        let expand = |requirements: QuorumRequirements| -> Vec<ModelClause> {
+        let expand = |requirements: QuorumRequirements| {
             let clauses = requirements.clauses(PartitionOwners::One(model.owners()));
-            let clauses = clauses.iter().filter(|clause| clause.acks > 0);
-            clauses
-                .map(|it| ModelClause {
-                    datacenter: it.datacenter,
-                    acks: it.acks,
-                    owner_acks: it.owner_acks,
-                })
-                .collect()
+            clauses.into_iter().filter(|clause| clause.acks > 0).collect()
         };
         let read = expand(read.read_requirements());
         let write = expand(write.write_requirements());
@@ -163,7 +143,7 @@ pub fn predict(
     trials: u64,
     rng: &mut impl RngExt,
 ) -> Vec<ModelPrediction> {
-    let replicas = model.replicas();
+    let replicas = model.owners().len();
     let mut predictions = vec![ModelPrediction::default(); settings.len()];
     let mut trial = ModelTrial::default();
     let mut buffer = Vec::new();
@@ -174,12 +154,12 @@ pub fn predict(
             let mut read_time = 0.0f64;
             let mut visible_after = f64::INFINITY;
             for clause in &setting.write {
-                let (hops, acks) = clause.select(&trial, replicas, &mut buffer);
+                let (hops, acks) = select(clause, &trial, replicas, &mut buffer);
                 let from_owners = commit_time(hops, clause.owner_acks.min(acks), None);
                 commit = commit.max(from_owners).max(commit_time(hops, acks, trial.fallback_ms));
             }
             for clause in &setting.read {
-                let (hops, acks) = clause.select(&trial, replicas, &mut buffer);
+                let (hops, acks) = select(clause, &trial, replicas, &mut buffer);
                 let (time, visible) = match setting.bound_ms {
                     None => read_times(hops, acks, setting.strategy),
                     Some(bound_ms) => bounded_read_times(hops, acks, bound_ms, rng),
@@ -208,24 +188,22 @@ pub fn predict(
     predictions
 }
 
-impl ModelClause {
-    /// Returns the latencies of the replicas that count, and the number of them that is needed.
-    fn select<'a>(
-        self,
-        trial: &'a ModelTrial,
-        replicas: usize,
-        buffer: &'a mut Vec<WarsLatencies>,
-    ) -> (&'a [WarsLatencies], u8) {
-        let mut hops = &trial.hops[..replicas];
-        if let Some(datacenter) = self.datacenter {
-            let located = hops.iter().zip(trial.datacenters);
-            buffer.clear();
-            buffer.extend(located.filter(|(_, other)| *other == datacenter).map(|(hop, _)| *hop));
-            hops = &buffer[..];
-        }
-        // While replicas are being added, a count can exceed the current owners.
-        (hops, self.acks.min(hops.len() as u8))
+/// Returns the latencies of the replicas that count, and the number of them that is needed.
+fn select<'a>(
+    clause: &QuorumClause,
+    trial: &'a ModelTrial,
+    replicas: usize,
+    buffer: &'a mut Vec<WarsLatencies>,
+) -> (&'a [WarsLatencies], u8) {
+    let mut hops = &trial.hops[..replicas];
+    if let Some(datacenter) = clause.datacenter {
+        let located = hops.iter().zip(trial.datacenters);
+        buffer.clear();
+        buffer.extend(located.filter(|(_, other)| *other == datacenter).map(|(hop, _)| *hop));
+        hops = &buffer[..];
     }
+    // While replicas are being added, a count can exceed the current owners.
+    (hops, clause.acks.min(hops.len() as u8))
 }
 
 /// Like [`read_times`], for a read with a staleness bound. The coordinator polls each other replica
@@ -263,7 +241,7 @@ pub fn default_hedge_delay(model: &impl LatencyModel, rng: &mut impl RngExt) -> 
     let mut trial = ModelTrial::default();
     for _ in 0..20_000 {
         model.draw(rng, &mut trial);
-        let times = trial.hops[..model.replicas()].iter().map(|hop| hop.read + hop.response);
+        let times = trial.hops[..model.owners().len()].iter().map(|hop| hop.read + hop.response);
         times.filter(|time| time.is_normal()).for_each(|time| response_times.add(time));
     }
     response_times.quantile(0.95)

@@ -192,10 +192,6 @@ fn near(
 }
 
 impl LatencyModel for Simulation<'_> {
-    fn replicas(&self) -> usize {
-        self.owners().len()
-    }
-
     fn owners(&self) -> OwnerList {
         self.partitions[0].owners
     }

@@ -1,23 +1,28 @@
 //! Tests of `bench/src/model.rs`.
 
 use atoll_advice::{ClauseSetting, LatencyModel, ModelTrial, ReadStrategy, WarsLatencies, predict};
-use atoll_ring::{ConsistencyLevel, Quorum, QuorumRequest};
+use atoll_ring::{ConsistencyLevel, NodeId, OwnerList, Quorum, QuorumRequest};
 use rand::{RngExt, SeedableRng as _, rngs::SmallRng};
 
 /// Returns the setting in which a read waits for `r` replicas of the model, and a write for `w`.
 pub fn setting(model: &impl LatencyModel, r: u8, w: u8, strategy: ReadStrategy) -> ClauseSetting {
     let [r, w] = [r, w].map(|acks| Some(ConsistencyLevel::Count(acks)));
     let request = QuorumRequest { r, w, ..QuorumRequest::default() };
-    let quorum = Quorum::new(&request, model.replicas().try_into().unwrap()).unwrap();
+    let quorum = Quorum::new(&request, model.owners().count()).unwrap();
     ClauseSetting::new(model, &quorum, &quorum, None, strategy)
+}
+
+/// Returns this many owners in one datacenter.
+pub fn local_owners(count: usize) -> OwnerList {
+    OwnerList::new(&Vec::from_iter((1..).map(NodeId).take(count)))
 }
 
 /// Constant latencies, so that the results can be calculated by hand.
 struct FixedLatencies(Vec<[f64; 4]>, f64);
 
 impl LatencyModel for FixedLatencies {
-    fn replicas(&self) -> usize {
-        self.0.len()
+    fn owners(&self) -> OwnerList {
+        local_owners(self.0.len())
     }
 
     fn draw(&self, _: &mut impl RngExt, trial: &mut ModelTrial) {

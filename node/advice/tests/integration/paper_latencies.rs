@@ -106,8 +106,8 @@ pub struct PublishedLatencies {
 }
 
 impl LatencyModel for PublishedLatencies {
-    fn replicas(&self) -> usize {
-        self.n.into()
+    fn owners(&self) -> atoll_ring::OwnerList {
+        crate::model::local_owners(self.n.into())
     }
 
     /// In [`LatencySet::Wan`], the writer and the reader are each located with a random replica.
