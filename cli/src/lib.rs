@@ -249,7 +249,7 @@ async fn dispatch(command: AtollCommand, cx: &Context) -> CliResult<Report> {
         AtollCommand::Cluster(command) => cluster::run(command, cx).boxed_local(),
         AtollCommand::Status => status::run(cx).boxed_local(),
         AtollCommand::Top(args) => top::run(args, cx).boxed_local(),
-        AtollCommand::Node(command) => return Err(program::exec_server(&command)),
+        AtollCommand::Node(_) => return Err(program::exec_server()),
         AtollCommand::Testnet | AtollCommand::Bench | AtollCommand::Tune => {
             return Err(program::exec_tools());
         }

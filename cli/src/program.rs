@@ -113,8 +113,21 @@ pub(crate) fn exec_tools() -> CliError {
 }
 
 /// Replaces this process with the server. Returns only on failure.
-pub(crate) fn exec_server(command: &atolld::NodeCommand) -> CliError {
-    exec_with(SERVER, command.to_arguments())
+pub(crate) fn exec_server() -> CliError {
+    exec_with(SERVER, server_arguments(env::args_os().skip(1)))
+}
+
+/// Returns the parsed arguments of `atoll` without `node` and `--output`, which `atolld` lacks.
+fn server_arguments(mut arguments: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut kept = Vec::new();
+    while let Some(argument) = arguments.next() {
+        match argument.as_encoded_bytes() {
+            b"-o" | b"--output" => drop(arguments.next()),
+            text if text.starts_with(b"-o") || text.starts_with(b"--output=") => {}
+            _ => kept.push(argument),
+        }
+    }
+    kept.split_off(1)
 }
 
 fn exec_with(name: &str, arguments: impl IntoIterator<Item = OsString>) -> CliError {
@@ -138,6 +151,18 @@ impl From<atolld::FaultsNotAllowed> for CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn server_receives_all_arguments_but_the_output_format() {
+        for line in [
+            "node run --zone node",
+            "-o json node run --zone node",
+            "node -ojson run --output plain --zone node --output=json",
+        ] {
+            let arguments = server_arguments(line.split(' ').map(OsString::from));
+            assert_eq!(arguments, ["run", "--zone", "node"], "{line}");
+        }
+    }
 
     #[test]
     fn command_is_found_after_global_options() {

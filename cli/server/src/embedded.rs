@@ -71,8 +71,7 @@ pub(crate) fn start(
     let runtime = embedded::spawn(threads, move || async move {
         let _ = sender.send(service.run(&mut owner, shutdown).await);
     })?;
-    process.watch_runtime("gateway", runtime);
-    process.add_metrics(|_| Box::pin(async { atoll_gateway::metrics::text() }));
+    process.add_gateways(runtime);
     Ok(ended)
 }
 

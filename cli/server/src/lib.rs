@@ -3,7 +3,7 @@
 //! `atoll node run` parses the same arguments and then executes `atolld`. This package must not
 //! depend on the test tools; `.ci/run` checks that.
 
-use std::{ffi::OsString, fmt::Display, io::Write as _, process::ExitCode};
+use std::{fmt::Display, io::Write as _, process::ExitCode};
 
 use atoll_metrics::MetricDescription;
 use atoll_node_process::{NodeConfig, NodeRunError};
@@ -115,20 +115,6 @@ once: within 24 hours of `atoll cluster init`, or else with --first-start.")]
         #[command(flatten)]
         timers: TimerArgs,
     },
-}
-
-impl NodeCommand {
-    /// Returns the arguments with which `atolld` runs this command.
-    pub fn to_arguments(&self) -> Vec<OsString> {
-        let NodeCommand::Run { settings, first_start, faults, timers } = self;
-        let mut arguments = vec!["run".into()];
-        arguments.extend(settings.to_arguments());
-        arguments.extend(first_start.then(|| "--first-start".into()));
-        arguments.extend(
-            faults.to_arguments().into_iter().chain(timers.to_arguments()).map(OsString::from),
-        );
-        arguments
-    }
 }
 
 /// Runs a node until it receives SIGTERM or SIGINT, or until it fails. Returns the exit code.

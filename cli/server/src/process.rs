@@ -167,9 +167,10 @@ impl Process {
         self.sources.lock().push(Box::new(read));
     }
 
-    /// Makes the liveness of the process depend on a runtime.
-    pub fn watch_runtime(self: &Arc<Self>, name: &'static str, runtime: Handle) {
-        self.watch(name, move || {
+    /// Adds the metrics of the gateways, and makes the liveness depend on their runtime.
+    pub fn add_gateways(self: &Arc<Self>, runtime: Handle) {
+        self.add_metrics(|_| Box::pin(async { atoll_gateway::metrics::text() }));
+        self.watch("gateway", move || {
             let task = runtime.spawn(async {});
             async { drop(task.await) } // An error means that the runtime has shut down.
         });

@@ -1,9 +1,6 @@
 //! The flags of the node's settings, generated from [`SETTINGS`].
 
-use std::{
-    ffi::OsString,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use atoll_node_process::config::{SETTINGS, Setting, Sources};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, value_parser};
@@ -30,16 +27,6 @@ impl SettingArgs {
             Some(path) => with_overrides(Sources::default().file(&path)),
             None => without_file,
         }
-    }
-
-    pub(crate) fn to_arguments(&self) -> impl Iterator<Item = OsString> {
-        let config = self.config.iter().map(|path| {
-            let mut option = OsString::from("--config=");
-            option.push(path);
-            option
-        });
-        let flags = self.flags.iter().map(|(setting, text)| format!("--{}={text}", setting.flag()));
-        config.chain(flags.map(OsString::from))
     }
 }
 

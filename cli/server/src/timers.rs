@@ -36,16 +36,6 @@ impl TimerArgs {
             gc_period: self.gc_period.unwrap_or(default.gc_period),
         }
     }
-
-    pub(crate) fn to_arguments(&self) -> impl Iterator<Item = String> {
-        let options = [("recovery-delay", self.recovery_delay), ("gc-period", self.gc_period)];
-        let wan =
-            self.simulated_wan.as_ref().map(|file| format!("--simulated-wan={}", file.display()));
-        options
-            .into_iter()
-            .filter_map(|(name, time)| Some(format!("--{name}={}ms", time?.as_millis())))
-            .chain(wan)
-    }
 }
 
 fn parse_duration(text: &str) -> Result<Duration, String> {

@@ -93,7 +93,8 @@ pub async fn run(args: BatchArgs, cx: &Context) -> CliResult<Report> {
 
     let mut session = SessionClient::connect(&args.request_flags, cx).await?;
     session.options.ttl = args.ttl.unwrap_or_default();
-    let (SessionClient { client, options, .. }, key) = (&session, &args.key);
+    let SessionClient { client, options, .. } = &session;
+    let key = &args.key;
     if !args.blind {
         let missed = client.read_batch_contexts(key.as_bytes(), &mut changes, options).await?;
         missed.into_iter().for_each(output::warn);

@@ -243,7 +243,8 @@ async fn export(
         position.keys += batch.keys;
         vanished += batch.vanished;
         if let Some((page, listed)) = batch.page_end {
-            (position.page, share) = (Some(page), Some(listed));
+            position.page = Some(page);
+            share = Some(listed);
         }
         batch.error.map_or(Ok(()), Err)?;
         progress.update(position.keys - resumed_keys, share);
@@ -447,7 +448,8 @@ fn last_checkpoint(file: File, path: &Path, expected: &ExportHeader) -> CliResul
             None if position.bytes > 0 || is_start_of_header(&lines) => break,
             None => return Err(refuse("it does not begin with the header of an export".into())),
         }
-        (position.keys, position.bytes) = (parser.entries(), lines.bytes_read());
+        position.keys = parser.entries();
+        position.bytes = lines.bytes_read();
     }
     progress.finish();
     if position.is_complete && lines.advance()? {

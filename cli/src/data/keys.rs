@@ -8,7 +8,7 @@ use atoll_output::{
 use atoll_wire::bucket::DEFAULT_BUCKET;
 use bytes::Bytes;
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 
 use crate::{
     CliError, CliResult, Context, Report,
@@ -73,7 +73,8 @@ pub async fn run(args: KeysArgs, cx: &Context) -> CliResult<Report> {
         return Err(CliError::refused("--null cannot be used with JSON output"));
     }
     let client = cx.connect_in(options.quorum.datacenter, options.timeout).await?;
-    let progress = if args.all { progress() } else { ProgressBar::hidden() };
+    let template = "{bar:30} {pos} of {len} partitions  {eta} left";
+    let progress = if args.all { output::progress_bar(template) } else { ProgressBar::hidden() };
     let mut earlier = None;
     let mut has_keys = false;
     let mut page = args.page;
@@ -85,8 +86,7 @@ pub async fn run(args: KeysArgs, cx: &Context) -> CliResult<Report> {
             let resume = page.as_ref().filter(|_| args.all).map(page_text);
             read_error(error).hint_if(resume.map(|page| format!("resume with --page {page}")))
         })?;
-        progress.set_length(listed.partitions.into());
-        progress.set_position(listed.partitions_done.into());
+        output::show_progress(&progress, listed.partitions_done.into(), listed.partitions.into());
         has_keys |= !listed.keys.is_empty();
         if cx.format != OutputFormat::Json {
             let keys = std::mem::take(&mut listed.keys);
@@ -118,9 +118,4 @@ pub async fn run(args: KeysArgs, cx: &Context) -> CliResult<Report> {
     let scan = format!("{partitions_done} of {partitions} partitions, {scanned} rows scanned");
     let next = listed.next.iter().map(|next| format!("next page: --page {}", page_text(next)));
     Ok(Report::default().notes([scan].into_iter().chain(next).map(output::dim)))
-}
-
-fn progress() -> ProgressBar {
-    let style = ProgressStyle::with_template("{bar:30} {pos} of {len} partitions  {eta} left");
-    ProgressBar::new(1).with_style(style.expect("valid template"))
 }

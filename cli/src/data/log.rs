@@ -121,7 +121,8 @@ async fn read(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliResul
     while remaining > 0 && after < last && stdio::is_open().await {
         let page = log.read(after, page_size(remaining)).await.map_err(strong_read_error)?;
         page.entries.iter().for_each(|entry| show(entry, format));
-        (after, remaining) = (page.after, remaining - page.entries.len() as u64);
+        after = page.after;
+        remaining -= page.entries.len() as u64;
     }
     Ok(Report::default())
 }
@@ -142,7 +143,8 @@ async fn follow(log: &Log<'_>, range: &LogRange, format: OutputFormat) -> CliRes
                     output::warn("resumed following the log");
                 }
                 page.entries.iter().for_each(|entry| show(entry, format));
-                (after, remaining) = (Some(page.after), remaining - page.entries.len() as u64);
+                after = Some(page.after);
+                remaining -= page.entries.len() as u64;
             }
             Err(error) => {
                 let failed = receipt::failure(RequestClass::StrongRead, &error);

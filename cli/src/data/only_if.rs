@@ -39,7 +39,8 @@ pub struct ConditionFlags {
 impl ConditionFlags {
     /// Sets the condition and the fencing token in `options`.
     pub fn apply(&self, fencing: FencingFlags, options: &mut Options) {
-        (options.only_if, options.token) = (self.condition(), fencing.fencing_token.unwrap_or(0));
+        options.only_if = self.condition();
+        options.token = fencing.fencing_token.unwrap_or(0);
     }
 
     /// Returns the condition to send with the request.

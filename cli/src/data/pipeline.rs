@@ -97,7 +97,8 @@ impl<T: 'static, O: Send + 'static> Pipeline<T, O> {
 
     /// Starts no more batches. [`Pipeline::next`] still returns those in flight.
     pub fn stop(&mut self) {
-        (self.input, self.input_error) = (None, None);
+        self.input = None;
+        self.input_error = None;
         self.waiting.clear();
     }
 
@@ -174,9 +175,9 @@ impl LineReader {
     /// Returns the current line without its line ending, and without the byte order mark of a
     /// concatenated file.
     pub fn line(&self) -> &[u8] {
-        let line = self.line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.line);
-        let line = line.strip_suffix(b"\n").unwrap_or(line);
-        line.strip_suffix(b"\r").unwrap_or(line)
+        let line = self.line.trim_prefix("\u{feff}".as_bytes());
+        let line = line.trim_suffix(b"\n");
+        line.trim_suffix(b"\r")
     }
 
     /// Returns true if the current line ends with a newline.

@@ -125,7 +125,7 @@ pub fn report(
         None => {
             let dot = &written.dot;
             let context = context_text(&written.context);
-            let after = written.after.as_ref().map(summary).unwrap_or_default();
+            let after = written.after.as_ref().map_or_default(summary);
             let version = if output_options.verbose { format!(" as {dot}") } else { "".into() };
             (format!("{action} `{key}`{version}{after}"), format!("{dot}\t{context}"))
         }

@@ -96,7 +96,8 @@ fn split(line: &str) -> Result<Vec<String>, &'static str> {
                     && let Some(json) = leading_json(rest) =>
             {
                 escaped += &shell_words::quote(json);
-                (rest, previous) = (&rest[json.len()..], '\'');
+                rest = &rest[json.len()..];
+                previous = '\'';
                 continue;
             }
             (None, '"' | '\'') if "{[,:".contains(previous) && escaped.contains(['{', '[']) => {
@@ -116,7 +117,8 @@ fn split(line: &str) -> Result<Vec<String>, &'static str> {
             _ => {}
         }
         escaped += &rest[..length];
-        (rest, previous) = (&rest[length..], first);
+        rest = &rest[length..];
+        previous = first;
     }
     shell_words::split(&escaped).map_err(|_| "unterminated quote")
 }

@@ -91,7 +91,7 @@ impl TransferFlags {
 /// Returns the extension of a file in lower case, apart from `.gz`.
 pub fn extension(path: &Path) -> String {
     let name = path.to_string_lossy().to_lowercase();
-    let name = Path::new(name.strip_suffix(".gz").unwrap_or(&name));
+    let name = Path::new(name.trim_suffix(".gz"));
     name.extension().unwrap_or_default().to_string_lossy().into()
 }
 

@@ -15,6 +15,7 @@ pub use atoll_output::{
 };
 use clap::ValueEnum;
 use comfy_table::{ContentArrangement, Table, presets};
+use indicatif::{ProgressBar, ProgressStyle};
 use itertools::Itertools;
 use serde::Serialize;
 
@@ -123,4 +124,15 @@ pub fn render(format: OutputFormat, headings: &[&str], rows: &[Vec<String>]) -> 
         column.set_padding((0, 2));
     }
     table.trim_fmt() + "\n"
+}
+
+/// Creates a progress bar on stderr, whose length is not known yet.
+pub fn progress_bar(template: &str) -> ProgressBar {
+    ProgressBar::new(0).with_style(ProgressStyle::with_template(template).expect("valid template"))
+}
+
+/// Sets the length and the position of a progress bar.
+pub fn show_progress(bar: &ProgressBar, done: u64, total: u64) {
+    bar.set_length(total);
+    bar.set_position(done);
 }

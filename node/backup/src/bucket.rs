@@ -27,7 +27,7 @@ use atoll_paxos::{RegisterRecord, TransactionStatus};
 use atoll_ring::{NodeId, Partition};
 use atoll_wire::{
     BucketId, KeyAddress, Shard,
-    bucket::{Definition, Registry, ResolveBucketError},
+    bucket::{Definition, Registry},
 };
 use bytes::Bytes;
 use itertools::Itertools;
@@ -47,8 +47,6 @@ pub enum BackupBucketError {
     NotFound {
         /// The requested name.
         name: String,
-        /// The cause.
-        source: ResolveBucketError,
         /// The names of the buckets in the backup.
         buckets: Vec<String>,
     },
@@ -122,18 +120,12 @@ impl BackupBucket {
             nodes.insert(node, BackupNode { store, metadata, hint_targets });
             coverage.nodes.insert(node, set.incomplete_partitions(node));
         }
-        let found = registry.resolve(name).and_then(|(id, entry)| {
-            if entry.is_staged {
-                Err(ResolveBucketError::Unknown { name: name.into() })
-            } else {
-                Ok((id, entry))
-            }
-        });
-        let (id, entry) = found.map_err(|source| {
+        let found = registry.resolve(name).ok().filter(|(_, entry)| !entry.is_staged);
+        let (id, entry) = found.ok_or_else(|| {
             let live =
                 registry.user_entries().filter(|(_, entry)| !entry.dropped && !entry.is_staged);
             let buckets = live.map(|(_, entry)| entry.definition.name.as_str().into()).collect();
-            BackupBucketError::NotFound { name: name.into(), source, buckets }
+            BackupBucketError::NotFound { name: name.into(), buckets }
         })?;
         let definition = entry.definition.clone();
         coverage.buckets.insert((id.on_ring(&definition), definition.kind == Kind::Strong));

@@ -166,9 +166,10 @@ pub struct RestorePlan<'a> {
     scope: RestoreScope,
     /// The backup's view, with current addresses.
     view: View,
-    highest_revision: u64,
-    /// Changes of access since the backup.
-    later_access: AccessControl,
+    /// The revision or log offset above which a whole-cluster restore continues.
+    pub highest_revision: u64,
+    /// Changes of access since the backup, which are joined into it. See [`restore_access`].
+    pub later_access: AccessControl,
 }
 
 impl<'a> RestorePlan<'a> {
@@ -225,18 +226,6 @@ impl<'a> RestorePlan<'a> {
             highest_revision: 0,
             later_access: AccessControl::default(),
         })
-    }
-
-    /// Makes a whole-cluster restore continue above this revision or log offset.
-    #[must_use]
-    pub fn above_revision(self, highest_revision: u64) -> Self {
-        RestorePlan { highest_revision, ..self }
-    }
-
-    /// Sets the access state to join into that of the backup. See [`restore_access`].
-    #[must_use]
-    pub fn with_access(self, later_access: AccessControl) -> Self {
-        RestorePlan { later_access, ..self }
     }
 
     /// Returns the node's view, before the changes for a full-cluster restore.

@@ -376,9 +376,8 @@ impl NodeConfig {
     ///
     /// # Errors
     /// See [`ConfigError`].
-    pub fn from_sources(mut sources: Sources) -> Result<Self, ConfigError> {
-        sources.check()?;
-        Self::from_settings(NodeConfigFile::parse(&sources)?).map_err(ConfigError::Setting)
+    pub fn from_sources(sources: Sources) -> Result<Self, ConfigError> {
+        Self::from_settings(NodeConfigFile::parse(sources)?).map_err(ConfigError::Setting)
     }
 
     #[cfg(test)]

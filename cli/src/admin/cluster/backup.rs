@@ -30,7 +30,6 @@ use atoll_node_backup::{
 use atoll_ring::View;
 use atoll_wire::{BackupPage, BackupRequest, BackupStep, unix_ms};
 use clap::{Args, ValueHint};
-use indicatif::{ProgressBar, ProgressStyle};
 use itertools::Itertools;
 use tokio::time::{sleep, timeout};
 
@@ -284,8 +283,10 @@ async fn back_up(
             notify_all(client, set.backup, BackupStep::Cancel).await;
             return Err(BackupError::Set(error));
         }
-        let bar = progress_bar("{bar:30} {bytes} of {total_bytes}  {bytes_per_sec}  {eta}");
-        let copied = cut.copy(client, &set, rate, |done, total| show(&bar, done, total)).await;
+        let bar = output::progress_bar("{bar:30} {bytes} of {total_bytes}  {bytes_per_sec}  {eta}");
+        let copied = cut
+            .copy(client, &set, rate, |done, total| output::show_progress(&bar, done, total))
+            .await;
         bar.finish_and_clear();
         Ok((cut, copied?))
     };
@@ -377,23 +378,15 @@ async fn wait_for_restart(client: &Client, node: NodeId) {
     }
 }
 
-pub(super) fn progress_bar(template: &str) -> ProgressBar {
-    ProgressBar::new(0).with_style(ProgressStyle::with_template(template).expect("valid template"))
-}
-
-fn show(bar: &ProgressBar, done: u64, total: u64) {
-    bar.set_length(total);
-    bar.set_position(done);
-}
-
 /// Verifies files of a backup and shows a progress bar.
 pub(super) fn verify_with_progress(
     set: &BackupSet,
     files: FileSelection,
     records: RecordSelection,
 ) -> VerifyReport {
-    let bar = progress_bar("verifying {bar:30} {percent}%  {eta}");
-    let report = verify::verify(set, files, records, |done, total| show(&bar, done, total));
+    let bar = output::progress_bar("verifying {bar:30} {percent}%  {eta}");
+    let report =
+        verify::verify(set, files, records, |done, total| output::show_progress(&bar, done, total));
     bar.finish_and_clear();
     report
 }

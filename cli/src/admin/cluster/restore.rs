@@ -322,13 +322,13 @@ pub async fn restore(
     access: &AccessControl,
 ) -> CliResult<RestoreResult> {
     let node = config.node;
-    let progress = super::backup::progress_bar("{msg} {bar:30} {bytes} of {total_bytes}  {eta}");
+    let progress = output::progress_bar("{msg} {bar:30} {bytes} of {total_bytes}  {eta}");
     progress.set_length(set.node(node).map_or(0, |entry| entry.bytes));
     progress.set_message(node.to_string());
     let restored = async {
-        let plan = RestorePlan::new(set, config, scope)?
-            .with_access(access.clone())
-            .above_revision(args.highest_revision.unwrap_or(0));
+        let mut plan = RestorePlan::new(set, config, scope)?;
+        plan.later_access = access.clone();
+        plan.highest_revision = args.highest_revision.unwrap_or(0);
         plan.run(|bytes| progress.set_position(bytes)).await
     };
     let restored = restored.await;

@@ -37,7 +37,7 @@ use atoll_ring::{
     Address, ClusterId, Member, NodeId, Partitions, PlacementWarning, ReplicaCounts, View,
 };
 use atoll_transport::{Authority, AuthorityError, IssuedCertificate, issued::REGISTER, volume};
-use atoll_wire::{CertificateSelector, Role};
+use atoll_wire::{CertificateSelector, Principal, Role};
 
 use crate::admin::pki::{
     ClusterError, SharedSpec,
@@ -503,43 +503,36 @@ impl ClusterDir {
         validity: ValidityDays,
         origin: Origin,
     ) -> Result<(), ClusterError> {
-        self.try_write_all(authority, secret, validity, origin).inspect_err(|_| self.remove_all())
-    }
-
-    fn try_write_all(
-        &self,
-        authority: &Authority,
-        secret: &str,
-        validity: ValidityDays,
-        origin: Origin,
-    ) -> Result<(), ClusterError> {
-        let dir = &self.dir;
-        authority.write_key(&dir.join(CA_KEY))?;
-        authority.write_certificate(&dir.join(CA))?;
-        credentials::write_secret(dir, secret)?;
-        for member in self.members() {
-            let membership = credentials::view_setting("");
-            let dir = self.write_node(member, &membership, authority, secret, validity)?;
-            self.write_view(&dir, origin)?;
-        }
-        files::create_private_dir(&dir.join(USERS))?;
-        let seeds = match origin {
-            Origin::Founders(spec) => spec.join.clone(),
-            Origin::InitialView | Origin::Backup => self.initial_seeds(),
+        let write = || {
+            let dir = &self.dir;
+            authority.write_key(&dir.join(CA_KEY))?;
+            authority.write_certificate(&dir.join(CA))?;
+            credentials::write_secret(dir, secret)?;
+            for member in self.members() {
+                let membership = credentials::view_setting("");
+                let dir = self.write_node(member, &membership, authority, secret, validity)?;
+                self.write_view(&dir, origin)?;
+            }
+            files::create_private_dir(&dir.join(USERS))?;
+            let seeds = match origin {
+                Origin::Founders(spec) => spec.join.clone(),
+                Origin::InitialView | Origin::Backup => self.initial_seeds(),
+            };
+            for (name, roles) in
+                [(OPERATOR, &[Role::Client, Role::Operator][..]), (CLIENT, &[Role::Client])]
+            {
+                let dir = self.user_dir(name);
+                files::create_private_dir(&dir)?;
+                self.write_user(authority, &dir, name, roles, validity, seeds.clone())?;
+            }
+            systemd::write_units(dir)?;
+            // Write these last, because they mark the directory as complete.
+            if let Origin::Founders(spec) = origin {
+                spec.write_node_dir(&dir.join(SHARED_NODE_DIR), authority, secret)?;
+            }
+            Ok(self.write_view(dir, origin)?)
         };
-        for (name, roles) in
-            [(OPERATOR, &[Role::Client, Role::Operator][..]), (CLIENT, &[Role::Client])]
-        {
-            let dir = self.user_dir(name);
-            files::create_private_dir(&dir)?;
-            self.write_user(authority, &dir, name, roles, validity, seeds.clone())?;
-        }
-        systemd::write_units(dir)?;
-        // Write these last, because they mark the directory as complete.
-        if let Origin::Founders(spec) = origin {
-            spec.write_node_dir(&dir.join(SHARED_NODE_DIR), authority, secret)?;
-        }
-        Ok(self.write_view(dir, origin)?)
+        write().inspect_err(|_| self.remove_all())
     }
 
     fn write_view(&self, dir: &Path, origin: Origin) -> Result<(), FileError> {
@@ -641,10 +634,7 @@ fn check_members(members: &[Member]) -> Result<(), ClusterError> {
 /// Validates a user name. It is used as a directory name and shares a namespace with node names in
 /// `renew`.
 fn check_user_name(name: &str) -> Result<(), ClusterError> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
-    let is_valid = (1..=64).contains(&name.len())
-        && name.bytes().all(is_allowed)
-        && !name.starts_with('-')
+    let is_valid = name.parse().is_ok_and(|it: Principal| !it.is_role())
         && name.parse::<NodeId>().is_err()
         && name != SHARED_NODE_DIR
         // It would be parsed as a serial number when revoking.

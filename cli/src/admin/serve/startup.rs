@@ -8,7 +8,7 @@ use atoll_client::{
 use atoll_gateway::service::{GatewayOwner, GatewayService, GatewayStartError};
 use atoll_ring::{Quorum, Replication};
 use atoll_transport::memory_limit;
-use atolld::{MonitoringAddress, MonitoringListen, Process, ProcessError, ServerSettings, Sources};
+use atolld::{Process, ProcessError, ServerSettings, Sources};
 use itertools::Itertools;
 use tokio::time::{Instant, sleep};
 
@@ -29,12 +29,7 @@ pub async fn serve(args: ServeArgs, cx: &Context) -> CliResult<Report> {
     let ServeArgs { datacenter, remote_failover, .. } = args;
     let settings = settings(args)?;
     let gateways = atolld::gateway_settings(&settings).map_err(CliError::refused)?;
-    let monitoring = match settings.monitoring_listen {
-        Some(MonitoringListen::At(address)) => {
-            Some(MonitoringAddress { address, is_default: false })
-        }
-        _ => None,
-    };
+    let monitoring = settings.monitoring().filter(|port| !port.is_default);
     if let Some(limit) = memory_limit::detect() {
         memory_limit::set(limit);
     }
@@ -47,8 +42,7 @@ pub async fn serve(args: ServeArgs, cx: &Context) -> CliResult<Report> {
         })?;
     let service = GatewayService::bind(gateways)?;
     process.set_starting("waiting for the cluster");
-    process.watch_runtime("gateway", tokio::runtime::Handle::current());
-    process.add_metrics(|_| Box::pin(async { atoll_gateway::metrics::text() }));
+    process.add_gateways(tokio::runtime::Handle::current());
     let mut owner = ServeOwner {
         process: process.clone(),
         cx,

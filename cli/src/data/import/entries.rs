@@ -185,7 +185,8 @@ impl FileImport {
         while let Some((entries, outcomes)) = pipeline.next().await {
             for (entry, outcome) in entries.iter().zip(outcomes) {
                 let failure = self.record(entry, outcome).err();
-                (error, last_sent) = (error.or(failure), Some(entry.position));
+                error = error.or(failure);
+                last_sent = Some(entry.position);
                 if error.is_none() && entry.ends_record {
                     self.tally.advance(entry.position);
                 }

@@ -59,7 +59,8 @@ impl InputPair {
                 return Err("expected KEY<TAB>SORT<TAB>VALUE, because the bucket is sorted".into());
             }
             let (sort, value) = split(rest, b'\t', "a tab")?;
-            (key.sort, rest) = (Some(sort), value);
+            key.sort = Some(sort);
+            rest = value;
         }
         let (value, expires_ms) = split_expiry(without_empty_cells(rest))?;
         let unquoted = unquote_cell(value);

@@ -77,9 +77,8 @@ impl ServerSettings {
     ///
     /// # Errors
     /// Fails if any setting is unknown or malformed.
-    pub fn from_sources(mut sources: Sources) -> Result<Self, ConfigError> {
-        sources.check()?;
-        Self::from_settings(&NodeConfigFile::parse(&sources)?).map_err(ConfigError::Setting)
+    pub fn from_sources(sources: Sources) -> Result<Self, ConfigError> {
+        Self::from_settings(&NodeConfigFile::parse(sources)?).map_err(ConfigError::Setting)
     }
 
     pub(super) fn from_settings(file: &NodeConfigFile) -> Result<Self, String> {

@@ -75,7 +75,8 @@ macro_rules! define_settings {
         },)*];
 
         impl $file {
-            fn parse(sources: &Sources) -> Result<Self, ConfigError> {
+            fn parse(mut sources: Sources) -> Result<Self, ConfigError> {
+                sources.check()?;
                 Ok($file { $($name: sources.value(stringify!($name))?,)* })
             }
         }
