@@ -87,7 +87,7 @@ impl Cell<'_> {
                 Cell::Bytes(BASE64.decode(text.as_bytes()).map_err(|_| invalid("base64"))?)
             }
             FieldType::Hex => {
-                let digits = text.strip_prefix("0x").unwrap_or(text).as_bytes();
+                let digits = text.trim_prefix("0x").as_bytes();
                 Cell::Bytes(HEXLOWER_PERMISSIVE.decode(digits).map_err(|_| invalid("hexadecimal"))?)
             }
             _ if text.is_empty() => NULL,
@@ -113,7 +113,7 @@ impl Cell<'_> {
 /// Returns a decimal number as JSON, without rounding it.
 pub(super) fn number(text: &str) -> Result<String, String> {
     let sign = if text.starts_with('-') { "-" } else { "" };
-    let digits = text.strip_prefix(['-', '+']).unwrap_or(text);
+    let digits = text.trim_prefix(['-', '+']);
     let significant = digits.trim_start_matches('0');
     let zero = if significant.starts_with(|it: char| it.is_ascii_digit()) { "" } else { "0" };
     let json = format!("{sign}{zero}{significant}");

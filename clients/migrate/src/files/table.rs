@@ -301,7 +301,7 @@ impl RowReader {
 
     /// Returns the text of the row without its line end.
     fn row_text(&self) -> &[u8] {
-        let text = self.text.bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&self.text.bytes);
+        let text = self.text.bytes.trim_prefix("\u{feff}".as_bytes());
         text.strip_suffix(b"\n").or(text.strip_suffix(b"\r")).unwrap_or(text)
     }
 

@@ -129,7 +129,7 @@ fn error_reply(call: &NativeCall<'_>) -> Result<MultiValue> {
     let error = match (call.value(0), call.values.len()) {
         (Value::String(text), 1) => {
             let text = line(&text);
-            let text = text.strip_prefix('-').unwrap_or(&text);
+            let text = text.trim_prefix('-');
             if text.contains(' ') { text.to_owned() } else { format!("ERR {text}") }.into()
         }
         _ => WRONG_ARGUMENTS,

@@ -92,7 +92,10 @@ fn gsub(call: &NativeCall<'_>) -> Result<MultiValue> {
     let (pattern, is_anchored) = split_anchor(&pattern);
     let count_max = call.integer_or(3, i64::MAX)?.min(if is_anchored { 1 } else { i64::MAX });
     let mut matcher = PatternMatcher::new(&subject, pattern, &call.run.limits);
-    let (mut result, mut count, mut copied, mut from) = (Vec::new(), 0, 0, 0);
+    let mut result = Vec::new();
+    let mut count = 0;
+    let mut copied = 0;
+    let mut from = 0;
     while count < count_max
         && let Some((start, end)) = matcher.find(from, is_anchored)?
     {
