@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::format::{approximate_ms, significant, whole_percent};
 
 /// The answer to a set of goals.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Advice {
     /// The goals.
     pub goals: Goals,
@@ -34,7 +34,7 @@ pub struct Advice {
 }
 
 /// A setting in comparison with the recommended one.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Alternative {
     /// The setting.
     #[serde(flatten)]
@@ -46,7 +46,7 @@ pub struct Alternative {
 }
 
 /// A change of the goals, and the setting that would then meet them.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Relaxation {
     /// The goals to change. There is only one if that suffices for any setting.
     pub goals: Vec<Goal>,

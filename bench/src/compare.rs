@@ -26,7 +26,7 @@ const PERIODS: usize = 10;
 const DRIFT: f64 = 0.1;
 
 /// Several runs, and the difference of each from the first.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Serialize, Deserialize)]
 pub struct ComparisonReport {
     /// [`COMPARISON_SCHEMA`].
     pub schema: String,
@@ -46,7 +46,7 @@ impl ComparisonReport {
 }
 
 /// The differences between two reports.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Debug, Serialize)]
 pub struct Diff {
     schema: &'static str,
     /// The settings that differ, such as "r: 1, 2".
@@ -253,7 +253,7 @@ impl MetricComparison {
         }
     }
 
-    pub(crate) fn describe_interval(&self) -> String {
+    fn describe_interval(&self) -> String {
         self.interval
             .map_or("unknown".into(), |ends| ends.map(|it| self.change_to(it)).join(" to "))
     }

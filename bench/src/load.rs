@@ -138,12 +138,18 @@ fn connect_and_run<'a>(
         let mut setup = unless_stopped(&mut stop, Setup::connect(run, route, &mut rng)).await??;
         let result = open_and_run(run, &mut setup, Control { stop, faults, seat, rng }).await;
         let remains = setup.close().await;
-        let report = result.map_err(|error| error.leaving(&remains.buckets))?;
-        Ok(BenchReport {
-            remaining_buckets: remains.buckets,
-            keys_remain: remains.has_keys,
-            ..report
-        })
+        match result {
+            Ok(report) => Ok(BenchReport {
+                remaining_buckets: remains.buckets,
+                keys_remain: remains.has_keys,
+                ..report
+            }),
+            Err(error) if remains.buckets.is_empty() => Err(error),
+            Err(error) => Err(BenchError::BucketsRemain {
+                cause: Box::new(error),
+                remaining: remains.buckets,
+            }),
+        }
     })
 }
 
@@ -155,7 +161,7 @@ struct Control<'a> {
     rng: SmallRng,
 }
 
-async fn unless_stopped<T>(
+pub(crate) async fn unless_stopped<T>(
     stop: &mut LocalBoxFuture<'_, ()>,
     work: impl Future<Output = T>,
 ) -> Result<T, BenchError> {
@@ -248,12 +254,17 @@ async fn run_phases(
         common.history_writer.get(),
     );
     tokio::pin!(injection);
-    let end_reason = loop {
+    let mut interrupted = false;
+    // The reason why the run could not continue, if any.
+    let ended_early = loop {
         tokio::select! { biased;
-            () = &mut stop => break EndReason::Interrupted,
-            () = sleep_until(window.end.get()) => break EndReason::Completed,
-            () = window.closed.notified() => break EndReason::Completed,
-            failed = &mut injection => break EndReason::Early(failed),
+            () = &mut stop => {
+                interrupted = true;
+                break None;
+            }
+            () = sleep_until(window.end.get()) => break None,
+            () = window.closed.notified() => break None,
+            failed = &mut injection => break Some(failed),
             _ = redraw.tick() => {}
         }
         let now = window.measured(Instant::now());
@@ -266,16 +277,17 @@ async fn run_phases(
         if !has_active_fault
             && detector.stalled_since(now, stall_detector::ABORT_AFTER, outcomes).is_some()
         {
-            break EndReason::Early("the cluster stopped responding".into());
+            break Some("the cluster stopped responding".into());
         }
     };
     let elapsed = window.measured(Instant::now());
     cpu.sample(elapsed);
     window.end.set(Instant::now().min(window.end.get()));
-    let interrupted = matches!(end_reason, EndReason::Interrupted);
     let time_limit = if interrupted { INTERRUPT_GRACE } else { nodes::STATUS_TIMEOUT };
     let observed = OptionFuture::from(observer.map(|it| it.finish(time_limit, interrupted)));
-    let (observed, ()) = tokio::join!(observed, drain_workers(workers, interrupted));
+    // Operations in flight may end, but after an interrupt only briefly.
+    let drain_limit = if interrupted { INTERRUPT_GRACE } else { Duration::MAX };
+    let (observed, _) = tokio::join!(observed, timeout(drain_limit, workers.join_all()));
     drop(progress);
 
     let mut faults = bands.take();
@@ -325,10 +337,7 @@ async fn run_phases(
         server: cluster.is_none().then_some(store.server),
         keys_inserted: load.keys.borrow().allocated() - run.keys,
         interrupted,
-        ended_early: match end_reason {
-            EndReason::Completed | EndReason::Interrupted => None,
-            EndReason::Early(reason) => Some(reason),
-        },
+        ended_early,
         stalled_since_s: stalled_since.map(|since| round(since.as_secs_f64(), 3)),
         faults,
         preload,
@@ -387,14 +396,6 @@ fn predict(
     Some(Prediction::new(&predicted, source, report.probes.as_ref()?))
 }
 
-/// The reason why the measurement ended.
-enum EndReason {
-    Completed,
-    Interrupted,
-    /// The run could not continue, for the given reason.
-    Early(String),
-}
-
 /// Writes every key once. The first failure stops all workers.
 async fn preload(load: &Rc<LoadState>, rng: &mut SmallRng) -> Result<(), BenchError> {
     let progress = progress::preload_bar(load.run.keys);
@@ -442,13 +443,6 @@ fn start_workers(
 
 fn new_generators(run: &RunSettings, rng: &mut SmallRng) -> Vec<OperationGenerator> {
     (0..run.sessions()).map(|session| OperationGenerator::new(session, rng)).collect()
-}
-
-/// Waits for the operations in flight, each of which has its own timeout. After an interrupt, slow
-/// ones are dropped and not counted.
-async fn drain_workers(workers: JoinSet<()>, interrupted: bool) {
-    let time_limit = if interrupted { INTERRUPT_GRACE } else { Duration::MAX };
-    let _ = timeout(time_limit, workers.join_all()).await;
 }
 
 const INTERRUPT_GRACE: Duration = Duration::from_millis(500);

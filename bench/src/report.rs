@@ -8,7 +8,7 @@ pub(crate) mod datacenters;
 pub(crate) mod fresh;
 pub(crate) mod latencies;
 pub(crate) mod machine;
-mod merge;
+pub(crate) mod merge;
 pub(crate) mod nodes;
 mod prediction;
 pub(crate) mod saved;
@@ -656,10 +656,7 @@ fn rounded_share(part: u64, total: u64) -> Option<f64> {
 impl IntervalOperations {
     fn add(&mut self, other: &IntervalOperations) {
         self.failed += other.failed;
-        self.latencies_us = match self.latencies_us.total() {
-            0 => other.latencies_us.clone(),
-            _ => self.latencies_us.merged(&other.latencies_us),
-        };
+        self.latencies_us = self.latencies_us.merged(&other.latencies_us);
     }
 
     /// Returns the latency at a quantile in milliseconds, or `None` if no operation succeeded.

@@ -13,7 +13,6 @@ mod sweep;
 use atoll_output::table::{SummaryTable, or_dash};
 
 /// The presentation of a run, a sweep or a recommendation.
-#[derive(Clone, Debug)]
 pub struct ReportSummary {
     /// The cluster and the load. The first line identifies the run.
     pub settings: Vec<String>,

@@ -11,7 +11,7 @@
 
 pub(crate) mod table;
 
-use std::{collections::BTreeMap, pin::Pin, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use atoll_advice::{Assessment, Subject};
 use atoll_client::{
@@ -19,6 +19,7 @@ use atoll_client::{
     bucket::{DEFAULT_BUCKET, Properties},
 };
 use atoll_ring::ConsistencyLevel::{Count, EachQuorum, LocalOne, LocalQuorum};
+use futures_util::future::LocalBoxFuture;
 use itertools::{Itertools, iproduct};
 use serde::{Deserialize, Serialize};
 
@@ -29,8 +30,8 @@ use crate::{
     Setting,
     advice::measurement::probing,
     format::{counted, grouped, significant},
-    load::bucket::OwnBuckets,
-    report::round,
+    load::{bucket::OwnBuckets, unless_stopped},
+    report::{merge::add_counts, round},
     run_in_turns,
     target::Route,
 };
@@ -55,7 +56,6 @@ const DATACENTER_LEVELS: [(ConsistencyLevel, ConsistencyLevel); 6] = [
 const DATACENTER_BOUND_MS: u32 = 200;
 
 /// The settings of a sweep.
-#[derive(Clone, Debug)]
 pub struct SweepSettings {
     /// The workload for all settings. Each rate is measured for its `length`. Its n, r, w, pace and
     /// probes are overridden.
@@ -92,11 +92,8 @@ pub async fn sweep(
     mut on_progress: impl FnMut(String),
 ) -> Result<SweepReport, BenchError> {
     sweep.workload.check()?;
-    tokio::pin!(stop);
-    let client = tokio::select! { biased;
-        () = &mut stop => return Err(BenchError::Interrupted),
-        client = Client::connect(profile) => client?,
-    };
+    let mut stop: LocalBoxFuture<'_, ()> = Box::pin(stop);
+    let client = unless_stopped(&mut stop, Client::connect(profile)).await??;
     let view = client.view();
     let mut own = OwnBuckets::default();
     let mut workload = sweep.workload.clone();
@@ -243,15 +240,15 @@ fn or_default<T: Clone>(chosen: &[T], default: Vec<T>) -> Vec<T> {
 }
 
 /// Runs the measurements of a sweep.
-struct SweepRunner<'a, Stop> {
+struct SweepRunner<'a> {
     sweep: &'a SweepSettings,
     profile: &'a Profile,
-    stop: Pin<&'a mut Stop>,
+    stop: LocalBoxFuture<'a, ()>,
     on_progress: &'a mut dyn FnMut(String),
     skipped: Vec<SweepSkipped>,
 }
 
-impl<Stop: Future<Output = ()>> SweepRunner<'_, Stop> {
+impl SweepRunner<'_> {
     /// Fills in the rows. Returns `None` if the sweep was interrupted.
     async fn measure(&mut self, rows: &mut [(Candidate, SweepRow)]) -> Option<()> {
         let SweepSettings { goals, rates, overload, .. } = self.sweep;
@@ -343,7 +340,7 @@ impl<Stop: Future<Output = ()>> SweepRunner<'_, Stop> {
             loads.into_iter().map(|(setting, load)| (setting, (load, route.clone()))).unzip();
         let rounds = loads.first().map_or(1, |(load, _)| self.rounds(load.length));
         (self.on_progress)(format!("{} {stage}", counted(loads.len() as u64, "setting")));
-        let results = run_in_turns(&loads, rounds, Box::pin(self.stop.as_mut())).await;
+        let results = run_in_turns(&loads, rounds, Box::pin(&mut self.stop)).await;
         let check = |(setting, result)| {
             let reason = match result {
                 Ok(BenchReport { interrupted: true, .. }) | Err(BenchError::Interrupted) => {
@@ -373,7 +370,7 @@ fn at_rate(run: &RunSettings, rate: u32, outstanding_max: u32) -> RunSettings {
 ///
 /// An overloaded cluster should keep its peak throughput and reject the excess at once, instead of
 /// accepting requests that it completes too late.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct OverloadStep {
     /// The planned rate.
     pub arriving_per_s: u32,
@@ -405,9 +402,7 @@ impl OverloadStep {
         let late_ms = schedule.and_then(|it| it.slip_ms).map_or(0.0, |slip| slip.max);
         let per_s = |count: u64| round(count as f64 / (report.seconds + late_ms / 1000.0), 1);
         let mut failed = report.reads.errors.clone();
-        for (error, count) in &report.writes.errors {
-            *failed.entry(error.clone()).or_default() += count;
-        }
+        add_counts(&mut failed, &report.writes.errors);
         let nodes = report.nodes.unreachable.is_empty().then_some(&report.nodes.each);
         OverloadStep {
             arriving_per_s: report.configuration.rate.unwrap_or_default(),

@@ -49,7 +49,6 @@ pub enum Route {
 }
 
 /// A URL whose parameters select the settings of one store.
-#[derive(Clone)]
 pub struct Target {
     /// The URL without its parameters.
     pub url: Url,
@@ -111,7 +110,7 @@ impl Target {
 }
 
 /// The replication of a store, as its server reports it. Unknown numbers are 0.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct StoreDescription {
     /// The product, its version, and any setting that the numbers do not express.
     pub server: String,
@@ -200,7 +199,7 @@ pub trait Driver {
 }
 
 /// The way in which the keys of a load disappear after it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(PartialEq, Eq)]
 pub enum KeyRemoval {
     /// They stay until their bucket is dropped.
     WithBucket,

@@ -21,7 +21,6 @@ use crate::{
 const REQUESTS_MIN: u64 = 50;
 
 /// The question for [`tune`].
-#[derive(Clone, Debug)]
 pub struct TuneSettings {
     /// The name of the bucket.
     pub bucket: String,
@@ -40,7 +39,7 @@ pub struct TuneSettings {
 }
 
 /// A recommendation with its basis.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Debug, Serialize)]
 pub struct TuneReport {
     /// `atoll.tune/v2`.
     pub schema: &'static str,

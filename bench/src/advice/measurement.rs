@@ -19,7 +19,7 @@ impl RunSettings {
 }
 
 /// The results of a setting at one offered rate.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Measurement {
     /// The offered rate in operations per second.
     pub rate: u32,

@@ -10,7 +10,7 @@ const T_QUANTILES: [f64; 10] = [127.3, 14.09, 7.45, 5.6, 4.77, 4.32, 4.03, 3.83,
 const NORMAL_QUANTILE: f64 = 2.81;
 
 /// The mean and the standard deviation of at least two observations.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(crate) struct Spread {
     pub mean: f64,
     deviation: f64,

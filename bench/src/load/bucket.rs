@@ -22,7 +22,7 @@ use futures_util::future::join_all;
 use crate::{BenchError, Requests, RunSettings, SettingsError};
 
 /// The properties of a bucket that the load generator needs.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(crate) struct BenchBucket {
     /// The owners that store it.
     pub replication: Replication,

@@ -17,7 +17,7 @@ use atoll_client::{
 };
 
 /// A context token and the operation that returned it (0 if no history is recorded).
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(crate) struct SourcedContext {
     pub token: ContextToken,
     pub from: Op,
@@ -26,7 +26,7 @@ pub(crate) struct SourcedContext {
 }
 
 /// A writer's context for one key.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub(crate) struct WriterContext {
     /// A context that covers the last acknowledged put.
     pub token: Option<SourcedContext>,

@@ -14,7 +14,7 @@ use rand::RngExt;
 use rand_distr::Distribution as _;
 
 /// A Zipf distribution over the ranks 0 to count - 1. Rank 0 is the most popular.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct Zipf {
     count: f64,
     law: rand_distr::Zipf<f64>,
@@ -27,25 +27,15 @@ const EXPONENT: f64 = 0.99;
 pub(crate) const YCSB_RANKS: u64 = 10_000_000_000;
 
 impl Zipf {
-    /// Creates a distribution over `count` ranks, at least one.
-    pub fn new(count: u32) -> Zipf {
-        Zipf::with_ranks(count.into())
-    }
-
-    /// Like `new`, for more ranks than there can be keys. Exact up to 2^53.
-    pub(crate) fn with_ranks(count: u64) -> Zipf {
+    /// Creates a distribution over `count` ranks, at least one. It is exact up to 2^53.
+    pub fn new(count: u64) -> Zipf {
         let count = count as f64;
         let law = rand_distr::Zipf::new(count, EXPONENT).expect("at least one rank");
         Zipf { count, law }
     }
 
     /// Samples a rank.
-    pub fn draw(&self, rng: &mut impl RngExt) -> u32 {
-        u32::try_from(self.draw_wide(rng)).expect("there are no more ranks than keys")
-    }
-
-    /// Samples a rank that may not fit in a `u32`.
-    pub(crate) fn draw_wide(&self, rng: &mut impl RngExt) -> u64 {
+    pub fn draw(&self, rng: &mut impl RngExt) -> u64 {
         // Samples start at 1, and rounding may exceed the last rank by one (rand_distr issue 54).
         self.law.sample(rng).min(self.count) as u64 - 1
     }
@@ -61,7 +51,7 @@ mod tests {
     #[test]
     fn rank_frequencies_follow_zipfs_law() {
         for count in [1, 2, 3, 10, 100, 1000] {
-            let (zipf, mut rng) = (Zipf::new(count), SmallRng::seed_from_u64(7));
+            let (zipf, mut rng) = (Zipf::new(count.into()), SmallRng::seed_from_u64(7));
             let mut observed = vec![0u32; count as usize];
             for _ in 0..DRAWS {
                 observed[zipf.draw(&mut rng) as usize] += 1;
@@ -83,11 +73,11 @@ mod tests {
     #[test]
     fn head_and_tail_frequencies_are_correct_for_100_000_keys() {
         let count = 100_000;
-        let (zipf, mut rng) = (Zipf::new(count), SmallRng::seed_from_u64(7));
+        let (zipf, mut rng) = (Zipf::new(count.into()), SmallRng::seed_from_u64(7));
         let bounds = [1, 2, 10, 64, 1000, 10_000, count];
         let mut observed = [0u32; 7];
         for _ in 0..DRAWS {
-            let rank = zipf.draw(&mut rng);
+            let rank = u32::try_from(zipf.draw(&mut rng)).expect("the rank is in range");
             assert!(rank < count);
             for (bound, observed) in bounds.iter().zip(&mut observed) {
                 *observed += u32::from(rank < *bound);

@@ -65,13 +65,3 @@ pub enum BenchError {
         remaining: Vec<String>,
     },
 }
-
-impl BenchError {
-    /// Adds the temporary buckets that remain after the failure, if there are any.
-    pub(crate) fn leaving(self, remaining: &[String]) -> BenchError {
-        match remaining {
-            [] => self,
-            _ => BenchError::BucketsRemain { cause: Box::new(self), remaining: remaining.into() },
-        }
-    }
-}

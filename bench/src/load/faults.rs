@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::{FaultBand, SettingsError, report::round};
 
 /// A fault to inject during a run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct ScheduledFault {
     /// The start, relative to the start of the measurement.
     pub at: Duration,
@@ -57,8 +57,11 @@ impl BenchFaultPlan<'_> {
         for fault in self.plan {
             let until = fault.at + fault.duration.unwrap_or_default();
             if fault.at >= length || until > length {
-                let description = fault.description.clone();
-                return Err(SettingsError::FaultOutlastsRun { description, until, length });
+                return Err(SettingsError::Invalid(format!(
+                    "{} would last until {until:?}, but the run ends after {length:?}; extend the \
+                     run or schedule the fault earlier",
+                    fault.description
+                )));
             }
         }
         Ok(())

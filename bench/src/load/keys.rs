@@ -18,7 +18,6 @@ use rand::RngExt;
 use crate::{Distribution, Zipf, load::distribution};
 
 /// Selects keys by popularity and divides them among the writers.
-#[derive(Clone, Debug)]
 pub struct KeyChooser {
     /// The number of keys that can be selected.
     count: u32,
@@ -36,10 +35,10 @@ impl KeyChooser {
     /// Divides `count` keys among `writers`. Both must be at least 1.
     pub fn new(count: u32, writers: u32, distribution: Distribution) -> KeyChooser {
         assert!(count > 0 && writers > 0, "checked with the settings");
-        let zipf = match distribution {
-            Distribution::Scrambled => Zipf::with_ranks(distribution::YCSB_RANKS),
-            _ => Zipf::new(count),
-        };
+        let zipf = Zipf::new(match distribution {
+            Distribution::Scrambled => distribution::YCSB_RANKS,
+            _ => count.into(),
+        });
         KeyChooser { count, next: count, ended: BTreeSet::new(), writers, distribution, zipf }
     }
 
@@ -47,12 +46,12 @@ impl KeyChooser {
     pub fn any(&self, rng: &mut impl RngExt) -> u32 {
         match self.distribution {
             Distribution::Uniform => rng.random_range(0..self.count),
-            Distribution::Zipf => self.zipf.draw(rng),
-            Distribution::Scrambled => match u32::try_from(self.zipf.draw_wide(rng)) {
+            Distribution::Zipf => self.zipf.draw(rng) as u32,
+            Distribution::Scrambled => match u32::try_from(self.zipf.draw(rng)) {
                 Ok(rank) if rank < self.count => rank,
                 _ => rng.random_range(0..self.count),
             },
-            Distribution::Latest => self.count - 1 - self.zipf.draw(rng),
+            Distribution::Latest => self.count - 1 - self.zipf.draw(rng) as u32,
             Distribution::Hotspot { ops_percent, keys_percent } => {
                 let hot = u64::from(self.count) * u64::from(keys_percent) / 100;
                 let hot = u32::try_from(hot).expect("a subset of the keys").max(1);
@@ -97,7 +96,7 @@ impl KeyChooser {
             self.count += 1;
         }
         if matches!(self.distribution, Distribution::Zipf | Distribution::Latest) {
-            self.zipf = Zipf::new(self.count);
+            self.zipf = Zipf::new(self.count.into());
         }
     }
 
@@ -110,7 +109,6 @@ impl KeyChooser {
 /// Formats the names of a run's keys: those shared by all runs, and those that this run inserts.
 ///
 /// An insert passes no context, so its key must not exist from an earlier run.
-#[derive(Clone, Debug)]
 pub(crate) struct KeyNames {
     shared: KeyName,
     run_specific: KeyName,
@@ -144,7 +142,6 @@ impl KeyNames {
 /// Runs with the same prefix use the same names, so that a run in a named bucket overwrites the
 /// data of the previous one. Only inserted keys and runs that record a history use run-specific
 /// names.
-#[derive(Clone, Debug)]
 pub struct KeyName(Vec<u8>);
 
 /// Enough for every `u32`; all names are of equal length.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, ops::Deref, time::Duration};
 
-use atoll_client::{Receipt, RequestError, WriteEffect};
+use atoll_client::{RequestError, WriteEffect};
 use atoll_wire::micros_u64;
 use hdrhistogram::Histogram;
 
@@ -99,12 +99,6 @@ impl LoadStats {
         self.arrivals += 1;
         self.skipped += u64::from(!sent);
         self.outstanding_max = self.outstanding_max.max(outstanding + usize::from(sent));
-    }
-
-    /// Records the receipt of a successful read.
-    pub fn record_receipt(&mut self, receipt: &Receipt) {
-        *self.coordinators.entry(receipt.coordinator).or_default() += 1;
-        self.conflicts.record_read(receipt);
     }
 
     /// Records a read with this number of siblings. `check` is `None` if it has no context.

@@ -81,6 +81,9 @@ pub const PROBE_RATE_DEFAULT: u32 = 200;
 /// The bytes per second that probes write by default, unless that allows fewer than ten probes.
 const PROBE_BYTES_PER_S: usize = 1 << 20;
 
+/// The number of initial probes that are always logged. Only stale ones follow them.
+const PROBES_LOGGED: usize = 1000;
+
 /// The time for which probes do not use a coordinator that was unreachable.
 const AVOID_UNREACHABLE: Duration = Duration::from_secs(5);
 
@@ -257,7 +260,10 @@ impl Prober {
                 counts.reads += 1;
                 counts.fresh += u64::from(probe.fresh);
                 counts.sent.observe(Duration::from_micros(probe.after_us));
-                Probes::append_to_log(&mut tally.log, probe);
+                let logged_max = if probe.fresh { PROBES_LOGGED } else { 3 * PROBES_LOGGED };
+                if tally.log.len() < logged_max {
+                    tally.log.push(probe);
+                }
             }
             Err(NoSample::Failed) => tally.failed += 1,
             Err(NoSample::CoordinatorDown) => tally.skipped += 1,

@@ -307,7 +307,9 @@ impl RunSettings {
         self.shape.sorted = sorted;
         if !needed.map_or(self.holds_values(), |needed| needed == kind) {
             let needed = needed.map_or("register, lww, map or strong".into(), |it| it.to_string());
-            return Err(SettingsError::Kind { kind, needed });
+            return Err(SettingsError::Invalid(format!(
+                "the bucket's kind is {kind}, but this workload needs {needed}"
+            )));
         }
         match (self.requests, sorted) {
             (Scans, false) => Err(SettingsError::Workload("needs a sorted bucket")),
@@ -329,8 +331,11 @@ impl RunSettings {
     /// Returns the first invalid setting.
     pub fn check(&self) -> Result<(), SettingsError> {
         Quorum::check(&self.quorum)?;
-        let check_range = |setting, value: u32, max: u32| {
-            (1..=max).contains(&value).ok_or(SettingsError::OutOfRange { setting, value, max })
+        let invalid = |message| Err(SettingsError::Invalid(message));
+        let check_range = |setting: &str, value: u32, max: u32| {
+            (1..=max).contains(&value).ok_or_else(|| {
+                SettingsError::Invalid(format!("{setting}={value}: must be 1 to {max}"))
+            })
         };
         match self.pace {
             LoadPace::Closed(_) => {
@@ -347,7 +352,10 @@ impl RunSettings {
             if soonest.is_none_or(|soonest| *soonest >= self.length)
                 || after.iter().any(|after| *after > PROBE_AFTER_MAX)
             {
-                return Err(SettingsError::ProbeTimes);
+                return invalid(format!(
+                    "invalid probe delays: at least one must be shorter than the run, and none may \
+                     exceed {PROBE_AFTER_MAX:?}"
+                ));
             }
         }
         check_range("connections", self.connections, CONNECTIONS_MAX)?;
@@ -357,32 +365,52 @@ impl RunSettings {
             check_range("hotspot operations in percent", ops_percent.into(), 100)?;
             check_range("hotspot keys in percent", keys_percent.into(), 100)?;
         }
-        let largest = self.value_bytes_max.unwrap_or(self.value_bytes);
-        if self.value_bytes > largest {
-            return Err(SettingsError::Sizes { min: self.value_bytes, max: largest });
+        let smallest = self.value_bytes;
+        let largest = self.value_bytes_max.unwrap_or(smallest);
+        if smallest > largest {
+            return invalid(format!(
+                "values of {smallest} to {largest} bytes: the minimum must not exceed the maximum"
+            ));
         }
         if largest > VALUE_BYTES_MAX {
-            return Err(SettingsError::ValueTooLarge { bytes: largest });
+            return invalid(format!(
+                "values of {largest} bytes: at most {VALUE_BYTES_MAX} are allowed"
+            ));
         }
-        if self.history.is_some() && self.value_bytes < ValueCodec::BYTES {
-            return Err(SettingsError::ValueTooSmall { bytes: self.value_bytes });
+        if self.history.is_some() && smallest < ValueCodec::BYTES {
+            return invalid(format!(
+                "values of {smallest} bytes: a recorded run needs at least {} to store the \
+                 operation ID",
+                ValueCodec::BYTES
+            ));
         }
         let shares = 0.0..=1.0;
         if !shares.contains(&self.read_ratio) {
-            return Err(SettingsError::ReadRatio(self.read_ratio));
+            return invalid(format!(
+                "read-ratio={}: must be 0 (only writes) to 1 (only reads)",
+                self.read_ratio
+            ));
         }
         let sum = self.read_ratio + self.insert_ratio + self.rmw_ratio;
         if !shares.contains(&self.insert_ratio)
             || !shares.contains(&self.rmw_ratio)
             || sum > 1.0 + ROUNDING
         {
-            return Err(SettingsError::Mix);
+            return invalid(
+                "reads, inserts and read-modify-writes: each ratio must be 0 to 1, and their sum \
+                 at most 1"
+                    .into(),
+            );
         }
         if self.length.is_zero() || self.ops == Some(0) {
-            return Err(SettingsError::ZeroLength);
+            return invalid(
+                "the duration and the operation count must be greater than zero".into(),
+            );
         }
         if self.timeout.is_zero() || self.timeout.as_millis() > u128::from(TIMEOUT_MS_MAX) {
-            return Err(SettingsError::Timeout);
+            return invalid(format!(
+                "timeout must be greater than zero and at most {TIMEOUT_MS_MAX} ms"
+            ));
         }
         self.check_requests()?;
         match self.bucket {
@@ -418,100 +446,27 @@ impl RunSettings {
 
     /// Rejects a run that has fewer keys than writers, unless keys are shared.
     pub(crate) fn check_writers(&self) -> Result<(), SettingsError> {
-        if !self.shared_keys && self.read_ratio < 1.0 && self.keys < self.sessions() {
-            return Err(SettingsError::FewerKeysThanWriters {
-                keys: self.keys,
-                writers: self.sessions(),
-            });
+        let keys = self.keys;
+        let writers = self.sessions();
+        if !self.shared_keys && self.read_ratio < 1.0 && keys < writers {
+            return Err(SettingsError::Invalid(format!(
+                "{keys} keys cannot be divided among {writers} writers: use more keys, a lower \
+                 concurrency, or shared keys"
+            )));
         }
         Ok(())
     }
 }
 
 /// An invalid run configuration. Nothing was sent.
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+#[derive(Debug, thiserror::Error)]
 pub enum SettingsError {
     /// The quorum settings contradict each other.
     #[error(transparent)]
     Quorum(#[from] QuorumError),
-    /// A number is zero or too large.
-    #[error("{setting}={value}: must be 1 to {max}")]
-    OutOfRange {
-        /// The name of the setting.
-        setting: &'static str,
-        /// The given value.
-        value: u32,
-        /// The maximum value.
-        max: u32,
-    },
-    /// The value size exceeds the nodes' limit.
-    #[error("values of {bytes} bytes: at most {VALUE_BYTES_MAX} are allowed")]
-    ValueTooLarge {
-        /// The requested size.
-        bytes: usize,
-    },
-    /// The values are too small for the operation ID that a recorded run embeds.
-    #[error(
-        "values of {bytes} bytes: a recorded run needs at least {} to store the operation ID",
-        ValueCodec::BYTES
-    )]
-    ValueTooSmall {
-        /// The requested size.
-        bytes: usize,
-    },
-    /// The read ratio is not between 0 and 1.
-    #[error("read-ratio={0}: must be 0 (only writes) to 1 (only reads)")]
-    ReadRatio(f64),
-    /// An operation ratio is out of range, or the ratios add up to more than 1.
-    #[error(
-        "reads, inserts and read-modify-writes: each ratio must be 0 to 1, and their sum at \
-             most 1"
-    )]
-    Mix,
-    /// The minimum value size exceeds the maximum.
-    #[error("values of {min} to {max} bytes: the minimum must not exceed the maximum")]
-    Sizes {
-        /// The minimum size.
-        min: usize,
-        /// The maximum size.
-        max: usize,
-    },
-    /// The duration or the operation count is zero.
-    #[error("the duration and the operation count must be greater than zero")]
-    ZeroLength,
-    /// No probe delay fits within the run, or one is too long.
-    #[error(
-        "invalid probe delays: at least one must be shorter than the run, and none may exceed \
-         {PROBE_AFTER_MAX:?}"
-    )]
-    ProbeTimes,
-    /// A fault would start or end after the end of the run.
-    #[error(
-        "{description} would last until {until:?}, but the run ends after {length:?}; extend the \
-         run or schedule the fault earlier"
-    )]
-    FaultOutlastsRun {
-        /// The fault.
-        description: String,
-        /// The time at which it would end.
-        until: Duration,
-        /// The duration of the run.
-        length: Duration,
-    },
-    /// The request timeout is zero or too long.
-    #[error("timeout must be greater than zero and at most {TIMEOUT_MS_MAX} ms")]
-    Timeout,
-    /// Some writers would have no key.
-    #[error(
-        "{keys} keys cannot be divided among {writers} writers: use more keys, a lower \
-         concurrency, or shared keys"
-    )]
-    FewerKeysThanWriters {
-        /// The number of keys.
-        keys: u32,
-        /// The number of sessions that write.
-        writers: u32,
-    },
+    /// A setting is out of range or does not fit the others. The text names it and the reason.
+    #[error("{0}")]
+    Invalid(String),
     /// A setting is not supported in a strong bucket.
     #[error("the bucket is strong: {reason}")]
     Strong {
@@ -524,14 +479,6 @@ pub enum SettingsError {
     /// The workload does not support another setting.
     #[error("this workload {0}")]
     Workload(&'static str),
-    /// The bucket cannot store the values of the workload.
-    #[error("the bucket's kind is {kind}, but this workload needs {needed}")]
-    Kind {
-        /// The bucket's kind.
-        kind: Kind,
-        /// The kinds that the workload supports.
-        needed: String,
-    },
 }
 
 /// The tolerance for ratios entered as percentages, which may not add up to exactly 1.

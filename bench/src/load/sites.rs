@@ -41,15 +41,12 @@ impl Sites {
         }
         for (position, name) in run.from.iter().chain(&run.read_from).enumerate() {
             let known = sites.all.iter().position(|site| site.datacenter == *name);
-            let index = known.unwrap_or(sites.all.len());
+            let indexes =
+                if position < run.from.len() { &mut sites.writers } else { &mut sites.readers };
+            indexes.push(known.unwrap_or(sites.all.len()));
             if known.is_none() {
                 let profile = Profile { datacenter: Some(*name), ..profile.clone() };
                 sites.all.push(Site::connect(run.connections, &profile).await?);
-            }
-            if position < run.from.len() {
-                sites.writers.push(index)
-            } else {
-                sites.readers.push(index)
             }
         }
         Ok(sites)

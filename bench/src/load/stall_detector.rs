@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::load::{measure::LoadStats, probe::Prober};
 
 /// The number of successful and failed operations so far.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct Outcomes {
     pub successes: u64,
     pub failures: u64,
@@ -27,7 +27,7 @@ impl Outcomes {
 }
 
 /// Tracks the time of the last successful operation.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Default)]
 pub(crate) struct StallDetector {
     /// The time of the last success, relative to the start of the measurement.
     last: Duration,

@@ -25,7 +25,7 @@ const VERIFY_TIMEOUT: Duration = Duration::from_secs(60);
 const VERIFY_BACKOFF: Duration = Duration::from_millis(20);
 
 /// The consistency checks of the transfers workload. All counts include the warm-up.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Transfers {
     /// Transfers that were acknowledged.
     pub acknowledged: u64,

@@ -177,7 +177,8 @@ impl LoadWorker {
                     row.reads.succeeded(latency);
                     row.record_verdict(check.as_ref().map(|check| check.verdict));
                     if let Some(receipt) = &found.receipt {
-                        stats.record_receipt(receipt);
+                        *stats.coordinators.entry(receipt.coordinator).or_default() += 1;
+                        stats.conflicts.record_read(receipt);
                         if let Some(bound) = self.load.run.max_staleness {
                             let missed = check.as_ref().and_then(|check| check.bounded);
                             stats.bounded.record(bound, receipt.staleness, missed);

@@ -76,12 +76,15 @@ pub fn figure(report: &BenchReport) -> Option<PageFigure> {
         ),
     };
     let rows = report.spans(1);
-    let flat = PANELS.iter().filter(|it| it.is_flat(&rows)).map(|it| it.title).collect_vec();
-    if flat.len() == PANELS.len() {
+    let (flat, panels): (Vec<_>, Vec<_>) = PANELS.iter().partition(|it| it.is_flat(&rows));
+    if panels.is_empty() {
         return None; // probes have their own chart
     }
     if !flat.is_empty() {
-        caption += &format!(" Not shown because always zero: {}.", flat.join("; "));
+        caption += &format!(
+            " Not shown because always zero: {}.",
+            flat.iter().map(|it| it.title).join("; ")
+        );
     }
     for (letter, fault) in ('A'..='Z').cycle().zip(&report.faults) {
         caption += &format!(" {letter}: {fault}.");
@@ -90,7 +93,8 @@ pub fn figure(report: &BenchReport) -> Option<PageFigure> {
         title: "Results over time",
         caption,
         series: vec![READS, WRITES],
-        drawings: [ChartLayout::Wide, ChartLayout::Narrow].map(|layout| draw(report, layout)),
+        drawings: [ChartLayout::Wide, ChartLayout::Narrow]
+            .map(|layout| draw(report, &panels, &rows, layout)),
     })
 }
 
@@ -98,15 +102,18 @@ fn spans_max(layout: ChartLayout) -> usize {
     if layout == ChartLayout::Narrow { 100 } else { 300 }
 }
 
-fn draw(report: &BenchReport, layout: ChartLayout) -> SvgDrawing {
+fn draw(
+    report: &BenchReport,
+    panels: &[&Panel],
+    rows: &[TimelineRow],
+    layout: ChartLayout,
+) -> SvgDrawing {
     let width = layout.width();
     let panel_height = if layout == ChartLayout::Narrow { 74.0 } else { 96.0 };
     let left = 58.0;
     let right = width - 14.0;
     let gap = 30.0;
     let top = 30.0;
-    let rows = report.spans(1);
-    let panels = PANELS.iter().filter(|panel| !panel.is_flat(&rows)).collect_vec();
     let bottom = top + (panel_height + gap) * panels.len() as f64 - gap;
     let mut drawing = SvgDrawing::new(width, bottom + 30.0);
     let x = Axis::new(AxisScale::Linear, (0.0, report.seconds.max(1.0)), (left, right));
@@ -119,9 +126,9 @@ fn draw(report: &BenchReport, layout: ChartLayout) -> SvgDrawing {
         drawing.text("letter", middle, TextAnchor::Middle, &letter.to_string());
     }
     let spans = report.spans_at_most(spans_max(layout));
-    for (index, panel) in panels.into_iter().enumerate() {
+    for (index, panel) in panels.iter().enumerate() {
         let above = top + (panel_height + gap) * index as f64;
-        panel.draw(&mut drawing, &x, (left, right), (above, above + panel_height), (&spans, &rows));
+        panel.draw(&mut drawing, &x, (left, right), (above, above + panel_height), (&spans, rows));
     }
     for tick in x.ticks(layout.labels()) {
         let label =
@@ -169,7 +176,11 @@ impl Panel {
                 if rows.len() > spans.len() {
                     let edge = |start: f64, extreme: fn(f64, f64) -> f64| {
                         Vec::from_iter(piece.iter().map(|span| {
-                            let values = rows_in(span, rows).filter_map(value);
+                            let from_s = f64::from(span.at_s);
+                            let period = from_s..from_s + span.duration_s;
+                            let inside =
+                                rows.iter().filter(|row| period.contains(&row.at_s.into()));
+                            let values = inside.filter_map(value);
                             (middle(span), y.at(values.fold(start, extreme)))
                         }))
                     };
@@ -181,14 +192,4 @@ impl Panel {
             }
         }
     }
-}
-
-/// Returns the rows of which a span consists.
-fn rows_in<'a>(
-    span: &TimelineRow,
-    rows: &'a [TimelineRow],
-) -> impl Iterator<Item = &'a TimelineRow> {
-    let from_s = f64::from(span.at_s);
-    let period = from_s..from_s + span.duration_s;
-    rows.iter().filter(move |row| period.contains(&f64::from(row.at_s)))
 }

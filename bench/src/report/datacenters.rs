@@ -11,7 +11,7 @@ use crate::load::site_stats::{BoundedStats, PairStats, SiteStats};
 
 /// The results of a run in a cluster with several datacenters. The counts cover successful gets and
 /// puts.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DatacenterResults {
     /// The number of reads.
     pub reads: u64,
@@ -32,7 +32,7 @@ pub struct DatacenterResults {
 }
 
 /// The reads in one datacenter of keys that were last written from one datacenter.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DatacenterPair {
     /// The writer's datacenter.
     pub from: Datacenter,
@@ -68,7 +68,7 @@ pub struct WanTraffic {
 }
 
 /// The results of reads with a staleness bound.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct BoundedReads {
     /// The bound.
     pub bound_ms: f64,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// The results of probes: reads sent at fixed delays after the acknowledgment of a key's latest
 /// write.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Probes {
     /// Writes that were acknowledged and then read.
     pub writes: u64,
@@ -23,9 +23,6 @@ pub struct Probes {
     pub log: Vec<ProbeSample>,
 }
 
-/// The number of initial probes that are always logged.
-const PROBES_LOGGED: usize = 1000;
-
 /// One write and the read after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProbeSample {
@@ -41,17 +38,8 @@ pub struct ProbeSample {
     pub fresh: bool,
 }
 
-impl Probes {
-    /// Appends a probe to the log if the log's limits allow it.
-    pub(crate) fn append_to_log(log: &mut Vec<ProbeSample>, probe: ProbeSample) {
-        if log.len() < PROBES_LOGGED || !probe.fresh && log.len() < 3 * PROBES_LOGGED {
-            log.push(probe);
-        }
-    }
-}
-
 /// The latency model's prediction for the settings of the run.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Prediction {
     /// The source of the model's latencies, such as "measured by 3 nodes".
     pub source: String,

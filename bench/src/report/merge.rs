@@ -114,7 +114,7 @@ impl Operations {
     }
 }
 
-fn add_counts<K: Ord + Clone>(sums: &mut BTreeMap<K, u64>, counts: &BTreeMap<K, u64>) {
+pub(crate) fn add_counts<K: Ord + Clone>(sums: &mut BTreeMap<K, u64>, counts: &BTreeMap<K, u64>) {
     for (name, count) in counts {
         *sums.entry(name.clone()).or_default() += count;
     }

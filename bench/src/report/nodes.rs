@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::round;
 
 /// The resource usage and activity of the nodes during the measurement.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NodesUsage {
     /// CPU time of all nodes in [`each`](NodesUsage::each) per successful operation, in
     /// microseconds. It includes the cost of failed operations and context reads. `None` if no
@@ -29,7 +29,7 @@ pub struct NodesUsage {
 }
 
 /// The resource usage and activity of one node.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct NodeUse {
     /// Its name.
     pub node: String,

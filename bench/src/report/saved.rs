@@ -37,7 +37,7 @@ pub enum ReportReadError {
 const BYTES_MAX: u64 = 512 << 20;
 
 /// A saved report.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub enum SavedReport {
     /// The report of `bench run`.
     Run(Box<BenchReport>),

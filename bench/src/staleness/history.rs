@@ -27,14 +27,13 @@ use atoll_antientropy::{CausalContext, Dot};
 use crate::staleness::missed::Miss;
 
 /// The acknowledged writes of all keys.
-#[derive(Debug)]
 pub struct AckHistory {
     keys: Vec<KeyAcks>,
     overflowed: u64,
 }
 
 /// The acknowledged writes of one key, oldest first.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 struct KeyAcks {
     /// Writes that no later acknowledged write has superseded.
     current: smallvec::SmallVec<AckedWrite, 1>,
@@ -43,7 +42,7 @@ struct KeyAcks {
 }
 
 /// One acknowledged write.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct AckedWrite {
     dot: Dot,
     /// The time at which the acknowledgment was received.
@@ -52,7 +51,7 @@ struct AckedWrite {
 }
 
 /// The site that sent a write, and the kind of nodes that acknowledged it.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Default)]
 pub(crate) struct WriteOrigin {
     /// The index of the site.
     pub site: u8,
@@ -114,7 +113,7 @@ impl AckHistory {
 }
 
 /// The tracked acknowledged writes of one key at the start of a read.
-#[derive(Clone, Debug, Default)]
+#[derive(Default)]
 pub struct AckSnapshot {
     acked: Vec<AckedWrite>,
 }

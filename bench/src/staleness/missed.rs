@@ -21,7 +21,6 @@ use atoll_antientropy::Dot;
 use crate::load::measure::LatencyHistogram;
 
 /// A write that a read has missed, and how long before the read it had been acknowledged.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Miss {
     pub dot: Dot,
     pub since_ack: Duration,

@@ -29,7 +29,6 @@ use serde::{Deserialize, Serialize};
 use crate::ProbeDelayStats;
 
 /// Checked reads by the time since the latest acknowledgment of their key.
-#[derive(Clone, Debug)]
 pub struct Visibility {
     /// Contiguous and in ascending order, from zero on.
     buckets: Vec<FreshAfter>,

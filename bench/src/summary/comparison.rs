@@ -5,6 +5,7 @@ use crate::{
     BenchReport, ComparisonReport, Latency, Verdict,
     format::{counted, grouped, grouped_rate, milliseconds, percent},
 };
+use itertools::Itertools;
 
 impl BenchReport {
     /// Returns the name of a run in a comparison.
@@ -59,14 +60,11 @@ impl ReportSummary {
             }
             let findings =
                 [(Verdict::Better, "better"), (Verdict::Worse, "worse")].map(|(verdict, word)| {
-                    let metrics = diff
-                        .metrics
-                        .iter()
-                        .filter(|it| it.verdict == verdict)
-                        .map(|it| format!("{} ({})", it.metric, it.change_to(it.after)));
-                    metrics
-                        .reduce(|all, next| all + ", " + &next)
-                        .map(|list| format!("{word} in {list}"))
+                    let metrics = diff.metrics.iter().filter(|it| it.verdict == verdict);
+                    let list = metrics
+                        .map(|it| format!("{} ({})", it.metric, it.change_to(it.after)))
+                        .join(", ");
+                    (!list.is_empty()).then(|| format!("{word} in {list}"))
                 });
             let findings = findings.into_iter().flatten().reduce(|all, next| all + "; " + &next);
             let cause = if diff.metrics.iter().any(|it| it.interval.is_some()) {

@@ -13,7 +13,7 @@ use crate::{
 pub const SWEEP_SCHEMA: &str = "atoll.bench-sweep/v3";
 
 /// The results of a sweep.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct SweepReport {
     /// [`SWEEP_SCHEMA`].
     pub schema: String,
@@ -55,7 +55,7 @@ impl SweepReport {
 }
 
 /// The workload of a sweep.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct SweepWork {
     /// True for a workload file, whose buckets may have other keys and sizes. Omitted if false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -79,7 +79,7 @@ pub struct SweepWork {
 }
 
 /// The results of one setting.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct SweepRow {
     /// The setting.
     #[serde(flatten)]
@@ -94,7 +94,7 @@ pub struct SweepRow {
 }
 
 /// A setting that is invalid or could not be measured.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct SweepSkipped {
     /// The setting.
     #[serde(flatten)]

@@ -6,7 +6,7 @@ use atoll_advice::{Goals, Loss};
 use clap::Args;
 
 /// The requirements on the recommended setting.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Args)]
+#[derive(Clone, Copy, Default, PartialEq, Args)]
 #[command(next_help_heading = "Goals")]
 pub struct GoalArgs {
     /// Percentage of reads that must return a write when sent --within after it; 100% requires a
@@ -33,7 +33,7 @@ pub struct GoalArgs {
 }
 
 /// The loss that a write must survive, and whether it must be synced.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, PartialEq)]
 struct Durability(Loss, bool);
 
 impl GoalArgs {

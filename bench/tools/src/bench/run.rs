@@ -143,7 +143,7 @@ fn parse_part(text: &str) -> Result<Part, &'static str> {
 }
 
 /// The distribution of arrival times.
-#[derive(Clone, Copy, Debug, Default, ValueEnum)]
+#[derive(Clone, Copy, Default, ValueEnum)]
 enum ArrivalsArg {
     /// Independent arrivals, which include bursts
     #[default]
@@ -153,7 +153,7 @@ enum ArrivalsArg {
 }
 
 /// The nodes that coordinate reads.
-#[derive(Clone, Copy, Debug, Default, ValueEnum)]
+#[derive(Clone, Copy, Default, ValueEnum)]
 enum CoordinatorArg {
     /// One of the key's owners, at random
     #[default]
@@ -264,7 +264,7 @@ pub async fn run(args: BenchRunArgs, cx: &Context, stores: &[(&str, Connector)])
         [(settings, route)] if !faults.is_empty() => {
             let faults = RunFaults::prepare(cx.cluster(), &faults).await?;
             let on_edge = async |index, edge| faults.apply_edge(index, edge).await;
-            let result = run_with_faults(settings, route, stop, faults.plan(), on_edge).await;
+            let result = run_with_faults(settings, route, stop, &faults.plan, on_edge).await;
             (vec![result], faults.undo().await)
         }
         _ => (run_in_turns(&loads, rounds, Box::pin(stop)).await, Ok(())),

@@ -1,6 +1,6 @@
 //! `atoll bench sweep`: measures combinations of N, R and W.
 
-use std::{path::PathBuf, str::FromStr, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
 use atoll_bench::{RunSettings, SweepSettings, SweepSkipped, parse::count};
 use atoll_cli::terminal::interrupt::Interrupt;
@@ -22,14 +22,14 @@ use crate::{
 #[derive(Args)]
 pub struct SweepArgs {
     /// Replica counts to test, e.g. 3 or 2,3 or 1..3 [default: the replication factor]
-    #[arg(short, hide_short_help = true)]
+    #[arg(short, value_parser = parse_counts, hide_short_help = true)]
     n: Option<CountList>,
     /// Read levels to test, e.g. 1..2 or local-one,each-quorum [default: 1 to N, or the datacenter
     /// levels]
-    #[arg(short)]
+    #[arg(short, value_parser = parse_levels)]
     r: Option<LevelList>,
     /// Write levels to test [default: 1 to N, or the datacenter levels]
-    #[arg(short)]
+    #[arg(short, value_parser = parse_levels)]
     w: Option<LevelList>,
     /// Staleness bounds to test in addition, e.g. 100ms,1s [default: no bounds, or 200ms with
     /// several datacenters and no levels]
@@ -92,50 +92,40 @@ Exit codes: 0 success, 1 no setting could be measured, 2 invalid arguments, 4 ca
 settings failed, 130 interrupted. With the last two, the results collected so far are printed.";
 
 /// A list of integers: `2`, `1,3` or the inclusive range `1..3`.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct CountList(Vec<u8>);
+type CountList = Vec<u8>;
 
-impl FromStr for CountList {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<CountList, String> {
-        let number = |text: &str| {
-            text.parse::<u8>()
-                .map_err(|_| "expected a number, a list or a range, e.g. 2 or 1,3 or 1..3")
-        };
-        let mut all = Vec::new();
-        for part in text.split(',') {
-            match part.split_once("..") {
-                Some((first, last)) => all.extend(number(first)?..=number(last)?),
-                None => all.push(number(part)?),
-            }
+fn parse_counts(text: &str) -> Result<CountList, String> {
+    let number = |text: &str| {
+        text.parse::<u8>()
+            .map_err(|_| "expected a number, a list or a range, e.g. 2 or 1,3 or 1..3")
+    };
+    let mut all = Vec::new();
+    for part in text.split(',') {
+        match part.split_once("..") {
+            Some((first, last)) => all.extend(number(first)?..=number(last)?),
+            None => all.push(number(part)?),
         }
-        if all.is_empty() {
-            Err("the start of the range is greater than its end".into())
-        } else {
-            Ok(CountList(all))
-        }
+    }
+    if all.is_empty() {
+        Err("the start of the range is greater than its end".into())
+    } else {
+        Ok(all)
     }
 }
 
 /// A list of levels, in which numbers may be ranges: `1..2,local-quorum`.
-#[derive(Clone, Debug, Default)]
-struct LevelList(Vec<ConsistencyLevel>);
+type LevelList = Vec<ConsistencyLevel>;
 
-impl FromStr for LevelList {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<LevelList, String> {
-        let mut all = Vec::new();
-        for part in text.split(',') {
-            if part.contains("..") {
-                all.extend(part.parse::<CountList>()?.0.into_iter().map(ConsistencyLevel::Count))
-            } else {
-                all.push(part.parse::<ConsistencyLevel>().map_err(|error| error.to_string())?)
-            }
+fn parse_levels(text: &str) -> Result<LevelList, String> {
+    let mut all = Vec::new();
+    for part in text.split(',') {
+        if part.contains("..") {
+            all.extend(parse_counts(part)?.into_iter().map(ConsistencyLevel::Count))
+        } else {
+            all.push(part.parse::<ConsistencyLevel>().map_err(|error| error.to_string())?)
         }
-        Ok(LevelList(all))
     }
+    Ok(all)
 }
 
 /// Measures all settings and prints them.
@@ -187,7 +177,6 @@ impl SweepArgs {
                 CliError::refused(message).hint("atoll bench run --workload transfers --rate N")
             );
         }
-        let [r, w] = [self.r, self.w].map(|list| list.unwrap_or_default().0);
         let mut rates = self.rates;
         if !self.overload {
             if rates.is_empty() {
@@ -199,9 +188,9 @@ impl SweepArgs {
         Ok(SweepSettings {
             workload: work,
             goals: self.goals.goals(),
-            n: self.n.unwrap_or_default().0,
-            r,
-            w,
+            n: self.n.unwrap_or_default(),
+            r: self.r.unwrap_or_default(),
+            w: self.w.unwrap_or_default(),
             max_staleness: self.max_staleness,
             rates,
             overload: self.overload,
@@ -221,10 +210,10 @@ mod tests {
         for (text, expected) in
             [("2", &[2][..]), ("1,3", &[1, 3]), ("1..3", &[1, 2, 3]), ("1,3..4", &[1, 3, 4])]
         {
-            assert_eq!(text.parse(), Ok(CountList(expected.into())), "{text}");
+            assert_eq!(parse_counts(text), Ok(expected.into()), "{text}");
         }
         for wrong in ["", "a", "1,", "1..", "3..1", "-1", "256"] {
-            assert!(wrong.parse::<CountList>().is_err(), "{wrong}");
+            assert!(parse_counts(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -99,7 +99,8 @@ pub async fn delay_of_links(cluster: Option<&str>) -> Option<u32> {
 /// The faults of a run, and the state of the testnet before it.
 pub struct RunFaults {
     testnet: Testnet,
-    plan: Vec<ScheduledFault>,
+    /// The schedule for the load generator.
+    pub plan: Vec<ScheduledFault>,
     /// One for each entry of the plan.
     events: Vec<Event<Injection>>,
     /// The commands that change the ring.
@@ -118,8 +119,7 @@ impl RunFaults {
         let mut events = Vec::new();
         let mut changes_lists = false;
         for TimedFault { at, event } in timed {
-            let spec = match event {
-                Event::Fault(spec) => spec,
+            let (event, duration, description) = match event {
                 Event::RingChange(words) => {
                     let has_added = plan.iter().any(|it: &ScheduledFault| it.description == "add");
                     if let [_, node] = &words[..]
@@ -128,28 +128,22 @@ impl RunFaults {
                     {
                         return Err(CliError::refused(format!("the testnet has no node {node}")));
                     }
-                    plan.push(ScheduledFault {
-                        at: *at,
-                        duration: None,
-                        description: words.join(" "),
-                    });
-                    events.push(Event::RingChange(words.clone()));
-                    continue;
+                    (Event::RingChange(words.clone()), None, words.join(" "))
+                }
+                Event::Fault(spec) => {
+                    let injection = spec.resolve(testnet.clone()).await?;
+                    let duration = match injection.schedule {
+                        _ if injection.fault.effect.is_restart() => Some(Duration::from_millis(1)),
+                        Some(schedule) if schedule.period.is_none() => Some(schedule.duration),
+                        _ => None, // it lasts, or repeats, until the end of the run
+                    };
+                    changes_lists |= injection.fault.effect.uses_fault_list();
+                    let description = injection.fault.to_string();
+                    (Event::Fault(injection), duration, description)
                 }
             };
-            let injection = spec.resolve(testnet.clone()).await?;
-            let duration = match injection.schedule {
-                _ if injection.fault.effect.is_restart() => Some(Duration::from_millis(1)),
-                Some(schedule) if schedule.period.is_none() => Some(schedule.duration),
-                _ => None, // it lasts, or repeats, until the end of the run
-            };
-            plan.push(ScheduledFault {
-                at: *at,
-                duration,
-                description: injection.fault.to_string(),
-            });
-            changes_lists |= injection.fault.effect.uses_fault_list();
-            events.push(Event::Fault(injection));
+            plan.push(ScheduledFault { at: *at, duration, description });
+            events.push(event);
         }
         let nodes = testnet.nodes();
         let lists = if changes_lists { Some(faults::read(&testnet, &nodes).await?) } else { None };
@@ -163,11 +157,6 @@ impl RunFaults {
             }
         }
         Ok(RunFaults { testnet, plan, events, ring_changes: RefCell::default(), running, lists })
-    }
-
-    /// Returns the schedule for the load generator.
-    pub fn plan(&self) -> &[ScheduledFault] {
-        &self.plan
     }
 
     /// Begins or ends the fault with the given index in the plan.
