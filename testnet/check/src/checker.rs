@@ -7,7 +7,7 @@ use crate::{
     file::{self, HistoryLineError},
     history::HistoryEvent,
     history_index::{HistoryIndex, InvalidHistory},
-    verdict::{CheckResult, CheckStats, Findings},
+    verdict::CheckResult,
 };
 
 /// Checks a history for violations of Atoll's guarantees.
@@ -60,35 +60,13 @@ impl Checker {
     /// starts from scratch.
     pub fn verdict(&self) -> CheckResult {
         let history = &self.history;
-        let mut findings = Findings::default();
-        checks::phantom::check(history, &mut findings);
-        checks::errors::check(history, &mut findings);
-        checks::dots::check(history, &mut findings);
-        checks::receipts::check(history, &mut findings);
-        checks::reads::check(history, &mut findings);
-        checks::resurrection::check_siblings(history, &mut findings);
-        if history.has_final_state() {
-            checks::lost::check(history, &mut findings);
-            checks::events::check(history, &mut findings);
-            checks::resurrection::check(history, &mut findings);
-            checks::convergence::check(history, &mut findings);
-        }
-        checks::kinds::check(history, &mut findings);
-        checks::strong::check(history, &mut findings);
-        if !history.in_session.is_empty() {
-            checks::sessions::check(history, &mut findings);
-        }
-
-        let Findings { violations, violation_counts, guaranteed_reads, bounded_reads, steps } =
-            findings;
-        let stats = CheckStats { guaranteed_reads, bounded_reads, steps, ..history.stats() };
-        let faults = history.faults.clone();
-        CheckResult {
+        let mut findings = CheckResult {
             has_final_state: history.has_final_state(),
-            violations,
-            violation_counts,
-            stats,
-            faults,
-        }
+            stats: history.stats(),
+            faults: history.faults.clone(),
+            ..CheckResult::default()
+        };
+        checks::run_all(history, &mut findings);
+        findings
     }
 }

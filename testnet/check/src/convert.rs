@@ -36,14 +36,6 @@ pub fn to_fields(read_value: &ReadValue) -> Vec<(String, CrdtValue)> {
     all
 }
 
-/// Returns an owner's effective context for a key: the record's context joined with the GC
-/// watermark.
-fn context_with_watermark(context: &CausalContext, watermark: &GcWatermark) -> ContextRanges {
-    let mut both = context.clone();
-    both.join(watermark.context());
-    to_ranges(&both)
-}
-
 /// Converts a context.
 #[must_use]
 pub fn to_ranges(context: &CausalContext) -> ContextRanges {
@@ -72,7 +64,12 @@ pub fn to_replica_event(
     digest: Option<u64>,
 ) -> HistoryEvent {
     let readable = state.is_some();
-    let context = state.map_or_default(|state| context_with_watermark(state.context(), watermark));
+    // An owner's effective context is that of its record, joined with the GC watermark.
+    let context = state.map_or_default(|state| {
+        let mut both = state.context().clone();
+        both.join(watermark.context());
+        to_ranges(&both)
+    });
     let Some(digest) = digest else {
         let values = state
             .into_iter()

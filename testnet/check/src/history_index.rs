@@ -28,7 +28,7 @@ pub(crate) type EventTime = u64;
 pub(crate) const NEVER: EventTime = EventTime::MAX;
 
 /// An event that is inconsistent with the preceding ones, which indicates a bug in the recorder.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidHistory {
     /// Operation IDs must increase in start order.
     #[error("operation {op} starts after operation {last}, but IDs must increase")]

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use crate::{
     history::{HistoryDot, RegisterOperation, ValueId},
     history_index::{EntryIndex, EventTime, HistoryIndex, NEVER, RegisterEntry},
-    verdict::Findings,
+    verdict::CheckResult,
 };
 
 /// The time from which a fact is known, and the write that established it.
@@ -42,7 +42,7 @@ impl SupersededValues {
     /// through any write that covers it.
     pub fn new(
         history: &HistoryIndex,
-        findings: &mut Findings,
+        findings: &mut CheckResult,
         known: impl Fn(EntryIndex) -> KnownSince,
     ) -> Self {
         let mut values = vec![UNKNOWN; history.entries.len()];
@@ -100,7 +100,7 @@ pub(crate) struct ReplacementTimes {
 }
 
 impl ReplacementTimes {
-    pub fn new(history: &HistoryIndex, findings: &mut Findings) -> Self {
+    pub fn new(history: &HistoryIndex, findings: &mut CheckResult) -> Self {
         let mut followed = vec![NEVER; history.entries.len()];
         for entry in history.entries.iter().filter(|entry| entry.is_write()) {
             findings.step();

@@ -69,7 +69,7 @@ impl fmt::Display for Property {
 }
 
 /// One violation of a property.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct PropertyViolation {
     /// The violated property.
     pub property: Property,
@@ -136,7 +136,7 @@ pub struct CheckStats {
 }
 
 /// The result of checking a history.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub struct CheckResult {
     /// Whether the history includes the final state. Without it, lost writes and convergence are
     /// not checked.
@@ -171,25 +171,13 @@ impl CheckResult {
     pub fn omitted_violations(&self) -> u64 {
         self.violation_counts.values().sum::<u64>() - self.violations.len() as u64
     }
-}
 
-/// Accumulates the results of the checks.
-#[derive(Default)]
-pub(crate) struct Findings {
-    pub violations: Vec<PropertyViolation>,
-    pub violation_counts: BTreeMap<Property, u64>,
-    pub guaranteed_reads: u64,
-    pub bounded_reads: u64,
-    pub steps: u64,
-}
-
-impl Findings {
     /// Counts one unit of work, so that tests can verify the complexity.
-    pub fn step(&mut self) {
-        self.steps += 1;
+    pub(crate) fn step(&mut self) {
+        self.stats.steps += 1;
     }
 
-    pub fn add<'k>(
+    pub(crate) fn add<'k>(
         &mut self,
         property: Property,
         key: impl Into<Option<&'k str>>,

@@ -10,7 +10,6 @@
 //! after them. All faults in that period are included.
 
 use std::{
-    borrow::Borrow,
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
@@ -19,19 +18,14 @@ use itertools::Itertools;
 
 use crate::{
     history::{
-        FailureEffect, HistoryDot, HistoryEvent, Levels, Op, RegisterOperation, RegisterReplica,
-        RegisterReply,
-        kinds::{
-            ContextRanges, CrdtAction, CrdtReplicaState, CrdtReply, CrdtRequest, CrdtUpdate,
-            CrdtValue,
-        },
+        FailureEffect, HistoryDot, HistoryEvent, Levels, Op, RegisterOperation, RegisterReply,
+        kinds::{ContextRanges, CrdtAction, CrdtReply, CrdtRequest, CrdtUpdate, CrdtValue},
         strong::{StrongInvocation, StrongOperation, StrongPrecondition, StrongResult},
     },
     verdict::PropertyViolation,
 };
 
 /// The operations around a violation.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ViolationContext {
     /// A description of the violation, starting with the key.
     pub summary: String,
@@ -58,14 +52,14 @@ impl ViolationContext {
     /// Extracts the context of a violation from the complete history. It has no lines if the
     /// violation has no key.
     #[must_use]
-    pub fn around<E: Borrow<HistoryEvent>>(
+    pub fn around(
         violation: &PropertyViolation,
-        events: impl IntoIterator<Item = E>,
+        events: impl IntoIterator<Item = HistoryEvent>,
     ) -> ViolationContext {
         let (entries, positions, final_state) = Default::default();
         let mut collector = ContextCollector { violation, entries, positions, final_state };
         for event in events {
-            collector.observe(event.borrow());
+            collector.observe(&event);
         }
         collector.finish()
     }
@@ -139,10 +133,22 @@ impl ContextCollector<'_> {
                 });
             }
             HistoryEvent::Replica(record) if self.is_about(&record.key) => {
-                self.final_state.push(format_replica(record))
+                let values = record.readable.then(|| format_siblings(&record.values));
+                self.final_state.push(format_holder(
+                    record.node,
+                    record.owner,
+                    values,
+                    &record.context,
+                ));
             }
             HistoryEvent::CrdtReplica(replica) if self.is_about(&replica.key) => {
-                self.final_state.push(format_crdt_replica(replica))
+                let fields = replica.readable.then(|| format_fields(&replica.fields));
+                self.final_state.push(format_holder(
+                    replica.node,
+                    replica.owner,
+                    fields,
+                    &replica.context,
+                ));
             }
             _ => {}
         }
@@ -259,8 +265,8 @@ fn format_levels(levels: &Levels, is_read: bool) -> String {
 fn format_reply(reply: &RegisterReply) -> String {
     match reply {
         RegisterReply::Stored { dot, receipt_error, .. } => {
-            let receipt_error = receipt_error.as_ref().map(|problem| format!(", but {problem}"));
-            format!("stored as {}{}", format_dot(*dot), receipt_error.unwrap_or_default())
+            let problem = receipt_error.as_ref().map_or_default(|it| format!(", but {it}"));
+            format!("stored as {}{problem}", format_dot(*dot))
         }
         RegisterReply::Found { values, .. } => format!("found {}", format_siblings(values)),
         RegisterReply::Failed { effect, code } => format_failure(*effect, code),
@@ -274,10 +280,8 @@ fn format_crdt_request(request: &CrdtRequest) -> String {
         return format!("session {session:<3} get {op}, {}", format_levels(levels, true));
     }
     let actions = updates.iter().map(format_update).join("; ");
-    let context = match context {
-        Some(context) => format!(" with context {}", format_context(context)),
-        None => String::new(),
-    };
+    let context =
+        context.as_ref().map_or_default(|it| format!(" with context {}", format_context(it)));
     format!(
         "session {session:<3} change {op}: {actions}{context}, {}",
         format_levels(levels, false)
@@ -354,16 +358,6 @@ fn format_failure(effect: FailureEffect, code: &str) -> String {
         FailureEffect::Applied(count) => format!("failed, applied on {count}: {code}"),
         FailureEffect::Unknown => format!("failed, unknown: {code}"),
     }
-}
-
-fn format_replica(record: &RegisterReplica) -> String {
-    let values = record.readable.then(|| format_siblings(&record.values));
-    format_holder(record.node, record.owner, values, &record.context)
-}
-
-fn format_crdt_replica(replica: &CrdtReplicaState) -> String {
-    let fields = replica.readable.then(|| format_fields(&replica.fields));
-    format_holder(replica.node, replica.owner, fields, &replica.context)
 }
 
 /// Formats what a node holds. `content` is `None` if its record is unreadable.

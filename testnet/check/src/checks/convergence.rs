@@ -10,10 +10,10 @@ use crate::{
     checks::events::merged_context,
     history::RegisterReplica,
     history_index::HistoryIndex,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
-pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check(history: &HistoryIndex, findings: &mut CheckResult) {
     for (node, count) in history.hints.iter().filter(|(_, count)| **count > 0) {
         let description = format_args!("node {node} still has {count} hints");
         findings.add(Property::Convergence, None, &[], description);
@@ -39,7 +39,7 @@ pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
     }
 }
 
-fn check_key(name: &str, replicas: &[RegisterReplica], findings: &mut Findings) {
+fn check_key(name: &str, replicas: &[RegisterReplica], findings: &mut CheckResult) {
     let mut first: Option<RegisterReplica> = None;
     for record in replicas {
         findings.step();

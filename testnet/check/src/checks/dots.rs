@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     history::{FailureEffect, RegisterReply},
     history_index::HistoryIndex,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
-pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check(history: &HistoryIndex, findings: &mut CheckResult) {
     // Take the acknowledged dots first, and compare all observed ones with them.
     let acknowledged =
         history.entries.iter().enumerate().map(|(index, write)| Some((index, write.dot()?)));

@@ -7,10 +7,10 @@ use crate::{
     history::RegisterReplica,
     history_index::HistoryIndex,
     spans::DotRanges,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
-pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check(history: &HistoryIndex, findings: &mut CheckResult) {
     let mut contexts = BTreeMap::new();
     for (key, replicas) in &history.replicas {
         let owners = replicas.iter().filter(|record| record.owner && record.readable);
@@ -29,7 +29,7 @@ pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
 /// Returns the union of the records' contexts.
 pub(crate) fn merged_context<'a>(
     records: impl Iterator<Item = &'a RegisterReplica>,
-    findings: &mut Findings,
+    findings: &mut CheckResult,
 ) -> DotRanges {
     DotRanges::from_ranges(records.flat_map(|record| &record.context).inspect(|_| findings.step()))
 }

@@ -22,10 +22,10 @@ use crate::{
     history_index::HistoryIndex,
     kinds::{CrdtEntry, CrdtKeyHistory, FieldActionRef},
     spans::DotRanges,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
-pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check(history: &HistoryIndex, findings: &mut CheckResult) {
     for (name, key) in history.kinds.by_key(&history.in_session) {
         for (path, actions) in &key.fields {
             let name = if path.is_empty() { name } else { &format!("{name} at {path}") };
@@ -71,7 +71,7 @@ struct CrdtField<'a> {
 
 /// Checks that all owners have the same readable state, that no other node stores the key, and that
 /// the owners' contexts contain the dot of every certain update.
-fn check_final_state(name: &str, key: &CrdtKeyHistory<'_>, findings: &mut Findings) {
+fn check_final_state(name: &str, key: &CrdtKeyHistory<'_>, findings: &mut CheckResult) {
     for replica in key.replicas {
         findings.step();
         let node = replica.node;
@@ -111,7 +111,7 @@ fn check_final_state(name: &str, key: &CrdtKeyHistory<'_>, findings: &mut Findin
 }
 
 /// Checks that each read of a session covers the session's earlier reads and its own updates.
-fn check_sessions(name: &str, key: &CrdtKeyHistory<'_>, findings: &mut Findings) {
+fn check_sessions(name: &str, key: &CrdtKeyHistory<'_>, findings: &mut CheckResult) {
     let mut sessions: BTreeMap<u32, (DotRanges, Vec<(u64, HistoryDot)>)> = BTreeMap::new();
     for request in key.requests.iter().filter(|request| key.is_in_session(request)) {
         findings.step();

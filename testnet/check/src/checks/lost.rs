@@ -12,10 +12,10 @@ use crate::{
     history::RegisterOperation,
     history_index::{EntryIndex, HistoryIndex},
     provenance::{SupersededValues, UNKNOWN},
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
-pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check(history: &HistoryIndex, findings: &mut CheckResult) {
     let surviving = surviving_puts(history, findings);
     let superseded = SupersededValues::new(history, findings, |index| {
         let entry = &history.entries[index];
@@ -41,7 +41,7 @@ pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
 }
 
 /// Returns the puts whose values an owner holds in the final state.
-fn surviving_puts(history: &HistoryIndex, findings: &mut Findings) -> BTreeSet<EntryIndex> {
+fn surviving_puts(history: &HistoryIndex, findings: &mut CheckResult) -> BTreeSet<EntryIndex> {
     let mut surviving = BTreeSet::new();
     for (key, replicas) in &history.replicas {
         for record in replicas.iter().filter(|record| record.owner && record.readable) {

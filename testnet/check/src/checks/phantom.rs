@@ -3,10 +3,10 @@
 
 use crate::{
     history_index::HistoryIndex,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
-pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check(history: &HistoryIndex, findings: &mut CheckResult) {
     for read in &history.entries {
         for (value, _) in read.read_values() {
             findings.step();

@@ -16,10 +16,10 @@ use crate::{
     history_index::{EntryIndex, EventTime, HistoryIndex, RegisterEntry},
     levels::Participants,
     provenance::{KnownSince, ReplacementTimes, SupersededValues, UNKNOWN},
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
-pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check(history: &HistoryIndex, findings: &mut CheckResult) {
     let replaceable = ReplacementTimes::new(history, findings);
     let reads = history.entries.iter().filter(|entry| entry.is_successful_read());
     let classes: BTreeSet<Participants> = reads
@@ -35,7 +35,7 @@ pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
 /// Returns, for each write, the time from which reads of this class must observe it.
 fn visibility_times(
     history: &HistoryIndex,
-    findings: &mut Findings,
+    findings: &mut CheckResult,
     class: Participants,
 ) -> Vec<KnownSince> {
     let mut visible_since = vec![UNKNOWN; history.entries.len()];
@@ -75,7 +75,7 @@ struct ReadClass<'a> {
 }
 
 impl ReadClass<'_> {
-    fn check(&self, replaceable: &ReplacementTimes, findings: &mut Findings) {
+    fn check(&self, replaceable: &ReplacementTimes, findings: &mut CheckResult) {
         let superseded =
             SupersededValues::new(self.history, findings, |index| self.visible_since[index]);
         let mut required: BTreeMap<usize, BTreeSet<(EventTime, EntryIndex)>> = BTreeMap::new();
@@ -118,7 +118,7 @@ impl ReadClass<'_> {
         &self,
         read: &RegisterEntry,
         required: &BTreeSet<(EventTime, EntryIndex)>,
-        findings: &mut Findings,
+        findings: &mut CheckResult,
     ) {
         let history = self.history;
         let key = self.history.key_of(read);
@@ -126,8 +126,8 @@ impl ReadClass<'_> {
         for (since, put) in required.range(..(history.visibility_horizon(read), 0)) {
             findings.step();
             let returned = returned.get_or_insert_with(|| {
-                findings.guaranteed_reads += 1;
-                findings.bounded_reads += u64::from(read.levels.max_staleness_ms.is_some());
+                findings.stats.guaranteed_reads += 1;
+                findings.stats.bounded_reads += u64::from(read.levels.max_staleness_ms.is_some());
                 super::sessions::returned_puts(history, read)
             });
             if !returned.contains(put) {
@@ -152,7 +152,7 @@ impl ReadClass<'_> {
         &self,
         read: &RegisterEntry,
         superseded: &SupersededValues,
-        findings: &mut Findings,
+        findings: &mut CheckResult,
     ) {
         let horizon = self.history.visibility_horizon(read);
         for pair in read.read_values() {

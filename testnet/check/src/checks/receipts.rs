@@ -4,10 +4,10 @@
 use crate::{
     history::RegisterReply,
     history_index::HistoryIndex,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
-pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check(history: &HistoryIndex, findings: &mut CheckResult) {
     for entry in &history.entries {
         findings.step();
         if let (Some(bound_ms), Some(age_us)) = (entry.levels.max_staleness_ms, entry.proven_age_us)

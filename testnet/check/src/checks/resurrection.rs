@@ -8,10 +8,10 @@ use crate::{
     history::{HistoryDot, ValueId},
     history_index::HistoryIndex,
     provenance::{SupersededValues, UNKNOWN, directly_observed},
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
-pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check(history: &HistoryIndex, findings: &mut CheckResult) {
     let superseded = SupersededValues::new(history, findings, |index| {
         if history.entries[index].is_certain() { (0, index) } else { UNKNOWN }
     });
@@ -41,7 +41,7 @@ pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
 }
 
 /// Checks that no state contains both a write and a value that it superseded. Needs no final state.
-pub(crate) fn check_siblings(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check_siblings(history: &HistoryIndex, findings: &mut CheckResult) {
     for read in &history.entries {
         for (value, by) in superseded_siblings(history, findings, read.key, read.read_values()) {
             let description = format_args!(
@@ -73,7 +73,7 @@ pub(crate) fn check_siblings(history: &HistoryIndex, findings: &mut Findings) {
 /// siblings is examined once.
 fn superseded_siblings(
     history: &HistoryIndex,
-    findings: &mut Findings,
+    findings: &mut CheckResult,
     key: usize,
     state: &[(ValueId, HistoryDot)],
 ) -> Vec<(ValueId, ValueId)> {

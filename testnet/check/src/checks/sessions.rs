@@ -11,11 +11,11 @@ use crate::{
     history::{HistoryDot, RegisterOperation, ValueId},
     history_index::{EntryIndex, EventTime, HistoryIndex, RegisterEntry},
     provenance::{ReplacementTimes, directly_observed},
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
 /// Checks the four session guarantees for the clients that use a session.
-pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check(history: &HistoryIndex, findings: &mut CheckResult) {
     check_observed(history, Property::ReadYourWrites, findings);
     check_observed(history, Property::MonotonicReads, findings);
     check_monotonic_writes(history, findings);
@@ -24,7 +24,7 @@ pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
 
 /// Checks that a session's reads return what it has observed, or values that superseded it: its
 /// acknowledged writes for read-your-writes, and its earlier reads for monotonic reads.
-fn check_observed(history: &HistoryIndex, property: Property, findings: &mut Findings) {
+fn check_observed(history: &HistoryIndex, property: Property, findings: &mut CheckResult) {
     let mut tracker = SessionObligationTracker {
         history,
         property,
@@ -84,7 +84,7 @@ impl SessionObligationTracker<'_> {
         entry: &RegisterEntry,
         write: EntryIndex,
         now: EventTime,
-        findings: &mut Findings,
+        findings: &mut CheckResult,
     ) {
         let obligations = self.by_session.entry((entry.session, entry.key)).or_default();
         if !obligations.observed.insert(write) {
@@ -101,7 +101,7 @@ impl SessionObligationTracker<'_> {
         }
     }
 
-    fn release_superseded(&mut self, write: &RegisterEntry, findings: &mut Findings) {
+    fn release_superseded(&mut self, write: &RegisterEntry, findings: &mut CheckResult) {
         for put in self.replaceable.first_replaced_by(self.history, write) {
             for (session, since) in self.sessions_by_put.remove(&put).unwrap_or_default() {
                 findings.step();
@@ -112,7 +112,7 @@ impl SessionObligationTracker<'_> {
         }
     }
 
-    fn check(&self, read: &RegisterEntry, findings: &mut Findings) {
+    fn check(&self, read: &RegisterEntry, findings: &mut CheckResult) {
         findings.step();
         let obligations = self.by_session.get(&(read.session, read.key));
         let Some(obligations) = obligations.filter(|_| read.is_successful_read()) else { return };
@@ -158,7 +158,7 @@ impl SessionObligationTracker<'_> {
 
 /// Checks that a read that returns a write also returns the preceding write of the same session, or
 /// a value that superseded it. Earlier writes follow by induction.
-fn check_monotonic_writes(history: &HistoryIndex, findings: &mut Findings) {
+fn check_monotonic_writes(history: &HistoryIndex, findings: &mut CheckResult) {
     let replaceable = ReplacementTimes::new(history, findings);
     let mut last: BTreeMap<(u32, usize), EntryIndex> = BTreeMap::new();
     // For each write: the session's previous write, and its last put that is not superseded. The
@@ -236,7 +236,7 @@ fn last_surviving_put(
     surviving: &mut [Option<EntryIndex>],
     from: EntryIndex,
     now: EventTime,
-    findings: &mut Findings,
+    findings: &mut CheckResult,
 ) -> Option<EntryIndex> {
     let mut passed = vec![from];
     let mut next = surviving[from];
@@ -258,7 +258,7 @@ fn last_surviving_put(
 
 /// Checks that a read that returns a write also returns the values its session had last read, or
 /// values that superseded them.
-fn check_writes_follow_reads(history: &HistoryIndex, findings: &mut Findings) {
+fn check_writes_follow_reads(history: &HistoryIndex, findings: &mut CheckResult) {
     let replaceable = ReplacementTimes::new(history, findings);
     let mut last: BTreeMap<(u32, usize), EntryIndex> = BTreeMap::new();
     let mut before: Vec<Option<EntryIndex>> = vec![None; history.entries.len()];

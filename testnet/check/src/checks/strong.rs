@@ -11,9 +11,9 @@ mod order;
 mod revisions;
 mod values;
 
-use crate::{history_index::HistoryIndex, verdict::Findings};
+use crate::{history_index::HistoryIndex, verdict::CheckResult};
 
-pub(crate) fn check(history: &HistoryIndex, findings: &mut Findings) {
+pub(crate) fn check(history: &HistoryIndex, findings: &mut CheckResult) {
     for (key, entries) in &history.strong.keys {
         revisions::check(key, entries, findings);
         values::check(key, entries, findings);

@@ -14,7 +14,7 @@ use crate::{
 
 fn window(events: &[HistoryEvent]) -> ViolationContext {
     let verdict = verdict(events);
-    ViolationContext::around(verdict.first().expect("there is a violation"), events)
+    ViolationContext::around(verdict.first().expect("there is a violation"), events.iter().cloned())
 }
 
 /// One of fifty writes is lost. It is marked and shown with its neighbors, and the rest are

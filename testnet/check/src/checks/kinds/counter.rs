@@ -19,7 +19,7 @@ use crate::{
     history::kinds::{CrdtAction, CrdtValue},
     history_index::NEVER,
     kinds::CrdtEntry,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
 /// One increment of a session, combined over all its retries.
@@ -33,7 +33,7 @@ struct SessionIncrement {
     is_reset: bool,
 }
 
-pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
+pub(super) fn check(field: &CrdtField<'_>, findings: &mut CheckResult) {
     let resets = field
         .actions
         .iter()
@@ -137,7 +137,7 @@ fn session_bounds(increments: &BTreeMap<u64, SessionIncrement>, reset_until: u64
 }
 
 /// Checks the reads of a counter that only increases.
-fn check_reads(field: &CrdtField<'_>, findings: &mut Findings) {
+fn check_reads(field: &CrdtField<'_>, findings: &mut CheckResult) {
     // The sum of the increments started up to each point in time.
     let mut sum = 0_i128;
     let mut totals = BTreeMap::new();

@@ -13,7 +13,7 @@ use super::{CrdtField, Removals};
 use crate::{
     history::kinds::{CrdtAction, CrdtValue},
     kinds::CrdtEntry,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
 const FLAG: &str = "on";
@@ -29,7 +29,7 @@ struct ElementHistory<'a> {
     removable_until: u64,
 }
 
-pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
+pub(super) fn check(field: &CrdtField<'_>, findings: &mut CheckResult) {
     let elements = elements(field);
     check_reads(field, &elements, findings);
     check_final_state(field, &elements, findings);
@@ -84,7 +84,7 @@ fn elements_in(observed: Option<&CrdtValue>) -> BTreeSet<&str> {
 fn check_reads(
     field: &CrdtField<'_>,
     elements: &BTreeMap<&str, ElementHistory<'_>>,
-    findings: &mut Findings,
+    findings: &mut CheckResult,
 ) {
     let mut own: BTreeMap<u32, BTreeMap<&str, &CrdtEntry>> = BTreeMap::new();
     let mut actions = field.actions.iter().peekable();
@@ -140,7 +140,7 @@ fn check_reads(
 fn check_final_state(
     field: &CrdtField<'_>,
     elements: &BTreeMap<&str, ElementHistory<'_>>,
-    findings: &mut Findings,
+    findings: &mut CheckResult,
 ) {
     for (node, observed) in field.key.final_values(field.path) {
         let observed = elements_in(observed);

@@ -8,13 +8,13 @@ use crate::{
         Op,
         kinds::{CrdtAction, CrdtValue},
     },
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
 /// Checks a maximum. The final value must have been written and be at least every acknowledged
 /// number. A read must return a number whose write had started, and a session's reads must not
 /// decrease.
-pub(super) fn check_max(field: &CrdtField<'_>, findings: &mut Findings) {
+pub(super) fn check_max(field: &CrdtField<'_>, findings: &mut CheckResult) {
     let number = |observed: Option<&CrdtValue>| match observed {
         Some(CrdtValue::Greatest(number)) => Some(*number),
         _ => None,
@@ -96,7 +96,7 @@ pub(super) fn check_max(field: &CrdtField<'_>, findings: &mut Findings) {
 
 /// Checks an LWW value. The final value must have been written and not be superseded by a certain
 /// write. It may be absent only if a delete may have applied.
-pub(super) fn check_lww(field: &CrdtField<'_>, findings: &mut Findings) {
+pub(super) fn check_lww(field: &CrdtField<'_>, findings: &mut CheckResult) {
     let puts = Puts::new(field, &CrdtAction::PutLww);
     let value = |observed: Option<&CrdtValue>| match observed {
         Some(CrdtValue::Latest(op)) => Some(*op),

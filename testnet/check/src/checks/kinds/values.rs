@@ -10,7 +10,7 @@ use crate::{
         kinds::{CrdtAction, CrdtValue},
     },
     kinds::CrdtEntry,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
 /// The puts of one field, which are the only source of its values.
@@ -31,7 +31,7 @@ impl<'a> Puts<'a> {
     }
 
     /// Checks that the put of a value had started when a read returned it.
-    pub(super) fn check_read(&self, read: &CrdtEntry, value: Op, findings: &mut Findings) {
+    pub(super) fn check_read(&self, read: &CrdtEntry, value: Op, findings: &mut CheckResult) {
         if self.writer(value).is_none_or(|put| put.started > read.ended) {
             findings.add(
                 Property::NoPhantom,
@@ -50,7 +50,7 @@ impl<'a> Puts<'a> {
         node: u32,
         value: Op,
         removals: &Removals,
-        findings: &mut Findings,
+        findings: &mut CheckResult,
     ) {
         let name = self.field_name;
         match self.writer(value) {
@@ -88,7 +88,7 @@ impl<'a> Puts<'a> {
     }
 }
 
-pub(super) fn check(field: &CrdtField<'_>, findings: &mut Findings) {
+pub(super) fn check(field: &CrdtField<'_>, findings: &mut CheckResult) {
     let puts = Puts::new(field, &CrdtAction::Put);
     let values = |observed: Option<&CrdtValue>| match observed {
         Some(CrdtValue::Values(values)) => values.clone(),

@@ -14,7 +14,7 @@ use crate::{
     },
     history_index::{EventTime, NEVER},
     strong::StrongEntry,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
 /// A precedence graph whose vertices are operations and their end times.
@@ -26,7 +26,7 @@ struct PrecedenceGraph {
     vertices: BTreeMap<Op, usize>,
 }
 
-pub(super) fn check(keys: &BTreeMap<String, Vec<StrongEntry>>, findings: &mut Findings) {
+pub(super) fn check(keys: &BTreeMap<String, Vec<StrongEntry>>, findings: &mut CheckResult) {
     let mut graph = PrecedenceGraph::default();
     let mut spans: BTreeMap<Op, Range<EventTime>> = BTreeMap::new();
     for entry in keys.values().flatten() {

@@ -14,7 +14,7 @@ use crate::{
     },
     history_index::NEVER,
     strong::StrongEntry,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
 /// The operation that created a revision, the revision it replaced, and its value.
@@ -25,7 +25,7 @@ struct RevisionInfo<'a> {
     value: Option<i64>,
 }
 
-pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings) {
+pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut CheckResult) {
     let mut revisions: BTreeMap<u64, RevisionInfo<'_>> = BTreeMap::new();
     let mut report = |entries: &[&StrongEntry], description: String| {
         let ops: Vec<u64> = entries.iter().map(|entry| entry.op).collect();

@@ -13,7 +13,7 @@ use crate::{
     },
     history_index::NEVER,
     strong::StrongEntry,
-    verdict::{Findings, Property},
+    verdict::{CheckResult, Property},
 };
 
 /// The search budget per key. Beyond it the key is not checked, because many concurrent operations
@@ -22,7 +22,7 @@ const STEPS_MAX: u64 = 200_000;
 
 type KeyValueState = Option<i64>;
 
-pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings) {
+pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut CheckResult) {
     let relevant: Vec<&StrongEntry> = entries.iter().filter(|entry| is_relevant(entry)).collect();
     let mut search = LinearizationSearch {
         entries: &relevant,
@@ -31,7 +31,7 @@ pub(super) fn check(key: &str, entries: &[StrongEntry], findings: &mut Findings)
         furthest: None,
     };
     let is_possible = search.run();
-    findings.steps += search.steps;
+    findings.stats.steps += search.steps;
     if is_possible == Some(false) {
         let ops: Vec<Op> = search.furthest.into_iter().collect();
         findings.add(
