@@ -26,11 +26,13 @@ use crate::{
 /// for running nodes. The testnet's lock must be held.
 pub async fn expire(testnet: &Testnet, launcher: &Launcher, nodes: &[TestnetNode]) -> CliResult {
     let authority = credentials::open_authority(testnet)?;
-    let already_expired = expired(testnet)?;
     let mut running = Vec::new();
-    let mut pending = nodes.to_vec();
-    pending.retain(|node| already_expired.iter().all(|other| other.id != node.id));
-    for node in &pending {
+    let mut pending = Vec::new();
+    for node in nodes {
+        if has_expired(testnet, node)? {
+            continue;
+        }
+        pending.push(node);
         match node.condition()? {
             ProcessCondition::Paused(_) => {
                 let message = format!("{} is paused and cannot reload its certificate", node.id);

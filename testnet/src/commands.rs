@@ -168,35 +168,30 @@ async fn dispatch(command: TestnetCommand, cx: &Context) -> CliResult<Report> {
         return private::run(args, format).boxed_local().await;
     }
     let state_dir = &StateDir::find()?;
-    match command {
-        TestnetCommand::Up(args) => up::run(state_dir, args, format).boxed_local().await,
-        TestnetCommand::Down(args) => down(state_dir, args).boxed_local().await,
-        TestnetCommand::Add(args) => grow::add(state_dir, args, cx).boxed_local().await,
-        TestnetCommand::Decommission(args) => {
-            grow::decommission(state_dir, args, cx).boxed_local().await
-        }
-        TestnetCommand::Status(args) => status::run(args, state_dir, format).boxed_local().await,
-        TestnetCommand::Logs(args) => logs::run(state_dir, args, format).boxed_local().await,
-        TestnetCommand::Kill(args) => outage(Outage::Kill, state_dir, args).boxed_local().await,
-        TestnetCommand::Stop(args) => outage(Outage::Stop, state_dir, args).boxed_local().await,
-        TestnetCommand::Pause(args) => outage(Outage::Pause, state_dir, args).boxed_local().await,
-        TestnetCommand::Start(args) => start(state_dir, args, false).boxed_local().await,
-        TestnetCommand::Restart(args) => start(state_dir, args, true).boxed_local().await,
+    let running = match command {
+        TestnetCommand::Up(args) => up::run(state_dir, args, format).boxed_local(),
+        TestnetCommand::Down(args) => down(state_dir, args).boxed_local(),
+        TestnetCommand::Add(args) => grow::add(state_dir, args, cx).boxed_local(),
+        TestnetCommand::Decommission(args) => grow::decommission(state_dir, args, cx).boxed_local(),
+        TestnetCommand::Status(args) => status::run(args, state_dir, format).boxed_local(),
+        TestnetCommand::Logs(args) => logs::run(state_dir, args, format).boxed_local(),
+        TestnetCommand::Kill(args) => outage(Outage::Kill, state_dir, args).boxed_local(),
+        TestnetCommand::Stop(args) => outage(Outage::Stop, state_dir, args).boxed_local(),
+        TestnetCommand::Pause(args) => outage(Outage::Pause, state_dir, args).boxed_local(),
+        TestnetCommand::Start(args) => start(state_dir, args, false).boxed_local(),
+        TestnetCommand::Restart(args) => start(state_dir, args, true).boxed_local(),
         TestnetCommand::Resume(args) => {
             let selection = args.resolve(state_dir).boxed_local().await?;
             stop::resume(selection.processes(), &Launcher::current()?)?;
-            Ok(selection.report("resume"))
+            return Ok(selection.report("resume"));
         }
-        TestnetCommand::Env(args) => env::run(state_dir, &args),
-        TestnetCommand::Fault(command) => {
-            fault::run(state_dir, command, format).boxed_local().await
-        }
-        TestnetCommand::Heal(args) => fault::heal(state_dir, &args).boxed_local().await,
-        TestnetCommand::Check(args) => check::run(args, cx).boxed_local().await,
-        TestnetCommand::Torture(args) => {
-            torture::run(state_dir, args, format).boxed_local().await.map(|()| Report::default())
-        }
-    }
+        TestnetCommand::Env(args) => return env::run(state_dir, &args),
+        TestnetCommand::Fault(command) => fault::run(state_dir, command, format).boxed_local(),
+        TestnetCommand::Heal(args) => fault::heal(state_dir, args).boxed_local(),
+        TestnetCommand::Check(args) => check::run(args, cx).boxed_local(),
+        TestnetCommand::Torture(args) => torture::run(state_dir, args, format).boxed_local(),
+    };
+    running.await
 }
 
 async fn down(state_dir: &StateDir, args: DownArgs) -> CliResult<Report> {

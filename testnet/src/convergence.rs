@@ -49,7 +49,6 @@ struct HistoryKey {
 }
 
 /// The final state of the replicas, and the time taken to converge.
-#[derive(Debug)]
 pub struct FinalState {
     /// The closing events of the history: the marker, each replica's state and the hint counts.
     pub events: Vec<HistoryEvent>,
@@ -72,32 +71,24 @@ impl<'a> ConvergenceWaiter<'a> {
     /// # Errors
     /// The bucket of a key cannot be looked up.
     pub async fn new(client: &'a Client, checker: &Checker) -> Result<Self, RequestError> {
-        let mut waiter =
-            ConvergenceWaiter { client, keys: BTreeMap::new(), started_at: Instant::now() };
-        for name in checker.keys() {
-            waiter.add(name, true).await?;
+        let started_at = Instant::now();
+        let mut keys = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let registers = checker.keys().iter().map(|name| (name.as_str(), true));
+        for (name, as_register) in registers.chain(checker.crdt_keys().map(|name| (name, false))) {
+            let (bucket, bytes) =
+                name.split_once('/').unwrap_or((atoll_wire::bucket::DEFAULT_BUCKET, name));
+            let (id, definition) = client.bucket_named(bucket).await?;
+            let bytes = Bytes::copy_from_slice(bytes.as_bytes());
+            let partition = client.view().partition(id.token(&bytes));
+            let key = HistoryKey {
+                name: name.to_owned(),
+                bucket: definition.on_ring(),
+                kind: definition.kind,
+                as_register,
+            };
+            keys.entry(partition).or_default().insert(bytes, key);
         }
-        for name in checker.crdt_keys() {
-            waiter.add(name, false).await?;
-        }
-        Ok(waiter)
-    }
-
-    async fn add(&mut self, name: &str, as_register: bool) -> Result<(), RequestError> {
-        let view = self.client.view();
-        let (bucket, bytes) =
-            name.split_once('/').unwrap_or((atoll_wire::bucket::DEFAULT_BUCKET, name));
-        let (id, definition) = self.client.bucket_named(bucket).await?;
-        let bytes = Bytes::copy_from_slice(bytes.as_bytes());
-        let partition = view.partition(id.token(&bytes));
-        let key = HistoryKey {
-            name: name.to_owned(),
-            bucket: definition.on_ring(),
-            kind: definition.kind,
-            as_register,
-        };
-        self.keys.entry(partition).or_default().insert(bytes, key);
-        Ok(())
+        Ok(ConvergenceWaiter { client, keys, started_at })
     }
 
     /// Waits up to `limit` for convergence and returns the final state. Calls `on_pending` with the
@@ -169,7 +160,7 @@ impl<'a> ConvergenceWaiter<'a> {
             let view = self.client.view();
             // For each key: the first owner's state, and whether another owner differs.
             let mut first: BTreeMap<&Bytes, (_, bool)> = BTreeMap::new();
-            for node in self.client.view().member_ids() {
+            for node in view.member_ids() {
                 let rows = self
                     .client
                     .dump_all(node, partition.0, false, REQUEST_TIMEOUT)

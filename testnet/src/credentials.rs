@@ -31,7 +31,7 @@ pub(crate) fn create_cluster_files(testnet: &Testnet) -> CliResult {
         credentials::write_secret(dir, &credentials::new_secret())?;
     }
     if files::read(&dir.join(VIEW))?.is_none() {
-        let (initial_view, _) = testnet.spec().view().map_err(failed)?;
+        let (initial_view, _) = testnet.spec.view().map_err(failed)?;
         credentials::write_initial_view(dir, &initial_view, &[EMBEDDED_GATEWAY])?;
     }
     Ok(())
@@ -41,7 +41,7 @@ pub(crate) fn create_cluster_files(testnet: &Testnet) -> CliResult {
 /// opened it is replaced, and running nodes would not trust the new certificates.
 pub(crate) fn issue(testnet: &Testnet) -> CliResult {
     let dir = testnet.dir();
-    let cluster = testnet.spec().cluster;
+    let cluster = testnet.spec.cluster;
     let authority = match open_authority(testnet) {
         Ok(authority) => authority,
         Err(_) => {
@@ -67,7 +67,7 @@ pub(crate) fn issue(testnet: &Testnet) -> CliResult {
         .map_err(failed)?;
     // A client opens this file only when it connects, so it must exist before any fault does.
     let stale_replica = dir.join(STALE_REPLICA_FILE);
-    if testnet.spec().allow_faults && !stale_replica.exists() {
+    if testnet.spec.allow_faults && !stale_replica.exists() {
         files::write(&stale_replica, "", files::PUBLIC)?;
     }
     Ok(write_seeds(testnet)?)
@@ -94,7 +94,7 @@ fn membership_settings(testnet: &Testnet, node: &TestnetNode) -> String {
         return credentials::view_setting(""); // The testnet was restored from a backup.
     }
     let (own, others): (Vec<_>, Vec<_>) =
-        changes.all_members(testnet.spec()).into_iter().partition(|member| member.id == node.id);
+        changes.all_members(&testnet.spec).into_iter().partition(|member| member.id == node.id);
     let others = others.into_iter().filter(|member| !changes.gone.contains(&member.id));
     // `atoll testnet add` commits the plan, so that it can show it.
     credentials::join_settings(&own[0], others.map(|member| member.address)) + "\njoin_ring = false"
@@ -120,11 +120,11 @@ pub(crate) fn issue_node(
 /// the simulated WAN, and places the profile's clients in the first datacenter.
 pub(crate) fn write_seeds(testnet: &Testnet) -> Result<(), FileError> {
     let seeds = testnet.nodes().iter().map(|node| node.address.into()).collect();
-    let mut profile = credentials::user_profile(testnet.spec().cluster, seeds);
-    if testnet.spec().datacenters.is_some() || testnet.has_datacenters() {
+    let mut profile = credentials::user_profile(testnet.spec.cluster, seeds);
+    if testnet.spec.datacenters.is_some() || testnet.has_datacenters() {
         testnet.write_wan_file()?;
         profile.datacenter = testnet.datacenters().first().copied();
-        profile.simulated_wan = testnet.spec().allow_faults.then(|| wan::FILE.into());
+        profile.simulated_wan = testnet.spec.allow_faults.then(|| wan::FILE.into());
     }
     credentials::save_profile(testnet.dir(), &profile)
 }
@@ -208,7 +208,7 @@ key = \"node.key\"
             (permanent_files(), permanent_files(), read("n1/node.pem"));
         assert_eq!(HEXLOWER.decode(secret.trim().as_bytes()).unwrap().len(), 32);
         let first: View = serde_json::from_str(&view).unwrap();
-        assert_eq!(first.members(), testnet.spec().members());
+        assert_eq!(first.members(), testnet.spec.members());
         create_cluster_files(&testnet).unwrap();
         issue(&testnet).unwrap();
         assert_eq!(before, permanent_files());

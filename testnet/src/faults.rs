@@ -87,7 +87,7 @@ impl NodeFault {
 }
 
 /// The fault list of one node, and how it was accessed.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct NodeFaultList {
     /// The node.
     pub node: NodeId,
@@ -178,14 +178,14 @@ pub async fn change_within(
     testnet: &Testnet,
     nodes: &[TestnetNode],
     edit: impl Fn(NodeId, &mut FaultList),
-) -> CliResult<Vec<NodeFaultList>> {
+) -> CliResult {
     let started = Instant::now();
     loop {
         match change(testnet, nodes, &edit).await {
             Err(error) if error.exit != Exit::Refused && started.elapsed() < limit => {
                 poll::pause().await;
             }
-            outcome => return outcome,
+            outcome => return outcome.map(drop),
         }
     }
 }
@@ -197,15 +197,17 @@ async fn send_list(
     probe: &NodeProbe,
 ) -> Result<NodeFaultList, String> {
     let delivery = delivery_for(testnet, node).map_err(|error| error.to_string())?;
-    if delivery != FaultDelivery::Active {
+    let list = if delivery == FaultDelivery::Active {
+        let request = Request::Faults(FaultsRequest { list: Some(Box::new(list)) });
+        match probe.request(node, request, REQUEST_TIMEOUT).await? {
+            Reply::Faults(report) => report.list,
+            other => return Err(describe_unexpected(other)),
+        }
+    } else {
         write_file(node, &list).map_err(|error| error.to_string())?;
-        return Ok(NodeFaultList { node: node.id, list, delivery });
-    }
-    let list = Some(Box::new(list));
-    match probe.request(node, Request::Faults(FaultsRequest { list }), REQUEST_TIMEOUT).await? {
-        Reply::Faults(report) => Ok(NodeFaultList { node: node.id, list: report.list, delivery }),
-        other => Err(describe_unexpected(other)),
-    }
+        list
+    };
+    Ok(NodeFaultList { node: node.id, list, delivery })
 }
 
 async fn read_one(
@@ -216,7 +218,7 @@ async fn read_one(
     let delivery = delivery_for(testnet, node)?;
     if delivery != FaultDelivery::Active {
         // The node would ignore the file.
-        if !testnet.spec().allow_faults {
+        if !testnet.spec.allow_faults {
             return Err(not_allowed(testnet, node.id));
         }
         let list = read_file(node)?;

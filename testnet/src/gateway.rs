@@ -40,7 +40,7 @@ use crate::{
 mod token;
 
 /// A gateway of a testnet, which need not be running.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct TestnetGateway {
     /// Its name, such as `g1`.
     pub name: String,
@@ -56,7 +56,7 @@ pub struct TestnetGateway {
 impl Testnet {
     /// Returns the gateways, of which there is at least one. They are in each datacenter in turn.
     pub fn gateways(&self) -> Vec<TestnetGateway> {
-        let spec = self.spec();
+        let spec = &self.spec;
         let after_nodes = (spec.first_port..=u16::MAX).skip(spec.nodes as usize);
         let mut ports = iter::once(ports::gateway_port(spec.first_port)).chain(after_nodes);
         let mut next_address = || (Ipv4Addr::LOCALHOST, ports.next().unwrap_or_default()).into();

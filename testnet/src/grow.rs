@@ -18,19 +18,18 @@ use atoll_ring::{Datacenter, Member, MemberState, NodeId, RebalancePlan, Topolog
 use itertools::Itertools;
 
 use crate::{
-    credentials,
+    Outage, credentials,
     membership::AddedNode,
     node::TestnetNode,
     ports::{self, PortReservation},
     spec::NODES_MAX,
     start::{self, Launcher},
     state_dir::StateDir,
-    status, stop,
+    status,
     testnet::Testnet,
 };
 
 /// The requested location of a new node. Each part defaults to the one with the fewest nodes.
-#[derive(Clone, Debug, Default)]
 pub struct NodeLocation {
     /// The datacenter, which may be new.
     pub datacenter: Option<Datacenter>,
@@ -150,7 +149,7 @@ async fn stop_and_record_removal(
     for node in nodes {
         node.process().wait_for_exit(SELF_EXIT_TIMEOUT).await?;
     }
-    stop::stop_running(nodes, launcher).await?;
+    Outage::Stop.begin_on_running(nodes, launcher).await?;
     for node in nodes {
         testnet.record_removed(node.id)?;
     }
@@ -172,7 +171,7 @@ fn allocate_node(
         return Err(CliError::refused(message));
     }
     let taken = ports::of_testnets(state_dir, None)?;
-    let first = testnet.spec().first_port;
+    let first = testnet.spec.first_port;
     let preferred_port = u32::from(first) + node.0 - 1;
     let is_available = |port: &u16| !taken.iter().any(|block| block.contains(&u32::from(*port)));
     let from = u16::try_from(preferred_port).unwrap_or(u16::MAX);

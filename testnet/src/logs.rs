@@ -20,7 +20,6 @@ use tokio::time::Instant;
 use crate::{files::FileError, node::TestnetNode, poll};
 
 /// A line of a log.
-#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLine {
     /// The node that wrote the line.
     pub node: NodeId,
@@ -43,7 +42,6 @@ impl LogLine {
 }
 
 /// Reads the logs of several nodes incrementally.
-#[derive(Debug)]
 pub struct LogReader {
     tails: Vec<LogTail>,
 }
@@ -81,7 +79,6 @@ impl LogReader {
     }
 }
 
-#[derive(Debug)]
 struct LogTail {
     node: NodeId,
     path: PathBuf,
@@ -93,7 +90,6 @@ struct LogTail {
 }
 
 /// Follows logs and returns their lines in timestamp order.
-#[derive(Debug)]
 pub struct LogMerger {
     logs: LogReader,
     /// The time for which a line waits for earlier ones.
@@ -155,12 +151,9 @@ impl LogTail {
         }
         file.seek(SeekFrom::Start(self.offset))?;
         self.offset += file.read_to_end(&mut self.partial_line)? as u64;
-        let Some(end) = self.partial_line.iter().rposition(|byte| *byte == b'\n') else {
-            return Ok(Vec::new());
-        };
-        let later = self.partial_line.split_off(end + 1);
-        let complete = std::mem::replace(&mut self.partial_line, later);
-        Ok(String::from_utf8_lossy(&complete).lines().map(str::to_owned).collect())
+        let end = self.partial_line.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
+        let complete = self.partial_line.drain(..end);
+        Ok(String::from_utf8_lossy(complete.as_slice()).lines().map(str::to_owned).collect())
     }
 }
 

@@ -12,10 +12,10 @@ use crate::{
     files::{self, FileError},
     poll,
     process::{ProcessState, TrackedProcess},
+    start::ms,
 };
 
 /// The path of a PID file, and the path that must appear in the process's command line.
-#[derive(Clone, Debug)]
 pub(crate) struct PidFile {
     /// The name of the node or gateway.
     pub(crate) name: String,
@@ -24,7 +24,7 @@ pub(crate) struct PidFile {
 }
 
 /// The condition of a process according to the operating system and the PID file.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub enum ProcessCondition {
     /// It was never started, or was stopped cleanly.
     Stopped,
@@ -46,16 +46,6 @@ impl ProcessCondition {
             ProcessCondition::Stopped | ProcessCondition::Dead => None,
         }
     }
-}
-
-/// The result of stopping a process.
-pub(crate) enum StopOutcome {
-    /// No process was running.
-    NotRunning,
-    /// It exited after this time.
-    Exited(Duration),
-    /// It took too long and was killed.
-    Killed,
 }
 
 impl PidFile {
@@ -117,23 +107,24 @@ impl PidFile {
     }
 
     /// Sends SIGTERM, and SIGKILL if the process has not exited within `limit`.
-    pub(crate) async fn terminate(&self, limit: Duration) -> Result<StopOutcome, FileError> {
+    /// Returns a description of the outcome, or `None` if the process was not running.
+    pub(crate) async fn terminate(&self, limit: Duration) -> Result<Option<String>, FileError> {
         let started_at = Instant::now();
         if !self.signal(Signal::TERM)? {
             self.forget()?;
-            return Ok(StopOutcome::NotRunning);
+            return Ok(None);
         }
         // A paused process handles the signal only after it is resumed.
         self.signal(Signal::CONT)?;
         let outcome = if self.wait_for_exit(limit).await? {
-            StopOutcome::Exited(started_at.elapsed())
+            format!("stopped after {}", ms(started_at.elapsed()))
         } else {
             self.signal(Signal::KILL)?;
             self.wait_for_exit(KILL_TIMEOUT).await?;
-            StopOutcome::Killed
+            format!("killed: it did not stop within {}", ms(limit))
         };
         self.forget()?;
-        Ok(outcome)
+        Ok(Some(outcome))
     }
 
     /// Waits for the process to exit. Returns false if it still exists after `limit`.

@@ -32,7 +32,6 @@ pub(crate) fn exhausted(base_port: u16, nodes: u32) -> CliError {
 /// On Linux, the reservation is a socket in the abstract namespace. It therefore has the same scope
 /// as the port, whatever the user and the state directory, and it ends with the process. Other
 /// systems have no reservations and rely on the retries of `up`.
-#[derive(Debug)]
 pub(crate) struct PortReservation {
     #[cfg(target_os = "linux")]
     _socket: Option<UnixDatagram>,

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use atoll_cli::exit::CliResult;
 use atoll_client::Profile;
-use atoll_ring::{ClusterId, Epoch, View, ViewUpdate};
+use atoll_ring::{ClusterId, View, ViewUpdate};
 use atoll_transport::{ExpectedPeer, Identity, Link, Quic, peers::SMALL_CLUSTER_MAX};
 use atoll_wire::{
     BucketId, Channel, Envelope, NodeStatus, Reply, Request, Role, StatusQuery, ViewQuery,
@@ -200,19 +200,9 @@ pub(crate) async fn view(link: &Link) -> Result<View, String> {
 }
 
 async fn call(link: &Link, request: &Request) -> Result<Reply, String> {
-    let envelope = Envelope {
-        epoch: Epoch(0),
-        remaining_ms: 1000,
-        operation: 0, // 0: probes do not count as load that throttles repair
-        bucket: BucketId([0; 16]),
-        trace: false,
-        role: Role::Operator,
-        may_release: false,
-        traceparent: None,
-        definition: None,
-        sent_ms: 0,
-        api_token: None,
-    };
+    // The operation ID stays 0, so that probes do not count as load that throttles repair.
+    let envelope =
+        Envelope { remaining_ms: 1000, ..Envelope::plain(Role::Operator, BucketId([0; 16])) };
     Ok(link.call(Channel::Control, &envelope, request).await.map_err(|error| error.to_string())?.1)
 }
 

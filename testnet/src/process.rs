@@ -138,12 +138,8 @@ impl ProcessInfo {
         let mut fields = line.split_ascii_whitespace();
         let state = fields.next()?.chars().next()?;
         let started = fields.by_ref().take(5).collect_vec();
-        let command = fields.collect_vec();
-        (started.len() == 5).then(|| ProcessInfo {
-            started: started.join(" "),
-            state,
-            command: command.join(" ").into_bytes(),
-        })
+        let command = fields.join(" ").into_bytes();
+        (started.len() == 5).then(|| ProcessInfo { started: started.join(" "), state, command })
     }
 }
 

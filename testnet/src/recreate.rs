@@ -3,10 +3,10 @@
 //! The nodes keep their IDs but get new ports, because the original ports may be in use or on other
 //! machines. The remaining settings are derived from the view.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use atoll_cli::{admin::pki::credentials as pki_credentials, exit::CliResult};
-use atoll_ring::{Address, Datacenter, Member, NodeId, View};
+use atoll_ring::{Datacenter, Member, NodeId, View};
 
 use crate::{
     claim::claim,
@@ -45,9 +45,7 @@ pub async fn recreate(
     changes.save(&dir)?;
     let mut testnet = Testnet::new(dir.clone(), spec);
     testnet.reload()?;
-    let addresses: BTreeMap<NodeId, Address> =
-        testnet.nodes().iter().map(|node| (node.id, node.address.into())).collect();
-    let view = view.with_addresses(|id| addresses.get(&id).cloned());
+    let view = view.with_addresses(|id| Some(testnet.node(id).ok()?.address.into()));
     pki_credentials::write_view(&dir, &view)?;
     for node in testnet.nodes() {
         files::create_private_dir(node.dir())?;
@@ -59,7 +57,7 @@ pub async fn recreate(
     credentials::issue(&testnet)?;
     // An empty data directory must count as data loss.
     testnet.nodes().iter().try_for_each(TestnetNode::mark_was_ready)?;
-    testnet.spec().save(&dir)?;
+    testnet.spec.save(&dir)?;
     Ok((testnet, lock))
 }
 

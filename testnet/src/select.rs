@@ -1,7 +1,7 @@
 //! Node selectors for testnet commands.
 //!
 //! A list of [`Selector`]s selects the union of their nodes, in testnet order. A random sample may
-//! then be taken. The caller must look up the owners of keys first; see [`NodeSelection::keys`].
+//! then be taken. The caller must look up the owners of keys first; see [`Selectors::keys`].
 //!
 //! `minority` and `majority` are deterministic and complementary, so `pause minority` and
 //! `resume minority` affect the same nodes.
@@ -44,15 +44,6 @@ pub enum Selector {
 /// A comma-separated list of selectors, such as `n1,n2` or `minority`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Selectors(pub Vec<Selector>);
-
-/// The node selection of a command.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NodeSelection {
-    /// The selectors. An empty list selects every node.
-    pub selectors: Vec<Selector>,
-    /// Restricts the result to a random sample.
-    pub random: Option<RandomSample>,
-}
 
 /// The size and seed of a random sample of nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -135,7 +126,7 @@ impl Selectors {
                 other => self.0.push(other),
             }
         }
-        let known = Vec::from_iter(gateways.iter().map(|gateway| gateway.name.clone()));
+        let known = Vec::from_iter(gateways.iter().map(|gateway| &gateway.name));
         if let Some(name) = names.iter().find(|it| *it != ALL_GATEWAYS && !known.contains(it)) {
             let message = format!("the testnet has no gateway {name}: it has {}", list(known));
             return Err(CliError::refused(message));
@@ -143,30 +134,30 @@ impl Selectors {
         gateways.retain(|gateway| names.iter().any(|it| it == ALL_GATEWAYS || *it == gateway.name));
         Ok(gateways)
     }
-}
 
-impl NodeSelection {
     /// Returns the keys whose owners must be looked up before calling [`Self::choose`].
     pub fn keys(&self) -> impl Iterator<Item = &str> {
-        self.selectors.iter().filter_map(|selector| match selector {
+        self.0.iter().filter_map(|selector| match selector {
             Selector::OwnersOf(key) => Some(key.as_str()),
             _ => None,
         })
     }
 
-    /// Returns the selected nodes, in testnet order. Fails if there are none.
+    /// Returns the selected nodes, in testnet order, or a `random` sample of them. An empty list
+    /// selects every node. Fails if a selector matches none.
     pub fn choose(
         &self,
         testnet: &Testnet,
         owners: &BTreeMap<String, Vec<NodeId>>,
+        random: Option<RandomSample>,
     ) -> CliResult<Vec<TestnetNode>> {
         let mut nodes = testnet.nodes();
         let mut matched = Vec::new();
-        for selector in &self.selectors {
+        for selector in &self.0 {
             matched.extend(selector.nodes(testnet, &nodes, owners)?);
         }
-        nodes.retain(|node| self.selectors.is_empty() || matched.contains(&node.id));
-        match self.random {
+        nodes.retain(|node| self.0.is_empty() || matched.contains(&node.id));
+        match random {
             None => Ok(nodes),
             Some(sample) => sample.pick(nodes),
         }
@@ -273,17 +264,17 @@ mod tests {
     }
 
     fn select_names(testnet: &Testnet, selectors: &str) -> Result<String, String> {
-        let mut selection = NodeSelection::default();
+        let mut selection = Selectors(Vec::new());
         for selector in selectors.split_whitespace() {
             let Selectors(selectors) = selector.parse::<Selectors>()?;
-            selection.selectors.extend(selectors);
+            selection.0.extend(selectors);
         }
         let owners = BTreeMap::from([
             ("cart:7".to_owned(), vec![NodeId(5), NodeId(2)]),
             ("a,b".to_owned(), vec![NodeId(1)]),
             ("far".to_owned(), vec![NodeId(77)]),
         ]);
-        let nodes = selection.choose(testnet, &owners).map_err(|error| error.message)?;
+        let nodes = selection.choose(testnet, &owners, None).map_err(|error| error.message)?;
         Ok(names(&nodes))
     }
 
@@ -357,15 +348,15 @@ mod tests {
         let mut seen = BTreeSet::new();
         for seed in 0..200 {
             let random = Some(RandomSample { count: 2, seed });
-            let selection = NodeSelection { selectors: vec![Selector::Majority], random };
-            let choose = || names(&selection.choose(&five, &BTreeMap::new()).unwrap());
+            let selection = Selectors(vec![Selector::Majority]);
+            let choose = || names(&selection.choose(&five, &BTreeMap::new(), random).unwrap());
             assert_eq!(choose(), choose());
             seen.insert(choose());
         }
         assert_eq!(seen.into_iter().collect::<Vec<_>>(), ["n1 n2", "n1 n3", "n2 n3"]);
-        let selection =
-            NodeSelection { selectors: vec![], random: Some(RandomSample { count: 6, seed: 1 }) };
-        let error = selection.choose(&five, &BTreeMap::new()).unwrap_err();
+        let selection = Selectors(Vec::new());
+        let random = Some(RandomSample { count: 6, seed: 1 });
+        let error = selection.choose(&five, &BTreeMap::new(), random).unwrap_err();
         assert!(error.message.contains("cannot choose 6 random nodes out of 5"), "{error:?}");
     }
 }

@@ -7,7 +7,7 @@ use atoll_client::{Client, ConsistencyLevel, Options, QuorumRequest, Receipt, Re
 use crate::testnet::Testnet;
 
 /// The results of the test put and get.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct SmokeCheck {
     /// The W of the put and the R of the get.
     pub quorum: ConsistencyLevel,
@@ -29,7 +29,7 @@ pub struct SmokeCheck {
 pub(crate) async fn run_smoke_check(testnet: &Testnet) -> Result<SmokeCheck, String> {
     let client = testnet.connect().await.map_err(|error| error.message)?;
     // R=2 and W=2 overlap only for N <= 3.
-    let owners = testnet.spec().replicas.min(3);
+    let owners = testnet.spec.replicas.min(3);
     let (n, quorum) = if testnet.has_datacenters() {
         (None, ConsistencyLevel::LocalQuorum)
     } else {

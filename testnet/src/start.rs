@@ -35,7 +35,7 @@ use crate::{
     pid_file::ProcessCondition,
     poll,
     probe::NodeProbe,
-    stop::stop_running,
+    stop::Outage,
     testnet::Testnet,
     usage::ProcessUsage,
 };
@@ -91,7 +91,7 @@ pub async fn start(
         outcome = start_all(testnet, launcher, nodes, &mut started) => outcome,
     };
     if outcome.is_err() {
-        stop_running(&started, launcher).await?;
+        Outage::Stop.begin_on_running(&started, launcher).await?;
     }
     outcome.map(|_| started)
 }
@@ -179,10 +179,10 @@ impl Launcher {
         if node.is_first_start() {
             command.arg("--first-start");
         }
-        if testnet.spec().allow_faults && !self.node_arguments.iter().any(|it| it == ALLOW_FAULTS) {
+        if testnet.spec.allow_faults && !self.node_arguments.iter().any(|it| it == ALLOW_FAULTS) {
             command.arg(ALLOW_FAULTS);
         }
-        if testnet.spec().rtt.is_some() {
+        if testnet.spec.rtt.is_some() {
             command.arg("--simulated-wan").arg(testnet.wan_file());
         }
         if std::env::var_os(THREADS).is_none() {
@@ -190,7 +190,7 @@ impl Launcher {
             command.env(THREADS, (cores / testnet.nodes().len().max(1)).max(1).to_string());
         }
         command
-            .args(testnet.spec().unverified_start.map(|mode| format!("--unverified-start={mode}")));
+            .args(testnet.spec.unverified_start.map(|mode| format!("--unverified-start={mode}")));
         command.args(&self.node_arguments);
         let started_at = Instant::now();
         let (child, log_from) = spawn_detached(command, &node.log())

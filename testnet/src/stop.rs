@@ -8,8 +8,8 @@ use crate::{
     files::FileError,
     gateway::TestnetGateway,
     node::TestnetNode,
-    pid_file::{KILL_TIMEOUT, PidFile, ProcessCondition, StopOutcome},
-    start::{self, Launcher, ms},
+    pid_file::{KILL_TIMEOUT, PidFile, ProcessCondition},
+    start::{self, Launcher},
     state_dir::StateDir,
     testnet::Testnet,
 };
@@ -47,7 +47,7 @@ impl Outage {
         if self != Outage::Wipe {
             return self.begin_on(nodes.iter().map(TestnetNode::process), launcher).await;
         }
-        kill_running(nodes, launcher).await?;
+        Outage::Kill.begin_on_running(nodes, launcher).await?;
         for node in nodes {
             node.wipe()?;
             launcher.report_node(node.id, "wiped: its data was deleted");
@@ -91,7 +91,6 @@ impl Outage {
         process: &PidFile,
         launcher: &Launcher,
     ) -> Result<Option<String>, FileError> {
-        let limit = launcher.stop_timeout;
         Ok(match self {
             Outage::Pause => process.pause().await?.then(|| "paused".into()),
             Outage::Kill | Outage::Wipe => {
@@ -100,13 +99,7 @@ impl Outage {
                 process.wait_for_exit(KILL_TIMEOUT).await?;
                 was_running.then(|| "killed".into())
             }
-            Outage::Stop => match process.terminate(limit).await? {
-                StopOutcome::NotRunning => None,
-                StopOutcome::Exited(after) => Some(format!("stopped after {}", ms(after))),
-                StopOutcome::Killed => {
-                    Some(format!("killed: it did not stop within {}", ms(limit)))
-                }
-            },
+            Outage::Stop => process.terminate(launcher.stop_timeout).await?,
         })
     }
 
@@ -123,6 +116,15 @@ impl Outage {
             Outage::Pause => Ok(resume(nodes.iter().map(TestnetNode::process), launcher)?),
         }
     }
+
+    /// Signals the nodes, and does not report those that are not running.
+    pub(crate) async fn begin_on_running(
+        self,
+        nodes: &[TestnetNode],
+        launcher: &Launcher,
+    ) -> Result<(), FileError> {
+        self.signal_all(nodes.iter().map(TestnetNode::process), launcher).await.map(drop)
+    }
 }
 
 const NOT_RUNNING: &str = "was not running";
@@ -138,7 +140,7 @@ pub async fn down(
     let lock = testnet.lock(launcher.lock_timeout()).await?;
     end_gateways(Outage::Stop, testnet, launcher).await?;
     Outage::Stop.begin(&testnet.nodes(), launcher).await?;
-    if remove || testnet.spec().ephemeral {
+    if remove || testnet.spec.ephemeral {
         testnet.remove(state_dir, lock)?;
         launcher.report(&format!("  removed {}", testnet.dir().display()));
     }
@@ -154,22 +156,6 @@ pub(crate) async fn end_gateways(
     outage
         .begin_on(testnet.gateways().iter().map(TestnetGateway::process), &launcher.silent())
         .await
-}
-
-/// Stops the nodes, and does not report those that are not running.
-pub(crate) async fn stop_running(
-    nodes: &[TestnetNode],
-    launcher: &Launcher,
-) -> Result<(), FileError> {
-    Outage::Stop.signal_all(nodes.iter().map(TestnetNode::process), launcher).await.map(drop)
-}
-
-/// Kills the nodes, and does not report those that are not running.
-pub(crate) async fn kill_running(
-    nodes: &[TestnetNode],
-    launcher: &Launcher,
-) -> Result<(), FileError> {
-    Outage::Kill.signal_all(nodes.iter().map(TestnetNode::process), launcher).await.map(drop)
 }
 
 /// Resumes paused processes.

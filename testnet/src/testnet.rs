@@ -45,7 +45,8 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct Testnet {
     dir: PathBuf,
-    spec: TestnetSpec,
+    /// The saved settings.
+    pub spec: TestnetSpec,
     /// The nodes added and removed since creation.
     pub(crate) changes: MembershipChanges,
 }
@@ -84,15 +85,6 @@ impl Testnet {
         self.update_membership(|changes| changes.gone.extend([node]))
     }
 
-    /// Changes settings that apply from the next start of each node, and saves them.
-    pub(crate) fn update_spec(
-        &mut self,
-        update: impl FnOnce(&mut TestnetSpec),
-    ) -> Result<(), FileError> {
-        update(&mut self.spec);
-        self.spec.save(&self.dir)
-    }
-
     /// Returns the name.
     pub fn name(&self) -> &str {
         &self.spec.name
@@ -101,11 +93,6 @@ impl Testnet {
     /// Returns the canonical path of the directory.
     pub fn dir(&self) -> &Path {
         &self.dir
-    }
-
-    /// Returns the saved settings.
-    pub fn spec(&self) -> &TestnetSpec {
-        &self.spec
     }
 
     /// Returns the path of the client profile.

@@ -16,6 +16,6 @@ mod kind;
 mod lists;
 mod plan;
 
-pub use fault_runner::{FaultEvent, FaultRunner, UnexpectedExit};
+pub use fault_runner::{FaultRunner, UnexpectedExit};
 pub use kind::FaultKind;
 pub use plan::TorturePlan;

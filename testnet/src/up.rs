@@ -74,7 +74,7 @@ pub async fn up(
         let message = format!("cannot apply --executables: testnet {} is running", testnet.name());
         return Err(CliError::refused(message).hint("use `restart` instead of `up`"));
     }
-    if overrides.allow_faults && !testnet.spec().allow_faults {
+    if overrides.allow_faults && !testnet.spec.allow_faults {
         if is_running {
             // Running nodes would not accept faults.
             let name = testnet.name();
@@ -83,10 +83,12 @@ pub async fn up(
                 format!("atoll testnet down {name}, then up with --allow-faults: its data is kept");
             return Err(CliError::refused(message).hint(hint));
         }
-        testnet.update_spec(|spec| spec.allow_faults = true)?;
+        testnet.spec.allow_faults = true;
+        testnet.spec.save(testnet.dir())?;
     }
-    if let Some(mode) = overrides.unverified_start {
-        testnet.update_spec(|spec| spec.unverified_start = Some(mode))?;
+    if overrides.unverified_start.is_some() {
+        testnet.spec.unverified_start = overrides.unverified_start;
+        testnet.spec.save(testnet.dir())?;
     }
     if !is_new && !is_running {
         check_ports(&testnet)?;
@@ -106,13 +108,13 @@ pub async fn up(
         outcome = bring_up => outcome,
     };
     if let Err(error) = &outcome {
-        stop::stop_running(&started, launcher).await?;
+        Outage::Stop.begin_on_running(&started, launcher).await?;
         if is_new {
             // The testnet was never usable, so it holds no user data. Keep the logs.
             testnet.nodes().iter().try_for_each(TestnetNode::reset_data)?;
         }
         // An incomplete copy must not be mistaken for a complete one.
-        if shape.is_some() || (error.exit == Exit::Interrupted && testnet.spec().ephemeral) {
+        if shape.is_some() || (error.exit == Exit::Interrupted && testnet.spec.ephemeral) {
             testnet.remove(state_dir, lock)?;
         }
     }
@@ -182,8 +184,8 @@ async fn open_or_create(
     if let Some(spec) = TestnetSpec::load(&dir)? {
         let mut testnet = Testnet::new(dir.clone(), spec);
         testnet.reload()?;
-        if !testnet.spec().ephemeral || testnet.is_running()? {
-            testnet.spec().check(overrides)?;
+        if !testnet.spec.ephemeral || testnet.is_running()? {
+            testnet.spec.check(overrides)?;
             credentials::create_cluster_files(&testnet)?;
             return Ok(Some(LockedTestnet { testnet, lock, reservations: None }));
         }
@@ -208,10 +210,10 @@ async fn open_or_create(
 }
 
 fn create(testnet: Testnet, launcher: &Launcher) -> CliResult<Testnet> {
-    testnet.spec().save(testnet.dir())?;
+    testnet.spec.save(testnet.dir())?;
     credentials::create_cluster_files(&testnet)?;
     credentials::issue(&testnet)?;
-    let TestnetSpec { first_port, nodes, .. } = *testnet.spec();
+    let TestnetSpec { first_port, nodes, .. } = testnet.spec;
     let ports = match nodes {
         1 => format!("UDP port {first_port}"),
         _ => format!("UDP ports {first_port} to {}", u32::from(first_port) + nodes - 1),
@@ -239,7 +241,7 @@ async fn bring_up(
             Err(error) => error,
         };
         retries_left -= 1;
-        stop::stop_running(started, &launcher.silent()).await?;
+        Outage::Stop.begin_on_running(started, &launcher.silent()).await?;
         let Some(node) = node_with_taken_port(testnet) else { return Err(error) };
         started.clear();
         let port = node.address.port();
@@ -274,7 +276,7 @@ fn with_next_ports(
     launcher: &Launcher,
 ) -> CliResult<(Testnet, Vec<PortReservation>)> {
     remove_cluster_files(testnet)?;
-    let mut spec = testnet.spec().clone();
+    let mut spec = testnet.spec.clone();
     let stride = ports::stride(spec.port_count());
     spec.first_port = spec.first_port.saturating_add(stride);
     let reservations = ports::allocate(state_dir, &mut spec, 0)?;

@@ -213,7 +213,7 @@ impl Testnet {
 
     /// Returns the current nodes and the delays between their datacenters.
     pub fn simulated_wan(&self) -> SimulatedWan {
-        let times = self.spec().rtt.clone().unwrap_or_default();
+        let times = self.spec.rtt.clone().unwrap_or_default();
         let link = |between| WanLink { between, rtt_ms: times.between_ms(between) };
         let entry = |node: TestnetNode| {
             let faults = node.fault_file();

@@ -86,7 +86,7 @@ async fn check_suspension(world: &SharedWorld) {
 /// Gives the client at `port` the certificate of a user.
 fn add_user(world: &SharedWorld, port: NodeId, name: &str) {
     let holder = CertificateHolder::named(name, Roles::new(&[Role::Client]));
-    world.borrow().cluster.network.set_user(port, holder);
+    world.cluster().network.set_user(port, holder);
 }
 
 /// Returns true if the node serves the user a request that needs read access and involves no other
@@ -148,8 +148,8 @@ impl AccessRound<'_> {
     async fn remove(&self, nodes: &[NodeId], removal: AccessChange, rng: &mut SeededRng) {
         let world = self.world;
         let victim = rng.choose(nodes);
-        let others = world.borrow().cluster.other_nodes(victim);
-        let network = world.borrow().cluster.network.clone();
+        let others = world.cluster().other_nodes(victim);
+        let network = world.cluster().network.clone();
         let isolate = || {
             world.log(format_args!("{victim} is cut off"));
             for other in &others {

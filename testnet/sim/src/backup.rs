@@ -110,7 +110,7 @@ impl BackupClient {
         let were_disks_intact = are_disks_intact();
         let (excluded, stall_ms, max_pause_ms) = {
             let rng = &mut self.rng.borrow_mut();
-            let members = world.borrow().cluster.members();
+            let members = world.cluster().members();
             let count = if were_disks_intact { rng.choose(&[0, 0, 0, 1, 1, 4]) } else { 0 };
             let excluded: Vec<NodeId> = (0..count).map(|_| rng.choose(&members)).collect();
             (excluded, rng.choose(&[0, 20, 150, 450]), rng.choose(&[500, 500, 2000]))
@@ -200,8 +200,8 @@ impl BackupTransport for SimBackupConnection<'_> {
         if !matches!(request.step, BackupStep::Check { .. } | BackupStep::Read(_)) {
             sleep(Duration::from_millis(stall_ms)).await;
         }
-        let envelope = envelope(Role::Operator, self.world.borrow().cluster.bucket(""), limit);
-        let port = self.world.borrow().cluster.network.port(self.client.address);
+        let envelope = envelope(Role::Operator, self.world.cluster().bucket(""), limit);
+        let port = self.world.cluster().network.port(self.client.address);
         let call = port.call(node, Channel::Request, envelope, Request::Backup(request));
         match timeout(limit, call).await {
             Ok(Ok((_, Reply::BackedUp(page)))) => Ok(page),

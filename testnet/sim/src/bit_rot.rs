@@ -43,7 +43,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 const KEYS: [(&str, u32); 4] = [("", 40), ("counter/", 8), ("set/", 8), ("strong/", 16)];
 
 /// The result of one or more seeds.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct BitRotReport {
     /// Statistics by file type.
     pub files: BTreeMap<String, FileStatistics>,
@@ -52,7 +52,7 @@ pub struct BitRotReport {
 }
 
 /// The effect of the flipped bits in one type of file.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Default)]
 pub struct FileStatistics {
     /// Bits flipped.
     pub flips: u64,
@@ -94,7 +94,7 @@ pub fn run(seed: u64, flips: u64, mutation: Option<Mutation>) -> BitRotReport {
     simulate(seed, mutation, async {
         let mut scenario = BitRotScenario::new(seed);
         let result = scenario.run(flips).await;
-        scenario.world.get_mut().cluster.terminate_all();
+        scenario.world.0.get_mut().cluster.terminate_all();
         let faults = scenario.last_faults.join(", ");
         let violation = result.err().map(|text| format!("seed {seed}, after {faults}: {text}"));
         BitRotReport { violations: Vec::from_iter(violation), ..scenario.report }
@@ -189,7 +189,7 @@ impl BitRotScenario {
         node: NodeId,
         damaged_elsewhere: &BTreeSet<String>,
     ) -> Option<Vec<String>> {
-        let cluster = &mut self.world.get_mut().cluster;
+        let cluster = &mut self.world.0.get_mut().cluster;
         let machine = cluster.machine_mut(node);
         let disk = machine.engine.as_mut().expect("the cluster uses the engine");
         disk.quiesce();
@@ -220,7 +220,7 @@ impl BitRotScenario {
         let restart_kind = if is_clean { "restart" } else { "power failure" };
         self.last_faults.push(format!("{restart_kind} of {nodes:?}"));
         for node in nodes {
-            let cluster = &mut self.world.get_mut().cluster;
+            let cluster = &mut self.world.0.get_mut().cluster;
             match cluster.node(*node).filter(|_| is_clean) {
                 Some(running) => drop(timeout(Duration::from_secs(5), running.stop()).await),
                 None => cluster.crash(*node, 0),
@@ -238,7 +238,7 @@ impl BitRotScenario {
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         let mut pending = NODES.to_vec();
         loop {
-            let world = self.world.get_mut();
+            let world = self.world.0.get_mut();
             let violations = world.cluster.engine_violations();
             if let Some(violation) = violations.first().or(world.violations.first()) {
                 return Err(violation.clone());
@@ -265,7 +265,7 @@ impl BitRotScenario {
 
     /// Changes a key on all replicas. Retries use the same operation ID, so it takes effect once.
     async fn change(&mut self, key: &str) -> Result<(), String> {
-        let operation_id = self.world.get_mut().next_op();
+        let operation_id = self.world.0.get_mut().next_op();
         let padding = padding_text(operation_id, self.rng.choose(&[0, 0, 200, 1500]));
         let text = format!("{operation_id}{padding}");
         let values = self.expected.get_mut(key).expect("a key of the scenario");
@@ -349,7 +349,7 @@ impl BitRotScenario {
             };
             let mut listed = BTreeSet::new();
             loop {
-                let id = self.world.get_mut().next_op();
+                let id = self.world.0.get_mut().next_op();
                 let reply = self.call(via, &prefix, id, Request::List(list.clone())).await;
                 let Ok(Reply::Listed(page)) = reply else { continue 'buckets };
                 listed.extend(page.decode_keys().expect("a page of keys"));
@@ -411,7 +411,7 @@ impl BitRotScenario {
     async fn read(&mut self, via: NodeId, key: &str, r: u8) -> Result<ReadResponse, String> {
         let quorum = read_quorum(key, r);
         let get = GetRequest { key: self.key_bytes(key), quorum, ..GetRequest::default() };
-        let id = self.world.get_mut().next_op();
+        let id = self.world.0.get_mut().next_op();
         match self.call(via, key, id, Request::Get(get)).await? {
             Reply::Found(response) => Ok(response),
             other => unreachable!("a get was answered with {other:?}"),
@@ -426,7 +426,7 @@ impl BitRotScenario {
         request: Request,
     ) -> Result<Reply, String> {
         let call = {
-            let cluster = &self.world.borrow().cluster;
+            let cluster = &self.world.cluster();
             let envelope = Envelope {
                 epoch: cluster.head().epoch(),
                 operation: id.into(),
@@ -443,7 +443,7 @@ impl BitRotScenario {
     }
 
     fn key_bytes(&self, key: &str) -> Bytes {
-        self.world.borrow().cluster.locate(key).1
+        self.world.cluster().locate(key).1
     }
 }
 

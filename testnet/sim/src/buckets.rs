@@ -58,7 +58,7 @@ const LEDGER_BUCKET: &str = "ledger";
 pub(crate) const SORTED_KEY: &str = "k\0";
 
 /// The options that the buckets of a run share.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct BucketOptions {
     /// True if most registers, the flags and the strong keys are rows.
     pub has_rows: bool,
@@ -227,7 +227,7 @@ pub async fn create<K: AsRef<str>>(world: &SharedWorld, from: NodeId, keys: &[K]
     let mut created = vec![BucketId::default_bucket(REPLICATION_FACTOR)];
     let mut nodes = world.nodes().into_iter().cycle();
     for key in keys.iter().map(K::as_ref) {
-        let (id, bucket) = world.borrow().cluster.find_bucket(key).clone();
+        let (id, bucket) = world.cluster().find_bucket(key).clone();
         let change = RegistryChange::Create(BucketSpec {
             name: bucket.name.as_str().into(),
             kind: bucket.kind,

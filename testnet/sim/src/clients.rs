@@ -35,7 +35,7 @@ pub fn client_address(number: u32) -> NodeId {
 pub async fn connect(world: &SharedWorld, number: u32, mut rng: SeededRng) -> Client {
     for _ in 0..100 {
         let connecting = {
-            let cluster = &world.borrow().cluster;
+            let cluster = &world.cluster();
             let transport = cluster.network.port(client_address(number));
             let settings = TransportSettings {
                 seed: rng.choose(&cluster.members()),
@@ -149,7 +149,7 @@ impl Environment for SharedWorld {
     }
 
     fn view(&self) -> Arc<View> {
-        self.borrow().cluster.head()
+        self.cluster().head()
     }
 
     fn is_finished(&self) -> bool {
@@ -182,7 +182,7 @@ impl Environment for SharedWorld {
 
     /// Includes the nodes that are no longer members but still run.
     fn nodes(&self) -> Vec<NodeId> {
-        self.borrow().cluster.nodes()
+        self.cluster().nodes()
     }
 
     fn weak_nodes(&self) -> WeakNodes {

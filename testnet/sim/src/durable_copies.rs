@@ -229,7 +229,7 @@ pub fn other_owners_cover(cluster: &SimCluster, node: NodeId) -> bool {
 }
 
 /// The durability of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum WriteDurability {
     /// The write is on no disk.
     Lost,

@@ -37,7 +37,7 @@ pub struct EngineDisk {
 }
 
 /// A fault in one file.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct FileFault {
     /// The name of the file.
     pub file: String,

@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use itertools::Itertools;
 
 /// A kind of fault. Its name on the command line and in traces is in kebab case.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum SimFaultKind {
     /// Messages on some links are delayed.
     Delay,

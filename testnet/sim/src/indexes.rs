@@ -26,7 +26,7 @@ pub async fn run(world: &SharedWorld, client: &Client, mut rng: SeededRng) {
     while !world.is_finished() {
         sleep(Duration::from_millis(rng.between(1, 300))).await;
         let key = rng.choose(&world.borrow().keys);
-        let bucket = world.borrow().cluster.definition(&key).clone();
+        let bucket = world.cluster().definition(&key).clone();
         if rng.happens(per_mille) {
             let mut update = additions(world, &bucket, &mut rng);
             update.unset.extend(rng.happens(250).then_some(BucketProperty::Feed));
@@ -42,7 +42,7 @@ pub async fn run(world: &SharedWorld, client: &Client, mut rng: SeededRng) {
                 world.stats.count("alterations of indexes");
             }
         }
-        let owner = rng.choose(&world.borrow().cluster.owners(&key));
+        let owner = rng.choose(&world.cluster().owners(&key));
         check(world, client, &bucket, owner).await;
     }
 }
@@ -55,7 +55,7 @@ fn additions(world: &SharedWorld, bucket: &Definition, rng: &mut SeededRng) -> P
         _ => None,
     };
     let mut update = PropertyUpdate { feed: true, index, ..PropertyUpdate::default() };
-    update.set.feed_retention_ms = world.borrow().cluster.bucket_options.feed_retention_ms;
+    update.set.feed_retention_ms = world.cluster().bucket_options.feed_retention_ms;
     update
 }
 
@@ -66,7 +66,7 @@ pub async fn finish(world: &SharedWorld) {
     let keys = world.borrow().keys.clone();
     let started_at = Instant::now();
     for key in &keys {
-        let bucket = world.borrow().cluster.definition(key).clone();
+        let bucket = world.cluster().definition(key).clone();
         let update = additions(world, &bucket, &mut rng);
         // A concurrent alteration that some node has not passed on yet can still win.
         loop {
@@ -80,7 +80,7 @@ pub async fn finish(world: &SharedWorld) {
             }
             sleep(TIMEOUT).await;
         }
-        let owners = world.borrow().cluster.owners(key);
+        let owners = world.cluster().owners(key);
         for owner in owners {
             check(world, &client, &bucket, owner).await;
         }

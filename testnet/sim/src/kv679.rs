@@ -37,7 +37,7 @@ type WriteMask = u64;
 const WRITES_MAX: usize = 63;
 
 /// The result of all sequences.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub struct Kv679Report {
     /// Total number of steps.
     pub steps: u64,

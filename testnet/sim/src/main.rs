@@ -113,13 +113,11 @@ enum ScenarioArg {
     BitRot,
 }
 
-/// The value of `--seeds`.
-#[derive(Clone)]
-struct SeedList(Vec<u64>);
+/// The value of `--seeds`. Through an alias, clap takes a list for a single value.
+type SeedList = Vec<u64>;
 
 /// The value of `--faults`. `none` gives an empty list.
-#[derive(Clone)]
-struct FaultSelection(Vec<SimFaultKind>);
+type FaultSelection = Vec<SimFaultKind>;
 
 fn parse_seeds(text: &str) -> Result<SeedList, String> {
     let number = |text: &str| text.parse::<u64>().map_err(|error| format!("{text:?}: {error}"));
@@ -129,14 +127,14 @@ fn parse_seeds(text: &str) -> Result<SeedList, String> {
     if from > to {
         return Err(format!("invalid seed range: {from} is greater than {to}"));
     }
-    Ok(SeedList((from..=to).collect()))
+    Ok((from..=to).collect())
 }
 
 fn parse_faults(text: &str) -> Result<FaultSelection, String> {
     match text {
-        "none" => Ok(FaultSelection(Vec::new())),
-        "all" => Ok(FaultSelection(SimFaultKind::all().to_vec())),
-        list => list.split(',').map(str::parse).collect::<Result<_, _>>().map(FaultSelection),
+        "none" => Ok(Vec::new()),
+        "all" => Ok(SimFaultKind::all().to_vec()),
+        list => list.split(',').map(str::parse).collect(),
     }
 }
 
@@ -156,12 +154,12 @@ fn run(cli: SimArgs) -> bool {
     }
     let settings = SimSettings {
         profile: cli.profile,
-        kinds: cli.faults.clone().map_or(SimFaultKind::all().to_vec(), |faults| faults.0),
+        kinds: cli.faults.clone().unwrap_or(SimFaultKind::all().to_vec()),
         all_kinds: !cli.registers_only,
         mutation: cli.mutation,
     };
     let seeds = match (&cli.seeds, &cli.from_commit) {
-        (Some(SeedList(seeds)), _) => seeds.clone(),
+        (Some(seeds), _) => seeds.clone(),
         (None, Some(text)) => seeds_from_commit(text, cli.count),
         (None, None) => mutations::SEEDS.collect(),
     };
@@ -221,7 +219,7 @@ impl SimArgs {
         if self.profile != SimProfile::Basic {
             command += &format!(" --profile {}", self.profile);
         }
-        if let Some(FaultSelection(kinds)) = &self.faults {
+        if let Some(kinds) = &self.faults {
             let list = if kinds.is_empty() { "none".to_owned() } else { kinds.iter().join(",") };
             command += &format!(" --faults {list}");
         }

@@ -131,7 +131,7 @@ impl Nemesis {
         let mut next = self.next_fault_time();
         while Instant::now() < until {
             let wake_at = (Instant::now() + POLL_INTERVAL).min(next).min(until);
-            let node_ready = world.borrow().cluster.node_ready.clone();
+            let node_ready = world.cluster().node_ready.clone();
             tokio::select! { biased;
                 () = node_ready.notified() => self.next_status_poll = Instant::now(),
                 () = tokio::time::sleep_until(wake_at) => {}
@@ -250,12 +250,12 @@ impl Nemesis {
         let kind = self.rng.choose(&self.kinds);
         let nodes = world.nodes();
         let node = self.rng.choose(&nodes);
-        if world.borrow().cluster.is_starting(node) {
+        if world.cluster().is_starting(node) {
             return;
         }
         self.fault_count += 1;
         if self.fault_count.is_multiple_of(8) {
-            let copy = world.borrow().cluster.store(node).copy();
+            let copy = world.cluster().store(node).copy();
             self.copies.insert(node, copy);
         }
         match kind {
@@ -391,7 +391,7 @@ impl Nemesis {
     }
 
     async fn stop(&mut self, world: &SharedWorld, node: NodeId) {
-        let running = world.borrow().cluster.node(node);
+        let running = world.cluster().node(node);
         let Some(running) = running else { return };
         let stopped = tokio::time::timeout(Duration::from_secs(5), running.stop()).await;
         let world = &mut world.borrow_mut();
@@ -460,7 +460,7 @@ impl Nemesis {
             | NemesisEffect::StaleView(_) => {}
             NemesisEffect::Paused(node) => {
                 if !self.is_active(&effect) {
-                    world.borrow().cluster.network.resume(node);
+                    world.cluster().network.resume(node);
                 }
             }
             NemesisEffect::Down(node) => {
@@ -470,10 +470,10 @@ impl Nemesis {
                 return;
             }
             NemesisEffect::SlowDisk(node) => {
-                world.borrow().cluster.machine(node).sync_latency.set(SYNC_LATENCY)
+                world.cluster().machine(node).sync_latency.set(SYNC_LATENCY)
             }
             NemesisEffect::FullDisk(node) => {
-                world.borrow().cluster.store(node).set_capacity(capacity_with_free(DISK_BYTES));
+                world.cluster().store(node).set_capacity(capacity_with_free(DISK_BYTES));
             }
             NemesisEffect::PendingCrash(node) => {
                 let world = &mut world.borrow_mut();
@@ -485,7 +485,7 @@ impl Nemesis {
                 }
             }
             NemesisEffect::NoMajority => {} // see `maintain_log`
-            NemesisEffect::LostResponses => world.borrow().cluster.log.set_reply_loss(0),
+            NemesisEffect::LostResponses => world.cluster().log.set_reply_loss(0),
         }
         self.set_links(&mut world.borrow_mut());
     }

@@ -292,7 +292,7 @@ impl Operator {
         let members = head.members().iter().filter(|member| alive(member.state));
         let member_id = self.rng.choose(&Vec::from_iter(members)).id;
         let DatacenterMembers { active, replicas, .. } =
-            members_in(&head, world.borrow().cluster.datacenter_of(member_id));
+            members_in(&head, world.cluster().datacenter_of(member_id));
         let remaining = active.iter().filter(|id| **id != member_id).count();
         if remaining >= usize::from(replicas) && !world.is_finished() && shut_down(world, member_id)
         {
@@ -309,7 +309,7 @@ impl Operator {
     ) -> Option<NodeId> {
         if !joining.is_empty() {
             let member_id = self.rng.choose(joining);
-            return (!world.borrow().cluster.is_removed(member_id)).then_some(member_id);
+            return (!world.cluster().is_removed(member_id)).then_some(member_id);
         }
         let node = NodeId(self.next_node_id);
         self.next_node_id += 1;
@@ -376,8 +376,7 @@ impl Operator {
                 Reply::Proposed(_) => Some(Ok(())),
                 // An earlier attempt may have been committed although its response was lost.
                 _ if world
-                    .borrow()
-                    .cluster
+                    .cluster()
                     .log
                     .entries_since(start_epoch)
                     .iter()
@@ -480,7 +479,7 @@ async fn register(world: &SharedWorld, node: NodeId, request: &Request) -> bool 
             if !would_elect_non_voter(&world.borrow(), via) {
                 send(world, node, Role::Node, via, request.clone()).await;
             }
-            if world.borrow().cluster.is_member(node) {
+            if world.cluster().is_member(node) {
                 let description = format!("{node} registers");
                 record_outcome(&mut world.borrow_mut(), &description, &Ok(()));
                 return true;
@@ -504,7 +503,7 @@ async fn send(
     request: Request,
 ) -> Option<Reply> {
     let envelope = envelope(role, BucketId::default_bucket(REPLICATION_FACTOR), RESPONSE_TIMEOUT);
-    let port = world.borrow().cluster.network.port(from);
+    let port = world.cluster().network.port(from);
     let call = port.call(to, Channel::Control, envelope, request);
     Some(timeout(RESPONSE_TIMEOUT, call).await.ok()?.ok()?.1)
 }

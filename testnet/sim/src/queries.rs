@@ -55,7 +55,7 @@ impl Finder {
     pub async fn connect(world: &SharedWorld, mut rng: SeededRng) -> Finder {
         let mut indexes = Vec::new();
         for key in &world.borrow().keys {
-            let bucket = world.borrow().cluster.definition(key).clone();
+            let bucket = world.cluster().definition(key).clone();
             let names: &[&str] = match bucket.kind {
                 Kind::Register | Kind::Lww | Kind::Strong => &["value"],
                 Kind::Map => &["name", "last"],
@@ -116,9 +116,9 @@ impl Finder {
     async fn query(&self, world: &SharedWorld, rng: &mut SeededRng) -> Option<()> {
         let (bucket, name) = rng.choose(&self.indexes);
         let index = SecondaryIndex { name, definition: definition(&bucket, name) };
-        let options = draw_options(&world.borrow().cluster, &bucket, rng);
+        let options = draw_options(&world.cluster(), &bucket, rng);
         let settled = settled_records(&world.borrow(), &bucket, options.quorum.r);
-        let terminations = world.borrow().cluster.terminations;
+        let terminations = world.cluster().terminations;
         let stored =
             settled.iter().flat_map(|(_, record)| index.list(&record.state.read(0)).values());
         let request = draw_request(stored.collect(), rng);
@@ -153,7 +153,7 @@ impl Finder {
         }
 
         let compare = |(key, record): &(String, WatermarkedState)| {
-            let (_, record_key) = world.borrow().cluster.locate(key);
+            let (_, record_key) = world.cluster().locate(key);
             let values = index.list(&record.state.read(0));
             let matches = selection.shown(&values).len();
             let shown = rows.iter().filter(|(other, _)| *other == record_key);
@@ -163,7 +163,7 @@ impl Finder {
         if results.iter().any(|(_, is_correct)| !is_correct) {
             // The query may have seen a write that is not durable yet.
             let nodes = world.nodes().into_iter();
-            let nodes = Vec::from_iter(nodes.filter_map(|id| world.borrow().cluster.node(id)));
+            let nodes = Vec::from_iter(nodes.filter_map(|id| world.cluster().node(id)));
             try_join_all(nodes.iter().map(|node| node.disk().synced().done())).await.ok()?;
         }
         let world = &mut *world.borrow_mut();

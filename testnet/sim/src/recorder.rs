@@ -20,7 +20,6 @@ pub struct Recorder {
 }
 
 /// The recorded history and trace of a finished run.
-#[derive(Clone, Debug, Default)]
 pub struct RunRecord {
     /// The history, for the checkers.
     pub events: Vec<HistoryEvent>,

@@ -84,7 +84,6 @@ const BOUNDED_READERS: u32 = 3;
 const TTL_MS: u64 = 30 * 60_000;
 
 /// The settings of a run.
-#[derive(Clone, Debug)]
 pub struct SimSettings {
     /// The topology and the levels.
     pub profile: SimProfile,
@@ -372,7 +371,7 @@ async fn main_scenario(seed: u64, settings: &SimSettings) -> SimResult {
     nemesis.begin(&world).await;
     buckets::create(&world, operator_address, &plan.keys).await;
     let scenario = Box::pin(async {
-        let keys = plan.keys.iter().map(|key| world.borrow().cluster.workload_key(key)).collect();
+        let keys = plan.keys.iter().map(|key| world.cluster().workload_key(key)).collect();
         let workload = Workload::new(&world, keys);
         let numbers = first_consumer..first_teller;
         let mut consumers = feed::consumers(&world.borrow(), stream(seed, 0xfeed), numbers.clone());
@@ -624,7 +623,7 @@ async fn await_convergence(
     for key in &keys {
         final_reader.read_from_all_owners(key).await;
     }
-    if world.borrow().cluster.bucket_options.alters_indexes {
+    if world.cluster().bucket_options.alters_indexes {
         indexes::finish(world).await;
     }
     final_reader.check_value_indexes().await;

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use crate::faults::SimFaultKind;
 
 /// Counters for one or more runs.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct SimStats {
     /// Number of runs.
     pub seeds: u64,

@@ -106,7 +106,7 @@ impl Ledger {
 
 /// Returns the bucket and the record key of each account.
 fn addresses(world: &SharedWorld) -> [(String, Bytes); ACCOUNTS.len()] {
-    let cluster = &world.borrow().cluster;
+    let cluster = &world.cluster();
     ACCOUNTS.map(|name| (cluster.definition(name).name.to_string(), cluster.locate(name).1))
 }
 

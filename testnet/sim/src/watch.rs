@@ -65,7 +65,7 @@ pub async fn run_during(
         }
         // The key may have been collected after the final reads.
         if watchers.iter().any(|watcher| !history.ends_at(watcher.state())) {
-            let key = world.borrow().cluster.locate(KEY).1;
+            let key = world.cluster().locate(KEY).1;
             let read = client.read(&key, &Options::in_bucket("strong")).await;
             history.ends_collected = read.is_ok_and(|read| decode_strong(&read.value).0 == 0);
         }
@@ -86,7 +86,7 @@ struct Watcher {
 impl Watcher {
     /// Watches with the client library.
     async fn watch(&self, world: &SharedWorld, client: &Client) -> Infallible {
-        let key = world.borrow().cluster.locate(KEY).1;
+        let key = world.cluster().locate(KEY).1;
         let mut watch = client.watch(&key, Some(0), &Options::in_bucket("strong"));
         loop {
             if let Ok(reply) = watch.next().await {

@@ -1,10 +1,10 @@
 //! State shared by the clients and the nemesis. It is borrowed briefly and never across an await.
 
 use std::{
-    cell::RefCell,
+    cell::{Ref, RefCell},
     collections::{BTreeMap, BTreeSet},
     fmt,
-    ops::{Deref, DerefMut},
+    ops::Deref,
     time::Duration,
 };
 
@@ -42,6 +42,11 @@ impl SharedWorld {
     pub fn log(&self, message: impl fmt::Display) {
         self.borrow_mut().recorder.log(message);
     }
+
+    /// Borrows the cluster. The borrow must end before the next await point.
+    pub fn cluster(&self) -> Ref<'_, SimCluster> {
+        Ref::map(self.borrow(), |world| &world.cluster)
+    }
 }
 
 impl Deref for SharedWorld {
@@ -49,12 +54,6 @@ impl Deref for SharedWorld {
 
     fn deref(&self) -> &Self::Target {
         &self.0
-    }
-}
-
-impl DerefMut for SharedWorld {
-    fn deref_mut(&mut self) -> &mut Self::Target {
-        &mut self.0
     }
 }
 

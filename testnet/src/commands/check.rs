@@ -76,9 +76,8 @@ pub async fn run(args: CheckArgs, cx: &Context) -> CliResult<Report> {
         (false, false) => {
             // The final state is collected from all nodes, without the delay of a simulated WAN.
             let client = cx.connect_as(&Profile { simulated_wan: None, ..cx.profile()? }).await?;
-            let final_state = collect_final_state(&checker, &client, args.wait).await?;
+            let final_state = collect_final_state(&mut checker, &client, args.wait).await?;
             cx.close().await;
-            observe_final_state(&mut checker, &final_state.events);
             if let Some(out) = &args.save {
                 save(&args.file, &final_state.events, out)?;
             }
@@ -109,13 +108,6 @@ pub fn load_history(file: &Path) -> CliResult<Checker> {
     Ok(checker)
 }
 
-/// Passes the final state of the replicas to a checker whose history does not include it yet.
-pub fn observe_final_state(checker: &mut Checker, final_events: &[HistoryEvent]) {
-    for event in final_events {
-        checker.observe(event).expect("the history has no final state yet");
-    }
-}
-
 /// Returns the operations around the first violation. `final_events` are events that are not in the
 /// file.
 pub fn first_violation_context(
@@ -131,8 +123,9 @@ pub fn first_violation_context(
 }
 
 /// Waits for the replicas to converge, then reads their final state.
+/// Adds that state to `checker`, which must not have one yet.
 pub async fn collect_final_state(
-    checker: &Checker,
+    checker: &mut Checker,
     client: &Client,
     limit: Duration,
 ) -> CliResult<FinalState> {
@@ -147,7 +140,11 @@ pub async fn collect_final_state(
             reason.clone_into(&mut last_reason);
         }
     };
-    convergence.wait_for_final_state(limit, report_waiting).await
+    let final_state = convergence.wait_for_final_state(limit, report_waiting).await?;
+    for event in &final_state.events {
+        checker.observe(event).expect("the history has no final state yet");
+    }
+    Ok(final_state)
 }
 
 /// Appends the final state to a history file.

@@ -110,7 +110,7 @@ pub async fn run(
 }
 
 /// Removes the network faults, or all faults.
-pub async fn heal(state_dir: &StateDir, args: &HealArgs) -> CliResult<Report> {
+pub async fn heal(state_dir: &StateDir, args: HealArgs) -> CliResult<Report> {
     let testnet = args.testnet.open(state_dir)?;
     let _lock = lock(&testnet).await?;
     let expired = if args.all { certificates::expired(&testnet)? } else { Vec::new() };

@@ -112,7 +112,7 @@ fn check_testnet(testnet: &Testnet, set: &BackupSet) -> CliResult {
     let name = testnet.name();
     let rename_hint = "restore into a new testnet with --testnet NAME";
     let backup = set.manifest().cluster;
-    let cluster = testnet.spec().cluster;
+    let cluster = testnet.spec.cluster;
     if backup != cluster {
         let message =
             format!("the backup is from cluster {backup}, but testnet {name} is cluster {cluster}");

@@ -17,10 +17,8 @@ use clap::Args;
 
 use super::TestnetNameArg;
 use crate::{
-    Selector, Selectors, StateDir, Testnet, TestnetNode,
-    gateway::TestnetGateway,
-    pid_file::PidFile,
-    select::{NodeSelection, RandomSample},
+    Selector, Selectors, StateDir, Testnet, TestnetNode, gateway::TestnetGateway,
+    pid_file::PidFile, select::RandomSample,
 };
 
 /// Selects nodes of a testnet.
@@ -79,11 +77,8 @@ pub async fn choose_groups(
     random: Option<RandomSample>,
     bucket: Option<&str>,
 ) -> CliResult<Vec<Vec<TestnetNode>>> {
-    let Selectors(selectors) = Selectors::union(groups.clone());
-    let owners = owners(testnet, &NodeSelection { selectors, random }, bucket).await?;
-    let choose =
-        |Selectors(selectors)| NodeSelection { selectors, random }.choose(testnet, &owners);
-    groups.into_iter().map(choose).collect()
+    let owners = owners(testnet, &Selectors::union(groups.clone()), bucket).await?;
+    groups.iter().map(|group| group.choose(testnet, &owners, random)).collect()
 }
 
 impl NodeSelectionArgs {
@@ -155,7 +150,7 @@ impl SelectedNodes {
 /// Looks up the current owners of each key in the selection.
 async fn owners(
     testnet: &Testnet,
-    selection: &NodeSelection,
+    selection: &Selectors,
     bucket: Option<&str>,
 ) -> CliResult<BTreeMap<String, Vec<NodeId>>> {
     let mut owners = BTreeMap::new();

@@ -5,6 +5,7 @@ use atoll_cli::{
     exit::CliResult,
     terminal::output::{OutputFormat, cells, object},
 };
+use itertools::Itertools;
 
 use super::selection::SelectedNodes;
 use crate::{ProcessCondition, StateDir, Testnet};
@@ -26,8 +27,7 @@ pub fn list(state_dir: &StateDir, format: OutputFormat) -> CliResult<Report> {
         let nodes = testnet.nodes();
         let dir = testnet.dir();
         let ports = nodes.iter().map(|node| node.address.port());
-        let first_port = ports.clone().min().unwrap_or(0);
-        let last_port = ports.max().unwrap_or(0);
+        let (first_port, last_port) = ports.minmax().into_option().unwrap_or_default();
         let mut running = 0;
         let mut paused = 0;
         for node in &nodes {

@@ -179,7 +179,7 @@ fn row(report: &NodeReport, share: Option<f64>) -> Vec<Cell> {
         output::cells![node.address, node.datacenter, node.zone, share].into_iter().map(plain),
     );
     let Some(status) = &report.status else {
-        row.extend(std::iter::repeat_n(plain("-".into()), 7));
+        row.extend(vec![plain("-".into()); 7]);
         return row;
     };
     let uptime = humantime::format_duration(Duration::from_secs(status.uptime_ms / 1000));

@@ -8,6 +8,7 @@
 use std::{collections::BTreeMap, fs, io::ErrorKind, path::PathBuf, time::Duration};
 
 use atoll_cli::{
+    Report,
     exit::{CliError, CliResult, Exit},
     request::cannot_connect,
     terminal::{
@@ -18,16 +19,16 @@ use atoll_cli::{
 };
 use atoll_client::{Client, NodeId, Profile};
 use atoll_transport::volume;
-use atoll_workload::{FaultNote, TortureLoad, TortureReport, TortureSettings, WorkloadError};
+use atoll_workload::{TortureLoad, TortureReport, TortureSettings, WorkloadError};
 use clap::Args;
 use itertools::Itertools;
 use tokio::sync::{mpsc, oneshot};
 
-use super::check;
+use super::check::{self, verdict::CheckReport};
 use crate::{
     Launcher, SpecOverrides, StateDir, Testnet, TestnetNode, failed,
     files::FileError,
-    torture::{FaultEvent, FaultKind, FaultRunner, TorturePlan, UnexpectedExit},
+    torture::{FaultKind, FaultRunner, TorturePlan, UnexpectedExit},
     wan::{DatacenterSizes, RoundTripTimes},
 };
 
@@ -73,8 +74,9 @@ pub struct TortureArgs {
 
     /// Faults to inject: kill, pause, stop, wipe, partition, isolate, slow, flaky, disk-full,
     /// disk-slow, clock, cut-datacenter, all or none
-    #[arg(long, value_name = "KIND,...", value_delimiter = ',', default_value = "all")]
-    faults: Vec<FaultKindsArg>,
+    #[arg(long, value_name = "KIND,...", value_delimiter = ',', default_value = "all",
+        value_parser = parse_fault_kinds)]
+    faults: Vec<FaultKinds>,
 
     /// Number of nodes
     #[arg(short, long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=64))]
@@ -119,19 +121,14 @@ pub struct TortureArgs {
 }
 
 /// One value of `--faults`: a fault kind, `all` or `none`.
-#[derive(Clone, Debug)]
-struct FaultKindsArg(Vec<FaultKind>);
+type FaultKinds = Vec<FaultKind>;
 
-impl std::str::FromStr for FaultKindsArg {
-    type Err = String;
-
-    fn from_str(label: &str) -> Result<Self, String> {
-        Ok(FaultKindsArg(match label {
-            "all" => FaultKind::ALL.to_vec(),
-            "none" => Vec::new(),
-            label => vec![label.parse()?],
-        }))
-    }
+fn parse_fault_kinds(label: &str) -> Result<FaultKinds, String> {
+    Ok(match label {
+        "all" => FaultKind::ALL.to_vec(),
+        "none" => Vec::new(),
+        label => vec![label.parse()?],
+    })
 }
 
 /// The testnet, history file and seed of a torture run.
@@ -155,7 +152,11 @@ struct TortureRun {
 }
 
 /// Runs the command.
-pub async fn run(state_dir: &StateDir, args: TortureArgs, format: OutputFormat) -> CliResult {
+pub async fn run(
+    state_dir: &StateDir,
+    args: TortureArgs,
+    format: OutputFormat,
+) -> CliResult<Report> {
     let kinds = args.kinds()?;
     let during_start = Interrupt::install()?;
     let end_load = Interrupt::install()?;
@@ -179,25 +180,23 @@ pub async fn run(state_dir: &StateDir, args: TortureArgs, format: OutputFormat) 
         );
         return Err(CliError::new(Exit::Interrupted, message));
     };
-    if check_result? { Err(CliError::silent(Exit::Interrupted)) } else { Ok(()) }
+    if check_result? { Err(CliError::silent(Exit::Interrupted)) } else { Ok(Report::default()) }
 }
 
 impl TortureArgs {
     fn kinds(&self) -> CliResult<Vec<FaultKind>> {
-        if self.faults.len() > 1 && self.faults.iter().any(|FaultKindsArg(kinds)| kinds.is_empty())
-        {
+        if self.faults.len() > 1 && self.faults.iter().any(Vec::is_empty) {
             return Err(CliError::refused("`none` cannot be combined with other fault kinds")
                 .hint("use --faults none on its own, or remove `none` from the list"));
         }
-        let kinds = self.faults.iter().flat_map(|FaultKindsArg(kinds)| kinds);
-        if self.faults.iter().any(|FaultKindsArg(kinds)| *kinds == [FaultKind::CutDatacenter])
+        if self.faults.contains(&vec![FaultKind::CutDatacenter])
             && self.datacenters.is_none()
             && self.name.is_none()
         {
             return Err(CliError::refused("`cut-datacenter` requires several datacenters")
                 .hint("add --datacenters eu=3,us=3"));
         }
-        Ok(kinds.copied().sorted().dedup().collect())
+        Ok(self.faults.iter().flatten().copied().sorted().dedup().collect())
     }
 }
 
@@ -256,7 +255,7 @@ impl TortureEnvironment {
 
     /// Checks that the testnet allows the requested faults. A dedicated testnet always does.
     fn check(&self, kinds: &[FaultKind]) -> CliResult {
-        if !self.testnet.spec().allow_faults
+        if !self.testnet.spec.allow_faults
             && let Some(kind) = kinds.iter().find(|kind| !kind.is_process_fault())
         {
             let name = self.testnet.name();
@@ -292,20 +291,23 @@ impl TortureEnvironment {
             )
         })?;
         let mut checker = check::load_history(&self.history)?;
-        let final_state = check::collect_final_state(&checker, &client, args.wait).await;
+        let final_state = check::collect_final_state(&mut checker, &client, args.wait).await;
         client.close().await;
         let final_state = final_state?;
         check::append(&self.history, &final_state.events)
             .map_err(FileError::context("write", &self.history))?;
-        check::observe_final_state(&mut checker, &final_state.events);
         let verdict = checker.verdict();
         let window = check::first_violation_context(&verdict, &self.history, &[])?;
         let report = TortureSummary {
             environment: self,
             run_result: &run_result,
             final_state: &final_state,
-            verdict: &verdict,
-            window: window.as_ref(),
+            check: CheckReport {
+                history: &self.history,
+                final_state: Some(&final_state),
+                verdict: &verdict,
+                window: window.as_ref(),
+            },
             unexpected_losses: &self.unexpected_losses(kinds, &before),
         };
         report.print(format);
@@ -326,7 +328,7 @@ impl TortureEnvironment {
             rate: args.rate,
             seed: self.seed,
             durable_min: if kinds.iter().any(|kind| kind.destroys_data()) {
-                self.testnet.spec().replicas.min(2)
+                self.testnet.spec.replicas.min(2)
             } else {
                 1
             },
@@ -353,52 +355,24 @@ impl TortureEnvironment {
             let until = async { drop(stopped.await) };
             load.run(note_receiver, Box::pin(until)).await.map_err(to_cli_error)
         };
-        let faults = self.inject_and_heal(&plan, args.length, interrupt, notes, stop);
-        let (load, run_result) = tokio::try_join!(load, faults)?;
-        Ok(TortureRun { load, ..run_result })
-    }
-
-    /// Executes the plan until it completes or is interrupted, then heals all faults and stops the
-    /// workload.
-    async fn inject_and_heal(
-        &self,
-        plan: &TorturePlan,
-        length: Duration,
-        interrupt: Interrupt,
-        notes: mpsc::UnboundedSender<FaultNote>,
-        stop: oneshot::Sender<()>,
-    ) -> CliResult<TortureRun> {
-        let started = tokio::time::Instant::now();
-        let mut faults = BTreeMap::new();
-        let on_event = |event: FaultEvent| {
-            eprintln!("{:>7.1} s  {}", started.elapsed().as_secs_f64(), event.text);
-            if let Some(kind) = event.kind {
-                *faults.entry(kind).or_default() += 1;
-            }
-            let kind = event.kind.map(|kind| kind.as_str().to_owned());
-            let _ = notes.send(FaultNote { kind, description: event.text });
+        let mut runner = FaultRunner::new(&self.testnet, &self.launcher, notes);
+        // Executes the plan until it completes or is interrupted, then heals all faults and stops
+        // the workload.
+        let faults = async {
+            let started = tokio::time::Instant::now();
+            let interrupted = tokio::select! {
+                biased;
+                () = interrupt.wait() => true,
+                done = runner.run_plan(&plan, args.length) => { done?; false }
+            };
+            let length = started.elapsed();
+            let healed = runner.undo().await;
+            let _ = stop.send(()); // a failed workload reports its own error
+            healed.map(|()| (length, interrupted))
         };
-        let mut runner = FaultRunner::new(&self.testnet, &self.launcher, on_event);
-        let interrupted = tokio::select! { biased;
-            () = interrupt.wait() => true,
-            done = runner.run_plan(plan, length) => {
-                done?;
-                false
-            }
-        };
-        let elapsed = started.elapsed();
-        let healed = runner.undo().await;
-        let _ = stop.send(()); // a failed workload reports its own error
-        healed?;
-        let unexpected_exits = runner.unexpected_exits.clone();
-        drop(runner); // it borrows `faults`
-        Ok(TortureRun {
-            load: TortureReport::default(),
-            faults,
-            unexpected_exits,
-            length: elapsed,
-            interrupted,
-        })
+        let (load, (length, interrupted)) = tokio::try_join!(load, faults)?;
+        let FaultRunner { injected: faults, unexpected_exits, .. } = runner;
+        Ok(TortureRun { load, faults, unexpected_exits, length, interrupted })
     }
 
     /// Returns the nodes that reported data loss although no fault deleted data. Killing a process

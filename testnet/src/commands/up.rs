@@ -38,7 +38,7 @@ pub async fn run(
     let during_start = Interrupt::install()?;
     let during_wait = Interrupt::install()?;
     let mut up = crate::up(state_dir, &launcher, &overrides, during_start.wait()).await?;
-    let spec = up.testnet.spec();
+    let spec = &up.testnet.spec;
     let url = match up.testnet.start_gateways(&launcher, Right::Write).await {
         Ok(()) => Some(up.testnet.url()),
         // The user has asked for these gateways, unlike for the default one.
@@ -98,7 +98,7 @@ async fn run_in_foreground(
 }
 
 fn headline(up: &UpResult, snapshot: &TestnetSnapshot) {
-    let spec = up.testnet.spec();
+    let spec = &up.testnet.spec;
     let view = snapshot.view.as_ref().filter(|_| up.testnet.has_datacenters());
     let copies = view.map_or(spec.replicas, |view| view.replicas());
     let zones = up.testnet.nodes().into_iter().map(|node| node.zone).unique().count();

@@ -77,7 +77,7 @@ impl From<LinkPlanError> for CliError {
 }
 
 /// The link rules to add to each node, and the existing rules that they replace.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct LinkPlan {
     /// The new rules, by node.
     pub rules: BTreeMap<NodeId, Vec<LinkFault>>,
@@ -183,8 +183,8 @@ fn between_groups(groups: &[Vec<NodeId>], nodes: &[NodeId]) -> Result<Links, Lin
             }
         }
     }
-    let side = |node: &NodeId| side.get(node).copied().unwrap_or(groups.len());
-    let cuts: BTreeSet<_> = pairs(nodes).filter(|(a, b)| side(a) != side(b)).collect();
+    // The nodes that are in no group form one more side.
+    let cuts: Links = pairs(nodes).filter(|(a, b)| side.get(a) != side.get(b)).collect();
     if cuts.is_empty() { Err(LinkPlanError::OneGroup) } else { Ok(cuts) }
 }
 
@@ -229,9 +229,9 @@ impl PartitionShape {
                 }
             }
         };
-        let position =
-            |node: &NodeId| nodes.iter().position(|other| other == node).unwrap_or(available);
-        Ok(pairs(nodes).filter(|(a, b)| !are_connected(position(a), position(b))).collect())
+        let positions = iproduct!(0..available, 0..available);
+        let cut = positions.filter(|&(from, to)| !are_connected(from, to));
+        Ok(cut.map(|(from, to)| (nodes[from], nodes[to])).collect())
     }
 }
 

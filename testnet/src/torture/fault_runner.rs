@@ -4,13 +4,17 @@
 //! fit into the run are skipped. A node that exits unexpectedly is reported with its last log lines
 //! and restarted.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use atoll_cli::exit::{CliError, CliResult, Exit};
 use atoll_ring::NodeId;
 use atoll_wire::FaultList;
+use atoll_workload::FaultNote;
 use itertools::Itertools;
-use tokio::time::{Instant, sleep_until};
+use tokio::{
+    sync::mpsc::UnboundedSender,
+    time::{Instant, sleep_until},
+};
 
 use super::{
     FaultKind, lists,
@@ -25,16 +29,7 @@ use crate::{
     testnet::{Testnet, TestnetLock},
 };
 
-/// A progress event of the fault runner.
-pub struct FaultEvent {
-    /// The kind of the injected fault. `None` for other events, such as healing or a delay.
-    pub kind: Option<FaultKind>,
-    /// A short description.
-    pub text: String,
-}
-
 /// A node process that exited without being stopped or killed.
-#[derive(Clone)]
 pub struct UnexpectedExit {
     /// The node.
     pub node: NodeId,
@@ -57,16 +52,18 @@ pub struct FaultRunner<'a> {
     last_change: Instant,
     /// The nodes that have exited without being stopped or killed.
     pub unexpected_exits: Vec<UnexpectedExit>,
-    /// Receives progress events.
-    on_event: Box<dyn FnMut(FaultEvent) + 'a>,
+    /// Receives the progress events, for the history.
+    notes: UnboundedSender<FaultNote>,
+    /// The number of injected faults of each kind.
+    pub injected: BTreeMap<FaultKind, u64>,
 }
 
 impl<'a> FaultRunner<'a> {
-    /// Creates a runner whose schedule starts now and which reports progress to `on_event`.
+    /// Creates a runner whose schedule starts now and which reports progress to `notes`.
     pub fn new(
         testnet: &'a Testnet,
         launcher: &Launcher,
-        on_event: impl FnMut(FaultEvent) + 'a,
+        notes: UnboundedSender<FaultNote>,
     ) -> Self {
         let now = Instant::now();
         FaultRunner {
@@ -78,7 +75,8 @@ impl<'a> FaultRunner<'a> {
             delay: Duration::ZERO,
             last_change: now,
             unexpected_exits: Vec::new(),
-            on_event: Box::new(on_event),
+            notes,
+            injected: BTreeMap::new(),
         }
     }
 
@@ -147,18 +145,24 @@ impl<'a> FaultRunner<'a> {
         let ids = self.nodes.iter().map(|node| node.id).collect_vec();
         let put =
             |node, list: &mut FaultList| lists::apply_active_faults(list, node, &ids, &self.active);
-        faults::change_within(self.launcher.ready_timeout, self.testnet, &self.nodes, put).await?;
-        Ok(())
+        faults::change_within(self.launcher.ready_timeout, self.testnet, &self.nodes, put).await
     }
 
     /// Reports an event that is not a new fault.
-    fn report(&mut self, text: String) {
-        (self.on_event)(FaultEvent { kind: None, text });
+    fn report(&self, text: String) {
+        self.announce(None, text);
+    }
+
+    /// Prints an event and passes it on for the history. Only an injected fault has a `kind`.
+    fn announce(&self, kind: Option<String>, description: String) {
+        eprintln!("{:>7.1} s  {description}", self.started_at.elapsed().as_secs_f64());
+        let _ = self.notes.send(FaultNote { kind, description });
     }
 
     async fn inject(&mut self, step: &TortureStep) -> CliResult {
         let _lock = self.lock().await?;
-        (self.on_event)(FaultEvent { kind: Some(step.kind), text: step.to_string() });
+        self.announce(Some(step.kind.as_str().to_owned()), step.to_string());
+        *self.injected.entry(step.kind).or_default() += 1;
         self.active.push(step.fault.clone());
         if let TestnetFaultEffect::Outage(outage) = step.fault.effect {
             let nodes = self.nodes_of(&step.fault);

@@ -22,14 +22,14 @@ use crate::{
 };
 
 /// The schedule of faults for a torture run.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct TorturePlan {
     /// The steps, sorted by start time.
     pub steps: Vec<TortureStep>,
 }
 
 /// One fault with its start time and duration.
-#[derive(Clone, Debug, PartialEq, Eq, Display)]
+#[derive(Debug, PartialEq, Eq, Display)]
 #[display("{fault} for {:.1}s", duration.as_secs_f64())]
 pub struct TortureStep {
     /// The start time, relative to the start of the workload.
@@ -201,8 +201,7 @@ impl PlanGenerator<'_> {
         let mut free: Vec<NodeId> = self.nodes.iter().filter(|n| !busy(n)).copied().collect();
         let mut nodes = Vec::new();
         while nodes.len() < wanted && !free.is_empty() {
-            let index = self.rng.below(free.len() as u64) as usize;
-            nodes.push(free.remove(index));
+            nodes.push(free.remove(self.rng.index(free.len())));
         }
         nodes.sort_unstable();
         nodes

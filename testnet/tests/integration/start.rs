@@ -208,8 +208,8 @@ async fn saved_ports_are_reserved_and_never_change() {
     let second = SpecOverrides { name: Some("second".into()), ..overrides(21_601) };
     fixture.up("invalid-config", &second).await;
     let (first, second) = (
-        fixture.testnet().spec().first_port,
-        Testnet::open(&fixture.state_dir, Some("second")).unwrap().spec().first_port,
+        fixture.testnet().spec.first_port,
+        Testnet::open(&fixture.state_dir, Some("second")).unwrap().spec.first_port,
     );
     assert!(second >= first + 3, "{first} {second}");
 
@@ -220,7 +220,7 @@ async fn saved_ports_are_reserved_and_never_change() {
         "{error:?}"
     );
     drop(socket);
-    assert_eq!(fixture.testnet().spec().first_port, first);
+    assert_eq!(fixture.testnet().spec.first_port, first);
 }
 
 #[tokio::test]
@@ -242,7 +242,7 @@ async fn ports_taken_before_first_start_are_replaced_by_next_block() {
     not_ready(up(&fixture.state_dir, &launcher, &overrides(21_651), pending()).await.unwrap_err());
     let blocks = state.lock().unwrap().0.clone();
     assert_eq!(blocks.len(), 2);
-    assert_eq!(fixture.testnet().spec().first_port, blocks[1]);
+    assert_eq!(fixture.testnet().spec.first_port, blocks[1]);
     let view = fs::read_to_string(fixture.testnet().dir().join("view.json")).unwrap();
     assert!(view.contains(&format!("127.0.0.1:{}", blocks[1])));
     fixture.assert_all_stopped();
@@ -287,7 +287,7 @@ async fn up_waits_until_another_command_releases_the_testnet() {
 async fn concurrent_commands_with_separate_state_directories_get_separate_ports() {
     let (first, second, overrides) = (StartFixture::new(), StartFixture::new(), overrides(21_951));
     tokio::join!(first.up("unresponsive", &overrides), second.up("unresponsive", &overrides));
-    assert_ne!(first.testnet().spec().first_port, second.testnet().spec().first_port);
+    assert_ne!(first.testnet().spec.first_port, second.testnet().spec.first_port);
 }
 
 #[tokio::test]

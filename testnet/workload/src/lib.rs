@@ -104,7 +104,7 @@ pub struct Workload<'a> {
 }
 
 /// The requests that a worker sends.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub enum Role {
     /// Reads and writes the registers.
     Registers(RegisterHabits),

@@ -28,7 +28,7 @@ pub(crate) const FRESH_READ: &str = "register reads that were fresh";
 pub(crate) const STALE_READ: &str = "register reads that were stale";
 
 /// The variant of a worker for registers.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Default)]
 pub struct RegisterHabits {
     /// It uses session guarantees, with R = 1 and W = 1.
     pub in_session: bool,

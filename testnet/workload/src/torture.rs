@@ -71,7 +71,7 @@ pub enum WorkloadError {
 }
 
 /// The settings of a torture workload.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct TortureSettings {
     /// A new file for the history.
     pub history: PathBuf,
@@ -91,7 +91,6 @@ pub struct TortureSettings {
 }
 
 /// A cluster event to record in the history.
-#[derive(Clone, Debug)]
 pub struct FaultNote {
     /// The kind of fault, or `None` if a fault was healed or postponed.
     pub kind: Option<String>,
@@ -100,7 +99,7 @@ pub struct FaultNote {
 }
 
 /// The results of a torture workload, apart from its history.
-#[derive(Clone, Debug, Default)]
+#[derive(Default)]
 pub struct TortureReport {
     /// Register reads that covered all acknowledged writes.
     pub fresh: u64,

@@ -94,25 +94,17 @@ fn print_counts(verdict: &CheckResult, final_state: Option<&FinalState>) {
         "guaranteed",
         format!("{} reads were required to see an earlier write", stats.guaranteed_reads),
     );
-    match final_state {
-        Some(FinalState { pending_reason: Some(reason), .. }) => {
-            row("end", format!("not converged: {reason}"))
-        }
+    let compared = stats.records_compared;
+    let end = match final_state {
+        Some(FinalState { pending_reason: Some(reason), .. }) => format!("not converged: {reason}"),
         Some(final_state) => {
             let after = final_state.elapsed.as_secs_f64();
-            row(
-                "end",
-                format!(
-                    "converged after {after:.1} s, {} records compared",
-                    stats.records_compared
-                ),
-            );
+            format!("converged after {after:.1} s, {compared} records compared")
         }
-        None if verdict.has_final_state => {
-            row("end", format!("{} records compared", stats.records_compared))
-        }
-        None => row("end", "no final state; lost writes and convergence were not checked".into()),
-    }
+        None if verdict.has_final_state => format!("{compared} records compared"),
+        None => "no final state; lost writes and convergence were not checked".into(),
+    };
+    row("end", end);
 }
 
 fn print_violations(verdict: &CheckResult) {

@@ -22,14 +22,16 @@ use crate::{
         selection::{self, SelectedNodes},
         show,
     },
-    faults::TestnetFaultEffect::{
-        Corrupt, ExpireCertificate, FailSync, FailWrite, Link, Node, Restart, TruncateWal,
+    faults::{
+        self, FaultTiming, LinkEffect, TestnetFault,
+        TestnetFaultEffect::{
+            self, Corrupt, ExpireCertificate, FailSync, FailWrite, Link, Node, Restart, TruncateWal,
+        },
+        links,
     },
-    faults::{self, FaultTiming, LinkEffect, TestnetFault, TestnetFaultEffect, links},
     select::RandomSample,
     start,
     status::TestnetNodeState,
-    stop,
 };
 
 /// A fault as it is given on the command line.
@@ -99,7 +101,7 @@ impl Injection {
     async fn check(&self) -> CliResult {
         let SelectedNodes { testnet, nodes, .. } = &self.target;
         match self.fault.effect {
-            ExpireCertificate if !testnet.spec().allow_faults => {
+            ExpireCertificate if !testnet.spec.allow_faults => {
                 return Err(faults::not_allowed(testnet, nodes[0].id));
             }
             // Wide-area latencies slow down the start of a cluster, so they are added after it.
@@ -136,11 +138,11 @@ impl Injection {
                 return self.update_lists().await;
             }
             Corrupt(records) => {
-                stop::kill_running(nodes, &launcher).await?;
+                Outage::Kill.begin_on_running(nodes, &launcher).await?;
                 return damage::corrupt(&self.target, records, seed.unwrap_or_default());
             }
             TruncateWal(bytes) => {
-                stop::kill_running(nodes, &launcher).await?;
+                Outage::Kill.begin_on_running(nodes, &launcher).await?;
                 return damage::truncate(&self.target, bytes);
             }
             TestnetFaultEffect::Outage(outage) => outage.begin(nodes, &launcher).await?,
@@ -208,7 +210,7 @@ impl Injection {
         if let (Link(LinkEffect::Shape(_)), Some(seed)) = (self.fault.effect, self.target.seed) {
             let mut rng = atoll_transport::rng::SeededRng::from_seed(seed);
             for index in (1..nodes.len()).rev() {
-                nodes.swap(index, rng.below(index as u64 + 1) as usize);
+                nodes.swap(index, rng.index(index + 1));
             }
         }
         Ok(self.fault.plan(&nodes, fault_window)?)

@@ -49,9 +49,14 @@ pub fn ls(
     now_ms: u64,
     format: OutputFormat,
 ) -> Report {
-    let from_lists = node_faults.iter().flat_map(|entry| fault_rows(entry, now_ms));
-    let faults =
-        from_lists.chain(expired.iter().map(|node| expired_certificate_row(node.id))).collect_vec();
+    let mut faults = Vec::from_iter(node_faults.iter().flat_map(|entry| fault_rows(entry, now_ms)));
+    faults.extend(expired.iter().map(|node| FaultRow {
+        from: node.id.to_string(),
+        fault: "certificate".to_owned(),
+        details: "expired".to_owned(),
+        state: "now",
+        ..FaultRow::default()
+    }));
     if format == OutputFormat::Table && faults.is_empty() {
         eprintln!("no active faults");
     }
@@ -73,16 +78,6 @@ pub fn describe_faults(lists: &[NodeFaultList]) -> Vec<String> {
     let describe =
         |(fault, nodes)| format!("the testnet had the fault {fault} on {}", output::list(nodes));
     nodes.into_iter().map(describe).collect()
-}
-
-fn expired_certificate_row(node: NodeId) -> FaultRow {
-    FaultRow {
-        from: node.to_string(),
-        fault: "certificate".to_owned(),
-        details: "expired".to_owned(),
-        state: "now",
-        ..FaultRow::default()
-    }
 }
 
 /// Returns a row for each fault of a node that has not ended.

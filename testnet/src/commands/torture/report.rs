@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use atoll_check::{CheckResult, Property, ViolationContext};
+use atoll_check::Property;
 use atoll_cli::{
     exit::Exit,
     terminal::output::{self, OutputFormat, object},
@@ -24,8 +24,7 @@ pub struct TortureSummary<'a> {
     pub environment: &'a TortureEnvironment,
     pub run_result: &'a TortureRun,
     pub final_state: &'a FinalState,
-    pub verdict: &'a CheckResult,
-    pub window: Option<&'a ViolationContext>,
+    pub check: CheckReport<'a>,
     /// Nodes that reported data loss although no fault deleted data.
     pub unexpected_losses: &'a [NodeId],
 }
@@ -33,7 +32,7 @@ pub struct TortureSummary<'a> {
 impl TortureSummary<'_> {
     /// Returns the failure exit code, or `None` on success.
     pub fn exit(&self) -> Option<Exit> {
-        if !self.verdict.is_clean() || !self.run_result.load.violations.is_empty() {
+        if !self.check.verdict.is_clean() || !self.run_result.load.violations.is_empty() {
             Some(Exit::Violated)
         } else if !self.run_result.unexpected_exits.is_empty() || !self.unexpected_losses.is_empty()
         {
@@ -48,7 +47,7 @@ impl TortureSummary<'_> {
         match format {
             OutputFormat::Json => output::json(&self.document()),
             OutputFormat::Plain => {
-                self.check_report().print(format);
+                self.check.print(format);
                 self.run_result.load.violations.iter().for_each(|it| println!("{it}"));
             }
             OutputFormat::Table => self.table(),
@@ -56,14 +55,8 @@ impl TortureSummary<'_> {
     }
 
     fn document(&self) -> impl Serialize {
-        let TortureSummary {
-            environment,
-            run_result,
-            final_state,
-            verdict,
-            window,
-            unexpected_losses,
-        } = self;
+        let TortureSummary { environment, run_result, final_state, check, unexpected_losses } =
+            self;
         let exits = run_result.unexpected_exits.iter().map(|exits| {
             object! {
                 node: exits.node.to_string(),
@@ -95,8 +88,8 @@ impl TortureSummary<'_> {
             unexpected_losses: output::strings(*unexpected_losses),
             settled_after_ms: millis_u64(final_state.elapsed),
             ?not_settled: final_state.pending_reason.as_deref(),
-            verdict,
-            ?window: window.map(window_document),
+            verdict: check.verdict,
+            ?window: check.window.map(window_document),
         }
     }
 
@@ -124,7 +117,7 @@ impl TortureSummary<'_> {
             let message = "reported data loss although its disk was not wiped";
             row("data loss", format!("\x1b[1;31m{node} {message}\x1b[0m"));
         }
-        self.check_report().table();
+        self.check.table();
         println!("\nthe history is in {}", environment.history.display());
         if self.exit().is_some() {
             println!("the seed was {}", environment.seed);
@@ -132,16 +125,6 @@ impl TortureSummary<'_> {
     }
 
     fn lost(&self) -> u64 {
-        self.verdict.violation_counts.get(&Property::NoLostWrites).copied().unwrap_or(0)
-    }
-
-    fn check_report(&self) -> CheckReport<'_> {
-        let &TortureSummary { environment, final_state, verdict, window, .. } = self;
-        CheckReport {
-            history: &environment.history,
-            final_state: Some(final_state),
-            verdict,
-            window,
-        }
+        self.check.verdict.violation_counts.get(&Property::NoLostWrites).copied().unwrap_or(0)
     }
 }
