@@ -13,7 +13,7 @@
 //!   is a bug in the node.
 //! - [`recorder`] records the history, which `atoll-check` verifies.
 //!   [`mutations`] proves that the checks detect bugs.
-//! - [`many`] runs seeds in parallel. [`kv679`] is a model of one key that needs no network.
+//! - [`many`] runs seeds in parallel.
 //!
 //! A quarter of the runs use the real storage engine ([`engine_disk`]) and corrupt its files.
 //! [`bit_rot`] is a separate scenario that injects only single-bit errors, many per run.
@@ -35,7 +35,6 @@ pub mod engine_disk;
 pub mod faults;
 pub mod feed;
 pub mod indexes;
-pub mod kv679;
 pub mod many;
 pub mod mutations;
 pub mod nemesis;

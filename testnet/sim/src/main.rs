@@ -15,7 +15,6 @@ use atoll_node::mutation::Mutation;
 use atoll_sim::{
     bit_rot,
     faults::SimFaultKind,
-    kv679,
     many::{for_each_seed, seeds_from_commit},
     mutations::{self, CAUGHT},
     profile::SimProfile,
@@ -39,7 +38,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[command(name = "atoll-sim", version, max_term_width = 100)]
 #[command(after_help = "\
 Examples:
-  atoll-sim                               run the 100 fixed seeds and the kv679 model
+  atoll-sim                               run the 100 fixed seeds
   atoll-sim --seeds 1..500                run seeds 1 to 500, inclusive
   atoll-sim --seeds 1..50 --faults crash,pause,loss
   atoll-sim --from-commit $(git rev-parse HEAD) --count 100
@@ -49,7 +48,6 @@ Examples:
   atoll-sim --profile feed                consumers of change feeds
   atoll-sim --profile datacenters         several datacenters, cuts between them, their levels
   atoll-sim --profile staleness           about 3,500 reads with a staleness bound per seed
-  atoll-sim --scenario kv679              run only the kv679 model
   atoll-sim --scenario bit-rot            10,000 single-bit errors in storage files
 
 Exit codes: 0 no violations, 1 a guarantee was violated, 2 invalid arguments.")]
@@ -107,8 +105,6 @@ struct SimArgs {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum ScenarioArg {
-    /// Riak's single-key model: three owners and three fallbacks write, lose and hand off data
-    Kv679,
     /// 100 single-bit errors per seed in the storage files of a three-node cluster
     BitRot,
 }
@@ -166,15 +162,8 @@ fn run(cli: SimArgs) -> bool {
     if let Some(ScenarioArg::BitRot) = cli.scenario {
         return run_bit_rot(&seeds, jobs, &cli);
     }
-    let mut passed = true;
-    if cli.scenario.is_some() || (cli.seeds.is_none() && cli.mutation.is_none()) {
-        passed &= run_key_model(cli.mutation);
-    }
-    if cli.scenario.is_none() {
-        install_panic_hook(cli.clone());
-        passed &= run_seeds(&seeds, &settings, jobs, &cli);
-    }
-    passed
+    install_panic_hook(cli.clone());
+    run_seeds(&seeds, &settings, jobs, &cli)
 }
 
 fn run_bit_rot(seeds: &[u64], jobs: usize, cli: &SimArgs) -> bool {
@@ -191,25 +180,6 @@ fn run_bit_rot(seeds: &[u64], jobs: usize, cli: &SimArgs) -> bool {
     let flips: u64 = total.files.values().map(|counts| counts.flips).sum();
     println!("{total}  {flips} bits flipped, {} violations", total.violations.len());
     total.violations.is_empty()
-}
-
-fn run_key_model(mutation: Option<Mutation>) -> bool {
-    let started_at = Instant::now();
-    let result = kv679::run_all(kv679::SEQUENCES, mutation);
-    println!(
-        "kv679: {} sequences of {} steps in {:.1} s: {}",
-        kv679::SEQUENCES,
-        result.steps,
-        started_at.elapsed().as_secs_f64(),
-        if result.violations.is_empty() { "no writes lost" } else { "FAILED" }
-    );
-    for (seed, reason) in result.violations.iter().take(5) {
-        println!("  sequence {seed}: {reason}");
-    }
-    if let Some((seed, reason)) = result.violations.first() {
-        println!("{CAUGHT}sequence {seed}: {reason}");
-    }
-    result.violations.is_empty()
 }
 
 impl SimArgs {

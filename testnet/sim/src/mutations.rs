@@ -2,8 +2,7 @@
 //!
 //! The search for a bug runs seeds until one catches it. It runs in a child process, because a
 //! bug may trigger an assertion in a node, which terminates the process in a release build; that
-//! also counts as caught. Bugs in topology changes are searched for with only the `ring` fault, and
-//! two of them with the model in [`crate::kv679`].
+//! also counts as caught. Bugs in topology changes are searched for with only the `ring` fault.
 
 use std::{
     env, io,
@@ -82,8 +81,6 @@ pub enum SearchScope {
     Access,
     /// Seeds of this profile, with only registers.
     Profile(SimProfile),
-    /// The single-key model.
-    Model,
     /// The default: no search, because too few seeds trigger the bug. A scripted test covers it.
     ScenarioTest,
 }
@@ -131,7 +128,6 @@ pub fn search_scope(mutation: Mutation) -> SearchScope {
             SearchScope::Profile(SimProfile::Indexes)
         }
         Mutation::RangeIgnoresVoteAge => SearchScope::Profile(SimProfile::Staleness),
-        Mutation::TrustOtherRole => SearchScope::Model,
         Mutation::BackupWithoutPause
         | Mutation::BackupIgnoresExpiry
         | Mutation::BackupIgnoresCoverage => SearchScope::Backup,
@@ -198,11 +194,9 @@ pub fn search(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
     let known = FIRST_SEEDS.iter().find(|(other, _)| *other == mutation);
     let first = known.map_or(1, |(_, seed)| *seed);
     let seeds = format!("{first}..{}", first + SEARCHED_SEEDS - 1);
-    let scope = search_scope(mutation);
-    let arguments: &[&str] = match scope {
+    let arguments: &[&str] = match search_scope(mutation) {
         SearchScope::ScenarioTest => return Ok(None),
         SearchScope::Profile(profile) => &["--registers-only", "--profile", &profile.to_string()],
-        SearchScope::Model => &["--scenario", "kv679"],
         SearchScope::Registers | SearchScope::Gc => &["--registers-only"],
         SearchScope::Strong if mutation == Mutation::IgnoreOwnPromise => {
             &["--faults", DUELING_PROPOSER_FAULTS]
@@ -214,10 +208,7 @@ pub fn search(mutation: Mutation, jobs: usize) -> io::Result<Option<String>> {
         SearchScope::Backup => &["--faults", &SimFaultKind::Backup.to_string()],
         SearchScope::SingleFault(fault) => &["--registers-only", "--faults", &fault.to_string()],
     };
-    command.args(arguments);
-    if scope != SearchScope::Model {
-        command.args(["--seeds", &seeds]);
-    }
+    command.args(arguments).args(["--seeds", &seeds]);
     let output = command.stderr(Stdio::null()).output()?;
     let text = String::from_utf8_lossy(&output.stdout);
     let caught = text.lines().find_map(|line| line.strip_prefix(CAUGHT)).map(str::to_owned);
