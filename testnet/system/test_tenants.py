@@ -104,7 +104,7 @@ def neighbors(http, redis, token):
         "HTTP feed pages": wrk(f"{url}/docs/changes?limit=1000", token, 256),
         "HTTP large gets": wrk(f"{url}/large/keys/k1", token, 256),
         "HTTP large puts": wrk(f"{url}/large/keys/k2", token, 64, "-s", "put.lua"),
-        "HTTP watches": wrk(f"{url}/watched/watch/k", token, 2000, "--timeout", "1h"),
+        "HTTP watches": wrk(f"{url}/watched/watch/k", token, 2000),
         "Redis pipelines": [*redis_benchmark, "-c", 50, "-P", 1000, "-t", "set"],
         "Redis scripts": [*redis_benchmark, "-c", 200, "EVAL", SCRIPT, 1, "k__rand_int__"],
         "native puts": native("-c 2000 --read-ratio 0"),

@@ -104,6 +104,12 @@ impl InFlight {
         self.0.lock().overloaded.insert(node, Instant::now() + retry_after);
     }
 
+    /// Returns true if a node has replied to any request within the last `period`, which must be
+    /// less than the age of a request that is in flight to it.
+    pub(crate) fn has_replied_within(&self, node: NodeId, period: Duration) -> bool {
+        self.0.lock().loads.get(&node).is_some_and(|load| load.last_activity.elapsed() < period)
+    }
+
     /// Returns true if a node at no distance is neither silent nor overloaded.
     pub(crate) fn is_responsive(&self, node: NodeId, now: Instant) -> bool {
         let is_silent = |load: &NodeInFlight| now > load.last_activity + UNRESPONSIVE_AFTER;
@@ -197,13 +203,6 @@ impl InFlightState {
 }
 
 impl InFlightGuard {
-    /// Returns true if the node has replied to any request within the last `period`, which must be
-    /// less than the age of this request.
-    pub(crate) fn has_replied_within(&self, period: Duration) -> bool {
-        let loads = &self.tracker.0.lock().loads;
-        loads.get(&self.node).is_some_and(|load| load.last_activity.elapsed() < period)
-    }
-
     /// Records that the node replied, whether with success or with a failure.
     pub(crate) fn record_reply(&self) {
         let loads = &mut self.tracker.0.lock().loads;

@@ -22,7 +22,7 @@ use crate::{
     buckets::ResolvedBucket,
     network::NodeLink,
     request::token_bytes,
-    send::{ATTEMPT_TIME_MIN, NodeResponse, until_silent},
+    send::{ATTEMPT_TIME_MIN, NodeResponse},
 };
 
 /// The assumed difference between the copies of the cluster time on a client and on a node.
@@ -77,7 +77,7 @@ impl Client {
                 Err(error @ CallError::Lost(_)) => Some(error),
                 answer => return CallOutcome::Direct(answer),
             },
-            () = until_silent(link, envelope, probe_after) => None,
+            () = self.until_silent(link, envelope, probe_after) => None,
         };
         self.routes.suspect(link);
         if let Some(outcome) = Box::pin(self.resend(write, envelope)).await {

@@ -335,7 +335,7 @@ impl Client {
                 CallOutcome::Direct(tokio::select! {
                     biased;
                     answer = link.call(channel, &envelope, request) => answer,
-                    () = until_silent(&link, &envelope, probe_after), if is_probed => {
+                    () = self.until_silent(&link, &envelope, probe_after), if is_probed => {
                         self.routes.suspect(&link);
                         Err(CallError::Lost(DownReason::NoResponse))
                     }
@@ -348,7 +348,7 @@ impl Client {
             let mut answer = tokio::time::timeout_at(sent_at + attempt_timeout, &mut call).await;
             if answer.is_err() && may_retry {
                 // A node that answers other requests is only waiting for a replica.
-                if !sent.as_ref().is_some_and(|sent| sent.has_replied_within(attempt_timeout / 2)) {
+                if !self.in_flight.has_replied_within(node, attempt_timeout / 2) {
                     self.routes.suspect(&link);
                 }
                 if self.retries.try_withdraw() {
@@ -466,21 +466,30 @@ impl Client {
         }
         Err(refused.unwrap_or(RequestError::Unreachable { tried }))
     }
-}
 
-/// Probes a node while a request waits for it, and returns when a probe gets no reply within
-/// `probe_after`. A node that is only busy with the request still answers.
-pub(crate) async fn until_silent(link: &NodeLink, envelope: &Envelope, probe_after: Duration) {
-    loop {
-        tokio::time::sleep(probe_after / 2).await;
-        let probe = Box::pin(async {
-            let request = Request::View(ViewQuery { known_epoch: envelope.epoch.0 });
-            let envelope = Envelope { trace: false, ..envelope.clone() };
-            tokio::time::timeout(probe_after, link.call(Channel::Control, &envelope, &request))
-                .await
-        });
-        if probe.await.is_err() {
-            return;
+    /// Probes a node while a request waits for it, and returns when a probe gets no reply within
+    /// `probe_after`. A node that is only busy with the request still answers. One that has just
+    /// answered another request is not probed, because that would add to an overload.
+    pub(crate) async fn until_silent(
+        &self,
+        link: &NodeLink,
+        envelope: &Envelope,
+        probe_after: Duration,
+    ) {
+        loop {
+            tokio::time::sleep(probe_after / 2).await;
+            if self.in_flight.has_replied_within(link.node(), probe_after / 8) {
+                continue;
+            }
+            let probe = Box::pin(async {
+                let request = Request::View(ViewQuery { known_epoch: envelope.epoch.0 });
+                let envelope = Envelope { trace: false, ..envelope.clone() };
+                tokio::time::timeout(probe_after, link.call(Channel::Control, &envelope, &request))
+                    .await
+            });
+            if probe.await.is_err() {
+                return;
+            }
         }
     }
 }

@@ -126,6 +126,7 @@ fn redis_reports_both_quotas() {
     set_quota(&cluster, Quota::Rate(token("gateway-1")), 1);
     client.check(&[("ATOLL.USE timeout 500ms", "+OK")]);
     let replies = Vec::from_iter((0..10).map(|_| client.command("GET b")));
-    let is_refusal = |reply: &String| reply.starts_with("-TRYAGAIN") && reply.contains("rate limit");
+    let is_refusal =
+        |reply: &String| reply.starts_with("-TRYAGAIN") && reply.contains("rate limit");
     assert!(replies.iter().any(is_refusal), "{replies:?}");
 }

@@ -12,7 +12,7 @@ use atoll_wire::{
 use super::Node;
 use crate::request::{
     admission::{Admitted, Rate, TenantTerms, Work},
-    cost,
+    cost, time_left,
 };
 
 impl Node {
@@ -33,7 +33,12 @@ impl Node {
             let token = token.and_then(|hash| access.tokens().get(&hash));
             (envelope.role != Role::Node).then(|| self.terms(&access, caller, token))
         };
-        let work = Work { tenant, operation, cost: cost::of_request(request) };
+        let work = Work {
+            tenant,
+            operation,
+            cost: cost::of_request(request),
+            time_left: time_left(envelope),
+        };
         self.admission.admit(work, read_terms, self.disk().queued_bytes(), &*self.clock)
     }
 

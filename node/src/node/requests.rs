@@ -513,7 +513,7 @@ impl Node {
 
     /// Waits in the tenant's queue.
     async fn wait_for_permit(self: Arc<Self>, queued: QueuedRequest, incoming: Incoming) -> Reply {
-        match queued.wait(incoming.ctx.deadline).await {
+        match queued.wait().await {
             Ok(permit) => {
                 let incoming = Incoming { permit: Some(permit), ..incoming };
                 self.resume(incoming, Waited::ForAdmission).wait().await

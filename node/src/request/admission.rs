@@ -3,7 +3,7 @@
 //! ```text
 //!   request ──▶ rate limit ──▶ the tenant's queue ──▶ the tenant's window ──▶ handler
 //!                   │                  │
-//!             `rate limited`     `overloaded`, after a quarter of the request's time
+//!             `rate limited`     `overloaded`, if the wait is too long for the deadline
 //! ```
 //!
 //! Every tenant has its own queue on each request thread, so it waits only behind its own requests.
@@ -67,6 +67,7 @@ pub(crate) struct Work {
     pub(crate) operation: ClientOperation,
     /// The cost without that of the reply.
     pub(crate) cost: usize,
+    pub(crate) time_left: Duration,
 }
 
 /// A tenant's name and quotas.
@@ -107,7 +108,7 @@ pub(crate) enum Admitted {
 /// A place in a tenant's queue.
 pub(crate) struct QueuedRequest {
     thread: Arc<Mutex<ThreadAdmission>>,
-    tenant: TenantId,
+    work: Work,
     permit: oneshot::Receiver<AdmissionPermit>,
 }
 
@@ -157,7 +158,7 @@ impl AdmissionControl {
     /// Starts or queues a request while `disk_bytes` wait for the disk.
     ///
     /// # Errors
-    /// The tenant has used up its rate limit.
+    /// The tenant has used up its rate limit, or its queue is too long.
     pub(crate) fn admit(
         &self,
         work: Work,
@@ -187,9 +188,13 @@ impl AdmissionControl {
         if queue.waiting.is_empty() && queue.has_room(window) {
             return Ok(Admitted::Now(queue.start(work, thread)));
         }
+        if !window.may_queue(queue.waiting.len(), work) {
+            queue.usage.refused += 1;
+            return Err(overloaded());
+        }
         let (sender, permit) = oneshot::channel();
         queue.waiting.push_back((work, sender));
-        Ok(Admitted::Queued(QueuedRequest { thread: thread.clone(), tenant: work.tenant, permit }))
+        Ok(Admitted::Queued(QueuedRequest { thread: thread.clone(), work, permit }))
     }
 
     /// Applies the current terms of a tenant, and marks it as active.
@@ -235,16 +240,20 @@ impl TenantQueue {
 
 impl QueuedRequest {
     /// Waits for the permit, as long as the request could still meet its deadline afterwards.
-    pub(crate) async fn wait(self, deadline: Instant) -> Result<AdmissionPermit, Failure> {
-        let limit = deadline.saturating_duration_since(Instant::now()) / RESPONSE_TIMEOUT_DIVISOR;
+    pub(crate) async fn wait(self) -> Result<AdmissionPermit, Failure> {
+        let limit = self.work.time_left / RESPONSE_TIMEOUT_DIVISOR;
         if let Ok(Ok(permit)) = tokio::time::timeout(limit, self.permit).await {
             return Ok(permit);
         }
-        self.thread.lock().tenants.entry(self.tenant).or_default().usage.refused += 1;
-        let detail = "the node is overloaded; try again in a moment";
-        let retry_after_ms = millis_u32(SAMPLE_INTERVAL);
-        Err(Failure { retry_after_ms, ..Failure::refused(ErrorCode::Overloaded, detail) })
+        self.thread.lock().tenants.entry(self.work.tenant).or_default().usage.refused += 1;
+        Err(overloaded())
     }
+}
+
+fn overloaded() -> Failure {
+    let detail = "the node is overloaded; try again in a moment";
+    let retry_after_ms = millis_u32(SAMPLE_INTERVAL);
+    Failure { retry_after_ms, ..Failure::refused(ErrorCode::Overloaded, detail) }
 }
 
 impl AdmissionPermit {

@@ -123,7 +123,10 @@ async fn excess_is_refused_as_not_applied_and_another_user_is_unaffected() {
 
     assert!(heavy.failures.len() > 100, "{} were refused", heavy.failures.len());
     for failure in heavy.failures {
-        assert_eq!((failure.code, failure.effect), (ErrorCode::Overloaded, WriteEffect::NotApplied));
+        assert_eq!(
+            (failure.code, failure.effect),
+            (ErrorCode::Overloaded, WriteEffect::NotApplied)
+        );
         assert!(failure.retry_after_ms > 0);
     }
     let slowest = heavy.durations.into_iter().max().expect("some were served");

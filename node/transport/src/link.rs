@@ -20,6 +20,7 @@ use atoll_ring::{Address, ClusterId, Epoch, NodeId};
 use atoll_wire::{
     AccessControl, BucketId, Channel, Envelope, Hello, PROTOCOL, Reply, Request, Role,
     frame::{EncodedFrame, encode_request},
+    messages::Admission,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -384,7 +385,7 @@ impl Link {
     async fn send(&self, channel: Channel, envelope: &Envelope, request: &Request) -> CallResult {
         request.check_supported(self.peer_protocol)?;
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
-        let frame = if request.is_client_write() {
+        let frame = if let Admission::Client(_) = request.admission() {
             let sent_ms = crate::transit::sent_ms(self.established.elapsed());
             encode_request(id, &Envelope { sent_ms, ..envelope.clone() }, request)?
         } else {

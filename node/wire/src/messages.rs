@@ -567,12 +567,6 @@ impl Request {
             false => Ok(()),
         }
     }
-
-    /// Returns true if this is a client's request that may change data, or a forwarded one.
-    pub fn is_client_write(&self) -> bool {
-        let rules = self.kind().rules();
-        matches!(rules.admission, Admission::Client(_)) && rules.effect != Effect::Reads
-    }
 }
 
 impl MessageKind {

@@ -40,8 +40,8 @@ pub struct Envelope {
     /// The [version number](crate::bucket::PropertiesVersion::number) of the bucket's definition
     /// that the sender has used. `None` if the request does not depend on one.
     pub definition: Option<u64>,
-    /// The age of the connection when a client's write was sent, in milliseconds plus one, or 0 for
-    /// other requests. The transport sets it, and deducts any delay from `remaining_ms`.
+    /// The age of the connection when a client's request was sent, in milliseconds plus one, or 0
+    /// for other requests. The transport sets it, and deducts any delay from `remaining_ms`.
     pub sent_ms: u64,
     /// The API token on whose behalf a gateway sends the request. It is the request's
     /// [tenant](crate::Tenant), and gives no rights.

@@ -19,6 +19,7 @@ use atoll_transport::{
 };
 use tokio::time::Instant;
 
+use super::Work;
 use crate::request::cost::UNIT_BYTES;
 
 /// The interval at which the window is adjusted. It is a tenth of the usual timeout, so started
@@ -42,6 +43,9 @@ const CONTENDED_DISK_BYTES: u64 = 2 << 20;
 
 /// The smallest window. It covers a few dozen synchronous callers, and lets them share batches.
 pub const WINDOW_MIN: usize = 32;
+
+/// The share of a request's time in which an overloaded thread must be able to work off its queue.
+const QUEUED_SHARE: f64 = 0.1;
 
 /// The window while the process is close to its memory limit.
 const WINDOW_WITHOUT_MEMORY: usize = 4;
@@ -97,6 +101,14 @@ impl Window {
             true => WINDOW_WITHOUT_MEMORY,
             false => self.size.saturating_mul(weight).min(self.size_max),
         }
+    }
+
+    /// Returns true if a request may wait behind this many others. A thread that is never idle
+    /// refuses the excess at once, so that its clients slow down before their requests grow old.
+    pub(super) fn may_queue(&self, waiting: usize, work: Work) -> bool {
+        let samples = QUEUED_SHARE * work.time_left.div_duration_f64(SAMPLE_INTERVAL);
+        let cost_max = (samples * self.peak_throughput as f64) as usize;
+        self.keeps_up() || waiting < WINDOW_MIN.max(cost_max / work.cost)
     }
 
     /// Returns true if the thread was idle in the last sample.
