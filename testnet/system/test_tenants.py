@@ -12,7 +12,6 @@ import os
 import pathlib
 import resource
 import socket
-import subprocess
 import time
 from http.client import HTTPConnection
 from urllib.parse import urlsplit
@@ -53,9 +52,10 @@ class LightTenant:
         self.headers = {"Authorization": f"Bearer {atoll('serve token create light')}"}
         self.numbers = itertools.count()
         self.acknowledged = []
+        self.failures = []
 
-    def run(self):
-        """Returns the failures, and the 99th percentile of the latency in milliseconds."""
+    def run(self, neighbor):
+        """Records the failures beside a neighbor, and prints the latency."""
         failures, latencies = [], []
         deadline = time.monotonic() + SECONDS
         with contextlib.closing(HTTPConnection(self.address)) as connection:
@@ -73,7 +73,9 @@ class LightTenant:
                     elif method == "PUT":
                         self.acknowledged.append(key)
                 time.sleep(0.01)
-        return failures, round(1000 * sorted(latencies)[len(latencies) * 99 // 100], 1)
+        self.failures += [f"{neighbor}: {failure}" for failure in failures]
+        p50, p99 = (1000 * sorted(latencies)[len(latencies) * share // 100] for share in (50, 99))
+        print(f"{neighbor:20} p50 {p50:5.1f} ms, p99 {p99:5.1f} ms, {len(failures)} failures")
 
 
 def create_data():
@@ -94,7 +96,7 @@ def neighbors(http, redis, token):
     redis_benchmark = ["redis-benchmark", "-p", port, "-a", token, "-l", "-q", "-r", 10_000]
 
     def native(options):
-        return atoll.command(f"bench run --for 1h --no-probes --no-preload {options}")
+        return atoll.command(f"bench run --for 1h --no-probes {options}")
 
     return {
         "HTTP gets": wrk(f"{url}/docs/keys/k1", token, 1000),
@@ -107,8 +109,8 @@ def neighbors(http, redis, token):
         "HTTP watches": wrk(f"{url}/watched/watch/k", token, 2000),
         "Redis pipelines": [*redis_benchmark, "-c", 50, "-P", 1000, "-t", "set"],
         "Redis scripts": [*redis_benchmark, "-c", 200, "EVAL", SCRIPT, 1, "k__rand_int__"],
-        "native puts": native("-c 2000 --read-ratio 0"),
-        "native large values": native("-c 200 --value-bytes 500000 --keys 200"),
+        "native puts": native("-c 2000 --read-ratio 0 --no-preload"),
+        "native large values": native("-c 200 --value-bytes 500000 --keys 200 --no-preload"),
         "native transactions": native("-c 500 --workload transfers --keys 100"),
     }
 
@@ -128,29 +130,32 @@ def slow_readers(url, token):
         yield
 
 
+def count_down_messages():
+    logs = [atoll(f"testnet logs n{number}") for number in (1, 2, 3)]
+    assert all("peer is up" in log for log in logs)
+    return sum(log.count("peer is down") for log in logs)
+
+
 @pytest.mark.tools("wrk", "redis-cli")
 def test_light_tenant_is_served_beside_every_neighbor(start_cluster, start_gateway, spawn):
     cluster = start_cluster("--nodes 3")
     create_data()
     light = LightTenant(cluster.url)
     token = atoll("serve token create heavy")
-    results = {"none": light.run()}
+    down_at_start = count_down_messages()
+    light.run("no neighbor")
     for name, command in neighbors(cluster.url, start_gateway("redis"), token).items():
         neighbor = spawn(*command, log="neighbors.log")
         time.sleep(2)
-        results[name] = light.run()
+        light.run(name)
         assert neighbor.poll() is None, f"{name} has ended; see neighbors.log"
         neighbor.kill()
         time.sleep(2)
     with slow_readers(cluster.url, token):
-        results["HTTP slow readers"] = light.run()
+        light.run("HTTP slow readers")
 
-    for name, (failures, p99) in results.items():
-        print(f"{name:20} p99 {p99:6} ms, {len(failures)} failures")
-    assert {name: failures for name, (failures, _) in results.items() if failures} == {}
-    for log in cluster_directory().glob("n*/*.log"):
-        serving = log.read_text().partition("overloaded")[2]
-        assert "peer is down" not in serving, log
+    assert light.failures == []
+    assert count_down_messages() == down_at_start
     assert set(atoll("keys --all --prefix light").split()) >= set(light.acknowledged)
     tenants = {row["tenant"] for row in atoll.json("top")["tenants"]}
     assert {"token:light", "token:heavy"} <= tenants
@@ -179,9 +184,7 @@ def test_reads_of_mixed_sizes_stay_within_the_memory_limit(kind, start_cluster, 
     spawn(*wrk(f"{url}/changes", token, 16), log="wrk.log")
     lines = ["find v --eq x --all --keys-only", "find v --eq x --all", "mget " + 3 * keys]
     options = "--bucket files --via n1 --timeout 60s"
-    readers = [
-        spawn(*atoll.command(f"{line} {options}"), stdout=subprocess.DEVNULL) for line in 3 * lines
-    ]
+    readers = [spawn(*atoll.command(f"{line} {options}"), log=os.devnull) for line in 3 * lines]
     assert [reader.wait() for reader in readers] == [0] * len(readers)
 
     peaks = []
