@@ -104,6 +104,11 @@ impl InFlight {
         self.0.lock().overloaded.insert(node, Instant::now() + retry_after);
     }
 
+    /// Returns the number of requests in flight to a node.
+    pub(crate) fn requests(&self, node: NodeId) -> u32 {
+        self.0.lock().loads.get(&node).map_or(0, |load| load.requests)
+    }
+
     /// Returns true if a node has replied to any request within the last `period`, which must be
     /// less than the age of a request that is in flight to it.
     pub(crate) fn has_replied_within(&self, node: NodeId, period: Duration) -> bool {

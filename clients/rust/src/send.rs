@@ -3,8 +3,8 @@
 //! The client picks two near owners at random and sends the request to the less loaded one
 //! ([`crate::in_flight`]). If that node definitely did not receive the request, the next one is
 //! tried. A request that may have been received is retried only if that is safe (a read, or a write
-//! that was not applied) and within a budget ([`crate::retries`]). If the cluster rejects most
-//! requests, the client sends fewer ([`crate::throttle`]). A write to a register is also completed
+//! that was not applied) and within a budget ([`crate::retries`]). If a node rejects
+//! requests, the client sends it fewer ([`crate::throttle`]). A write to a register is also completed
 //! on another node if its coordinator fails ([`crate::resend`]).
 //!
 //! A node that is draining or starting refuses a request without doing any work, so the next
@@ -118,14 +118,6 @@ impl Client {
         request: &Request,
         options: &Options,
     ) -> Result<NodeResponse, RequestError> {
-        let (channel, _) = channel_and_retry_policy(request);
-        if channel == Channel::Request
-            && !options.bypass_throttle
-            && options.api_token.is_none()
-            && !self.throttle.may_send(&mut &self.random)
-        {
-            return Err(RequestError::Throttled);
-        }
         self.retries.deposit();
         let timeout_ms = options.timeout_ms(bucket.definition());
         let mut started_at = Instant::now();
@@ -277,6 +269,8 @@ impl Client {
                 request,
                 Request::Many(_) | Request::Get(GetRequest { newer_than: Some(_), .. })
             );
+        // The refusals of one token must not throttle the others of its gateway.
+        let is_throttled = channel == Channel::Request && options.api_token.is_none();
         let mut tried = Vec::new();
         let mut refused = None;
         let mut candidates =
@@ -284,6 +278,12 @@ impl Client {
         candidates.retain(|node| !contacts.tried.contains(node));
         candidates.sort_by_key(|node| contacts.isolated.contains(node));
         for (index, node) in candidates.iter().copied().enumerate() {
+            let in_flight = || self.in_flight.requests(node);
+            if is_throttled && !options.bypass_throttle && !self.throttle.may_send(node, in_flight)
+            {
+                refused.get_or_insert(RequestError::Throttled);
+                continue;
+            }
             let sent_at = Instant::now();
             let remaining = deadline.saturating_duration_since(sent_at);
             let is_last = index + 1 == candidates.len();
@@ -378,8 +378,10 @@ impl Client {
                         Box::pin(self.catch_up(&link, epoch)).await;
                     }
                     let accepted = !is_overloaded(&reply);
-                    if channel == Channel::Request && options.api_token.is_none() {
-                        self.throttle.record_reply(accepted);
+                    match (is_throttled, accepted) {
+                        (true, true) => self.throttle.record_acceptance(node),
+                        (true, false) => self.throttle.record_refusal(node, in_flight()),
+                        (false, _) => {}
                     }
                     let failure = match reply {
                         Reply::Failed(failure) => failure,

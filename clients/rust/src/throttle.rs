@@ -1,129 +1,84 @@
 //! Client-side load shedding.
 //!
-//! An overloaded node rejects requests immediately
-//! ([`ErrorCode::Overloaded`](atoll_wire::ErrorCode)). Rejecting is cheap but not free, and a node
-//! that receives ten times its capacity would spend its time on rejections. A client that receives
-//! mostly rejections therefore fails some requests locally, and sends about [`SENT_PER_ACCEPTED`]
-//! times as many as the nodes accept. The surplus detects when capacity returns. (See "adaptive
-//! throttling" in Google's SRE book, chapter 21.)
+//! An overloaded node refuses the excess ([`ErrorCode::Overloaded`](atoll_wire::ErrorCode)).
+//! Refusing is cheap but not free: a node that receives ten times its capacity would spend its time
+//! on refusals, while the other requests grow old in its socket. After a refusal, a client
+//! therefore limits its requests in flight to that node, and fails the others without sending them.
+//! Each refusal lowers the limit by one, and [`ACCEPTED_PER_REFUSED`] other replies raise it by
+//! one.
 //!
 //! Only replies are counted, never timeouts, so nodes that are merely slow are not throttled.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
+use atoll_ring::NodeId;
 use parking_lot::Mutex;
-use rand::RngExt;
 use tokio::time::Instant;
 
-/// The number of requests sent for each one that is accepted.
-const SENT_PER_ACCEPTED: f64 = 1.5;
+/// The ratio of accepted to refused requests at which a limit is stable.
+const ACCEPTED_PER_REFUSED: f64 = 16.0;
 
-/// The number of rejections that cause no throttling: about one burst from a few dozen concurrent
-/// callers.
-const TOLERATED_REJECTIONS: f64 = 64.0;
+/// The lowest limit.
+const REQUESTS_MIN: f64 = 8.0;
 
-/// The time after which a reply has half its weight.
-const DECAY_HALVING_TIME: Duration = Duration::from_millis(300);
+/// The time after the last refusal at which a limit ends.
+const LIMIT_TIME: Duration = Duration::from_secs(2);
 
-/// The interval at which the counts decay.
-const DECAY_INTERVAL: Duration = Duration::from_millis(50);
+/// The limits of the nodes that have refused requests.
+#[derive(Default)]
+pub(crate) struct Throttle(Mutex<BTreeMap<NodeId, Limit>>);
 
-/// An adaptive throttle based on the outcomes of a client's recent requests.
-pub(crate) struct Throttle(Mutex<ThrottleCounts>);
-
-struct ThrottleCounts {
-    accepted: f64,
-    /// Requests rejected by the nodes or by this throttle.
-    refused: f64,
-    decayed_at: Instant,
-}
-
-impl Default for Throttle {
-    fn default() -> Self {
-        Throttle(Mutex::new(ThrottleCounts {
-            accepted: 0.0,
-            refused: 0.0,
-            decayed_at: Instant::now(),
-        }))
-    }
+struct Limit {
+    requests: f64,
+    until: Instant,
 }
 
 impl Throttle {
-    /// Returns true if a request may be sent. A throttled request counts as rejected.
-    pub(crate) fn may_send(&self, rng: &mut impl RngExt) -> bool {
-        let mut counts = self.0.lock();
-        counts.decay();
-        let total = counts.accepted + counts.refused;
-        let surplus = total - SENT_PER_ACCEPTED * counts.accepted - TOLERATED_REJECTIONS;
-        let is_allowed = surplus <= 0.0 || rng.random::<f64>() * total >= surplus;
-        if !is_allowed {
-            counts.refused += 1.0;
-        }
-        is_allowed
+    /// Returns true if a request may be sent to a node, given the number in flight to it.
+    pub(crate) fn may_send(&self, node: NodeId, in_flight: impl FnOnce() -> u32) -> bool {
+        let mut limits = self.0.lock();
+        limits.retain(|_, limit| Instant::now() < limit.until);
+        limits.get(&node).is_none_or(|limit| f64::from(in_flight()) < limit.requests)
     }
 
-    /// Records a reply. `accepted` is false only if the node rejected the request as overloaded.
-    pub(crate) fn record_reply(&self, accepted: bool) {
-        let mut counts = self.0.lock();
-        let count = if accepted { &mut counts.accepted } else { &mut counts.refused };
-        *count += 1.0;
+    /// Records that a node has refused a request as overloaded while `in_flight` remain.
+    pub(crate) fn record_refusal(&self, node: NodeId, in_flight: u32) {
+        let mut limits = self.0.lock();
+        let lowered = limits.get(&node).map_or(f64::MAX, |limit| limit.requests - 1.0);
+        let requests = lowered.min(in_flight.into()).max(REQUESTS_MIN);
+        limits.insert(node, Limit { requests, until: Instant::now() + LIMIT_TIME });
     }
-}
 
-impl ThrottleCounts {
-    fn decay(&mut self) {
-        let elapsed = self.decayed_at.elapsed();
-        if elapsed >= DECAY_INTERVAL {
-            let factor = (-elapsed.as_secs_f64() / DECAY_HALVING_TIME.as_secs_f64()).exp2();
-            self.accepted *= factor;
-            self.refused *= factor;
-            self.decayed_at += elapsed;
+    /// Records any other reply.
+    pub(crate) fn record_acceptance(&self, node: NodeId) {
+        if let Some(limit) = self.0.lock().get_mut(&node) {
+            limit.requests += 1.0 / ACCEPTED_PER_REFUSED;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use rand::{SeedableRng as _, rngs::SmallRng};
-
     use super::*;
 
-    /// Offers `per_ms` requests per millisecond for `ms` milliseconds to nodes that accept
-    /// `capacity` per millisecond. Returns the number sent.
-    async fn offer_load(throttle: &Throttle, ms: u32, per_ms: u32, capacity: u32) -> u32 {
-        let mut rng = SmallRng::seed_from_u64(1);
-        let mut total_sent = 0;
-        for _ in 0..ms {
-            let sent = (0..per_ms).filter(|_| throttle.may_send(&mut rng)).count() as u32;
-            (0..sent).for_each(|index| throttle.record_reply(index < capacity));
-            total_sent += sent;
-            tokio::time::advance(Duration::from_millis(1)).await;
-        }
-        total_sent
+    const NODE: NodeId = NodeId(1);
+
+    fn limit(throttle: &Throttle, node: NodeId) -> Option<u32> {
+        (0..10_000).find(|in_flight| !throttle.may_send(node, || *in_flight))
     }
 
-    /// Nodes with a capacity of 10 requests per millisecond receive 15 of 100 offered, and all
-    /// of 14. When their capacity rises to 100, they soon receive the full load.
     #[tokio::test(start_paused = true)]
-    async fn client_sends_one_and_a_half_times_the_accepted_rate() {
+    async fn refusals_limit_one_node_until_they_have_ceased() {
         let throttle = Throttle::default();
-        offer_load(&throttle, 3000, 100, 10).await;
-        let sent = offer_load(&throttle, 1000, 100, 10).await;
-        assert!((14_500..=16_500).contains(&sent), "{sent}");
-        offer_load(&throttle, 3000, 14, 10).await;
-        assert_eq!(offer_load(&throttle, 1000, 14, 10).await, 14_000);
-        offer_load(&throttle, 3000, 100, 10).await;
-        offer_load(&throttle, 3000, 100, 100).await;
-        assert_eq!(offer_load(&throttle, 1000, 100, 100).await, 100_000);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn few_rejections_or_missing_replies_do_not_throttle() {
-        let (throttle, mut rng) = (Throttle::default(), SmallRng::seed_from_u64(1));
-        assert!((0..10_000).all(|_| throttle.may_send(&mut rng)), "no replies yet");
-        (0..64).for_each(|_| throttle.record_reply(false));
-        assert!((0..10_000).all(|_| throttle.may_send(&mut rng)));
-        (0..1000).for_each(|_| throttle.record_reply(false));
-        assert!(!(0..100).all(|_| throttle.may_send(&mut rng)));
+        assert_eq!(limit(&throttle, NODE), None);
+        throttle.record_refusal(NODE, 100);
+        throttle.record_refusal(NODE, 100);
+        assert_eq!((limit(&throttle, NODE), limit(&throttle, NodeId(2))), (Some(99), None));
+        (0..160).for_each(|_| throttle.record_acceptance(NODE));
+        assert_eq!(limit(&throttle, NODE), Some(109));
+        throttle.record_refusal(NODE, 0);
+        assert_eq!(limit(&throttle, NODE), Some(8));
+        tokio::time::advance(LIMIT_TIME).await;
+        assert_eq!(limit(&throttle, NODE), None);
     }
 }

@@ -185,10 +185,12 @@ impl AdmissionControl {
         if let Some(limit) = &queue.rate_limit {
             limit.admit(work.cost, now).inspect_err(|_| queue.usage.refused += 1)?;
         }
-        if queue.waiting.is_empty() && queue.has_room(window) {
+        // The client must learn that its request has expired in transit because of an overload.
+        let is_late = work.time_left.is_zero() && !window.keeps_up();
+        if !is_late && queue.waiting.is_empty() && queue.has_room(window) {
             return Ok(Admitted::Now(queue.start(work, thread)));
         }
-        if !window.may_queue(queue.waiting.len(), work) {
+        if is_late || !window.may_queue(queue.waiting.len(), work) {
             queue.usage.refused += 1;
             return Err(overloaded());
         }
