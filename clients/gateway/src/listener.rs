@@ -31,6 +31,7 @@ use tokio::{
 use crate::quota::{
     Quotas,
     connections::{ConnectionHandle, ConnectionSlot},
+    window::adjust_window,
 };
 
 /// The length of the kernel's queue of connections that have not been accepted yet.
@@ -73,9 +74,10 @@ pub(crate) async fn accept<Served: Future<Output = ()> + Send + 'static>(
     serve: impl FnOnce(Box<dyn Socket>, ConnectionHandle) -> Served + Clone + Send + Sync + 'static,
 ) {
     let mut connections = JoinSet::new();
-    let mut renewal = JoinSet::new(); // aborted when this function returns
+    let mut background = JoinSet::new(); // aborted when this function returns
+    background.spawn(adjust_window(Quotas::of_process().clone()));
     if let Some(tls) = &tls {
-        renewal.spawn(tls.clone().watch_files());
+        background.spawn(tls.clone().watch_files());
     }
     #[expect(clippy::async_yields_async, reason = "the caller spawns the admitted connection")]
     let start = |socket: TcpStream, peer: SocketAddr| {

@@ -9,6 +9,7 @@
 //! Connections are not refused but evicted; see [`connections`].
 
 pub(crate) mod connections;
+pub(crate) mod window;
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -32,9 +33,9 @@ const SHARE_FACTOR: usize = 4;
 /// when large ones have exhausted the client's share. The connection limit bounds the sum.
 pub(crate) const FREE_BYTES: usize = 32 << 10;
 
-/// The size of a response that counts as one more request, and the greatest weight of a request.
-/// A client that reads large values would otherwise overload the nodes within its share.
-const BYTES_PER_REQUEST: usize = 32 << 10;
+/// The size of a body that counts as one more request, and the greatest weight of a request.
+/// A client with large values would otherwise overload the nodes within its share.
+pub(crate) const BYTES_PER_REQUEST: usize = 32 << 10;
 const REQUEST_WEIGHT_MAX: usize = 32;
 
 /// The response size assumed for a new client, which therefore starts with about 25 requests.
@@ -54,7 +55,7 @@ pub(crate) enum Pool {
     /// concurrent requests per connection.
     Streams,
     /// HTTP requests and Redis commands that are being executed by the cluster, weighted by the
-    /// number of their keys or the size of their client's recent responses.
+    /// number of their keys, their size, or the size of their client's recent responses.
     Requests,
 }
 
@@ -118,6 +119,10 @@ struct PoolUsage {
     /// The clients that are waiting, each with its requests in order of arrival.
     waiting: BTreeMap<ClientId, VecDeque<QuotaWaiter>>,
     refusals: u64,
+    /// The most that one client may hold, if the [`window`] limits that.
+    window: Option<usize>,
+    /// True if several clients have held parts at once since the window was last adjusted.
+    was_shared: bool,
     /// The moving average of each token's response sizes. Only [`Pool::Requests`] uses it.
     response_bytes: BTreeMap<ClientId, usize>,
 }
@@ -198,7 +203,7 @@ impl PoolUsage {
 
     fn has_room(&self, pool: Pool, client: &ClientId, more: usize) -> bool {
         let Some(free) = pool.capacity().checked_sub(self.used + more) else { return false };
-        self.held_by(client) + more <= SHARE_FACTOR * free
+        self.held_by(client) + more <= self.window.unwrap_or(usize::MAX).min(SHARE_FACTOR * free)
     }
 
     /// Replaces a charge of `old` with one of `new`.
@@ -208,6 +213,7 @@ impl PoolUsage {
             0 => self.held.remove(client),
             held => self.held.insert(client.clone(), held),
         };
+        self.was_shared |= self.held.len() > 1;
     }
 
     /// Charges and returns the first waiter of the lightest client that has room for it.

@@ -79,12 +79,12 @@ pub enum RequestError {
         /// The members of the cluster.
         members: String,
     },
-    /// The client throttled the request because the nodes are rejecting most requests as
+    /// The client throttled the request because the nodes are rejecting requests as
     /// overloaded. Nothing was sent. See
     /// [`Options::bypass_throttle`](crate::Options::bypass_throttle).
     #[error(
         "request not sent: the client is throttling because the nodes are overloaded and reject \
-         most of its requests"
+         its requests"
     )]
     Throttled,
     /// No possible coordinator is reachable. Nothing was sent.

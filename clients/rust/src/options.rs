@@ -84,7 +84,7 @@ pub struct Options {
     /// toward that token's share and rate limit, and the client does not throttle it. Default: the
     /// request counts toward the user.
     pub api_token: Option<atoll_wire::TokenHash>,
-    /// If true, the request is sent even while the nodes reject most of this client's requests as
+    /// If true, the request is sent even while the nodes reject this client's requests as
     /// overloaded. Default: false, so it may fail with
     /// [`RequestError::Throttled`](RequestError::Throttled).
     pub bypass_throttle: bool,

@@ -365,6 +365,7 @@ impl Client {
                 Ok(CallOutcome::Direct(answer)) => answer,
                 Err(_) => {
                     self.routes.suspect(&link);
+                    self.throttle.record_timeout(node, in_flight());
                     return Err(RequestError::TimedOut { node: node.to_string(), ms: timeout_ms });
                 }
             };

@@ -6,8 +6,6 @@
 //! therefore limits its requests in flight to that node, and fails the others without sending them.
 //! Each refusal lowers the limit by one, and [`ACCEPTED_PER_REFUSED`] other replies raise it by
 //! one.
-//!
-//! Only replies are counted, never timeouts, so nodes that are merely slow are not throttled.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -20,6 +18,10 @@ const ACCEPTED_PER_REFUSED: f64 = 16.0;
 
 /// The lowest limit.
 const REQUESTS_MIN: f64 = 8.0;
+
+/// The number of requests in flight from which a timeout counts as a refusal. The refusals of such
+/// a backlog arrive too late to be seen.
+const BACKLOG_MIN: u32 = 512;
 
 /// The time after the last refusal at which a limit ends.
 const LIMIT_TIME: Duration = Duration::from_secs(2);
@@ -47,6 +49,13 @@ impl Throttle {
         let lowered = limits.get(&node).map_or(f64::MAX, |limit| limit.requests - 1.0);
         let requests = lowered.min(in_flight.into()).max(REQUESTS_MIN);
         limits.insert(node, Limit { requests, until: Instant::now() + LIMIT_TIME });
+    }
+
+    /// Records that a request has had no reply. A node that is merely slow is not throttled.
+    pub(crate) fn record_timeout(&self, node: NodeId, in_flight: u32) {
+        if in_flight >= BACKLOG_MIN {
+            self.record_refusal(node, in_flight);
+        }
     }
 
     /// Records any other reply.
@@ -79,6 +88,9 @@ mod tests {
         throttle.record_refusal(NODE, 0);
         assert_eq!(limit(&throttle, NODE), Some(8));
         tokio::time::advance(LIMIT_TIME).await;
+        throttle.record_timeout(NODE, 100);
         assert_eq!(limit(&throttle, NODE), None);
+        throttle.record_timeout(NODE, 2000);
+        assert_eq!(limit(&throttle, NODE), Some(2000));
     }
 }

@@ -116,6 +116,10 @@ impl Handler for Node {
         }
     }
 
+    fn is_overloaded(&self) -> bool {
+        !self.admission.keeps_up()
+    }
+
     fn accepts_direct_read(&self, envelope: &Envelope, get: &GetRequest) -> bool {
         let buckets = &self.replica.buckets;
         let properties = || Some(buckets.entry(envelope.bucket)?.definition.properties);

@@ -174,6 +174,10 @@ pub trait Handler: Send + Sync {
     /// Reports a connection or request that the transport rejected, with the certificate, address
     /// and reason.
     fn on_rejected(&self, _holder: &CertificateHolder, _from: SocketAddr, _reason: &str) {}
+    /// Returns true if the calling thread has more work than it can do.
+    fn is_overloaded(&self) -> bool {
+        false
+    }
     /// Returns true if an embedded gateway should pass this read to [`Handler::handle`] on its own
     /// thread, because the reply is likely to be ready at once.
     fn accepts_direct_read(&self, _envelope: &Envelope, _get: &atoll_wire::GetRequest) -> bool {

@@ -496,9 +496,13 @@ impl InboundConnection {
             );
         }
         if envelope.sent_ms != 0 {
-            let mut transit = self.transit.lock();
-            envelope.remaining_ms =
-                transit.remaining_ms(envelope.sent_ms, envelope.remaining_ms, Instant::now());
+            let timeout_ms = envelope.remaining_ms;
+            let remaining_ms =
+                self.transit.lock().remaining_ms(envelope.sent_ms, timeout_ms, Instant::now());
+            // An overloaded thread lets a backlog expire at once. If it served the oldest requests
+            // first, the others would grow as old, and all would finish too late.
+            let is_backlog = remaining_ms < timeout_ms / 4 * 3 && self.handler.is_overloaded();
+            envelope.remaining_ms = if is_backlog { 0 } else { remaining_ms };
         }
         let address = Some(self.connection.remote_address());
         let (holder, node) = (self.holder.clone(), self.node.get().copied());

@@ -167,7 +167,7 @@ impl Call {
         {
             return Err(invalid("an attempt needs an Idempotency-Key"));
         }
-        request.usage.take_slot().await;
+        request.usage.take_slot(self.body.len()).await;
         run(resource, &mut request).await
     }
 }

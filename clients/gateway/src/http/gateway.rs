@@ -183,7 +183,7 @@ impl HttpGateway {
         connection.identify(grant.as_ref().map(|grant| grant.name.as_str()));
         let usage = RequestUsage::new(connection.account());
         if grant.is_some() {
-            usage.take_slot().await; // health checks must not wait; they use the cached status
+            usage.take_slot(0).await; // health checks must not wait; they use the cached status
         }
         let is_read = resource.method == Method::Get;
         let bucket = match target.bucket.as_str() {
@@ -237,7 +237,7 @@ impl HttpGateway {
                     // the response may quote the document, and cannot be refused afterwards
                     usage.reserve_response(body.bytes.len())?;
                 }
-                usage.take_slot().await;
+                usage.take_slot(body.bytes.len()).await;
                 body
             }
             None => RequestBody::default(),

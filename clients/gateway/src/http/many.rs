@@ -176,7 +176,7 @@ async fn read_when_room(request: &GatewayRequest, key: &RowName, bytes: usize) -
 
 async fn read(request: &GatewayRequest, key: &RowName) -> Bytes {
     let mut key_request = single_key_request(request, key.clone());
-    key_request.usage.take_slot().await;
+    key_request.usage.take_slot(0).await;
     let found = run(Endpoint::Read.resource(), &mut key_request).await;
     let is_found = found.is_ok();
     let outcome = body_of(found.into_response()).await;

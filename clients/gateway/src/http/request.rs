@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use crate::{
-    quota::{ClientAccount, Pool, Reservation},
+    quota::{BYTES_PER_REQUEST, ClientAccount, Pool, Reservation},
     tokens::TokenGrant,
 };
 use atoll_client::{
@@ -86,8 +86,8 @@ impl RequestUsage {
     }
 
     /// Waits until the client may send another request to the cluster, and holds that slot.
-    pub(crate) async fn take_slot(&self) {
-        let slot = self.account.acquire_request().await;
+    pub(crate) async fn take_slot(&self, body_bytes: usize) {
+        let slot = self.account.acquire(Pool::Requests, 1 + body_bytes / BYTES_PER_REQUEST).await;
         *self.slot.lock() = Some(slot);
     }
 
