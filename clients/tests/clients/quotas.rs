@@ -130,3 +130,20 @@ fn redis_reports_both_quotas() {
         |reply: &String| reply.starts_with("-TRYAGAIN") && reply.contains("rate limit");
     assert!(replies.iter().any(is_refusal), "{replies:?}");
 }
+
+#[test]
+fn held_lock_is_renewed_above_the_quota() {
+    let cluster = VirtualCluster::start(3);
+    cluster.create_bucket("locks", "strong");
+    let (options, ttl) = (Options::in_bucket("locks"), Duration::from_secs(60));
+    cluster.with_client(async |client| {
+        let deadline = tokio::time::Instant::now() + ttl;
+        let mut lock =
+            client.lock(b"job", "me", ttl, deadline, &options).await.expect("it is free");
+        let change = AccessChange::Quota(Quota::Bytes("locks".into()), NonZeroU64::new(1));
+        client.change_access(change, &Options::default()).await.expect("an operator may");
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        assert!(client.lock(b"other", "me", ttl, deadline, &options).await.is_err());
+        assert!(lock.renew().await.expect("it needs no space"));
+    });
+}

@@ -177,8 +177,8 @@ impl DiskSpace {
         match self.usage.read().exceeded_quotas.get(&bucket) {
             Some(bytes) if !only_removes => {
                 let detail = format!(
-                    "the bucket is above its quota of {}; delete keys, or ask an operator to raise \
-                     the quota",
+                    "the bucket is above its quota of {}, including tombstones that are not \
+                     collected yet; delete keys, or ask an operator to raise the quota",
                     format_size(*bytes)
                 );
                 Err(Failure::refused(ErrorCode::QuotaExceeded, detail))

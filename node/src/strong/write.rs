@@ -312,7 +312,12 @@ pub(super) async fn check_space(
             old = old.with_intent_applied();
         }
         // With an outdated revision, the request only learns that it has failed or was applied.
-        if expected < old.revision || old.value.is_some_and(|old| new.len() < old.len()) {
+        let fits = |old: Bytes| match refusal.code {
+            // The renewal of a lock rewrites its value, whose length varies slightly.
+            ErrorCode::QuotaExceeded => new.len() <= old.len().next_multiple_of(256),
+            _ => new.len() < old.len(),
+        };
+        if expected < old.revision || old.value.is_some_and(fits) {
             return Ok(());
         }
     }

@@ -8,7 +8,7 @@ use clap::{ArgGroup, Args};
 use itertools::Itertools;
 
 use super::access::{REQUEST_TIMEOUT, apply_changes, check_complete};
-use crate::{CliError, CliResult, Context, Report, cells, object};
+use crate::{CliError, CliResult, Context, Report, cells, object, terminal::output};
 
 /// The arguments of `atoll cluster quota`.
 #[derive(Args)]
@@ -57,20 +57,24 @@ pub async fn run(args: QuotaArgs, cx: &Context) -> CliResult<Report> {
     let (profile, client) = cx.connect_with_profile().await?;
     let registry = client.buckets(None, REQUEST_TIMEOUT).await?;
     let Some(subject) = &args.subject else { return Ok(list(&registry)) };
+    let is_token = |name: &str| {
+        registry.access().tokens().values().any(|it| it.spec.name == name && !it.is_revoked)
+    };
+    if is_token(subject) {
+        output::warn(format!("`{subject}` names a user; for the token, write token:{subject}"));
+    }
     let (values, exists) = match (subject.split_once(':'), args.weight.or(args.rate), args.bytes) {
         (Some(("bucket", name)), None, bytes) => {
             (vec![(Quota::Bytes(name.into()), bytes)], registry.resolve(name).is_ok())
         }
         (Some(("token", name)), _, None) => {
-            let mut tokens = registry.access().tokens().values();
-            let exists = tokens.any(|token| token.spec.name == name && !token.is_revoked);
-            (of_tenant(Tenant::Token(name.into()), &args), exists)
+            (of_tenant(Tenant::Token(name.into()), &args), is_token(name))
         }
         (None, _, None) if subject.parse().is_ok_and(|it: Principal| !it.is_role()) => {
             (of_tenant(Tenant::User(subject.clone()), &args), true)
         }
         _ => {
-            return Err(CliError::refused(format!("cannot set this quota for `{subject}`"))
+            return Err(CliError::refused(format!("invalid subject `{subject}` for this quota"))
                 .hint("--weight and --rate apply to USER and token:NAME, --bytes to bucket:NAME"));
         }
     };

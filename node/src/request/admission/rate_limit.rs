@@ -34,8 +34,9 @@ impl RateLimit {
     pub(super) fn admit(&self, cost: usize, now: Instant) -> Result<(), Failure> {
         let mut covered_at = self.covered_at.lock();
         if let Some(wait) = covered_at.checked_duration_since(now + BURST) {
-            let detail = format!("{} has used up its rate limit", self.rate.tenant);
             let retry_after_ms = millis_u32(wait).saturating_add(1);
+            let tenant = &self.rate.tenant;
+            let detail = format!("{tenant} has used up its rate limit for {retry_after_ms} ms");
             let failure = Failure::refused(ErrorCode::RateLimited, detail);
             return Err(Failure { retry_after_ms, ..failure });
         }

@@ -67,6 +67,7 @@ pub(super) fn envelope() -> impl Strategy<Value = Envelope> {
             traceparent: None,
             definition: epoch.checked_mul(2),
             sent_ms: epoch / 3,
+            api_token: None,
         },
     )
 }
