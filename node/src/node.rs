@@ -289,6 +289,7 @@ impl Node {
         node.tasks.spawn_in(Scope::Shared, async move { replica.trees.maintain().await });
         node.tasks.spawn_in(Scope::Shared, node.cluster.clone().monitor_isolation());
         node.tasks.spawn(disk_space::monitor(node.replica.disk_space.clone()));
+        node.tasks.spawn_in(Scope::Shared, node.clone().watch_bucket_sizes());
         node.tasks.spawn(scrub::scrub_loop(node.repair.clone(), parts.scrub_period));
         let mut others = node.cluster.others();
         if node.cluster.is_large() {

@@ -101,7 +101,7 @@ pub enum ClusterSubcommand {
     Renew(renew::RenewArgs),
     /// List issued certificates and their expiry dates
     Users(access::UsersArgs),
-    /// Grant bucket permissions or roles to a user or role
+    /// Grant bucket permissions or roles to a user or role, or set quotas
     #[command(after_help = "\
 Examples:
   atoll cluster grant ann write carts orders
@@ -109,10 +109,12 @@ Examples:
   atoll cluster grant @shop manage 'shop-*'       let the role create, alter and drop these buckets
   atoll cluster grant ann @shop                   add ann to the role
   atoll cluster grant @everybody read menu        every user has the role @everybody
+  atoll cluster grant token:shop --rate 5000      see docs/operate/tenants.md
+  atoll cluster grant bucket:carts --bytes 10GiB
 
 write includes read, and manage includes both. A user without a grant has no rights. Operators have
 all permissions. A grant takes effect immediately on all reachable nodes.")]
-    Grant(access::GrantArgs),
+    Grant(access::GrantOrQuotaArgs),
     /// Remove bucket permissions or roles from a user or role
     #[command(after_help = "\
 Examples:
@@ -132,9 +134,10 @@ Users who are not operators see only their own grants.")]
         /// Accept the grants and revocations after a restore, and resume serving users
         #[arg(long, conflicts_with = "principal")]
         confirm: bool,
+        /// List the quotas instead
+        #[arg(long, conflicts_with_all = ["principal", "confirm"])]
+        quotas: bool,
     },
-    /// Set or list the weights and rate limits of users and tokens, and the size limits of buckets
-    Quota(quota::QuotaArgs),
     /// Revoke certificates and close their connections
     Revoke(access::RevokeArgs),
     /// Move a share of the data to a registered node
@@ -395,8 +398,8 @@ pub async fn run(command: ClusterSubcommand, cx: &Context) -> CliResult<Report> 
         C::Grant(args) => access::grant(args, cx).boxed_local(),
         C::Ungrant(args) => access::ungrant(args, cx).boxed_local(),
         C::Grants { confirm: true, .. } => access::confirm(cx).boxed_local(),
+        C::Grants { quotas: true, .. } => quota::list(cx).boxed_local(),
         C::Grants { principal, .. } => access::show(principal, cx).boxed_local(),
-        C::Quota(args) => quota::run(args, cx).boxed_local(),
         C::Revoke(args) => access::revoke(args, cx).boxed_local(),
         C::Join { node, options } => options
             .apply(TopologyChange::Join { node }, cx)

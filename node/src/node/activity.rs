@@ -98,7 +98,7 @@ impl Node {
         }
     }
 
-    /// Reads the counters once per window, checks the quotas of buckets, and logs what the node is waiting for.
+    /// Reads the counters once per window, and logs what the node is waiting for.
     pub(super) async fn observe(self: Arc<Self>) {
         let mut logged = String::new();
         let mut logged_at = self.clock.now();
@@ -111,7 +111,6 @@ impl Node {
                 let mut readings = self.resource_readings.lock();
                 readings[0] = std::mem::replace(&mut readings[1], (now, counts));
             }
-            self.check_bucket_sizes();
             let reasons = self.waiting_reasons().join("; ");
             if reasons.is_empty() && !logged.is_empty() {
                 tracing::info!("no longer waiting: this node counts toward all quorums");

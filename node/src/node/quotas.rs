@@ -1,7 +1,7 @@
 //! Applies the quotas that operators have set: finds the tenant of each request and its terms, and
 //! compares the size of each bucket with its limit.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use atoll_transport::Caller;
 use atoll_wire::{
@@ -14,6 +14,8 @@ use crate::request::{
     admission::{Admitted, Rate, TenantTerms, Work},
     cost, time_left,
 };
+
+const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Node {
     /// Starts or queues a client's request. A token that this node does not know is ignored, so a
@@ -67,9 +69,17 @@ impl Node {
         TenantTerms { name, weight, rate }
     }
 
+    /// Applies the size limits of buckets. Never returns.
+    pub(super) async fn watch_bucket_sizes(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(SIZE_CHECK_INTERVAL).await;
+            self.check_bucket_sizes();
+        }
+    }
+
     /// Finds the buckets of which this node stores more than its part of their limit, which is
     /// proportional to its partitions. Starts a survey if the last one may be wrong about that.
-    pub(super) fn check_bucket_sizes(&self) {
+    fn check_bucket_sizes(&self) {
         let buckets = &self.replica.buckets;
         let access = buckets.access().borrow().clone();
         let mut exceeded = BTreeMap::new();

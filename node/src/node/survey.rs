@@ -103,7 +103,8 @@ impl Surveys {
     }
 
     /// Returns true if the last complete survey has found more than `limit` bytes in a bucket.
-    /// Starts another if the node has since written enough to change the answer.
+    /// Starts another if the node has since written anything, and sooner if that is enough to
+    /// change the answer.
     pub(super) fn exceeds(
         self: &Arc<Self>,
         replica: &Arc<LocalReplica>,
@@ -117,6 +118,9 @@ impl Surveys {
         });
         if written > limit.saturating_sub(stored) {
             self.start_if_due(&mut state, replica, QUOTA_PAUSE_PER_WORK);
+        } else if written > 0 {
+            // Records are written compressed, so they may have added much more.
+            self.start_if_due(&mut state, replica, PAUSE_PER_WORK);
         }
         stored > limit
     }

@@ -46,7 +46,7 @@ const ACTIVE_TIME: Duration = Duration::from_secs(10);
 /// The time after its last request at which a tenant and its statistics are forgotten.
 const RETENTION: Duration = Duration::from_secs(600);
 
-/// The cost that is assumed for a reply until the tenant has received some.
+/// The cost that is assumed for a reply until the tenant has received one.
 const FIRST_REPLY_COST: usize = VALUE_BYTES_MAX / UNIT_BYTES;
 
 /// The admission of a node's client requests.
@@ -227,14 +227,13 @@ impl TenantQueue {
         self.reserved < window.size(self.terms.as_ref().map_or(1, |terms| terms.weight))
     }
 
-    fn reply_cost(&mut self, operation: ClientOperation) -> &mut usize {
-        let is_write = matches!(operation, ClientOperation::Write | ClientOperation::StrongWrite);
-        let first = if is_write { 0 } else { FIRST_REPLY_COST };
-        self.reply_costs[operation as usize].get_or_insert(first)
-    }
-
     fn start(&mut self, work: Work, thread: &Arc<Mutex<ThreadAdmission>>) -> AdmissionPermit {
-        let reserved = work.cost + *self.reply_cost(work.operation);
+        let reply_cost = match (self.reply_costs[work.operation as usize], work.operation) {
+            (Some(estimate), _) => estimate,
+            (None, ClientOperation::Write | ClientOperation::StrongWrite) => 0,
+            (None, _) => FIRST_REPLY_COST,
+        };
+        let reserved = work.cost + reply_cost;
         self.reserved += reserved;
         AdmissionPermit { thread: thread.clone(), work, reserved, reply_cost: 0 }
     }
@@ -276,7 +275,7 @@ impl Drop for AdmissionPermit {
         window.completed += cost;
         queue.usage.cost += cost as u64;
         queue.reserved -= self.reserved;
-        let estimate = queue.reply_cost(self.work.operation);
+        let estimate = queue.reply_costs[self.work.operation as usize].get_or_insert(0);
         *estimate = self.reply_cost.max(*estimate * 3 / 4);
         if let Some(limit) = &queue.rate_limit {
             limit.charge(self.reply_cost);

@@ -1,6 +1,6 @@
 //! Admission control on a node whose thread is never idle, and the rate limits of users.
 
-use std::{num::NonZeroU64, sync::Arc, time::Duration};
+use std::{cell::Cell, num::NonZeroU64, sync::Arc, time::Duration};
 
 use atoll_node::WINDOW_MIN;
 use atoll_ring::{NodeId, QuorumRequest};
@@ -20,8 +20,7 @@ use crate::{
 
 const NODE: NodeId = NodeId(1);
 
-/// The duration of a put, apart from its wait. A window is therefore completed about 25 times
-/// before a request has waited for a quarter of its second.
+/// The duration of a put, apart from its wait.
 const SYNC: Duration = Duration::from_millis(10);
 
 fn eve() -> Arc<CertificateHolder> {
@@ -41,9 +40,10 @@ async fn start() -> TestCluster {
 async fn timed_put(
     cluster: &TestCluster,
     user: &Arc<CertificateHolder>,
-    key: String,
     value: &str,
 ) -> Result<Duration, Failure> {
+    thread_local!(static PUTS: Cell<u32> = const { Cell::new(0) });
+    let key = format!("k{}", PUTS.replace(PUTS.get() + 1));
     let write = WriteRequest::new(key.into(), QuorumRequest::default(), &put(value));
     let started = Instant::now();
     send_as(cluster, NODE, user, Request::Write(write)).await.map(|_| started.elapsed())
@@ -65,13 +65,16 @@ async fn load(
     time: Duration,
 ) -> Outcomes {
     let end = Instant::now() + time;
-    let caller = async |number| {
+    let caller = async |_| {
         let mut results = Vec::new();
         while Instant::now() < end {
-            let key = format!("{}-{number}-{:?}", user.name, end - Instant::now());
-            let result = timed_put(cluster, user, key, value).await;
-            if let Err(failure) = &result {
-                sleep(Duration::from_millis(failure.retry_after_ms.into())).await;
+            let result = timed_put(cluster, user, value).await;
+            match &result {
+                Ok(duration) => assert!(!duration.is_zero(), "a put waits for the disk"),
+                Err(failure) => {
+                    assert!(failure.retry_after_ms > 0, "{failure:?}");
+                    sleep(Duration::from_millis(failure.retry_after_ms.into())).await;
+                }
             }
             results.push(result);
         }
@@ -127,7 +130,6 @@ async fn excess_is_refused_as_not_applied_and_another_user_is_unaffected() {
             (failure.code, failure.effect),
             (ErrorCode::Overloaded, WriteEffect::NotApplied)
         );
-        assert!(failure.retry_after_ms > 0);
     }
     let slowest = heavy.durations.into_iter().max().expect("some were served");
     assert!(slowest < Duration::from_millis(300), "no request starts late: {slowest:?}");
@@ -157,15 +159,15 @@ async fn busy_node_is_shared_by_weight_and_by_cost() {
 #[tokio::test(start_paused = true)]
 async fn window_opens_again_after_an_overload() {
     let cluster = start().await;
-    let slowest_of_burst = async || {
-        let burst = load(&cluster, &eve(), 8 * WINDOW_MIN, "v", Duration::from_millis(1)).await;
-        burst.durations.into_iter().max().expect("some were served")
-    };
+    let burst =
+        async || load(&cluster, &eve(), 8 * WINDOW_MIN, "v", Duration::from_millis(1)).await;
     overload(&cluster).await;
-    assert!(slowest_of_burst().await >= 8 * SYNC);
+    assert_eq!(burst().await.durations.len(), 2 * WINDOW_MIN, "one window starts, and one waits");
     cluster.clock(NODE).set_always_busy(false);
     sleep(Duration::from_secs(3)).await;
-    assert!(slowest_of_burst().await <= 4 * SYNC);
+    let durations = burst().await.durations;
+    assert_eq!(durations.len(), 8 * WINDOW_MIN);
+    assert!(durations.iter().all(|duration| *duration <= 4 * SYNC), "{durations:?}");
 }
 
 #[tokio::test(start_paused = true)]

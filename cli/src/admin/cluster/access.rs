@@ -24,7 +24,10 @@ use clap::{Args, ValueHint};
 use futures_util::future::join_all;
 use itertools::Itertools;
 
-use super::removals;
+use super::{
+    quota::{self, QuotaArgs},
+    removals,
+};
 use crate::{
     CliError, CliResult, Context, Exit, Report,
     admin::{
@@ -47,7 +50,23 @@ pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of names listed in an error.
 const SUGGESTIONS_MAX: usize = 20;
 
-/// The arguments of `atoll cluster grant` and `ungrant`.
+/// The arguments of `atoll cluster grant`.
+#[derive(Args)]
+pub struct GrantOrQuotaArgs {
+    /// User name from the certificate, or role (@NAME); for a quota, a user, token:NAME or
+    /// bucket:NAME
+    principal: String,
+
+    /// Permission (read, write or manage) followed by buckets (NAME, PREFIX* or *); or roles, e.g.
+    /// @shop
+    #[arg(required_unless_present = "QuotaArgs", conflicts_with = "QuotaArgs")]
+    privileges: Vec<String>,
+
+    #[command(flatten)]
+    quotas: QuotaArgs,
+}
+
+/// The arguments of `atoll cluster ungrant`.
 #[derive(Args)]
 pub struct GrantArgs {
     /// User name from the certificate, or role (@NAME)
@@ -128,7 +147,12 @@ fn grants(args: &GrantArgs) -> CliResult<Vec<Grant>> {
 }
 
 /// Runs `atoll cluster grant`.
-pub async fn grant(args: GrantArgs, cx: &Context) -> CliResult<Report> {
+pub async fn grant(args: GrantOrQuotaArgs, cx: &Context) -> CliResult<Report> {
+    let GrantOrQuotaArgs { principal, privileges, quotas } = args;
+    if privileges.is_empty() {
+        return quota::set(&principal, quotas, cx).await;
+    }
+    let args = GrantArgs { principal: principal.parse().map_err(CliError::refused)?, privileges };
     let grants = grants(&args)?;
     let (profile, client) = cx.connect_with_profile().await?;
     let registry = client.buckets(None, REQUEST_TIMEOUT).await?;

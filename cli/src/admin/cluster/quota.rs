@@ -1,40 +1,29 @@
-//! `atoll cluster quota`: the weights and rate limits of tenants, and the size limits of buckets.
+//! The quotas that `atoll cluster grant` sets: the weights and rate limits of tenants, and the size
+//! limits of buckets.
 
 use std::num::NonZeroU64;
 
-use atoll_wire::{AccessChange, Principal, Quota, Tenant, bucket::Registry};
+use atoll_wire::{AccessChange, Principal, Quota, Tenant};
 use byte_unit::Byte;
-use clap::{ArgGroup, Args};
+use clap::Args;
 use itertools::Itertools;
 
 use super::access::{REQUEST_TIMEOUT, apply_changes, check_complete};
 use crate::{CliError, CliResult, Context, Report, cells, object, terminal::output};
 
-/// The arguments of `atoll cluster quota`.
+/// The quotas of a subject.
 #[derive(Args)]
-#[command(group = ArgGroup::new("limits").multiple(true), after_help = "\
-Examples:
-  atoll cluster quota                                list the quotas
-  atoll cluster quota ann --weight 3 --rate 5000
-  atoll cluster quota token:shop --rate none         remove a limit
-  atoll cluster quota bucket:carts --bytes 10GiB
-
-Only operators can see and change quotas. See docs/operate/tenants.md.")]
 pub struct QuotaArgs {
-    /// USER, token:NAME or bucket:NAME
-    #[arg(requires = "limits")]
-    subject: Option<String>,
-
     /// Share of a busy node, relative to the default of 1; or none
-    #[arg(long, group = "limits", requires = "subject", value_parser = number)]
+    #[arg(long, value_parser = number)]
     weight: Option<u64>,
 
     /// Keys, rows and blocks of 8 KiB per second in the whole cluster; or none
-    #[arg(long, group = "limits", requires = "subject", value_parser = number)]
+    #[arg(long, value_parser = number)]
     rate: Option<u64>,
 
     /// Size of one copy of the bucket, e.g. 10GiB; or none
-    #[arg(long, group = "limits", requires = "subject", value_name = "SIZE", value_parser = size)]
+    #[arg(long, value_name = "SIZE", value_parser = size)]
     bytes: Option<u64>,
 }
 
@@ -52,11 +41,10 @@ fn or_none(text: &str, parsed: Option<u64>) -> Option<u64> {
     if text == "none" { Some(0) } else { parsed.filter(|value| *value > 0) }
 }
 
-/// Changes the quotas of a subject, or lists all.
-pub async fn run(args: QuotaArgs, cx: &Context) -> CliResult<Report> {
+/// Changes the quotas of a subject.
+pub(super) async fn set(subject: &str, args: QuotaArgs, cx: &Context) -> CliResult<Report> {
     let (profile, client) = cx.connect_with_profile().await?;
     let registry = client.buckets(None, REQUEST_TIMEOUT).await?;
-    let Some(subject) = &args.subject else { return Ok(list(&registry)) };
     let is_token = |name: &str| {
         registry.access().tokens().values().any(|it| it.spec.name == name && !it.is_revoked)
     };
@@ -71,7 +59,7 @@ pub async fn run(args: QuotaArgs, cx: &Context) -> CliResult<Report> {
             (of_tenant(Tenant::Token(name.into()), &args), is_token(name))
         }
         (None, _, None) if subject.parse().is_ok_and(|it: Principal| !it.is_role()) => {
-            (of_tenant(Tenant::User(subject.clone()), &args), true)
+            (of_tenant(Tenant::User(subject.into()), &args), true)
         }
         _ => {
             return Err(CliError::refused(format!("invalid subject `{subject}` for this quota"))
@@ -92,7 +80,9 @@ fn of_tenant(tenant: Tenant, args: &QuotaArgs) -> Vec<(Quota, Option<u64>)> {
     vec![(Quota::Weight(tenant.clone()), args.weight), (Quota::Rate(tenant), args.rate)]
 }
 
-fn list(registry: &Registry) -> Report {
+/// Lists the quotas.
+pub async fn list(cx: &Context) -> CliResult<Report> {
+    let registry = cx.connect().await?.buckets(None, REQUEST_TIMEOUT).await?;
     let quotas = registry.access().quotas().map(|(quota, value)| match quota {
         Quota::Weight(tenant) => (tenant.to_string(), "weight", value),
         Quota::Rate(tenant) => (tenant.to_string(), "rate", value),
@@ -100,9 +90,10 @@ fn list(registry: &Registry) -> Report {
     });
     let quotas = quotas.sorted();
     let document = object! {
-        schema: "atoll.cluster-quota/v1",
+        schema: "atoll.cluster-quotas/v1",
         quotas: quotas.clone().map(|(subject, quota, value)| object! { subject, quota, value }).collect_vec(),
     };
     let rows = quotas.map(|(subject, quota, value)| cells![subject, quota, value]);
-    Report::table(&document, &["SUBJECT", "QUOTA", "VALUE"], rows, "\nOnly operators see quotas.")
+    let footer = "\nThe list is empty for users who are not operators.";
+    Ok(Report::table(&document, &["SUBJECT", "QUOTA", "VALUE"], rows, footer))
 }

@@ -322,7 +322,8 @@ mod tests {
             for effect in [WriteEffect::NotApplied, WriteEffect::Applied(1), WriteEffect::Unknown] {
                 let problem = failed(RequestKind::Write, *code, effect);
                 let has_retry_after = problem.headers.contains_key(header::RETRY_AFTER);
-                let expected = problem.status == 503 && effect == WriteEffect::NotApplied;
+                let expected = matches!(problem.status.as_u16(), 429 | 503)
+                    && effect == WriteEffect::NotApplied;
                 assert_eq!(has_retry_after, expected, "{code:?}, {effect}");
             }
         }
