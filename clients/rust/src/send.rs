@@ -4,7 +4,7 @@
 //! ([`crate::in_flight`]). If that node definitely did not receive the request, the next one is
 //! tried. A request that may have been received is retried only if that is safe (a read, or a write
 //! that was not applied) and within a budget ([`crate::retries`]). If a node rejects
-//! requests, the client sends it fewer ([`crate::throttle`]). A write to a register is also completed
+//! requests, the client sends fewer ([`crate::throttle`]). A write to a register is also completed
 //! on another node if its coordinator fails ([`crate::resend`]).
 //!
 //! A node that is draining or starting refuses a request without doing any work, so the next

@@ -140,7 +140,7 @@ fn adds_no_data(change: &RegistryChange) -> bool {
     !update.feed && !adds_index && update.set == Default::default()
 }
 
-/// Checks that every member supports the feature of a change, unless the cluster has used it before.
+/// Checks that every member supports a change's feature, unless the cluster has used it before.
 pub(crate) async fn check_members_support(
     replica: &LocalReplica,
     change: &RegistryChange,

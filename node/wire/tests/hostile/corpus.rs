@@ -98,7 +98,7 @@ fn frames() -> CorpusEntries {
         frame(bytes[5], u16::from_le_bytes([bytes[6], bytes[7]]), &header, &[])
     };
     let mut nested = golden("write.request.bin");
-    for _ in 0..12 {
+    for _ in 0..9 {
         nested = frame(write, 0, &header_of(&golden("write.request.bin")), &nested);
     }
     let mut all = vec![
@@ -134,11 +134,11 @@ fn frames() -> CorpusEntries {
             frame(MessageKind::Ping.number(), 0, &[0; 4], b"tail"),
         ),
         named("frame-header-with-a-byte-too-many", header_with("get.request.bin", |h| h.push(0))),
-        named("frame-header-cut", header_with("get.request.bin", |h| h.truncate(h.len() / 2))),
+        named("frame-header-cut", header_with("get.request.bin", |h| h.truncate(h.len() * 5 / 8))),
         named(
             "frame-role-3",
             header_with("status.request.bin", |h| {
-                *h.iter_mut().nth_back(5).expect("five bytes follow the role") = 3;
+                *h.iter_mut().nth_back(38).expect("38 bytes follow the role") = 3;
             }),
         ),
         named(
