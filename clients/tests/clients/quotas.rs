@@ -6,7 +6,7 @@ use atoll_client::{NodeId, Options};
 use atoll_client_tests::{HttpTestClient, KEYS, VirtualCluster};
 use atoll_wire::{AccessChange, Quota, Right, Tenant};
 
-const LARGE: [u8; 40_000] = [b'x'; 40_000];
+static LARGE: [u8; 40_000] = [b'x'; 40_000];
 
 fn set_quota(cluster: &VirtualCluster, quota: Quota, value: u64) {
     let change = AccessChange::Quota(quota, NonZeroU64::new(value));
